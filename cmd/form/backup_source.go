@@ -12,7 +12,9 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -70,7 +72,7 @@ func looksLikePlace(arg string) bool {
 
 // withBackups calls use with the backups of an instance or in a place. withStatus also tells how an
 // instance's backups go.
-func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, withStatus bool, use func(*client.BackupList) error) error {
+func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, withStatus bool, use func(*backups.List) error) error {
 	if looksLikePlace(arg) {
 		return a.withBackupsIn(ctx, arg, o, use)
 	}
@@ -85,9 +87,9 @@ func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, 
 			return err
 		}
 		if withStatus {
-			defer a.noteBackups(i, c.BackupStatuses(ctx, i))
+			defer a.noteBackups(i, backups.Statuses(ctx, c, i))
 		}
-		l, err := c.ListBackupsOf(ctx, i, node)
+		l, err := backups.ListOf(ctx, c, i, node)
 		if err != nil {
 			return err
 		}
@@ -121,7 +123,7 @@ func findOptionalNode(ctx context.Context, c *client.Client, word string) (stmt.
 	return n.Key, err
 }
 
-func (a *app) withBackupsIn(ctx context.Context, to string, o backupSourceFlags, use func(*client.BackupList) error) (err error) {
+func (a *app) withBackupsIn(ctx context.Context, to string, o backupSourceFlags, use func(*backups.List) error) (err error) {
 	only := client.Ref{Slot: -1}
 	if o.instance != "" {
 		if only, err = client.ParseRef(o.instance); err != nil {
@@ -137,7 +139,7 @@ func (a *app) withBackupsIn(ctx context.Context, to string, o backupSourceFlags,
 	return use(l)
 }
 
-func (a *app) listBackupsIn(ctx context.Context, to string, o backupSourceFlags) (*client.BackupList, error) {
+func (a *app) listBackupsIn(ctx context.Context, to string, o backupSourceFlags) (*backups.List, error) {
 	address, err := o.s3.address(to)
 	if err != nil {
 		return nil, err
@@ -150,7 +152,7 @@ func (a *app) listBackupsIn(ctx context.Context, to string, o backupSourceFlags)
 		if err != nil {
 			return nil, err
 		}
-		return client.ListBackupsIn(ctx, address, key, "")
+		return backups.ListIn(ctx, address, key, "")
 	}
 	if address.IsS3() || o.s3 != (s3Flags{}) {
 		return nil, usererr.Errorf(api.ExitUsage, "--node is for folders: form reads a bucket by itself").Hint("omit --node")
@@ -163,7 +165,7 @@ func (a *app) listBackupsIn(ctx context.Context, to string, o backupSourceFlags)
 	if err != nil {
 		return nil, err
 	}
-	return c.ListBackupsOn(ctx, []stmt.Key{node}, to, "")
+	return backups.ListOn(ctx, c, []stmt.Key{node}, to, "")
 }
 
 // scheduledFlags choose the scheduled backup that form restore reads.
@@ -215,7 +217,7 @@ func (a *app) runRestoreScheduled(cmd *cobra.Command, args []string, o restoreOp
 	case len(args) > 1 || len(args) == 0 && from.instance == "":
 		return argsBetween(1, 1, "one PLACE, or --instance")(cmd, args)
 	}
-	restore := func(l *client.BackupList) (err error) {
+	restore := func(l *backups.List) (err error) {
 		b, err := l.Newest(from.id)
 		if err != nil {
 			return err
@@ -231,7 +233,7 @@ func (a *app) runRestoreScheduled(cmd *cobra.Command, args []string, o restoreOp
 		defer func() { err = errors.Join(err, d.Close()) }()
 		to.Scope, to.New = scope, o.isNew
 		return a.withSwarm(ctx, func(c *client.Client) error {
-			p, err := c.PlanScheduledRestore(ctx, d, to)
+			p, err := restore.PlanScheduled(ctx, c, d, to)
 			if err != nil {
 				return err
 			}

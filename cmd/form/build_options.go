@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/download"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/nodebuild"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -81,7 +82,7 @@ func (n buildNodes) Arch(ctx context.Context, site packer.Site) (string, error) 
 		n.a.failedConnect = err
 		return "", err
 	}
-	return c.Arch(ctx, site)
+	return tasks.Builders{Client: c}.Arch(ctx, site)
 }
 
 func (n buildNodes) StartBuilder(ctx context.Context, site packer.Site, base cid.Cid) (*nodebuild.Machine, error) {
@@ -89,7 +90,7 @@ func (n buildNodes) StartBuilder(ctx context.Context, site packer.Site, base cid
 	if err != nil {
 		return nil, err
 	}
-	return c.StartBuilder(ctx, site, base)
+	return tasks.Builders{Client: c}.StartBuilder(ctx, site, base)
 }
 
 var dockerSecret = regexp.MustCompile(`^((type|src|source|env)=.*,)?id=`)

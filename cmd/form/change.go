@@ -9,13 +9,14 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // changeVerb is a verb of the client that changes an instance.
-type changeVerb func(*client.Client, context.Context, api.Instance) error
+type changeVerb func(context.Context, *client.Client, api.Instance) error
 
 // changeInstance changes one instance, and with --wait waits for it. starts says that the change
 // also starts a stopped instance.
@@ -24,10 +25,10 @@ func (a *app) changeInstance(ctx context.Context, arg, done string, wait waitFla
 		return err
 	}
 	return a.withWholeInstance(ctx, arg, func(c *client.Client, i api.Instance) error {
-		if err := verb(c, ctx, i); err != nil {
+		if err := verb(ctx, c, i); err != nil {
 			return err
 		}
-		isReady, err := c.FinishChange(ctx, i, client.Finish{Wait: wait != "", All: wait == waitAll, Starts: starts})
+		isReady, err := await.FinishChange(ctx, c, i, await.Finish{Wait: wait != "", All: wait == waitAll, Starts: starts})
 		if isReady && !a.p.JSON {
 			done = pastTense.Replace(done)
 		}
@@ -41,7 +42,7 @@ var pastTense = strings.NewReplacer("starting", "started", "restarting", "restar
 // waitAndAnswer waits for a signed change, and reports the change even if the wait fails. After a
 // successful wait, people read the past tense of doing; the value in --json stays the same.
 func (a *app) waitAndAnswer(ctx context.Context, c *client.Client, i api.Instance, doing string, wait waitFlag) error {
-	err := c.AwaitChange(ctx, i, wait == waitAll)
+	err := await.Change(ctx, c, i, wait == waitAll)
 	if err == nil && !a.p.JSON {
 		doing = pastTense.Replace(doing)
 	}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -72,11 +74,11 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	if err != nil {
 		return err
 	}
-	var done client.Backup
+	var done backups.Backup
 	var cleanUp error // after the backup was complete
 	write := func(w io.Writer) error {
 		return a.withSwarm(ctx, func(c *client.Client) (err error) {
-			if done, err = c.Backup(ctx, client.BackupRequest{Instance: h, To: w, NoBase: o.noBase, NoSecrets: o.noSecrets, VolumesOnly: o.volumesOnly}); done.Complete {
+			if done, err = backups.Create(ctx, c, backups.Request{Instance: h, To: w, NoBase: o.noBase, NoSecrets: o.noSecrets, VolumesOnly: o.volumesOnly}); done.Complete {
 				cleanUp, err = err, nil
 			}
 			return err
@@ -106,7 +108,7 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 		parts = strings.Replace(parts, " and", ",", 1) + " and the volumes (" + phrase.Bytes(uint64(done.VolumeBytes)) + ")"
 	}
 	a.p.Note("%s: the pack%s of %s, from %s%s", o.out, parts, done.Name, done.Made.Local().Format(time.DateTime), more)
-	names := strings.Join(storerun.DescribeSecrets(client.MissingFrom(done.Settings.SecretNames, []string{crdt.UnknownSecrets})), ", ")
+	names := strings.Join(storerun.DescribeSecrets(appinfo.MissingFrom(done.Settings.SecretNames, []string{crdt.UnknownSecrets})), ", ")
 	if len(done.Secrets) > 0 {
 		a.p.Note("%s contains the secrets of %s, which only your key can read: %s", o.out, done.Name, names)
 	} else if names != "" {

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 	settings "github.com/formthefog/formation/store/run"
 )
 
@@ -97,7 +97,7 @@ func TestReleasedVersionsBackups(t *testing.T) {
 	must(h.t, err)
 	_, c, _ := h.app()
 	var stream bytes.Buffer
-	_, err = c.PlanRestore(t.Context(), b, client.RestoreTarget{Name: "other"}) // imports the pack
+	_, err = restore.NewPlan(t.Context(), c, b, restore.Target{Name: "other"}) // imports the pack
 	must(h.t, errors.Join(err, b.Volumes(&stream)))
 	files, folder := tar.NewReader(&stream), settings.Volume{Path: "/data"}.Folder()
 	for _, want := range [][2]string{{folder + "/", ""}, {folder + "/rows", "rrrrrrrrr"}} {

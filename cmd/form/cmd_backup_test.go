@@ -18,7 +18,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -75,14 +76,14 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	rand.NewChaCha8([32]byte{}).Read(disk)
 	var file bytes.Buffer
 	_, c, _ := h.app()
-	must(t, c.Change(t.Context(), api.Instance{ID: id, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = pack }))
+	must(t, edit.Spec(t.Context(), c, api.Instance{ID: id, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = pack }))
 	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
 		export := func(w io.Writer) error { return s.Export(t.Context(), cid.MustParse(pack), w) }
 		return backup.Write(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db", Pack: pack}, export, int64(len(disk)), bytes.NewReader(disk))
 	}))
 	b, err := backup.Open(&file, h.owner)
 	must(t, err)
-	if _, err := c.Restore(t.Context(), b, client.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "there is no room") {
+	if _, err := restore.Run(t.Context(), c, b, restore.Target{}); err == nil || !strings.Contains(err.Error(), "there is no room") {
 		t.Errorf("Restore returned %v, want the node's reason for refusing", err)
 	}
 }

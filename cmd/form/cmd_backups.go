@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/projectbackup"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -42,8 +43,8 @@ later form up adds.`,
   form backups set --project blog --to nightly`,
 		Args: project.checkArgs(0, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			var r client.ScheduleRequest
-			if err := client.CheckNodePlace(to); err != nil {
+			var r backups.ScheduleRequest
+			if err := backups.CheckNodePlace(to); err != nil {
 				return err
 			}
 			if err := refuseEmptyFlags(cmd); err != nil {
@@ -53,7 +54,7 @@ later form up adds.`,
 				return err
 			}
 			if cmd.Flags().Changed("every") {
-				if r.Every, err = client.ParseEvery(every); err != nil {
+				if r.Every, err = backups.ParseEvery(every); err != nil {
 					return err
 				}
 			}
@@ -67,7 +68,7 @@ later form up adds.`,
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				client.NoteWholeVM(cmd.Context(), i)
-				set, err := c.SetBackups(cmd.Context(), i, r)
+				set, err := backups.SetSchedule(cmd.Context(), c, i, r)
 				if err != nil {
 					return err
 				}
@@ -79,8 +80,8 @@ later form up adds.`,
 		},
 	}
 	c.Flags().StringVar(&to, "to", "", "the place: s3://BUCKET/PATH, or a folder of the node")
-	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+client.EveryText(uint64(client.DefaultBackupEvery.Seconds()))+")")
-	c.Flags().StringVar(&keep, "keep", "", "how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+client.DefaultBackupKeep.String()+")")
+	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+backups.EveryText(uint64(backups.DefaultEvery.Seconds()))+")")
+	c.Flags().StringVar(&keep, "keep", "", "how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+backups.DefaultKeep.String()+")")
 	s3.addFlags(c.Flags())
 	return project.addTo(c)
 }
@@ -100,7 +101,7 @@ func newBackupsOffCommand(a *app) *cobra.Command {
 				return a.endProjectBackups(cmd.Context(), project)
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				to, err := c.EndBackups(cmd.Context(), i)
+				to, err := backups.EndSchedule(cmd.Context(), c, i)
 				if err != nil {
 					return err
 				}
@@ -120,7 +121,7 @@ func newBackupsNowCommand(a *app) *cobra.Command {
 				return a.backUpProject(cmd.Context(), project, full)
 			}
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
-				made, err := c.BackUpNow(cmd.Context(), i, h.Slot, full)
+				made, err := backups.RunNow(cmd.Context(), c, i, h.Slot, full)
 				if err != nil {
 					return err
 				}
@@ -157,7 +158,7 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 		case s.Waits != "":
 			a.p.Warn("the backups of %s wait; %s: %s", name, last, s.Waits)
 		default:
-			a.p.Note("%s is backed up every %s; %s", name, client.EveryText(cmp.Or(s.Follows, i.Spec.Backups).EverySeconds), last)
+			a.p.Note("%s is backed up every %s; %s", name, backups.EveryText(cmp.Or(s.Follows, i.Spec.Backups).EverySeconds), last)
 		}
 		if s.Lacks != "" {
 			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)
@@ -174,8 +175,8 @@ func (a *app) askBackupStatuses(ctx context.Context, c *client.Client, list []ap
 	for _, i := range list {
 		switch {
 		case i.Spec.Backups == api.BackupSchedule{}:
-		case c.MayAskNodes(i):
-			all[i.ID] = c.BackupStatuses(ctx, i)
+		case backups.MayAskNodes(c, i):
+			all[i.ID] = backups.Statuses(ctx, c, i)
 		default:
 			a.p.Note("hint: the state of the backups of %s needs its owner's key: form manage backups ls %[1]s", i.Name)
 		}
@@ -198,7 +199,7 @@ func newBackupsLsCommand(a *app) *cobra.Command {
 			if len(args) == 0 {
 				return a.listProjectBackups(cmd.Context(), project, from)
 			}
-			return a.withBackups(cmd.Context(), args[0], from, true, func(l *client.BackupList) error {
+			return a.withBackups(cmd.Context(), args[0], from, true, func(l *backups.List) error {
 				if project != "" {
 					projectbackup.KeepOnly(l, string(project))
 				}
@@ -214,7 +215,7 @@ func newBackupsLsCommand(a *app) *cobra.Command {
 }
 
 // printBackups prints a table, in which fine stands for the state of a backup without a problem.
-func (a *app) printBackups(list []client.ListedBackup, fine string) error {
+func (a *app) printBackups(list []backups.Listed, fine string) error {
 	instanceOf, sharedNames := map[string]string{}, map[string]bool{}
 	for _, b := range list {
 		if other, seen := instanceOf[b.Name]; seen && other != b.Instance && b.Name != "" {
@@ -222,7 +223,7 @@ func (a *app) printBackups(list []client.ListedBackup, fine string) error {
 		}
 		instanceOf[b.Name] = b.Instance
 	}
-	return a.p.PrintResult(append([]client.ListedBackup{}, list...), func(w io.Writer) {
+	return a.p.PrintResult(append([]backups.Listed{}, list...), func(w io.Writer) {
 		var rows [][]string
 		for _, b := range list {
 			node := ""
@@ -247,7 +248,7 @@ func newBackupsVerifyCommand(a *app) *cobra.Command {
 them, rebuilds their disks and packs, and checks every hash. It exits 1 if any is damaged. This
 machine needs room for the download.` + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withBackups(cmd.Context(), args[0], from, false, func(l *client.BackupList) error {
+			return a.withBackups(cmd.Context(), args[0], from, false, func(l *backups.List) error {
 				if len(args) == 1 {
 					l.KeepOwn()
 				}
@@ -261,7 +262,7 @@ machine needs room for the download.` + backupsSourceHelp,
 				if err != nil {
 					return err
 				}
-				return client.RequireIntact(list)
+				return backups.RequireIntact(list)
 			})
 		},
 	}
@@ -281,7 +282,7 @@ goes on; form manage backups off ends it.` + backupsSourceHelp,
 				return usererr.Errorf(api.ExitUsage, "name the backups to delete, or add --all, but not both").
 					Hint("to list them: form manage backups ls %s", phrase.CommandLine(args[0])).Hint("to end a schedule and keep its backups, use form manage backups off")
 			}
-			return a.withBackups(cmd.Context(), args[0], from, false, func(l *client.BackupList) error {
+			return a.withBackups(cmd.Context(), args[0], from, false, func(l *backups.List) error {
 				return a.removeBackups(cmd.Context(), l, args[1:], yes)
 			})
 		},
@@ -292,7 +293,7 @@ goes on; form manage backups off ends it.` + backupsSourceHelp,
 	return c
 }
 
-func (a *app) removeBackups(ctx context.Context, l *client.BackupList, ids []string, yes bool) error {
+func (a *app) removeBackups(ctx context.Context, l *backups.List, ids []string, yes bool) error {
 	if len(ids) == 0 {
 		l.KeepOwn()
 	}
@@ -303,12 +304,12 @@ func (a *app) removeBackups(ctx context.Context, l *client.BackupList, ids []str
 		return err
 	}
 	first := list[0]
-	if at := slices.IndexFunc(list, func(b client.ListedBackup) bool { return b.Instance != first.Instance }); at >= 0 {
+	if at := slices.IndexFunc(list, func(b backups.Listed) bool { return b.Instance != first.Instance }); at >= 0 {
 		return usererr.Errorf(api.ExitUsage, "these backups belong to several instances, such as %s (%s) and %s (%s); nothing was deleted", first.Name, first.Instance, list[at].Name, list[at].Instance).
 			Hint("choose one: add --instance %s", first.Instance)
 	}
 	what := fmt.Sprintf("%s of %s in %s", phrase.Count(len(list), "backup"), cmp.Or(first.Name, first.Instance), l.Place)
-	left := len(slices.DeleteFunc(slices.Clone(l.Backups), func(b client.ListedBackup) bool { return b.Instance != first.Instance })) - len(list)
+	left := len(slices.DeleteFunc(slices.Clone(l.Backups), func(b backups.Listed) bool { return b.Instance != first.Instance })) - len(list)
 	question := fmt.Sprintf("Delete %s for good, and leave %s?", what, phrase.Count(left, "other"))
 	if ok, err := a.confirm(ctx, question, "Delete", "Keep", yes); err != nil || !ok {
 		return err

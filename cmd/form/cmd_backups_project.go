@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/projectbackup"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -36,7 +37,7 @@ func (o *projectFlag) checkArgs(beside int, what string) cobra.PositionalArgs {
 	}
 }
 
-func (a *app) setProjectBackups(ctx context.Context, project projectFlag, r client.ScheduleRequest) error {
+func (a *app) setProjectBackups(ctx context.Context, project projectFlag, r backups.ScheduleRequest) error {
 	return a.withSwarm(ctx, func(c *client.Client) error {
 		p, err := projectbackup.Load(ctx, c, string(project))
 		if err != nil {
@@ -77,7 +78,7 @@ func forScheduled[T any](ctx context.Context, a *app, project projectFlag, show 
 
 func (a *app) endProjectBackups(ctx context.Context, project projectFlag) error {
 	return forScheduled(ctx, a, project, answerLines, func(c *client.Client, i api.Instance) ([]change, error) {
-		to, err := c.EndBackups(ctx, i)
+		to, err := backups.EndSchedule(ctx, c, i)
 		return []change{{i.ID, i.Name, describeEndedBackups(to), i.Simulated}}, err
 	})
 }
@@ -91,7 +92,7 @@ func (b madeBackup) String() string { return fmt.Sprintf("%s/%d: %s", b.Name, b.
 
 func (a *app) backUpProject(ctx context.Context, project projectFlag, full bool) error {
 	return forScheduled(ctx, a, project, answerLines, func(c *client.Client, i api.Instance) (list []madeBackup, err error) {
-		made, err := c.BackUpNow(ctx, i, -1, full)
+		made, err := backups.RunNow(ctx, c, i, -1, full)
 		a.noteBackups(i, made)
 		for _, s := range made {
 			list = append(list, madeBackup{i.Name, s})
@@ -101,9 +102,9 @@ func (a *app) backUpProject(ctx context.Context, project projectFlag, full bool)
 }
 
 func (a *app) listProjectBackups(ctx context.Context, project projectFlag, from backupSourceFlags) error {
-	show := func(a *app, list []client.ListedBackup) error { return a.printBackups(list, "") }
-	return forScheduled(ctx, a, project, show, func(_ *client.Client, i api.Instance) (list []client.ListedBackup, err error) {
-		err = a.withBackups(ctx, i.Name, from, true, func(l *client.BackupList) error {
+	show := func(a *app, list []backups.Listed) error { return a.printBackups(list, "") }
+	return forScheduled(ctx, a, project, show, func(_ *client.Client, i api.Instance) (list []backups.Listed, err error) {
+		err = a.withBackups(ctx, i.Name, from, true, func(l *backups.List) error {
 			list = l.Backups
 			return nil
 		})

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -237,7 +238,7 @@ func (b baseSource) Bases(ctx context.Context) ([]api.Base, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.Bases(ctx, b.trust...)
+	return packs.Bases(ctx, c, b.trust...)
 }
 
 func (b baseSource) OwnBases(ctx context.Context, name string) ([]cid.Cid, error) {
@@ -245,7 +246,7 @@ func (b baseSource) OwnBases(ctx context.Context, name string) ([]cid.Cid, error
 	if err != nil {
 		return nil, err
 	}
-	return c.Packer(b.store).Swarm.OwnBases(ctx, name)
+	return packs.NewPacker(c, b.store).Swarm.OwnBases(ctx, name)
 }
 
 func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
@@ -279,7 +280,7 @@ func (a *app) publishBase(ctx context.Context, name string, id cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	if err := c.PushToEntry(ctx, id, "base"); err != nil {
+	if err := packs.PushToEntry(ctx, c, id, "base"); err != nil {
 		return err
 	}
 	if _, err := c.API().ImportBase(ctx, api.BaseRequest{Name: name, CID: id.String()}); err != nil {

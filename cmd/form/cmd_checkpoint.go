@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -36,7 +37,7 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backup.
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
 			return a.withVolumeReplicas(cmd.Context(), args[0], func(c *client.Client, i api.Instance, slots []api.Replica) error {
-				if err := c.CreateCheckpoint(cmd.Context(), i, slots, name, volumesOnly); err != nil {
+				if err := checkpoints.Create(cmd.Context(), c, i, slots, name, volumesOnly); err != nil {
 					return err
 				}
 				return a.p.PrintResult(map[string]string{"checkpoint": name}, func(w io.Writer) { fmt.Fprintln(w, name) })
@@ -74,7 +75,7 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 					return err
 				}
 				c.NoteSilentNodes(cmd.Context(), all)
-				if err := c.NoteAbsentHosts(cmd.Context(), i, all); err != nil {
+				if err := checkpoints.NoteAbsentHosts(cmd.Context(), c, i, all); err != nil {
 					return err
 				}
 				list := slices.DeleteFunc(all.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint })
@@ -108,7 +109,7 @@ release with other files, only the volumes return, unless you add --with-pack.`,
 			}
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				client.NoteWholeVM(cmd.Context(), i)
-				slots, err := c.RestorableReplicas(i, h)
+				slots, err := checkpoints.RestorableReplicas(c, i, h)
 				if err != nil {
 					return err
 				}
@@ -126,7 +127,7 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 		Use: "rm INSTANCE[/N] CHECKPOINT", Short: "delete a checkpoint", Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withVolumeReplicas(cmd.Context(), args[0], func(c *client.Client, i api.Instance, slots []api.Replica) error {
-				if err := c.DeleteCheckpoint(cmd.Context(), i, slots, args[1]); err != nil {
+				if err := checkpoints.Delete(cmd.Context(), c, i, slots, args[1]); err != nil {
 					return err
 				}
 				return a.answerChange(i, "checkpoint "+args[1]+" is deleted")
@@ -135,11 +136,11 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 	}
 }
 
-// withVolumeReplicas calls f with the replicas that arg names; see client.VolumeReplicas.
+// withVolumeReplicas calls f with the replicas that arg names; see checkpoints.VolumeReplicas.
 func (a *app) withVolumeReplicas(ctx context.Context, arg string, f func(*client.Client, api.Instance, []api.Replica) error) error {
 	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
 		client.NoteWholeVM(ctx, i)
-		slots, err := c.VolumeReplicas(i, h)
+		slots, err := checkpoints.VolumeReplicas(c, i, h)
 		if err != nil {
 			return err
 		}
@@ -147,8 +148,8 @@ func (a *app) withVolumeReplicas(ctx context.Context, arg string, f func(*client
 	})
 }
 
-func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, scope client.Scope, yes bool) error {
-	p, err := c.PlanCheckpointRestore(ctx, i, slots, name, scope)
+func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, slots []api.Replica, name string, scope checkpoints.Scope, yes bool) error {
+	p, err := checkpoints.PlanRestore(ctx, c, i, slots, name, scope)
 	if err != nil {
 		return err
 	}
@@ -156,7 +157,7 @@ func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Ins
 	if err != nil || !ok {
 		return err
 	}
-	restored, err := c.RestoreCheckpoint(ctx, p)
+	restored, err := checkpoints.Restore(ctx, c, p)
 	if !restored {
 		return err
 	}

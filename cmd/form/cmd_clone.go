@@ -3,7 +3,9 @@ package main
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 )
 
 func newCloneCommand(a *app) *cobra.Command {
@@ -35,10 +37,10 @@ variable points to a queue or another service that only one instance may use, ov
 				return err
 			}
 			if volumesOnly {
-				to.Scope = client.ScopeVolumes
+				to.Scope = checkpoints.ScopeVolumes
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				done, err := c.Clone(cmd.Context(), from, to, noSecrets)
+				done, err := restore.Clone(cmd.Context(), c, from, to, noSecrets)
 				return a.answerRestored(done, err)
 			})
 		},

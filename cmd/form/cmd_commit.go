@@ -12,12 +12,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/commit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 func newCommitCommand(a *app) *cobra.Command {
-	var r client.CommitRequest
+	var r commit.Request
 	var dryRun bool
 	c := &cobra.Command{
 		Use: "commit INSTANCE[/N]", Short: "make a pack from the changes in a running instance",
@@ -62,20 +63,20 @@ history lists both, and form manage update switches between them.`,
 	return c
 }
 
-func (a *app) runCommit(ctx context.Context, arg string, r client.CommitRequest, dryRun bool) error {
+func (a *app) runCommit(ctx context.Context, arg string, r commit.Request, dryRun bool) error {
 	if err := r.Check(); err != nil {
 		return err
 	}
 	return a.withInstance(ctx, arg, func(c *client.Client, i api.Instance, h client.Ref) error {
 		r.Instance, r.Replica = i, h
 		if !dryRun {
-			id, err := c.Commit(ctx, r)
+			id, err := commit.Run(ctx, c, r)
 			if !id.Defined() {
 				return err
 			}
 			return errors.Join(err, a.answerCID(id))
 		}
-		changes, err := c.PlanCommit(ctx, r)
+		changes, err := commit.Preview(ctx, c, r)
 		if err != nil {
 			return err
 		}
@@ -84,7 +85,7 @@ func (a *app) runCommit(ctx context.Context, arg string, r client.CommitRequest,
 	})
 }
 
-func writeChangedFiles(w io.Writer, list []client.ChangedFile) {
+func writeChangedFiles(w io.Writer, list []commit.ChangedFile) {
 	for _, f := range list {
 		mark := phrase.Bytes(uint64(f.Bytes))
 		if f.Deleted {

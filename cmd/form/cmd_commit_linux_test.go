@@ -10,7 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/store"
 )
@@ -21,7 +21,7 @@ func skipUnlessCanCommit(t *testing.T) {
 	}
 }
 
-func (h *dataHome) history() (steps []client.HistoryEntry) {
+func (h *dataHome) history() (steps []rollback.HistoryEntry) {
 	must(h.t, json.Unmarshal([]byte(h.succeeds("manage", "history", "web", "--json")), &steps))
 	return steps
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/filecopy"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -35,11 +36,11 @@ last until the next release with other files.`,
 				return err
 			}
 			return a.withInstance(cmd.Context(), instance, func(c *client.Client, i api.Instance, h client.Ref) error {
-				verb := c.CopyFrom
+				verb := guests.CopyFrom
 				if upload {
-					verb = c.CopyTo
+					verb = guests.CopyTo
 				}
-				done, err := verb(cmd.Context(), i, h, r)
+				done, err := verb(cmd.Context(), c, i, h, r)
 				if err != nil || r.Out != nil {
 					return err
 				}

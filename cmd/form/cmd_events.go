@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -39,8 +40,8 @@ instances and of nodes.`,
 				return usererr.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				ask := client.EventsRequest{Instance: argOr(args, 0, ""), Since: o.since, Follow: o.follow, Nodes: o.nodes}
-				err := c.Events(cmd.Context(), ask, func(e history.PastEvent) error { return a.p.Event(e, formatEvent(e, time.Now())) })
+				ask := logs.EventsRequest{Instance: argOr(args, 0, ""), Since: o.since, Follow: o.follow, Nodes: o.nodes}
+				err := logs.Events(cmd.Context(), c, ask, func(e history.PastEvent) error { return a.p.Event(e, formatEvent(e, time.Now())) })
 				if o.follow {
 					return ignoreInterrupt(cmd.Context(), err)
 				}

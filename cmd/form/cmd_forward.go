@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/agent"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -105,7 +106,7 @@ func (a *app) runForward(ctx context.Context, c *client.Client, i api.Instance, 
 func (a *app) serveForward(ctx context.Context, c *client.Client, l net.Listener, id string, h client.Ref, port int) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
-	guests := c.WatchGuests(ctx, id, guestPollInterval)
+	guests := guests.NewWatch(ctx, c, id, guestPollInterval)
 	var open sync.WaitGroup
 	defer open.Wait()
 	for {
@@ -127,7 +128,7 @@ func (a *app) serveForward(ctx context.Context, c *client.Client, l net.Listener
 
 // forwardConn serves one connection, which the caller closes. It looks the instance up again,
 // because the replicas may have moved.
-func (a *app) forwardConn(ctx context.Context, c *client.Client, id string, h client.Ref, port int, local net.Conn, guests *client.GuestWatch) (err error) {
+func (a *app) forwardConn(ctx context.Context, c *client.Client, id string, h client.Ref, port int, local net.Conn, guests *guests.Watch) (err error) {
 	i, err := c.API().Instance(ctx, id)
 	if api.ExitCode(err) == api.ExitNotFound {
 		return fmt.Errorf("%s was deleted; to reach a new instance of that name, start form forward again", h.Text)

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -65,7 +66,7 @@ to it with form manage delegate. With --mesh, it reaches every port of your inst
 				}
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				if err := c.SetDevice(cmd.Context(), d); err != nil {
+				if err := admin.SetDevice(cmd.Context(), c, d); err != nil {
 					return err
 				}
 				v := struct {
@@ -95,7 +96,7 @@ lost device that turns up needs a new key. KEY may also be a delegate that is no
 				return err
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				ids, err := c.RemoveDevice(cmd.Context(), key)
+				ids, err := admin.RemoveDevice(cmd.Context(), c, key)
 				if err != nil {
 					return err
 				}
@@ -115,7 +116,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 		Use: "ls", Aliases: []string{"list"}, Short: "list your devices", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				devices, err := c.Devices(cmd.Context())
+				devices, err := admin.Devices(cmd.Context(), c)
 				if err != nil {
 					return err
 				}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -17,7 +18,7 @@ import (
 const logTimeLayout = "2006-01-02T15:04:05.000000000Z07:00"
 
 func newManageLogsCommand(a *app) *cobra.Command {
-	var o client.LogsRequest
+	var o logs.Request
 	var since string
 	var timestamps bool
 	c := &cobra.Command{
@@ -41,7 +42,7 @@ former node keeps its part for seven days.`,
 			o.ByTime = timestamps || since != ""
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				warned := false
-				err := c.Logs(cmd.Context(), i, h, o, func(l api.LogLine, several bool) error {
+				err := logs.Read(cmd.Context(), c, i, h, o, func(l api.LogLine, several bool) error {
 					if o.ByTime && l.Time.IsZero() && !warned {
 						a.p.Warn("some lines have no time, because an older version of formd started their VM; --since cannot choose among them")
 						warned = true

@@ -11,7 +11,9 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -54,7 +56,7 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		}
 		o.all = owner == nil
 	}
-	list, err := c.ListInstances(ctx, owner)
+	list, err := status.ListInstances(ctx, c, owner)
 	if err != nil {
 		return err
 	}
@@ -81,7 +83,7 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		}
 		var rows [][]string
 		for _, i := range list {
-			row := []string{i.Name, i.ID, i.Status, client.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
+			row := []string{i.Name, i.ID, i.Status, appinfo.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
 			if o.all {
 				row = append(row, i.Owner.Short())
 			}
@@ -111,7 +113,7 @@ func (a *app) nodesOf(i api.Instance) string {
 func (a *app) noteShortages(list []api.Instance) {
 	for _, i := range list {
 		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
-			i.Spec.Partition != crdt.PartitionFence && client.CountReadySlots(i, i.Pack) < i.Desired.Replicas {
+			i.Spec.Partition != crdt.PartitionFence && appinfo.CountReadySlots(i, i.Pack) < i.Desired.Replicas {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
 	}

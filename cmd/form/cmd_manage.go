@@ -10,7 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/sites"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -29,7 +31,7 @@ func newManageStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "stop INSTANCE", Short: "stop an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeInstance(cmd.Context(), args[0], "stopping", "", false, (*client.Client).Stop)
+			return a.changeInstance(cmd.Context(), args[0], "stopping", "", false, lifecycle.Stop)
 		},
 	}
 }
@@ -39,7 +41,7 @@ func newManageStartCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "start INSTANCE", Short: "start a stopped instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeInstance(cmd.Context(), args[0], "starting", wait, true, (*client.Client).Start)
+			return a.changeInstance(cmd.Context(), args[0], "starting", wait, true, lifecycle.Start)
 		},
 	}
 	wait.addFlag(c.Flags())
@@ -51,7 +53,7 @@ func newManageRestartCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "restart INSTANCE", Short: "reboot an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeInstance(cmd.Context(), args[0], "restarting", wait, true, (*client.Client).Restart)
+			return a.changeInstance(cmd.Context(), args[0], "restarting", wait, true, lifecycle.Restart)
 		},
 	}
 	wait.addFlag(c.Flags())
@@ -75,7 +77,9 @@ func newManageScaleCommand(a *app) *cobra.Command {
 				return e.Hint("for example: %s %s 3", cmd.CommandPath(), args[0])
 			}
 			return a.changeInstance(cmd.Context(), args[0], fmt.Sprintf("scaling to %d", n), wait, false,
-				func(c *client.Client, ctx context.Context, i api.Instance) error { return c.Scale(ctx, i, n) })
+				func(ctx context.Context, c *client.Client, i api.Instance) error {
+					return lifecycle.Scale(ctx, c, i, n)
+				})
 		},
 	}
 	wait.addFlag(c.Flags())
@@ -104,8 +108,8 @@ FORM_KEY_FILE and FORM_OWNER.`,
 				done = "delegate removed"
 			}
 			return a.changeInstance(cmd.Context(), args[0], done, "", false,
-				func(c *client.Client, ctx context.Context, i api.Instance) error {
-					return c.Delegate(ctx, i, key, !remove)
+				func(ctx context.Context, c *client.Client, i api.Instance) error {
+					return admin.Delegate(ctx, c, i, key, !remove)
 				})
 		},
 	}

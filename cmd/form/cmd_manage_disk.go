@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -29,7 +30,7 @@ its replica, and is then used only if you restore it.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				disks, err := c.Disks(cmd.Context(), i)
+				disks, err := rollback.Disks(cmd.Context(), c, i)
 				if err != nil {
 					return err
 				}
@@ -53,7 +54,7 @@ func (a *app) writeDisks(w io.Writer, disks []client.NodeDisk) {
 }
 
 func newManageDiskRestoreCommand(a *app) *cobra.Command {
-	var r client.DiskRestoreRequest
+	var r rollback.DiskRestoreRequest
 	var wait waitFlag
 	c := &cobra.Command{
 		Use: "restore INSTANCE [DISK]", Short: "restore a disk that was set aside, with its pack",
@@ -73,7 +74,7 @@ initial data, the database may end up with a mix of both.`,
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				r.Instance, r.Disk, r.Wait, r.All = i, argOr(args, 1, ""), wait != "", wait == waitAll
-				done, err := c.RestoreDisk(cmd.Context(), r)
+				done, err := rollback.RestoreDisk(cmd.Context(), c, r)
 				return a.answerReverted(cmd.Context(), c, i, done, r.Wait, err)
 			})
 		},
@@ -84,7 +85,7 @@ initial data, the database may end up with a mix of both.`,
 }
 
 // answerReverted prints a change that was signed, also if the wait for it has failed with err.
-func (a *app) answerReverted(ctx context.Context, c *client.Client, i api.Instance, done client.Reverted, waited bool, err error) error {
+func (a *app) answerReverted(ctx context.Context, c *client.Client, i api.Instance, done rollback.Reverted, waited bool, err error) error {
 	switch {
 	case done.Pack == "":
 		return err

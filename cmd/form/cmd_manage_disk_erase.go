@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
@@ -37,11 +38,11 @@ The nodes delete the files, and do not overwrite them.`,
 }
 
 func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, yes bool) error {
-	p, err := c.PlanErase(ctx, h)
+	p, err := restore.PlanErase(ctx, c, h)
 	if err != nil {
 		return err
 	}
-	describe := func(v client.NodeVolumes) string {
+	describe := func(v restore.NodeVolumes) string {
 		return fmt.Sprintf("%s/%d on %s (%s, ID %s)", v.Name, v.Slot, a.nodeName(v.Node), phrase.Bytes(v.Used), v.ID)
 	}
 	question := "Erase these volumes and their checkpoints for good?"
@@ -51,7 +52,7 @@ func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, 
 	if ok, err := a.confirm(ctx, question, "Erase", "Keep", yes); err != nil || !ok {
 		return err
 	}
-	erased, err := c.Erase(ctx, p)
+	erased, err := restore.Erase(ctx, c, p)
 	if len(erased) == 0 {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -61,7 +62,7 @@ input on, and -i=false never does.`,
 				if undecided && !noTTY {
 					return exitWith(a.runWithPipedInput(cmd.Context(), c, i, h, command))
 				}
-				return exitWith(c.RunCommand(cmd.Context(), i, h, command))
+				return exitWith(guests.RunCommand(cmd.Context(), c, i, h, command))
 			})
 		},
 	}
@@ -77,15 +78,15 @@ input on, and -i=false never does.`,
 }
 
 // runWithPipedInput runs a command for which no flag says whether it gets standard input.
-func (a *app) runWithPipedInput(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command client.Command) (int, error) {
+func (a *app) runWithPipedInput(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command guests.Command) (int, error) {
 	in := findPipedInput(a.stdin, func() {
 		a.p.Note("no input has arrived for %s; a command that reads keeps waiting for it, unless you use -i=false", inputPatience)
 	})
 	if in == nil {
-		return c.RunCommand(ctx, i, h, command)
+		return guests.RunCommand(ctx, c, i, h, command)
 	}
 	command.OfferStdin, command.IO.Offer = true, in
-	code, err := c.RunCommand(ctx, i, h, command)
+	code, err := guests.RunCommand(ctx, c, i, h, command)
 	if err == nil && in.wasIgnored() {
 		return 0, usererr.Errorf(cmp.Or(code, api.ExitFailed), "the command ran without the piped input").
 			Hint("-i passes the input on, and -i=false passes none")
@@ -94,7 +95,7 @@ func (a *app) runWithPipedInput(ctx context.Context, c *client.Client, i api.Ins
 }
 
 // makeCommand connects a command for a guest to this process's input and output.
-func (a *app) makeCommand(argv []string, o execOptions) (c client.Command, err error) {
+func (a *app) makeCommand(argv []string, o execOptions) (c guests.Command, err error) {
 	if argv[0] == "--" && len(argv) > 1 {
 		argv = argv[1:]
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -39,7 +40,7 @@ machine, INSTANCE may also name another owner's instance, unless one of yours ha
 				answer := struct {
 					api.Explain
 					Lately []history.PastEvent `json:"lately"`
-				}{x, c.RecentEvents(cmd.Context(), api.HistoryOptions{Instance: i.ID})}
+				}{x, logs.RecentEvents(cmd.Context(), c, api.HistoryOptions{Instance: i.ID})}
 				return a.p.PrintResult(answer, func(w io.Writer) {
 					a.writeExplain(w, x)
 					writeRecentEvents(w, answer.Lately)

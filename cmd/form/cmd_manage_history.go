@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -34,7 +35,7 @@ whose disks a later release replaced. form releases lists all releases.`,
 }
 
 func (a *app) runHistory(ctx context.Context, c *client.Client, i api.Instance) error {
-	h, err := c.History(ctx, i)
+	h, err := rollback.ReadHistory(ctx, c, i)
 	if err != nil {
 		return err
 	}
@@ -58,7 +59,7 @@ func (a *app) runHistory(ctx context.Context, c *client.Client, i api.Instance) 
 			a.p.Note("to give up the latest release, and stay with %s: form manage rollback %s", phrase.ShortCID(s.Pack), i.Name)
 		}
 	}
-	if n := slices.IndexFunc(steps, func(st client.HistoryEntry) bool { return len(st.Others) > 0 }); n >= 0 {
+	if n := slices.IndexFunc(steps, func(st rollback.HistoryEntry) bool { return len(st.Others) > 0 }); n >= 0 {
 		a.p.Note("to run a kept commit instead: form manage update %s %s", i.Name, steps[n].Others[0].Pack)
 	}
 	return err

@@ -13,7 +13,10 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -27,7 +30,7 @@ func newManageInspectCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				i = c.WithGuestReasons(cmd.Context(), c.WithVerifiedFields(i))
+				i = guests.WithReasons(cmd.Context(), c, c.WithVerifiedFields(i))
 				all, err := a.inspectInstance(cmd.Context(), c, i)
 				if err != nil {
 					return err
@@ -66,7 +69,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 	}
 	cli.Pairs(w, append([][2]string{
 		{"name", i.Name}, {"id", i.ID}, {"owner", i.Owner.String()},
-		{"status", client.StatusText(i)}, {"reason", reasonUnlessFailure(i)}, {"pack", i.Pack},
+		{"status", appinfo.StatusText(i)}, {"reason", reasonUnlessFailure(i)}, {"pack", i.Pack},
 		{"generation", strconv.FormatUint(i.Generation, 10)},
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", vcpu}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
@@ -104,7 +107,7 @@ func reasonUnlessFailure(i api.Instance) string {
 type inspectedInstance struct {
 	api.Instance
 	Disks   []client.NodeDisk `json:"disks,omitempty"`
-	Readers []client.Reader   `json:"readers"`
+	Readers []readers.Reader  `json:"readers"`
 	Grant   *crdt.Grant       `json:"grant,omitempty"`
 
 	summary string // of the readers
@@ -118,7 +121,7 @@ func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Insta
 			return out, err
 		}
 	}
-	audience, err := c.Audience(ctx, i)
+	audience, err := readers.FindAudience(ctx, c, i)
 	out.Readers, out.Disks, out.summary = audience.Readers, audience.Disks, audience.Summary
 	return out, err
 }

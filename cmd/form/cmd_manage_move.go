@@ -9,11 +9,12 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func newManageMoveCommand(a *app) *cobra.Command {
-	var r client.MoveRequest
+	var r move.Request
 	c := &cobra.Command{
 		Use: "move INSTANCE[/N]", Short: "move a replica to another node, with its data",
 		Long: `Moves a replica to another node. If the instance has copies, that node first gets the data. The VM
@@ -30,7 +31,7 @@ Volumes without copies cannot move. A replica with neither starts with an empty 
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				client.NoteWholeVM(cmd.Context(), i)
 				r.Instance, r.Replica = i, h
-				done, err := c.Move(cmd.Context(), r)
+				done, err := move.Run(cmd.Context(), c, r)
 				switch {
 				case done.From.IsZero(), err != nil && done.To.IsZero():
 					return err
@@ -49,7 +50,7 @@ Volumes without copies cannot move. A replica with neither starts with an empty 
 }
 
 func newManageTakeoverCommand(a *app) *cobra.Command {
-	var r client.TakeoverRequest
+	var r move.TakeoverRequest
 	var yes bool
 	c := &cobra.Command{
 		Use: "takeover INSTANCE[/N]", Short: "let a standby take over a replica whose node is down",
@@ -69,7 +70,7 @@ order. It needs the owner's own key.`,
 			ctx := cmd.Context()
 			return a.withInstance(ctx, args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				r.Instance, r.Replica = i, h
-				p, err := c.PlanTakeover(ctx, r)
+				p, err := move.PlanTakeover(ctx, c, r)
 				if err != nil {
 					return err
 				}
@@ -77,7 +78,7 @@ order. It needs the owner's own key.`,
 				if ok, err := a.confirm(ctx, question, "Take over", "Wait", yes || p.Automatic); err != nil || !ok {
 					return err
 				}
-				done, err := c.Takeover(ctx, p)
+				done, err := move.Takeover(ctx, c, p)
 				if done.To.IsZero() {
 					return err
 				}
@@ -91,7 +92,7 @@ order. It needs the owner's own key.`,
 }
 
 // answerMoved prints a move or a takeover. People read where after done.
-func (a *app) answerMoved(i api.Instance, m client.Moved, done, where string) error {
+func (a *app) answerMoved(i api.Instance, m move.Result, done, where string) error {
 	v := struct {
 		change
 		Slot int      `json:"slot"`

@@ -6,12 +6,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 func newManageRollbackCommand(a *app) *cobra.Command {
-	var r client.RollbackRequest
+	var r rollback.PackRequest
 	var wait waitFlag
 	c := &cobra.Command{
 		Use: "rollback INSTANCE [N]", Short: "return to the previous disk and the pack that ran on it",
@@ -43,7 +44,7 @@ of that release, if the node still has it. Their current content becomes a check
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				client.NoteWholeVM(cmd.Context(), i)
 				r.Instance, r.Wait, r.All = i, wait != "", wait == waitAll
-				done, err := c.Rollback(cmd.Context(), r)
+				done, err := rollback.ToPack(cmd.Context(), c, r)
 				return a.answerReverted(cmd.Context(), c, i, done, r.Wait, err)
 			})
 		},

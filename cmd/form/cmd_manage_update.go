@@ -9,7 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -74,15 +76,15 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
 		case !o.grant.IsZero(), slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given):
 			if err = a.ensureDomains(ctx, c, i, r.Domains); err == nil {
-				err = c.UpdateAs(ctx, i, r)
+				err = ship.UpdateAs(ctx, c, i, r)
 			}
 		case o.given("domain"):
 			err = a.ensureDomains(ctx, c, i, r.Domains)
 		default:
-			done, err = "recreating", c.Recreate(ctx, i)
+			done, err = "recreating", ship.Recreate(ctx, c, i)
 		}
 		if err == nil {
-			_, err = c.SpreadKey(ctx, i.ID, client.DefaultHold)
+			_, err = await.SpreadKey(ctx, c, i.ID, await.DefaultHold)
 		}
 		if err != nil {
 			return err

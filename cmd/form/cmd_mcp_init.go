@@ -18,7 +18,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
@@ -125,7 +128,7 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 	}
 	var granted string
 	if o.sandbox {
-		if config.On, err = c.HostsForOtherOwner(ctx, agent.Key); err == nil {
+		if config.On, err = hosting.ForOtherOwner(ctx, c, agent.Key); err == nil {
 			granted, err = admitSandbox(ctx, c, agent.Key, o)
 		}
 	} else {
@@ -165,7 +168,7 @@ func (a *app) prepareAgentKit(ctx context.Context, c *client.Client, o mcpInitOp
 		return dir, nil, config, err
 	}
 	// This ticket has no invite, so the agent cannot join again as a node or with another key.
-	ticket, err := c.AddressTicket(ctx)
+	ticket, err := admin.AddressTicket(ctx, c)
 	if err != nil {
 		return dir, nil, config, err
 	}
@@ -251,7 +254,7 @@ func addAgentDevice(ctx context.Context, c *client.Client, d crdt.Device, dir ki
 			Hint("give the agent a new key: form mcp init --name %s-2", d.Name)
 	}
 	d.May = cmp.Or(d.May, crdt.ScopeRead)
-	return d.May, c.SetDevice(ctx, d)
+	return d.May, admin.SetDevice(ctx, c, d)
 }
 
 // admitSandbox admits the agent's key as an owner, or changes its limits. It describes the limits.
@@ -263,42 +266,42 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 	if self.Network.Open {
 		return "", usererr.Errorf(api.ExitNotAllowed, "an open network has no quotas, so it cannot limit a sandbox").Hint("give the agent a limited key instead: form mcp init")
 	}
-	m, err := c.FindMember(ctx, key.String())
+	m, err := admin.FindMember(ctx, c, key.String())
 	if err != nil && client.ExitCode(err) != api.ExitNotFound {
 		return "", err
 	}
 	quota, isOwner := sandboxQuota, slices.Contains(m.Roles, string(stmt.RoleOwner))
 	if isOwner {
 		quota = m.Quota
-		c.RememberQuota(ctx, key, quota) // another kit may have set it
+		admin.RememberQuota(ctx, c, key, quota) // another kit may have set it
 	} else if m.Removed {
 		return "", explainRemovedSandbox(ctx, c, key, o)
 	}
 	if quota = o.quota.change(o.given).ApplyTo(quota); !isOwner || quota != m.Quota {
-		if over := client.ExceededLimits(m.Usage, quota); len(over) > 0 {
+		if over := edit.ExceededLimits(m.Usage, quota); len(over) > 0 {
 			return "", usererr.Errorf(api.ExitFailed, "the sandbox has %s", strings.Join(over, ", ")).
-				Hint("to lower its limits and stop the replicas over them: form member quota %s%s", key, client.QuotaArgs(quota))
+				Hint("to lower its limits and stop the replicas over them: form member quota %s%s", key, admin.QuotaArgs(quota))
 		}
-		_, err = c.AdmitMember(ctx, key, api.AdmitRequest{Role: string(stmt.RoleOwner), Quota: quota})
+		_, err = admin.AdmitMember(ctx, c, key, api.AdmitRequest{Role: string(stmt.RoleOwner), Quota: quota})
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			return "", usererr.Errorf(api.ExitNotAllowed, "only the network's root key admits a sandbox: %w", err).
-				Hint("run this with the founder's kit, or on the node with the root key: form member add %s%s", key, client.QuotaArgs(quota)).
+				Hint("run this with the founder's kit, or on the node with the root key: form member add %s%s", key, admin.QuotaArgs(quota)).
 				Hint("then repeat: form mcp init --sandbox --name %s", o.name)
 		} else if err != nil {
 			return "", err
 		}
 	}
-	return "its limits are:" + cmp.Or(client.QuotaArgs(quota), " none"), nil
+	return "its limits are:" + cmp.Or(admin.QuotaArgs(quota), " none"), nil
 }
 
 func explainRemovedSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInitOptions) error {
 	e := usererr.Errorf(api.ExitNotAllowed, "the sandbox %s was removed from the network; nothing was changed", o.name)
-	quota, isKnown := c.RecallQuota(ctx, key)
+	quota, isKnown := admin.RecallQuota(ctx, c, key)
 	if !isKnown {
 		quota = sandboxQuota
 		e.Hint("this kit does not know the limits that the sandbox had, so these commands start from the defaults")
 	}
-	limits := client.QuotaArgs(o.quota.change(o.given).ApplyTo(quota))
+	limits := admin.QuotaArgs(o.quota.change(o.given).ApplyTo(quota))
 	return e.Hint("to readmit it, which starts its instances again, check these limits and run: form member add %s%s", key, limits).
 		Hint("or make a new one: form mcp init --sandbox --name %s-2%s", o.name, limits)
 }

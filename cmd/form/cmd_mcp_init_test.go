@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -30,13 +31,13 @@ func TestARemovedSandboxIsOfferedTheLimitsThatItHad(t *testing.T) {
 	}
 	expect("does not know the limits")
 
-	_, err = c.AdmitMember(ctx, key, api.AdmitRequest{Quota: api.Quota{Replicas: 1}})
+	_, err = admin.AdmitMember(ctx, c, key, api.AdmitRequest{Quota: api.Quota{Replicas: 1}})
 	must(t, err)
 	expect(key.String() + " --max-replicas 1\n")
 
-	p, err := c.PlanRemoval(ctx, api.Member{Key: key, Roles: []string{"owner"}, Quota: api.Quota{Memory: 1 << 30}})
+	p, err := admin.PlanRemoval(ctx, c, api.Member{Key: key, Roles: []string{"owner"}, Quota: api.Quota{Memory: 1 << 30}})
 	must(t, err)
-	_, err = c.ApplyRemoval(ctx, p)
+	_, err = admin.ApplyRemoval(ctx, c, p)
 	must(t, err)
 	expect(key.String() + " --max-memory 1G\n")
 	expect("--name sandbox-2 --max-memory 1G")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -54,7 +55,7 @@ func writeMembers(ctx context.Context, c *client.Client, w io.Writer, list []api
 			state = "at most " + phrase.Bytes(m.Budget)
 		}
 		rows = append(rows, []string{
-			m.Key.String(), c.MemberNodeName(ctx, m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
+			m.Key.String(), admin.MemberNodeName(ctx, c, m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
 			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk), state,
 		}[:len(header)])
 	}
@@ -119,8 +120,8 @@ func (q *quotaFlags) addFlags(c *cobra.Command) {
 }
 
 // change has the limits that were given as flags.
-func (q *quotaFlags) change(given func(string) bool) client.QuotaChange {
-	return client.QuotaChange{
+func (q *quotaFlags) change(given func(string) bool) admin.QuotaChange {
+	return admin.QuotaChange{
 		Instances: ifGiven(given("max-instances"), q.Instances), Replicas: ifGiven(given("max-replicas"), q.Replicas), CPUs: ifGiven(given("max-cpus"), q.CPUs),
 		Memory: ifGiven(given("max-memory"), q.Memory), Disk: ifGiven(given("max-disk"), q.Disk),
 	}
@@ -154,12 +155,12 @@ disks back, on the nodes that ran them. Without a --max flag, the owner keeps it
 the current ones, or after a removal those of its ticket.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			key, err := client.ParseOwnerKey(args[0])
+			key, err := admin.ParseOwnerKey(args[0])
 			if err != nil {
 				return err
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				m, err := c.AddMember(cmd.Context(), key, role, q.change(cmd.Flags().Changed))
+				m, err := admin.AddMember(cmd.Context(), c, key, role, q.change(cmd.Flags().Changed))
 				if err != nil {
 					return err
 				}
@@ -193,12 +194,12 @@ of a node that has the key.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := cmd.Flags().Changed
-			r := client.QuotaRequest{Member: args[0], Limits: q.change(given), Budget: ifGiven(given("max-state"), uint64(budget))}
+			r := admin.QuotaRequest{Member: args[0], Limits: q.change(given), Budget: ifGiven(given("max-state"), uint64(budget))}
 			if r.Limits.IsZero() && r.Budget == nil {
 				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				p, err := c.PlanQuota(cmd.Context(), r)
+				p, err := admin.PlanQuota(cmd.Context(), c, r)
 				if err != nil {
 					return err
 				}
@@ -207,7 +208,7 @@ of a node that has the key.`,
 						return err
 					}
 				}
-				m, err := c.ApplyQuota(cmd.Context(), p)
+				m, err := admin.ApplyQuota(cmd.Context(), c, p)
 				if err != nil {
 					return err
 				}
@@ -250,7 +251,7 @@ of a node that has the key.`,
 }
 
 func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o forgetOptions) error {
-	m, err := c.FindMember(ctx, name)
+	m, err := admin.FindMember(ctx, c, name)
 	if err != nil {
 		return err
 	}
@@ -263,7 +264,7 @@ func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o 
 		a.p.Note("%s is already removed", m.Key)
 		return a.p.PrintResult(m, func(w io.Writer) { fmt.Fprintln(w, m.Key) })
 	}
-	p, err := c.PlanRemoval(ctx, m)
+	p, err := admin.PlanRemoval(ctx, c, m)
 	if err != nil {
 		return err
 	}
@@ -274,7 +275,7 @@ func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o 
 	if ok, err := a.confirm(ctx, title, "Remove", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
-	done, err := c.ApplyRemoval(ctx, p)
+	done, err := admin.ApplyRemoval(ctx, c, p)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -152,7 +152,7 @@ func TestInvitesAreRevoked(t *testing.T) {
 // Lower limits stop the replicas over them, so form names the excess first.
 func TestExceededLimits(t *testing.T) {
 	uses := api.Quota{Instances: 2, Replicas: 9, CPUs: 9, Memory: 4 << 30, Disk: 1 << 30}
-	got := client.ExceededLimits(uses, api.Quota{Instances: 2, Replicas: 4, Memory: 1 << 30})
+	got := edit.ExceededLimits(uses, api.Quota{Instances: 2, Replicas: 4, Memory: 1 << 30})
 	if want := []string{"9 replicas and may have 4", "4 GiB of memory and may have 1 GiB"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

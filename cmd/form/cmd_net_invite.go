@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/wellknown"
@@ -27,7 +28,7 @@ were revoked. Each ticket is identified by the key of its invite.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				list, err := c.Invites(cmd.Context())
+				list, err := admin.Invites(cmd.Context(), c)
 				if err != nil {
 					return err
 				}
@@ -73,7 +74,7 @@ expires. They do obey a revocation with --members.`,
 }
 
 func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, members, yes bool) error {
-	p, err := c.PlanRevocation(ctx, name, members)
+	p, err := admin.PlanRevocation(ctx, c, name, members)
 	if err != nil {
 		return err
 	}
@@ -82,7 +83,7 @@ func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, me
 			return err
 		}
 	}
-	done, err := c.ApplyRevocation(ctx, p)
+	done, err := admin.ApplyRevocation(ctx, c, p)
 	if err != nil {
 		return err
 	}
@@ -129,11 +130,11 @@ again. See docs/how-to/use-a-public-network.md.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("ttl") {
 				o.ttl = 0
-			} else if err := client.CheckTicketLifetime(o.ttl); err != nil {
+			} else if err := admin.CheckTicketLifetime(o.ttl); err != nil {
 				return err
 			}
 			if o.public {
-				o.quota = (&quotaFlags{o.quota}).change(cmd.Flags().Changed).ApplyTo(client.PublicQuota)
+				o.quota = (&quotaFlags{o.quota}).change(cmd.Flags().Changed).ApplyTo(admin.PublicQuota)
 			}
 			if cmd.Flags().Changed("max-members") && o.limit < 1 {
 				return usererr.Errorf(api.ExitUsage, "--max-members: %d is less than 1", o.limit)
@@ -182,7 +183,7 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if o.public {
 		return a.runPublicInvite(ctx, c, r)
 	}
-	inv, err := c.CreateTicket(ctx, r)
+	inv, err := admin.CreateTicket(ctx, c, r)
 	if err != nil {
 		return err
 	}
@@ -190,7 +191,7 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 }
 
 func (a *app) runPublicInvite(ctx context.Context, c *client.Client, r api.InviteRequest) error {
-	inv, err := c.InvitePublic(ctx, r)
+	inv, err := admin.InvitePublic(ctx, c, r)
 	if err != nil {
 		return err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -86,7 +87,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 			return err
 		}
-		return a.runShip(ctx, dir, packer.Request{Generated: true}, client.ShipRequest{Settings: client.Settings{Replicate: o.replicate, On: o.on, Grant: o.grant}}, waitReady)
+		return a.runShip(ctx, dir, packer.Request{Generated: true}, ship.Request{Settings: ship.Settings{Replicate: o.replicate, On: o.on, Grant: o.grant}}, waitReady)
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {

@@ -13,7 +13,9 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -64,7 +66,7 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 	var rows [][]string
 	for _, n := range nodes {
 		row := []string{a.nodeName(n.Key), client.NodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
-			n.Accel, fmt.Sprint(n.Instances), n.Region, client.NodeLabelsText(n.Labels), n.Version}
+			n.Accel, fmt.Sprint(n.Instances), n.Region, admin.NodeLabelsText(n.Labels), n.Version}
 		if wide {
 			row = append(row, n.Key.String(), strings.Join(hostAddrs(n.Addrs), " "))
 		}
@@ -84,10 +86,10 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 func nodeLimitsText(n api.Node) string {
 	var out []string
 	reserve, perOwner := plan.LimitsIn(n.Labels)
-	if text := client.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}); text != "" {
+	if text := admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}); text != "" {
 		out = append(out, "reserved: "+text)
 	}
-	if text := client.LimitsText(perOwner); text != "" {
+	if text := admin.LimitsText(perOwner); text != "" {
 		out = append(out, "per owner: "+text)
 	}
 	return strings.Join(out, "; ")
@@ -144,7 +146,7 @@ by which all nodes decide. Nothing is changed.`,
 						v := struct {
 							Node   api.Node            `json:"node"`
 							Lately []history.PastEvent `json:"lately"`
-						}{n, c.RecentEvents(cmd.Context(), api.HistoryOptions{Node: n.Key})}
+						}{n, logs.RecentEvents(cmd.Context(), c, api.HistoryOptions{Node: n.Key})}
 						return a.p.PrintResult(v, func(w io.Writer) {
 							writeNode(w, n)
 							writeRecentEvents(w, v.Lately)
@@ -154,7 +156,7 @@ by which all nodes decide. Nothing is changed.`,
 				v := struct {
 					api.Self
 					Lately []history.PastEvent `json:"lately"`
-				}{self, c.RecentEvents(cmd.Context(), api.HistoryOptions{Node: self.Node.Key})}
+				}{self, logs.RecentEvents(cmd.Context(), c, api.HistoryOptions{Node: self.Node.Key})}
 				return a.p.PrintResult(v, func(w io.Writer) {
 					defer func() { writeRecentEvents(w, v.Lately) }()
 					writeNode(w, self.Node,
@@ -194,11 +196,11 @@ func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	cli.Pairs(w, append([][2]string{
 		{"name", n.Name}, {"node", n.Key.String()}, {"state", client.NodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)}, {"copies", copies},
-		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", client.NodeLabelsText(n.Labels)},
+		{"holds", phrase.Count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", admin.NodeLabelsText(n.Labels)},
 		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
-		{"strangers share", client.StrangerLimitsText(n.StrangerLimits)},
-		{"contact", n.Contact}, {"reserved", client.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk})}, {"per owner", client.LimitsText(perOwner)},
-		{"vouched for by", keysText(vouchers)}, {"equivocated", client.EquivocationsText(n.Equivocations)}, {"twin at", n.Twin},
+		{"strangers share", admin.StrangerLimitsText(n.StrangerLimits)},
+		{"contact", n.Contact}, {"reserved", admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk})}, {"per owner", admin.LimitsText(perOwner)},
+		{"vouched for by", keysText(vouchers)}, {"equivocated", admin.EquivocationsText(n.Equivocations)}, {"twin at", n.Twin},
 	}, more...)...)
 	for _, a := range n.Addrs {
 		fmt.Fprintln(w, "  "+a)

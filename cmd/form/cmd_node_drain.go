@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 )
 
@@ -34,7 +35,7 @@ with volumes move only if they have copies. If only others are left, --wait name
 }
 
 func (a *app) runDrain(ctx context.Context, c *client.Client, on, wait bool) error {
-	left, err := c.Drain(ctx, on, wait)
+	left, err := admin.Drain(ctx, c, on, wait)
 	if err != nil {
 		return err
 	}

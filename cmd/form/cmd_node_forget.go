@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 )
 
@@ -44,7 +45,7 @@ longer trust the node, add --drop-bases to withdraw those names too.`,
 }
 
 func (a *app) runForget(ctx context.Context, c *client.Client, name string, o forgetOptions) error {
-	p, err := c.PlanForget(ctx, client.ForgetRequest{Node: name, Force: o.force, DropBases: o.dropBases})
+	p, err := admin.PlanForget(ctx, c, admin.ForgetRequest{Node: name, Force: o.force, DropBases: o.dropBases})
 	if err != nil {
 		return err
 	}
@@ -55,7 +56,7 @@ func (a *app) runForget(ctx context.Context, c *client.Client, name string, o fo
 	if ok, err := a.confirm(ctx, question+"?", "Forget", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
-	done, err := c.Forget(ctx, p)
+	done, err := admin.Forget(ctx, c, p)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 )
 
@@ -20,14 +21,14 @@ again, the machine needs an empty --data folder.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx := cmd.Context()
 			return a.withSwarm(ctx, func(c *client.Client) error {
-				p, err := c.PlanLeave(ctx, force)
+				p, err := admin.PlanLeave(ctx, c, force)
 				if err != nil {
 					return err
 				}
 				if ok, err := a.confirm(ctx, fmt.Sprintf("Take %s out of the network permanently?", p.Name), "Leave", "Stay", yes); err != nil || !ok {
 					return err
 				}
-				done, err := c.Leave(ctx, p)
+				done, err := admin.Leave(ctx, c, p)
 				if err != nil {
 					return err
 				}

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -39,7 +40,7 @@ to remove the assignment.`,
 				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				node, operator, err := c.ConfirmOperator(cmd.Context(), args[0], remove)
+				node, operator, err := admin.ConfirmOperator(cmd.Context(), c, args[0], remove)
 				if err != nil {
 					return err
 				}
@@ -81,7 +82,7 @@ func (a *app) runAssignOperator(ctx context.Context, c *client.Client, node, own
 			return usererr.Errorf(api.ExitUsage, "%w", err).Hint("use an owner's peer ID, as form key show prints it, or %s", noOperator)
 		}
 	}
-	if err := c.AssignOperator(ctx, n, op); err != nil {
+	if err := admin.AssignOperator(ctx, c, n, op); err != nil {
 		return err
 	}
 	return a.answerOperator(nodeOperator{n.Key, op, "root"})

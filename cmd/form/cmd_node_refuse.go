@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -40,7 +41,7 @@ Without an argument, lists the refusals. form ls --all shows the instances of al
 				if len(args) == 0 {
 					return a.listRefusals(cmd.Context(), c)
 				}
-				done, err := c.Refuse(cmd.Context(), args[0], reason, undo)
+				done, err := admin.Refuse(cmd.Context(), c, args[0], reason, undo)
 				if err != nil {
 					return err
 				}

@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
@@ -163,7 +164,7 @@ func TestNodeLabels(t *testing.T) {
 		"accept=nobody":              {"formd.accept": "keys:"},
 		"accept=owners 6b238a828862": {"formd.accept": "keys:6b238a828862"},
 	} {
-		if got := client.NodeLabelsText(m); got != want {
+		if got := admin.NodeLabelsText(m); got != want {
 			t.Errorf("%v: %q, want %q", m, got, want)
 		}
 	}

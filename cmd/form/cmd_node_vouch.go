@@ -9,14 +9,16 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 func newNodeVouchCommand(a *app) *cobra.Command {
-	var r client.VouchRequest
+	var r admin.VouchRequest
 	var region, domain string
 	var yes bool
 	c := &cobra.Command{
@@ -49,7 +51,7 @@ Without an argument, lists your vouches.`,
 				}
 				r.Node, r.Region, r.Domain = args[0], ifGiven(given("region"), region), ifGiven(given("domain"), domain)
 				if r.Undo {
-					p, err := c.PlanWithdrawal(cmd.Context(), r.Node)
+					p, err := admin.PlanWithdrawal(cmd.Context(), c, r.Node)
 					if err != nil {
 						return err
 					}
@@ -58,7 +60,7 @@ Without an argument, lists your vouches.`,
 					}
 					r.Node = p.Node.String()
 				}
-				v, err := c.Vouch(cmd.Context(), r)
+				v, err := admin.Vouch(cmd.Context(), c, r)
 				if err != nil {
 					return err
 				}
@@ -87,7 +89,7 @@ func (a *app) listVouches(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	vouches, err := c.VouchesBy(ctx, me)
+	vouches, err := hosting.VouchesBy(ctx, c, me)
 	if err != nil {
 		return err
 	}

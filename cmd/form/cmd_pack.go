@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/publish"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/gateway"
@@ -39,7 +40,7 @@ func (a *app) resolvePack(ctx context.Context, s *store.Store, arg string) (cid.
 	}
 	hint := ""
 	err = a.withSwarm(ctx, func(c *client.Client) (err error) {
-		id, hint, err = c.ChooseReleased(ctx, packs)
+		id, hint, err = publish.ChooseReleased(ctx, c, packs)
 		return err
 	})
 	switch {
@@ -88,7 +89,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 	if err != nil {
 		return err
 	}
-	published, err := a.packStore().Published()
+	published, err := publish.ListLocal(a.packStore())
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/owner/publish"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/store"
@@ -38,7 +39,7 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 		}
 		return a.answerRoot(id, base, nil)
 	}
-	published, err := a.packStore().Published()
+	published, err := publish.ListLocal(a.packStore())
 	if err != nil {
 		return err
 	}

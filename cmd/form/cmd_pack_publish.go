@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/publish"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -54,7 +55,7 @@ Without an argument, lists your published packs.`,
 					return err
 				}
 				return a.withSwarm(ctx, func(c *client.Client) error {
-					return a.runPublish(ctx, c, client.PublishRequest{Pack: id, Packages: packages, History: history}, yes)
+					return a.runPublish(ctx, c, publish.Request{Pack: id, Packages: packages, History: history}, yes)
 				})
 			})
 		},
@@ -66,8 +67,8 @@ Without an argument, lists your published packs.`,
 	return c
 }
 
-func (a *app) runPublish(ctx context.Context, c *client.Client, r client.PublishRequest, yes bool) error {
-	plan, err := c.PlanPublish(ctx, r)
+func (a *app) runPublish(ctx context.Context, c *client.Client, r publish.Request, yes bool) error {
+	plan, err := publish.NewPlan(ctx, c, r)
 	if err != nil {
 		return err
 	}
@@ -79,7 +80,7 @@ func (a *app) runPublish(ctx context.Context, c *client.Client, r client.Publish
 	if ok, err := a.confirm(ctx, title, "Publish", "Cancel", yes); !ok {
 		return err
 	}
-	p, err := c.Publish(ctx, plan)
+	p, err := publish.Apply(ctx, c, plan)
 	if err != nil {
 		return err
 	}
@@ -87,11 +88,11 @@ func (a *app) runPublish(ctx context.Context, c *client.Client, r client.Publish
 }
 
 func (a *app) runUnpublish(ctx context.Context, s *store.Store, c *client.Client, arg string) error {
-	id, err := c.FindPublished(ctx, s, arg)
+	id, err := publish.Find(ctx, c, s, arg)
 	if err != nil {
 		return err
 	}
-	if err := c.Unpublish(ctx, id); err != nil {
+	if err := publish.Withdraw(ctx, c, id); err != nil {
 		return err
 	}
 	a.p.Note("the pack is no longer published; copies that others have downloaded remain")
@@ -99,7 +100,7 @@ func (a *app) runUnpublish(ctx context.Context, s *store.Store, c *client.Client
 }
 
 func (a *app) listPublications(ctx context.Context, c *client.Client) error {
-	list, err := c.Publications(ctx)
+	list, err := publish.List(ctx, c)
 	if err != nil {
 		return err
 	}

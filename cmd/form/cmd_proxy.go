@@ -10,7 +10,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -37,7 +39,7 @@ through a stream to the replica's host.`,
 				if err != nil {
 					return err
 				}
-				ctx, done := c.WatchGuests(cmd.Context(), i.ID, guestPollInterval).Track(cmd.Context(), conn)
+				ctx, done := guests.NewWatch(cmd.Context(), c, i.ID, guestPollInterval).Track(cmd.Context(), conn)
 				defer done()
 				return pipeStdio(ctx, conn, a.stdin, a.stdout)
 			})
@@ -56,18 +58,18 @@ func parsePort(s string) (int, error) {
 }
 
 // dialGuest connects to a port of the best replica that answers.
-func (a *app) dialGuest(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, port int) (conn *client.GuestConn, err error) {
+func (a *app) dialGuest(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, port int) (conn *guests.Conn, err error) {
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
 	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
 		mesh := false
-		raw, err := client.DialService(ctx, client.AsService(i, h.Service), port, func(port int) (raw net.Conn, err error) {
+		raw, err := guests.DialService(ctx, appinfo.AsService(i, h.Service), port, func(port int) (raw net.Conn, err error) {
 			raw, mesh, err = a.dialReplica(ctx, c, i, r, h, port)
 			return raw, err
 		})
 		if err == nil {
-			conn = &client.GuestConn{Conn: raw, Name: fmt.Sprintf("%s/%d", i.Name, r.Slot), Replica: r, Mesh: mesh}
+			conn = &guests.Conn{Conn: raw, Name: fmt.Sprintf("%s/%d", i.Name, r.Slot), Replica: r, Mesh: mesh}
 		}
 		return err
 	})

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -23,7 +24,7 @@ form rollback returns to a release.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				list, err := c.ListReleases(cmd.Context(), i)
+				list, err := edit.ListReleases(cmd.Context(), c, i)
 				if err != nil {
 					return err
 				}

@@ -13,8 +13,11 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -42,16 +45,16 @@ func (o *scopeFlags) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&o.withPack, "with-pack", false, "if a release has changed the files since, return to the earlier pack, so that the disk returns too")
 }
 
-func (o scopeFlags) read() (client.Scope, error) {
+func (o scopeFlags) read() (checkpoints.Scope, error) {
 	switch {
 	case o.volumesOnly && o.withPack:
 		return 0, usererr.Errorf(api.ExitUsage, "--volumes-only and --with-pack cannot be combined").Hint("omit one of them")
 	case o.volumesOnly:
-		return client.ScopeVolumes, nil
+		return checkpoints.ScopeVolumes, nil
 	case o.withPack:
-		return client.ScopeWithPack, nil
+		return checkpoints.ScopeWithPack, nil
 	}
-	return client.ScopeUsual, nil
+	return checkpoints.ScopeUsual, nil
 }
 
 // restoredParts names what a restore replaces, for a question.
@@ -86,13 +89,13 @@ func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 }
 
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
-func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to client.RestoreTarget, err error) {
-	to = client.RestoreTarget{Name: name, Region: ifGiven(cmd.Flags().Changed("region"), o.region), Command: phrase.CommandLine(append([]string{"form"}, words...)...)}
+func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to restore.Target, err error) {
+	to = restore.Target{Name: name, Region: ifGiven(cmd.Flags().Changed("region"), o.region), Command: phrase.CommandLine(append([]string{"form"}, words...)...)}
 	to.AllVariables, to.Replicate, to.On, to.Grant = len(o.secrets.envFiles) > 0, o.replicate, o.on, o.grant
-	if to.Env, err = client.ParseEdits("--env", o.env); err != nil {
+	if to.Env, err = ship.ParseEdits("--env", o.env); err != nil {
 		return to, err
 	}
-	if to.Labels, err = client.ParseEdits("--label", o.labels); err != nil {
+	if to.Labels, err = ship.ParseEdits("--label", o.labels); err != nil {
 		return to, err
 	}
 	to.Secrets, err = a.readSecrets(o.secrets)
@@ -204,7 +207,7 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 		return err
 	}
 	if o.check {
-		m, err := client.CheckBackup(in, file, key)
+		m, err := restore.CheckBackup(in, file, key)
 		if err != nil {
 			return err
 		}
@@ -212,7 +215,7 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 			fmt.Fprintf(w, "%s is intact: %s, from %s\n", file, m.Name, m.Made.Local().Format(time.DateTime))
 		})
 	}
-	b, err := client.OpenBackup(in, file, key)
+	b, err := restore.OpenBackup(in, file, key)
 	if err != nil {
 		return err
 	}
@@ -222,7 +225,7 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 	}
 	to.Scope, to.New = scope, o.isNew
 	return a.withSwarm(ctx, func(c *client.Client) error {
-		p, err := c.PlanRestore(ctx, b, to)
+		p, err := restore.NewPlan(ctx, c, b, to)
 		if err != nil {
 			return err
 		}
@@ -230,7 +233,7 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 	})
 }
 
-func (a *app) confirmAndRestore(ctx context.Context, c *client.Client, p *client.RestorePlan, yes bool) error {
+func (a *app) confirmAndRestore(ctx context.Context, c *client.Client, p *restore.Plan, yes bool) error {
 	if p.Replaces {
 		question := fmt.Sprintf("Replace the %s of %s with the backup from %s?", restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
 		if p.IsLost {
@@ -240,7 +243,7 @@ func (a *app) confirmAndRestore(ctx context.Context, c *client.Client, p *client
 			return err
 		}
 	}
-	return a.answerRestored(c.ApplyRestore(ctx, p))
+	return a.answerRestored(restore.Apply(ctx, c, p))
 }
 
 func (a *app) runRestoreDeleted(cmd *cobra.Command, o restoreOptions) error {
@@ -254,12 +257,12 @@ func (a *app) runRestoreDeleted(cmd *cobra.Command, o restoreOptions) error {
 	}
 	to.AcceptLoss = o.acceptLoss
 	return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-		return a.answerRestored(c.RestoreDeleted(cmd.Context(), h, to))
+		return a.answerRestored(restore.Deleted(cmd.Context(), c, h, to))
 	})
 }
 
 // answerRestored prints the result of a restore, if it has one, and returns err.
-func (a *app) answerRestored(done client.Restored, err error) error {
+func (a *app) answerRestored(done restore.Result, err error) error {
 	switch {
 	case done.Instance.ID == "":
 		return err

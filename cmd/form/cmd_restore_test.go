@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/store"
@@ -104,7 +104,7 @@ func TestVolumesThatAnotherPackLacks(t *testing.T) {
 		{[]string{"/data"}, nil, []string{"/data"}},
 		{nil, []string{"/data"}, nil},
 	} {
-		if got := client.MissingFrom(c.some, c.others); !slices.Equal(got, c.want) {
+		if got := appinfo.MissingFrom(c.some, c.others); !slices.Equal(got, c.want) {
 			t.Errorf("%v without %v: %v", c.some, c.others, got)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -56,7 +57,7 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	if ok, err := a.confirmDelete(ctx, list, o); err != nil || !ok {
 		return err
 	}
-	n, err := c.Delete(ctx, list...)
+	n, err := lifecycle.Delete(ctx, c, list...)
 	if n == 0 {
 		return err
 	}

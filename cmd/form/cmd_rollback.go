@@ -6,12 +6,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 func newRollbackCommand(a *app) *cobra.Command {
-	var r client.ReturnRequest
+	var r rollback.ReleaseRequest
 	var wait waitFlag
 	c := &cobra.Command{
 		Use: "rollback INSTANCE", Short: "return to an earlier release: its files, variables and secrets",
@@ -38,7 +39,7 @@ of that release, and their present content becomes a checkpoint.`,
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				client.NoteWholeVM(cmd.Context(), i)
 				r.Instance, r.Wait, r.All = i, wait != "", wait == waitAll
-				signed, err := c.Return(cmd.Context(), r)
+				signed, err := rollback.ToRelease(cmd.Context(), c, r)
 				if signed == nil {
 					return err
 				}

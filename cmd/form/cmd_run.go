@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -22,7 +23,7 @@ import (
 )
 
 // taskDeletions is a variable so that tests can lower it.
-var taskDeletions = client.MaxTaskDeletions
+var taskDeletions = tasks.MaxDeletions
 
 type taskOptions struct {
 	pack, memory, disk string
@@ -67,7 +68,7 @@ The command runs at most once, and ends when form ends.`,
 }
 
 func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOptions) (err error) {
-	r := client.TaskRequest{MaxDeletions: taskDeletions, On: o.on}
+	r := tasks.Request{MaxDeletions: taskDeletions, On: o.on}
 	run := execOptions{stdin: true, tty: !o.noTTY && cli.IsTerminal(a.stdin) && cli.IsTerminal(a.stdout)}
 	if run.tty {
 		run.env = []string{"TERM=" + cmp.Or(a.getenv("TERM"), "xterm")}
@@ -105,7 +106,7 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 	}
 	return a.withWholeInstance(ctx, name, func(c *client.Client, i api.Instance) error {
 		r.Instance = i
-		return exitWith(c.RunTask(ctx, r))
+		return exitWith(tasks.Run(ctx, c, r))
 	})
 }
 

@@ -18,7 +18,8 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/p2p"
 )
@@ -129,11 +130,11 @@ func TestTaskHasTheInstancesSettingsAndIsRemoved(t *testing.T) {
 	h := newTaskHome(t)
 	got := h.runOnce("-e", "a.b=c", "--memory", "2G")
 	s := got.spec
-	if task, ok := client.TaskOf(s.Env, s.Labels); !ok || task.ID != got.Task || task.Secrets != 1 || !slices.Equal(got.Env, []string{"a.b=c"}) {
+	if task, ok := appinfo.TaskOf(s.Env, s.Labels); !ok || task.ID != got.Task || task.Secrets != 1 || !slices.Equal(got.Env, []string{"a.b=c"}) {
 		t.Errorf("task %+v, request %+v", task, got.ExecRequest)
 	}
 	if !strings.HasPrefix(s.Name, "web-run-") || s.Pack != somePack || s.Replicas != 1 || s.Env["MODE"] != "live" || len(s.Expose) > 0 ||
-		s.Labels["disk"] != "ssd" || s.Labels[plan.VolumesLabel] != "" || s.MemoryBytes != 2<<30 || s.DiskBytes != client.TaskDisk {
+		s.Labels["disk"] != "ssd" || s.Labels[plan.VolumesLabel] != "" || s.MemoryBytes != 2<<30 || s.DiskBytes != tasks.TaskDisk {
 		t.Errorf("spec %+v", s)
 	}
 	if who := secretReaders(t, got.secrets[0], hunter, 1, 2, 9); string(who) != "\x01\x09" {

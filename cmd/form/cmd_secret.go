@@ -15,7 +15,11 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -93,7 +97,7 @@ is the value byte for byte; only a terminal gets a line break after it.`,
 		Args:    argsBetween(2, 2, "an INSTANCE and a NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				s, err := c.ReadSecret(cmd.Context(), i, args[1])
+				s, err := secrets.Read(cmd.Context(), c, i, args[1])
 				if err != nil {
 					return err
 				}
@@ -116,7 +120,7 @@ func (a *app) addBundledVariables(ctx context.Context, c *client.Client, i api.I
 	if bundle < 0 {
 		return list
 	}
-	all, err := c.ReadSecrets(ctx, i)
+	all, err := secrets.ReadAll(ctx, c, i)
 	if err != nil {
 		a.p.Note("the variables in %s are not listed: %v", list[bundle].Name, err)
 	}
@@ -146,7 +150,7 @@ func newSecretRmCommand(a *app) *cobra.Command {
 		Use: "rm INSTANCE KEY", Short: "remove a secret from an instance", Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := c.RemoveSecret(cmd.Context(), i, args[1]); err != nil {
+				if err := secrets.Remove(cmd.Context(), c, i, args[1]); err != nil {
 					return err
 				}
 				return a.answerChange(i, "secret "+args[1]+" is removed")
@@ -174,7 +178,7 @@ Such a guest also refuses a disk that is older than its last one, until you add 
 				return usererr.Errorf(api.ExitUsage, "--replica needs --accept-disk, and a number of 0 or more")
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				n, err := c.SyncSecrets(cmd.Context(), i) // the nodes of a confidential instance need that of its backups
+				n, err := secrets.Sync(cmd.Context(), c, i) // the nodes of a confidential instance need that of its backups
 				if err != nil {
 					return err
 				}
@@ -217,18 +221,18 @@ func (a *app) readSecretValue(key string, o secretOptions) ([]byte, error) {
 }
 
 func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOptions) error {
-	if err := client.CheckSecret(key, nil, o.env); err != nil {
+	if err := edit.CheckSecret(key, nil, o.env); err != nil {
 		return err
 	}
 	value, err := a.readSecretValue(key, o)
 	if err == nil {
-		err = client.CheckSecret(key, value, o.env)
+		err = edit.CheckSecret(key, value, o.env)
 	}
 	if err != nil {
 		return err
 	}
 	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
-		nodes, err := c.SetSecret(ctx, i, key, value, ifGiven(o.envGiven, o.env))
+		nodes, err := secrets.Set(ctx, c, i, key, value, ifGiven(o.envGiven, o.env))
 		if err != nil {
 			return err
 		}
@@ -236,7 +240,7 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 			a.p.Note("the variable changes when the entrypoint next starts: form manage restart %s --wait", i.Name)
 		}
 		if o.wait {
-			err = c.AwaitSecret(ctx, i.ID, key, value)
+			err = await.Secret(ctx, c, i.ID, key, value)
 		}
 		readers := phrase.Count(nodes, "node")
 		if i.Confidential {
@@ -247,36 +251,36 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 }
 
 func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance) error {
-	list, err := c.Secrets(ctx, i)
+	list, err := secrets.List(ctx, c, i)
 	if err != nil {
 		return err
 	}
-	audience, err := c.Audience(ctx, i)
+	audience, err := readers.FindAudience(ctx, c, i)
 	if err != nil {
 		return err
 	}
-	keepers, err := c.SecretKeepers(ctx, i)
+	keepers, err := readers.FindSecretKeepers(ctx, c, i)
 	if err != nil {
 		return err
 	}
-	readers := slices.DeleteFunc(audience.Readers, func(r client.Reader) bool { return !r.Secrets })
+	parties := slices.DeleteFunc(audience.Readers, func(r readers.Reader) bool { return !r.Secrets })
 	type listed struct {
 		api.Secret
-		Readers   []client.Reader `json:"readers"`
-		Simulated bool            `json:"simulated,omitempty"`
+		Readers   []readers.Reader `json:"readers"`
+		Simulated bool             `json:"simulated,omitempty"`
 	}
 	out, signed := []listed{}, len(list)
 	list = a.addBundledVariables(ctx, c, i, list)
 	for n, s := range list {
-		out = append(out, listed{s, readers, i.Simulated})
-		if n < signed && client.AwaitsRestart(i, s) && !a.p.JSON {
+		out = append(out, listed{s, parties, i.Simulated})
+		if n < signed && secrets.AwaitsRestart(i, s) && !a.p.JSON {
 			defer a.p.Note("the variable %s was signed after the app started; to apply it: form manage restart %s --wait", s.Name, i.Name)
 		}
 	}
 	// Scripts count the lines of the table, so the readers follow on standard error.
 	if len(list) > 0 && !a.p.JSON {
 		var text strings.Builder
-		writeReaders(&text, "who can read them:", readers)
+		writeReaders(&text, "who can read them:", parties)
 		defer a.p.Note("%s", strings.TrimSuffix(text.String()+audience.Gap, "\n"))
 	}
 	return a.p.PrintResult(out, func(w io.Writer) {

@@ -11,8 +11,10 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/gateway"
 	"github.com/formthefog/formation/store"
@@ -67,7 +69,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	addGrantFlags(f, &o.grant)
 	o.undo.addFlags(f)
 	o.wait.addFlag(f)
-	f.DurationVar(&o.hold, "hold", client.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
+	f.DurationVar(&o.hold, "hold", await.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
 	f.StringArrayVar(&o.domains, "domain", nil, "own DNS name that leads to the app, as HOST[/PATH] with the options of DOMAIN; later ships keep it (repeatable)")
@@ -155,13 +157,13 @@ from the command line.`,
 }
 
 // runShip builds the pack at source if necessary, ships it, and prints the instance's ID.
-func (a *app) runShip(ctx context.Context, source string, build packer.Request, r client.ShipRequest, wait waitFlag) error {
+func (a *app) runShip(ctx context.Context, source string, build packer.Request, r ship.Request, wait waitFlag) error {
 	if a.getenv("FORM_OWNER") != "" { // an owner's own key needs no connection before the build
-		if err := a.withSwarm(ctx, func(c *client.Client) error { return c.CheckMayShip(ctx, r) }); err != nil {
+		if err := a.withSwarm(ctx, func(c *client.Client) error { return ship.CheckAllowed(ctx, c, r) }); err != nil {
 			return err
 		}
 	}
-	var done client.Shipment
+	var done ship.Result
 	// Close the store before waiting for the replicas: other form processes may need it.
 	err := a.withStore(ctx, func(s *store.Store) (err error) {
 		build.Name, build.Site.Hosts = r.Name, r.On
@@ -169,7 +171,7 @@ func (a *app) runShip(ctx context.Context, source string, build packer.Request, 
 			return err
 		}
 		return a.withSwarm(ctx, func(c *client.Client) (err error) {
-			done, err = c.Ship(ctx, r)
+			done, err = ship.Run(ctx, c, r)
 			return err
 		})
 	})
@@ -178,9 +180,9 @@ func (a *app) runShip(ctx context.Context, source string, build packer.Request, 
 	}
 	// The instance exists, even if the wait fails.
 	if err == nil && wait != "" {
-		err = a.client.WaitReady(ctx, done.ID, client.Ready{Pack: done.Plan.Pack.String(), All: wait == waitAll, Shipped: done.Plan})
+		err = await.Ready(ctx, a.client, done.ID, await.Release{Pack: done.Plan.Pack.String(), All: wait == waitAll, Shipped: done.Plan.Shipped()})
 	} else if err == nil {
-		err = a.client.WarnShortage(ctx, done.ID)
+		err = await.WarnShortage(ctx, a.client, done.ID)
 	}
 	return errors.Join(a.answerInstance(ctx, a.client, done.ID), err)
 }

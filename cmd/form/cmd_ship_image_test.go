@@ -8,13 +8,14 @@ import (
 	"strings"
 	"testing"
 
-	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -92,7 +93,7 @@ func (u *shipper) packOf(instance string) *store.Root {
 func (u *shipper) expectSettings(instance, want string) {
 	u.t.Helper()
 	r := u.packOf(instance).Run
-	got := fmt.Sprintf("%d %s %s %v %v %v health=%v", r.VCPU, client.FormfileSize(r.MemoryBytes), client.FormfileSize(r.DiskBytes), r.Volumes, u.spec(instance).Expose, r.Entrypoint, r.Health != nil)
+	got := fmt.Sprintf("%d %s %s %v %v %v health=%v", r.VCPU, ship.FormfileSize(r.MemoryBytes), ship.FormfileSize(r.DiskBytes), r.Volumes, u.spec(instance).Expose, r.Entrypoint, r.Health != nil)
 	if got != want {
 		u.t.Errorf("got  %s\nwant %s", got, want)
 	}
@@ -242,10 +243,10 @@ func TestFilesOfImagePacksDoNotDependOnTheBase(t *testing.T) {
 		from, to string
 		base     cid.Cid
 		want     int
-	}{{"node", "node", newer, client.SameFiles}, {"", "", newer, client.OtherFiles}, {"", "node", w.base, client.OtherFiles}, {"node", "", w.base, client.OtherFiles}} {
+	}{{"node", "node", newer, packs.SameFiles}, {"", "", newer, packs.OtherFiles}, {"", "node", w.base, packs.OtherFiles}, {"node", "", w.base, packs.OtherFiles}} {
 		present := w.pack("one", "a", func(r *store.Root) { r.Run.Image = tc.from })
 		next := cid.MustParse(w.pack("one", "a", func(r *store.Root) { r.Run.Image, r.Base = tc.to, tc.base }))
-		if got, err := c.ComparePacks(t.Context(), w.s, present, next, imagetest.Must(w.s.Pack(t.Context(), next))); err != nil || got != tc.want {
+		if got, err := packs.Compare(t.Context(), c, w.s, present, next, imagetest.Must(w.s.Pack(t.Context(), next))); err != nil || got != tc.want {
 			t.Errorf("%+v: %d, %v", tc, got, err)
 		}
 	}

@@ -9,14 +9,17 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // readShipRequest validates every flag, before anything is built or dialled.
-func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
+func (a *app) readShipRequest(o shipOptions) (r ship.Request, err error) {
 	if o.given("replicas") && o.replicas == 0 {
 		return r, usererr.Errorf(api.ExitUsage, "--replicas: 0 is not between 1 and %d", crdt.MaxReplicas)
 	}
@@ -26,22 +29,22 @@ func (a *app) readShipRequest(o shipOptions) (r client.ShipRequest, err error) {
 	if err := o.wait.check(); err != nil {
 		return r, err
 	}
-	r = client.ShipRequest{
+	r = ship.Request{
 		Overrides: o.build.Overrides, Reset: o.reset, Name: o.name, AllVariables: len(o.secrets.envFiles) > 0,
 		KeepDisk: o.keepDisk, NewDisk: o.newDisk, Hold: &o.hold, NoRollback: o.undo.never, ReadyWithin: o.undo.within,
-		Settings: client.Settings{Replicas: o.replicas, Replicate: o.replicate, On: o.on, Grant: o.grant, LeaveNow: o.leaveNow, Region: ifGiven(o.given("region"), o.region)},
+		Settings: ship.Settings{Replicas: o.replicas, Replicate: o.replicate, On: o.on, Grant: o.grant, LeaveNow: o.leaveNow, Region: ifGiven(o.given("region"), o.region)},
 	}
-	if r.Env, err = client.ParseEdits("--env", o.env); err != nil {
+	if r.Env, err = ship.ParseEdits("--env", o.env); err != nil {
 		return r, err
 	}
-	if r.Labels, err = client.ParseEdits("--label", o.labels); err != nil {
+	if r.Labels, err = ship.ParseEdits("--label", o.labels); err != nil {
 		return r, err
 	}
-	if r.Domains.Ensure, err = client.ParseDomains(o.domains); err != nil {
+	if r.Domains.Ensure, err = edit.ParseDomains(o.domains); err != nil {
 		return r, err
 	}
 	if o.given("voters") {
-		if r.Voters, err = client.ParseVoters(o.voters); err != nil {
+		if r.Voters, err = hosting.ParseVoters(o.voters); err != nil {
 			return r, err
 		}
 	}
@@ -76,12 +79,12 @@ func (a *app) readKitSSHKeys() (listed, removed []string, err error) {
 		return nil, nil, err
 	}
 	had := strings.FieldsFunc(string(text), func(r rune) bool { return r == '\n' })
-	if added := client.MissingFrom(listed, had); len(added) > 0 {
+	if added := appinfo.MissingFrom(listed, had); len(added) > 0 {
 		if err := kit.WriteFile(file, []byte(strings.Join(slices.Concat(had, added), "\n"))); err != nil {
 			a.p.Note("the kit cannot remember its SSH keys, so removing one needs --ssh-key none: %v", err)
 		}
 	}
-	return listed, client.MissingFrom(had, listed), nil
+	return listed, appinfo.MissingFrom(had, listed), nil
 }
 
 // readAllSSHKeys returns nil only for an empty list, and not for empty files.

@@ -9,7 +9,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -29,8 +30,8 @@ func (o *secretFlags) addFlags(f *pflag.FlagSet) {
 }
 
 // readSecrets validates all names, and then reads the values.
-func (a *app) readSecrets(o secretFlags) ([]client.Secret, error) {
-	var out []client.Secret
+func (a *app) readSecrets(o secretFlags) ([]edit.Secret, error) {
+	var out []edit.Secret
 	var files []string
 	stdin := ""
 	if o.sitePassword == "-" {
@@ -38,11 +39,11 @@ func (a *app) readSecrets(o secretFlags) ([]client.Secret, error) {
 	}
 	for n, arg := range slices.Concat(o.files, o.vars) {
 		name, file, named := strings.Cut(arg, "=")
-		c := client.Secret{Name: name, Env: n >= len(o.files)}
-		switch err := client.CheckSecret(name, nil, c.Env); {
+		c := edit.Secret{Name: name, Env: n >= len(o.files)}
+		switch err := edit.CheckSecret(name, nil, c.Env); {
 		case err != nil:
 			return nil, err
-		case slices.ContainsFunc(out, func(o client.Secret) bool { return o.Name == name }):
+		case slices.ContainsFunc(out, func(o edit.Secret) bool { return o.Name == name }):
 			return nil, usererr.Errorf(api.ExitUsage, "secret %s is given twice", name)
 		case named && file == "":
 			return nil, usererr.Errorf(api.ExitUsage, "--secret %s= names no file", name).
@@ -59,13 +60,13 @@ func (a *app) readSecrets(o secretFlags) ([]client.Secret, error) {
 	if err != nil {
 		return nil, err
 	}
-	if n := len(out) + client.CountSecrets(fromFiles); n > crdt.MaxSecrets {
+	if n := len(out) + edit.CountSecrets(fromFiles); n > crdt.MaxSecrets {
 		return nil, usererr.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", n, crdt.MaxSecrets)
 	}
 	for i := range out {
 		c := &out[i]
 		if c.Value, err = a.readSecretValue(c.Name, secretOptions{file: files[i]}); err == nil {
-			err = client.CheckSecret(c.Name, c.Value, c.Env)
+			err = edit.CheckSecret(c.Name, c.Value, c.Env)
 		}
 		if err != nil {
 			return nil, err
@@ -80,7 +81,7 @@ func (a *app) readSecrets(o secretFlags) ([]client.Secret, error) {
 
 // readEnvFiles reads the variables in files as secrets; a later file wins. It refuses a variable
 // that is also in flags. If there are too many for one secret each, it packs them into a bundle.
-func readEnvFiles(files []string, flags []client.Secret) (out []client.Secret, err error) {
+func readEnvFiles(files []string, flags []edit.Secret) (out []edit.Secret, err error) {
 	values := map[string]string{}
 	for _, file := range files {
 		vars, err := readEnvFile(file)
@@ -88,10 +89,10 @@ func readEnvFiles(files []string, flags []client.Secret) (out []client.Secret, e
 			return nil, err
 		}
 		for _, v := range vars {
-			if err := client.CheckSecret(v.name, []byte(v.value), true); err != nil {
+			if err := edit.CheckSecret(v.name, []byte(v.value), true); err != nil {
 				return nil, err
 			}
-			if slices.ContainsFunc(flags, func(o client.Secret) bool { return o.Name == v.name }) {
+			if slices.ContainsFunc(flags, func(o edit.Secret) bool { return o.Name == v.name }) {
 				return nil, usererr.Errorf(api.ExitUsage, "secret %s is given twice: by a flag and by %s", v.name, file)
 			}
 			values[v.name] = v.value
@@ -99,13 +100,13 @@ func readEnvFiles(files []string, flags []client.Secret) (out []client.Secret, e
 	}
 	bundled := len(values) > 0 && len(flags)+len(values) > crdt.MaxSecrets
 	if bundled {
-		if out, err = client.BundleVariables(values); err != nil {
+		if out, err = ship.BundleVariables(values); err != nil {
 			return nil, err
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(values)) {
 		// An earlier value in a secret of its own would hide the new value in the bundle.
-		c := client.Secret{Name: name, Env: true, Remove: bundled}
+		c := edit.Secret{Name: name, Env: true, Remove: bundled}
 		if !bundled {
 			c.Value = []byte(values[name])
 		}

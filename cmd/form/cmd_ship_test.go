@@ -19,8 +19,10 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/store"
@@ -55,7 +57,7 @@ func TestServeUntilStored(t *testing.T) {
 			inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 			if tc.pack != somePack {
 				_, c, _ := h.app()
-				must(t, c.Change(context.Background(), api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }))
+				must(t, edit.Spec(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }))
 			}
 			if tc.holds {
 				n := crdt.Node{Holds: []string{somePack}}
@@ -67,7 +69,7 @@ func TestServeUntilStored(t *testing.T) {
 				limit = 50 * time.Millisecond
 			}
 			begun := time.Now()
-			err := c.ServeUntilStored(a.observed(t.Context()), cid.MustParse(somePack), inst, nil, limit)
+			err := await.ServeUntilStored(a.observed(t.Context()), c, cid.MustParse(somePack), inst, nil, limit)
 			if took := time.Since(begun); err != nil || took > 20*time.Second || tc.stays && took < limit {
 				t.Errorf("after %s: %v", took, err)
 			}
@@ -88,7 +90,7 @@ func TestServeUntilStoredAwaitsOneFencedReplica(t *testing.T) {
 	_, c, _ := h.app()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	must(t, c.ServeUntilStored(ctx, cid.MustParse(somePack), inst, nil, time.Hour))
+	must(t, await.ServeUntilStored(ctx, c, cid.MustParse(somePack), inst, nil, time.Hour))
 }
 
 // A request that times out must not count as a reply with no holders.
@@ -105,7 +107,7 @@ func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 		}
 	}
 	a, c, talk := h.app()
-	must(t, c.ServeUntilStored(a.observed(t.Context()), cid.MustParse(somePack), inst, nil, 750*time.Millisecond))
+	must(t, await.ServeUntilStored(a.observed(t.Context()), c, cid.MustParse(somePack), inst, nil, 750*time.Millisecond))
 	if want := "0 peers have the pack, but the target is 3"; !strings.Contains(talk.String(), want) {
 		t.Errorf("says %q, want %q", talk, want)
 	}
@@ -124,7 +126,7 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		done <- a.runShip(a.observed(ctx), id.String(), packer.Request{}, client.ShipRequest{}, waitReady)
+		done <- a.runShip(a.observed(ctx), id.String(), packer.Request{}, ship.Request{}, waitReady)
 	}()
 	select {
 	case <-talk.heard:

@@ -12,6 +12,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/sites/gather"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -27,7 +30,7 @@ func newSiteCommand(a *app) *cobra.Command {
 }
 
 func newSitePasswordSetCommand(a *app) *cobra.Command {
-	var r client.SitePassword
+	var r secrets.SitePassword
 	var file string
 	var except []string
 	c := &cobra.Command{
@@ -41,14 +44,14 @@ A later call changes the password, and keeps --user and --except-port unless you
 		Example: "  form site password set web\n  pwgen 20 1 | tee password.txt | form site password set web --user team",
 		Args:    argsBetween(1, 1, "one INSTANCE; the password comes on standard input"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			if r.Except, err = client.ParseExceptedPorts(except); err != nil {
+			if r.Except, err = secrets.ParseExceptedPorts(except); err != nil {
 				return err
 			}
 			if r.Password, err = a.readSitePassword(file); err != nil {
 				return err
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				done, err := c.SetSitePassword(cmd.Context(), i, r)
+				done, err := secrets.SetSitePassword(cmd.Context(), c, i, r)
 				if err != nil {
 					return err
 				}
@@ -91,17 +94,17 @@ func (a *app) readSitePassword(file string) (string, error) {
 	return strings.TrimRight(text, "\r\n"), nil
 }
 
-func (a *app) readSitePasswordSecret(file string) (client.Secret, error) {
+func (a *app) readSitePasswordSecret(file string) (edit.Secret, error) {
 	password, err := a.readSitePassword(file)
 	if err != nil {
-		return client.Secret{}, err
+		return edit.Secret{}, err
 	}
-	return client.SitePasswordSecret(password)
+	return ship.SitePasswordSecret(password)
 }
 
 // readServicePasswords reads the values of form up --site-password.
-func (a *app) readServicePasswords(values []string) (_ map[string]client.Secret, err error) {
-	secrets := map[string]client.Secret{}
+func (a *app) readServicePasswords(values []string) (_ map[string]edit.Secret, err error) {
+	secrets := map[string]edit.Secret{}
 	for _, value := range values {
 		service, file, _ := strings.Cut(value, "=")
 		if _, isRepeated := secrets[service]; isRepeated || file == "" {
@@ -119,7 +122,7 @@ func newSitePasswordRmCommand(a *app) *cobra.Command {
 		Use: "rm INSTANCE", Short: "open a site to everybody again", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := c.RemoveSitePassword(cmd.Context(), i); err != nil {
+				if err := secrets.RemoveSitePassword(cmd.Context(), c, i); err != nil {
 					return err
 				}
 				return a.answerChange(i, "its site needs no password")

@@ -19,7 +19,10 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -73,7 +76,7 @@ func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h cl
 	if err != nil {
 		return usererr.Errorf(api.ExitFailed, "ssh is not installed on this machine").Hint("install OpenSSH's client: apt install openssh-client")
 	}
-	if i, err = c.WithHostKeys(ctx, i); err != nil {
+	if i, err = guests.WithHostKeys(ctx, c, i); err != nil {
 		return err
 	}
 	list, err := client.ReachableReplicas(i, h)
@@ -98,7 +101,7 @@ func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h cl
 		return err
 	}
 	if stmt.KeyOf(key) != i.Owner { // a limited key; ssh would turn a refusal into its own exit code
-		if byExec, err := c.LogsInByExec(ctx, i); err != nil {
+		if byExec, err := admin.LogsInByExec(ctx, c, i); err != nil {
 			return err
 		} else if byExec {
 			h.Slot = r.Slot
@@ -156,7 +159,7 @@ func (a *app) logInByExec(ctx context.Context, c *client.Client, i api.Instance,
 	if err != nil {
 		return err
 	}
-	return exitWith(c.RunCommand(ctx, i, h, run))
+	return exitWith(guests.RunCommand(ctx, c, i, h, run))
 }
 
 // exitSSHError is ssh's exit code for its own errors.
@@ -231,7 +234,7 @@ func describeReplicaPack(ctx context.Context, c *client.Client, i api.Instance, 
 // findSSHPort returns the port for logins. A container image that exposes port 22 uses that port
 // itself.
 func findSSHPort(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
-	for n, s := range client.ServicesOf(i) {
+	for n, s := range appinfo.ServicesOf(i) {
 		if s.Name == i.Service {
 			return strconv.Itoa(guest.ServiceSSHPort(n)), nil
 		}

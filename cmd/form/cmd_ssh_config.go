@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -93,7 +94,7 @@ func (a *app) namedOrAllInstances(ctx context.Context, c *client.Client, names [
 		if err == nil && len(list) == 0 {
 			err = usererr.Errorf(api.ExitNotFound, "you have no instances").Hint("to create one: form ship")
 		}
-		return c.ListServices(ctx, list), err
+		return guests.ListServices(ctx, c, list), err
 	}
 	var list []api.Instance
 	for _, n := range names {
@@ -208,7 +209,7 @@ func (a *app) printHostKeys(ctx context.Context, args []string, name string) err
 		return usererr.Errorf(api.ExitUsage, "--host-keys-as takes one INSTANCE")
 	}
 	return a.withInstance(ctx, args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
-		i, err := c.WithHostKeys(ctx, i)
+		i, err := guests.WithHostKeys(ctx, c, i)
 		if err != nil {
 			return err
 		}

@@ -13,7 +13,11 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -59,17 +63,17 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	if err != nil {
 		return err
 	}
-	list, err := c.FindByRefOrPack(ctx, arg)
+	list, err := status.FindByRefOrPack(ctx, c, arg)
 	if err != nil {
 		return err
 	}
 	if o.watch {
-		if list, err = c.WaitForStatus(ctx, arg, list); err != nil {
+		if list, err = await.Status(ctx, c, arg, list); err != nil {
 			return err
 		}
 	}
 	for n, i := range list {
-		list[n] = c.WithGuestReasons(ctx, i)
+		list[n] = guests.WithReasons(ctx, c, i)
 	}
 	_, err = cid.Decode(arg)
 	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), a.askJobStatuses(ctx, c, list), err == nil); err != nil {
@@ -89,7 +93,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 // printStatus prints the status of instances. With --json, the result is always a list for a pack,
 // and an object for a named instance.
 func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupStatus, jobs map[string][]api.JobStatus, ofPack bool) error {
-	type status struct {
+	type report struct {
 		ID           string             `json:"id"`
 		Name         string             `json:"name"`
 		Pack         string             `json:"pack"`
@@ -104,13 +108,13 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		Simulated    bool               `json:"simulated,omitempty"`
 		Locked       bool               `json:"locked,omitempty"`
 	}
-	out := make([]status, 0, len(list))
+	out := make([]report, 0, len(list))
 	for _, i := range list {
 		var fake []int
-		for _, r := range client.FakeReplicas(i) {
+		for _, r := range status.FakeReplicas(i) {
 			fake = append(fake, r.Slot)
 		}
-		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
+		out = append(out, report{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
 	}
 	var v any = out
 	if !ofPack {
@@ -131,7 +135,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 			if len(list) > 1 {
 				fmt.Fprintf(w, "%s ", i.ID)
 			}
-			fmt.Fprintln(w, client.StatusText(i))
+			fmt.Fprintln(w, appinfo.StatusText(i))
 		}
 	})
 }
@@ -146,10 +150,10 @@ func (a *app) noteReasons(list []api.Instance) {
 		if i.Reason != "" && (i.Status != api.StatusFailure || !cli.IsTerminal(a.stdout)) {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
-		if hint := a.client.FailureHint(i); hint != "" {
+		if hint := status.FailureHint(a.client, i); hint != "" {
 			a.p.Note("hint: %s", hint)
 		}
-		for _, remark := range client.Remarks(i, a.nodeName) {
+		for _, remark := range status.Remarks(i, a.nodeName) {
 			a.p.Note("%s", remark)
 		}
 	}
@@ -162,7 +166,7 @@ func (a *app) noteRemedies(ctx context.Context, c *client.Client, list []api.Ins
 		return
 	}
 	for _, i := range list {
-		hints, err := c.StatusHints(ctx, i)
+		hints, err := status.Hints(ctx, c, i)
 		if err != nil {
 			a.p.Warn("%v", err)
 		}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -87,7 +87,7 @@ func TestStatusText(t *testing.T) {
 		{api.StatusPending, "fetching", "PENDING"}, {api.StatusSuccess, "short", "SUCCESS"},
 		{api.StatusFailure, "exec format error", "FAILURE { reason: exec format error }"}, {api.StatusFailure, "", "FAILURE { reason:  }"},
 	} {
-		if got := client.StatusText(api.Instance{Status: c.status, Reason: c.reason}); got != c.want {
+		if got := appinfo.StatusText(api.Instance{Status: c.status, Reason: c.reason}); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
 	}

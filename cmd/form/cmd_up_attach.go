@@ -8,9 +8,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -72,10 +74,10 @@ func (a *app) followReplica(ctx context.Context, c *client.Client, s deploy.Runn
 		if err != nil {
 			return err
 		}
-		shared, slot = client.AsService(i, s.ListCopies()[slot]), 0
+		shared, slot = appinfo.AsService(i, s.ListCopies()[slot]), 0
 	}
-	return c.FollowLog(ctx, s.ID, slot, attachLines, func(l api.LogLine) error {
-		l, ok := client.FilterServiceLog(shared, l)
+	return logs.Follow(ctx, c, s.ID, slot, attachLines, func(l api.LogLine) error {
+		l, ok := logs.FilterService(shared, l)
 		if !ok {
 			return nil
 		}

@@ -9,8 +9,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -23,16 +25,16 @@ func (h *composeHome) shipWritableCopy() {
 	_, c, _ := h.app()
 	ctx := h.t.Context()
 	must(h.t, c.WithStore(ctx, func(s *store.Store) error {
-		p := c.Packer(s)
+		p := tasks.NewPacker(c, s)
 		img := imagetest.Must(p.PullImage(ctx, "app:1", image.PullMissing))
 		img = imagetest.Must(p.AddFiles(ctx, img, []image.File{{Source: "src", Target: "/.compose/1"}}))
 		cfg, _, err := img.RunConfig()
 		must(h.t, err)
 		cfg.VCPU, cfg.MemoryBytes, cfg.DiskBytes = 1, 1<<30, 5<<30
 		cfg.Project, cfg.Mounts = "shop", []storerun.Mount{{Kind: storerun.MountCopy, Path: "/src", Source: "/.compose/1"}}
-		r := client.ShipRequest{Pack: imagetest.Must(p.PutImage(ctx, "shop-web", img, cfg))}
-		r.Replicas, r.Env.Set = 1, map[string]string{deploy.ProjectVariable: "shop", client.ServiceVariable: "web", "FORM_KEEP_DISK": "1"}
-		_, err = c.Ship(ctx, r)
+		r := ship.Request{Pack: imagetest.Must(p.PutImage(ctx, "shop-web", img, cfg))}
+		r.Replicas, r.Env.Set = 1, map[string]string{deploy.ProjectVariable: "shop", appinfo.ServiceVariable: "web", "FORM_KEEP_DISK": "1"}
+		_, err = ship.Run(ctx, c, r)
 		return err
 	}))
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/checkout"
-	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
@@ -27,7 +27,7 @@ func (h *composeHome) expectNotes(want string) {
 	h.t.Helper()
 	_, c, _ := h.app()
 	must(h.t, c.WithStore(h.t.Context(), func(s *store.Store) error {
-		root, layers, err := client.FetchLayers(h.t.Context(), c, s, h.service("web").Pack)
+		root, layers, err := ship.FetchLayers(h.t.Context(), c, s, h.service("web").Pack)
 		must(h.t, err)
 		n, err := checkout.Shipped{Layers: layers, Path: root.Run.Data.Seeds[0].Source}.ReadNotes(h.t.Context())
 		if got := fmt.Sprintf("%s %s", n.Uploads, n.Removed); got != want {

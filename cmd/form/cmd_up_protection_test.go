@@ -17,7 +17,12 @@ import (
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
@@ -54,9 +59,9 @@ func newPrivateSite(t *testing.T) *privateSite {
 	h.expect("up -d --site-password proxy=pw", 0, "app created, proxy created")
 	h.password = h.valueOf("proxy", sitepass.SecretName)
 	h.change("proxy", func(c *client.Client, i api.Instance) error {
-		_, err := client.SignSchedule(t.Context(), c, i, client.ScheduleRequest{Place: place.Address{To: "nightly"}}.ApplyTo(backup.Schedule{}))
+		_, err := backups.SignSchedule(t.Context(), c, i, backups.ScheduleRequest{Place: place.Address{To: "nightly"}}.ApplyTo(backup.Schedule{}))
 		must(t, err)
-		return c.Change(t.Context(), i, func(s *crdt.Spec) {
+		return edit.Spec(t.Context(), c, i, func(s *crdt.Spec) {
 			s.Domains, s.Jobs = append(s.Domains, "added.test"), map[string]crdt.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}}
 			s.Labels[plan.JobsLabel] = plan.JobsRun
 		})
@@ -115,7 +120,7 @@ func TestEverythingFollowsAServiceIntoAndOutOfAVM(t *testing.T) {
 func TestEverythingFollowsARenamedService(t *testing.T) {
 	h := newPrivateSite(t)
 	h.change("proxy", func(c *client.Client, i api.Instance) error {
-		_, err := c.SetSecret(t.Context(), i, "TOKEN", []byte(hunter), nil)
+		_, err := secrets.Set(t.Context(), c, i, "TOKEN", []byte(hunter), nil)
 		return err
 	})
 	h.setServices(appService, joinedProxy)
@@ -199,7 +204,7 @@ func TestALimitedKeyCannotLeaveAPasswordBehind(t *testing.T) {
 
 func (h *privateSite) edit(service string, mutate func(*crdt.Spec)) {
 	h.t.Helper()
-	h.change(service, func(c *client.Client, i api.Instance) error { return c.Change(h.t.Context(), i, mutate) })
+	h.change(service, func(c *client.Client, i api.Instance) error { return edit.Spec(h.t.Context(), c, i, mutate) })
 }
 
 func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
@@ -285,9 +290,9 @@ func TestAFurtherServiceGetsTheProtectionOfItsProject(t *testing.T) {
 		t.Errorf("tool has the hosts %v", got)
 	}
 
-	id := h.addInstance(crdt.Spec{Name: "vault-old", Expose: []string{"80/tcp"}, Grant: custody.NewGrant(1, true), Env: map[string]string{client.ProjectVariable: "vault", client.ServiceVariable: "old"}})
+	id := h.addInstance(crdt.Spec{Name: "vault-old", Expose: []string{"80/tcp"}, Grant: custody.NewGrant(1, true), Env: map[string]string{appinfo.ProjectVariable: "vault", appinfo.ServiceVariable: "old"}})
 	h.change("web", func(c *client.Client, _ api.Instance) error {
-		_, err := c.Delete(t.Context(), api.Instance{ID: id})
+		_, err := lifecycle.Delete(t.Context(), c, api.Instance{ID: id})
 		return err
 	})
 	a, _, _ := h.app()

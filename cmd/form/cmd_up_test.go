@@ -20,14 +20,16 @@ import (
 	"testing"
 	"time"
 
-	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -202,7 +204,7 @@ func TestDownKeepsWhatTheFileWouldNotBringBack(t *testing.T) {
 		"shop-api":  func(s *crdt.Spec) { s.Domains = []string{"web.test/api port=80"} },
 		"shop-cron": func(s *crdt.Spec) { s.Jobs = map[string]crdt.Job{"dump": {Cron: "@daily", Command: []string{"/app"}}} },
 	} {
-		must(t, a.withWholeInstance(t.Context(), name, func(c *client.Client, i api.Instance) error { return c.Change(t.Context(), i, add) }))
+		must(t, a.withWholeInstance(t.Context(), name, func(c *client.Client, i api.Instance) error { return edit.Spec(t.Context(), c, i, add) }))
 	}
 	h.expect("down", 0, "admin stopped, api stopped, cron stopped, web deleted", "keeps its site's password", "keeps the domain web.test/api", "keeps the job dump")
 	h.expect("up -d", 0, "admin started, api started, cron started, web created")
@@ -236,8 +238,8 @@ func TestUpGivesASiteItsPasswordBeforeItsFirstStart(t *testing.T) {
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
 	h.addInstance(crdt.Spec{Name: "shop-web"})
-	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{deploy.ProjectVariable: "shop", client.ServiceVariable: "db"}})
-	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{deploy.ProjectVariable: "shop-a", client.ServiceVariable: "b"}})
+	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{deploy.ProjectVariable: "shop", appinfo.ServiceVariable: "db"}})
+	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{deploy.ProjectVariable: "shop-a", appinfo.ServiceVariable: "b"}})
 	for _, name := range []string{"web", "clone", "a-b"} {
 		h.setServices(dbService, name+": {image: app:1}")
 		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")
@@ -434,7 +436,7 @@ func TestOldPlanDeletesNoData(t *testing.T) {
 	must(t, err)
 	h.setServices(dbService)
 	h.expect("up -d", 0, "db updated")
-	if err := down.Apply(t.Context()); !errors.Is(err, client.ErrStalePlan) || h.service("db").ID == "" {
+	if err := down.Apply(t.Context()); !errors.Is(err, edit.ErrStalePlan) || h.service("db").ID == "" {
 		t.Errorf("applying %v after db got a volume: %v", down.Changes, err)
 	}
 }
@@ -466,7 +468,7 @@ func TestUpGivesTheRemedyForTheQuota(t *testing.T) {
 	h.setServices(dbService)
 	h.states.Store("shop-db", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "replica 0 is over its owner's quota: 1 CPU allowed"})
 	code, _, talk := h.form("up", "-d", "--timeout", "1m")
-	if code != api.ExitFailed || !strings.Contains(talk, client.QuotaRemedy.String()) || strings.Contains(talk, "manage stop") {
+	if code != api.ExitFailed || !strings.Contains(talk, edit.QuotaRemedy.String()) || strings.Contains(talk, "manage stop") {
 		t.Errorf("exit %d: %s", code, talk)
 	}
 }

@@ -7,7 +7,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -28,14 +31,14 @@ after --timeout.`,
 			ctx := cmd.Context()
 			return a.withWholeInstance(ctx, args[0], func(c *client.Client, i api.Instance) (err error) {
 				if goal == "stopped" {
-					err = c.AwaitStopped(ctx, i)
+					err = await.Stopped(ctx, c, i)
 				} else {
-					err = c.AwaitReady(ctx, i, goal == waitAll)
+					err = await.Running(ctx, c, i, goal == waitAll)
 				}
 				if err == nil {
 					service := i.Service
 					i, err = c.API().Instance(ctx, i.ID)
-					i = c.DescribeService(ctx, client.AsService(i, service))
+					i = guests.DescribeService(ctx, c, appinfo.AsService(i, service))
 				}
 				if err != nil {
 					return err
@@ -44,7 +47,7 @@ after --timeout.`,
 					if goal == "stopped" {
 						fmt.Fprintf(w, "%s: stopped\n", i.Name)
 					} else {
-						fmt.Fprintf(w, "%s: %s, %s ready\n", i.Name, i.Status, client.ReadinessText(i))
+						fmt.Fprintf(w, "%s: %s, %s ready\n", i.Name, i.Status, appinfo.ReadinessText(i))
 					}
 				})
 			})

@@ -11,8 +11,10 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
@@ -92,7 +94,7 @@ type syncOptions struct {
 // runKeySync is form secret sync for a confidential instance.
 func (a *app) runKeySync(ctx context.Context, c *client.Client, i api.Instance, o syncOptions) error {
 	if o.acceptDisk {
-		slots, err := client.SlotsRefusingDisks(i, o.replica)
+		slots, err := keyholder.SlotsRefusingDisks(i, o.replica)
 		if err != nil {
 			return err
 		}
@@ -104,14 +106,14 @@ func (a *app) runKeySync(ctx context.Context, c *client.Client, i api.Instance, 
 		if yes, err := a.confirm(ctx, "Accept that disk?", "Accept", "Keep waiting", o.yes); err != nil || !yes {
 			return err
 		}
-		if err := c.AcceptDisks(ctx, i, slots); err != nil {
+		if err := keyholder.AcceptDisks(ctx, c, i, slots); err != nil {
 			return err
 		}
 		if i.Desired.Phase == string(crdt.PhaseStopped) {
 			return a.answerChange(i, "its next start accepts the disk")
 		}
 	}
-	keys, err := c.SyncKey(ctx, i)
+	keys, err := await.SyncKey(ctx, c, i)
 	if err != nil {
 		return err
 	}

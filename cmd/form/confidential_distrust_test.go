@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -173,11 +174,11 @@ func TestTheOwnerAnswersOnlyAfterMostVoters(t *testing.T) {
 	defer c.Close()
 	i, err := c.FindWhole(ctx, client.Ref{Name: "db", Slot: -1})
 	must(t, err)
-	keys, err := c.SyncKey(progress.WithObserver(ctx, func(e progress.Event) {
+	keys, err := await.SyncKey(progress.WithObserver(ctx, func(e progress.Event) {
 		if strings.Contains(e.Text, "only 1 of the 3 voters") {
 			cancel()
 		}
-	}), i)
+	}), c, i)
 	var u *custody.Unlocked
 	must(t, h.change(func() { u, _ = h.replicas[id].guest.Unlocked() }))
 	if !errors.Is(err, context.Canceled) || u != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/testing/browsertest"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -157,7 +158,7 @@ func (r dataRig) checkpoints(t *testing.T, b consoleTab) {
 	b.See(left[0].Name)
 }
 
-func (r dataRig) listBackups(t *testing.T) (list []client.ListedBackup) {
+func (r dataRig) listBackups(t *testing.T) (list []backups.Listed) {
 	must(t, json.Unmarshal([]byte(r.me.must("manage", "backups", "ls", "shop", "--json")), &list))
 	return list
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -144,7 +144,7 @@ func (s *releasedSwarm) tryRecords(u user, name string, holder *member) {
 func (u user) awaitReleases(name string, want int) {
 	u.f.t.Helper()
 	u.f.eventually(releasedPatience, "the releases of "+name, func() error {
-		var list []client.ReleaseRecord
+		var list []edit.ReleaseRecord
 		must(u.f.t, json.Unmarshal([]byte(u.must("releases", name, "--json")), &list))
 		if len(list) != want {
 			return fmt.Errorf("want %d, got %+v", want, list)

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/textfile"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -67,7 +67,7 @@ func parseEnvFile(text string) ([]envVar, error) {
 		if !ok {
 			return nil, fmt.Errorf("%d: the line has no =", n+1)
 		}
-		if !client.VariableName.MatchString(name) {
+		if !edit.VariableName.MatchString(name) {
 			return nil, fmt.Errorf("%d: invalid variable name before =; use letters, digits and _, and do not start with a digit", n+1)
 		}
 		if trimmed := strings.TrimSpace(value); !strings.HasPrefix(trimmed, "#") { // A=#x is a value, and A= #x a comment

@@ -8,8 +8,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/owner/ship"
 )
 
 func TestEnvFiles(t *testing.T) {
@@ -74,7 +75,7 @@ func FuzzParseEnvFile(f *testing.F) {
 		}
 		seen := map[string]bool{}
 		for _, v := range vars {
-			if seen[v.name] || !client.VariableName.MatchString(v.name) || !strings.Contains(text, v.value) {
+			if seen[v.name] || !edit.VariableName.MatchString(v.name) || !strings.Contains(text, v.value) {
 				t.Errorf("%q gives %q=%q", text, v.name, v.value)
 			}
 			seen[v.name] = true
@@ -112,7 +113,7 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 
 func TestBadVariablesAreRefusedWithoutTheirValues(t *testing.T) {
 	for name, value := range map[string]string{"two words": hunter, "ZERO": hunter + "\x00", "HUGE": strings.Repeat(hunter, 1<<17)} {
-		_, err := client.BundleVariables(map[string]string{name: value})
+		_, err := ship.BundleVariables(map[string]string{name: value})
 		if err == nil || !strings.Contains(err.Error(), name) || strings.Contains(err.Error(), hunter) {
 			t.Errorf("%s: %.200v", name, err)
 		}

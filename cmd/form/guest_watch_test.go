@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/p2p"
 )
@@ -63,7 +64,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	defer local.Close()
 	ended := make(chan error, 1)
 	go func() {
-		ended <- a.forwardConn(t.Context(), c, id, client.Ref{Name: "db", Slot: -1}, 5432, local, c.WatchGuests(t.Context(), id, guestPollInterval))
+		ended <- a.forwardConn(t.Context(), c, id, client.Ref{Name: "db", Slot: -1}, 5432, local, guests.NewWatch(t.Context(), c, id, guestPollInterval))
 	}()
 	if _, err := user.Write([]byte("SELECT 1")); err != nil {
 		t.Fatal(err)
@@ -78,7 +79,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	if _, err := user.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client's read returned %v, want a connection reset", err)
 	}
-	if err := <-ended; !errors.Is(err, client.ErrRestarted) {
+	if err := <-ended; !errors.Is(err, guests.ErrRestarted) {
 		t.Errorf("the forward ended with %v, want errRestarted", err)
 	}
 }

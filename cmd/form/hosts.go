@@ -13,7 +13,9 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/kit"
+	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -59,7 +61,7 @@ func (a *app) pinKitHosts(ctx context.Context) error {
 		return err
 	}
 	err = a.withSwarm(ctx, func(c *client.Client) (err error) {
-		k.On, err = c.PinHosts(ctx, k.On)
+		k.On, err = hosting.Pin(ctx, c, k.On)
 		return err
 	})
 	if err != nil {
@@ -86,7 +88,7 @@ func (a *app) hostsText(i api.Instance) string {
 	return strings.Join(names, ", ")
 }
 
-func writeReaders(w io.Writer, title string, readers []client.Reader) {
+func writeReaders(w io.Writer, title string, readers []readers.Reader) {
 	var rows [][]string
 	for _, r := range readers {
 		key, why := "", r.Why

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -120,7 +120,7 @@ func TestImagesAreKeptFromOlderNodes(t *testing.T) {
 	var spec crdt.Spec
 	var root store.Root
 	for _, root.Run.Image = range []string{"node:22", ""} {
-		client.SetSpecPack(&spec, cid.MustParse(somePack), &root)
+		edit.SetSpecPack(&spec, cid.MustParse(somePack), &root)
 		if _, required := spec.Labels[plan.ImagesLabel]; required != (root.Run.Image != "") {
 			t.Errorf("with the image %q the instance requires the labels %v; want the images label only for an image", root.Run.Image, spec.Labels)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -39,7 +40,7 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 		a, c, talk := h.app()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err := c.PushPack(a.observed(ctx), cid.MustParse(somePack))
+		err := packs.PushPack(a.observed(ctx), c, cid.MustParse(somePack))
 		return talk.String(), err
 	}
 

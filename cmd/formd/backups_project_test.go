@@ -10,8 +10,15 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/projectbackup"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
@@ -22,18 +29,18 @@ import (
 func (r *dataRig) shipService(name string, replicas int, needs ...string) api.Instance {
 	r.t.Helper()
 	pack := r.packWith(map[string]string{"db": "/data"}[name])
-	env := verbs.Edits{Set: map[string]string{verbs.ProjectVariable: "blog", verbs.ServiceVariable: name}}
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: pack, Name: "blog-" + name, Settings: verbs.Settings{Replicas: replicas, Env: env, Needs: needs}})
+	env := verbs.Edits{Set: map[string]string{appinfo.ProjectVariable: "blog", appinfo.ServiceVariable: name}}
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: pack, Name: "blog-" + name, Settings: ship.Settings{Replicas: replicas, Env: env, Needs: needs}})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: pack.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: pack.String()}))
 	return r.instance("blog-" + name)
 }
 
 // addPolicy gives an instance a password, a domain and a job.
 func (r *dataRig) addPolicy(i api.Instance) {
-	_, err := r.c.SetSitePassword(r.ctx, i, verbs.SitePassword{Password: "tulip-field-42"})
+	_, err := secrets.SetSitePassword(r.ctx, r.c, i, secrets.SitePassword{Password: "tulip-field-42"})
 	r.must(err)
-	r.must(r.c.Change(r.ctx, i, func(s *crdt.Spec) {
+	r.must(edit.Spec(r.ctx, r.c, i, func(s *crdt.Spec) {
 		s.Domains = []string{"old.test port=80"}
 		jobspec.Replace(s, map[string]crdt.Job{"tidy": {Cron: "@daily", Command: []string{"true"}}})
 	}))
@@ -45,7 +52,7 @@ func (r *dataRig) hasPolicy(name string) {
 	i := r.instance(name)
 	au, err := r.c.LoadAuthor(r.ctx)
 	r.must(err)
-	schedule, err := r.c.LoadSchedule(r.ctx, i)
+	schedule, err := backups.LoadSchedule(r.ctx, r.c, i)
 	r.must(err)
 	s, _ := verbs.FindSpec(au, i.ID)
 	hasPassword := slices.ContainsFunc(au.Secrets(i.ID), func(s crdt.Secret) bool { return s.Name == sitepass.SecretName })
@@ -54,30 +61,30 @@ func (r *dataRig) hasPolicy(name string) {
 	}
 }
 
-var nightly = verbs.ScheduleRequest{Place: place.Address{To: "nightly"}}
+var nightly = backups.ScheduleRequest{Place: place.Address{To: "nightly"}}
 
 func TestBackupProtectsTheInstanceThatTookItsName(t *testing.T) {
 	t.Parallel()
 	nas := t.TempDir()
 	r := newBackupRig(t, "--backup-dir", nas)
 	r.addPolicy(r.instance("db"))
-	_, err := r.c.SetBackups(r.ctx, r.instance("db"), nightly)
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), nightly)
 	r.must(err)
 	r.write("db", 7)
 	good, withoutPassword := r.backUpNow(), r.backUp(true)
-	r.must(r.c.Update(r.ctx, r.instance("db"), verbs.Settings{On: hostsOf(r.procs...)}))
+	r.must(ship.Update(r.ctx, r.c, r.instance("db"), ship.Settings{On: hostsOf(r.procs...)}))
 	withHosts := r.backUp(false)
 
 	r.newNetwork("--backup-dir", nas)
 	r.pack = r.packWith("/data")
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	for why, file := range map[string][]byte{"had a password": withoutPassword, "only for the hosts": withHosts} {
-		if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), why) {
+		if _, err := r.restore(r.ctx, file, restore.Target{}); err == nil || !strings.Contains(err.Error(), why) {
 			t.Errorf("want a refusal with %q: %v", why, err)
 		}
 	}
 	r.hasRows("db", 5)
-	_, err = r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: nightly.Place, Keep: series.Keep{Last: 1}})
+	_, err = backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: nightly.Place, Keep: series.Keep{Last: 1}})
 	r.must(err)
 	r.backUpNow()
 	if b, err := r.listBackups().Newest(""); err == nil && b.ID != good {
@@ -87,7 +94,7 @@ func TestBackupProtectsTheInstanceThatTookItsName(t *testing.T) {
 	r.hasRows("db", 7)
 	r.hasPolicy("db")
 
-	r.must(r.c.RemoveSitePassword(r.ctx, r.instance("db")))
+	r.must(secrets.RemoveSitePassword(r.ctx, r.c, r.instance("db")))
 	r.must(r.restoreScheduled(r.listBackups(), ""))
 	if r.hasRows("db", 7); r.instance("db").Spec.Labels[sitepass.Label] != "" {
 		t.Error("the instance's own backup has brought its password back")
@@ -108,13 +115,13 @@ func TestProjectReturnsInANewNetwork(t *testing.T) {
 	r.shipService("api", 2, "blog-app")
 	r.must(projectbackup.Extend(r.ctx, r.c, "blog"))
 	for _, name := range []string{"blog-db", "blog-app", "blog-api"} {
-		_, err := r.c.BackUpNow(r.ctx, r.instance(name), -1, false)
+		_, err := backups.RunNow(r.ctx, r.c, r.instance(name), -1, false)
 		r.must(err)
 	}
 
 	r.newNetwork("--backup-dir", nas)
 	restore := func(ctx context.Context) ([]projectbackup.Outcome, error) {
-		l, err := verbs.ListBackupsIn(ctx, place.Address{To: filepath.Join(nas, "nightly")}, r.key)
+		l, err := backups.ListIn(ctx, place.Address{To: filepath.Join(nas, "nightly")}, r.key)
 		r.must(err)
 		defer l.Close()
 		p, err := projectbackup.PlanRestore(ctx, r.c, projectbackup.RestoreRequest{Project: "blog", From: l})

@@ -22,7 +22,14 @@ import (
 	"github.com/formthefog/formation/internal/backups/s3test"
 	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/internal/node/backupjobs"
+	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
@@ -46,14 +53,14 @@ func newBackupRig(t *testing.T, args ...string) *dataRig {
 	r.cfg.Key = func() (ed25519.PrivateKey, error) { return r.key, nil }
 	r.newNetwork(args...)
 	r.pack = r.packWith("/data")
-	r.shipWithRows(verbs.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: crdt.ReplicateOff}, Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}},
-		verbs.Secret{Name: "PASSWORD", Value: []byte("tulip"), Env: true})
+	r.shipWithRows(ship.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: crdt.ReplicateOff}, Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}},
+		edit.Secret{Name: "PASSWORD", Value: []byte("tulip"), Env: true})
 	return r
 }
 
 func (r *dataRig) awaitBackup() {
 	testwait.UntilNil(r.t, time.Minute, "the node to make a backup by itself", func() error {
-		if list := r.c.BackupStatuses(r.ctx, r.instance("db")); len(list) != 1 || list[0].Last == "" || list[0].Running || list[0].Lacks != "" {
+		if list := backups.Statuses(r.ctx, r.c, r.instance("db")); len(list) != 1 || list[0].Last == "" || list[0].Running || list[0].Lacks != "" {
 			return fmt.Errorf("%+v", list)
 		}
 		return nil
@@ -62,19 +69,19 @@ func (r *dataRig) awaitBackup() {
 
 func (r *dataRig) backUpNow() string {
 	r.t.Helper()
-	made, err := r.c.BackUpNow(r.ctx, r.instance("db"), -1, false)
+	made, err := backups.RunNow(r.ctx, r.c, r.instance("db"), -1, false)
 	r.must(err)
 	return made[0].Requested
 }
 
-func (r *dataRig) listBackups() *verbs.BackupList {
-	l, err := r.c.ListBackupsOf(r.ctx, r.instance("db"), stmt.Key{})
+func (r *dataRig) listBackups() *backups.List {
+	l, err := backups.ListOf(r.ctx, r.c, r.instance("db"), stmt.Key{})
 	r.must(err)
 	r.t.Cleanup(l.Close)
 	return l
 }
 
-func (r *dataRig) restoreScheduled(l *verbs.BackupList, id string) error {
+func (r *dataRig) restoreScheduled(l *backups.List, id string) error {
 	b, err := l.Newest(id)
 	r.must(err)
 	d, err := l.Download(r.ctx, b, r.cfg.Store)
@@ -82,9 +89,9 @@ func (r *dataRig) restoreScheduled(l *verbs.BackupList, id string) error {
 		return err
 	}
 	defer d.Close()
-	p, err := r.c.PlanScheduledRestore(r.ctx, d, verbs.RestoreTarget{})
+	p, err := restore.PlanScheduled(r.ctx, r.c, d, restore.Target{})
 	if err == nil {
-		_, err = r.c.ApplyRestore(r.ctx, p)
+		_, err = restore.Apply(r.ctx, r.c, p)
 	}
 	return err
 }
@@ -96,14 +103,14 @@ func TestScheduledBackupInS3RestoresInANewNetwork(t *testing.T) {
 	r.edit("db", "first")
 	wrong := bucket
 	wrong.SecretKey = "wrong"
-	if _, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: wrong}); err == nil || r.instance("db").Spec.Backups != (api.BackupSchedule{}) {
+	if _, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: wrong}); err == nil || r.instance("db").Spec.Backups != (api.BackupSchedule{}) {
 		t.Fatalf("wrong credentials give %v", err)
 	}
-	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: bucket})
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: bucket})
 	r.must(err)
 	r.awaitBackup()
 
-	r.must(r.c.Stop(r.ctx, r.instance("db")))
+	r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
 	r.waitForCode("db", codes.Stopped)
 	r.write("db", 7)
 	r.edit("db", "second")
@@ -111,7 +118,7 @@ func TestScheduledBackupInS3RestoresInANewNetwork(t *testing.T) {
 	r.remove("db")
 
 	r.newNetwork()
-	l, err := verbs.ListBackupsIn(r.ctx, bucket, r.key, "")
+	l, err := backups.ListIn(r.ctx, bucket, r.key, "")
 	r.must(err)
 	defer l.Close()
 	if len(l.Backups) != 2 || l.Backups[1].StoredBytes > 4<<10 {
@@ -121,7 +128,7 @@ func TestScheduledBackupInS3RestoresInANewNetwork(t *testing.T) {
 	r.hasRows("db", 7)
 	r.runs("db", r.pack, "second")
 	i := r.instance("db")
-	secrets, err := r.c.Secrets(r.ctx, i)
+	secrets, err := secrets.List(r.ctx, r.c, i)
 	if err != nil || len(secrets) != 2 || secrets[0].Name != "PASSWORD" || !secrets[0].Env || i.Spec.Env["MODE"] != "live" || len(i.Spec.HeldFor) > 0 || i.Spec.Backups == (api.BackupSchedule{}) {
 		t.Errorf("the new instance has %+v and the secrets %+v, %v", i.Spec, secrets, err)
 	}
@@ -130,7 +137,7 @@ func TestScheduledBackupInS3RestoresInANewNetwork(t *testing.T) {
 	r.runs("db", r.pack, "first")
 
 	// This node's operator has not allowed loopback.
-	if _, err := r.c.SetBackups(r.ctx, i, verbs.ScheduleRequest{Place: bucket}); verbs.ExitCode(err) != api.ExitNotAllowed {
+	if _, err := backups.SetSchedule(r.ctx, r.c, i, backups.ScheduleRequest{Place: bucket}); verbs.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a server on the node's loopback gives %v", err)
 	}
 }
@@ -140,7 +147,7 @@ func TestScheduledBackupsInAFolder(t *testing.T) {
 	folder := filepath.Join(t.TempDir(), "nas")
 	r := newBackupRig(t, "--backup-dir", folder)
 	set := func(to string) error {
-		_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: to}, Keep: series.Keep{Last: 2}})
+		_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: to}, Keep: series.Keep{Last: 2}})
 		return err
 	}
 	if outside, unmounted := set(t.TempDir()), set("nightly"); verbs.ExitCode(outside) != api.ExitNotAllowed || unmounted == nil {
@@ -159,7 +166,7 @@ func TestScheduledBackupsInAFolder(t *testing.T) {
 	if err != nil || len(checked) != 2 || checked[0].ID != six || checked[0].Problem+checked[1].Problem != "" || checked[1].Node != r.procs[0].key {
 		t.Fatalf("want the last two backups, intact: %+v, %v", checked, err)
 	}
-	m, err := verbs.CheckBackup(bytes.NewReader(r.backUp(false)), "the file", r.key)
+	m, err := restore.CheckBackup(bytes.NewReader(r.backUp(false)), "the file", r.key)
 	if r.must(err); !slices.Equal(m.Settings.SecretNames, []string{"$PASSWORD"}) || len(m.Secrets) != 1 {
 		t.Errorf("a backup file has the secrets %v", m.Settings.SecretNames)
 	}
@@ -183,20 +190,20 @@ func TestScheduledBackupsInAFolder(t *testing.T) {
 	r.runs("db", next, "")
 
 	r.must(os.Rename(folder, folder+"-unmounted"))
-	_, err = r.c.BackUpNow(r.ctx, r.instance("db"), -1, false)
+	_, err = backups.RunNow(r.ctx, r.c, r.instance("db"), -1, false)
 	recorded := false
 	r.must(r.procs[0].local.History(r.ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
 		recorded = recorded || e.Kind == backupjobs.KindFailed && e.Name == "db"
 		return nil
 	}))
-	if status := r.c.BackupStatuses(r.ctx, r.instance("db")); err == nil || !strings.Contains(status[0].Failure, folder) || !recorded || r.procs[0].metrics()["formd_backups_failing"] != 1 {
+	if status := backups.Statuses(r.ctx, r.c, r.instance("db")); err == nil || !strings.Contains(status[0].Failure, folder) || !recorded || r.procs[0].metrics()["formd_backups_failing"] != 1 {
 		t.Errorf("a failed backup gives %v and %+v; its event is recorded: %v", err, status, recorded)
 	}
 	r.must(os.Rename(folder+"-unmounted", folder))
-	_, err = r.c.EndBackups(r.ctx, r.instance("db"))
+	_, err = backups.EndSchedule(r.ctx, r.c, r.instance("db"))
 	r.must(err)
 	testwait.Until(t, time.Minute, "the schedule to end", func() bool { return r.procs[0].metrics()["formd_backups_scheduled"] == 0 })
-	if l, err = verbs.ListBackupsIn(r.ctx, place.Address{To: filepath.Join(folder, "nightly")}, r.key, ""); err != nil || len(l.Backups) != 1 {
+	if l, err = backups.ListIn(r.ctx, place.Address{To: filepath.Join(folder, "nightly")}, r.key, ""); err != nil || len(l.Backups) != 1 {
 		t.Errorf("after the end of the schedule, the folder has %+v, %v", l, err)
 	}
 }
@@ -206,13 +213,13 @@ func TestNewestBackupMayBeInTheFolderOfAFormerNode(t *testing.T) {
 	first := r.awaitHolder(nil, 1)
 	second := r.otherThan(first)
 	moveTo := func(p *proc) {
-		_, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: p.key.String(), Wait: true})
+		_, err := move.Run(r.ctx, r.c, move.Request{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: p.key.String(), Wait: true})
 		r.must(err)
 		r.awaitHolder(r.otherThan(p), 1)
 		r.awaitBackup()
 	}
 	r.addRow("first node")
-	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}})
 	r.must(err)
 	r.awaitBackup()
 	moveTo(second)
@@ -243,14 +250,14 @@ func TestBackupsStayReadableAfterAMoveToANodeWithoutFolders(t *testing.T) {
 	second := r.otherThan(r.awaitHolder(nil, 1))
 	r.use(r.otherThan(second))
 	r.addRow("first node")
-	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}})
 	r.must(err)
 	r.awaitBackup()
 	second.kill()
 	second.args = append(second.args, "--backup-dir", "off")
 	second.start()
 	r.awaitHolder(second, 1)
-	_, err = r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: second.key.String(), Wait: true})
+	_, err = move.Run(r.ctx, r.c, move.Request{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: second.key.String(), Wait: true})
 	r.must(err)
 	r.runOnDisk("write", "volumes", "0", "a mistake")
 	r.must(r.restoreScheduled(r.listBackups(), ""))
@@ -264,7 +271,7 @@ func TestNextNodeContinuesTheBackups(t *testing.T) {
 	r.use(second)
 	r.awaitHolder(nil, 1)
 	r.addRow("first node")
-	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "shared"}})
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "shared"}})
 	r.must(err)
 	r.awaitBackup()
 

@@ -5,7 +5,12 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -16,13 +21,13 @@ func TestTheDataOfADeletedInstanceComesFromItsLastHolder(t *testing.T) {
 	r.awaitHolder(nil, 1)
 	r.addRow("first node")
 	i := r.instance("db")
-	r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, "kept", false))
-	moved, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: i, Replica: db, Wait: true})
+	r.must(checkpoints.Create(r.ctx, r.c, i, i.Replicas, "kept", false))
+	moved, err := move.Run(r.ctx, r.c, move.Request{Instance: i, Replica: db, Wait: true})
 	r.must(err)
 	r.awaitHolder(r.procOf(moved.From), 1)
 	r.addRow("second node")
 	testwait.Until(t, time.Minute, "each disk and the checkpoint to be listed once, on the holder", func() bool {
-		survey, err := r.c.Disks(r.ctx, r.instance("db"))
+		survey, err := rollback.Disks(r.ctx, r.c, r.instance("db"))
 		r.must(err)
 		states := ""
 		for _, d := range survey.Disks {
@@ -34,7 +39,7 @@ func TestTheDataOfADeletedInstanceComesFromItsLastHolder(t *testing.T) {
 	})
 
 	r.remove("db")
-	restored, err := r.c.RestoreDeleted(r.ctx, db, verbs.RestoreTarget{Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}}, Replicate: syncCopies})
+	restored, err := restore.Deleted(r.ctx, r.c, db, restore.Target{Secrets: []edit.Secret{{Name: "PASSWORD", Value: []byte("x")}}, Replicate: syncCopies})
 	r.must(err)
 	if got := r.runOnDisk("read", "volumes", "0", "11"); restored.Node != moved.To || !strings.HasPrefix(r.rows, got) {
 		t.Errorf("restored %q on %s, want the volumes on %s", got, restored.Node, moved.To)
@@ -43,13 +48,13 @@ func TestTheDataOfADeletedInstanceComesFromItsLastHolder(t *testing.T) {
 	// The first instance has left its standby's copy, and the second its own and its standby's.
 	r.awaitHolder(nil, 1)
 	r.remove("db")
-	p, err := r.c.PlanErase(r.ctx, db)
+	p, err := restore.PlanErase(r.ctx, r.c, db)
 	r.must(err)
-	erased, err := r.c.Erase(r.ctx, p)
+	erased, err := restore.Erase(r.ctx, r.c, p)
 	if err != nil || len(erased) != 3 {
 		t.Fatalf("erased %+v: %v", erased, err)
 	}
-	if p, err := r.c.PlanErase(r.ctx, db); verbs.ExitCode(err) != api.ExitNotFound {
+	if p, err := restore.PlanErase(r.ctx, r.c, db); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Errorf("%+v remains: %v", p, err)
 	}
 }

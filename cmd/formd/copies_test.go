@@ -16,7 +16,13 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
@@ -39,12 +45,12 @@ func newCopiesRig(t *testing.T, args ...string) *copiesRig {
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.pack = r.packWith("/data")
 	r.use(r.procs[0])
-	shipped, err := r.c.Ship(ctx, verbs.ShipRequest{
-		Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicate: syncCopies},
-		Secrets: []verbs.Secret{{Name: "PASSWORD", Value: []byte("x")}},
+	shipped, err := ship.Run(ctx, r.c, ship.Request{
+		Pack: r.pack, Name: "db", Settings: ship.Settings{Replicate: syncCopies},
+		Secrets: []edit.Secret{{Name: "PASSWORD", Value: []byte("x")}},
 	})
 	r.must(err)
-	r.must(r.c.WaitReady(ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(await.Ready(ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 	return r
 }
 
@@ -66,7 +72,7 @@ func (r *copiesRig) runOnDisk(args ...string) string {
 func (r *copiesRig) runInVM(args ...string) string {
 	r.t.Helper()
 	var out, complaint bytes.Buffer
-	exit, err := r.c.RunCommand(r.ctx, r.instance("db"), verbs.Ref{Name: "db", Slot: -1}, verbs.Command{
+	exit, err := guests.RunCommand(r.ctx, r.c, r.instance("db"), verbs.Ref{Name: "db", Slot: -1}, guests.Command{
 		ExecRequest: guest.ExecRequest{Argv: args},
 		IO:          guest.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &complaint},
 	})
@@ -136,7 +142,7 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 
 	r.must(second.local.Drain(r.ctx, false))
 	testwait.UntilNil(t, time.Minute, "a move to the node that was drained", func() error {
-		_, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: second.key.String(), Wait: true})
+		_, err := move.Run(r.ctx, r.c, move.Request{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: second.key.String(), Wait: true})
 		return err
 	})
 	if holder := r.awaitHolder(nil, 2); holder != second {
@@ -150,16 +156,16 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 
 func TestAMoveToANewNodeEndsOnlyWhenThatNodeHasTheCheckpoints(t *testing.T) {
 	r := newCopiesRig(t)
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Copies = 2 }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Copies = 2 }))
 	r.awaitHolder(nil, 1)
 	i, names := r.instance("db"), []string{"one", "two", "three"}
 	for _, name := range names {
 		r.addRow(name)
-		r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, name, false))
+		r.must(checkpoints.Create(r.ctx, r.c, i, i.Replicas, name, false))
 	}
 	target := newProc(t, "--join", r.procs[0].ticket()).start()
 	testwait.UntilNil(t, time.Minute, "a move to the new node", func() error {
-		_, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: target.key.String(), Wait: true})
+		_, err := move.Run(r.ctx, r.c, move.Request{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: target.key.String(), Wait: true})
 		return err
 	})
 	for _, name := range names {
@@ -180,9 +186,9 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 	testwait.Until(t, time.Minute, "the status to ask for the owner", func() bool {
 		return strings.Contains(r.instance("db").Reason, "form manage takeover db")
 	})
-	order, err := r.c.PlanTakeover(r.ctx, verbs.TakeoverRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}})
+	order, err := move.PlanTakeover(r.ctx, r.c, move.TakeoverRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}})
 	r.must(err)
-	_, err = r.c.Takeover(r.ctx, order)
+	_, err = move.Takeover(r.ctx, r.c, order)
 	r.must(err)
 	r.awaitHolder(first, 0)
 	r.addRow("taken over")
@@ -190,8 +196,8 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 	first.start()
 	r.awaitHolder(first, 1)
 	for _, mode := range []string{crdt.ReplicateOff, crdt.ReplicateStrict} {
-		r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Replicate = mode }))
-		r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
+		r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Replicate = mode }))
+		r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: r.pack.String()}))
 		testwait.Until(t, time.Minute, "the copies to be "+mode, func() bool {
 			p, copied := r.instance("db").ProtectionOf(0)
 			return mode == crdt.ReplicateOff && !copied || mode != crdt.ReplicateOff && p.InStep == 1
@@ -203,7 +209,7 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 func TestUnreadableCheckpointsAreNotListedAsNone(t *testing.T) {
 	r := newCopiesRig(t)
 	holder, i := r.awaitHolder(nil, 1), r.instance("db")
-	r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, "cut", false))
+	r.must(checkpoints.Create(r.ctx, r.c, i, i.Replicas, "cut", false))
 	r.must(os.Truncate(filepath.Join(holder.dir, "data", "vms", ".volumes", i.ID+"-0", "checkpoints", "cut", "changes"), 100))
 	all, err := r.c.SurveyDisks(r.ctx, i, false, verbs.SurveyTimeout)
 	r.must(err)

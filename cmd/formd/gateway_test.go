@@ -19,6 +19,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/published"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/publish"
+	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/gateway"
 	"github.com/formthefog/formation/internal/protocol/packproof"
@@ -35,12 +39,12 @@ func (r *dataRig) pullFrom(p *proc, pack cid.Cid) error {
 	})
 }
 
-func (r *dataRig) publish(pack cid.Cid) (verbs.Publication, error) {
-	plan, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: pack})
+func (r *dataRig) publish(pack cid.Cid) (publish.Publication, error) {
+	plan, err := publish.NewPlan(r.ctx, r.c, publish.Request{Pack: pack})
 	if err != nil {
-		return verbs.Publication{}, err
+		return publish.Publication{}, err
 	}
-	return r.c.Publish(r.ctx, plan)
+	return publish.Apply(r.ctx, r.c, plan)
 }
 
 // Both nodes have the default address for their gateway.
@@ -56,7 +60,7 @@ func TestAPrivatePackIsPublishedAndWithdrawn(t *testing.T) {
 			testwait.Until(t, time.Minute, what, func() bool { return verbs.ExitCode(r.pullFrom(p, r.pack)) == exit })
 		}
 	}
-	r.shipWithRows(verbs.Settings{On: hostsOf(host)})
+	r.shipWithRows(ship.Settings{On: hostsOf(host)})
 	wantExit(api.ExitNotFound, "the host hides the unpublished pack", host)
 
 	other := r.newMember(host)
@@ -82,16 +86,16 @@ func TestAPrivatePackIsPublishedAndWithdrawn(t *testing.T) {
 	if _, err := limited.publish(r.pack); verbs.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a limited key publishes: %v", err)
 	}
-	if err := other.c.Unpublish(r.ctx, r.pack); verbs.ExitCode(err) != api.ExitNotFound {
+	if err := publish.Withdraw(r.ctx, other.c, r.pack); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Errorf("another owner withdraws the pack: %v", err)
 	}
 
-	r.must(r.c.Unpublish(r.ctx, r.pack))
+	r.must(publish.Withdraw(r.ctx, r.c, r.pack))
 	if err := r.pullFrom(entry, r.pack); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Errorf("after the withdrawal: %v", err)
 	}
 	wantExit(api.ExitNotFound, "the host hides the withdrawn pack", host)
-	if noted, err := r.cfg.Store.Published(); err != nil || len(noted) > 0 {
+	if noted, err := publish.ListLocal(r.cfg.Store); err != nil || len(noted) > 0 {
 		t.Errorf("form still lists %v, %v", noted, err)
 	}
 }
@@ -123,9 +127,9 @@ func TestPackagesArePublishedOnlyOnRequest(t *testing.T) {
 	if r.must(err); plain.Packages || !errors.Is(pullPackages(plain.URL), store.ErrNotFound) {
 		t.Errorf("a plain publication has the packages: %+v", plain)
 	}
-	plan, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: r.pack, Packages: true})
+	plan, err := publish.NewPlan(r.ctx, r.c, publish.Request{Pack: r.pack, Packages: true})
 	r.must(err)
-	p, err := r.c.Publish(r.ctx, plan)
+	p, err := publish.Apply(r.ctx, r.c, plan)
 	if r.must(err); !p.Packages || p.IPFSRoot != plan.Packages.String() {
 		t.Fatalf("got %+v", p)
 	}
@@ -134,7 +138,7 @@ func TestPackagesArePublishedOnlyOnRequest(t *testing.T) {
 	if again, err := r.publish(r.pack); err != nil || again != p {
 		t.Errorf("publishing again gives %+v, %v", again, err)
 	}
-	r.must(r.c.Unpublish(r.ctx, r.pack))
+	r.must(publish.Withdraw(r.ctx, r.c, r.pack))
 	if err := pullPackages(p.URL); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Errorf("after the withdrawal: %v", err)
 	}
@@ -183,32 +187,32 @@ func TestNothingBecomesPublicUnannounced(t *testing.T) {
 		}
 		return err
 	}))
-	if _, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: commit}); err == nil || !strings.Contains(err.Error(), "every earlier commit") {
+	if _, err := publish.NewPlan(r.ctx, r.c, publish.Request{Pack: commit}); err == nil || !strings.Contains(err.Error(), "every earlier commit") {
 		t.Errorf("publishing a commit: %v", err)
 	}
-	_, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: commit, History: true})
+	_, err := publish.NewPlan(r.ctx, r.c, publish.Request{Pack: commit, History: true})
 	r.must(err)
 
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[0])})
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[0])})
 	anybodyReads := func() string {
-		readers, err := r.c.Readers(r.ctx, r.instance("db"))
+		parties, err := readers.List(r.ctx, r.c, r.instance("db"))
 		r.must(err)
-		return fmt.Sprint(slices.DeleteFunc(readers, func(r verbs.Reader) bool { return r.Kind != verbs.ReaderAnybody }))
+		return fmt.Sprint(slices.DeleteFunc(parties, func(r readers.Reader) bool { return r.Kind != readers.ReaderAnybody }))
 	}
 	if got := anybodyReads(); got != "[]" {
 		t.Errorf("anybody reads a private app: %s", got)
 	}
-	plan, err := r.c.PlanPublish(r.ctx, verbs.PublishRequest{Pack: r.pack})
+	plan, err := publish.NewPlan(r.ctx, r.c, publish.Request{Pack: r.pack})
 	r.must(err)
-	_, err = r.c.Publish(r.ctx, plan)
+	_, err = publish.Apply(r.ctx, r.c, plan)
 	r.must(err)
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.PublicChain = true }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.PublicChain = true }))
 	if got := anybodyReads(); !strings.Contains(got, "its pack") || !strings.Contains(got, "its variables") {
 		t.Errorf("anybody reads only: %s", got)
 	}
 	var said strings.Builder
 	ctx := progress.WithObserver(r.ctx, func(e progress.Event) { said.WriteString(e.Text) })
-	r.must(r.c.Update(ctx, r.instance("db"), verbs.Settings{Env: verbs.Edits{Set: map[string]string{"TOKEN": "1"}}, KeepSSHKeys: true}))
+	r.must(ship.Update(ctx, r.c, r.instance("db"), ship.Settings{Env: verbs.Edits{Set: map[string]string{"TOKEN": "1"}}, KeepSSHKeys: true}))
 	if !strings.Contains(said.String(), "anybody can read the value of TOKEN") {
 		t.Errorf("a new variable gets only: %s", &said)
 	}

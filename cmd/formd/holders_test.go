@@ -17,7 +17,7 @@ func TestPacksAreFoundAfterARestart(t *testing.T) {
 	first := newProc(t, "--accept", "any").start()
 	second := newProc(t, "--join", first.ticket(), "--accept", "any").start()
 	c := newClient(t, first.describe().Network.NetworkID())
-	id := ship(t, c, first, 2, "8080/tcp")
+	id := shipExposed(t, c, first, 2, "8080/tcp")
 	waitReady(t, first, id, 2)
 	instance, err := first.local.Instance(t.Context(), id)
 	if err != nil {

@@ -21,7 +21,19 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/logs"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
@@ -67,7 +79,7 @@ func (r *dataRig) waitFor(name, what string, holds func(api.Instance) bool) (i a
 func (r *dataRig) changeHosts(name string, on *proc, copies storerun.Replication) error {
 	ctx, cancel := context.WithTimeout(r.ctx, 100*time.Second)
 	defer cancel()
-	err := r.c.Update(ctx, r.instance(name), verbs.Settings{On: hostsOf(on), Replicate: copies, KeepSSHKeys: true})
+	err := ship.Update(ctx, r.c, r.instance(name), ship.Settings{On: hostsOf(on), Replicate: copies, KeepSSHKeys: true})
 	if err != nil {
 		return fmt.Errorf("%w: %+v", err, r.instance(name))
 	}
@@ -109,12 +121,12 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 		p.waitForNodes(5*time.Minute, len(r.procs))
 	}
 	owner := r.newMember(strangers[0])
-	_, err := owner.c.Vouch(r.ctx, verbs.VouchRequest{Node: hosts[1].key.String()})
+	_, err := admin.Vouch(r.ctx, owner.c, admin.VouchRequest{Node: hosts[1].key.String()})
 	r.must(err)
 	ship := func(pack cid.Cid, on verbs.Hosts) {
-		done, err := owner.c.Ship(r.ctx, verbs.ShipRequest{Pack: pack, Name: "db", Secrets: []verbs.Secret{password}, Settings: verbs.Settings{On: on, Replicate: withCopies}})
+		done, err := ship.Run(r.ctx, owner.c, ship.Request{Pack: pack, Name: "db", Secrets: []edit.Secret{password}, Settings: ship.Settings{On: on, Replicate: withCopies}})
 		r.must(err)
-		r.must(owner.c.WaitReady(r.ctx, done.ID, verbs.Ready{Pack: done.Plan.Pack.String()}))
+		r.must(await.Ready(r.ctx, owner.c, done.ID, await.Release{Pack: done.Plan.Pack.String()}))
 	}
 	ship(owner.pack, append(hostsOf(hosts[0]), verbs.OwnHosts))
 	second := owner.packWith("/data", "--second")
@@ -143,9 +155,9 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	owner.dial()
 	r.must(owner.c.WithStore(r.ctx, func(s *store.Store) error { return owner.c.FetchPack(r.ctx, s, owner.pack) }))
 
-	readers, err := owner.c.Readers(r.ctx, i)
+	parties, err := readers.List(r.ctx, owner.c, i)
 	r.must(err)
-	if nodes := slices.DeleteFunc(readers, func(r verbs.Reader) bool { return r.Kind != verbs.ReaderNode }); len(nodes) != len(hosts) {
+	if nodes := slices.DeleteFunc(parties, func(r readers.Reader) bool { return r.Kind != readers.ReaderNode }); len(nodes) != len(hosts) {
 		t.Errorf("the nodes that can read it are %+v", nodes)
 	}
 	haveNothing := func(strangers []*proc) {
@@ -177,7 +189,7 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	if !slices.ContainsFunc(filesOf(r.procOf(i.Protection[0].Copies[0].Node), "vms"), func(f string) bool { return strings.Contains(f, i.ID) }) {
 		t.Error("the search for files does not even find the standby's")
 	}
-	secrets, err := owner.c.Secrets(r.ctx, i)
+	secrets, err := secrets.List(r.ctx, owner.c, i)
 	r.must(err)
 	if slices.ContainsFunc(secrets[0].Nodes, func(k stmt.Key) bool { return k != hosts[0].key && k != hosts[1].key }) {
 		t.Errorf("the secret is encrypted to %v", secrets[0].Nodes)
@@ -188,7 +200,7 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 func TestDataFollowsAChangeOfHostsAndRestoresKeepThem(t *testing.T) {
 	r := newDataRig(t)
 	from, to := r.procs[0], r.procs[1]
-	r.shipWithRows(verbs.Settings{On: hostsOf(from)}, password)
+	r.shipWithRows(ship.Settings{On: hostsOf(from)}, password)
 	if err := r.changeHosts("db", to, storerun.Replication{}); err == nil || !strings.Contains(err.Error(), "exist only on") {
 		t.Fatalf("a change that would leave the volumes behind: %v", err)
 	}
@@ -198,20 +210,20 @@ func TestDataFollowsAChangeOfHostsAndRestoresKeepThem(t *testing.T) {
 	}
 	r.hasRows("db", 5)
 	for _, on := range []*proc{from, to} {
-		r.must(r.c.Stop(r.ctx, r.instance("db")))
+		r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
 		r.must(r.changeHosts("db", on, withCopies))
-		r.must(r.c.Start(r.ctx, r.instance("db")))
+		r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
 		r.waitFor("db", "the host of the stopped instance", isReadyOn(on))
 		r.hasRows("db", 5)
 	}
 
-	_, err := r.restore(r.ctx, r.backUp(false), verbs.RestoreTarget{Name: "copy"})
+	_, err := r.restore(r.ctx, r.backUp(false), restore.Target{Name: "copy"})
 	r.must(err)
 	r.remove("db")
-	if _, err := r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{On: hostsOf(from)}); err == nil || !strings.Contains(err.Error(), "not one of the hosts") {
+	if _, err := restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{On: hostsOf(from)}); err == nil || !strings.Contains(err.Error(), "not one of the hosts") {
 		t.Fatalf("a restore on a host without the volumes: %v", err)
 	}
-	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{On: hostsOf(to), Secrets: []verbs.Secret{password}})
+	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{On: hostsOf(to), Secrets: []edit.Secret{password}})
 	r.must(err)
 	for _, name := range []string{"copy", "db"} {
 		if r.hasRows(name, 5); !slices.Equal(r.instance(name).Spec.Operators, []stmt.Key{to.key}) {
@@ -223,11 +235,11 @@ func TestDataFollowsAChangeOfHostsAndRestoresKeepThem(t *testing.T) {
 func TestAWithdrawnVouchStopsTheReplicaAndKeepsItsVolumes(t *testing.T) {
 	r := newDataRig(t)
 	vouch := func(p *proc, undo bool) {
-		_, err := r.c.Vouch(r.ctx, verbs.VouchRequest{Node: p.key.String(), Undo: undo})
+		_, err := admin.Vouch(r.ctx, r.c, admin.VouchRequest{Node: p.key.String(), Undo: undo})
 		r.must(err)
 	}
 	vouch(r.procs[1], false)
-	r.shipWithRows(verbs.Settings{On: verbs.Hosts{verbs.OwnHosts}})
+	r.shipWithRows(ship.Settings{On: verbs.Hosts{verbs.OwnHosts}})
 	vouch(r.procs[0], false)
 	vouch(r.procs[1], true)
 	r.waitFor("db", "the instance to wait", func(i api.Instance) bool { return strings.Contains(i.Reason, "has lost its vouch") })
@@ -244,17 +256,17 @@ func TestAWithdrawnVouchStopsTheReplicaAndKeepsItsVolumes(t *testing.T) {
 func TestAStandbyTakesOverFromAHolderThatHasLostItsVouch(t *testing.T) {
 	r := newDataRig(t)
 	for _, p := range r.procs {
-		_, err := r.c.Vouch(r.ctx, verbs.VouchRequest{Node: p.key.String()})
+		_, err := admin.Vouch(r.ctx, r.c, admin.VouchRequest{Node: p.key.String()})
 		r.must(err)
 	}
-	r.shipWithRows(verbs.Settings{On: verbs.Hosts{verbs.OwnHosts}, Replicate: withCopies})
+	r.shipWithRows(ship.Settings{On: verbs.Hosts{verbs.OwnHosts}, Replicate: withCopies})
 	i := r.waitFor("db", "a standby", func(i api.Instance) bool { return len(i.Protection) == 1 && i.Protection[0].InStep == 1 })
-	moved, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: i, Replica: verbs.Ref{Slot: -1}, Wait: true})
+	moved, err := move.Run(r.ctx, r.c, move.Request{Instance: i, Replica: verbs.Ref{Slot: -1}, Wait: true})
 	r.must(err)
 	i = r.waitFor("db", "a standby after the move", func(i api.Instance) bool {
 		return len(i.Protection) == 1 && i.Protection[0].Holder == moved.To && i.Protection[0].InStep == 1
 	})
-	_, err = r.c.Vouch(r.ctx, verbs.VouchRequest{Node: i.Protection[0].Holder.String(), Undo: true})
+	_, err = admin.Vouch(r.ctx, r.c, admin.VouchRequest{Node: i.Protection[0].Holder.String(), Undo: true})
 	r.must(err)
 	standby := r.procOf(i.Protection[0].Copies[0].Node)
 	r.waitFor("db", "the takeover", isReadyOn(standby))
@@ -275,8 +287,8 @@ func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
 	r.procs = append(r.procs, host)
 	r.procs[0].waitForNodes(time.Minute, 3)
 	r.exposePack()
-	r.shipWithRows(verbs.Settings{On: hostsOf(host)}, password)
-	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "blog", Settings: verbs.Settings{On: hostsOf(host)}})
+	r.shipWithRows(ship.Settings{On: hostsOf(host)}, password)
+	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "blog", Settings: ship.Settings{On: hostsOf(host)}})
 	r.must(err)
 	waitForSite := func(name string, status int) {
 		t.Helper()
@@ -290,7 +302,7 @@ func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
 	r.must(err)
 	defer operator.Close()
 	began := time.Now()
-	done, err := operator.Refuse(r.ctx, "db", "it serves malware", false)
+	done, err := admin.Refuse(r.ctx, operator, "db", "it serves malware", false)
 	r.must(err)
 	waitForSite("db", http.StatusNotFound)
 	if took := time.Since(began); took > 5*time.Second || !slices.Equal(done.Stopped, []string{"db/0"}) {
@@ -307,7 +319,7 @@ func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
 		t.Errorf("the contact is %q (%v)", n.Contact, err)
 	}
 
-	_, err = r.restore(r.ctx, r.backUp(false), verbs.RestoreTarget{Name: "copy", On: hostsOf(r.procs[1])})
+	_, err = r.restore(r.ctx, r.backUp(false), restore.Target{Name: "copy", On: hostsOf(r.procs[1])})
 	r.must(err)
 	r.hasRows("copy", 5)
 	r.must(r.changeHosts("db", r.procs[0], withCopies))
@@ -317,7 +329,7 @@ func TestRefuseEndsOneReplicaAndItsSiteAndLeavesTheData(t *testing.T) {
 		t.Errorf("the neighbour was %+v, and is %+v", blog.Replicas, now.Replicas)
 	}
 	waitForSite("db", http.StatusNotFound)
-	_, err = operator.Refuse(r.ctx, "db", "", true)
+	_, err = admin.Refuse(r.ctx, operator, "db", "", true)
 	r.must(err)
 	waitForSite("db", http.StatusOK)
 }
@@ -342,19 +354,19 @@ func checkSite(ctx context.Context, ingress, name string, status int) error {
 // A job builds the owner's files with its own key and an empty cache, which gives another CID.
 func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[1])})
 	job := r.newMember(r.procs[0])
-	r.must(r.c.SetDevice(r.ctx, crdt.Device{Key: stmt.KeyOf(job.key), May: "deploy:db"}))
+	r.must(admin.SetDevice(r.ctx, r.c, crdt.Device{Key: stmt.KeyOf(job.key), May: "deploy:db"}))
 	job.cfg.ActsFor = stmt.KeyOf(r.key)
 	job.dial()
 
-	request := verbs.ShipRequest{Pack: job.pack, Name: "db", Settings: verbs.Settings{Env: verbs.Edits{Set: map[string]string{"A": "1"}}}}
-	shipped, err := job.c.Ship(r.ctx, request)
+	request := ship.Request{Pack: job.pack, Name: "db", Settings: ship.Settings{Env: verbs.Edits{Set: map[string]string{"A": "1"}}}}
+	shipped, err := ship.Run(r.ctx, job.c, request)
 	if r.must(err); job.pack == r.pack || shipped.Plan.Pack != r.pack || r.instance("db").Spec.Env["A"] != "1" {
 		t.Errorf("the job built %s, and shipped %s over %s: %+v", job.pack, shipped.Plan.Pack, r.pack, r.instance("db").Spec)
 	}
 	request.Labels.Drop = []string{crdt.HostsLabel}
-	if _, err := job.c.Ship(r.ctx, request); verbs.ExitCode(err) != api.ExitUsage {
+	if _, err := ship.Run(r.ctx, job.c, request); verbs.ExitCode(err) != api.ExitUsage {
 		t.Errorf("it drops the label of the hosts: %v", err)
 	}
 }
@@ -362,14 +374,14 @@ func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
 func TestTheOwnerStillReachesWhatAFormerHostKeeps(t *testing.T) {
 	r := newDataRig(t)
 	former := r.procs[1]
-	r.shipWithRows(verbs.Settings{On: hostsOf(former)})
+	r.shipWithRows(ship.Settings{On: hostsOf(former)})
 	i := r.instance("db")
-	r.must(r.c.CreateCheckpoint(r.ctx, i, i.Replicas, "monday", true))
-	r.must(r.c.Update(r.ctx, i, verbs.Settings{On: hostsOf(r.procs[0]), LeaveNow: true, KeepSSHKeys: true}))
+	r.must(checkpoints.Create(r.ctx, r.c, i, i.Replicas, "monday", true))
+	r.must(ship.Update(r.ctx, r.c, i, ship.Settings{On: hostsOf(r.procs[0]), LeaveNow: true, KeepSSHKeys: true}))
 	i = r.waitFor("db", "the new host", isReadyOn(r.procs[0]))
 
 	hasStart := func(nodes ...string) (found bool) {
-		r.must(r.c.Events(r.ctx, verbs.EventsRequest{Instance: "db", Nodes: nodes}, func(e history.PastEvent) error {
+		r.must(logs.Events(r.ctx, r.c, logs.EventsRequest{Instance: "db", Nodes: nodes}, func(e history.PastEvent) error {
 			found = found || e.Kind == kindVMStarted && e.Node == former.key
 			return nil
 		}))
@@ -387,23 +399,23 @@ func TestTheOwnerStillReachesWhatAFormerHostKeeps(t *testing.T) {
 	if !hasCheckpoint() {
 		t.Fatal("the former host has lost the checkpoint")
 	}
-	if r.must(r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "monday")); hasCheckpoint() {
+	if r.must(checkpoints.Delete(r.ctx, r.c, i, i.Replicas, "monday")); hasCheckpoint() {
 		t.Error("the deleted checkpoint is still there")
 	}
 }
 
 func TestFollowingALogEndsWhenItsKeyIsRemoved(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	job := r.newMember(r.procs[0])
-	r.must(r.c.SetDevice(r.ctx, crdt.Device{Key: stmt.KeyOf(job.key), May: "read"}))
+	r.must(admin.SetDevice(r.ctx, r.c, crdt.Device{Key: stmt.KeyOf(job.key), May: "read"}))
 	job.cfg.ActsFor = stmt.KeyOf(r.key)
 	job.dial()
 	id, ended := job.instance("db").ID, make(chan error, 1)
 	ctx, cancel := context.WithTimeout(r.ctx, 2*time.Minute)
 	defer cancel()
-	go func() { ended <- job.c.FollowLog(ctx, id, 0, 1, func(api.LogLine) error { return nil }) }()
-	_, err := r.c.RemoveDevice(r.ctx, stmt.KeyOf(job.key))
+	go func() { ended <- logs.Follow(ctx, job.c, id, 0, 1, func(api.LogLine) error { return nil }) }()
+	_, err := admin.RemoveDevice(r.ctx, r.c, stmt.KeyOf(job.key))
 	r.must(err)
 	if err := <-ended; verbs.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("it ends with %v", err)
@@ -415,12 +427,12 @@ func TestCheckpointsAndBackupsStayWithinAnOwnersShare(t *testing.T) {
 	host := newProc(t, "--join", r.procs[0].ticket(), "--max-per-owner", "disk=3G").start()
 	r.procs = append(r.procs, host)
 	r.procs[0].waitForNodes(time.Minute, 3)
-	r.shipWithRows(verbs.Settings{On: hostsOf(host)})
+	r.shipWithRows(ship.Settings{On: hostsOf(host)})
 	i := r.instance("db")
-	if _, err := r.c.SetBackups(r.ctx, i, verbs.ScheduleRequest{Place: place.Address{To: "nightly"}}); err == nil || !strings.Contains(err.Error(), "no backups of strangers") {
+	if _, err := backups.SetSchedule(r.ctx, r.c, i, backups.ScheduleRequest{Place: place.Address{To: "nightly"}}); err == nil || !strings.Contains(err.Error(), "no backups of strangers") {
 		t.Errorf("backups in the node's own folder: %v", err)
 	}
-	checkpoint := func(name string) error { return r.c.CreateCheckpoint(r.ctx, i, i.Replicas, name, true) }
+	checkpoint := func(name string) error { return checkpoints.Create(r.ctx, r.c, i, i.Replicas, name, true) }
 	r.must(checkpoint("first"))
 	r.must(checkpoint("second"))
 
@@ -431,17 +443,17 @@ func TestCheckpointsAndBackupsStayWithinAnOwnersShare(t *testing.T) {
 	if err := checkpoint("third"); err == nil || !strings.Contains(err.Error(), "allows one owner 3 GiB") {
 		t.Errorf("a checkpoint above the share: %v", err)
 	}
-	r.must(errors.Join(r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "first"), r.c.DeleteCheckpoint(r.ctx, i, i.Replicas, "second")))
+	r.must(errors.Join(checkpoints.Delete(r.ctx, r.c, i, i.Replicas, "first"), checkpoints.Delete(r.ctx, r.c, i, i.Replicas, "second")))
 	r.backUp(false)
 }
 
 func TestADrainNamesTheReplicasThatHaveNoOtherHost(t *testing.T) {
 	r := newDataRig(t)
 	r.pack = r.packWith("")
-	done, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "web", Settings: verbs.Settings{On: hostsOf(r.procs[0]), Replicas: 1}})
+	done, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "web", Settings: ship.Settings{On: hostsOf(r.procs[0]), Replicas: 1}})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, done.ID, verbs.Ready{Pack: r.pack.String()}))
-	if _, err := r.c.Drain(r.ctx, true, true); err == nil || !strings.Contains(err.Error(), "no other host is named: web/0") {
+	r.must(await.Ready(r.ctx, r.c, done.ID, await.Release{Pack: r.pack.String()}))
+	if _, err := admin.Drain(r.ctx, r.c, true, true); err == nil || !strings.Contains(err.Error(), "no other host is named: web/0") {
 		t.Errorf("the drain ends with %v", err)
 	}
 }

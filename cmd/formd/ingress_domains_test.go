@@ -17,8 +17,13 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/await"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/owndomain"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/sites"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/accesslog"
@@ -75,9 +80,9 @@ func shipSite(o *dataRig, name string, isPublic bool, rules ...domain.Rule) (id,
 		}
 		return err
 	}))
-	shipped, err := o.c.Ship(o.ctx, verbs.ShipRequest{Pack: o.pack, Name: name, Settings: verbs.Settings{Replicas: 1}, Domains: owndomain.Edit{Ensure: rules}})
+	shipped, err := ship.Run(o.ctx, o.c, ship.Request{Pack: o.pack, Name: name, Settings: ship.Settings{Replicas: 1}, Domains: owndomain.Edit{Ensure: rules}})
 	o.must(err)
-	o.must(o.c.WaitReady(o.ctx, shipped.ID, verbs.Ready{Pack: o.pack.String()}))
+	o.must(await.Ready(o.ctx, o.c, shipped.ID, await.Release{Pack: o.pack.String()}))
 	return shipped.ID, announceSite(o, shipped.ID)
 }
 
@@ -174,10 +179,10 @@ func TestEveryDomainNeedsThePasswordOfItsInstance(t *testing.T) {
 	id, _ := shipSite(o, "web", false, domain.Rule{Host: "shop.test"}, domain.Rule{Host: "blog.test", Path: "/admin", Port: 9000})
 	other, _ := shipSite(o, "blog", false, domain.Rule{Host: "blog.test"})
 	r.awaitAnswer("http://blog.test/admin", "200 hello from "+id)
-	if _, err := o.c.SetSitePassword(o.ctx, o.instance("web"), verbs.SitePassword{Password: "tulip-field-42", Except: []int{9000}}); err == nil {
+	if _, err := secrets.SetSitePassword(o.ctx, o.c, o.instance("web"), secrets.SitePassword{Password: "tulip-field-42", Except: []int{9000}}); err == nil {
 		t.Error("the port of a domain is excepted from the password")
 	}
-	_, err := o.c.SetSitePassword(o.ctx, o.instance("web"), verbs.SitePassword{Password: "tulip-field-42"})
+	_, err := secrets.SetSitePassword(o.ctx, o.c, o.instance("web"), secrets.SitePassword{Password: "tulip-field-42"})
 	o.must(err)
 	for _, address := range []string{"shop.test/", "blog.test/admin/x"} {
 		if got, _, err := r.fetch("http://" + address); strings.HasPrefix(got, "200") {
@@ -203,14 +208,14 @@ func TestALimitedKeyShipsWithTheSameDomainsOnly(t *testing.T) {
 	o, job := r.newOwner(newKey(t), true), r.newOwner(newKey(t), false)
 	shop := domain.Rule{Host: "shop.test"}
 	id, _ := shipSite(o, "web", false, shop)
-	o.must(o.c.SetDevice(o.ctx, crdt.Device{Key: stmt.KeyOf(job.key), May: "deploy:web"}))
+	o.must(admin.SetDevice(o.ctx, o.c, crdt.Device{Key: stmt.KeyOf(job.key), May: "deploy:web"}))
 	job.cfg.ActsFor = stmt.KeyOf(o.key)
 	job.dial()
 	_, said := shipSite(job, "web", true, shop)
 	wantSaid(t, said, "shop.test. A 127.0.0.1")
 	r.awaitAnswer("http://shop.test/", "200 hello from "+id)
-	_, shipped := job.c.Ship(job.ctx, verbs.ShipRequest{Pack: job.pack, Name: "web", Domains: owndomain.Edit{Ensure: []domain.Rule{{Host: "bank.test"}}}})
-	signed := job.c.Change(job.ctx, o.instance("web"), func(s *crdt.Spec) { s.Domains = nil })
+	_, shipped := ship.Run(job.ctx, job.c, ship.Request{Pack: job.pack, Name: "web", Domains: owndomain.Edit{Ensure: []domain.Rule{{Host: "bank.test"}}}})
+	signed := edit.Spec(job.ctx, job.c, o.instance("web"), func(s *crdt.Spec) { s.Domains = nil })
 	if verbs.ExitCode(shipped) != api.ExitNotAllowed || verbs.ExitCode(signed) != api.ExitNotAllowed {
 		t.Errorf("a ship with another domain: %v; a removal: %v", shipped, signed)
 	}

@@ -44,8 +44,8 @@ func freePublicPort(t *testing.T) int {
 	return 0
 }
 
-// ship creates an instance of the client's through a node.
-func ship(t *testing.T, c *client, p *proc, replicas int, expose ...string) (id string) {
+// shipExposed creates an instance of the client's through a node.
+func shipExposed(t *testing.T, c *client, p *proc, replicas int, expose ...string) (id string) {
 	t.Helper()
 	target := c.to(p)
 	pack := c.pack("")
@@ -90,7 +90,7 @@ func TestIngress(t *testing.T) {
 	front := newProc(t, "--join", first.ticket(), "--reserve-memory", "4G", "--ingress", "--ingress-http", web, "--ingress-https", secure,
 		"--ingress-acme", "internal", "--ingress-domain", "example.org", "--ingress-ports", fmt.Sprint(port)).start()
 	c := newClient(t, first.describe().Network.NetworkID())
-	id := ship(t, c, first, 2, "8080/tcp public", fmt.Sprintf("%d/tcp public", port), fmt.Sprintf("%d/udp public", port), "9000/tcp", "8080/tcp sticky")
+	id := shipExposed(t, c, first, 2, "8080/tcp public", fmt.Sprintf("%d/tcp public", port), fmt.Sprintf("%d/udp public", port), "9000/tcp", "8080/tcp sticky")
 	replicas := waitReady(t, first, id, 2)
 
 	site := "web." + names.Label(stmt.KeyOf(c.owner)) + "." + names.Zone
@@ -290,7 +290,7 @@ func TestNodesReachOnlyPublicPorts(t *testing.T) {
 	t.Parallel()
 	p := newProc(t, "--network", "test-public", "--accept", "any").start()
 	c := newClient(t, p.describe().Network.NetworkID()) // anybody is a node here
-	id := ship(t, c, p, 1, "8080/tcp public", "53/udp public", "9000/tcp")
+	id := shipExposed(t, c, p, 1, "8080/tcp public", "53/udp public", "9000/tcp")
 	waitReady(t, p, id, 1)
 	for _, tt := range []struct {
 		req  api.PublicRequest

@@ -6,7 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/owner/await"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/logs"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -17,12 +20,12 @@ func TestLogsGoOnAcrossReleasesAndMoves(t *testing.T) {
 	all := verbs.Ref{Slot: -1}
 	ship := func(version string) {
 		pack := r.packWith("", version)
-		shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: pack, Name: "site", Settings: verbs.Settings{Replicas: 1}})
+		shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: pack, Name: "site", Settings: ship.Settings{Replicas: 1}})
 		r.must(err)
-		r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: pack.String()}))
+		r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: pack.String()}))
 	}
-	read := func(o verbs.LogsRequest) (lines []api.LogLine) {
-		r.must(r.c.Logs(r.ctx, r.instance("site"), all, o, func(l api.LogLine, _ bool) error { lines = append(lines, l); return nil }))
+	read := func(o logs.Request) (lines []api.LogLine) {
+		r.must(logs.Read(r.ctx, r.c, r.instance("site"), all, o, func(l api.LogLine, _ bool) error { lines = append(lines, l); return nil }))
 		return lines
 	}
 	ship("1")
@@ -31,7 +34,7 @@ func TestLogsGoOnAcrossReleasesAndMoves(t *testing.T) {
 	site, followed, ended := r.instance("site"), make(chan api.LogLine, 100), make(chan error, 1)
 	go func() {
 		defer close(followed)
-		ended <- r.c.Logs(ctx, site, all, verbs.LogsRequest{Follow: true}, func(l api.LogLine, _ bool) error { followed <- l; return nil })
+		ended <- logs.Read(ctx, r.c, site, all, logs.Request{Follow: true}, func(l api.LogLine, _ bool) error { followed <- l; return nil })
 	}()
 	want := []api.LogLine{<-followed}
 	ship("2")
@@ -46,8 +49,8 @@ func TestLogsGoOnAcrossReleasesAndMoves(t *testing.T) {
 	if !want[0].Time.Before(want[1].Time) || !want[1].Time.Before(want[2].Time) {
 		t.Fatalf("followed %v", want)
 	}
-	testwait.Until(t, time.Minute, "the log has the lines of both nodes", func() bool { return slices.Equal(read(verbs.LogsRequest{}), want) })
-	for _, o := range []verbs.LogsRequest{{Tail: 2}, {Since: want[1].Time}} {
+	testwait.Until(t, time.Minute, "the log has the lines of both nodes", func() bool { return slices.Equal(read(logs.Request{}), want) })
+	for _, o := range []logs.Request{{Tail: 2}, {Since: want[1].Time}} {
 		if got := read(o); !slices.Equal(got, want[1:]) {
 			t.Errorf("%+v: %v, want %v", o, got, want[1:])
 		}

@@ -6,20 +6,24 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/await"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // loseOnlyHost runs db on one node, saves it, and kills that node. It returns the backup.
 func (r *dataRig) loseOnlyHost() []byte {
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])}, password)
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[1])}, password)
 	file := r.backUp(false)
 	r.procs[1].kill()
 	return file
 }
 
 func (r *dataRig) leaveLostHost() {
-	r.must(r.c.Update(r.ctx, r.instance("db"), verbs.Settings{On: hostsOf(r.procs[0]), LeaveNow: true, KeepSSHKeys: true}))
+	r.must(ship.Update(r.ctx, r.c, r.instance("db"), ship.Settings{On: hostsOf(r.procs[0]), LeaveNow: true, KeepSSHKeys: true}))
 }
 
 // failToFetch changes the host from a machine without the pack, and waits until the new host gives up.
@@ -28,7 +32,7 @@ func (r *dataRig) failToFetch() {
 	r.dial()
 	r.leaveLostHost()
 	i := r.waitFor("db", "the fetch to fail", func(i api.Instance) bool { return i.Status == api.StatusFailure && i.HasCode(codes.FetchFailed) })
-	if hints := verbs.FetchHints(i); !slices.ContainsFunc(hints, func(h string) bool { return strings.HasSuffix(h, "form ship "+i.Pack+" --name db") }) {
+	if hints := packs.FetchHints(i); !slices.ContainsFunc(hints, func(h string) bool { return strings.HasSuffix(h, "form ship "+i.Pack+" --name db") }) {
 		r.t.Errorf("the hints are %q", hints)
 	}
 }
@@ -37,7 +41,7 @@ func TestAfterALostHostARestoreSendsThePackOfItsBackup(t *testing.T) {
 	r := newDataRig(t)
 	file := r.loseOnlyHost()
 	r.failToFetch()
-	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+	done, err := r.restore(r.ctx, file, restore.Target{})
 	if r.must(err); done.Node != r.procs[0].key {
 		t.Errorf("the data is on %s", done.Node)
 	}
@@ -51,9 +55,9 @@ func TestAfterALostHostAShipOutlastsTheFailedFetch(t *testing.T) {
 	r.failToFetch()
 	r.cfg.Store = cache
 	r.dial()
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db"})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db"})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 }
 
 func TestAfterALostHostAChangeOfHostsSendsThePack(t *testing.T) {

@@ -8,16 +8,17 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/backups/place"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/projectbackup"
+	"github.com/formthefog/formation/internal/owner/restore"
 )
 
 const backupPlace = "nightly"
 
 func (f *form) scheduleBackups() error {
-	r := client.ScheduleRequest{Place: place.Address{To: backupPlace}, Every: time.Duration(f.n) * time.Hour}
+	r := backups.ScheduleRequest{Place: place.Address{To: backupPlace}, Every: time.Duration(f.n) * time.Hour}
 	if f.app != shop {
-		_, err := f.client.SetBackups(f.ctx, f.instance, r)
+		_, err := backups.SetSchedule(f.ctx, f.client, f.instance, r)
 		return err
 	}
 	p, err := projectbackup.Load(f.ctx, f.client, shopProject)
@@ -35,7 +36,7 @@ func (f *form) backUpOnNode() error {
 	if err != nil {
 		return err
 	}
-	made, err := f.client.BackUpNow(f.ctx, i, -1, false)
+	made, err := backups.RunNow(f.ctx, f.client, i, -1, false)
 	if err == nil {
 		f.swarm.nodeBackups[f.app] = made[0].Requested
 	}
@@ -46,7 +47,7 @@ func (f *form) backupFile() string { return filepath.Join(f.swarm.dir, f.app+".b
 
 func (f *form) backUp() error {
 	var file bytes.Buffer
-	if _, err := f.client.Backup(f.ctx, client.BackupRequest{Instance: refOf(f.app), To: &file}); err != nil {
+	if _, err := backups.Create(f.ctx, f.client, backups.Request{Instance: refOf(f.app), To: &file}); err != nil {
 		return err
 	}
 	delete(f.swarm.nodeBackups, f.app)
@@ -62,20 +63,20 @@ func (f *form) restore() error {
 		return err
 	}
 	defer file.Close()
-	b, err := client.OpenBackup(file, "the backup", keyOf(f.kit))
+	b, err := restore.OpenBackup(file, "the backup", keyOf(f.kit))
 	if err == nil {
-		_, err = f.client.Restore(f.ctx, b, client.RestoreTarget{Command: "form restore"})
+		_, err = restore.Run(f.ctx, f.client, b, restore.Target{Command: "form restore"})
 	}
 	return err
 }
 
 func (f *form) restoreFromPlace(id string) error {
-	list, err := client.ListBackupsIn(f.ctx, place.Address{To: filepath.Join(f.swarm.dir, "nas", backupPlace)}, keyOf(laptop)) // another key would find none
+	list, err := backups.ListIn(f.ctx, place.Address{To: filepath.Join(f.swarm.dir, "nas", backupPlace)}, keyOf(laptop)) // another key would find none
 	if err != nil {
 		return err
 	}
 	defer list.Close()
-	to := client.RestoreTarget{Command: "form restore"}
+	to := restore.Target{Command: "form restore"}
 	if f.app == shop {
 		p, err := projectbackup.PlanRestore(f.ctx, f.client, projectbackup.RestoreRequest{Project: shopProject, From: list, Backups: []string{id}, Target: to})
 		if err != nil {
@@ -92,9 +93,9 @@ func (f *form) restoreFromPlace(id string) error {
 	if err != nil {
 		return err
 	}
-	p, err := f.client.PlanScheduledRestore(f.ctx, b, to)
+	p, err := restore.PlanScheduled(f.ctx, f.client, b, to)
 	if err == nil {
-		_, err = f.client.ApplyRestore(f.ctx, p)
+		_, err = restore.Apply(f.ctx, f.client, p)
 	}
 	return errors.Join(err, b.Close())
 }

@@ -18,8 +18,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/jobs"
+	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -278,7 +280,7 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 		}
 	}
 	if s.describePolicy(ctx, i, f); appOf(i) != proxy {
-		secret, err := s.owner.ReadSecret(ctx, i, "TOKEN")
+		secret, err := secrets.Read(ctx, s.owner, i, "TOKEN")
 		if err != nil {
 			return err
 		}
@@ -328,7 +330,7 @@ func (s *swarm) describePolicy(ctx context.Context, i api.Instance, f facts) {
 	}
 	f.set("copies", "off")
 	f.set("copies", i.Spec.Replicate)
-	for _, status := range s.owner.BackupStatuses(ctx, i) {
+	for _, status := range backups.Statuses(ctx, s.owner, i) {
 		f.set("hours between backups", status.Follows.EverySeconds/3600)
 	}
 	f.set("jobs are paused", i.Spec.JobsPaused)

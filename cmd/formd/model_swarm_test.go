@@ -21,6 +21,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
@@ -93,7 +95,7 @@ func (s *swarm) allowDeploys(w world) error {
 			scopes = append(scopes, "deploy:"+name)
 		}
 	}
-	if len(client.MissingFrom(scopes, s.scopes)) == 0 {
+	if len(appinfo.MissingFrom(scopes, s.scopes)) == 0 {
 		return nil
 	}
 	may, err := crdt.NewScopes(scopes...)
@@ -101,7 +103,7 @@ func (s *swarm) allowDeploys(w world) error {
 		return err
 	}
 	s.scopes = scopes
-	err = s.owner.SetDevice(context.Background(), crdt.Device{Key: stmt.KeyOf(keyOf(ci)), Name: ci, May: may})
+	err = admin.SetDevice(context.Background(), s.owner, crdt.Device{Key: stmt.KeyOf(keyOf(ci)), Name: ci, May: may})
 	return errors.Join(err, retry(s.checkAgreement))
 }
 

@@ -10,10 +10,19 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/jobs"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/sites"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -28,12 +37,12 @@ import (
 
 func (f *form) value() string { return strconv.Itoa(f.n) }
 
-func (f *form) variable() client.Settings {
-	return client.Settings{Env: client.Edits{Set: map[string]string{"MODE": f.value()}}}
+func (f *form) variable() ship.Settings {
+	return ship.Settings{Env: client.Edits{Set: map[string]string{"MODE": f.value()}}}
 }
 
-func (f *form) secrets() []client.Secret {
-	return []client.Secret{{Name: "TOKEN", Value: []byte(f.value())}}
+func (f *form) secrets() []edit.Secret {
+	return []edit.Secret{{Name: "TOKEN", Value: []byte(f.value())}}
 }
 
 func (f *form) job(name string) run.Job {
@@ -42,17 +51,17 @@ func (f *form) job(name string) run.Job {
 
 func (f *form) ship() error {
 	file := packer.Draft{HasFormfile: true, Domains: []domain.Rule{{Host: fileDomain(f.n)}}}
-	return f.shipProgram("app", client.ShipRequest{Draft: file, Settings: f.variable(), Secrets: f.secrets()})
+	return f.shipProgram("app", ship.Request{Draft: file, Settings: f.variable(), Secrets: f.secrets()})
 }
 
-func (f *form) shipFiles() error { return f.shipProgram("app", client.ShipRequest{}) }
+func (f *form) shipFiles() error { return f.shipProgram("app", ship.Request{}) }
 
 func (f *form) shipBroken() error {
-	return f.shipProgram("false", client.ShipRequest{Settings: f.variable(), Secrets: f.secrets()})
+	return f.shipProgram("false", ship.Request{Settings: f.variable(), Secrets: f.secrets()})
 }
 
-func (f *form) shipProgram(program string, r client.ShipRequest) error {
-	var done client.Shipment
+func (f *form) shipProgram(program string, r ship.Request) error {
+	var done ship.Result
 	err := f.client.WithStore(f.ctx, func(s *store.Store) error {
 		base, err := s.Resolve(formfile.DefaultFrom)
 		if err != nil {
@@ -66,50 +75,50 @@ func (f *form) shipProgram(program string, r client.ShipRequest) error {
 			VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: true}},
 			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, Jobs: []run.Job{f.job("file")}},
 		}}
-		done, err = f.client.Ship(f.ctx, r)
+		done, err = ship.Run(f.ctx, f.client, r)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return f.client.WaitReady(f.ctx, done.ID, client.Ready{Pack: done.Plan.Pack.String(), Shipped: done.Plan})
+	return await.Ready(f.ctx, f.client, done.ID, await.Release{Pack: done.Plan.Pack.String(), Shipped: done.Plan.Shipped()})
 }
 
-func (f *form) updateSettings(s client.Settings) error {
+func (f *form) updateSettings(s ship.Settings) error {
 	s.KeepSSHKeys = true
-	return f.client.UpdateAs(f.ctx, f.instance, client.ShipRequest{Settings: s, InPlace: true})
+	return ship.UpdateAs(f.ctx, f.client, f.instance, ship.Request{Settings: s, InPlace: true})
 }
 
 func (f *form) update() error {
 	if err := f.updateSettings(f.variable()); err != nil {
 		return err
 	}
-	return f.client.AwaitChange(f.ctx, f.instance, false)
+	return await.Change(f.ctx, f.client, f.instance, false)
 }
 
 func (f *form) setCopies() error {
-	return f.updateSettings(client.Settings{Replicate: run.Replication{Mode: copiesMode(f.n)}})
+	return f.updateSettings(ship.Settings{Replicate: run.Replication{Mode: copiesMode(f.n)}})
 }
 
-func (f *form) nameHosts() error { return f.updateSettings(client.Settings{On: hostNames(f.n)}) }
+func (f *form) nameHosts() error { return f.updateSettings(ship.Settings{On: hostNames(f.n)}) }
 
 func (f *form) restart() error {
-	if err := f.client.Restart(f.ctx, f.instance); err != nil {
+	if err := lifecycle.Restart(f.ctx, f.client, f.instance); err != nil {
 		return err
 	}
-	_, err := f.client.FinishChange(f.ctx, f.instance, client.Finish{Wait: true, Starts: true})
+	_, err := await.FinishChange(f.ctx, f.client, f.instance, await.Finish{Wait: true, Starts: true})
 	return err
 }
 
 func (f *form) stopAndStart() error {
-	if err := f.client.Stop(f.ctx, f.instance); err != nil {
+	if err := lifecycle.Stop(f.ctx, f.client, f.instance); err != nil {
 		return err
 	}
 	f.swarm.awaitRest()
-	if err := f.client.Start(f.ctx, f.instance); err != nil {
+	if err := lifecycle.Start(f.ctx, f.client, f.instance); err != nil {
 		return err
 	}
-	_, err := f.client.FinishChange(f.ctx, f.instance, client.Finish{Wait: true, Starts: true})
+	_, err := await.FinishChange(f.ctx, f.client, f.instance, await.Finish{Wait: true, Starts: true})
 	return err
 }
 
@@ -203,19 +212,19 @@ func (f *form) upProject(file string, files map[string]string, public []string) 
 }
 
 func (f *form) setSecret() error {
-	_, err := f.client.SetSecret(f.ctx, f.instance, "TOKEN", []byte(f.value()), nil)
+	_, err := secrets.Set(f.ctx, f.client, f.instance, "TOKEN", []byte(f.value()), nil)
 	return err
 }
 
 // loginOf has the password's number as its user name, which can be read without the slow hash.
-func loginOf(n int) client.SitePassword {
-	return client.SitePassword{User: strconv.Itoa(n), Password: fmt.Sprint("password-", n)}
+func loginOf(n int) secrets.SitePassword {
+	return secrets.SitePassword{User: strconv.Itoa(n), Password: fmt.Sprint("password-", n)}
 }
 
 func (f *form) setPassword() error {
 	i, err := f.findVM()
 	if err == nil {
-		_, err = f.client.SetSitePassword(f.ctx, i, loginOf(f.n))
+		_, err = secrets.SetSitePassword(f.ctx, f.client, i, loginOf(f.n))
 	}
 	return err
 }
@@ -225,7 +234,7 @@ func (f *form) removePassword() error {
 	if err != nil {
 		return err
 	}
-	return f.client.RemoveSitePassword(f.ctx, i)
+	return secrets.RemoveSitePassword(f.ctx, f.client, i)
 }
 
 // findVM returns the instance whose password protects the app. Services in one VM have one password.
@@ -253,57 +262,57 @@ func (f *form) rollBackWithVolumes() error { return f.returnTo(0, true) }
 func (f *form) rollBackToFirst() error     { return f.returnTo(1, false) }
 
 func (f *form) returnTo(release int, volumes bool) error {
-	_, err := f.client.Return(f.ctx, client.ReturnRequest{Instance: f.instance, Release: release, Volumes: volumes, Wait: true})
+	_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance, Release: release, Volumes: volumes, Wait: true})
 	return err
 }
 
 func (f *form) rollBackFiles() error {
-	_, err := f.client.Rollback(f.ctx, client.RollbackRequest{Instance: f.instance, Wait: true})
+	_, err := rollback.ToPack(f.ctx, f.client, rollback.PackRequest{Instance: f.instance, Wait: true})
 	return err
 }
 
 func (f *form) rollBackFilesAndVolumes() error {
-	_, err := f.client.Rollback(f.ctx, client.RollbackRequest{Instance: f.instance, Volumes: true, Wait: true})
+	_, err := rollback.ToPack(f.ctx, f.client, rollback.PackRequest{Instance: f.instance, Volumes: true, Wait: true})
 	return err
 }
 
 func (f *form) createCheckpoint() error {
-	replicas, err := f.client.VolumeReplicas(f.instance, refOf(f.app))
+	replicas, err := checkpoints.VolumeReplicas(f.client, f.instance, refOf(f.app))
 	if err != nil {
 		return err
 	}
-	return f.client.CreateCheckpoint(f.ctx, f.instance, replicas, "saved", false)
+	return checkpoints.Create(f.ctx, f.client, f.instance, replicas, "saved", false)
 }
 
 func (f *form) restoreCheckpoint() error {
-	replicas, err := f.client.RestorableReplicas(f.instance, refOf(f.app))
+	replicas, err := checkpoints.RestorableReplicas(f.client, f.instance, refOf(f.app))
 	if err != nil {
 		return err
 	}
-	p, err := f.client.PlanCheckpointRestore(f.ctx, f.instance, replicas, "saved", client.ScopeUsual)
+	p, err := checkpoints.PlanRestore(f.ctx, f.client, f.instance, replicas, "saved", checkpoints.ScopeUsual)
 	if err == nil {
-		_, err = f.client.RestoreCheckpoint(f.ctx, p)
+		_, err = checkpoints.Restore(f.ctx, f.client, p)
 	}
 	return err
 }
 
 func (f *form) clone() error {
-	_, err := f.client.Clone(f.ctx, refOf(web), client.RestoreTarget{Name: f.app, Command: "form clone"}, false)
+	_, err := restore.Clone(f.ctx, f.client, refOf(web), restore.Target{Name: f.app, Command: "form clone"}, false)
 	return err
 }
 
 func (f *form) delete() error {
-	_, err := f.client.Delete(f.ctx, f.instance)
+	_, err := lifecycle.Delete(f.ctx, f.client, f.instance)
 	return err
 }
 
 func (f *form) undelete() error {
-	_, err := f.client.RestoreDeleted(f.ctx, refOf(f.app), client.RestoreTarget{Command: "form restore --deleted"})
+	_, err := restore.Deleted(f.ctx, f.client, refOf(f.app), restore.Target{Command: "form restore --deleted"})
 	return err
 }
 
 func (f *form) move() error {
-	_, err := f.client.Move(f.ctx, client.MoveRequest{Instance: f.instance, Replica: refOf(f.app), Wait: true})
+	_, err := move.Run(f.ctx, f.client, move.Request{Instance: f.instance, Replica: refOf(f.app), Wait: true})
 	return err
 }
 

@@ -14,8 +14,12 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/owner/overview"
+	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
@@ -63,17 +67,17 @@ func newOverviewRig(t *testing.T) *overviewRig {
 	withData, stateless := r.packWith("/data"), r.packWith("")
 	r.setDraining(true, r.witness, r.other)
 	victim, other := r.victim.key.String(), r.other.key.String()
-	secrets := []verbs.Secret{{Name: "TOKEN", Value: []byte("x")}}
-	for _, app := range []verbs.ShipRequest{
+	secrets := []edit.Secret{{Name: "TOKEN", Value: []byte("x")}}
+	for _, app := range []ship.Request{
 		{Name: "web", Pack: stateless, Secrets: secrets},
 		{Name: "api", Pack: stateless},
-		{Name: "db", Pack: withData, Settings: verbs.Settings{Replicate: syncCopies}},
-		{Name: "pair", Pack: withData, Settings: verbs.Settings{Replicate: syncCopies, On: verbs.Hosts{victim, other}}},
+		{Name: "db", Pack: withData, Settings: ship.Settings{Replicate: syncCopies}},
+		{Name: "pair", Pack: withData, Settings: ship.Settings{Replicate: syncCopies, On: verbs.Hosts{victim, other}}},
 		{Name: "files", Pack: withData},
-		{Name: "pinned", Pack: stateless, Secrets: secrets, Settings: verbs.Settings{On: verbs.Hosts{victim}}},
+		{Name: "pinned", Pack: stateless, Secrets: secrets, Settings: ship.Settings{On: verbs.Hosts{victim}}},
 	} {
 		app.Settings.Replicas = 1
-		_, err := r.c.Ship(ctx, app)
+		_, err := ship.Run(ctx, r.c, app)
 		r.must(err)
 	}
 	r.await("all apps to be ready", func(s overview.Swarm) bool {
@@ -181,9 +185,9 @@ func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
 			t.Errorf("the remedy is %v, and the forecast was %v", c.Remedies[0], fates["pair"].Remedies)
 		}
 	}
-	order, err := r.c.PlanTakeover(r.ctx, verbs.TakeoverRequest{Instance: r.instance("pair"), Replica: verbs.Ref{Slot: 0}})
+	order, err := move.PlanTakeover(r.ctx, r.c, move.TakeoverRequest{Instance: r.instance("pair"), Replica: verbs.Ref{Slot: 0}})
 	r.must(err)
-	_, err = r.c.Takeover(r.ctx, order)
+	_, err = move.Takeover(r.ctx, r.c, order)
 	r.must(err)
 	s = r.await("pair to run", func(s overview.Swarm) bool { return !runsOn(s, "pair").IsZero() })
 	for name, f := range fates {
@@ -242,7 +246,7 @@ func (r *overviewRig) checkDiskOfCopies() {
 	for _, n := range r.await("the nodes", func(overview.Swarm) bool { return true }).Nodes {
 		reserved += n.Disk - *n.FreeDisk
 	}
-	owner, err := r.c.FindMember(r.ctx, stmt.KeyOf(r.key).String())
+	owner, err := admin.FindMember(r.ctx, r.c, stmt.KeyOf(r.key).String())
 	r.must(err)
 	if owner.Usage.Disk != reserved {
 		r.t.Errorf("the owner uses %d bytes of disk, but the nodes have reserved %d", owner.Usage.Disk, reserved)
@@ -256,7 +260,7 @@ func TestHistoryOfANodeThatWasDown(t *testing.T) {
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.use(r.victim)
 	r.setDraining(true, procs[0], procs[2])
-	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Name: "web", Pack: r.packWith(""), Settings: verbs.Settings{Replicas: 1}})
+	_, err := ship.Run(r.ctx, r.c, ship.Request{Name: "web", Pack: r.packWith(""), Settings: ship.Settings{Replicas: 1}})
 	r.must(err)
 	r.await("web to run", func(s overview.Swarm) bool { return runsOn(s, "web") == r.victim.key })
 	r.setDraining(false, procs[0], procs[2])

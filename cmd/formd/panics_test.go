@@ -24,7 +24,7 @@ func TestClosedPorts(t *testing.T) {
 	ctx := t.Context()
 	network := p.describe().Network.NetworkID()
 	first := newClient(t, network)
-	id := ship(t, first, p, 1)
+	id := shipExposed(t, first, p, 1)
 	testwait.UntilNil(t, time.Minute, "a replica", func() error {
 		if i, err := p.local.Instance(ctx, id); err != nil || i.Status != api.StatusSuccess {
 			return fmt.Errorf("%s (%s), %v", i.Status, i.Reason, err)

@@ -14,7 +14,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/confidential/chain"
 	"github.com/formthefog/formation/internal/confidential/chainfile"
+	"github.com/formthefog/formation/internal/owner/admin"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/verify"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -26,7 +28,7 @@ func TestAnIngressServesAChainOnlyWhileItsOwnerWantsThat(t *testing.T) {
 	web := fmt.Sprintf("127.0.0.1:%d", freePublicPort(t))
 	r.procs = append(r.procs, newProc(t, "--join", r.procs[0].ticket(), "--ingress", "--ingress-http", web, "--ingress-https", "off", "--ingress-domain", "example.org").start())
 	r.exposePack()
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[1])})
 	site := "db." + names.Label(stmt.KeyOf(r.key)) + ".example.org"
 	var served *chain.Chain
 	waitForChain := func(want bool) {
@@ -52,7 +54,7 @@ func TestAnIngressServesAChainOnlyWhileItsOwnerWantsThat(t *testing.T) {
 		return verify.Verifier{Store: r.cfg.Store, Connect: func(context.Context) (*verbs.Client, error) { return r.c, nil }}
 	}
 	job := r.newMember(r.procs[0])
-	r.must(r.c.SetDevice(r.ctx, crdt.Device{Key: stmt.KeyOf(job.key), May: "all"}))
+	r.must(admin.SetDevice(r.ctx, r.c, crdt.Device{Key: stmt.KeyOf(job.key), May: "all"}))
 	job.cfg.ActsFor = stmt.KeyOf(r.key)
 	job.dial()
 	if _, err := verifierOf(job).Publish(r.ctx, "db", true); verbs.ExitCode(err) != api.ExitNotAllowed {

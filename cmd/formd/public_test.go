@@ -229,7 +229,7 @@ func TestPublicMembersUseOnlyNodesThatWelcomeThem(t *testing.T) {
 	if err := c.to(willing).FetchPack(ctx, pack, api.FetchRequest{Pin: true}, nil); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a pack is pinned: %v", err)
 	}
-	id := ship(t, c, willing, 2)
+	id := shipExposed(t, c, willing, 2)
 	testwait.UntilNil(t, 60*time.Second, "one replica, and the reason for the other", func() error {
 		i, err := founder.local.Instance(ctx, id)
 		if err != nil || len(i.Replicas) != 1 || i.Replicas[0].Node != willing.key || !i.Replicas[0].Ready {

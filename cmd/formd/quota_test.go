@@ -13,7 +13,12 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/await"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -32,10 +37,10 @@ func (r *dataRig) packOfSize(disk, volume uint64) (id cid.Cid) {
 	return id
 }
 
-func (r *dataRig) shipSizes(request verbs.ShipRequest, disk, volume uint64) verbs.Shipment {
+func (r *dataRig) shipSizes(request ship.Request, disk, volume uint64) ship.Result {
 	r.t.Helper()
 	request.Pack = r.packOfSize(disk, volume)
-	done, err := r.c.Ship(r.ctx, request)
+	done, err := ship.Run(r.ctx, r.c, request)
 	r.must(err)
 	return done
 }
@@ -69,24 +74,24 @@ func (r *dataRig) waitForOwner(what string, has func(api.Member) bool) {
 func TestTheQuotaCountsVolumesAtTheSizeThatTheyKeep(t *testing.T) {
 	r := newDataRig(t)
 	r.setDiskQuota(7)
-	db := verbs.ShipRequest{Name: "db"}
+	db := ship.Request{Name: "db"}
 	for _, volume := range []uint64{4, 1} {
 		done := r.shipSizes(db, 1, volume)
-		r.must(r.c.WaitReady(r.ctx, done.ID, verbs.Ready{Pack: done.Plan.Pack.String()}))
+		r.must(await.Ready(r.ctx, r.c, done.ID, await.Release{Pack: done.Plan.Pack.String()}))
 	}
 	r.write("db", 5)
 	r.waitForDiskUsage(5)
 
-	r.shipSizes(verbs.ShipRequest{Name: "large"}, 1, 2)
+	r.shipSizes(ship.Request{Name: "large"}, 1, 2)
 	r.waitForCode("large", codes.OverQuota)
 	r.remove("large")
 
-	if _, err := r.restore(r.ctx, r.backUp(false), verbs.RestoreTarget{Name: "copy"}); err == nil || !strings.Contains(err.Error(), "quota") {
+	if _, err := r.restore(r.ctx, r.backUp(false), restore.Target{Name: "copy"}); err == nil || !strings.Contains(err.Error(), "quota") {
 		t.Errorf("a restore of 5 GiB, of which its pack asks for 2: %v", err)
 	}
 	r.remove("copy")
 
-	done := r.shipSizes(verbs.ShipRequest{Name: "small", Settings: verbs.Settings{Replicate: syncCopies}}, 1, 1)
+	done := r.shipSizes(ship.Request{Name: "small", Settings: ship.Settings{Replicate: syncCopies}}, 1, 1)
 	if !slices.ContainsFunc(done.Plan.Notices, func(e progress.Event) bool { return strings.Contains(e.Text, "small will have no standby") }) {
 		t.Errorf("a ship without room for a copy says %+v", done.Plan.Notices)
 	}
@@ -96,7 +101,7 @@ func TestTheQuotaCountsVolumesAtTheSizeThatTheyKeep(t *testing.T) {
 	r.waitForCode("db", codes.ChangeRefused)
 	r.waitForDiskUsage(5)
 	done = r.shipSizes(db, 3, 1)
-	r.must(r.c.WaitReady(r.ctx, done.ID, verbs.Ready{Pack: done.Plan.Pack.String()}))
+	r.must(await.Ready(r.ctx, r.c, done.ID, await.Release{Pack: done.Plan.Pack.String()}))
 	r.waitForDiskUsage(7)
 	r.hasRows("db", 5)
 }
@@ -105,26 +110,26 @@ func TestAReplicaMovesAndSurvivesItsNodeAfterTheQuotaHasRefusedItsRelease(t *tes
 	for name, tt := range map[string]struct{ disk, volume uint64 }{"a larger volume": {1, 4}, "swapped sizes": {3, 1}} {
 		t.Run(name, func(t *testing.T) {
 			r := newCopiesRig(t)
-			serves := r.shipSizes(verbs.ShipRequest{Name: "db"}, 1, 3)
-			r.must(r.c.WaitReady(r.ctx, serves.ID, verbs.Ready{Pack: serves.Plan.Pack.String()}))
+			serves := r.shipSizes(ship.Request{Name: "db"}, 1, 3)
+			r.must(await.Ready(r.ctx, r.c, serves.ID, await.Release{Pack: serves.Plan.Pack.String()}))
 			first := r.awaitHolder(nil, 1)
 			r.addRow("before")
 
-			tooLarge := verbs.ShipRequest{Name: "db", Pack: r.packOfSize(tt.disk, tt.volume)}
-			early, err := r.c.PlanShip(r.ctx, tooLarge)
+			tooLarge := ship.Request{Name: "db", Pack: r.packOfSize(tt.disk, tt.volume)}
+			early, err := ship.NewPlan(r.ctx, r.c, tooLarge)
 			r.must(err)
 			r.setDiskQuota(8)
 			r.procs = append(r.procs, newProc(t, "--join", r.procs[0].ticket(), "--takeover-delay", "1s").start())
 			r.waitForDiskUsage(8)
-			if _, err := r.c.PlanShip(r.ctx, tooLarge); !errors.Is(err, verbs.ErrUnchanged) {
+			if _, err := ship.NewPlan(r.ctx, r.c, tooLarge); !errors.Is(err, verbs.ErrUnchanged) {
 				t.Errorf("a plan beyond the quota: %v", err)
 			}
-			_, err = r.c.Apply(r.ctx, early)
+			_, err = ship.Apply(r.ctx, r.c, early)
 			r.must(err)
 			r.waitForCode("db", codes.Undone)
 
 			r.awaitHolder(nil, 1)
-			_, err = r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, Wait: true})
+			_, err = move.Run(r.ctx, r.c, move.Request{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, Wait: true})
 			r.must(err)
 			second := r.awaitHolder(first, 1)
 			r.addRow("moved")
@@ -152,26 +157,26 @@ func TestAShipDoesNotTakeTheVolumesOfASilentNodeForItsDisk(t *testing.T) {
 	r.use(r.otherThan(holder))
 	r.awaitHolder(nil, 1)
 	holder.kill()
-	_, err := r.c.PlanShip(r.ctx, verbs.ShipRequest{Name: "db", Pack: r.packOfSize(1, 2)})
+	_, err := ship.NewPlan(r.ctx, r.c, ship.Request{Name: "db", Pack: r.packOfSize(1, 2)})
 	r.must(err)
 }
 
 func TestTheDiskInUseIsTheWayBackFromAReleaseThatTheQuotaRefuses(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	r.edit("db", "saved")
 	spec, err := r.c.VerifiedSpec(r.ctx, r.instance("db").ID)
 	r.must(err)
-	back := verbs.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true}
-	if _, err := r.c.RestoreDisk(r.ctx, back); verbs.ExitCode(err) != api.ExitUsage {
+	back := rollback.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true}
+	if _, err := rollback.RestoreDisk(r.ctx, r.c, back); verbs.ExitCode(err) != api.ExitUsage {
 		t.Errorf("the restore of the spec's own disk: %v", err)
 	}
 	r.setDiskQuota(3)
-	r.shipSizes(verbs.ShipRequest{Name: "db", NewDisk: true, NoRollback: true}, 1, 4)
+	r.shipSizes(ship.Request{Name: "db", NewDisk: true, NoRollback: true}, 1, 4)
 	r.waitForCode("db", codes.OverQuota)
 
 	back.Instance = r.instance("db")
-	_, err = r.c.RestoreDisk(r.ctx, back)
+	_, err = rollback.RestoreDisk(r.ctx, r.c, back)
 	r.must(err)
 	r.runs("db", r.pack, "saved")
 	r.hasRows("db", 5)

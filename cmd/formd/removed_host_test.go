@@ -7,7 +7,11 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/await"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
 	storerun "github.com/formthefog/formation/store/run"
@@ -15,26 +19,26 @@ import (
 
 // shipOnlyCopy runs db with copies on hosts that amount to one node.
 func (r *dataRig) shipOnlyCopy(on verbs.Hosts) {
-	settings := verbs.Settings{On: on, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}}
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: settings})
+	settings := ship.Settings{On: on, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}}
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: settings})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 }
 
 func (r *dataRig) forgetHost() {
 	r.procs[1].kill()
-	removal, err := r.c.PlanForget(r.ctx, verbs.ForgetRequest{Node: r.procs[1].key.String(), Force: true})
+	removal, err := admin.PlanForget(r.ctx, r.c, admin.ForgetRequest{Node: r.procs[1].key.String(), Force: true})
 	r.must(err)
-	_, err = r.c.Forget(r.ctx, removal)
+	_, err = admin.Forget(r.ctx, r.c, removal)
 	r.must(err)
 }
 
 // wantOtherHostRefused checks that neither an update nor a ship leaves the data of db behind.
 func (r *dataRig) wantOtherHostRefused() {
 	r.t.Helper()
-	settings := verbs.Settings{On: hostsOf(r.procs[0]), KeepSSHKeys: true}
-	_, shipErr := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: settings})
-	for _, err := range []error{shipErr, r.c.Update(r.ctx, r.instance("db"), settings)} {
+	settings := ship.Settings{On: hostsOf(r.procs[0]), KeepSSHKeys: true}
+	_, shipErr := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: settings})
+	for _, err := range []error{shipErr, ship.Update(r.ctx, r.c, r.instance("db"), settings)} {
 		if err == nil {
 			r.t.Fatal("db got another host, where it starts empty")
 		}
@@ -49,7 +53,7 @@ func TestAReplicaWhoseOnlyCopyWasRemovedStartsEmptyOnlyOnRequest(t *testing.T) {
 		"restore alone": func(*dataRig) {},
 		"leave now":     (*dataRig).leaveLostHost,
 		"replicate off": func(r *dataRig) {
-			r.must(r.c.Update(r.ctx, r.instance("db"), verbs.Settings{Replicate: storerun.Replication{Mode: storerun.ReplicateOff}, KeepSSHKeys: true}))
+			r.must(ship.Update(r.ctx, r.c, r.instance("db"), ship.Settings{Replicate: storerun.Replication{Mode: storerun.ReplicateOff}, KeepSSHKeys: true}))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -57,14 +61,14 @@ func TestAReplicaWhoseOnlyCopyWasRemovedStartsEmptyOnlyOnRequest(t *testing.T) {
 			r.shipOnlyCopy(hostsOf(r.procs[1]))
 			file := r.backUp(false)
 			r.forgetHost()
-			r.must(r.c.Update(r.ctx, r.instance("db"), verbs.Settings{On: verbs.Hosts{verbs.AnyHost}, KeepSSHKeys: true}))
+			r.must(ship.Update(r.ctx, r.c, r.instance("db"), ship.Settings{On: verbs.Hosts{verbs.AnyHost}, KeepSSHKeys: true}))
 			i := r.waitFor("db", "a decision", func(i api.Instance) bool { return i.Status != api.StatusPending })
 			if len(i.Replicas) > 0 || i.Code != codes.NodeSilent || !strings.HasSuffix(i.Reason, "form manage update db --replicate off") {
 				t.Fatalf("db has %d replicas, and the status %s: %s", len(i.Replicas), i.Status, i.Reason)
 			}
 			r.wantOtherHostRefused()
 			consent(r)
-			_, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+			_, err := r.restore(r.ctx, file, restore.Target{})
 			r.must(err)
 		})
 	}
@@ -72,15 +76,15 @@ func TestAReplicaWhoseOnlyCopyWasRemovedStartsEmptyOnlyOnRequest(t *testing.T) {
 
 func TestAChangeOfHostsKeepsDataOnANodeWithoutVouch(t *testing.T) {
 	r := newDataRig(t)
-	vouch := verbs.VouchRequest{Node: r.procs[1].key.String()}
-	_, err := r.c.Vouch(r.ctx, vouch)
+	vouch := admin.VouchRequest{Node: r.procs[1].key.String()}
+	_, err := admin.Vouch(r.ctx, r.c, vouch)
 	r.must(err)
 	r.shipOnlyCopy(verbs.Hosts{"me"})
 	vouch.Undo = true
-	_, err = r.c.Vouch(r.ctx, vouch)
+	_, err = admin.Vouch(r.ctx, r.c, vouch)
 	r.must(err)
 	r.wantOtherHostRefused()
-	r.must(r.c.Update(r.ctx, r.instance("db"), verbs.Settings{On: hostsOf(r.procs[1]), KeepSSHKeys: true}))
+	r.must(ship.Update(r.ctx, r.c, r.instance("db"), ship.Settings{On: hostsOf(r.procs[1]), KeepSSHKeys: true}))
 	r.waitFor("db", "its node to run it again", func(i api.Instance) bool { return i.Status == api.StatusSuccess })
 }
 
@@ -91,9 +95,9 @@ func TestEveryWayToRemoveANodeRecordsItsCopies(t *testing.T) {
 			r.must(err)
 		},
 		"its ticket is revoked": func(r *dataRig) {
-			node, err := r.c.FindMember(r.ctx, r.procs[1].key.String())
+			node, err := admin.FindMember(r.ctx, r.c, r.procs[1].key.String())
 			r.must(err)
-			_, err = r.c.RevokeInvite(r.ctx, *node.Admissions[0].Invite, true)
+			_, err = admin.RevokeInvite(r.ctx, r.c, *node.Admissions[0].Invite, true)
 			r.must(err)
 		},
 	} {

@@ -17,7 +17,13 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -60,9 +66,9 @@ func (r *dataRig) release(salt string, parent *cid.Cid) (id cid.Cid) {
 		id, err = s.PutPack(r.ctx, *root, r.key)
 		return err
 	}))
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: id, Name: "db"})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: id, Name: "db"})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: id.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: id.String()}))
 	return id
 }
 
@@ -71,7 +77,7 @@ func (r *dataRig) leavesOut(do func(context.Context) error) bool {
 	r.t.Helper()
 	var said atomic.Bool
 	r.must(do(progress.WithObserver(r.ctx, func(e progress.Event) {
-		if e.Kind == verbs.KindLeftOut {
+		if e.Kind == checkpoints.KindLeftOut {
 			said.Store(true)
 		}
 	})))
@@ -80,33 +86,33 @@ func (r *dataRig) leavesOut(do func(context.Context) error) bool {
 
 func (r *dataRig) checkpoint(ctx context.Context, name string) error {
 	i := r.instance("db")
-	return r.c.CreateCheckpoint(ctx, i, i.Replicas, name, false)
+	return checkpoints.Create(ctx, r.c, i, i.Replicas, name, false)
 }
 
-func (r *dataRig) returnTo(ctx context.Context, name string, scope verbs.Scope) error {
+func (r *dataRig) returnTo(ctx context.Context, name string, scope checkpoints.Scope) error {
 	i := r.instance("db")
-	p, err := r.c.PlanCheckpointRestore(ctx, i, i.Replicas, name, scope)
+	p, err := checkpoints.PlanRestore(ctx, r.c, i, i.Replicas, name, scope)
 	if err == nil {
-		_, err = r.c.RestoreCheckpoint(ctx, p)
+		_, err = checkpoints.Restore(ctx, r.c, p)
 	}
 	return err
 }
 
 func (r *dataRig) latestCheckpoint() string {
-	all, err := r.c.Disks(r.ctx, r.instance("db"))
+	all, err := rollback.Disks(r.ctx, r.c, r.instance("db"))
 	r.must(err)
 	return all.Disks[slices.IndexFunc(all.Disks, func(d verbs.NodeDisk) bool { return d.State == api.DiskCheckpoint })].Name
 }
 
 func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	r.edit("db", "saved")
 	r.must(r.checkpoint(r.ctx, "one"))
 	file := r.backUp(false)
-	restore := func(scope verbs.Scope) func(context.Context) error {
+	restore := func(scope checkpoints.Scope) func(context.Context) error {
 		return func(ctx context.Context) error {
-			_, err := r.restore(ctx, file, verbs.RestoreTarget{Scope: scope})
+			_, err := r.restore(ctx, file, restore.Target{Scope: scope})
 			return err
 		}
 	}
@@ -114,32 +120,32 @@ func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
 	committed := r.release("commit", &r.pack)
 	r.edit("db", "after the commit")
 	r.write("db", 7)
-	r.must(r.returnTo(r.ctx, "one", verbs.ScopeUsual))
+	r.must(r.returnTo(r.ctx, "one", checkpoints.ScopeUsual))
 	r.runs("db", r.pack, "saved")
 	r.hasRows("db", 5)
-	r.must(r.returnTo(r.ctx, r.latestCheckpoint(), verbs.ScopeUsual))
+	r.must(r.returnTo(r.ctx, r.latestCheckpoint(), checkpoints.ScopeUsual))
 	r.runs("db", committed, "after the commit")
 	r.hasRows("db", 7)
 
 	released := r.release("release", nil)
 	r.edit("db", "after the release")
-	if !r.leavesOut(restore(verbs.ScopeUsual)) {
+	if !r.leavesOut(restore(checkpoints.ScopeUsual)) {
 		t.Error("the restore after a release does not say that it leaves the disk out")
 	}
 	r.runs("db", released, "after the release")
 	r.hasRows("db", 5)
 	r.write("db", 9)
-	if r.leavesOut(restore(verbs.ScopeWithPack)) {
+	if r.leavesOut(restore(checkpoints.ScopeWithPack)) {
 		t.Error("the restore with the pack says that it leaves the disk out")
 	}
 	r.runs("db", r.pack, "saved")
 	r.hasRows("db", 5)
-	r.must(r.returnTo(r.ctx, r.latestCheckpoint(), verbs.ScopeWithPack))
+	r.must(r.returnTo(r.ctx, r.latestCheckpoint(), checkpoints.ScopeWithPack))
 	r.runs("db", released, "after the release")
 	r.hasRows("db", 9)
 
-	r.must(r.c.Scale(r.ctx, r.instance("db"), 2))
-	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: released.String(), All: true}))
+	r.must(lifecycle.Scale(r.ctx, r.c, r.instance("db"), 2))
+	r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: released.String(), All: true}))
 	if !r.leavesOut(func(ctx context.Context) error { return r.checkpoint(ctx, "two") }) {
 		t.Error("the checkpoint of two replicas does not say that it leaves their disks out")
 	}
@@ -151,31 +157,31 @@ func TestCopiesOfAnInstanceWithoutVolumes(t *testing.T) {
 		r.pack = (&client{t: t, owner: r.key, store: s}).pack("data")
 		return nil
 	}))
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicas: 1}})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: ship.Settings{Replicas: 1}})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 	r.edit("db", "saved")
 	r.must(r.checkpoint(r.ctx, "one"))
 	file := r.backUp(false)
-	if m, err := verbs.CheckBackup(bytes.NewReader(file), "the backup", r.key); err != nil || m.Version <= 2 {
+	if m, err := restore.CheckBackup(bytes.NewReader(file), "the backup", r.key); err != nil || m.Version <= 2 {
 		t.Errorf("the backup has version %d, which a released form accepts: %v", m.Version, err)
 	}
-	_, err = r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "copy"}, false)
+	_, err = restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "copy"}, false)
 	r.must(err)
 	r.runs("copy", r.pack, "saved")
 
 	r.edit("db", "later")
-	r.must(r.returnTo(r.ctx, "one", verbs.ScopeUsual))
+	r.must(r.returnTo(r.ctx, "one", checkpoints.ScopeUsual))
 	r.runs("db", r.pack, "saved")
 
 	r.edit("db", "later")
-	r.must(r.c.Stop(r.ctx, r.instance("db")))
-	_, err = r.restore(r.ctx, file, verbs.RestoreTarget{})
+	r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
+	_, err = r.restore(r.ctx, file, restore.Target{})
 	r.must(err)
 	r.runs("db", r.pack, "saved")
 
 	released := r.release("release", nil)
-	if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "another release") {
+	if _, err := r.restore(r.ctx, file, restore.Target{}); err == nil || !strings.Contains(err.Error(), "another release") {
 		t.Errorf("a restore that can bring nothing back: %v", err)
 	}
 	r.runs("db", released, "")
@@ -185,29 +191,29 @@ func TestAReleaseWithoutTheVolumeIsNoSilentWayBack(t *testing.T) {
 	r := newDataRig(t)
 	withVolume := r.pack
 	r.pack = r.packWith("")
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: verbs.Settings{Replicas: 1}})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: ship.Settings{Replicas: 1}})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 	r.pack = withVolume
 	r.release("with the volume", nil)
 	r.must(r.checkpoint(r.ctx, "one"))
 
-	back := verbs.RollbackRequest{Instance: r.instance("db"), Wait: true}
-	step, err := r.c.PlanRollback(r.ctx, back)
+	back := rollback.PackRequest{Instance: r.instance("db"), Wait: true}
+	step, err := rollback.PlanToPack(r.ctx, r.c, back)
 	if r.must(err); !slices.Equal(step.LeftVolumes, []string{"/data"}) {
 		t.Errorf("the plan hides the volumes %v", step.LeftVolumes)
 	}
-	_, err = r.c.Rollback(r.ctx, back)
+	_, err = rollback.ToPack(r.ctx, r.c, back)
 	r.must(err)
 	before := r.instance("db").Generation
-	if err := r.returnTo(r.ctx, "one", verbs.ScopeUsual); verbs.ExitCode(err) != api.ExitUsage || r.instance("db").Generation != before {
+	if err := r.returnTo(r.ctx, "one", checkpoints.ScopeUsual); verbs.ExitCode(err) != api.ExitUsage || r.instance("db").Generation != before {
 		t.Errorf("a checkpoint of volumes that the release lacks: %v", err)
 	}
 }
 
 func TestEraseDeletedVolumes(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	deleted := r.instance("db")
 	r.must(r.checkpoint(r.ctx, "one"))
 	node, err := r.c.APIOf(r.ctx, deleted.Replicas[0].Node)
@@ -216,7 +222,7 @@ func TestEraseDeletedVolumes(t *testing.T) {
 		t.Errorf("erasing the volumes of an instance that exists: %v", err)
 	}
 	r.remove("db")
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 
 	cfg, key := r.cfg, newKey(t)
 	cfg.Key = func() (ed25519.PrivateKey, error) { return key, nil }
@@ -229,9 +235,9 @@ func TestEraseDeletedVolumes(t *testing.T) {
 		t.Errorf("erasing the volumes of another owner: %v", err)
 	}
 
-	p, err := r.c.PlanErase(r.ctx, verbs.Ref{Name: "db", Slot: -1})
+	p, err := restore.PlanErase(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1})
 	r.must(err)
-	erased, err := r.c.Erase(r.ctx, p)
+	erased, err := restore.Erase(r.ctx, r.c, p)
 	_, left := os.Stat(filepath.Dir(r.volumesFile(deleted, deleted.Replicas[0])))
 	if err != nil || len(erased) != 1 || !errors.Is(left, os.ErrNotExist) {
 		t.Errorf("erased %+v: %v; their folder: %v", erased, err, left)

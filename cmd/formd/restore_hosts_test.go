@@ -8,7 +8,12 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/logs"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -16,7 +21,7 @@ import (
 
 func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs...)})
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs...)})
 	before, file := r.instance("db"), r.backUp(false)
 	wantRefusal := func(err error, hint string) {
 		t.Helper()
@@ -27,15 +32,15 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 			t.Fatalf("exit %d: %s %q, want the hint %q", code, text, hints, hint)
 		}
 	}
-	_, err := r.restore(r.ctx, file, verbs.RestoreTarget{On: hostsOf(r.procs[1])})
+	_, err := r.restore(r.ctx, file, restore.Target{On: hostsOf(r.procs[1])})
 	wantRefusal(err, "form manage update db --on "+r.procs[1].key.String())
-	_, err = r.restore(r.ctx, file, verbs.RestoreTarget{On: hostsOf(r.procs...)})
+	_, err = r.restore(r.ctx, file, restore.Target{On: hostsOf(r.procs...)})
 	r.must(err)
 
 	r.remove("db")
 	r.cfg.Store = &verbs.Store{Dir: t.TempDir()} // another laptop
 	r.dial()
-	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
 	r.must(err)
 	if r.hasRows("db", 5); !slices.Equal(r.instance("db").Spec.Operators, before.Spec.Operators) {
 		t.Errorf("db has the hosts %v, and had %v", r.instance("db").Spec.Operators, before.Spec.Operators)
@@ -43,13 +48,13 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 
 	ofRestored := api.HistoryOptions{Instance: r.instance("db").ID}
 	testwait.Until(t, time.Minute, "the history to have the instance", func() bool {
-		return slices.ContainsFunc(r.c.RecentEvents(r.ctx, ofRestored), func(e history.PastEvent) bool { return e.Slot < 0 })
+		return slices.ContainsFunc(logs.RecentEvents(r.ctx, r.c, ofRestored), func(e history.PastEvent) bool { return e.Slot < 0 })
 	})
 	r.removeAsOlderForm("db")
 	testwait.Until(t, time.Minute, "the event of the deletion", func() bool {
-		return slices.ContainsFunc(r.c.RecentEvents(r.ctx, ofRestored), func(e history.PastEvent) bool { return e.Kind == kindDeleted })
+		return slices.ContainsFunc(logs.RecentEvents(r.ctx, r.c, ofRestored), func(e history.PastEvent) bool { return e.Kind == kindDeleted })
 	})
-	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
 	wantRefusal(err, "if they are right, run the command with --on ")
 }
 
@@ -67,18 +72,18 @@ func (r *dataRig) removeAsOlderForm(name string) {
 func TestDeletedAppReturnsWholeOnAnotherLaptop(t *testing.T) {
 	t.Parallel()
 	r := newBackupRig(t)
-	r.must(r.c.Change(r.ctx, r.shipService("web", 1), func(s *crdt.Spec) { s.Env[names.ServicesVariable] = "web:web,php" }))
+	r.must(edit.Spec(r.ctx, r.c, r.shipService("web", 1), func(s *crdt.Spec) { s.Env[names.ServicesVariable] = "web:web,php" }))
 	for _, app := range []struct{ name, asked string }{{"db", "db"}, {"blog-web", "blog-php"}} {
 		r.addPolicy(r.instance(app.name))
-		_, err := r.c.SetBackups(r.ctx, r.instance(app.name), nightly)
+		_, err := backups.SetSchedule(r.ctx, r.c, r.instance(app.name), nightly)
 		r.must(err)
 		r.remove(app.name)
 		r.cfg.Store = &verbs.Store{Dir: t.TempDir()}
 		r.dial()
-		_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: app.asked, Slot: -1}, verbs.RestoreTarget{})
+		_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: app.asked, Slot: -1}, restore.Target{})
 		r.must(err)
 		r.hasPolicy(app.name)
-		r.must(r.c.Change(r.ctx, r.instance(app.name), func(s *crdt.Spec) { s.Domains = nil })) // the next app uses the same
+		r.must(edit.Spec(r.ctx, r.c, r.instance(app.name), func(s *crdt.Spec) { s.Domains = nil })) // the next app uses the same
 	}
 	if r.hasRows("db", 5); r.instance("db").Spec.Env["MODE"] != "live" || !slices.Contains(r.secretsOf("db"), "PASSWORD=tulip") {
 		t.Errorf("db has the variables %v and the secrets %q", r.instance("db").Spec.Env, r.secretsOf("db"))

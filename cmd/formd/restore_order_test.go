@@ -17,7 +17,19 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -34,7 +46,7 @@ func (r *dataRig) addNode() *proc {
 func (r *dataRig) awaitDisk(what string, is func(verbs.NodeDisk) bool) (found verbs.NodeDisk) {
 	r.t.Helper()
 	testwait.Until(r.t, 2*time.Minute, what, func() bool {
-		all, err := r.c.Disks(r.ctx, r.instance("db"))
+		all, err := rollback.Disks(r.ctx, r.c, r.instance("db"))
 		r.must(err)
 		return slices.ContainsFunc(all.Disks, func(d verbs.NodeDisk) bool { found = d; return is(d) })
 	})
@@ -52,10 +64,10 @@ func TestAStandbyFinishesTheRestoreOfACheckpointOnce(t *testing.T) {
 	r.runOnDisk("write", "volumes", "0", "wrong")
 	i := r.instance("db")
 	for _, p := range append([]*proc{first}, r.procs...) {
-		r.must(r.c.RequestCheckpoint(r.ctx, i, api.Replica{Node: p.key}, api.CheckpointRequest{Verb: api.CheckpointBind, Restore: "r1", Name: "saved"}))
+		r.must(checkpoints.Request(r.ctx, r.c, i, api.Replica{Node: p.key}, api.CheckpointRequest{Verb: api.CheckpointBind, Restore: "r1", Name: "saved"}))
 	}
 	first.kill()
-	r.must(r.c.Change(r.ctx, i, func(s *crdt.Spec) { s.Restores, s.Restart = map[int]crdt.Restore{0: {ID: "r1"}}, s.Restart+1 }))
+	r.must(edit.Spec(r.ctx, r.c, i, func(s *crdt.Spec) { s.Restores, s.Restart = map[int]crdt.Restore{0: {ID: "r1"}}, s.Restart+1 }))
 	r.awaitHolder(first, 1)
 	if got, left := r.runOnDisk("read", "volumes", "0", "5"), r.instance("db").Spec.Restoring; got != "saved" || len(left) > 0 {
 		t.Fatalf("after the takeover, the volumes have %q, and the slots %v wait for a restore", got, left)
@@ -65,16 +77,16 @@ func TestAStandbyFinishesTheRestoreOfACheckpointOnce(t *testing.T) {
 	first.start()
 	r.dial()
 	r.awaitHolder(first, 2)
-	_, err := r.c.Move(r.ctx, verbs.MoveRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: first.key.String(), Wait: true})
+	_, err := move.Run(r.ctx, r.c, move.Request{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}, To: first.key.String(), Wait: true})
 	r.must(err)
-	r.must(r.c.Restart(r.ctx, r.instance("db")))
-	r.must(r.c.WaitReady(r.ctx, i.ID, verbs.Ready{Pack: i.Pack}))
+	r.must(lifecycle.Restart(r.ctx, r.c, r.instance("db")))
+	r.must(await.Ready(r.ctx, r.c, i.ID, await.Release{Pack: i.Pack}))
 	r.addRow("moved")
 }
 
 func TestARestoreAloneReplacesAllCopies(t *testing.T) {
 	r := newCopiesRig(t)
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Copies = 2 }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Copies = 2 }))
 	holder := r.awaitHolder(nil, 1)
 	r.addRow("saved")
 	file, saved := r.backUp(false), r.rows
@@ -87,7 +99,7 @@ func TestARestoreAloneReplacesAllCopies(t *testing.T) {
 	r.procs[1].kill()
 	r.waitForCode("db", codes.NodeSilent)
 
-	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+	done, err := r.restore(r.ctx, file, restore.Target{})
 	r.must(err)
 	if done.Node != next.key || done.Instance.Spec.Replicate != crdt.ReplicateSync {
 		t.Fatalf("db is restored on %s, with %+v", done.Node, done.Instance.Spec)
@@ -102,7 +114,7 @@ func TestARestoreAloneReplacesAllCopies(t *testing.T) {
 	kept := r.awaitDisk("the data of the returned node", func(d verbs.NodeDisk) bool {
 		return d.Node == next.key && strings.HasPrefix(d.Name, "before-takeover-")
 	})
-	r.must(r.returnTo(r.ctx, kept.Name, verbs.ScopeUsual))
+	r.must(r.returnTo(r.ctx, kept.Name, checkpoints.ScopeUsual))
 	if got := r.runOnDisk("read", "volumes", "0", strconv.Itoa(len(lost))); got != lost {
 		t.Errorf("the returned node has kept %q, want %q", got, lost)
 	}
@@ -120,18 +132,18 @@ func TestARestoreAloneReplacesTheOnlyHost(t *testing.T) {
 func replaceTheOnlyHost(t *testing.T, isStopped bool) {
 	r := newDataRig(t)
 	next, lost := r.procs[0], r.procs[1]
-	r.shipWithRows(verbs.Settings{On: verbs.Hosts{lost.key.String()}}, password)
+	r.shipWithRows(ship.Settings{On: verbs.Hosts{lost.key.String()}}, password)
 	file := r.backUp(false)
 	r.write("db", 9)
 	lost.kill()
 	r.waitForCode("db", codes.NodeSilent)
 	if isStopped {
-		r.must(r.c.Stop(r.ctx, r.instance("db")))
+		r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
 	}
-	if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "none of the hosts") {
+	if _, err := r.restore(r.ctx, file, restore.Target{}); err == nil || !strings.Contains(err.Error(), "none of the hosts") {
 		t.Fatalf("without a host, the restore ends with %v", err)
 	}
-	to := verbs.RestoreTarget{On: verbs.Hosts{next.key.String()}}
+	to := restore.Target{On: verbs.Hosts{next.key.String()}}
 	ctx, kill := context.WithCancel(r.ctx)
 	defer kill()
 	if _, err := r.restore(progress.WithObserver(ctx, func(e progress.Event) {
@@ -144,12 +156,12 @@ func replaceTheOnlyHost(t *testing.T, isStopped bool) {
 	r.waitForCode("db", codes.AwaitsData)
 	_, err := r.restore(r.ctx, file, to)
 	r.must(err)
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })) // like a deploy key, it sends no secrets
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })) // like a deploy key, it sends no secrets
 	r.waitForCode("db", codes.Ready)
 	lost.start()
 	r.waitUntilBack()
 	r.awaitDisk("the volumes of the returned node", func(d verbs.NodeDisk) bool { return d.Node == lost.key && d.State == api.DiskVolumesLeft })
-	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{Name: "db-old", On: verbs.Hosts{lost.key.String()}})
+	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{Name: "db-old", On: verbs.Hosts{lost.key.String()}})
 	r.must(err)
 	r.hasRows("db-old", 9)
 	r.hasRows("db", 5)
@@ -157,17 +169,17 @@ func replaceTheOnlyHost(t *testing.T, isStopped bool) {
 
 func TestARollbackBringsItsVolumesAlsoToAStoppedInstance(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	for _, isStopped := range []bool{false, true} {
 		r.release(strconv.FormatBool(isStopped), nil)
 		r.write("db", 9)
 		if isStopped {
-			r.must(r.c.Stop(r.ctx, r.instance("db")))
+			r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
 		}
-		_, err := r.c.Rollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db"), Volumes: true})
+		_, err := rollback.ToPack(r.ctx, r.c, rollback.PackRequest{Instance: r.instance("db"), Volumes: true})
 		r.must(err)
-		r.must(r.c.Start(r.ctx, r.instance("db")))
-		r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
+		r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
+		r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: r.pack.String()}))
 		r.hasRows("db", 5)
 	}
 }
@@ -176,21 +188,21 @@ func TestARollbackBringsItsVolumesAlsoToAStoppedInstance(t *testing.T) {
 func TestAnOrderWithoutItsDataHoldsBackOnlyAReleaseThatRequiresIt(t *testing.T) {
 	t.Parallel()
 	r := newBackupRig(t, "--backup-dir", t.TempDir())
-	_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}})
 	r.must(err)
 	r.awaitBackup()
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "upload", Command: "form restore"}} }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "upload", Command: "form restore"}} }))
 	r.waitFor("db", "a remark on the restore", func(i api.Instance) bool {
-		return slices.ContainsFunc(verbs.Remarks(i, stmt.Key.String), func(m verbs.Remark) bool { return strings.Contains(m.Text, "is not confirmed") })
+		return slices.ContainsFunc(status.Remarks(i, stmt.Key.String), func(m status.Remark) bool { return strings.Contains(m.Text, "is not confirmed") })
 	})
 	r.backUpNow()
 
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) {
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) {
 		s.Restores, s.Restart = map[int]crdt.Restore{0: {ID: "checkpoint", Required: true}}, s.Restart+1
 	}))
 	r.waitForCode("db", codes.AwaitsData)
-	r.must(r.c.Start(r.ctx, r.instance("db")))
-	r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
+	r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: r.pack.String()}))
 	r.hasRows("db", 5)
 }
 
@@ -201,7 +213,7 @@ func TestARestoreAloneFillsAStoppedInstanceOnANodeWithAnIncompleteCopy(t *testin
 	r.use(next)
 	r.addRow("saved")
 	file := r.backUp(false)
-	r.must(r.c.Stop(r.ctx, r.instance("db")))
+	r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
 	r.waitForCode("db", codes.Stopped)
 	volumes := r.volumesFile(r.instance("db"), api.Replica{Node: next.key})
 	holder.kill()
@@ -213,25 +225,25 @@ func TestARestoreAloneFillsAStoppedInstanceOnANodeWithAnIncompleteCopy(t *testin
 		p, _ := i.ProtectionOf(0)
 		return p.HolderAbsent && p.Successor.IsZero()
 	})
-	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+	done, err := r.restore(r.ctx, file, restore.Target{})
 	r.must(err)
 	if done.Node != next.key || done.Instance.Desired.Phase != string(crdt.PhaseStopped) {
 		t.Fatalf("db is restored on %s, and is %s", done.Node, done.Instance.Desired.Phase)
 	}
-	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
 	r.awaitHolder(holder, 0)
 	r.addRow("restored")
 }
 
 func TestARollbackBringsTheVolumesOfEachReplica(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: crdt.ReplicateOff}})
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Replicas = 2 }))
+	r.shipWithRows(ship.Settings{Replicas: 1, Replicate: storerun.Replication{Mode: crdt.ReplicateOff}})
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Replicas = 2 }))
 	id := r.instance("db").ID
-	r.must(r.c.WaitReady(r.ctx, id, verbs.Ready{Pack: r.pack.String(), All: true}))
-	r.must(r.c.WaitReady(r.ctx, id, verbs.Ready{Pack: r.release("next", nil).String(), All: true}))
+	r.must(await.Ready(r.ctx, r.c, id, await.Release{Pack: r.pack.String(), All: true}))
+	r.must(await.Ready(r.ctx, r.c, id, await.Release{Pack: r.release("next", nil).String(), All: true}))
 	r.write("db", 9)
-	_, err := r.c.Rollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db"), Volumes: true, Wait: true, All: true})
+	_, err := rollback.ToPack(r.ctx, r.c, rollback.PackRequest{Instance: r.instance("db"), Volumes: true, Wait: true, All: true})
 	r.must(err)
 	for slot := range 2 {
 		r.awaitDisk("restored volumes", func(d verbs.NodeDisk) bool { return d.Slot == slot && d.Restored != "" })
@@ -247,17 +259,17 @@ func TestAnUploadFollowsATakeover(t *testing.T) {
 	r.use(r.otherThan(first))
 	r.awaitHolder(nil, 2)
 	r.addRow("saved")
-	b, err := verbs.OpenBackup(bytes.NewReader(r.backUp(false)), "the backup", r.key)
+	b, err := restore.OpenBackup(bytes.NewReader(r.backUp(false)), "the backup", r.key)
 	r.must(err)
 	r.runOnDisk("write", "volumes", "0", "wrong")
-	p, err := r.c.PlanRestore(r.ctx, b, verbs.RestoreTarget{})
+	p, err := restore.NewPlan(r.ctx, r.c, b, restore.Target{})
 	r.must(err)
 	kill := sync.OnceFunc(first.kill)
-	_, err = r.c.ApplyRestore(progress.WithObserver(r.ctx, func(e progress.Event) {
+	_, err = restore.Apply(progress.WithObserver(r.ctx, func(e progress.Event) {
 		if e.Kind == verbs.KindRestore && e.Type == progress.TypeEnd { // the node has the upload
 			kill()
 		}
-	}), p)
+	}), r.c, p)
 	r.must(err)
 	r.awaitHolder(first, 1)
 	r.addRow("restored")
@@ -265,18 +277,18 @@ func TestAnUploadFollowsATakeover(t *testing.T) {
 
 // replaceHost makes the first node the host of db, and gives it the pack, but no secrets.
 func (r *dataRig) replaceHost() {
-	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "other", Settings: verbs.Settings{On: hostsOf(r.procs[0])}})
+	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "other", Settings: ship.Settings{On: hostsOf(r.procs[0])}})
 	r.must(err)
-	r.must(r.c.Change(r.ctx, r.instance("db"), func(s *crdt.Spec) { s.Operators = []stmt.Key{r.procs[0].key} }))
+	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.Operators = []stmt.Key{r.procs[0].key} }))
 }
 
 func TestAStartSendsTheSecretsThatNoNodeHas(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])}, password)
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[1])}, password)
 	r.forgetHost()
 	r.replaceHost()
 	r.waitForCode("db", codes.AwaitsSecrets)
-	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
 	r.waitForCode("db", codes.Ready)
 }
 
@@ -286,24 +298,24 @@ func TestARestoreAloneFollowsTheRemovalOfTheOnlyNode(t *testing.T) {
 		t.Run(state, func(t *testing.T) {
 			dir := t.TempDir()
 			r := newDataRigOn(t, func(*dataRig) []*proc { return swarm(t, 2, "--backup-dir", dir) })
-			r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
-			_, err := r.c.SetBackups(r.ctx, r.instance("db"), verbs.ScheduleRequest{Place: place.Address{To: "shared"}})
+			r.shipWithRows(ship.Settings{On: hostsOf(r.procs[1])})
+			_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "shared"}})
 			r.must(err)
 			r.awaitBackup()
 			if state == "stopped" {
-				r.must(r.c.Stop(r.ctx, r.instance("db")))
+				r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
 			}
 			r.forgetHost()
-			to := verbs.RestoreTarget{On: hostsOf(r.procs[0])}
+			to := restore.Target{On: hostsOf(r.procs[0])}
 			if state != "without a host" {
 				r.replaceHost()
 			}
 			if state == "started empty" {
 				r.waitForCode("db", codes.Ready)
-				_, err := r.c.SyncSecrets(r.ctx, r.instance("db"))
+				_, err := secrets.Sync(r.ctx, r.c, r.instance("db"))
 				r.must(err)
 				testwait.Until(t, time.Minute, "the node to refuse an empty backup", func() bool {
-					return strings.Contains(fmt.Sprint(r.c.BackupStatuses(r.ctx, r.instance("db"))), "form restore --instance db/0")
+					return strings.Contains(fmt.Sprint(backups.Statuses(r.ctx, r.c, r.instance("db"))), "form restore --instance db/0")
 				})
 			}
 			l := r.listBackups()
@@ -312,9 +324,9 @@ func TestARestoreAloneFollowsTheRemovalOfTheOnlyNode(t *testing.T) {
 			d, err := l.Download(r.ctx, b, r.cfg.Store)
 			r.must(err)
 			defer d.Close()
-			p, err := r.c.PlanScheduledRestore(r.ctx, d, to)
+			p, err := restore.PlanScheduled(r.ctx, r.c, d, to)
 			r.must(err)
-			_, err = r.c.ApplyRestore(r.ctx, p)
+			_, err = restore.Apply(r.ctx, r.c, p)
 			r.must(err)
 			r.hasRows("db", 5)
 			r.awaitBackup() // the node has the schedule
@@ -334,16 +346,16 @@ func TestNoWayBackPublishesAPrivatePort(t *testing.T) {
 		}))
 	}
 	setPublic(true)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	r.edit("db", "public")
 	r.must(r.checkpoint(r.ctx, "public"))
 	file := r.backUp(false)
 	setPublic(false)
 	r.release("private", nil)
-	_, restoreErr := r.restore(r.ctx, file, verbs.RestoreTarget{Scope: verbs.ScopeWithPack})
-	_, rollbackErr := r.c.PlanRollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db")})
-	_, diskErr := r.c.RestoreDisk(r.ctx, verbs.DiskRestoreRequest{Instance: r.instance("db")})
-	for n, err := range []error{restoreErr, rollbackErr, diskErr, r.returnTo(r.ctx, "public", verbs.ScopeWithPack)} {
+	_, restoreErr := r.restore(r.ctx, file, restore.Target{Scope: checkpoints.ScopeWithPack})
+	_, rollbackErr := rollback.PlanToPack(r.ctx, r.c, rollback.PackRequest{Instance: r.instance("db")})
+	_, diskErr := rollback.RestoreDisk(r.ctx, r.c, rollback.DiskRestoreRequest{Instance: r.instance("db")})
+	for n, err := range []error{restoreErr, rollbackErr, diskErr, r.returnTo(r.ctx, "public", checkpoints.ScopeWithPack)} {
 		if err == nil || !strings.Contains(err.Error(), "is private now") {
 			t.Errorf("way %d: %v", n, err)
 		}
@@ -352,11 +364,11 @@ func TestNoWayBackPublishesAPrivatePort(t *testing.T) {
 
 func TestTheRevocationOfATicketNamesTheVolumesThatAreLost(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
-	node, err := r.c.FindMember(r.ctx, r.procs[1].key.String())
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[1])})
+	node, err := admin.FindMember(r.ctx, r.c, r.procs[1].key.String())
 	r.must(err)
 	heard := ""
-	_, err = r.c.PlanRevocation(progress.WithObserver(r.ctx, func(e progress.Event) { heard += e.Text }), node.Admissions[0].Invite.String(), true)
+	_, err = admin.PlanRevocation(progress.WithObserver(r.ctx, func(e progress.Event) { heard += e.Text }), r.c, node.Admissions[0].Invite.String(), true)
 	if r.must(err); !strings.Contains(heard, "the volumes of db/0 exist only on") {
 		t.Error(heard)
 	}
@@ -365,10 +377,10 @@ func TestTheRevocationOfATicketNamesTheVolumesThatAreLost(t *testing.T) {
 func TestARestoreEndsIfItsNodeLosesTheUpload(t *testing.T) {
 	testtier.NeedSlow(t)
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{On: hostsOf(r.procs[1])})
-	b, err := verbs.OpenBackup(bytes.NewReader(r.backUp(false)), "the backup", r.key)
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[1])})
+	b, err := restore.OpenBackup(bytes.NewReader(r.backUp(false)), "the backup", r.key)
 	r.must(err)
-	_, err = r.c.Restore(progress.WithObserver(r.ctx, func(e progress.Event) {
+	_, err = restore.Run(progress.WithObserver(r.ctx, func(e progress.Event) {
 		if e.Kind == verbs.KindRestore && e.Type == progress.TypeEnd {
 			uploads, err := filepath.Glob(r.procs[1].dir + "/data/*/*/*/upload-*")
 			r.must(err)
@@ -376,7 +388,7 @@ func TestARestoreEndsIfItsNodeLosesTheUpload(t *testing.T) {
 				r.must(os.RemoveAll(name))
 			}
 		}
-	}), b, verbs.RestoreTarget{})
+	}), r.c, b, restore.Target{})
 	if !strings.Contains(fmt.Sprint(err), "no longer has the upload") || len(r.instance("db").Spec.Restoring) > 0 {
 		t.Errorf("the restore ends with %v, and leaves the orders %v", err, r.instance("db").Spec.Restoring)
 	}

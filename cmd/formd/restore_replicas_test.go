@@ -11,7 +11,14 @@ import (
 
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -21,7 +28,7 @@ import (
 func (r *dataRig) runOnVolumes(slot int, verb, arg string) string {
 	r.t.Helper()
 	var out bytes.Buffer
-	exit, err := r.c.RunCommand(r.ctx, r.instance("db"), verbs.Ref{Name: "db", Slot: slot}, verbs.Command{
+	exit, err := guests.RunCommand(r.ctx, r.c, r.instance("db"), verbs.Ref{Name: "db", Slot: slot}, guests.Command{
 		ExecRequest: guest.ExecRequest{Argv: []string{fogvm.FakeDiskCommand, verb, "volumes", "0", arg}},
 		IO:          guest.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out},
 	})
@@ -32,11 +39,11 @@ func (r *dataRig) runOnVolumes(slot int, verb, arg string) string {
 }
 
 // shipTwoReplicas gives each replica its number as data, and returns a check for that.
-func (r *dataRig) shipTwoReplicas(settings verbs.Settings) (check func()) {
+func (r *dataRig) shipTwoReplicas(settings ship.Settings) (check func()) {
 	settings.Replicas = 2
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: settings, Secrets: []verbs.Secret{password}})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: settings, Secrets: []edit.Secret{password}})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String(), All: true}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String(), All: true}))
 	for slot := range 2 {
 		r.runOnVolumes(slot, "write", fmt.Sprint(slot))
 	}
@@ -55,49 +62,49 @@ func TestADeletedInstanceReturnsWithAllReplicas(t *testing.T) {
 	db := verbs.Ref{Name: "db", Slot: -1}
 	for _, how := range []string{"with copies", "interrupted", "one never ran", "a node is down"} {
 		t.Run(how, func(t *testing.T) {
-			r, settings, want := newDataRig(t), verbs.Settings{}, 2
+			r, settings, want := newDataRig(t), ship.Settings{}, 2
 			if how == "with copies" {
 				settings.Replicate = syncCopies
 			}
 			check := r.shipTwoReplicas(settings)
 			if how == "one never ran" {
 				want = 3
-				r.must(r.c.Scale(r.ctx, r.instance("db"), want))
+				r.must(lifecycle.Scale(r.ctx, r.c, r.instance("db"), want))
 			}
 			replicas := r.instance("db").Replicas
 			r.cfg.Route.Socket = r.procOf(replicas[0].Node).socket()
 			r.remove("db")
 			var cancel func()
-			r.ctx, cancel = context.WithTimeout(r.ctx, verbs.DefaultHold) // the ship must not wait for the slots without a node
+			r.ctx, cancel = context.WithTimeout(r.ctx, await.DefaultHold) // the ship must not wait for the slots without a node
 			defer cancel()
 			switch how {
 			case "interrupted":
 				ctx, kill := context.WithCancel(r.ctx)
 				defer kill()
-				if _, err := r.c.RestoreDeleted(progress.WithObserver(ctx, func(e progress.Event) {
+				if _, err := restore.Deleted(progress.WithObserver(ctx, func(e progress.Event) {
 					if strings.Contains(e.Text, "starts its app once") {
 						kill()
 					}
-				}), db, verbs.RestoreTarget{}); err == nil {
+				}), r.c, db, restore.Target{}); err == nil {
 					t.Fatal("the restore was not interrupted")
 				}
 			case "a node is down":
 				r.dial()
 				testwait.Until(t, time.Minute, "the record of the deletion", func() bool {
-					records, err := r.c.DeletedRecords(r.ctx)
+					records, err := edit.DeletedRecords(r.ctx, r.c)
 					return err == nil && len(records) > 0
 				})
 				r.procOf(replicas[1].Node).kill()
-				if _, err := r.c.RestoreDeleted(r.ctx, db, verbs.RestoreTarget{}); verbs.ExitCode(err) != api.ExitUnreachable {
+				if _, err := restore.Deleted(r.ctx, r.c, db, restore.Target{}); verbs.ExitCode(err) != api.ExitUnreachable {
 					t.Fatalf("without the volumes of db/1: %v", err)
 				}
-				done, err := r.c.RestoreDeleted(r.ctx, db, verbs.RestoreTarget{AcceptLoss: true})
+				done, err := restore.Deleted(r.ctx, r.c, db, restore.Target{AcceptLoss: true})
 				if r.must(err); r.runOnVolumes(0, "read", "1") != "0" || len(done.Instance.Spec.Restoring) != 1 {
 					t.Errorf("want db/0 with its data, and db/1 waiting: %+v", done.Instance)
 				}
 				return
 			}
-			done, err := r.c.RestoreDeleted(r.ctx, db, verbs.RestoreTarget{})
+			done, err := restore.Deleted(r.ctx, r.c, db, restore.Target{})
 			r.must(err)
 			if i := done.Instance; i.Desired.Replicas != want || len(i.Spec.Restoring) != want-2 || len(i.Spec.Operators) > 0 {
 				t.Fatalf("db has %d replicas and %+v", i.Desired.Replicas, i.Spec)
@@ -109,18 +116,18 @@ func TestADeletedInstanceReturnsWithAllReplicas(t *testing.T) {
 
 func TestLostReplicasAreRestoredOneByOne(t *testing.T) {
 	r := newDataRigOn(t, func(*dataRig) []*proc { return swarm(t, 4) })
-	check := r.shipTwoReplicas(verbs.Settings{On: verbs.Hosts{r.procs[2].key.String(), r.procs[3].key.String()}})
-	r.must(r.c.Update(r.ctx, r.instance("db"), verbs.Settings{On: verbs.Hosts{verbs.AnyHost}, KeepSSHKeys: true}))
+	check := r.shipTwoReplicas(ship.Settings{On: verbs.Hosts{r.procs[2].key.String(), r.procs[3].key.String()}})
+	r.must(ship.Update(r.ctx, r.c, r.instance("db"), ship.Settings{On: verbs.Hosts{verbs.AnyHost}, KeepSSHKeys: true}))
 	var files [2]bytes.Buffer
 	for slot := range files {
-		_, err := r.c.Backup(r.ctx, verbs.BackupRequest{Instance: verbs.Ref{Name: "db", Slot: slot}, To: &files[slot]})
+		_, err := backups.Create(r.ctx, r.c, backups.Request{Instance: verbs.Ref{Name: "db", Slot: slot}, To: &files[slot]})
 		r.must(err)
 	}
 	r.procs[2].kill()
 	r.procs[3].kill()
 	r.waitFor("db", "the loss of both nodes", func(i api.Instance) bool { return i.Replicas[0].Live == "dead" && i.Replicas[1].Live == "dead" })
 	for slot := range files {
-		_, err := r.restore(r.ctx, files[slot].Bytes(), verbs.RestoreTarget{})
+		_, err := r.restore(r.ctx, files[slot].Bytes(), restore.Target{})
 		r.must(err)
 	}
 	check()
@@ -130,26 +137,26 @@ func TestTheRestoreOfAnUnknownNameDoesNotWait(t *testing.T) {
 	r := newDataRig(t)
 	ctx, cancel := context.WithTimeout(r.ctx, time.Minute)
 	defer cancel()
-	if _, err := r.c.RestoreDeleted(ctx, verbs.Ref{Name: "typo", Slot: -1}, verbs.RestoreTarget{}); verbs.ExitCode(err) != api.ExitNotFound {
+	if _, err := restore.Deleted(ctx, r.c, verbs.Ref{Name: "typo", Slot: -1}, restore.Target{}); verbs.ExitCode(err) != api.ExitNotFound {
 		t.Error(err)
 	}
 }
 
 func TestVolumesThatTheLastReleaseDidNotUseReturnOnRequest(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	r.pack = r.packWith("")
 	r.release("without volumes", nil)
 	id := r.instance("db").ID
 	r.remove("db")
 	var offered atomic.Bool
-	_, err := r.c.RestoreDeleted(progress.WithObserver(r.ctx, func(e progress.Event) {
+	_, err := restore.Deleted(progress.WithObserver(r.ctx, func(e progress.Event) {
 		offered.CompareAndSwap(false, strings.Contains(e.Text, "--deleted "+id+"/0 --name db-old"))
-	}), verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+	}), r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
 	if r.must(err); !offered.Load() {
 		t.Error("no warning names the volumes")
 	}
-	_, err = r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: id}, verbs.RestoreTarget{Name: "db-old"})
+	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: id}, restore.Target{Name: "db-old"})
 	r.must(err)
 	r.hasRows("db-old", 5)
 }

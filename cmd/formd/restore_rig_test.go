@@ -19,7 +19,13 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -90,10 +96,10 @@ func (r *dataRig) packWith(volume string, entrypoint ...string) (id cid.Cid) {
 }
 
 // shipWithRows runs the instance db, and writes five rows.
-func (r *dataRig) shipWithRows(settings verbs.Settings, secrets ...verbs.Secret) {
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "db", Settings: settings, Secrets: secrets})
+func (r *dataRig) shipWithRows(settings ship.Settings, secrets ...edit.Secret) {
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "db", Settings: settings, Secrets: secrets})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: r.pack.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: r.pack.String()}))
 	r.write("db", 5)
 }
 
@@ -162,21 +168,21 @@ func (r *dataRig) hasRows(name string, rows int) {
 
 func (r *dataRig) backUp(noSecrets bool) []byte {
 	var file bytes.Buffer
-	_, err := r.c.Backup(r.ctx, verbs.BackupRequest{Instance: verbs.Ref{Name: "db"}, To: &file, NoSecrets: noSecrets})
+	_, err := backups.Create(r.ctx, r.c, backups.Request{Instance: verbs.Ref{Name: "db"}, To: &file, NoSecrets: noSecrets})
 	r.must(err)
 	return file.Bytes()
 }
 
-func (r *dataRig) restore(ctx context.Context, file []byte, to verbs.RestoreTarget) (verbs.Restored, error) {
-	b, err := verbs.OpenBackup(bytes.NewBuffer(file), "the backup", r.key) // like a pipe, it cannot seek
+func (r *dataRig) restore(ctx context.Context, file []byte, to restore.Target) (restore.Result, error) {
+	b, err := restore.OpenBackup(bytes.NewBuffer(file), "the backup", r.key) // like a pipe, it cannot seek
 	if err != nil {
-		return verbs.Restored{}, err
+		return restore.Result{}, err
 	}
-	return r.c.Restore(ctx, b, to)
+	return restore.Run(ctx, r.c, b, to)
 }
 
 func (r *dataRig) remove(name string) {
-	_, err := r.c.Delete(r.ctx, r.instance(name))
+	_, err := lifecycle.Delete(r.ctx, r.c, r.instance(name))
 	r.must(err)
 }
 

@@ -20,7 +20,15 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -50,11 +58,11 @@ func TestClientAloneShipsBacksUpAndRestores(t *testing.T) {
 	}
 }
 
-var password = verbs.Secret{Name: "PASSWORD", Value: []byte("tulip-42")}
+var password = edit.Secret{Name: "PASSWORD", Value: []byte("tulip-42")}
 
 // secretsOf returns the values of an instance's secrets, and the variables of its bundle.
 func (r *dataRig) secretsOf(name string) (out []string) {
-	done, err := r.c.Backup(r.ctx, verbs.BackupRequest{Instance: verbs.Ref{Name: name}, To: io.Discard})
+	done, err := backups.Create(r.ctx, r.c, backups.Request{Instance: verbs.Ref{Name: name}, To: io.Discard})
 	r.must(err)
 	parts := map[string][]byte{}
 	for _, s := range done.Secrets {
@@ -71,35 +79,35 @@ func (r *dataRig) secretsOf(name string) (out []string) {
 
 func TestCopiesStartAsTheOriginalWas(t *testing.T) {
 	r := newDataRig(t)
-	bundle, err := verbs.BundleVariables(map[string]string{"QUEUE": "production", "MAIL": "on"})
+	bundle, err := ship.BundleVariables(map[string]string{"QUEUE": "production", "MAIL": "on"})
 	r.must(err)
 	const friend = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBVbxQ4PjMGYqKGGgPuTmn0Q0sPz6S1xkUVvWJ0Bd4Zs friend"
-	r.shipWithRows(verbs.Settings{Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}, SSHKeys: []string{friend}}, append(bundle, password)...)
-	r.must(r.c.Delegate(r.ctx, r.instance("db"), stmt.KeyOf(newKey(t)), true))
+	r.shipWithRows(ship.Settings{Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}, SSHKeys: []string{friend}}, append(bundle, password)...)
+	r.must(admin.Delegate(r.ctx, r.c, r.instance("db"), stmt.KeyOf(newKey(t)), true))
 	original, file := r.instance("db").Spec, r.backUp(false)
 
-	_, err = r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "test", Env: verbs.Edits{Set: map[string]string{"QUEUE": "test"}}}, false)
+	_, err = restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "test", Env: verbs.Edits{Set: map[string]string{"QUEUE": "test"}}}, false)
 	r.must(err)
 	r.hasRows("test", 5)
 	if got, want := r.secretsOf("test"), []string{"PASSWORD=tulip-42", "MAIL=on"}; !slices.Equal(got, want) || r.instance("test").Spec.Env["QUEUE"] != "test" {
 		t.Errorf("the clone's secrets are %v, want %v: a secret would hide the variable that overrides it", got, want)
 	}
 
-	own := verbs.RestoreTarget{Name: "held", Secrets: []verbs.Secret{password, {Name: "QUEUE", Value: []byte("test"), Env: true}}}
-	if done, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, own, true); err != nil || len(done.HeldFor) == 0 {
+	own := restore.Target{Name: "held", Secrets: []edit.Secret{password, {Name: "QUEUE", Value: []byte("test"), Env: true}}}
+	if done, err := restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, own, true); err != nil || len(done.HeldFor) == 0 {
 		t.Errorf("one variable should not replace the bundle of a clone without secrets: %v", err)
 	}
 	own.Name, own.AllVariables = "own", true
-	if _, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, own, true); verbs.ExitCode(err) != api.ExitUsage || !strings.Contains(err.Error(), "had: MAIL;") {
+	if _, err := restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, own, true); verbs.ExitCode(err) != api.ExitUsage || !strings.Contains(err.Error(), "had: MAIL;") {
 		t.Errorf("a file without MAIL should be refused, but the clone returned %v", err)
 	}
-	own.Secrets = append(own.Secrets, verbs.Secret{Name: "MAIL", Env: true})
-	if done, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, own, true); err != nil || len(done.HeldFor) > 0 {
+	own.Secrets = append(own.Secrets, edit.Secret{Name: "MAIL", Env: true})
+	if done, err := restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, own, true); err != nil || len(done.HeldFor) > 0 {
 		t.Errorf("a file of variables should replace the bundle, but the clone is held for %v: %v", done.HeldFor, err)
 	}
 
 	r.remove("db")
-	_, err = r.restore(r.ctx, file, verbs.RestoreTarget{})
+	_, err = r.restore(r.ctx, file, restore.Target{})
 	r.must(err)
 	r.hasRows("db", 5)
 	if got, want := r.secretsOf("db"), []string{"PASSWORD=tulip-42", "MAIL=on", "QUEUE=production"}; !slices.Equal(got, want) {
@@ -127,14 +135,14 @@ func (r *dataRig) withoutSettings(file []byte) []byte {
 
 func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 	r := newDataRig(t)
-	token := verbs.Secret{Name: "TOKEN", Value: []byte("t"), Env: true}
-	r.shipWithRows(verbs.Settings{}, password, token)
+	token := edit.Secret{Name: "TOKEN", Value: []byte("t"), Env: true}
+	r.shipWithRows(ship.Settings{}, password, token)
 	named := r.backUp(true)
 	old := r.withoutSettings(named)
 	if b, err := backup.Open(bytes.NewReader(named), r.key); err != nil || len(b.Manifest.Secrets) > 0 {
 		t.Fatalf("a backup without secrets has some: %v", err)
 	}
-	held := func(done verbs.Restored, err error) func(...string) {
+	held := func(done restore.Result, err error) func(...string) {
 		r.must(err)
 		return func(want ...string) {
 			t.Helper()
@@ -144,8 +152,8 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 			}
 		}
 	}
-	set := func(name string, s verbs.Secret) {
-		_, err := r.c.SetSecret(r.ctx, r.instance(name), s.Name, s.Value, nil)
+	set := func(name string, s edit.Secret) {
+		_, err := secrets.Set(r.ctx, r.c, r.instance(name), s.Name, s.Value, nil)
 		r.must(err)
 	}
 	stillHeld := func(name, after string) {
@@ -155,9 +163,9 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 		}
 	}
 
-	held(r.restore(r.ctx, named, verbs.RestoreTarget{Name: "named"}))("PASSWORD", "$TOKEN")
+	held(r.restore(r.ctx, named, restore.Target{Name: "named"}))("PASSWORD", "$TOKEN")
 	set("named", token)
-	r.must(r.c.Start(r.ctx, r.instance("named")))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("named")))
 	stillHeld("named", "one of two secrets and a start")
 	r.waitForCode("named", codes.Held)
 	testwait.UntilNil(t, 2*time.Minute, "a status that names only the missing secret", func() error {
@@ -166,57 +174,57 @@ func TestAppIsHeldUntilItsSecretsAreSet(t *testing.T) {
 		}
 		return nil
 	})
-	if err := r.c.WaitReady(r.ctx, r.instance("named").ID, verbs.Ready{Pack: r.pack.String()}); codes.Of(err) != codes.Held {
+	if err := await.Ready(r.ctx, r.c, r.instance("named").ID, await.Release{Pack: r.pack.String()}); codes.Of(err) != codes.Held {
 		t.Errorf("a wait for the held app ends with %v, want the code %s", err, codes.Held)
 	}
 	set("named", password)
 	r.waitForCode("named", codes.Ready)
-	if list, err := r.c.Secrets(r.ctx, r.instance("named")); err != nil || len(list) != 2 || list[0].Env || !list[1].Env {
+	if list, err := secrets.List(r.ctx, r.c, r.instance("named")); err != nil || len(list) != 2 || list[0].Env || !list[1].Env {
 		t.Errorf("the secrets are %+v; want TOKEN to be a variable again, and PASSWORD a file: %v", list, err)
 	}
 
-	held(r.restore(r.ctx, old, verbs.RestoreTarget{Name: "beside"}))("$TOKEN", "PASSWORD") // as db has them
+	held(r.restore(r.ctx, old, restore.Target{Name: "beside"}))("$TOKEN", "PASSWORD") // as db has them
 	set("beside", password)
-	r.must(r.c.RemoveSecret(r.ctx, r.instance("beside"), "TOKEN"))
+	r.must(secrets.Remove(r.ctx, r.c, r.instance("beside"), "TOKEN"))
 	r.waitForCode("beside", codes.Ready)
 
 	r.removeAsOlderForm("db")
-	held(r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{Name: "back"}))("$TOKEN", "PASSWORD")
-	_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "back", Secrets: []verbs.Secret{password, {Name: "TOKEN", Value: token.Value}}})
+	held(restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{Name: "back"}))("$TOKEN", "PASSWORD")
+	_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "back", Secrets: []edit.Secret{password, {Name: "TOKEN", Value: token.Value}}})
 	r.must(err)
 	stillHeld("back", "a ship with a file in place of its variable")
-	_, err = r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.pack, Name: "back", Secrets: []verbs.Secret{token}})
+	_, err = ship.Run(r.ctx, r.c, ship.Request{Pack: r.pack, Name: "back", Secrets: []edit.Secret{token}})
 	r.must(err)
 	r.waitForCode("back", codes.Ready)
 	r.hasRows("back", 5)
 
-	held(r.restore(r.ctx, old, verbs.RestoreTarget{}))(crdt.UnknownSecrets)
-	r.must(r.c.Restart(r.ctx, r.instance("db")))
+	held(r.restore(r.ctx, old, restore.Target{}))(crdt.UnknownSecrets)
+	r.must(lifecycle.Restart(r.ctx, r.c, r.instance("db")))
 	stillHeld("db", "a restart without any secret")
 	set("db", token)
 	stillHeld("db", "one secret, which may not be the password")
-	r.must(r.c.Stop(r.ctx, r.instance("db")))
-	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
 	stillHeld("db", "a stop and its start")
-	r.must(r.c.Start(r.ctx, r.instance("db")))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("db")))
 	r.waitForCode("db", codes.Ready)
 	r.hasRows("db", 5)
 }
 
 func TestRestoreIntoAnExistingInstance(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	file := r.backUp(false)
 	r.write("db", 7)
 
 	// The disk is whole, but the end of the file is missing.
-	if _, err := r.restore(r.ctx, file[:len(file)-1], verbs.RestoreTarget{}); err == nil || !strings.Contains(err.Error(), "not a complete backup") {
+	if _, err := r.restore(r.ctx, file[:len(file)-1], restore.Target{}); err == nil || !strings.Contains(err.Error(), "not a complete backup") {
 		t.Errorf("a truncated backup: %v", err)
 	}
 	r.hasRows("db", 7)
 
-	r.must(r.c.Stop(r.ctx, r.instance("db")))
-	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+	r.must(lifecycle.Stop(r.ctx, r.c, r.instance("db")))
+	done, err := r.restore(r.ctx, file, restore.Target{})
 	r.must(err)
 	r.hasRows("db", 5)
 	kept, err := filepath.Glob(filepath.Join(filepath.Dir(r.volumesFile(done.Instance, api.Replica{Node: done.Node})), "checkpoints", "before-*", "disk.raw"))
@@ -242,19 +250,19 @@ func TestVolumesThatHaveOutgrownTheirPackAreRestored(t *testing.T) {
 		r.pack, err = s.PutPack(r.ctx, *root, r.key)
 		return err
 	}))
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	r.pack = small
 	r.release("without that volume", nil)
 	file, size := r.backUp(false), r.instance("db").Spec.DiskBytes
 
 	r.write("db", 7)
-	if _, err := r.restore(r.ctx, file, verbs.RestoreTarget{New: true}); verbs.ExitCode(err) != api.ExitUsage {
+	if _, err := r.restore(r.ctx, file, restore.Target{New: true}); verbs.ExitCode(err) != api.ExitUsage {
 		t.Errorf("a restore that may only create an instance: %v", err)
 	}
 	r.hasRows("db", 7)
 
 	r.remove("db")
-	done, err := r.restore(r.ctx, file, verbs.RestoreTarget{New: true, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}})
+	done, err := r.restore(r.ctx, file, restore.Target{New: true, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}})
 	if r.must(err); done.Instance.Spec.DiskBytes != size {
 		t.Errorf("it asks for %d bytes, and the original asked for %d", done.Instance.Spec.DiskBytes, size)
 	}
@@ -263,10 +271,10 @@ func TestVolumesThatHaveOutgrownTheirPackAreRestored(t *testing.T) {
 
 func TestRestoreOfAnInstanceThatIsStoppedMeanwhile(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	file := r.backUp(false)
 	stop := sync.OnceFunc(func() {
-		r.must(r.c.Stop(r.ctx, r.instance("copy")))
+		r.must(lifecycle.Stop(r.ctx, r.c, r.instance("copy")))
 		r.waitForCode("copy", codes.Stopped)
 	})
 	ctx := progress.WithObserver(r.ctx, func(e progress.Event) {
@@ -274,31 +282,31 @@ func TestRestoreOfAnInstanceThatIsStoppedMeanwhile(t *testing.T) {
 			stop()
 		}
 	})
-	done, err := r.restore(ctx, file, verbs.RestoreTarget{Name: "copy"})
+	done, err := r.restore(ctx, file, restore.Target{Name: "copy"})
 	if r.must(err); done.Instance.Code != codes.Stopped {
 		t.Errorf("the copy is %s, want stopped", done.Instance.Code)
 	}
 	r.hasRows("copy", 5)
-	r.must(r.c.Start(r.ctx, r.instance("copy")))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("copy")))
 	r.waitForCode("copy", codes.Ready)
 	r.hasRows("copy", 5)
 }
 
 func TestBackupWithoutItsBaseOnAnotherMachine(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	var file bytes.Buffer
-	_, err := r.c.Backup(r.ctx, verbs.BackupRequest{Instance: verbs.Ref{Name: "db"}, To: &file, NoBase: true})
+	_, err := backups.Create(r.ctx, r.c, backups.Request{Instance: verbs.Ref{Name: "db"}, To: &file, NoBase: true})
 	r.must(err)
 	r.cfg.Store = &verbs.Store{Dir: t.TempDir()}
 	r.dial()
-	_, err = r.restore(r.ctx, file.Bytes(), verbs.RestoreTarget{Name: "copy"})
+	_, err = r.restore(r.ctx, file.Bytes(), restore.Target{Name: "copy"})
 	r.must(err)
 	r.hasRows("copy", 5)
 
 	r.cfg.Route.Socket, r.cfg.Store = swarm(t, 1)[0].socket(), &verbs.Store{Dir: t.TempDir()}
 	r.dial()
-	if _, err := r.restore(r.ctx, file.Bytes(), verbs.RestoreTarget{}); verbs.ExitCode(err) != api.ExitNotFound || !strings.Contains(err.Error(), "lacks the base") {
+	if _, err := r.restore(r.ctx, file.Bytes(), restore.Target{}); verbs.ExitCode(err) != api.ExitNotFound || !strings.Contains(err.Error(), "lacks the base") {
 		t.Errorf("in a network without the base: %v", err)
 	}
 }
@@ -306,7 +314,7 @@ func TestBackupWithoutItsBaseOnAnotherMachine(t *testing.T) {
 // The status shows the command without its flags, so the repetition must not undo them.
 func TestResumedCloneKeepsTheFirstCommandsChoices(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{}, password)
+	r.shipWithRows(ship.Settings{}, password)
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
 	ctx = progress.WithObserver(ctx, func(e progress.Event) {
@@ -314,10 +322,10 @@ func TestResumedCloneKeepsTheFirstCommandsChoices(t *testing.T) {
 			cancel()
 		}
 	})
-	if _, err := r.c.Clone(ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "test"}, true); err == nil {
+	if _, err := restore.Clone(ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "test"}, true); err == nil {
 		t.Fatal("the interrupted clone succeeded")
 	}
-	done, err := r.c.Clone(r.ctx, verbs.Ref{Name: "db"}, verbs.RestoreTarget{Name: "test"}, false)
+	done, err := restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "test"}, false)
 	r.must(err)
 	if r.hasRows("test", 5); len(r.secretsOf("test")) > 0 || !slices.Equal(done.HeldFor, []string{"PASSWORD"}) {
 		t.Errorf("the clone has the secrets %v, and is held for %v; want it held without any", r.secretsOf("test"), done.HeldFor)
@@ -328,7 +336,7 @@ func TestRestoreOfADeletedInstanceNamesEarlierOnes(t *testing.T) {
 	r := newDataRig(t)
 	var ids []string
 	for range 2 {
-		r.shipWithRows(verbs.Settings{})
+		r.shipWithRows(ship.Settings{})
 		i := r.instance("db")
 		ids = append(ids, i.ID)
 		r.remove("db")
@@ -345,14 +353,14 @@ func TestRestoreOfADeletedInstanceNamesEarlierOnes(t *testing.T) {
 			warned.Store(true)
 		}
 	})
-	_, err := r.c.RestoreDeleted(ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+	_, err := restore.Deleted(ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
 	if r.must(err); !warned.Load() {
 		t.Error("no warning names the earlier instance")
 	}
 	r.hasRows("db", 5)
 
 	r.remove("db")
-	done, err := r.c.RestoreDeleted(r.ctx, verbs.Ref{Name: ids[0], Slot: -1}, verbs.RestoreTarget{})
+	done, err := restore.Deleted(r.ctx, r.c, verbs.Ref{Name: ids[0], Slot: -1}, restore.Target{})
 	if r.must(err); done.Instance.Name != "db" {
 		t.Errorf("restored by its ID, the instance is named %s", done.Instance.Name)
 	}
@@ -369,7 +377,7 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 			}
 			var near *proc
 			if other == "an earlier instance" {
-				r.shipWithRows(verbs.Settings{})
+				r.shipWithRows(ship.Settings{})
 				near = hostOf(0)
 				r.write("db", 9)
 				r.remove("db")
@@ -380,10 +388,10 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 						return err == nil && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Draining })
 					})
 				}
-				r.shipWithRows(verbs.Settings{})
+				r.shipWithRows(ship.Settings{})
 			} else {
-				r.shipWithRows(verbs.Settings{Replicas: 2})
-				r.must(r.c.WaitReady(r.ctx, r.instance("db").ID, verbs.Ready{Pack: r.pack.String(), All: true}))
+				r.shipWithRows(ship.Settings{Replicas: 2})
+				r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: r.pack.String(), All: true}))
 				near = hostOf(1)
 			}
 			far, id, helper := hostOf(0), r.instance("db").ID, stmt.KeyOf(newKey(t))
@@ -392,7 +400,7 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 			testwait.Until(t, time.Minute, "the history to have the instance", func() (has bool) {
 				r.must(near.local.History(r.ctx, api.HistoryOptions{Instance: id}, func(history.PastEvent) error { has = true; return nil }))
 				if !has { // a node records no changes during its first second
-					r.must(r.c.Delegate(r.ctx, r.instance("db"), helper, len(r.instance("db").Spec.Delegates) == 0))
+					r.must(admin.Delegate(r.ctx, r.c, r.instance("db"), helper, len(r.instance("db").Spec.Delegates) == 0))
 				}
 				return has
 			})
@@ -410,7 +418,7 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 					r.must(far.cmd.Process.Signal(syscall.SIGCONT))
 				}
 			})
-			done, err := r.c.RestoreDeleted(ctx, verbs.Ref{Name: "db", Slot: -1}, verbs.RestoreTarget{})
+			done, err := restore.Deleted(ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
 			if r.must(err); !waited.Load() || done.Node != far.key {
 				t.Fatalf("waited: %v; restored on %s, want %s", waited.Load(), done.Node, far.key)
 			}
@@ -423,21 +431,21 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 
 func TestOtherReplicasDoNotStartEmpty(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{Replicas: 2})
+	r.shipWithRows(ship.Settings{Replicas: 2})
 	file := r.backUp(false)
 	for _, name := range []string{"filled", "emptied"} {
-		done, err := r.restore(r.ctx, file, verbs.RestoreTarget{Name: name})
+		done, err := r.restore(r.ctx, file, restore.Target{Name: name})
 		r.must(err)
 		r.waitForCode(name, codes.AwaitsData)
 		if r.hasRows(name, 5); !slices.Equal(done.Instance.Spec.Restoring, []int{1}) {
 			t.Fatalf("the slots %v wait for their data, want slot 1", done.Instance.Spec.Restoring)
 		}
 	}
-	_, err := r.restore(r.ctx, file, verbs.RestoreTarget{Name: "filled/1"})
+	_, err := r.restore(r.ctx, file, restore.Target{Name: "filled/1"})
 	if r.must(err); r.wantRows("filled", 5) != 2 {
 		t.Error("both replicas should run with the rows")
 	}
-	r.must(r.c.Start(r.ctx, r.instance("emptied")))
+	r.must(lifecycle.Start(r.ctx, r.c, r.instance("emptied")))
 	if r.waitForCode("emptied", codes.Ready); r.wantRows("emptied", 5, 0) != 2 {
 		t.Error("both replicas should run")
 	}
@@ -469,7 +477,7 @@ func TestRestoreSurvivesAFaultAtEachStep(t *testing.T) {
 		"formd is killed": func(r *dataRig, _ string, _ int, _ func()) { r.killAll() },
 		"another pack is shipped": func(r *dataRig, name string, n int, _ func()) {
 			if i, err := r.find(name); err == nil {
-				_, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: r.packWith("/data", strings.Repeat("x", n)), Instance: i.ID, Secrets: []verbs.Secret{password}})
+				_, err := ship.Run(r.ctx, r.c, ship.Request{Pack: r.packWith("/data", strings.Repeat("x", n)), Instance: i.ID, Secrets: []edit.Secret{password}})
 				r.must(err)
 			}
 		},
@@ -482,11 +490,11 @@ func TestRestoreSurvivesAFaultAtEachStep(t *testing.T) {
 			}
 			t.Run(what+"/"+name, func(t *testing.T) {
 				r := newDataRig(t)
-				r.shipWithRows(verbs.Settings{}, password)
+				r.shipWithRows(ship.Settings{}, password)
 				file := r.backUp(false)
 				restore := func(ctx context.Context) (err error) {
-					if to := (verbs.RestoreTarget{Name: name}); name == "clone" {
-						_, err = r.c.Clone(ctx, verbs.Ref{Name: "db"}, to, false)
+					if to := (restore.Target{Name: name}); name == "clone" {
+						_, err = restore.Clone(ctx, r.c, verbs.Ref{Name: "db"}, to, false)
 					} else {
 						_, err = r.restore(ctx, file, to)
 					}
@@ -517,7 +525,7 @@ func TestRestoreSurvivesAFaultAtEachStep(t *testing.T) {
 						err = nil
 					}
 					r.must(err)
-					r.must(r.c.WaitReady(r.ctx, r.instance(name).ID, verbs.Ready{Pack: r.instance(name).Pack}))
+					r.must(await.Ready(r.ctx, r.c, r.instance(name).ID, await.Release{Pack: r.instance(name).Pack}))
 					if r.hasRows(name, 5); name != "db" {
 						r.remove(name)
 					}

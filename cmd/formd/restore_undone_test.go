@@ -6,17 +6,23 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/store"
 )
 
-func colour(value string) verbs.Settings {
-	return verbs.Settings{Env: verbs.Edits{Set: map[string]string{"COLOUR": value}}}
+func colour(value string) ship.Settings {
+	return ship.Settings{Env: verbs.Edits{Set: map[string]string{"COLOUR": value}}}
 }
 
 // shipBroken ships other files, another variable and another password, and waits until the previous release serves again.
 func (r *dataRig) shipBroken() {
-	request := verbs.ShipRequest{Name: "db", Settings: colour("blue"), Secrets: []verbs.Secret{{Name: password.Name, Value: []byte("wrong")}}}
+	request := ship.Request{Name: "db", Settings: colour("blue"), Secrets: []edit.Secret{{Name: password.Name, Value: []byte("wrong")}}}
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
 		root, err := s.Pack(r.ctx, r.pack)
 		r.must(err)
@@ -26,10 +32,10 @@ func (r *dataRig) shipBroken() {
 		request.Pack, err = s.PutPack(r.ctx, *root, r.key)
 		return err
 	}))
-	shipped, err := r.c.Ship(r.ctx, request)
+	shipped, err := ship.Run(r.ctx, r.c, request)
 	r.must(err)
 	r.waitForCode("db", codes.Undone)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: request.Pack.String(), AnyRelease: true}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: request.Pack.String(), AnyRelease: true}))
 }
 
 func TestNoWayBackRevivesTheSettingsOfAnUndoneRelease(t *testing.T) {
@@ -46,17 +52,17 @@ func TestNoWayBackRevivesTheSettingsOfAnUndoneRelease(t *testing.T) {
 		afterRelease bool
 		goBack       func() error
 	}{
-		{"a checkpoint", false, func() error { return r.returnTo(r.ctx, "one", verbs.ScopeUsual) }},
+		{"a checkpoint", false, func() error { return r.returnTo(r.ctx, "one", checkpoints.ScopeUsual) }},
 		{"a backup", false, func() error {
-			_, err := r.restore(r.ctx, file, verbs.RestoreTarget{})
+			_, err := r.restore(r.ctx, file, restore.Target{})
 			return err
 		}},
 		{"a rollback by two releases", true, func() error {
-			_, err := r.c.Rollback(r.ctx, verbs.RollbackRequest{Instance: r.instance("db"), Back: 2, Wait: true})
+			_, err := rollback.ToPack(r.ctx, r.c, rollback.PackRequest{Instance: r.instance("db"), Back: 2, Wait: true})
 			return err
 		}},
 		{"an earlier disk", true, func() error {
-			_, err := r.c.RestoreDisk(r.ctx, verbs.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true})
+			_, err := rollback.RestoreDisk(r.ctx, r.c, rollback.DiskRestoreRequest{Instance: r.instance("db"), Disk: plan.Incarnation(&spec, spec.Pack), Wait: true})
 			return err
 		}},
 	} {

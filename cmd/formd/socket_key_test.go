@@ -6,13 +6,15 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {
 	r := newDataRig(t)
-	r.shipWithRows(verbs.Settings{})
+	r.shipWithRows(ship.Settings{})
 	owner, limited, revoked, colleague := stmt.KeyOf(r.key), newKey(t), newKey(t), newKey(t)
 	author, err := r.c.LoadAuthor(r.ctx)
 	r.must(err)
@@ -21,7 +23,7 @@ func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {
 		_, err = r.c.API().Submit(r.ctx, raws)
 		r.must(err)
 	}
-	_, err = r.c.AdmitMember(r.ctx, stmt.KeyOf(colleague), api.AdmitRequest{})
+	_, err = admin.AdmitMember(r.ctx, r.c, stmt.KeyOf(colleague), api.AdmitRequest{})
 	r.must(err)
 	submit(author.SetDevice(crdt.Device{Key: stmt.KeyOf(colleague)}))
 	submit(author.SetDevice(crdt.Device{Key: stmt.KeyOf(limited), May: crdt.ScopeAll}))
@@ -76,7 +78,7 @@ func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {
 
 	dial(limited, owner)
 	next := r.packWith("/data", "again")
-	shipped, err := r.c.Ship(r.ctx, verbs.ShipRequest{Pack: next, Name: "db"})
+	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: next, Name: "db"})
 	r.must(err)
-	r.must(r.c.WaitReady(r.ctx, shipped.ID, verbs.Ready{Pack: next.String()}))
+	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: next.String()}))
 }

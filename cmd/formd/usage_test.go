@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	verbs "github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/usage"
 	"github.com/formthefog/formation/internal/owner/usage/report"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -92,7 +93,7 @@ func TestOwnersAndOperatorsSeeTheirUsageAndNobodyElseDoes(t *testing.T) {
 	}
 
 	// The receipts outlive the instance and formd. The clock's jump closes the open one.
-	_, err = r.c.Delete(r.ctx, r.instance("db"))
+	_, err = lifecycle.Delete(r.ctx, r.c, r.instance("db"))
 	r.must(err)
 	testwait.UntilNil(t, time.Minute, "the VM to end", func() error {
 		if loads, err := holder.local.Loads(r.ctx, api.UsageOptions{}); err != nil || len(loads) != 1 || loads[0].State != api.LoadStored {

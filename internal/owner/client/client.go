@@ -1,10 +1,9 @@
-// Package client has the verbs of Formation for every front end: ship, change, wait, secrets and
-// the rest.
+// Package client is one owner's connection to a swarm. It finds instances and nodes, verifies specs, and watches for
+// changes. The verbs are functions over a [Client], in the packages beside this one: ship, await, secrets and others.
 //
-// Guarantees: a Client is safe for concurrent use. It reads no environment variable, does not
-// depend on the working directory, and never prints or asks. A call reports its progress to the
-// observer in its context; see package progress. [Explain] turns every error into a text, hints and
-// an exit code.
+// Guarantees, also of those packages: a Client is safe for concurrent use. A call reads no environment variable, does
+// not depend on the working directory, and never prints or asks. It reports its progress to the observer in its
+// context; see package progress. [Explain] turns every error into a text, hints and an exit code.
 //
 // Not guaranteed: that texts stay the same. Decide by exit codes and by the kinds of events.
 package client
@@ -15,6 +14,7 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"log/slog"
+	"reflect"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -63,7 +63,7 @@ type Config struct {
 	// QuotasDir remembers the limits of owners beyond their removal. It may be "".
 	QuotasDir string
 
-	// For [Client.Packer]:
+	// For [packs.NewPacker]:
 	CacheDir       string            // "" means a folder beside the store
 	Mirrors        string            // see packer.MirrorsVariable
 	Insecure       string            // see packer.InsecureVariable
@@ -81,20 +81,19 @@ type Client struct {
 	key    ed25519.PrivateKey
 	keyErr error
 
-	streams            atomic.Int32 // of events, for waits
-	offers             sync.Map     // by packOffer
-	changedAt          sync.Map     // time.Time by instance ID; see ExpectStop
-	awaitsSecretsSince sync.Map     // time.Time by instance ID; only for a limited key
-	packSentAt         sync.Map     // time.Time by CID: when a node last received the pack from this client
-	refusedAt          sync.Map     // seenRefusal by instance ID
+	streams    atomic.Int32 // of events, for waits
+	offers     sync.Map     // by packOffer
+	changedAt  sync.Map     // time.Time by instance ID; see ExpectStop
+	packSentAt sync.Map     // time.Time by CID: when a node last received the pack from this client
+	refusedAt  sync.Map     // seenRefusal by instance ID
 
 	memory          grant.Memory
 	specs           sync.Map // verified crdt.Spec by instance ID
 	queries         sync.Map // query by the ID of an instance that a node has offered without its spec
-	crashes         sync.Map // see recallCrash
-	holders         sync.Map // *keyHolder by instance ID
 	toldUnprotected sync.Map // by instance ID
-	readLocks       sync.Map // by instance ID and pack; see learnLocks
+	readLocks       sync.Map // by instance ID and pack; see LearnLocks
+
+	states sync.Map // by reflect.Type; see State
 
 	namesMu sync.Mutex
 	names   crdt.NodeNames
@@ -150,6 +149,22 @@ func (c *Client) Owner() (stmt.Key, error) {
 	return stmt.KeyOf(key), nil
 }
 
+// Config returns the settings that the Client was dialled with. To get the key, use [Client.Key].
+func (c *Client) Config() Config { return c.cfg }
+
+// Logger returns the Client's logger, which is never nil.
+func (c *Client) Logger() *slog.Logger { return c.cfg.Logger }
+
+// Memory returns what this machine remembers of confidential instances.
+func (c *Client) Memory() *grant.Memory { return &c.memory }
+
+// State returns a Client's only value of the type T, which starts as zero. With a type of its own, a package of verbs
+// remembers something from one call to the next. T must be safe for concurrent use.
+func State[T any](c *Client) *T {
+	state, _ := c.states.LoadOrStore(reflect.TypeFor[T](), new(T))
+	return state.(*T)
+}
+
 // Ticket returns the ticket that the connection uses, or nil.
 func (c *Client) Ticket() *stmt.Ticket { return c.cfg.Route.Ticket }
 
@@ -164,23 +179,9 @@ func (c *Client) WithStore(ctx context.Context, f func(*store.Store) error) erro
 	return c.cfg.Store.Use(ctx, f)
 }
 
-// The kinds of the events that this package emits.
-const (
-	KindConnect  progress.Kind = "connect"
-	KindStore    progress.Kind = "store"    // the pack store is busy
-	KindFetch    progress.Kind = "fetch"    // a pack comes from the swarm
-	KindSend     progress.Kind = "send"     // a pack goes to a node
-	KindHold     progress.Kind = "hold"     // how many nodes have stored a pack
-	KindWait     progress.Kind = "wait"     // an instance's state during a wait
-	KindShortage progress.Kind = "shortage" // fewer replicas run than the owner asked for
-	KindQuota    progress.Kind = "quota"    // the owner's quota holds a change back
-	KindSilent   progress.Kind = "silent"   // a node does not answer
-	KindOldNode  progress.Kind = "old-node" // a node's formd is too old for something
-	KindDisk     progress.Kind = "disk"     // what happens to a disk or a volume
-	KindShip     progress.Kind = "ship"     // an instance is signed
-	KindSettings progress.Kind = "settings" // an update keeps or loses a setting of earlier ships
-	KindVoters   progress.Kind = "voters"
-	KindMembers  progress.Kind = "members" // what a change to the network's nodes, members or devices entails
-	KindNoEvents progress.Kind = "no-events"
-	KindSecrets  progress.Kind = "secrets" // which nodes can read the secrets
-)
+// HasKeyAtHand reports whether the caller's key opens without a question.
+func (c *Client) HasKeyAtHand() bool {
+	c.keyMu.Lock()
+	defer c.keyMu.Unlock()
+	return c.key != nil || c.cfg.Key != nil && !c.cfg.Keyless && (c.cfg.KeyNeedsPrompt == nil || !c.cfg.KeyNeedsPrompt())
+}

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -23,8 +24,8 @@ const KindConfidential progress.Kind = "confidential"
 // Unprotected is the text that accompanies all output about an instance that accepts simulated evidence.
 const Unprotected = "UNPROTECTED: it accepts simulated processors, so its hosts can read and change it"
 
-// loadSpecs returns an owner's verified statements without the secrets, and remembers the confidential instances.
-func (c *Client) loadSpecs(ctx context.Context, owner stmt.Key) (*crdt.View, error) {
+// LoadSpecs returns an owner's verified statements without the secrets, and remembers the confidential instances.
+func (c *Client) LoadSpecs(ctx context.Context, owner stmt.Key) (*crdt.View, error) {
 	network, err := c.Network(ctx)
 	if err != nil {
 		return nil, err
@@ -33,51 +34,51 @@ func (c *Client) loadSpecs(ctx context.Context, owner stmt.Key) (*crdt.View, err
 	if err != nil {
 		return nil, err
 	}
-	v := ViewOf(network, stmt.Key{}, withoutSecrets(network, raws))
+	v := ViewOf(network, stmt.Key{}, WithoutSecrets(network, raws))
 	for _, s := range v.InstancesOf(owner) {
-		c.learnSpec(ctx, network, s)
+		c.LearnSpec(ctx, network, s)
 	}
 	records, err := c.memory.List(owner)
 	for _, r := range records {
 		if !r.Deleted && v.Deleted(owner, r.ID) {
-			c.remember(ctx, owner, r.ID, c.isOwn(owner), func(r *grant.Record) { r.Deleted = true })
+			c.remember(ctx, owner, r.ID, c.IsOwn(owner), func(r *grant.Record) { r.Deleted = true })
 		}
 	}
 	return v, err
 }
 
-func withoutSecrets(network stmt.NetworkID, raws [][]byte) [][]byte {
+func WithoutSecrets(network stmt.NetworkID, raws [][]byte) [][]byte {
 	return slices.DeleteFunc(slices.Clone(raws), func(raw []byte) bool {
 		st, err := stmt.Peek(raw, network)
 		return err != nil || st.Kind == stmt.KindSecret
 	})
 }
 
-func (c *Client) isOwn(owner stmt.Key) bool {
+func (c *Client) IsOwn(owner stmt.Key) bool {
 	me, err := c.Owner()
 	return err == nil && me == owner
 }
 
-// learnSpec takes note of a spec that is verified, or that a node has accepted from this client.
-func (c *Client) learnSpec(ctx context.Context, network stmt.NetworkID, s crdt.Spec) {
+// LearnSpec takes note of a spec that is verified, or that a node has accepted from this client.
+func (c *Client) LearnSpec(ctx context.Context, network stmt.NetworkID, s crdt.Spec) {
 	if old, has := c.specs.Load(s.ID); !has || old.(crdt.Spec).Generation <= s.Generation {
 		c.specs.Store(s.ID, s)
 	}
 	if !s.IsConfidential() {
 		return
 	}
-	_, isTask := TaskOf(s.Env, s.Labels)
-	c.remember(ctx, s.Owner, s.ID, !isTask && c.isOwn(s.Owner), func(r *grant.Record) {
-		r.Learn(s, network, namesOf(s))
-		r.Project = cmp.Or(s.Env[ProjectVariable], r.Project)
+	_, isTask := appinfo.TaskOf(s.Env, s.Labels)
+	c.remember(ctx, s.Owner, s.ID, !isTask && c.IsOwn(s.Owner), func(r *grant.Record) {
+		r.Learn(s, network, NamesOf(s))
+		r.Project = cmp.Or(s.Env[appinfo.ProjectVariable], r.Project)
 	})
 }
 
-// learnSigned is learnSpec for a spec that au has signed, and that a node has accepted.
-func (c *Client) learnSigned(ctx context.Context, au *crdt.Author, id string) error {
+// LearnSigned is LearnSpec for a spec that au has signed, and that a node has accepted.
+func (c *Client) LearnSigned(ctx context.Context, au *crdt.Author, id string) error {
 	network, err := c.Network(ctx)
 	if s, exists := FindSpec(au, id); exists && err == nil {
-		c.learnSpec(ctx, network, s)
+		c.LearnSpec(ctx, network, s)
 	}
 	return err
 }
@@ -94,7 +95,7 @@ func (c *Client) VerifiedSpec(ctx context.Context, id string) (crdt.Spec, error)
 	if _, has := c.specs.Load(id); !has {
 		owner, err := c.Owner()
 		if err == nil {
-			_, err = c.loadSpecs(ctx, owner)
+			_, err = c.LoadSpecs(ctx, owner)
 		}
 		if err != nil {
 			return crdt.Spec{}, err
@@ -107,15 +108,15 @@ func (c *Client) VerifiedSpec(ctx context.Context, id string) (crdt.Spec, error)
 		Hint("unless the instance was just deleted, distrust that node, and choose another with --peer")
 }
 
-// knownSpec returns the spec of an instance that this Client has already verified, or the zero value. It asks no node.
-func (c *Client) knownSpec(id string) crdt.Spec {
+// KnownSpec returns the spec of an instance that this Client has already verified, or the zero value. It asks no node.
+func (c *Client) KnownSpec(id string) crdt.Spec {
 	s, _ := c.specs.Load(id)
 	spec, _ := s.(crdt.Spec)
 	return spec
 }
 
-// knownGrant returns the grant of knownSpec, or nil.
-func (c *Client) knownGrant(id string) *crdt.Grant { return c.knownSpec(id).Grant }
+// KnownGrant returns the grant of KnownSpec, or nil.
+func (c *Client) KnownGrant(id string) *crdt.Grant { return c.KnownSpec(id).Grant }
 
 // RequireCurrent fails if this machine knows a later grant of an instance than the one in a verified spec. The
 // earlier one may accept what the owner has taken back since.
@@ -135,8 +136,8 @@ func (c *Client) RequireCurrent(s crdt.Spec) error {
 		Hint("if all nodes have lost the later state, delete %s", c.memory.File(s.Owner, s.ID))
 }
 
-// recordsCalled returns the confidential instances that a word may mean, and that are not known to be deleted.
-func (c *Client) recordsCalled(ctx context.Context, owner stmt.Key, word string) ([]grant.Record, error) {
+// RecordsCalled returns the confidential instances that a word may mean, and that are not known to be deleted.
+func (c *Client) RecordsCalled(ctx context.Context, owner stmt.Key, word string) ([]grant.Record, error) {
 	records, err := c.memory.List(owner)
 	if err != nil || len(records) == 0 {
 		return nil, err
@@ -148,10 +149,10 @@ func (c *Client) recordsCalled(ctx context.Context, owner stmt.Key, word string)
 	}), err
 }
 
-// guardName fails if a word stands for a confidential instance that v lacks, or if the node offers another instance
+// GuardName fails if a word stands for a confidential instance that v lacks, or if the node offers another instance
 // for it. id is that instance. It is "" for a new one, which is confidential if mayBeNew.
-func (c *Client) guardName(ctx context.Context, v *crdt.View, owner stmt.Key, word, id string, mayBeNew bool) error {
-	records, err := c.recordsCalled(ctx, owner, word)
+func (c *Client) GuardName(ctx context.Context, v *crdt.View, owner stmt.Key, word, id string, mayBeNew bool) error {
+	records, err := c.RecordsCalled(ctx, owner, word)
 	if err != nil || len(records) == 0 {
 		return err
 	}
@@ -170,8 +171,8 @@ func (c *Client) guardName(ctx context.Context, v *crdt.View, owner stmt.Key, wo
 
 // WithVerifiedFields replaces what a node says about an instance's confidentiality by what this Client has verified.
 func (c *Client) WithVerifiedFields(i api.Instance) api.Instance {
-	s := c.knownSpec(i.ID)
-	i.Locked = c.runsLocked(s, i.Replicas)
+	s := c.KnownSpec(i.ID)
+	i.Locked = c.RunsLocked(s, i.Replicas)
 	if i.Confidential, i.Simulated = s.IsConfidential(), s.Grant != nil && s.Grant.Simulated; i.Confidential {
 		// Commands sign these values again.
 		i.Owner, i.Pack, i.Spec.SSHKeys, i.Spec.Operators, i.Spec.Voters, i.Spec.Labels = s.Owner, s.Pack, s.SSHKeys, s.Operators, s.Voters, s.Labels
@@ -184,37 +185,37 @@ func (c *Client) WithVerifiedFields(i api.Instance) api.Instance {
 func (c *Client) VerifyInstances(ctx context.Context, list []api.Instance) error {
 	loaded := map[stmt.Key]bool{}
 	for n, i := range list {
-		if !loaded[i.Owner] && (i.Confidential || i.Spec.Labels[plan.ConfidentialLabel] != "" || c.isOwn(i.Owner)) {
-			if _, err := c.loadSpecs(ctx, i.Owner); err != nil {
+		if !loaded[i.Owner] && (i.Confidential || i.Spec.Labels[plan.ConfidentialLabel] != "" || c.IsOwn(i.Owner)) {
+			if _, err := c.LoadSpecs(ctx, i.Owner); err != nil {
 				return err
 			}
 			loaded[i.Owner] = true
 		}
-		c.learnLocks(ctx, c.knownSpec(i.ID))
+		c.LearnLocks(ctx, c.KnownSpec(i.ID))
 		list[n] = c.WithVerifiedFields(i)
 	}
 	return nil
 }
 
-// requireGrantKey refuses a limited key if an instance is confidential, because only the owner signs its grant.
-func (c *Client) requireGrantKey(ctx context.Context, id, doing string) error {
-	if limited, err := c.hasLimitedKey(); err != nil || !limited {
+// RequireGrantKey refuses a limited key if an instance is confidential, because only the owner signs its grant.
+func (c *Client) RequireGrantKey(ctx context.Context, id, doing string) error {
+	if limited, err := c.HasLimitedKey(); err != nil || !limited {
 		return err
 	}
 	s, err := c.VerifiedSpec(ctx, id)
 	if err != nil || !s.IsConfidential() {
 		return err
 	}
-	return grantKeyError(s.Name, doing)
+	return GrantKeyError(s.Name, doing)
 }
 
-func grantKeyError(name, doing string) error {
-	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, so %s needs the owner's own key; nothing was changed", name, doing).Hint(useOwnersKey)
+func GrantKeyError(name, doing string) error {
+	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, so %s needs the owner's own key; nothing was changed", name, doing).Hint(UseOwnersKey)
 }
 
-// requireGrantedPack fails if a node names an earlier pack of a confidential instance that this machine has never
+// RequireGrantedPack fails if a node names an earlier pack of a confidential instance that this machine has never
 // seen in its spec. Any pack that the owner signs gets the instance's key.
-func (c *Client) requireGrantedPack(ctx context.Context, id, pack string) error {
+func (c *Client) RequireGrantedPack(ctx context.Context, id, pack string) error {
 	s, err := c.VerifiedSpec(ctx, id)
 	if err != nil || !s.IsConfidential() {
 		return err

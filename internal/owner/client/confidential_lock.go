@@ -5,10 +5,12 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // The lock is a setting of a pack, and the guest enforces it. The client knows of it only to refuse early, and to give
@@ -17,16 +19,16 @@ import (
 // WhatALockForbids completes a sentence about a locked instance.
 const WhatALockForbids = "no exec, SSH, forwarding, tasks or logs, not even for its owner"
 
-// learnLock remembers whether a pack of an instance is locked.
-func (c *Client) learnLock(ctx context.Context, s crdt.Spec, pack string, root *store.Root) {
-	if _, isTask := TaskOf(s.Env, s.Labels); s.IsConfidential() && root != nil {
-		c.remember(ctx, s.Owner, s.ID, !isTask && c.isOwn(s.Owner), func(r *grant.Record) { r.LearnLock(pack, isLocked(root)) })
+// LearnLock remembers whether a pack of an instance is locked.
+func (c *Client) LearnLock(ctx context.Context, s crdt.Spec, pack string, root *store.Root) {
+	if _, isTask := appinfo.TaskOf(s.Env, s.Labels); s.IsConfidential() && root != nil {
+		c.remember(ctx, s.Owner, s.ID, !isTask && c.IsOwn(s.Owner), func(r *grant.Record) { r.LearnLock(pack, IsLocked(root)) })
 	}
 }
 
-// learnLocks reads the granted packs of one of the caller's instances that this machine has not shipped.
-func (c *Client) learnLocks(ctx context.Context, s crdt.Spec) {
-	if _, isTask := TaskOf(s.Env, s.Labels); !s.IsConfidential() || isTask || c.cfg.Store == nil || !c.isOwn(s.Owner) {
+// LearnLocks reads the granted packs of one of the caller's instances that this machine has not shipped.
+func (c *Client) LearnLocks(ctx context.Context, s crdt.Spec) {
+	if _, isTask := appinfo.TaskOf(s.Env, s.Labels); !s.IsConfidential() || isTask || c.cfg.Store == nil || !c.IsOwn(s.Owner) {
 		return
 	}
 	r := c.recordOf(s)
@@ -38,7 +40,7 @@ func (c *Client) learnLocks(ctx context.Context, s crdt.Spec) {
 			continue
 		}
 		err := c.WithStore(ctx, func(st *store.Store) error {
-			c.learnLock(ctx, s, pack, c.findRoot(ctx, st, pack))
+			c.LearnLock(ctx, s, pack, c.FindRoot(ctx, st, pack))
 			return nil
 		})
 		if err != nil {
@@ -52,7 +54,7 @@ func (c *Client) recordOf(s crdt.Spec) grant.Record {
 	if !s.IsConfidential() {
 		return grant.Record{}
 	}
-	r, _ := c.memory.Get(s.Owner, s.ID) // loadSpecs has reported a damaged one
+	r, _ := c.memory.Get(s.Owner, s.ID) // LoadSpecs has reported a damaged one
 	return r
 }
 
@@ -63,15 +65,15 @@ func grantedPacks(s crdt.Spec) []string {
 	return []string{s.Pack}
 }
 
-// runsLocked reports whether all replicas run a locked pack. Without any, the pack of s counts.
-func (c *Client) runsLocked(s crdt.Spec, replicas []api.Replica) bool {
+// RunsLocked reports whether all replicas run a locked pack. Without any, the pack of s counts.
+func (c *Client) RunsLocked(s crdt.Spec, replicas []api.Replica) bool {
 	running := slices.DeleteFunc(grantedPacks(s), func(pack string) bool {
 		return !slices.ContainsFunc(replicas, func(r api.Replica) bool { return r.Pack == pack && r.Live != "dead" })
 	})
 	if len(running) == 0 {
 		running = []string{s.Pack}
 	}
-	return len(MissingFrom(running, c.recordOf(s).Locked)) == 0
+	return len(appinfo.MissingFrom(running, c.recordOf(s).Locked)) == 0
 }
 
 // RefuseLocked fails if the releases that an instance runs are known to shut the owner out.
@@ -80,42 +82,42 @@ func (c *Client) RefuseLocked(ctx context.Context, id string) error {
 	if err != nil || !spec.IsConfidential() {
 		return err
 	}
-	c.learnLocks(ctx, spec)
+	c.LearnLocks(ctx, spec)
 	var i api.Instance
-	if packs := grantedPacks(spec); len(packs) == 2 && len(MissingFrom(packs, c.recordOf(spec).Locked)) == 1 {
+	if packs := grantedPacks(spec); len(packs) == 2 && len(appinfo.MissingFrom(packs, c.recordOf(spec).Locked)) == 1 {
 		if i, err = c.API().Instance(ctx, id); err != nil {
 			return err
 		}
 	}
-	if !c.runsLocked(spec, i.Replicas) {
+	if !c.RunsLocked(spec, i.Replicas) {
 		return nil
 	}
-	return lockedError(spec.Name)
+	return LockedError(spec.Name)
 }
 
-func lockedError(name string) error {
+func LockedError(name string) error {
 	return api.Problemf(api.ExitNotAllowed, "%s is locked: nobody can reach its inside, not even its owner", name).
 		WithHint("to get in, ship a release with CONFIDENTIAL in place of CONFIDENTIAL locked; form verify then shows that to everybody")
 }
 
 // LacksLog reports whether the owner can read no output of an instance's latest release, because of a lock.
 func (c *Client) LacksLog(i api.Instance) bool {
-	s := c.knownSpec(i.ID)
-	return slices.Contains(c.recordOf(s).Locked, s.Pack) || c.runsLocked(s, i.Replicas)
+	s := c.KnownSpec(i.ID)
+	return slices.Contains(c.recordOf(s).Locked, s.Pack) || c.RunsLocked(s, i.Replicas)
 }
 
 // LogHint tells the owner how to see why an app fails.
-func (c *Client) LogHint(i api.Instance) string { return c.logRemedy(i).String() }
+func (c *Client) LogHint(i api.Instance) string { return c.LogRemedy(i).String() }
 
-func (c *Client) logRemedy(i api.Instance) Remedy {
+func (c *Client) LogRemedy(i api.Instance) Remedy {
 	if c.LacksLog(i) {
 		return Remedy{Text: "a locked guest shows no output; to see it, ship the same app under another --name, with --confidential=on"}
 	}
-	return Remedy{"to see its output", "form logs " + i.Name}
+	return Remedy{Text: "to see its output", Command: "form logs " + i.Name}
 }
 
-// noteLock tells that a change begins or ends a lock.
-func noteLock(ctx context.Context, name string, was, is bool) {
+// NoteLock tells that a change begins or ends a lock.
+func NoteLock(ctx context.Context, name string, was, is bool) {
 	switch {
 	case is && !was:
 		progress.Warn(ctx, KindConfidential, "this release locks %s: it has %s", name, WhatALockForbids)
@@ -125,10 +127,14 @@ func noteLock(ctx context.Context, name string, was, is bool) {
 	}
 }
 
-// noteNewPack is noteLock for a change that has been signed without a ship.
-func (c *Client) noteNewPack(ctx context.Context, before crdt.Spec) {
-	if after := c.knownSpec(before.ID); before.IsConfidential() && after.Pack != before.Pack {
-		c.learnLocks(ctx, after)
-		noteLock(ctx, after.Name, c.runsLocked(before, nil), c.runsLocked(after, nil))
+// NoteNewPack is NoteLock for a change that has been signed without a ship.
+func (c *Client) NoteNewPack(ctx context.Context, before crdt.Spec) {
+	if after := c.KnownSpec(before.ID); before.IsConfidential() && after.Pack != before.Pack {
+		c.LearnLocks(ctx, after)
+		NoteLock(ctx, after.Name, c.RunsLocked(before, nil), c.RunsLocked(after, nil))
 	}
+}
+
+func IsLocked(root *store.Root) bool {
+	return root != nil && root.Run.Confidential == storerun.ConfidentialLocked
 }

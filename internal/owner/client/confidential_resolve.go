@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -22,7 +23,7 @@ type query struct {
 
 // check fails unless the signed spec is an answer to q. A mesh address is in no spec.
 func (q query) check(s crdt.Spec) error {
-	isCalled := isAddress(q.word) || slices.Contains(namesOf(s), q.word) || len(q.word) >= minIDPrefix && strings.HasPrefix(s.ID, q.word)
+	isCalled := isAddress(q.word) || slices.Contains(NamesOf(s), q.word) || len(q.word) >= minIDPrefix && strings.HasPrefix(s.ID, q.word)
 	if s.ID == q.word || isCalled && (q.owner.IsZero() || q.owner == s.Owner) {
 		return nil
 	}
@@ -35,9 +36,9 @@ func isAddress(word string) bool {
 	return err == nil
 }
 
-// namesOf returns an instance's name, and then those of the compose services in its VM.
-func namesOf(s crdt.Spec) []string {
-	return append([]string{s.Name}, listServiceInstances(api.Instance{Name: s.Name, Spec: api.Spec{Env: s.Env}})...)
+// NamesOf returns an instance's name, and then those of the compose services in its VM.
+func NamesOf(s crdt.Spec) []string {
+	return append([]string{s.Name}, appinfo.ListServiceInstances(api.Instance{Name: s.Name, Spec: api.Spec{Env: s.Env}})...)
 }
 
 // checkQuery compares a spec with the query for which a node has last offered its instance. The node may show the
@@ -68,14 +69,14 @@ func (c *Client) verifyFound(ctx context.Context, h Ref, i api.Instance) (api.In
 	default:
 		owner, q.owner = *me, *me
 	}
-	v, err := c.loadSpecs(ctx, owner)
+	v, err := c.LoadSpecs(ctx, owner)
 	if err == nil {
-		err = c.guardName(ctx, v, owner, h.Name, i.ID, false)
+		err = c.GuardName(ctx, v, owner, h.Name, i.ID, false)
 	}
 	if err == nil && i.Owner != owner {
-		_, err = c.loadSpecs(ctx, i.Owner)
+		_, err = c.LoadSpecs(ctx, i.Owner)
 	}
-	if err == nil && isAddress(h.Name) && c.knownGrant(i.ID) == nil {
+	if err == nil && isAddress(h.Name) && c.KnownGrant(i.ID) == nil {
 		err = c.guardAddress(owner, h.Name, i)
 	}
 	if err != nil {
@@ -88,11 +89,9 @@ func (c *Client) verifyFound(ctx context.Context, h Ref, i api.Instance) (api.In
 	} else {
 		c.queries.Delete(i.ID)
 	}
-	c.learnLocks(ctx, c.knownSpec(i.ID))
-	if i = c.WithVerifiedFields(i); i.Simulated {
-		if _, told := c.toldUnprotected.LoadOrStore(i.ID, true); !told {
-			progress.Note(ctx, KindConfidential, "%s is %s", i.Name, Unprotected)
-		}
+	c.LearnLocks(ctx, c.KnownSpec(i.ID))
+	if i = c.WithVerifiedFields(i); i.Simulated && c.MarkUnprotected(i.ID) {
+		progress.Note(ctx, KindConfidential, "%s is %s", i.Name, Unprotected)
 	}
 	return i, nil
 }
@@ -105,4 +104,10 @@ func (c *Client) guardAddress(owner stmt.Key, address string, i api.Instance) er
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "the connected node says that %s belongs to an ordinary instance, but it could belong to a confidential one; nothing was sent", address).
 		Hint("use the name of the instance that you mean; that node says %.63q", i.Name)
+}
+
+// MarkUnprotected reports true once for each instance, so that a command says [Unprotected] only once.
+func (c *Client) MarkUnprotected(id string) (isFirst bool) {
+	_, told := c.toldUnprotected.LoadOrStore(id, true)
+	return !told
 }

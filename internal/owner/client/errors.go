@@ -79,7 +79,7 @@ func Explain(err error) (text string, hints []string, code int) {
 	case errors.Is(err, store.ErrNoPeer):
 		return text, []string{"no reachable peer has it; to check the connections: form peers, form node ls"}, api.ExitNotFound
 	case errors.Is(err, crdt.ErrNotOwner):
-		return text, []string{useOwnersKey}, api.ExitNotAllowed
+		return text, []string{UseOwnersKey}, api.ExitNotAllowed
 	case errors.Is(err, stmt.ErrAuthority), errors.Is(err, stmt.ErrExpired):
 		return text, nil, api.ExitNotAllowed
 	case errors.Is(err, crdt.ErrInvalid), errors.Is(err, stmt.ErrTooLarge):
@@ -175,7 +175,7 @@ var revokedKeyHints = []string{
 	"then the owner adds the new key's ID: form key device add KEY --may SCOPES",
 }
 
-const useOwnersKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"
+const UseOwnersKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"
 
 // TimeoutHint names a flag of form. Other front ends replace it.
 const TimeoutHint = "use --timeout to allow more time"

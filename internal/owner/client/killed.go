@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -24,10 +25,10 @@ func (c *Client) WarnKilled(ctx context.Context, i api.Instance) {
 	if !changed || time.Since(begun) < time.Second { // the shortest STOPTIMEOUT
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, hostTimeout)
+	ctx, cancel := context.WithTimeout(ctx, HostTimeout)
 	defer cancel()
 	setting := "STOPTIMEOUT in its Formfile"
-	if i.Spec.Env[ServiceVariable] != "" {
+	if i.Spec.Env[appinfo.ServiceVariable] != "" {
 		setting = "stop_grace_period in its compose file"
 	}
 	asked := map[stmt.Key]bool{}

@@ -112,3 +112,18 @@ func (c *Client) NodeName(ctx context.Context, k stmt.Key) string {
 	}
 	return c.names.Show(k)
 }
+
+// HostTimeout limits the time to connect to the additional nodes.
+const HostTimeout = 5 * time.Second
+
+func (c *Client) NodeNames(ctx context.Context, keys []stmt.Key) string {
+	var names []string
+	for _, k := range keys {
+		names = append(names, c.NodeName(ctx, k))
+	}
+	return strings.Join(names, ", ")
+}
+
+func IsLoopback(multiaddr string) bool {
+	return strings.HasPrefix(multiaddr, "/ip4/127.") || strings.HasPrefix(multiaddr, "/ip6/::1/")
+}

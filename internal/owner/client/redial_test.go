@@ -1,4 +1,4 @@
-package client
+package client_test
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -16,20 +18,20 @@ import (
 // The change to a node that the route does not name is tested with real daemons, in TestE2EConsoleOverview.
 func TestARedialerEndsALostConnectionAndReturnsToTheSocket(t *testing.T) {
 	t.Parallel()
-	first, second := newNode(t), newNode(t)
-	socket := filepath.Join(first.dir, "link")
-	must(t, os.Symlink(filepath.Join(first.dir, "s"), socket))
-	r := NewRedialer(Config{
-		Route: swarm.Route{Socket: socket, Peers: second.addrs},
-		Key:   func() (ed25519.PrivateKey, error) { return ownerKey, nil },
+	first, second := clienttest.NewNode(t), clienttest.NewNode(t)
+	socket := filepath.Join(first.Dir, "link")
+	must(t, os.Symlink(filepath.Join(first.Dir, "s"), socket))
+	r := client.NewRedialer(client.Config{
+		Route: swarm.Route{Socket: socket, Peers: second.Addrs},
+		Key:   func() (ed25519.PrivateKey, error) { return clienttest.OwnerKey, nil },
 	})
 	defer r.Close()
 	usesSocket := func() (local bool) {
-		must(t, r.Use(t.Context(), func(c *Client) error { local = c.IsLocal(); return nil }))
+		must(t, r.Use(t.Context(), func(c *client.Client) error { local = c.IsLocal(); return nil }))
 		return local
 	}
 
-	err := r.UseUntilLost(t.Context(), func(ctx context.Context, c *Client) error {
+	err := r.UseUntilLost(t.Context(), func(ctx context.Context, c *client.Client) error {
 		must(t, os.Remove(socket))
 		testwait.Until(t, time.Minute, "the connection to be given up", func() bool {
 			c.API().Close() // an idle connection would outlive the socket's name
@@ -37,12 +39,19 @@ func TestARedialerEndsALostConnectionAndReturnsToTheSocket(t *testing.T) {
 		})
 		return ctx.Err()
 	})
-	if ExitCode(err) != api.ExitUnreachable {
+	if client.ExitCode(err) != api.ExitUnreachable {
 		t.Fatalf("the follower has ended with %v", err)
 	}
 	if usesSocket() {
 		t.Fatal("the next client uses the socket, which is gone")
 	}
-	must(t, os.Symlink(filepath.Join(first.dir, "s"), socket))
+	must(t, os.Symlink(filepath.Join(first.Dir, "s"), socket))
 	testwait.Until(t, time.Minute, "a client on the socket", usesSocket)
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

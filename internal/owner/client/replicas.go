@@ -7,13 +7,33 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
+
+// VolumeReplica returns the replica that has a slot's volumes. It may be stopped.
+func (c *Client) VolumeReplica(ctx context.Context, i api.Instance, slot int) (api.Replica, error) {
+	copies, _ := i.ProtectionOf(slot) // just after a move, the former holder still has its claim
+	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && appinfo.HoldsSlot(r) && r.Node == copies.Holder })
+	if at < 0 {
+		at = slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && appinfo.HoldsSlot(r) })
+	}
+	if at < 0 {
+		at = slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot })
+	}
+	switch {
+	case at < 0:
+		return api.Replica{}, usererr.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("form status %s", i.Name)
+	case i.Replicas[at].Live == "dead":
+		return i.Replicas[at], usererr.Errorf(api.ExitUnreachable, "the volumes of %s/%d are on node %s, which does not answer", i.Name, slot, c.NodeName(ctx, i.Replicas[at].Node)).
+			Hint("start that node again")
+	}
+	return i.Replicas[at], nil
+}
 
 // ReachableReplicas returns the replicas that may answer, best first: ready before running, and
 // alive before suspect. If h names a slot, it returns only that slot's.
@@ -25,12 +45,12 @@ func ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
 		if h.Slot >= 0 && r.Slot != h.Slot {
 			continue
 		}
-		if ReplicaRank(r) < NotRunning {
+		if appinfo.ReplicaRank(r) < appinfo.NotRunning {
 			out = append(out, r)
 		}
 	}
 	if len(out) > 0 {
-		slices.SortStableFunc(out, func(a, b api.Replica) int { return cmp.Compare(ReplicaRank(a), ReplicaRank(b)) })
+		slices.SortStableFunc(out, func(a, b api.Replica) int { return cmp.Compare(appinfo.ReplicaRank(a), appinfo.ReplicaRank(b)) })
 		return out, nil
 	}
 	if h.Slot >= 0 && !slots[h.Slot] && h.Slot >= i.Desired.Replicas {
@@ -47,32 +67,8 @@ func ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
 	if i.HasCode(codes.SwitchedOff) {
 		return nil, usererr.Errorf(api.ExitFailed, "%s was powered off from inside", what).Hint("form manage start %s", i.Name)
 	}
-	return nil, usererr.Errorf(api.ExitFailed, "%s is not running: %s", what, StatusText(i)).
+	return nil, usererr.Errorf(api.ExitFailed, "%s is not running: %s", what, appinfo.StatusText(i)).
 		Hint("to see why: form manage explain %s", i.Name)
-}
-
-// NotRunning is the lowest rank of a replica that has no guest to talk to.
-const NotRunning = 10
-
-// ReplicaRank orders replicas by how likely they are to answer, best first.
-func ReplicaRank(r api.Replica) int {
-	n := NotRunning
-	switch r.Phase {
-	case "running", "unhealthy", "draining":
-		n = 2
-		if r.Ready {
-			n = 0
-		}
-	case "launching":
-		n = 4
-	}
-	switch r.Live {
-	case "suspect":
-		n++
-	case "dead":
-		n += 5
-	}
-	return n
 }
 
 // TryReplicas calls f for each replica that may answer, until one is reachable.
@@ -113,76 +109,12 @@ func (c *Client) ExplainSilentNode(ctx context.Context, i api.Instance, r api.Re
 	return e.Hint("start that node again; to check the instance: form status %s", i.Name)
 }
 
-// HasLog reports whether form logs has anything to show: a replica has run, and its node is not
-// dead.
-func HasLog(i api.Instance) bool {
-	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
-		return r.Live != "dead" && (r.StartedAt != nil || r.Phase == "running" || r.Phase == "unhealthy")
-	})
-}
-
-// requireOneReplica fails if the instance has several replicas and h names none. Their files may
+// RequireOneReplica fails if the instance has several replicas and h names none. Their files may
 // differ, so form must not guess.
-func requireOneReplica(i api.Instance, h Ref, verb string) error {
+func RequireOneReplica(i api.Instance, h Ref, verb string) error {
 	if h.Slot >= 0 || i.Desired.Replicas < 2 {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "%s has %d replicas; name one of them", i.Name, i.Desired.Replicas).
 		Hint("form %s %s/0", verb, i.Name)
-}
-
-// Readiness counts the slots that are ready, and those that should be.
-func Readiness(i api.Instance) (ready, wanted int) {
-	slots := map[int]bool{}
-	for _, r := range i.Replicas {
-		if r.Ready {
-			slots[r.Slot] = true
-		}
-	}
-	return len(slots), countWantedSlots(i)
-}
-
-// ReadinessText returns "ready/desired", and marks a stopped instance.
-func ReadinessText(i api.Instance) string {
-	ready, wanted := Readiness(i)
-	s := fmt.Sprintf("%d/%d", ready, wanted)
-	if i.Desired.Phase == "stopped" {
-		s += " stopped"
-	}
-	return s
-}
-
-// StatusText is the exact output of `form manage get status`. Scripts depend on it.
-func StatusText(i api.Instance) string {
-	if i.Status == api.StatusFailure {
-		return fmt.Sprintf("FAILURE { reason: %s }", i.Reason)
-	}
-	return i.Status
-}
-
-// countWantedSlots returns how many replicas should run.
-func countWantedSlots(i api.Instance) int {
-	if i.Spec.Partition == crdt.PartitionFence {
-		return min(i.Desired.Replicas, 1) // the others are standbys
-	}
-	return i.Desired.Replicas
-}
-
-func countClaimedSlots(i api.Instance) int {
-	slots := map[int]bool{}
-	for _, r := range i.Replicas {
-		slots[r.Slot] = true
-	}
-	return len(slots)
-}
-
-// CountReadySlots counts the slots with a ready replica of this pack.
-func CountReadySlots(i api.Instance, pack string) int {
-	var slots []int
-	for _, r := range i.Replicas {
-		if r.Ready && r.Pack == pack && !slices.Contains(slots, r.Slot) {
-			slots = append(slots, r.Slot)
-		}
-	}
-	return len(slots)
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/spell"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -56,8 +57,8 @@ func ParseRef(s string) (Ref, error) {
 	return h, nil
 }
 
-// inZone resolves h if it is a mesh name in zone, and otherwise returns h unchanged.
-func (h Ref) inZone(zone string) (Ref, error) {
+// InZone resolves h if it is a mesh name in zone, and otherwise returns h unchanged.
+func (h Ref) InZone(zone string) (Ref, error) {
 	ref, ok := names.Parse(h.Name, zone)
 	if !ok {
 		return h, nil
@@ -69,8 +70,8 @@ func (h Ref) inZone(zone string) (Ref, error) {
 	return h, nil
 }
 
-// isDomain reports whether the name may be a mesh name. Instance names have no dots.
-func (h Ref) isDomain() bool {
+// IsDomain reports whether the name may be a mesh name. Instance names have no dots.
+func (h Ref) IsDomain() bool {
 	_, err := netip.ParseAddr(h.Name)
 	return err != nil && strings.Contains(h.Name, ".")
 }
@@ -100,10 +101,10 @@ func (h Ref) RequireWhole() error {
 // Find looks h up among the caller's instances, and an ID also among everyone's. It also
 // returns h, resolved in the network's zone. A mesh address selects its replica.
 func (c *Client) Find(ctx context.Context, h Ref) (api.Instance, Ref, error) {
-	if h.isDomain() {
+	if h.IsDomain() {
 		_, settings, err := c.NetworkSettings(ctx)
 		if err == nil {
-			h, err = h.inZone(settings.Full().Zone)
+			h, err = h.InZone(settings.Full().Zone)
 		}
 		if err != nil {
 			return api.Instance{}, h, err
@@ -158,19 +159,19 @@ func (c *Client) findByRef(ctx context.Context, h Ref) (api.Instance, error) {
 	if err != nil {
 		return api.Instance{}, err
 	}
-	found := matchInstances(mine, h.Name)
+	found := MatchInstances(mine, h.Name)
 	switch len(found) {
 	case 1:
 		return found[0], nil
 	case 0:
 		return c.findForeign(ctx, h, mine)
 	}
-	return api.Instance{}, ambiguousInstanceError(h.Text, found)
+	return api.Instance{}, AmbiguousInstanceError(h.Text, found)
 }
 
 // findForeign looks for another owner's instance by its ID, or with h.AnyOwner also by its name.
 func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (api.Instance, error) {
-	if looksLikeID(h.Name) {
+	if LooksLikeID(h.Name) {
 		inst, err := c.API().Instance(ctx, h.Name)
 		if err == nil || api.ExitCode(err) != api.ExitNotFound {
 			return inst, err
@@ -181,12 +182,12 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 		if err != nil {
 			return api.Instance{}, err
 		}
-		switch found := matchInstances(all, h.Name); len(found) {
+		switch found := MatchInstances(all, h.Name); len(found) {
 		case 0:
 		case 1:
 			return found[0], nil
 		default:
-			return api.Instance{}, ambiguousInstanceError(h.Text, found)
+			return api.Instance{}, AmbiguousInstanceError(h.Text, found)
 		}
 	}
 	e := usererr.Errorf(api.ExitNotFound, "you have no instance %q", h.Name)
@@ -197,8 +198,8 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 	}
 	var all []string
 	for _, i := range mine {
-		all = append(append(all, i.Name), listServiceInstances(i)...)
-		if i = AsService(i, h.Name); i.Service != "" || i.Spec.Env[ServiceVariable] == h.Name {
+		all = append(append(all, i.Name), appinfo.ListServiceInstances(i)...)
+		if i = appinfo.AsService(i, h.Name); i.Service != "" || i.Spec.Env[appinfo.ServiceVariable] == h.Name {
 			e.Hint("the compose service %s is the instance %s", h.Name, i.Name)
 		}
 	}
@@ -211,9 +212,9 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 // minIDPrefix is the shortest start of an ID that can name an instance.
 const minIDPrefix = 6
 
-// matchInstances returns the instances that match name. An exact name or ID wins over a mesh
+// MatchInstances returns the instances that match name. An exact name or ID wins over a mesh
 // address, and an address over a prefix of an ID.
-func matchInstances(all []api.Instance, name string) []api.Instance {
+func MatchInstances(all []api.Instance, name string) []api.Instance {
 	pick := func(ok func(api.Instance) bool) (out []api.Instance) {
 		for _, i := range all {
 			if ok(i) {
@@ -250,11 +251,11 @@ func hasAddress(r api.Replica, text string) bool {
 	})
 }
 
-func looksLikeID(s string) bool {
+func LooksLikeID(s string) bool {
 	return len(s) == 32 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz234567") == ""
 }
 
-func ambiguousInstanceError(what string, found []api.Instance) error {
+func AmbiguousInstanceError(what string, found []api.Instance) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%q matches %d instances:", what, len(found))
 	for _, i := range found {
@@ -262,9 +263,3 @@ func ambiguousInstanceError(what string, found []api.Instance) error {
 	}
 	return usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the ID")
 }
-
-// ServiceVariable names the compose service of an instance, in its environment.
-const ServiceVariable = "FORM_SERVICE"
-
-// ProjectVariable names the compose project of an instance, in its environment.
-const ProjectVariable = "FORM_PROJECT"

@@ -35,7 +35,7 @@ func TestParseRef(t *testing.T) {
 
 func TestMeshNamesResolveInTheNetworksZone(t *testing.T) {
 	t.Parallel()
-	owner := stmt.KeyOf(testKey(1))
+	owner := stmt.Key{1}
 	for _, c := range []struct {
 		name, zone string
 		want       Ref
@@ -48,20 +48,20 @@ func TestMeshNamesResolveInTheNetworksZone(t *testing.T) {
 	} {
 		h, err := ParseRef(c.name)
 		if err == nil {
-			h, err = h.inZone(c.zone)
+			h, err = h.InZone(c.zone)
 		}
 		c.want.Text = c.name
-		if err != nil || h != c.want || !(Ref{Name: c.name}).isDomain() {
+		if err != nil || h != c.want || !(Ref{Name: c.name}).IsDomain() {
 			t.Errorf("%s in %s: %+v, %v; want %+v", c.name, c.zone, h, err, c.want)
 		}
 	}
 	h, err := ParseRef("0.web.fog.example.org/1")
 	must(t, err)
-	if got, err := h.inZone("fog.example.org"); ExitCode(err) != api.ExitUsage {
+	if got, err := h.InZone("fog.example.org"); ExitCode(err) != api.ExitUsage {
 		t.Errorf("%+v, %v; want a usage error", got, err)
 	}
 	for _, name := range []string{"web", "10.128.0.54", "fd00::1"} {
-		if (Ref{Name: name}).isDomain() {
+		if (Ref{Name: name}).IsDomain() {
 			t.Errorf("isDomain(%s) = true, want false", name)
 		}
 	}
@@ -81,7 +81,7 @@ func TestMatchInstances(t *testing.T) {
 		"10.128.0.54": "1", "fd00::1": "1", "10.128.0.55": "", "nothing": "",
 	} {
 		var got []string
-		for _, m := range matchInstances(all, in) {
+		for _, m := range MatchInstances(all, in) {
 			for n, i := range all {
 				if i.ID == m.ID {
 					got = append(got, fmt.Sprint(n))
@@ -100,37 +100,10 @@ func TestAnAddressNamesItsReplica(t *testing.T) {
 	i := api.Instance{Name: "web", Replicas: []api.Replica{{Address: &first}, {Slot: 1, Address: &second}}}
 	i.Desired.Replicas = 2
 	h := Ref{Name: second, Slot: -1}.withSlotOfAddress(i)
-	if h.Slot != 1 || requireOneReplica(i, h, "commit") != nil || h.RequireWhole() != nil {
+	if h.Slot != 1 || RequireOneReplica(i, h, "commit") != nil || h.RequireWhole() != nil {
 		t.Errorf("%+v must name replica 1, and also suit commands for the whole instance", h)
 	}
 	if h := (Ref{Name: "web", Slot: -1}).withSlotOfAddress(i); h.Slot != -1 {
 		t.Errorf("a name selects replica %d", h.Slot)
-	}
-}
-
-func TestReachableReplicas(t *testing.T) {
-	t.Parallel()
-	r := func(slot int, phase, live string, ready bool) api.Replica {
-		return api.Replica{Slot: slot, Phase: phase, Live: live, Ready: ready, Reason: fmt.Sprintf("%d-%s-%s", slot, phase, live)}
-	}
-	i := api.Instance{Name: "web", Status: api.StatusPending, Desired: api.Desired{Replicas: 4, Phase: "running"}, Replicas: []api.Replica{
-		r(0, "launching", "alive", false), r(1, "running", "dead", true), r(2, "running", "alive", true), r(2, "draining", "alive", true), r(3, "fetching", "alive", false),
-	}}
-	got, err := ReachableReplicas(i, Ref{Slot: -1})
-	must(t, err)
-	var order []string
-	for _, r := range got {
-		order = append(order, r.Reason)
-	}
-	if want := "2-running-alive 2-draining-alive 0-launching-alive 1-running-dead"; strings.Join(order, " ") != want {
-		t.Errorf("order %v, want %s", order, want)
-	}
-	if got, err := ReachableReplicas(i, Ref{Slot: 1}); err != nil || len(got) != 1 || got[0].Slot != 1 {
-		t.Errorf("slot 1: %v, %v", got, err)
-	}
-	for slot, want := range map[int]int{3: api.ExitFailed, 7: api.ExitNotFound} {
-		if _, err := ReachableReplicas(i, Ref{Slot: slot}); ExitCode(err) != want {
-			t.Errorf("slot %d: %v, exit %d, want %d", slot, err, ExitCode(err), want)
-		}
 	}
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -43,7 +42,7 @@ func RightsOf(may crdt.Scopes) Rights {
 
 // Rights returns the present rights of the caller's key, from the owner's signed statements.
 func (c *Client) Rights(ctx context.Context) (Rights, error) {
-	limited, err := c.hasLimitedKey()
+	limited, err := c.HasLimitedKey()
 	if err != nil {
 		return Rights{}, err
 	}
@@ -57,7 +56,7 @@ func (c *Client) Rights(ctx context.Context) (Rights, error) {
 	if err != nil {
 		return Rights{}, err
 	}
-	v, err := c.ownerView(ctx, c.cfg.ActsFor)
+	v, err := c.OwnerView(ctx, c.cfg.ActsFor)
 	if err != nil {
 		return Rights{}, err
 	}
@@ -90,32 +89,65 @@ func (c *Client) explainUnlistedKey(ctx context.Context, key stmt.Key) error {
 		WithHint("the owner can add it: form key device add " + key.String() + " --may read")
 }
 
-// HostsForOtherOwner returns the caller's default hosts in words that mean the same for another owner. It
-// fails unless one of those hosts is alive and accepts that owner's instances.
-func (c *Client) HostsForOtherOwner(ctx context.Context, other stmt.Key) (Hosts, error) {
-	choice, err := c.resolveHosts(ctx, c.cfg.Hosts, nil, nil)
+// RequireOwnersKey refuses a limited key before it signs anything. Hosts would refuse it later.
+func (c *Client) RequireOwnersKey(verb string) error {
+	key, err := c.Key()
+	if err == nil && !c.cfg.ActsFor.IsZero() && c.cfg.ActsFor != stmt.KeyOf(key) {
+		return usererr.Errorf(api.ExitNotAllowed, "a %s needs the owner's own key, and this is a limited key", verb).
+			Hint(UseOwnersKey)
+	}
+	return err
+}
+
+func FindDevice(au *crdt.Author, key stmt.Key) (crdt.Device, bool) {
+	devices := au.Devices()
+	if i := slices.IndexFunc(devices, func(d crdt.Device) bool { return d.Key == key }); i >= 0 {
+		return devices[i], true
+	}
+	return crdt.Device{}, false
+}
+
+// RequireReader fails if the caller has a limited key that may not read the instance of this name; see
+// [api.Caller.CheckRead].
+func (c *Client) RequireReader(ctx context.Context, name string) error {
+	if c.cfg.ActsFor.IsZero() {
+		return nil
+	}
+	key, err := c.Key()
 	if err != nil {
-		return nil, err
+		return err
 	}
-	list, err := c.listHosts(ctx, crdt.Spec{Owner: other, Operators: choice.keys})
+	v, err := c.OwnerView(ctx, c.cfg.ActsFor)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	accepts := func(n api.Node) bool { return n.Live != "dead" && !n.Draining && plan.Welcomes(n.Labels, &list.spec) }
-	if !slices.ContainsFunc(list.allowed(), accepts) {
-		which := "no node"
-		if len(choice.keys) > 0 {
-			which = "none of your kit's hosts"
-		}
-		return nil, usererr.Errorf(api.ExitNotAllowed, "%s runs the instances of another owner", which).
-			Hint("on a node that should run them, %s, then run: %s", acceptMembers, restartFormd)
+	if _, listed := v.Device(c.cfg.ActsFor, stmt.KeyOf(key)); !listed { // only a socket lets such a key get this far
+		return c.explainUnlistedKey(ctx, stmt.KeyOf(key))
 	}
-	if choice.isAny {
-		return Hosts{AnyHost}, nil
+	return api.Caller{Owner: c.cfg.ActsFor, Device: stmt.KeyOf(key)}.CheckRead(v, name)
+}
+
+// RemovalNotice explains to a removed owner why the instances are gone. It returns "" if the owner
+// was not removed or the node cannot tell. form doctor splits the text at "; ".
+func (c *Client) RemovalNotice(ctx context.Context, owner stmt.Key) string {
+	list, err := c.API().Members(ctx)
+	if err != nil {
+		c.cfg.Logger.Debug("members", "err", err)
+		return ""
 	}
-	var hosts Hosts
-	for _, k := range choice.keys {
-		hosts = append(hosts, k.String())
+	if !slices.ContainsFunc(list, func(m api.Member) bool {
+		return m.Key == owner && (m.Removed || m.CanReturn) && !slices.Contains(m.Roles, string(stmt.RoleOwner))
+	}) {
+		return ""
 	}
-	return hosts, nil
+	return "your key was removed from this network, so your instances do not run; to bring them back, run this on a node that has the root key: form member add " + owner.String()
+}
+
+// HasLimitedKey reports whether the caller acts for an owner with another key than the owner's.
+func (c *Client) HasLimitedKey() (bool, error) {
+	if c.cfg.ActsFor.IsZero() {
+		return false, nil
+	}
+	key, err := c.Key()
+	return err == nil && stmt.KeyOf(key) != c.cfg.ActsFor, err
 }

@@ -1,4 +1,4 @@
-package client
+package client_test
 
 import (
 	"strings"
@@ -7,40 +7,56 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestARevokedKeyIsToldToMakeANewOne(t *testing.T) {
 	t.Parallel()
-	n := newNode(t)
-	c, i, ci := n.dial(), n.addInstance("web"), n.dialAs(testKey(7))
-	key := stmt.KeyOf(testKey(7))
+	n := clienttest.NewNode(t)
+	c, i, ci := n.Dial(), n.AddInstance("web"), n.DialAs(clienttest.Key(7))
+	key := stmt.KeyOf(clienttest.Key(7))
 	_, err := ci.Rights(t.Context())
-	if _, hints, _ := Explain(err); !strings.Contains(strings.Join(hints, " "), "form key device add "+key.String()) {
+	if _, hints, _ := client.Explain(err); !strings.Contains(strings.Join(hints, " "), "form key device add "+key.String()) {
 		t.Errorf("a key that was never added gets %v, with the hints %q", err, hints)
 	}
-	must(t, c.SetDevice(t.Context(), crdt.Device{Key: key, May: "deploy:web"}))
-	_, err = c.RemoveDevice(t.Context(), key)
+	must(t, admin.SetDevice(t.Context(), c, crdt.Device{Key: key, May: "deploy:web"}))
+	_, err = admin.RemoveDevice(t.Context(), c, key)
 	must(t, err)
 
 	_, ofRights := ci.Rights(t.Context())
-	_, ofDelete := ci.Delete(t.Context(), i)
-	for _, err := range []error{ofRights, ofDelete, ci.Restart(t.Context(), i)} {
-		text, hints, exit := Explain(err)
+	_, ofDelete := lifecycle.Delete(t.Context(), ci, i)
+	for _, err := range []error{ofRights, ofDelete, lifecycle.Restart(t.Context(), ci, i)} {
+		text, hints, exit := client.Explain(err)
 		if !strings.Contains(text, "has revoked the key") || len(hints) == 0 || !strings.Contains(hints[0], "form key new") || exit != api.ExitNotAllowed {
 			t.Errorf("a revoked key gets %q, with the hints %q and the exit code %d", text, hints, exit)
 		}
 	}
-	if Code(ofRights) != codes.NotDevice {
-		t.Errorf("the code is %s", Code(ofRights))
+	if client.Code(ofRights) != codes.NotDevice {
+		t.Errorf("the code is %s", client.Code(ofRights))
 	}
 }
 
 func TestAnUnlistedKeyIsNotToldThatTheNodesAreSilent(t *testing.T) {
 	t.Parallel()
-	n := newNode(t)
-	i := n.addInstance("web")
-	if survey, err := n.dialAs(testKey(7)).Disks(t.Context(), i); ExitCode(err) != api.ExitNotAllowed {
+	n := clienttest.NewNode(t)
+	i := n.AddInstance("web")
+	if survey, err := rollback.Disks(t.Context(), n.DialAs(clienttest.Key(7)), i); client.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("got %+v, %v", survey, err)
+	}
+}
+
+func TestAKeyForAnotherAppIsRefusedInsteadOfSeeingNoDisks(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	c, i := n.Dial(), n.AddInstance("web")
+	n.AddInstance("other")
+	must(t, admin.SetDevice(t.Context(), c, crdt.Device{Key: stmt.KeyOf(clienttest.Key(7)), May: "deploy:other"}))
+	if _, err := rollback.Disks(t.Context(), n.DialAs(clienttest.Key(7)), i); client.ExitCode(err) != api.ExitNotAllowed {
+		t.Errorf("got %v, want a refusal", err)
 	}
 }

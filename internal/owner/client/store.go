@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/ipfs/boxo/blockstore"
-	blocks "github.com/ipfs/go-block-format"
+	"github.com/ipfs/go-block-format"
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/internal/text/progress"

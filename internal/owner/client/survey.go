@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -46,7 +47,7 @@ func (c *Client) RequireHostsAnswered(ctx context.Context, i api.Instance, s Dis
 	}
 	var names []string
 	for _, n := range slices.Concat(s.Silent, s.Down) {
-		if !leftAt[n].IsZero() || slices.Contains(presentHosts(i), n) {
+		if !leftAt[n].IsZero() || slices.Contains(appinfo.PresentHosts(i), n) {
 			names = append(names, c.NodeName(ctx, n))
 		}
 	}
@@ -63,8 +64,8 @@ const (
 	// the disks are only a part of a command's output.
 	SurveyTimeout      = 15 * time.Second
 	BriefSurveyTimeout = 3 * time.Second
-	// maxSurveyNodes limits the nodes asked. Nodes that run a replica are always asked.
-	maxSurveyNodes = 64
+	// MaxSurveyNodes limits the nodes asked. Nodes that run a replica are always asked.
+	MaxSurveyNodes = 64
 )
 
 // NodeDisk is a disk and the node that has it.
@@ -91,7 +92,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 			nodes = append(nodes, r.Node)
 		}
 	}
-	isVacant := countClaimedSlots(i) < countWantedSlots(i)
+	isVacant := appinfo.CountClaimedSlots(i) < appinfo.CountWantedSlots(i)
 	if everywhere || isVacant {
 		all, err := c.API().Nodes(ctx)
 		if err != nil {
@@ -102,7 +103,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 			case slices.Contains(nodes, n.Key):
 			case n.Live != "alive":
 				down = append(down, n.Key)
-			case len(nodes) < maxSurveyNodes:
+			case len(nodes) < MaxSurveyNodes:
 				nodes = append(nodes, n.Key)
 			}
 		}
@@ -122,7 +123,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 	g.SetLimit(16)
 	for _, n := range nodes {
 		g.Go(func() error {
-			list, err := c.disksOn(ask, n, i.ID)
+			list, err := c.DisksOn(ask, n, i.ID)
 			mu.Lock()
 			defer mu.Unlock()
 			switch {
@@ -132,7 +133,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 				out.Silent = append(out.Silent, n)
 			}
 			for _, d := range list {
-				out.Disks = append(out.Disks, NodeDisk{n, d})
+				out.Disks = append(out.Disks, NodeDisk{Node: n, Disk: d})
 			}
 			return nil
 		})
@@ -141,7 +142,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 		return out, err
 	}
 	slices.SortFunc(out.Disks, func(x, y NodeDisk) int {
-		return cmp.Or(cmp.Compare(x.Slot, y.Slot), -cmp.Compare(x.State, y.State), -compareTimes(x.Since, y.Since), x.Node.Compare(y.Node))
+		return cmp.Or(cmp.Compare(x.Slot, y.Slot), -cmp.Compare(x.State, y.State), -appinfo.CompareTimes(x.Since, y.Since), x.Node.Compare(y.Node))
 	})
 	if isVacant {
 		out.Idle = findIdleSlots(i, out.Disks)
@@ -161,25 +162,13 @@ func findIdleSlots(i api.Instance, disks []NodeDisk) (idle []int) {
 	return idle
 }
 
-// disksOn lists an instance's disks on one node. It returns ErrOutdated if the node cannot.
-func (c *Client) disksOn(ctx context.Context, node stmt.Key, instance string) ([]api.Disk, error) {
+// DisksOn lists an instance's disks on one node. It returns ErrOutdated if the node cannot.
+func (c *Client) DisksOn(ctx context.Context, node stmt.Key, instance string) ([]api.Disk, error) {
 	n, err := c.APIWith(ctx, node, plan.FeatureDisks)
 	if err != nil {
 		return nil, err
 	}
 	return n.Disks(ctx, instance)
-}
-
-// compareTimes compares two times; nil is the earliest.
-func compareTimes(x, y *time.Time) int {
-	var a, b time.Time
-	if x != nil {
-		a = *x
-	}
-	if y != nil {
-		b = *y
-	}
-	return a.Compare(b)
 }
 
 // HasData reports whether a replica may have data on its disk. It assumes so for a node that gave
@@ -220,4 +209,11 @@ func (d NodeDisk) IsUsable(i api.Instance) bool {
 		runs = runs || r.Slot == d.Slot
 	}
 	return !runs
+}
+
+// HasDisk reports whether a replica's own node has a disk of it, in use or set aside.
+func HasDisk(all []NodeDisk, r api.Replica, name string) bool {
+	return slices.ContainsFunc(all, func(d NodeDisk) bool {
+		return d.Node == r.Node && d.Slot == r.Slot && d.Name == name && (d.State == api.DiskInUse || d.State == api.DiskAside)
+	})
 }

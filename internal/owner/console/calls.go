@@ -57,7 +57,7 @@ type Flag struct {
 	Value string `json:"value"`
 }
 
-// failureStatus matches client.StatusText of a failed app, which is worded for scripts.
+// failureStatus matches appinfo.StatusText of a failed app, which is worded for scripts.
 var failureStatus = regexp.MustCompile(`FAILURE \{ reason: (.*) \}`)
 
 // rewordFailures leaves only the reason of each such status in a message.

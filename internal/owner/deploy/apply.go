@@ -11,9 +11,12 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/projectbackup"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -121,7 +124,7 @@ func (d *Plan) startServices(ctx context.Context) error {
 	}
 	for _, s := range d.services {
 		if s.id != "" && s.plan != nil && s.plan.LeavesHosts() {
-			if err := d.client.FinishLeaving(ctx, api.Instance{ID: s.id, Name: s.Instance}); err != nil {
+			if err := ship.FinishLeaving(ctx, d.client, api.Instance{ID: s.id, Name: s.Instance}); err != nil {
 				return err
 			}
 		}
@@ -156,14 +159,14 @@ func (d *Plan) awaitHolders(ctx context.Context) error {
 	for n, s := range d.services {
 		if s.Replicas > 0 && s.err == nil && s.old.Pack != s.plan.Pack.String() {
 			all.Go(func() {
-				errs[n] = d.client.ServeUntilStored(warnings, s.plan.Pack, s.id, nil, client.DefaultHold)
+				errs[n] = await.ServeUntilStored(warnings, d.client, s.plan.Pack, s.id, nil, await.DefaultHold)
 			})
 		}
 	}
 	all.Wait()
 	for _, s := range d.services {
 		if s.Replicas > 0 && s.err == nil {
-			d.client.WarnFarStandbys(ctx, s.id, s.plan.Before, s.plan.After)
+			ship.WarnFarStandbys(ctx, d.client, s.id, s.plan.Before, s.plan.After)
 		}
 	}
 	return errors.Join(errs...)
@@ -227,16 +230,16 @@ func (d *Plan) changeSpec(ctx context.Context, s *service, mutate func(*crdt.Spe
 	if err != nil {
 		return err
 	}
-	return d.client.Change(ctx, i, mutate)
+	return edit.Spec(ctx, d.client, i, mutate)
 }
 
 func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error {
-	apply := d.client.ApplyOrReplan
+	apply := ship.ApplyOrReplan
 	if d.isShown {
-		apply = d.client.Apply
+		apply = ship.Apply
 	}
-	done, err := apply(progress.WithObserver(ctx, nil), s.plan)
-	if errors.Is(err, client.ErrNameTaken) {
+	done, err := apply(progress.WithObserver(ctx, nil), d.client, s.plan)
+	if errors.Is(err, edit.ErrNameTaken) {
 		return nameTakenError(s, err)
 	}
 	if err != nil {
@@ -271,7 +274,7 @@ func nameTakenError(s *service, err error) error {
 }
 
 func isOvertaken(err error) bool {
-	return errors.Is(err, client.ErrNameTaken) || errors.Is(err, client.ErrOvertaken)
+	return errors.Is(err, edit.ErrNameTaken) || errors.Is(err, await.ErrOvertaken)
 }
 
 // Up plans and applies a request. If another command, such as a restore, creates or updates one of the

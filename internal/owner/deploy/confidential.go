@@ -7,8 +7,10 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store/run"
@@ -50,7 +52,7 @@ func (d *Plan) chooseConfidential(s *service) (string, error) {
 }
 
 // setGrant gives a new service the conditions and hosts of the project's other services.
-func (d *Plan) setGrant(s *service, w *client.ShipRequest) error {
+func (d *Plan) setGrant(s *service, w *ship.Request) error {
 	w.Grant = d.request.Grant
 	model := d.findModel()
 	if model == nil || s.old.ID != "" {
@@ -60,7 +62,7 @@ func (d *Plan) setGrant(s *service, w *client.ShipRequest) error {
 	if w.On == nil && model.AnyHost {
 		w.On = client.Hosts{client.AnyHost}
 	} else if w.On == nil {
-		w.On = client.HostsOf(model.Operators)
+		w.On = ship.HostsOf(model.Operators)
 	}
 	return d.client.RequireCurrent(*model)
 }
@@ -80,7 +82,7 @@ func (d *Plan) spreadKeys(ctx context.Context) error {
 	var all sync.WaitGroup
 	for n, s := range d.services {
 		if s.Replicas > 0 && s.err == nil && s.id != "" {
-			all.Go(func() { _, errs[n] = d.client.SpreadKey(ctx, s.id, client.DefaultHold) })
+			all.Go(func() { _, errs[n] = await.SpreadKey(ctx, d.client, s.id, await.DefaultHold) })
 		}
 	}
 	all.Wait()

@@ -13,6 +13,8 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/packing/squashfs"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -98,7 +100,7 @@ func (d *Plan) compareCopies(ctx context.Context, s *service, r *compose.Release
 }
 
 func (d *Plan) extractCopies(ctx context.Context, pack, dir string) error {
-	root, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, pack)
+	root, layers, err := ship.FetchLayers(ctx, d.client, d.packer.Store, pack)
 	if err != nil {
 		return err
 	}
@@ -174,7 +176,7 @@ func (d *Plan) reportConflictsOf(ctx context.Context, s *service, instance, memb
 			name = fmt.Sprintf("%s/%d", name, slot)
 		}
 		ask, cancel := context.WithTimeout(ctx, conflictsTimeout)
-		lines, err := d.client.ReadConflicts(ask, s.id, member, slot)
+		lines, err := guests.ReadConflicts(ask, d.client, s.id, member, slot)
 		cancel()
 		if err != nil {
 			progress.Warn(ctx, KindConflict, "cannot ask %s for conflicts in its mounts: %v\nhint: its log names them: form logs %[1]s", name, err)

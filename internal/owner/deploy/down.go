@@ -8,8 +8,10 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
@@ -66,7 +68,7 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		for _, i := range findProject(ctx, c, s, au.Instances(), r.Project) {
 			if r.All || i.isDeclared(r.Project) {
-				past, err := client.ReadRecords(ctx, c, au, i.ID)
+				past, err := edit.ReadRecords(ctx, c, au, i.ID)
 				if err != nil {
 					return err
 				}
@@ -137,7 +139,7 @@ func (i projectInstance) listAdditions() (names []string) {
 }
 
 // Apply signs all changes before it submits one. It signs nothing if an instance that the plan
-// deletes has got data since; the error then wraps client.ErrStalePlan.
+// deletes has got data since; the error then wraps edit.ErrStalePlan.
 func (p *DownPlan) Apply(ctx context.Context) error {
 	var ids []string
 	for _, i := range p.instances {
@@ -155,9 +157,9 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 			p.client.ExpectStop(i.ID)
 			raws, err = p.signStop(ctx, au, i)
 		case p.keeps(projectInstance{Spec: now, passedPassword: i.passedPassword, passedBackups: i.passedBackups}):
-			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, client.ErrStalePlan).Hint("it has data now; run the command again to stop it")
+			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, edit.ErrStalePlan).Hint("it has data now; run the command again to stop it")
 		default:
-			err = p.client.DeleteWith(ctx, au, i.ID)
+			err = edit.DeleteWith(ctx, p.client, au, i.ID)
 		}
 		if err != nil {
 			return client.ExplainSignError("take down "+i.Name, i.Name, err)
@@ -213,7 +215,7 @@ func (p *DownPlan) Wait(ctx context.Context) error {
 		if !p.keeps(i) {
 			continue
 		}
-		last, err := p.client.Wait(ctx, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
+		last, err := await.Until(ctx, p.client, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
 			return i.Status != api.StatusPending || i.Desired.Phase != string(crdt.PhaseStopped), nil
 		})
 		if err != nil {

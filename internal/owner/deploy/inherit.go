@@ -13,6 +13,9 @@ import (
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -37,8 +40,8 @@ func Preview(ctx context.Context, c *client.Client, p *compose.Project) (out *co
 		return nil, err
 	}
 	err = c.WithStore(ctx, func(s *store.Store) error {
-		d := &Plan{client: c, request: UpRequest{Project: p}, packer: c.Packer(s), present: findProject(ctx, c, s, au.Instances(), p)}
-		if d.deleted, err = c.DeletedRecords(ctx); err == nil {
+		d := &Plan{client: c, request: UpRequest{Project: p}, packer: tasks.NewPacker(c, s), present: findProject(ctx, c, s, au.Instances(), p)}
+		if d.deleted, err = edit.DeletedRecords(ctx, c); err == nil {
 			out, err = d.completeProject(ctx, au)
 		}
 		return err
@@ -73,12 +76,12 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 	d.packs, d.serving = map[string]*store.Root{}, map[string]servingRelease{}
 	secrets, abandoned := map[string]map[string][]byte{}, map[string][][]string{}
 	for _, i := range d.present {
-		serving, err := d.client.Serving(ctx, au, api.Instance{ID: i.ID})
+		serving, err := edit.LoadServing(ctx, d.client, au, api.Instance{ID: i.ID})
 		if err != nil {
 			return nil, err
 		}
-		if opened, err := d.client.OpenServing(serving); err == nil {
-			secrets[i.Name] = client.MapSecrets(opened)
+		if opened, err := edit.OpenServing(d.client, serving); err == nil {
+			secrets[i.Name] = edit.MapSecrets(opened)
 		} else if client.ExitCode(err) != api.ExitNotAllowed && d.request.Project.IsIncomplete { // a limited key replaces no secret
 			return nil, fmt.Errorf("this machine lacks variables or files, and those of %s cannot be read: %w", i.Name, err)
 		}
@@ -103,7 +106,7 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 			if layers, ok := deletedLayers[instance]; ok {
 				return layers, nil
 			}
-			_, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, d.serving[instance].Pack)
+			_, layers, err := ship.FetchLayers(ctx, d.client, d.packer.Store, d.serving[instance].Pack)
 			return layers, err
 		},
 	})
@@ -138,14 +141,14 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 			continue
 		}
 		isSettled[r.Spec.Name] = true
-		opened, err := d.client.OpenRecordSecrets(r)
+		opened, err := edit.OpenRecordSecrets(d.client, r)
 		if err != nil {
 			return nil, err
 		}
-		secrets[r.Spec.Name] = client.MapSecrets(opened)
+		secrets[r.Spec.Name] = edit.MapSecrets(opened)
 		root, err := readPackOf(ctx, d.client, d.packer.Store, r.Spec)
 		if packs[r.Spec.Name] = root; err == nil && hasCopiedFiles(root.Run) {
-			_, layers[r.Spec.Name], err = client.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack)
+			_, layers[r.Spec.Name], err = ship.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack)
 		}
 		if err != nil {
 			progress.Note(ctx, KindService, "the pack of the deleted %s is gone, so its variables are known, but not its mounted files", r.Spec.Name)
@@ -161,7 +164,7 @@ func hasCopiedFiles(cfg store.RunConfig) bool {
 }
 
 // readPacks fills the entries of an instance in Plan.packs and Plan.serving.
-func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving client.Serving) error {
+func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving edit.Serving) error {
 	root, err := readPackOf(ctx, d.client, d.packer.Store, i.Spec)
 	if err == nil {
 		if d.packs[i.Name] = root; serving.Spec.Pack != i.Pack {
@@ -187,7 +190,7 @@ func (d *Plan) fetchAbandoned(ctx context.Context, au *crdt.Author, i projectIns
 	if !i.hasVolumes() {
 		return nil, nil
 	}
-	records, err := client.ReadRecords(ctx, d.client, au, i.ID)
+	records, err := edit.ReadRecords(ctx, d.client, au, i.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -198,7 +201,7 @@ func (d *Plan) fetchAbandoned(ctx context.Context, au *crdt.Author, i projectIns
 			continue
 		}
 		seen[r.Spec.Pack] = true
-		if _, layers, err := client.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack); err != nil {
+		if _, layers, err := ship.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack); err != nil {
 			progress.Note(ctx, KindService, "%s has gone back from a release that cannot be read, so its uploads stay: %v", i.Name, err)
 		} else {
 			all = append(all, layers)

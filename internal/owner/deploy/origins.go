@@ -11,8 +11,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/release"
@@ -38,13 +40,13 @@ type origin struct {
 
 func (d *Plan) newOrigin(from projectInstance, was string, ran crdt.Spec, m *compose.Service) origin {
 	o := origin{from: from, was: was, ran: ran, member: m}
-	if pack := d.packs[from.Name]; pack != nil && client.RunsService(from.Spec, storerun.ServiceInstance(d.request.Project.Name, was)) {
+	if pack := d.packs[from.Name]; pack != nil && ship.RunsService(from.Spec, storerun.ServiceInstance(d.request.Project.Name, was)) {
 		o.config = runOf(&pack.Run, was)
 	}
 	return o
 }
 
-// renameEntry is the origin's word in client.RenamedVariable.
+// renameEntry is the origin's word in edit.RenamedVariable.
 func (o origin) renameEntry() string { return o.member.Name + "=" + o.was + "@" + o.from.ID }
 
 // runOf returns the settings of one service of a pack.
@@ -58,7 +60,7 @@ func runOf(pack *store.RunConfig, service string) *store.RunConfig {
 // portsOf returns a spec with the ports of a pack or service.
 func portsOf(cfg *store.RunConfig) *crdt.Spec {
 	var s crdt.Spec
-	client.SetSpecPack(&s, cid.Undef, &store.Root{Run: store.RunConfig{Expose: cfg.Expose}})
+	edit.SetSpecPack(&s, cid.Undef, &store.Root{Run: store.RunConfig{Expose: cfg.Expose}})
 	return &s
 }
 
@@ -88,10 +90,10 @@ func (d *Plan) traceOrigins(ctx context.Context, s *service, r *compose.Release)
 		for _, i := range d.present {
 			if d.request.RemoveOrphans && i.ID != s.id && !i.isDeclared(d.request.Project) && sharesDomain(i.Spec, m) {
 				s.addOrigin(origin{from: i, member: m})
-				s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
+				s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
 			}
 		}
-		if s.id != "" && !client.RunsService(s.old.Spec, m.Instance) {
+		if s.id != "" && !ship.RunsService(s.old.Spec, m.Instance) {
 			s.want.Domains.Set = pinDomains(s.old.Spec, &r.Run)
 		}
 	}
@@ -104,16 +106,16 @@ func (s *service) addOrigin(o origin) {
 }
 
 func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, cfg *store.RunConfig) (err error) {
-	isNew := !client.RunsService(s.old.Spec, m.Instance)
+	isNew := !ship.RunsService(s.old.Spec, m.Instance)
 	for _, i := range d.present {
-		if o := d.newOrigin(i, m.Name, i.Spec, m); i.ID != s.id && client.RunsService(i.Spec, m.Instance) {
+		if o := d.newOrigin(i, m.Name, i.Spec, m); i.ID != s.id && ship.RunsService(i.Spec, m.Instance) {
 			if s.addOrigin(o); isNew || s.replaces(i.ID) {
 				return d.inherit(ctx, s, o)
 			}
 			return nil
 		}
 	}
-	deleted := slices.IndexFunc(d.deleted, func(r crdt.Record) bool { return client.RunsService(r.Spec, m.Instance) })
+	deleted := slices.IndexFunc(d.deleted, func(r crdt.Record) bool { return ship.RunsService(r.Spec, m.Instance) })
 	left, leftAt := d.findLeftVM(s, m)
 	hasLeft := left.member != nil && (deleted < 0 || leftAt.IsZero() || !d.deleted[deleted].Time.After(leftAt))
 	if hasLeft {
@@ -138,7 +140,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	if deleted >= 0 { // it comes last, because the first password counts
 		id := d.deleted[deleted].Spec.ID
 		if isOutdated := hasLeft && !leftAt.IsZero() || isRename && d.isRenamed(id, m.Name); !isOutdated {
-			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{
+			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{
 				ID: id, Secrets: d.listDeletedSecrets(ctx, s, m, d.deleted[deleted]), JobsPaused: s.id == "" && !hasLeft && !isRename && d.deleted[deleted].Spec.JobsPaused,
 			})
 		}
@@ -172,14 +174,14 @@ func (d *Plan) guessPredecessors(s *service, m *compose.Service, cfg *store.RunC
 		ids = append(ids, d.listDeletedRelatives(s, cfg)...)
 	}
 	for _, id := range ids {
-		s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != ""})
+		s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != ""})
 	}
 	// A further service, as of a profile, may get the stored variables of the others.
 	hasOtherHosts := func(i projectInstance) bool {
 		return len(i.Operators) == 0 || !slices.Equal(i.Operators, d.present[0].Operators)
 	}
 	if !isKnown && s.id == "" && len(d.present) > 0 && !slices.ContainsFunc(d.present, hasOtherHosts) {
-		s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: d.present[0].ID, SkipPassword: true})
+		s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: d.present[0].ID, SkipPassword: true})
 	}
 }
 
@@ -191,7 +193,7 @@ func (d *Plan) findLeftVM(s *service, m *compose.Service) (o origin, at time.Tim
 			continue
 		}
 		for n, next := range past[1:] {
-			if ran := past[n].Spec; client.RunsService(ran, m.Instance) && (o.from.ID == i.ID || !next.Time.Before(at)) {
+			if ran := past[n].Spec; ship.RunsService(ran, m.Instance) && (o.from.ID == i.ID || !next.Time.Before(at)) {
 				ran.Domains = next.Spec.Domains // with those that were added while it ran
 				o, at = d.newOrigin(i, m.Name, ran, m), next.Time
 			}
@@ -207,7 +209,7 @@ func (d *Plan) addFormerHolders(s *service, m *compose.Service) {
 	}
 	for _, i := range d.present {
 		if i.ID != s.id && slices.ContainsFunc(d.past[i.ID], func(r crdt.Record) bool { return sharesDomain(r.Spec, m) }) {
-			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
+			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
 		}
 	}
 }
@@ -219,7 +221,7 @@ func (d *Plan) readPast(ctx context.Context) error {
 		if i.Generation <= 1 {
 			continue
 		}
-		past, err := client.ReadRecords(ctx, d.client, d.author, i.ID)
+		past, err := edit.ReadRecords(ctx, d.client, d.author, i.ID)
 		if err != nil {
 			return err
 		}
@@ -237,7 +239,7 @@ func sharesDomain(s crdt.Spec, m *compose.Service) bool {
 
 // isRenamed reports whether another service has taken the place of one that ran in an instance.
 func (d *Plan) isRenamed(id, was string) bool {
-	tells := func(env map[string]string) bool { return strings.Contains(env[client.RenamedVariable], "="+was+"@"+id) }
+	tells := func(env map[string]string) bool { return strings.Contains(env[edit.RenamedVariable], "="+was+"@"+id) }
 	return slices.ContainsFunc(d.present, func(i projectInstance) bool { return tells(i.Env) }) ||
 		slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return tells(r.Spec.Env) }) ||
 		slices.ContainsFunc(d.services, func(s *service) bool { return tells(s.want.Env.Set) && slices.ContainsFunc(s.listMembers(), isSite) })
@@ -264,7 +266,7 @@ func (d *Plan) listVanished(m *compose.Service) (all []origin) {
 			}
 			r.Spec.Domains = slices.Concat(r.Spec.Domains, i.Domains)
 			for _, was := range names.Services(i.Name, r.Spec.Env) {
-				add(r.Spec, was.Name, client.RunsService(i.Spec, was.Instance) || d.isRenamed(i.ID, was.Name))
+				add(r.Spec, was.Name, ship.RunsService(i.Spec, was.Instance) || d.isRenamed(i.ID, was.Name))
 			}
 			break
 		}
@@ -305,7 +307,7 @@ func (d *Plan) listDeletedRelatives(s *service, cfg *store.RunConfig) (ids []str
 	var others []string
 	seen := map[string]bool{}
 	for _, r := range d.deleted {
-		i := projectInstance{Spec: r.Spec, service: r.Spec.Env[client.ServiceVariable]}
+		i := projectInstance{Spec: r.Spec, service: r.Spec.Env[appinfo.ServiceVariable]}
 		if p := d.request.Project; seen[i.Name] || i.Env[ProjectVariable] != p.DockerName || i.Name != storerun.ServiceInstance(p.Name, i.service) {
 			continue
 		}
@@ -325,22 +327,22 @@ func (d *Plan) listDeletedRelatives(s *service, cfg *store.RunConfig) (ids []str
 // beginRename notes a rename in the new instance, because the old one runs on until --remove-orphans.
 func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
 	d.renamed = append(d.renamed, o.was)
-	entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[client.RenamedVariable])
+	entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[edit.RenamedVariable])
 	entries = append(entries[max(0, len(entries)-storerun.MaxServices):], o.renameEntry())
-	s.want.Env.Set[client.RenamedVariable] = strings.Join(entries, " ")
+	s.want.Env.Set[edit.RenamedVariable] = strings.Join(entries, " ")
 	if d.request.RemoveOrphans || d.isRewritten(o.from.ID) {
 		s.addOrigin(o)
 	}
 	err := d.inherit(ctx, s, o)
 	if !s.isReopened {
-		progress.Note(ctx, client.KindInherited, "%s takes the place of the service %s", o.member.Name, o.was)
+		progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s", o.member.Name, o.was)
 	}
 	return err
 }
 
 // resumeRename finds a rename that an earlier form up has begun. A delegate can write its note, so no secret follows now.
 func (d *Plan) resumeRename(s *service, m *compose.Service) {
-	for entry := range strings.FieldsSeq(s.old.Env[client.RenamedVariable]) {
+	for entry := range strings.FieldsSeq(s.old.Env[edit.RenamedVariable]) {
 		rest, isOwn := strings.CutPrefix(entry, m.Name+"=")
 		was, id, _ := strings.Cut(rest, "@")
 		at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == id })
@@ -350,12 +352,12 @@ func (d *Plan) resumeRename(s *service, m *compose.Service) {
 		i := d.present[at]
 		ran := i.Spec
 		for _, r := range d.past[id] {
-			if client.RunsService(r.Spec, storerun.ServiceInstance(d.request.Project.Name, was)) {
+			if ship.RunsService(r.Spec, storerun.ServiceInstance(d.request.Project.Name, was)) {
 				ran.Env, ran.Expose = r.Spec.Env, r.Spec.Expose
 			}
 		}
 		if s.addOrigin(d.newOrigin(i, was, ran, m)); !d.isRewritten(id) && len(i.Domains) > 0 {
-			s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{ID: id, SkipHosts: true})
+			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: id, SkipHosts: true})
 		}
 	}
 }
@@ -368,7 +370,7 @@ func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 			Hint("name each under secrets or environment in the file; to read a value: form secret get %s %s", o.from.Name, added[0]).
 			Hint("then remove each: form secret rm %s %s", o.from.Name, added[0])
 	}
-	isNew := !client.RunsService(s.old.Spec, o.member.Instance)
+	isNew := !ship.RunsService(s.old.Spec, o.member.Instance)
 	if isNew && (o.was == o.member.Name || o.config != nil && o.from.Phase != crdt.PhaseStopped) { // a guess reopens nothing that has ended
 		if err := d.keepPublic(ctx, s, o); err != nil {
 			return err
@@ -377,7 +379,7 @@ func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 	if o.from.ID == s.id || s.isReopened {
 		return nil
 	}
-	s.want.Predecessors = append(s.want.Predecessors, client.Predecessor{
+	s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{
 		ID: o.from.ID, Secrets: append(added, crdt.BackupsSecret), JobsPaused: isNew && (o.from.JobsPaused || len(o.from.Jobs) == 0 && o.ran.JobsPaused) && len(s.old.Jobs) == 0,
 	})
 	if s.id == "" && len(o.from.Operators) > 0 {

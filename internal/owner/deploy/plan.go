@@ -13,11 +13,15 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/owndomain"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -38,15 +42,15 @@ type UpRequest struct {
 	NoWait        bool          // wait for a service only as far as depends_on requires
 	RemoveOrphans bool          // take down the services that are no longer in the file
 	NoRollback    bool          // keep an update that does not become ready
-	ReadyWithin   time.Duration // as in client.ShipRequest
+	ReadyWithin   time.Duration // as in ship.Request
 	// Replicate is for the services that have volumes or copies.
 	Replicate run.Replication
 	On        client.Hosts // of all services; nil keeps those of existing ones
 	// Confidential is run.Settings.Confidential for all services; "" keeps that of the project.
 	Confidential string
 	Grant        grant.Options
-	// SitePasswords are results of client.SitePasswordSecret, by service. Other services keep theirs.
-	SitePasswords map[string]client.Secret
+	// SitePasswords are results of ship.SitePasswordSecret, by service. Other services keep theirs.
+	SitePasswords map[string]edit.Secret
 	// Builders replaces the client as the source of nodes that build. It may be nil.
 	Builders packer.Nodes
 }
@@ -98,7 +102,7 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 	}
 	d := &Plan{client: c, request: r, images: map[imageSource]*image.Image{}}
 	err := c.WithStore(ctx, func(s *store.Store) error {
-		if d.packer = c.Packer(s); r.Builders != nil {
+		if d.packer = tasks.NewPacker(c, s); r.Builders != nil {
 			d.packer.Nodes = r.Builders
 		}
 		return d.prepareServices(ctx)
@@ -174,7 +178,7 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 			continue
 		}
 		more, err := d.prepareService(ctx, s)
-		if errors.Is(err, client.ErrNameTaken) {
+		if errors.Is(err, edit.ErrNameTaken) {
 			return nameTakenError(s, err)
 		} else if errors.Is(err, client.ErrOutdated) || isOvertaken(err) {
 			return err
@@ -215,8 +219,8 @@ type service struct {
 	old     projectInstance   // zero for a new service
 	former  []projectInstance // of the services that join its VM
 	origins []origin          // whose additions move to it
-	want    client.ShipRequest
-	plan    *client.ShipPlan // nil without replicas
+	want    ship.Request
+	plan    *ship.Plan // nil without replicas
 
 	release    *compose.Release
 	isReopened bool // release lacks a public port of an origin
@@ -236,7 +240,7 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 		return err
 	}
 	d.author = au
-	if d.deleted, err = d.client.DeletedRecords(ctx); err != nil {
+	if d.deleted, err = edit.DeletedRecords(ctx, d.client); err != nil {
 		return err
 	}
 	mine := au.Instances()
@@ -343,7 +347,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if err != nil {
 		return nil, err
 	}
-	if pack, err = d.client.KeepCommits(ctx, d.packer.Store, s.old.Spec, d.packs[s.Instance], pack); err != nil {
+	if pack, err = ship.KeepCommits(ctx, d.client, d.packer.Store, s.old.Spec, d.packs[s.Instance], pack); err != nil {
 		return nil, err
 	}
 	if s.want, err = d.makeShipRequest(s, r); err != nil {
@@ -362,12 +366,12 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 		return d.prepareService(ctx, s)
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
-	s.plan, err = d.client.PlanShip(progress.WithObserver(ctx, func(e progress.Event) {
-		if slices.Contains([]progress.Kind{client.KindCommit, client.KindJobs, client.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, client.KindInherited, owndomain.Kind}, e.Kind) {
+	s.plan, err = ship.NewPlan(progress.WithObserver(ctx, func(e progress.Event) {
+		if slices.Contains([]progress.Kind{client.KindCommit, ship.KindJobs, ship.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, ship.KindInherited, owndomain.Kind}, e.Kind) {
 			progress.Emit(ctx, e)
 		}
-	}), s.want)
-	if e, ok := errors.AsType[*usererr.Error](err); ok && errors.Is(err, client.ErrDiskShrinks) {
+	}), d.client, s.want)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && errors.Is(err, ship.ErrDiskShrinks) {
 		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
 	}
 	if err == nil && s.plan.ReplacesDisk && s.old.Env[keepDiskVariable] == writesCopies {
@@ -401,35 +405,35 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 }
 
 // makeShipRequest collects the settings of an instance that are not in its pack.
-func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w client.ShipRequest, err error) {
-	w = client.ShipRequest{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
+func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, err error) {
+	w = ship.Request{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas, w.On = s.Replicas, d.request.On
 	w.BuildsOn = &s.old.Spec
 	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
 		w.Replicate = d.request.Replicate
 	}
-	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, client.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guest.StoppedVariable}}
+	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guest.StoppedVariable}}
 	if err := cmp.Or(d.setGrant(s, &w), w.Check()); err != nil {
 		return w, err
 	}
-	if w.Secrets, err = client.BundleVariables(r.Variables); err != nil {
+	if w.Secrets, err = ship.BundleVariables(r.Variables); err != nil {
 		return w, err
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.Secrets)) {
-		w.Secrets = append(w.Secrets, client.Secret{Name: name, Value: s.Secrets[name]})
+		w.Secrets = append(w.Secrets, edit.Secret{Name: name, Value: s.Secrets[name]})
 	}
 	if password, ok := d.request.SitePasswords[s.Name]; ok {
 		w.Secrets = append(w.Secrets, password)
 	}
-	if n := client.CountSecrets(w.Secrets); n > crdt.MaxSecrets {
+	if n := edit.CountSecrets(w.Secrets); n > crdt.MaxSecrets {
 		return w, usererr.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
 			Hint("move large values that are not secret into configs")
 	}
 	if old := d.packs[s.Instance]; old != nil {
 		for _, name := range listSecretFiles(old) {
 			if _, stays := s.Secrets[name]; !stays {
-				w.Secrets = append(w.Secrets, client.Secret{Name: name, Remove: true})
+				w.Secrets = append(w.Secrets, edit.Secret{Name: name, Remove: true})
 			}
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -77,7 +78,7 @@ func (c Change) String() string {
 
 // ProjectVariable in a spec marks an instance as a service. Every node has the spec, so form down
 // works even while the nodes that have the pack are down.
-const ProjectVariable = client.ProjectVariable
+const ProjectVariable = appinfo.ProjectVariable
 
 // Load reads a project. The caller sets o.Stdin and o.Environ. Mistakes that have a line in a file
 // are among the project's findings; see ReportFindings.
@@ -150,7 +151,7 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 	project := p.Name
 	for _, spec := range mine {
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
-		switch marked, service := spec.Env[ProjectVariable], spec.Env[client.ServiceVariable]; {
+		switch marked, service := spec.Env[ProjectVariable], spec.Env[appinfo.ServiceVariable]; {
 		case !ok:
 		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{Spec: spec, service: service})
@@ -175,7 +176,7 @@ func (d *Plan) compareOtherProjects(ctx context.Context, mine []crdt.Spec, p *co
 	}
 	others := map[string][]crdt.Spec{}
 	for _, spec := range mine {
-		project, i := spec.Env[ProjectVariable], projectInstance{Spec: spec, service: spec.Env[client.ServiceVariable]}
+		project, i := spec.Env[ProjectVariable], projectInstance{Spec: spec, service: spec.Env[appinfo.ServiceVariable]}
 		if project != "" && project != p.DockerName && slices.ContainsFunc(i.listServices(), func(s names.Service) bool { return p.Declares(storerun.ServiceInstance(p.Name, s.Name)) }) {
 			others[project] = append(others[project], spec)
 		}

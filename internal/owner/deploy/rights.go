@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/ship"
 )
 
 // checkRights refuses a plan whose stops, restarts or deletions the caller's key cannot sign, so that no
@@ -33,7 +34,7 @@ func (d *Plan) checkRights(ctx context.Context) error {
 		if i.hasData() {
 			err = d.checkChange(ctx, "take down", i, stopSpec)
 		} else {
-			err = d.client.CheckRights(ctx, "take down "+i.Name, i.Name, func(au *crdt.Author) error {
+			err = ship.CheckRights(ctx, d.client, "take down "+i.Name, i.Name, func(au *crdt.Author) error {
 				_, err := au.Delete(i.ID)
 				return err
 			})
@@ -46,7 +47,7 @@ func (d *Plan) checkRights(ctx context.Context) error {
 }
 
 func (d *Plan) checkChange(ctx context.Context, verb string, i projectInstance, mutate func(*crdt.Spec)) error {
-	return d.client.CheckRights(ctx, verb+" "+i.Name, i.Name, func(au *crdt.Author) error {
+	return ship.CheckRights(ctx, d.client, verb+" "+i.Name, i.Name, func(au *crdt.Author) error {
 		_, err := au.Set(i.ID, mutate)
 		return err
 	})

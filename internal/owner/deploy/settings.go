@@ -8,6 +8,8 @@ import (
 
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -20,7 +22,7 @@ import (
 // keepPublic lets an earlier --public follow. The release of s must then be made again.
 func (d *Plan) keepPublic(ctx context.Context, s *service, o origin) error {
 	ran := o.ran
-	if serving := d.serving[o.from.Name]; serving.ID == o.from.ID && client.RunsService(serving.Spec, storerun.ServiceInstance(d.request.Project.Name, o.was)) {
+	if serving := d.serving[o.from.Name]; serving.ID == o.from.ID && ship.RunsService(serving.Spec, storerun.ServiceInstance(d.request.Project.Name, o.was)) {
 		ran = serving.Spec
 	}
 	if len(policy.PublicPorts(&ran)) == 0 || !o.member.MayStayPublic() {
@@ -49,7 +51,7 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 	var added []string
 	for _, name := range slices.Sorted(maps.Keys(from.Env)) {
 		switch has, isSet := w.Env.ApplyTo(s.old.Env)[name]; {
-		case client.IsReservedVariable(name):
+		case edit.IsReservedVariable(name):
 		case !isSet:
 			w.Env.Set[name], added = from.Env[name], append(added, name)
 		case has != from.Env[name]:
@@ -79,7 +81,7 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 		}
 	}
 	if len(added) > 0 && !s.isReopened {
-		progress.Note(ctx, client.KindInherited, "%s gets these variables of %s: %s", s.Instance, from.Name, strings.Join(added, ", "))
+		progress.Note(ctx, ship.KindInherited, "%s gets these variables of %s: %s", s.Instance, from.Name, strings.Join(added, ", "))
 	}
 	return nil
 }
@@ -92,7 +94,7 @@ func (d *Plan) warnLeftDelegates(ctx context.Context, s *service, o origin) {
 			if k.May != "" {
 				command = "form key device add " + k.Key.String() + " --may " + strings.Join(append(k.May.Words(), "deploy:"+s.Instance), ",")
 			}
-			progress.Warn(ctx, client.KindInherited, "the key %s may deploy %s, but not %s\nhint: to allow that: %s", k.Key.Short(), o.from.Name, s.Instance, command)
+			progress.Warn(ctx, ship.KindInherited, "the key %s may deploy %s, but not %s\nhint: to allow that: %s", k.Key.Short(), o.from.Name, s.Instance, command)
 		}
 	}
 }

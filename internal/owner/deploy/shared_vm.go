@@ -12,7 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -206,7 +207,7 @@ func (d *Plan) awaitMembers(ctx context.Context, s *service) error {
 		defer cancel()
 	}
 	for _, m := range s.plan.Root.Run.Services {
-		if err := d.client.AwaitService(ctx, client.AsService(i, m.Name)); err != nil {
+		if err := await.Service(ctx, d.client, appinfo.AsService(i, m.Name)); err != nil {
 			return err
 		}
 	}

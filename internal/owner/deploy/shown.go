@@ -6,12 +6,14 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // Ships returns the plans of the instances that Apply ships.
-func (d *Plan) Ships() (plans []*client.ShipPlan) {
+func (d *Plan) Ships() (plans []*ship.Plan) {
 	for _, s := range d.services {
 		if s.plan != nil {
 			plans = append(plans, s.plan)
@@ -22,7 +24,7 @@ func (d *Plan) Ships() (plans []*client.ShipPlan) {
 
 // ApplyShown is Apply for a plan that a person has taken time to read, so c may be a later connection.
 // It never plans again. If an instance has changed since the plan was made, it signs nothing, and the
-// error wraps client.ErrStalePlan.
+// error wraps edit.ErrStalePlan.
 func (d *Plan) ApplyShown(ctx context.Context, c *client.Client) (Result, error) {
 	if d.applied.Load() {
 		return Result{}, errors.New("the plan was applied already")
@@ -32,7 +34,7 @@ func (d *Plan) ApplyShown(ctx context.Context, c *client.Client) (Result, error)
 		return Result{}, err
 	}
 	for _, p := range d.Ships() {
-		if err := c.CheckShownPlan(ctx, p); err != nil {
+		if err := ship.CheckShownPlan(ctx, c, p); err != nil {
 			return Result{}, err
 		}
 	}
@@ -60,7 +62,7 @@ func checkUnchanged(ctx context.Context, c *client.Client, planned []projectInst
 	}
 	for _, i := range planned {
 		if now, _ := client.FindSpec(au, i.ID); now.ID != i.ID || now.Generation != i.Generation {
-			return usererr.Errorf(api.ExitFailed, "the plan for %s was not applied: %w", i.Name, client.ErrStalePlan).Hint("to check it: form status %s", i.Name)
+			return usererr.Errorf(api.ExitFailed, "the plan for %s was not applied: %w", i.Name, edit.ErrStalePlan).Hint("to check it: form status %s", i.Name)
 		}
 	}
 	return nil

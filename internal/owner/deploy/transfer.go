@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/owndomain"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
@@ -171,7 +172,7 @@ func (d *Plan) planTransfers(ctx context.Context) error {
 		for _, o := range s.origins {
 			_, err := s.moveAdditions(ctx, o, specs)
 			if err == nil {
-				err = d.client.CheckRights(ctx, "move the domains and jobs of "+o.from.Name, o.from.Name, func(au *crdt.Author) error {
+				err = ship.CheckRights(ctx, d.client, "move the domains and jobs of "+o.from.Name, o.from.Name, func(au *crdt.Author) error {
 					_, _, err := s.signTransfer(ctx, au, o)
 					return err
 				})
@@ -269,7 +270,7 @@ func (d *Plan) runTransfers(ctx context.Context, s *service, fromFormer bool) er
 			return err
 		}
 		if len(moved) > 0 && o.from.ID != s.id {
-			progress.Note(ctx, client.KindInherited, "%s gets %s from %s", s.Instance, strings.Join(moved, ", "), o.from.Name)
+			progress.Note(ctx, ship.KindInherited, "%s gets %s from %s", s.Instance, strings.Join(moved, ", "), o.from.Name)
 		}
 	}
 	return nil

@@ -10,7 +10,12 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/owner/sites"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -41,7 +46,7 @@ func readServiceProgress(i api.Instance) (p serviceProgress) {
 		if !r.Ready && r.Code.IsCrash() {
 			p.crash = r.Reason
 		}
-		working = working || client.ReplicaRank(r) < client.NotRunning && r.Code != codes.Completed
+		working = working || appinfo.ReplicaRank(r) < appinfo.NotRunning && r.Code != codes.Completed
 	}
 	p.completed = p.ready && !working
 	return p
@@ -80,20 +85,20 @@ func (s *service) readyTimeout() time.Duration {
 func (d *Plan) awaitService(ctx context.Context, s *service) error {
 	pack := s.plan.Pack.String()
 	_, hasDeadline := ctx.Deadline()
-	var keeper *client.SecretDelivery
+	var keeper *await.SecretDelivery
 	if s.plan.HasSecrets() {
-		keeper = d.client.NewSecretDelivery()
+		keeper = await.NewSecretDelivery(d.client)
 	}
 	var startedAt time.Time
 	firstCrash, told := "", toldCrashes{}
 	// The states of all services appear as lines, also on a terminal.
-	report := d.client.NewReporter(progress.WithObserver(ctx, func(e progress.Event) {
+	report := await.NewReporter(progress.WithObserver(ctx, func(e progress.Event) {
 		if e.Type == progress.TypeState {
 			progress.Note(ctx, e.Kind, "%s", e.Text)
 		}
-	}), "waiting")
+	}), d.client, "waiting")
 	defer report.Done()
-	last, err := d.client.Wait(ctx, s.id, func(w *client.Waiting, i api.Instance) (bool, error) {
+	last, err := await.Until(ctx, d.client, s.id, func(w *client.Waiting, i api.Instance) (bool, error) {
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
 			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
 		}
@@ -101,7 +106,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		if err != nil {
 			return false, err
 		}
-		if _, err := d.client.ResyncSecrets(ctx, i); err != nil {
+		if _, err := await.ResyncSecrets(ctx, d.client, i); err != nil {
 			return false, err
 		}
 		if !told.isRepeated(i) {
@@ -116,9 +121,9 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		switch {
 		case i.Status == api.StatusFailure && i.Code == codes.Undone:
 			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", d.client.LogHint(i))
-			e.Hints = append(e.Hints, d.client.ConfidentialHints(ctx, i)...)
-			client.ReviveDomainsForOlderNodes(ctx, d.client, i, s.plan)
-			return false, client.ExplainUndo(e, i, s.plan)
+			e.Hints = append(e.Hints, keyholder.Hints(ctx, d.client, i)...)
+			await.ReviveDomainsForOlderNodes(ctx, d.client, i, s.plan.Shipped())
+			return false, await.ExplainUndo(e, i, s.plan.Shipped())
 		case p.crash != "" && s.Restart == guest.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:
@@ -135,10 +140,10 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		case delivered && d.mayLeave(s, p):
 			return true, nil
 		case i.Code == codes.OverQuota && w.HasFailed(i):
-			return false, usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", client.QuotaRemedy)
+			return false, usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", edit.QuotaRemedy)
 		case w.HasFailed(i):
 			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: form manage stop %s", i.Name)
-		case p.started && !s.Job && !hasDeadline && !client.IsOnTrial(i) && w.Passed(startedAt, s.readyTimeout()):
+		case p.started && !s.Job && !hasDeadline && !appinfo.IsOnTrial(i) && w.Passed(startedAt, s.readyTimeout()):
 			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.readyTimeout(), i.Reason)).
 				Hint("to wait longer: --timeout 1h").Hint(noWaitHint)
 		}
@@ -159,7 +164,7 @@ func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason strin
 	} else if d.client.LacksLog(i) {
 		return e.Hint("%s", d.client.LogHint(i))
 	}
-	lines, err := d.client.FailureLog(ctx, i, failureLines)
+	lines, err := logs.OfFailure(ctx, d.client, i, failureLines)
 	for _, l := range lines {
 		e.Text += "\n  | " + l.Text
 	}
@@ -185,7 +190,7 @@ func Watch(ctx context.Context, c *client.Client, services []Running) error {
 				continue
 			}
 			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {
-				_, err = c.ResyncSecrets(ctx, i)
+				_, err = await.ResyncSecrets(ctx, c, i)
 			}
 			failure = cmp.Or(err, failure)
 		}

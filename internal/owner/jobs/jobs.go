@@ -13,7 +13,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/schedule"
@@ -71,7 +74,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, j run.Job) (stri
 	if err := Check(j); err != nil {
 		return "", err
 	}
-	if _, isTask := client.TaskOf(i.Spec.Env, i.Spec.Labels); isTask {
+	if _, isTask := appinfo.TaskOf(i.Spec.Env, i.Spec.Labels); isTask {
 		return "", usererr.Errorf(api.ExitUsage, "%s is a task of form run, which has no jobs", i.Name)
 	}
 	name, err := chooseName(i, j.Name)
@@ -89,7 +92,7 @@ func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) 
 	return change(ctx, c, i, name, func(all map[string]crdt.Job) { delete(all, name) })
 }
 
-func change(ctx context.Context, c *client.Client, i api.Instance, name string, edit func(map[string]crdt.Job)) error {
+func change(ctx context.Context, c *client.Client, i api.Instance, name string, editJobs func(map[string]crdt.Job)) error {
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
@@ -105,16 +108,16 @@ func change(ctx context.Context, c *client.Client, i api.Instance, name string, 
 	mutate := func(s *crdt.Spec) {
 		all := map[string]crdt.Job{}
 		maps.Copy(all, s.Jobs)
-		edit(all)
+		editJobs(all)
 		jobspec.Replace(s, all)
 	}
 	after := before
 	after.Name = i.Name // the messages name the service, and not its VM
 	mutate(&after)
-	if err := c.CheckJobs(ctx, before, after, i); err != nil {
+	if err := ship.CheckJobs(ctx, c, before, after, i); err != nil {
 		return err
 	}
-	return c.Change(ctx, i, mutate)
+	return edit.Spec(ctx, c, i, mutate)
 }
 
 // Pause lets the due times of all jobs pass without a run, or with paused false no longer. Services
@@ -123,7 +126,7 @@ func Pause(ctx context.Context, c *client.Client, i api.Instance, paused bool) e
 	if len(i.Spec.Jobs) == 0 {
 		return usererr.Errorf(api.ExitNotFound, "%s has no scheduled jobs", i.Name)
 	}
-	if err := c.Change(ctx, i, func(s *crdt.Spec) { s.JobsPaused = paused }); err != nil {
+	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.JobsPaused = paused }); err != nil {
 		return err
 	}
 	var others []string

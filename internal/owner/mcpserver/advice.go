@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -86,7 +87,7 @@ func (a Agent) explain(err error) (text string, hints []string) {
 	case exit != api.ExitNotAllowed:
 	case errors.Is(err, crdt.ErrRevokedKey), client.Code(err) == codes.NotDevice:
 		return text, []string{"tell the person, who can make an agent with a new key: " + a.command("mcp", "init", "--name", cmp.Or(a.Name, "agent")+"-2")}
-	case errors.Is(err, client.ErrMayNotCreate):
+	case errors.Is(err, edit.ErrMayNotCreate):
 		return text, []string{"tell the person, who can create the instance and allow this key to deploy it, or make a sandbox with: " + a.command("mcp", "init", "--name", "sandbox", "--sandbox")}
 	case errors.Is(err, crdt.ErrNotOwner), errors.Is(err, stmt.ErrAuthority):
 		return text, []string{a.hintMoreRights()}

@@ -9,7 +9,11 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -45,8 +49,8 @@ type waiting struct {
 }
 
 // finishChange does what follows a signed change of the replicas. Its outcome is valid also with an error.
-func finishChange(ctx context.Context, c *client.Client, i api.Instance, done string, f client.Finish) (outcome, error) {
-	isReady, err := c.FinishChange(ctx, i, f)
+func finishChange(ctx context.Context, c *client.Client, i api.Instance, done string, f await.Finish) (outcome, error) {
+	isReady, err := await.FinishChange(ctx, c, i, f)
 	if isReady {
 		done += ": it is ready"
 	}
@@ -59,7 +63,7 @@ func findDeployable(ctx context.Context, c *client.Client, text string) (api.Ins
 	if err != nil {
 		return i, err
 	}
-	return i, c.CheckMayDeploy(ctx, i)
+	return i, ship.CheckMayDeploy(ctx, c, i)
 }
 
 type restartInput struct {
@@ -71,12 +75,12 @@ type restartInput struct {
 func restart(ctx context.Context, c *client.Client, in restartInput) (outcome, error) {
 	i, err := findInstance(ctx, c, in.Instance)
 	if err == nil {
-		err = c.Restart(ctx, i)
+		err = lifecycle.Restart(ctx, c, i)
 	}
 	if err != nil {
 		return outcome{}, err
 	}
-	return finishChange(ctx, c, i, "restarting", client.Finish{Wait: in.Wait, Starts: true})
+	return finishChange(ctx, c, i, "restarting", await.Finish{Wait: in.Wait, Starts: true})
 }
 
 type scaleInput struct {
@@ -96,10 +100,10 @@ func (s *Server) scale(ctx context.Context, c *client.Client, in scaleInput) (ou
 		action:  fmt.Sprintf("Scale %s to %s", wholeName(i), phrase.Count(in.Replicas, "replica")),
 		command: s.command("manage", "scale", wholeName(i), strconv.Itoa(in.Replicas)),
 	}, func(ctx context.Context, c *client.Client) (outcome, error) {
-		if err := c.Scale(ctx, i, in.Replicas); err != nil {
+		if err := lifecycle.Scale(ctx, c, i, in.Replicas); err != nil {
 			return outcome{}, err
 		}
-		return finishChange(ctx, c, i, fmt.Sprintf("scaling to %d", in.Replicas), client.Finish{Wait: in.Wait})
+		return finishChange(ctx, c, i, fmt.Sprintf("scaling to %d", in.Replicas), await.Finish{Wait: in.Wait})
 	})
 }
 
@@ -125,7 +129,7 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 	if in.Action == actionRestore {
 		return s.restoreCheckpoint(ctx, c, i, h, in)
 	}
-	replicas, err := c.VolumeReplicas(i, h)
+	replicas, err := checkpoints.VolumeReplicas(c, i, h)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -133,21 +137,21 @@ func (s *Server) checkpoint(ctx context.Context, c *client.Client, in checkpoint
 	if strings.HasPrefix(name, guardPrefix) { // it would displace those that the server has made
 		return outcome{}, usererr.Errorf(api.ExitUsage, "names that start with %s are reserved", guardPrefix).Hint("choose another name")
 	}
-	if err := c.CreateCheckpoint(ctx, i, replicas, name, false); err != nil {
+	if err := checkpoints.Create(ctx, c, i, replicas, name, false); err != nil {
 		return outcome{}, err
 	}
 	return outcome{result: map[string]string{"checkpoint": name}}, nil
 }
 
 func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, in checkpointInput) (outcome, error) {
-	replicas, err := c.RestorableReplicas(i, h)
+	replicas, err := checkpoints.RestorableReplicas(c, i, h)
 	if err != nil {
 		return outcome{}, err
 	}
 	name, target := in.Name, replicaName(wholeName(i), h)
-	scope, words := client.ScopeUsual, []string{"checkpoint", "restore", target, name}
+	scope, words := checkpoints.ScopeUsual, []string{"checkpoint", "restore", target, name}
 	if in.WithPack {
-		scope, words = client.ScopeWithPack, append(words, "--with-pack")
+		scope, words = checkpoints.ScopeWithPack, append(words, "--with-pack")
 	}
 	survey, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
 	if err != nil {
@@ -161,7 +165,7 @@ func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.
 		c.NoteSilentNodes(ctx, survey)
 		return outcome{}, usererr.Errorf(api.ExitNotFound, "%s has no checkpoint %q", i.Name, name).Hint("the tool history lists the checkpoints")
 	}
-	p, err := c.PlanCheckpointRestore(ctx, i, replicas, name, scope)
+	p, err := checkpoints.PlanRestore(ctx, c, i, replicas, name, scope)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -182,7 +186,7 @@ func (s *Server) restoreCheckpoint(ctx context.Context, c *client.Client, i api.
 			if err := requireUnchanged(ctx, c, i); err != nil {
 				return out, err
 			}
-			restored, err := c.RestoreCheckpoint(ctx, p)
+			restored, err := checkpoints.Restore(ctx, c, p)
 			if restored {
 				out.result = change{i.Name, i.ID, "restored checkpoint " + name}
 			}
@@ -204,7 +208,7 @@ func (s *Server) delete(ctx context.Context, c *client.Client, in instanceInput)
 	}
 	return s.guard(ctx, c, risk{instance: i, deletes: true, action: "Delete " + wholeName(i), command: s.command("rm", wholeName(i))},
 		func(ctx context.Context, c *client.Client) (outcome, error) {
-			n, err := c.Delete(ctx, i)
+			n, err := lifecycle.Delete(ctx, c, i)
 			if n == 0 {
 				return outcome{}, err
 			}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -46,7 +48,7 @@ func planCheckpoint(i api.Instance, survey client.DiskSurvey, rights client.Righ
 	for _, slot := range slotsWithData(i, survey) {
 		at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool {
 			return r.Slot == slot && r.Live != "dead" && !slices.Contains(survey.Silent, r.Node) &&
-				(client.ReplicaRank(r) < client.NotRunning || r.Phase == string(crdt.ClaimStopped))
+				(appinfo.ReplicaRank(r) < appinfo.NotRunning || r.Phase == string(crdt.ClaimStopped))
 		})
 		switch {
 		case at < 0:
@@ -74,7 +76,7 @@ func planCheckpoint(i api.Instance, survey client.DiskSurvey, rights client.Righ
 func makeCheckpoint(ctx context.Context, c *client.Client, i api.Instance, replicas []api.Replica, prefix string) (name string, err error) {
 	name = prefix + time.Now().UTC().Format(stampLayout)
 	for n := range replicas {
-		if err := c.CreateCheckpoint(ctx, i, replicas[n:n+1], name, i.Desired.Replicas > 1); err != nil {
+		if err := checkpoints.Create(ctx, c, i, replicas[n:n+1], name, i.Desired.Replicas > 1); err != nil {
 			dropNeedless(ctx, c, i, replicas[:n], name)
 			return "", err
 		}
@@ -87,7 +89,7 @@ func dropNeedless(ctx context.Context, c *client.Client, i api.Instance, replica
 	if len(replicas) == 0 {
 		return
 	}
-	if err := c.DeleteCheckpoint(ctx, i, replicas, name); err != nil {
+	if err := checkpoints.Delete(ctx, c, i, replicas, name); err != nil {
 		progress.Warn(ctx, client.KindDisk, "the needless checkpoint %s remains: %v\nhint: form checkpoint rm %s %[1]s", name, err, wholeName(i))
 	}
 }
@@ -103,7 +105,7 @@ func pruneSeries(ctx context.Context, c *client.Client, i api.Instance, replicas
 			}
 		}
 		for _, old := range surplusOf(prefix, names, time.Now()) {
-			err = errors.Join(err, c.DeleteCheckpoint(ctx, i, []api.Replica{r}, old))
+			err = errors.Join(err, checkpoints.Delete(ctx, c, i, []api.Replica{r}, old))
 		}
 	}
 	if err != nil {

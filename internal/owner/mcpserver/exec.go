@@ -12,6 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -80,14 +82,14 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 		return out, err
 	}
 	var stdout, stderr tailBuffer
-	command := client.Command{
+	command := guests.Command{
 		ExecRequest: guest.ExecRequest{Argv: in.Command, User: in.User, Workdir: in.Workdir},
 		IO:          guest.ExecIO{Stdout: &stdout, Stderr: &stderr},
 	}
 	if in.Stdin != "" {
 		command.IO.Stdin = strings.NewReader(in.Stdin)
 	}
-	code, err := c.RunCommand(ctx, i, h, command)
+	code, err := guests.RunCommand(ctx, c, i, h, command)
 	show := func(b *tailBuffer) string {
 		text := hideSecrets(plainText(b.String()), secrets)
 		if len(text) > maxOutput {
@@ -120,12 +122,12 @@ var usualVariables = []string{"PATH", "HOME", "HOSTNAME", "USER", "LOGNAME", "SH
 // readSecrets returns the values of an instance's secrets, so that a command such as env does not put them
 // into the agent's context by accident. It asks the guest, because a limited key cannot decrypt them.
 func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) ([]string, error) {
-	list, err := c.Secrets(ctx, i)
+	list, err := secrets.List(ctx, c, i)
 	if err != nil || len(list) == 0 {
 		return nil, err
 	}
 	var stdout, stderr tailBuffer
-	code, err := c.RunCommand(ctx, i, h, client.Command{
+	code, err := guests.RunCommand(ctx, c, i, h, guests.Command{
 		ExecRequest: guest.ExecRequest{Argv: []string{"sh", "-c", printSecrets}, User: "root", Workdir: "/"},
 		IO:          guest.ExecIO{Stdout: &stdout, Stderr: &stderr},
 	})

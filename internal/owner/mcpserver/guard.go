@@ -14,6 +14,8 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -223,7 +225,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 			if r.hasPack { // nodes do not keep it for long
 				command = s.cfg.Agent.ownCommand
 			}
-			p.wayBack = append(p.wayBack, command("ship", client.ServingPack(i), "--name", name, "--wait"))
+			p.wayBack = append(p.wayBack, command("ship", appinfo.ServingPack(i), "--name", name, "--wait"))
 		}
 	}
 	return p, nil
@@ -323,7 +325,7 @@ func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, s
 	}
 	file = s.backupFile(i, slot)
 	_, err = s.cfg.WriteFile(file, func(w io.Writer) error {
-		done, err := c.Backup(ctx, client.BackupRequest{Instance: h, To: w, NoSecrets: noSecrets})
+		done, err := backups.Create(ctx, c, backups.Request{Instance: h, To: w, NoSecrets: noSecrets})
 		if err == nil && done.DiskBytes == 0 && i.Desired.Replicas == 1 {
 			return usererr.Errorf(api.ExitFailed, "the backup lacks the disk")
 		}
@@ -335,7 +337,7 @@ func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, s
 // requireUnchanged fails if the instance is no longer the one that the person was asked about.
 func requireUnchanged(ctx context.Context, c *client.Client, i api.Instance) error {
 	now, err := c.API().Instance(ctx, i.ID)
-	if err == nil && (now.Generation != i.Generation || client.ServingPack(now) != client.ServingPack(i)) {
+	if err == nil && (now.Generation != i.Generation || appinfo.ServingPack(now) != appinfo.ServingPack(i)) {
 		return changedMeanwhile(i)
 	}
 	return err

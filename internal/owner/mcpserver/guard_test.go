@@ -8,6 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -111,11 +113,11 @@ func TestTheWayBackOmitsWhatTheNodesHaveUndone(t *testing.T) {
 	} {
 		want, i := c.want, c.instance
 		i.Name, i.Pack = "db", "new"
-		out := outcome{result: summarise(i), isUndone: client.IsUndoneEverywhere(i)}
+		out := outcome{result: summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}
 		if got := fmt.Sprint((&Server{}).wayBackAfter(out, i, p)); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
-		if e := client.ExplainUndo(&usererr.Error{}, i, &client.ShipPlan{ReplacesDisk: true}); strings.Contains(e.Text, "previous disks") != out.isUndone {
+		if e := await.ExplainUndo(&usererr.Error{}, i, &await.Shipped{ReplacesDisk: true}); strings.Contains(e.Text, "previous disks") != out.isUndone {
 			t.Errorf("with the way back %s, the error says %q", want, e.Text)
 		}
 	}

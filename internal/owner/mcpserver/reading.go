@@ -10,7 +10,17 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/logs"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/owner/usage"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -52,7 +62,7 @@ type summary struct {
 }
 
 func summarise(i api.Instance) summary {
-	s := summary{Name: i.Name, ID: i.ID, Status: i.Status, Reason: i.Reason, Code: i.Code, Ready: client.ReadinessText(i), Pack: i.Pack}
+	s := summary{Name: i.Name, ID: i.ID, Status: i.Status, Reason: i.Reason, Code: i.Code, Ready: appinfo.ReadinessText(i), Pack: i.Pack}
 	for _, u := range i.Public {
 		s.URLs = append(s.URLs, u.URL)
 	}
@@ -76,13 +86,13 @@ func listInstances(ctx context.Context, c *client.Client, in listInput) (outcome
 	if err != nil {
 		return outcome{}, err
 	}
-	if quota, _, err := c.PreviousQuota(ctx, owner); err != nil {
+	if quota, _, err := admin.PreviousQuota(ctx, c, owner); err != nil {
 		progress.Warn(ctx, client.KindQuota, "the quota is unknown: %v", err)
 	} else if quota != (api.Quota{}) {
-		progress.Note(ctx, client.KindQuota, "all instances together may have %s", client.LimitsText(stmt.Quota(quota)))
+		progress.Note(ctx, client.KindQuota, "all instances together may have %s", admin.LimitsText(stmt.Quota(quota)))
 	}
 	var all []summary
-	for _, i := range c.ListServices(ctx, list) {
+	for _, i := range guests.ListServices(ctx, c, list) {
 		all = append(all, summarise(i))
 	}
 	slices.SortStableFunc(all, func(x, y summary) int { return strings.Compare(x.Name, y.Name) })
@@ -129,21 +139,21 @@ func showStatus(ctx context.Context, c *client.Client, in statusInput) (outcome,
 		return outcome{}, err
 	}
 	if in.Wait {
-		list, err := c.WaitForStatus(ctx, in.Instance, []api.Instance{i})
+		list, err := await.Status(ctx, c, in.Instance, []api.Instance{i})
 		if err != nil {
 			return outcome{}, err
 		}
 		i = list[0]
 	}
-	i = c.WithGuestReasons(ctx, i)
-	hints, err := c.RefusalHints(ctx, i)
+	i = guests.WithReasons(ctx, c, i)
+	hints, err := hosting.RefusalHints(ctx, c, i)
 	if err != nil {
 		progress.Warn(ctx, client.KindHosts, "%v", err)
 	}
 	d := details{
 		summary: summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
 		Expose: i.Spec.Expose, Variables: slices.Sorted(maps.Keys(i.Spec.Env)), Protection: i.Protection, Simulated: i.Simulated,
-		Hints: slices.Concat(hints, client.FetchHints(i), c.ConfidentialHints(ctx, i)),
+		Hints: slices.Concat(hints, packs.FetchHints(i), keyholder.Hints(ctx, c, i)),
 	}
 	for _, r := range i.Replicas {
 		d.Replicas = append(d.Replicas, replica{r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, r.Reason, r.ExitCode, r.Undone, r.Accel})
@@ -200,8 +210,8 @@ type event struct {
 
 func listEvents(ctx context.Context, c *client.Client, in eventsInput) (outcome, error) {
 	var all []event
-	ask := client.EventsRequest{Instance: in.Instance, AllHosts: true, Since: cmp.Or(time.Duration(in.SinceSeconds)*time.Second, 24*time.Hour)}
-	err := c.Events(ctx, ask, func(e history.PastEvent) error {
+	ask := logs.EventsRequest{Instance: in.Instance, AllHosts: true, Since: cmp.Or(time.Duration(in.SinceSeconds)*time.Second, 24*time.Hour)}
+	err := logs.Events(ctx, c, ask, func(e history.PastEvent) error {
 		all = keepLast(all, event{e.Time, e.Kind, shorten(e.Text, maxLine)}, in.Skip+in.limit()+1)
 		return nil
 	})
@@ -226,7 +236,7 @@ func readLogs(ctx context.Context, c *client.Client, in logsInput) (outcome, err
 		return outcome{}, err
 	}
 	needed := in.Skip + in.limit() + 1 // one more tells that the result is cut
-	ask := client.LogsRequest{ByTime: true}
+	ask := logs.Request{ByTime: true}
 	if in.Contains == "" {
 		ask.Tail = needed
 	}
@@ -235,7 +245,7 @@ func readLogs(ctx context.Context, c *client.Client, in logsInput) (outcome, err
 	}
 	var all []api.LogLine
 	wanted := strings.ToLower(in.Contains)
-	err = c.Logs(ctx, i, h, ask, func(l api.LogLine, _ bool) error {
+	err = logs.Read(ctx, c, i, h, ask, func(l api.LogLine, _ bool) error {
 		if text := plainText(l.Text); strings.Contains(strings.ToLower(text), wanted) {
 			l.Text = shorten(text, maxLine)
 			all = keepLast(all, l, needed)
@@ -265,7 +275,7 @@ func listHistory(ctx context.Context, c *client.Client, in historyInput) (outcom
 		return outcome{}, err
 	}
 	if in.Releases {
-		list, err := c.ListReleases(ctx, i)
+		list, err := edit.ListReleases(ctx, c, i)
 		if err != nil {
 			return outcome{}, err
 		}
@@ -279,7 +289,7 @@ func listHistory(ctx context.Context, c *client.Client, in historyInput) (outcom
 		part, cut := firstPage(list, in.page)
 		return outcome{result: part, cut: cut}, nil
 	}
-	survey, err := c.Disks(ctx, i)
+	survey, err := rollback.Disks(ctx, c, i)
 	if err != nil {
 		return outcome{}, err
 	}

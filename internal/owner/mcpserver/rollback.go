@@ -8,6 +8,8 @@ import (
 	"strconv"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -31,8 +33,8 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 	if in.Release != 0 {
 		return s.returnToRelease(ctx, c, i, in)
 	}
-	request := client.RollbackRequest{Instance: i, Back: cmp.Or(in.Back, 1), Wait: in.Wait}
-	step, err := c.PlanRollback(ctx, request)
+	request := rollback.PackRequest{Instance: i, Back: cmp.Or(in.Back, 1), Wait: in.Wait}
+	step, err := rollback.PlanToPack(ctx, c, request)
 	if err != nil {
 		return outcome{}, err
 	}
@@ -40,7 +42,7 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 	r := rollbackRisk(i, step)
 	r.command = s.command("manage", "rollback", wholeName(i), strconv.Itoa(step.Back))
 	return s.guard(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
-		done, err := c.Rollback(withoutSettings(ctx), request)
+		done, err := rollback.ToPack(withoutSettings(ctx), c, request)
 		switch {
 		case done.Pack == "":
 			return outcome{}, err
@@ -55,22 +57,22 @@ func (s *Server) returnToRelease(ctx context.Context, c *client.Client, i api.In
 	if in.Back != 0 {
 		return outcome{}, usererr.Errorf(api.ExitUsage, "back and release cannot be combined; leave one out")
 	}
-	request := client.ReturnRequest{Instance: i, Release: in.Release, Wait: in.Wait}
-	p, err := c.PlanReturn(ctx, request)
+	request := rollback.ReleaseRequest{Instance: i, Release: in.Release, Wait: in.Wait}
+	p, err := rollback.PlanToRelease(ctx, c, request)
 	if err != nil {
 		return outcome{}, err
 	}
 	r := risk{
-		instance: i, keepsReplicas: i.Desired.Replicas, replacesDisks: p.Disks != client.DisksStay, hides: p.LeftVolumes,
+		instance: i, keepsReplicas: i.Desired.Replicas, replacesDisks: p.Disks != rollback.DisksStay, hides: p.LeftVolumes,
 		action:  fmt.Sprintf("Roll %s back to release %d", wholeName(i), in.Release),
 		details: []string{"Its variables and secrets return to those of that release."},
 		command: s.command("rollback", wholeName(i), "--release", strconv.Itoa(in.Release)),
 	}
-	if p.Disks == client.DisksEmpty {
+	if p.Disks == rollback.DisksEmpty {
 		r.details = slices.Insert(r.details, 0, "It starts with empty disks.")
 	}
 	return s.guard(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
-		done, err := c.Return(withoutSettings(ctx), request)
+		done, err := rollback.ToRelease(withoutSettings(ctx), c, request)
 		if done == nil {
 			return outcome{}, err
 		}
@@ -81,15 +83,15 @@ func (s *Server) returnToRelease(ctx context.Context, c *client.Client, i api.In
 // withoutSettings drops the remarks on a release's differences, which quote the values of variables.
 func withoutSettings(ctx context.Context) context.Context {
 	return progress.WithObserver(ctx, func(e progress.Event) {
-		if e.Kind != client.KindDifferences {
+		if e.Kind != edit.KindDifferences {
 			progress.Emit(ctx, e)
 		}
 	})
 }
 
-func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
+func rollbackRisk(i api.Instance, step rollback.Step) risk {
 	r := risk{
-		instance: i, keepsReplicas: step.Replicas, replacesDisks: step.Disks != client.DisksStay,
+		instance: i, keepsReplicas: step.Replicas, replacesDisks: step.Disks != rollback.DisksStay,
 		action:  fmt.Sprintf("Roll %s back by %s", wholeName(i), phrase.Count(step.Back, "release")),
 		details: []string{"Its volumes, variables and secrets stay as they are now."},
 	}
@@ -100,7 +102,7 @@ func rollbackRisk(i api.Instance, step client.RollbackStep) risk {
 		r.details = []string{"Its volumes stay, and its variables and secrets return to those of the previous release."}
 	}
 	switch {
-	case step.Disks == client.DisksEmpty:
+	case step.Disks == rollback.DisksEmpty:
 		r.details = slices.Insert(r.details, 0, "It starts with empty disks.")
 	case step.RanUntil != nil:
 		r.details = slices.Insert(r.details, 0, "It gets the disks that it had until "+phrase.Time(step.RanUntil)+".")

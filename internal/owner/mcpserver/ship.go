@@ -14,7 +14,12 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -45,14 +50,14 @@ type shipInput struct {
 }
 
 // request returns what the input asks for, and the same as flags of form ship.
-func (in shipInput) request() (r client.ShipRequest, flags []string, err error) {
+func (in shipInput) request() (r ship.Request, flags []string, err error) {
 	r.Name, r.Replicas, r.Reset = in.Name, in.Replicas, in.Reset
 	var env []string
 	for _, k := range slices.Sorted(maps.Keys(in.Env)) {
 		env = append(env, k+"="+in.Env[k])
 	}
 	for _, k := range in.UnsetEnv {
-		if !client.VariableName.MatchString(k) {
+		if !edit.VariableName.MatchString(k) {
 			return r, nil, usererr.Errorf(api.ExitUsage, "unset_env: %.80q is not the name of a variable", k)
 		}
 		env = append(env, k+"-")
@@ -87,7 +92,7 @@ func (in shipInput) request() (r client.ShipRequest, flags []string, err error) 
 	if in.Reset {
 		flags = append(flags, "--reset")
 	}
-	if r.Env, err = client.ParseEdits("env", env); err != nil {
+	if r.Env, err = ship.ParseEdits("env", env); err != nil {
 		return r, nil, err
 	}
 	return r, flags, r.Check()
@@ -123,7 +128,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		err = s.refuseComposeService(ctx, c, r.Name, source)
 	}
 	if err == nil {
-		err = c.CheckMayShip(ctx, r)
+		err = ship.CheckAllowed(ctx, c, r)
 	}
 	if err != nil {
 		return outcome{}, err
@@ -135,21 +140,21 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 			progress.Emit(ctx, e)
 		}
 	})
-	var p *client.ShipPlan
+	var p *ship.Plan
 	err = c.WithStore(ctx, func(packs *store.Store) (err error) {
-		if r.Draft, err = c.Packer(packs).Draft(ctx, packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}); err == nil {
-			p, err = c.PlanShip(planning, r)
+		if r.Draft, err = tasks.NewPacker(c, packs).Draft(ctx, packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}); err == nil {
+			p, err = ship.NewPlan(planning, c, r)
 		}
 		return err
 	})
 	if err != nil {
 		return outcome{}, err
 	}
-	if project := p.Before.Env[client.ProjectVariable]; project != "" && p.Root.Run.Project != project {
+	if project := p.Before.Env[appinfo.ProjectVariable]; project != "" && p.Root.Run.Project != project {
 		return outcome{}, s.composeServiceError(p.Before.Name, project)
 	}
 	hides := slices.Concat(p.LeftVolumes, p.CoveredFolders)
-	overQuota := c.WarnPlannedQuota(ctx, p)
+	overQuota := ship.WarnPlannedQuota(ctx, c, p)
 	removesCopies := max(0, p.Before.WantedCopies()-p.After.WantedCopies())
 	if in.DryRun {
 		return outcome{result: shipPlan{p.After.Name, p.Pack.String(), p.IsNew(), p.ChangesSpec(), p.After.Replicas, p.ReplacesDisk, hides,
@@ -171,7 +176,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	if err != nil {
 		return outcome{}, err
 	}
-	hasPack, err := storeHas(ctx, c, client.ServingPack(i))
+	hasPack, err := storeHas(ctx, c, appinfo.ServingPack(i))
 	if err != nil {
 		return outcome{}, err
 	}
@@ -201,7 +206,7 @@ func (s *Server) refuseComposeService(ctx context.Context, c *client.Client, nam
 		return nil
 	}
 	i, _, err := c.Find(ctx, client.Ref{Text: name, Name: name, Slot: -1})
-	if project := i.Spec.Env[client.ProjectVariable]; err == nil && i.Name == name && project != "" {
+	if project := i.Spec.Env[appinfo.ProjectVariable]; err == nil && i.Name == name && project != "" {
 		return s.composeServiceError(name, project)
 	} else if client.ExitCode(err) == api.ExitNotFound {
 		return nil
@@ -240,21 +245,21 @@ func (in shipInput) sourceKind(source string) string {
 }
 
 // applyShip never plans again, because another plan may lose data that the person was not asked about.
-func applyShip(ctx context.Context, c *client.Client, p *client.ShipPlan, wait bool) (outcome, error) {
-	var done client.Shipment
+func applyShip(ctx context.Context, c *client.Client, p *ship.Plan, wait bool) (outcome, error) {
+	var done ship.Result
 	err := c.WithStore(ctx, func(*store.Store) (err error) {
-		if done, err = c.Apply(ctx, p); err != nil {
+		if done, err = ship.Apply(ctx, c, p); err != nil {
 			return err
 		}
-		return c.Serve(ctx, done)
+		return ship.Serve(ctx, c, done)
 	})
 	if done.ID == "" {
 		return outcome{}, err
 	}
 	if err == nil && wait {
-		err = c.WaitReady(ctx, done.ID, client.Ready{Pack: p.Pack.String(), Shipped: p})
+		err = await.Ready(ctx, c, done.ID, await.Release{Pack: p.Pack.String(), Shipped: p.Shipped()})
 	} else if err == nil {
-		err = c.WarnShortage(ctx, done.ID)
+		err = await.WarnShortage(ctx, c, done.ID)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second) // the wait may have used up the time
 	defer cancel()
@@ -262,5 +267,5 @@ func applyShip(ctx context.Context, c *client.Client, p *client.ShipPlan, wait b
 	if unread != nil {
 		return outcome{result: change{p.After.Name, done.ID, "shipped"}}, cmp.Or(err, unread)
 	}
-	return outcome{result: summarise(i), isUndone: client.IsUndoneEverywhere(i)}, err
+	return outcome{result: summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}, err
 }

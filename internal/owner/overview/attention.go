@@ -10,7 +10,10 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -80,11 +83,11 @@ func (in *inspector) addApp(severity Severity, kind string, i api.Instance, text
 // classifyStatus returns the kind of an instance's trouble, and the words that follow its name. The kind is "" if the
 // instance is well, or on its way.
 func classifyStatus(i api.Instance) (kind, words string) {
-	ready, wanted := client.Readiness(i)
+	ready, wanted := appinfo.Readiness(i)
 	switch {
 	case isStopped(i) && i.Status != api.StatusFailure:
 		return "", ""
-	case len(client.TakeoverRemedies(i)) > 0:
+	case len(status.TakeoverRemedies(i)) > 0:
 		return "needs-takeover", "needs a takeover by its owner"
 	case i.HasCode(codes.Held), i.HasCode(codes.AwaitsSecrets):
 		return "secrets-missing", "lacks secrets"
@@ -94,7 +97,7 @@ func classifyStatus(i api.Instance) (kind, words string) {
 		return "release-undone", "has returned to its previous release"
 	case slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.CrashLoop && !r.Ready && r.Live != "dead" }):
 		return "crash-loop", "crashes at every start"
-	case i.Code == codes.NodeSilent, i.Code == codes.NoMajority, (i.Code == codes.NoNode || i.Code == codes.NoMemory) && client.HasDeadHost(i):
+	case i.Code == codes.NodeSilent, i.Code == codes.NoMajority, (i.Code == codes.NoNode || i.Code == codes.NoMemory) && status.HasDeadHost(i):
 		return "waits-for-node", "waits for nodes that do not answer"
 	case i.Code == codes.NoNode && len(i.Spec.Operators) > 0:
 		return "shortage", "lacks a host for its replicas"
@@ -124,7 +127,7 @@ func (in *inspector) checkStatus(i api.Instance) {
 		return
 	}
 	severity := Warning
-	if ready, _ := client.Readiness(i); ready == 0 || kind == "needs-takeover" { // its writes wait
+	if ready, _ := appinfo.Readiness(i); ready == 0 || kind == "needs-takeover" { // its writes wait
 		severity = Critical
 	} else if kind == "keeps-size" {
 		severity = Notice
@@ -133,19 +136,19 @@ func (in *inspector) checkStatus(i api.Instance) {
 	if i.Reason != "" {
 		text += ": " + i.Reason
 	}
-	in.addApp(severity, kind, i, text, in.commands.remedies(i, in.client.Remedies))
+	in.addApp(severity, kind, i, text, in.commands.remedies(i, func(i api.Instance) []client.Remedy { return status.Remedies(in.client, i) }))
 }
 
 // checkCopies reports data that is protected less than it should be. A replica without a holder has a status for that.
 func (in *inspector) checkCopies(i api.Instance, nodes int) {
-	if client.LacksCopies(i) && i.Spec.Replicate != crdt.ReplicateOff {
-		in.addApp(Notice, "no-copies", i, "the volumes of "+i.Name+" exist on one node only", in.commands.one(i, client.CopiesRemedy))
+	if status.LacksCopies(i) && i.Spec.Replicate != crdt.ReplicateOff {
+		in.addApp(Notice, "no-copies", i, "the volumes of "+i.Name+" exist on one node only", in.commands.one(i, status.CopiesRemedy))
 	}
 	for _, p := range i.Protection {
 		name := replicaName(i, p.Slot)
 		inspect := func(i api.Instance) Remedy {
 			if p.OverQuota {
-				return client.QuotaRemedy
+				return edit.QuotaRemedy
 			}
 			if len(i.Spec.Operators) > 0 && len(p.Copies) == p.InStep { // no other host has begun a copy
 				return Remedy{Text: "only its named hosts may keep a copy; if they all run and have room, name more hosts with form manage update --on; to list them", Command: "form manage inspect " + i.Name}

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/jobs"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -37,7 +38,7 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 		if len(i.Spec.Jobs) == 0 && i.Spec.Backups == (api.BackupSchedule{}) {
 			continue
 		}
-		if !c.MayAskNodes(i) {
+		if !backups.MayAskNodes(c, i) {
 			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: form jobs %[1]s; form manage backups ls %[1]s", i.Name)
 			continue
 		}
@@ -45,7 +46,7 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 			ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout)
 			defer cancel()
 			in := &inspector{commands: commands}
-			in.checkBackups(i, c.BackupStatuses(ctx, i))
+			in.checkBackups(i, backups.Statuses(ctx, c, i))
 			if len(i.Spec.Jobs) > 0 && !isStopped(i) {
 				report, err := jobs.Report(ctx, c, i)
 				in.checkJobs(i, report.Jobs, err)

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -26,7 +27,7 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 	)
 	g, asking := errgroup.WithContext(ctx)
 	g.Go(func() (err error) {
-		list, err = c.ListInstances(asking, owner)
+		list, err = status.ListInstances(asking, c, owner)
 		return err
 	})
 	g.Go(func() (err error) {

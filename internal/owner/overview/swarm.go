@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -120,8 +120,8 @@ func compactApp(i api.Instance, caller stmt.Key) App {
 	if i.Owner != caller {
 		a.Owner = i.Owner
 	}
-	a.Ready, a.Wanted = client.Readiness(i)
-	a.Undone = a.Ready > 0 && client.WhyUndone(i) != ""
+	a.Ready, a.Wanted = appinfo.Readiness(i)
+	a.Undone = a.Ready > 0 && appinfo.WhyUndone(i) != ""
 	for _, u := range i.Public {
 		a.URLs = append(a.URLs, u.URL)
 	}

@@ -7,7 +7,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -94,10 +97,10 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 		f.Text = fmt.Sprintf("%s would restart on %s with an empty disk", name, f.ToName)
 	case r.Verdict == plan.NeedsOwner:
 		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait for its owner's order; %s could then take it over with its data, and lose %s", name, f.ToName, loss)
-		f.Remedies = n.commands.one(i, func(i api.Instance) Remedy { return client.TakeoverRemedy(i, r.Slot, r.NeedsAcceptLoss) })
+		f.Remedies = n.commands.one(i, func(i api.Instance) Remedy { return status.TakeoverRemedy(i, r.Slot, r.NeedsAcceptLoss) })
 	case r.Verdict == plan.StaysOff:
 		f.Text = fmt.Sprintf("%s is stopped, and would lose %s if %s never returned", name, loss, n.dying)
-		if client.LacksCopies(i) {
+		if status.LacksCopies(i) {
 			if f.Severity, f.Remedies = Warning, protect; n.isDead {
 				f.Remedies = []Remedy{restart}
 			}
@@ -109,12 +112,12 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 		f.Severity, f.Text, f.Remedies = Critical, fmt.Sprintf("%s would wait: %s", name, r.Why), []Remedy{restart}
 		if r.Obstacle == plan.NoRoom {
 			f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy {
-				r := client.RoomRemedy(i)
+				r := status.RoomRemedy(i)
 				r.Text = "or make room on a node that may run it; " + r.Text
 				return r
 			})...)
 		}
-		if ready, _ := client.Readiness(i); r.Obstacle == plan.NoRoom && ready > 1 && !i.HasCopies() { // the others go on serving
+		if ready, _ := appinfo.Readiness(i); r.Obstacle == plan.NoRoom && ready > 1 && !i.HasCopies() { // the others go on serving
 			f.Severity = Warning
 		}
 	}
@@ -128,10 +131,10 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 	}
 	if r.LacksPack && (r.Verdict == plan.Restarts || r.Obstacle == plan.NoSecrets) {
 		f.Severity, f.Text = Critical, f.Text+"; no other node reports that it has the pack"
-		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy { return client.ResendRemedy(i.Name, i.Pack) })...)
+		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy { return packs.ResendRemedy(i.Name, i.Pack) })...)
 	}
 	if r.Verdict == plan.Restarts && i.Confidential {
-		f.Remedies = append(f.Remedies, n.commands.one(i, client.KeyRemedy)...)
+		f.Remedies = append(f.Remedies, n.commands.one(i, keyholder.KeyRemedy)...)
 	}
 	return f
 }
@@ -140,7 +143,7 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 func protectData(i api.Instance) []Remedy {
 	out := []Remedy{{Text: "before that happens, save its data", Command: "form backup " + i.Name}}
 	if !i.HasCopies() {
-		out = append(out, client.CopiesRemedy(i))
+		out = append(out, status.CopiesRemedy(i))
 	}
 	return out
 }
@@ -167,7 +170,7 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 	}
 	if c.To.IsZero() {
 		f.Text += "; no other node could get a new copy"
-		f.Remedies = n.commands.one(i, client.RoomRemedy)
+		f.Remedies = n.commands.one(i, status.RoomRemedy)
 		return f
 	}
 	when := "after " + plan.FormatDuration(plan.ReplaceAfter)
@@ -207,7 +210,7 @@ func (n narrator) describeVoters(i api.Instance, v plan.VoterForecast) VoterFate
 	f.Severity, f.Text = Critical, fmt.Sprintf("%s would keep only %d of %d voters, so %s", name, v.Left, v.Voters, effect)
 	f.Remedies = n.commands.one(i, func(i api.Instance) Remedy {
 		if v.Slot >= 0 {
-			return client.TakeoverRemedy(i, v.Slot, false)
+			return status.TakeoverRemedy(i, v.Slot, false)
 		}
 		return Remedy{Text: "to choose other voters", Command: "form manage update " + i.Name + " --voters auto"}
 	})

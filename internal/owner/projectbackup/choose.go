@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -18,13 +19,13 @@ import (
 )
 
 // KeepOnly drops the backups of other projects from a list.
-func KeepOnly(l *client.BackupList, project string) {
-	l.Backups = slices.DeleteFunc(slices.Clone(l.Backups), func(b client.ListedBackup) bool { return !belongsTo(project, b.Name, b.Manifest().Env) })
+func KeepOnly(l *backups.List, project string) {
+	l.Backups = slices.DeleteFunc(slices.Clone(l.Backups), func(b backups.Listed) bool { return !belongsTo(project, b.Name, b.Manifest().Env) })
 }
 
 // choice has the backups from which one instance returns.
 type choice struct {
-	backups []client.ListedBackup // one for each replica that has data; never empty
+	backups []backups.Listed // one for each replica that has data; never empty
 	// hidden and newest are the IDs between which the owner must decide, because an instance began empty.
 	hidden, newest []string
 	isNamed        bool     // the owner has named one of the backups
@@ -35,7 +36,7 @@ func (ch choice) name() string { return ch.backups[0].Name }
 
 // chooseBackups returns a choice for each instance of a project, and the instances and replicas without backups.
 // ids are backups to take instead of the newest ones.
-func chooseBackups(ctx context.Context, l client.BackupList, project string, ids []string) (all []choice, lacking []string, err error) {
+func chooseBackups(ctx context.Context, l backups.List, project string, ids []string) (all []choice, lacking []string, err error) {
 	for _, b := range l.Backups {
 		if b.Name == "" {
 			progress.Warn(ctx, client.KindBackup, "backup %s of %s may belong to the project, and cannot be read: %s", b.ID, b.Replica(), b.Problem)
@@ -45,18 +46,18 @@ func chooseBackups(ctx context.Context, l client.BackupList, project string, ids
 	if _, err := l.Select(ids...); err != nil {
 		return nil, nil, err
 	}
-	isNamed := func(b client.ListedBackup) bool { return slices.Contains(ids, b.ID) }
+	isNamed := func(b backups.Listed) bool { return slices.Contains(ids, b.ID) }
 	for len(l.Backups) > 0 {
 		// A service may have joined or left a VM. The newest backup tells where it runs.
-		first := slices.MaxFunc(l.Backups, func(a, b client.ListedBackup) int { return a.Made.Compare(b.Made) })
+		first := slices.MaxFunc(l.Backups, func(a, b backups.Listed) int { return a.Made.Compare(b.Made) })
 		if at := slices.IndexFunc(l.Backups, isNamed); at >= 0 {
 			first = l.Backups[at]
 		}
-		isPart := func(b client.ListedBackup) bool {
+		isPart := func(b backups.Listed) bool {
 			return slices.Contains(first.Names(), b.Name) || slices.Contains(b.Names(), first.Name) && !first.Manifest().NoVolumes
 		}
 		own := l
-		own.Backups = slices.DeleteFunc(slices.Clone(l.Backups), func(b client.ListedBackup) bool {
+		own.Backups = slices.DeleteFunc(slices.Clone(l.Backups), func(b backups.Listed) bool {
 			return !isPart(b) || !slices.Contains(b.Names(), first.Name) && b.Manifest().NoVolumes
 		})
 		ch, err := chooseForInstance(own, first, isNamed)
@@ -70,7 +71,7 @@ func chooseBackups(ctx context.Context, l client.BackupList, project string, ids
 	return all, lacking, requireDecided(all, ids)
 }
 
-func chooseForInstance(l client.BackupList, first client.ListedBackup, isNamed func(client.ListedBackup) bool) (ch choice, err error) {
+func chooseForInstance(l backups.List, first backups.Listed, isNamed func(backups.Listed) bool) (ch choice, err error) {
 	m := first.Manifest()
 	for slot := range crdt.MaxReplicas {
 		hasOwnData := slot < m.Replicas && !m.NoVolumes && m.Spec().Partition != crdt.PartitionFence
@@ -79,7 +80,7 @@ func chooseForInstance(l client.BackupList, first client.ListedBackup, isNamed f
 		}
 		one := l
 		one.KeepOnly(client.Ref{Slot: slot})
-		switch named := slices.DeleteFunc(slices.Clone(one.Backups), func(b client.ListedBackup) bool { return !isNamed(b) }); {
+		switch named := slices.DeleteFunc(slices.Clone(one.Backups), func(b backups.Listed) bool { return !isNamed(b) }); {
 		case len(named) > 1:
 			return ch, usererr.Errorf(api.ExitUsage, "--backup names %s and %s, which both belong to %s", named[0].ID, named[1].ID, named[0].Replica()).Hint("omit one of them")
 		case len(named) == 1:
@@ -87,7 +88,7 @@ func chooseForInstance(l client.BackupList, first client.ListedBackup, isNamed f
 		case len(one.Backups) == 0:
 			ch.lacking = append(ch.lacking, fmt.Sprintf("%s/%d", first.Name, slot))
 		default:
-			b := client.FindNewest(one.Backups)
+			b := backups.FindNewest(one.Backups)
 			if hidden, ok := one.FindHidden(b); ok {
 				ch.hidden, ch.newest = append(ch.hidden, hidden.ID), append(ch.newest, b.ID)
 			}
@@ -127,7 +128,7 @@ func keepMembers(ctx context.Context, all []choice) (kept []choice, lacking []st
 	return kept, append(lacking, slices.Sorted(maps.Keys(members))...)
 }
 
-func listMembers(b client.ListedBackup) map[string]string {
+func listMembers(b backups.Listed) map[string]string {
 	return cmp.Or(b.Manifest().Schedule, &backup.Schedule{}).Project
 }
 

@@ -13,6 +13,8 @@ import (
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
@@ -24,13 +26,13 @@ type saved struct {
 }
 
 // listSaved returns backups that are an hour apart. Their instances' IDs consist of a, b and so on.
-func listSaved(t *testing.T, all []saved) *client.BackupList {
+func listSaved(t *testing.T, all []saved) *backups.List {
 	key, dir := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), t.TempDir()
 	madeAt := func(n int) time.Time { return time.Unix(int64(n+1)*3600, 0) }
 	for n, s := range all {
 		id := strings.Repeat(string(rune('a'+n)), 32)
 		m := backup.Describe(crdt.Spec{ID: id, Name: "blog-" + s.service, Replicas: 1, Env: map[string]string{
-			client.ProjectVariable: "blog", client.ServiceVariable: s.service, names.ServicesVariable: s.shares,
+			appinfo.ProjectVariable: "blog", appinfo.ServiceVariable: s.service, names.ServicesVariable: s.shares,
 		}}, 0)
 		m.NoVolumes, m.Schedule = s.noVolumes, &backup.Schedule{Keep: series.Keep{Last: 1}, Project: map[string]string{}}
 		for name := range strings.FieldsSeq(s.members) {
@@ -47,7 +49,7 @@ func listSaved(t *testing.T, all []saved) *client.BackupList {
 			t.Fatal(err)
 		}
 	}
-	l, err := client.ListBackupsIn(t.Context(), place.Address{To: dir}, key)
+	l, err := backups.ListIn(t.Context(), place.Address{To: dir}, key)
 	if err != nil {
 		t.Fatal(err)
 	}

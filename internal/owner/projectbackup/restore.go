@@ -12,7 +12,11 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -25,9 +29,9 @@ const Completed = ":completed"
 // RestoreRequest says which project to restore.
 type RestoreRequest struct {
 	Project string
-	From    *client.BackupList
-	Backups []string             // the IDs of backups to take instead of the newest ones
-	Target  client.RestoreTarget // applies to each instance; its Name is ignored
+	From    *backups.List
+	Backups []string       // the IDs of backups to take instead of the newest ones
+	Target  restore.Target // applies to each instance; its Name is ignored
 }
 
 // RestorePlan has the downloaded backups of a project. Apply it at most once, and close it after use.
@@ -43,10 +47,10 @@ type RestorePlan struct {
 // service is one instance of a RestorePlan.
 type service struct {
 	choice
-	present   api.Instance          // zero until it exists
-	todo      []client.ListedBackup // empty if an earlier run has restored it
-	downloads []*client.DownloadedBackup
-	first     *client.RestorePlan // of downloads[0]
+	present   api.Instance     // zero until it exists
+	todo      []backups.Listed // empty if an earlier run has restored it
+	downloads []*backups.Downloaded
+	first     *restore.Plan // of downloads[0]
 	needs     []need
 
 	finished chan struct{} // closed once present and err are final
@@ -125,13 +129,13 @@ func (p *RestorePlan) skipRestored(ctx context.Context) error {
 		if s.present, err = p.c.API().Instance(ctx, mine[at].ID); err != nil {
 			return err
 		}
-		schedule, err := p.c.LoadSchedule(ctx, s.present)
+		schedule, err := backups.LoadSchedule(ctx, p.c, s.present)
 		if err != nil {
 			return err
 		}
-		waiting := slices.DeleteFunc(slices.Clone(s.backups), func(b client.ListedBackup) bool { return !client.AwaitsData(mine[at], s.present, b.Slot) })
+		waiting := slices.DeleteFunc(slices.Clone(s.backups), func(b backups.Listed) bool { return !appinfo.AwaitsData(mine[at], s.present, b.Slot) })
 		// The schedule does not tell which of several replicas were restored.
-		isOwn := !slices.ContainsFunc(s.backups, func(b client.ListedBackup) bool { return b.Instance != s.present.ID })
+		isOwn := !slices.ContainsFunc(s.backups, func(b backups.Listed) bool { return b.Instance != s.present.ID })
 		if len(waiting) > 0 {
 			s.todo = waiting
 		} else if !s.isNamed && !schedule.Restored.IsZero() && (isOwn || len(s.backups) == 1 && !s.backups[0].Made.After(schedule.Restored)) {
@@ -190,12 +194,12 @@ func (p *RestorePlan) prepareService(ctx context.Context, s *service) (err error
 	return s.first.CheckNewInstance(ctx, p.c)
 }
 
-func (p *RestorePlan) planReplica(ctx context.Context, d *client.DownloadedBackup) (*client.RestorePlan, error) {
+func (p *RestorePlan) planReplica(ctx context.Context, d *backups.Downloaded) (*restore.Plan, error) {
 	to := p.request.Target
 	if to.Name, to.DiskIsOptional = "", true; d.Manifest.NoVolumes {
 		to.Replicate = storerun.Replication{}
 	}
-	return p.c.PlanScheduledRestore(ctx, d, to)
+	return restore.PlanScheduled(ctx, p.c, d, to)
 }
 
 // Apply restores each service once those that it depends on are ready. It returns the outcomes also with an error.
@@ -264,7 +268,7 @@ func (p *RestorePlan) restoreService(ctx context.Context, s *service) (err error
 				return err
 			}
 		}
-		done, err := p.c.ApplyRestore(ctx, next)
+		done, err := restore.Apply(ctx, p.c, next)
 		if err != nil {
 			return err
 		}
@@ -275,15 +279,15 @@ func (p *RestorePlan) restoreService(ctx context.Context, s *service) (err error
 
 // awaitService waits until an instance is ready or has ended, unless only its owner can start it.
 func (p *RestorePlan) awaitService(ctx context.Context, n need) error {
-	_, err := p.c.Wait(ctx, n.present.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
+	_, err := await.Until(ctx, p.c, n.present.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		switch {
 		case i.Desired.Phase == string(crdt.PhaseStopped), len(i.Spec.HeldFor)+len(n.lacking) > 0,
 			slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && (!n.mustEnd || r.Code == codes.Completed) }):
 			return true, nil
 		case w.HasFailed(i):
-			return false, usererr.Errorf(api.ExitFailed, "%s", client.StatusText(i)).Hint("%s", p.c.LogHint(i))
+			return false, usererr.Errorf(api.ExitFailed, "%s", appinfo.StatusText(i)).Hint("%s", p.c.LogHint(i))
 		}
-		_, err := p.c.ResyncSecrets(ctx, i)
+		_, err := await.ResyncSecrets(ctx, p.c, i)
 		return false, err
 	})
 	return err

@@ -15,8 +15,11 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -26,7 +29,7 @@ import (
 // belongsTo is false for a clone or a task, which has the variables of its original under another name.
 func belongsTo(project, name string, env map[string]string) bool {
 	label, err := compose.ProjectLabel(project)
-	return err == nil && env[client.ProjectVariable] == project && storerun.ServiceInstance(label, env[client.ServiceVariable]) == name
+	return err == nil && env[appinfo.ProjectVariable] == project && storerun.ServiceInstance(label, env[appinfo.ServiceVariable]) == name
 }
 
 func listSpecs(ctx context.Context, c *client.Client, project string) ([]crdt.Spec, error) {
@@ -74,7 +77,7 @@ func Load(ctx context.Context, c *client.Client, name string) (*Project, error) 
 	for _, s := range specs {
 		var m member
 		if m.Instance, err = c.API().Instance(ctx, s.ID); err == nil {
-			m.schedule, err = c.LoadSchedule(ctx, m.Instance)
+			m.schedule, err = backups.LoadSchedule(ctx, c, m.Instance)
 		}
 		if err != nil {
 			return nil, err
@@ -95,35 +98,35 @@ func (p *Project) findSchedule() backup.Schedule {
 }
 
 // makeRequest asks for a schedule like s, for the present members.
-func (p *Project) makeRequest(s backup.Schedule) client.ScheduleRequest {
+func (p *Project) makeRequest(s backup.Schedule) backups.ScheduleRequest {
 	ids := map[string]string{}
 	for _, m := range p.members {
 		ids[m.Name] = m.ID
 	}
-	return client.ScheduleRequest{Place: s.Place, Every: s.Every(), Keep: s.Keep, Project: ids}
+	return backups.ScheduleRequest{Place: s.Place, Every: s.Every(), Keep: s.Keep, Project: ids}
 }
 
 // Scheduled is the schedule of one instance.
 type Scheduled struct {
 	Name string `json:"name"`
-	client.ScheduleSet
+	backups.ScheduleSet
 }
 
 func (s Scheduled) String() string {
-	return fmt.Sprintf("%s is backed up to %s every %s, keeping %s", s.Name, s.To, client.EveryText(s.EverySeconds), s.Keep)
+	return fmt.Sprintf("%s is backed up to %s every %s, keeping %s", s.Name, s.To, backups.EveryText(s.EverySeconds), s.Keep)
 }
 
-// Set is client.SetBackups for all instances. Each keeps its own interval and retention, unless r names others.
-func (p *Project) Set(ctx context.Context, r client.ScheduleRequest) (done []Scheduled, err error) {
+// Set is backups.SetSchedule for all instances. Each keeps its own interval and retention, unless r names others.
+func (p *Project) Set(ctx context.Context, r backups.ScheduleRequest) (done []Scheduled, err error) {
 	common := p.makeRequest(r.ApplyTo(p.findSchedule()))
 	r.Place, r.Project = common.Place, common.Project
-	plans := make([]*client.SchedulePlan, len(p.members))
+	plans := make([]*backups.SchedulePlan, len(p.members))
 	for n, m := range p.members {
 		own := common
 		if m.hasSchedule() {
 			own = r
 		}
-		if plans[n], err = client.PlanSchedule(ctx, p.c, m.Instance, own); err != nil {
+		if plans[n], err = backups.PlanSchedule(ctx, p.c, m.Instance, own); err != nil {
 			return nil, err
 		}
 	}
@@ -185,7 +188,7 @@ func Extend(ctx context.Context, c *client.Client, project string) error {
 	for _, m := range p.members {
 		if m.schedule.Project != nil && !maps.Equal(m.schedule.Project, r.Project) {
 			m.schedule.Project = r.Project
-			if _, err := client.SignSchedule(ctx, c, m.Instance, m.schedule); err != nil {
+			if _, err := backups.SignSchedule(ctx, c, m.Instance, m.schedule); err != nil {
 				return err
 			}
 		}
@@ -193,12 +196,12 @@ func Extend(ctx context.Context, c *client.Client, project string) error {
 	return nil
 }
 
-func (p *Project) addMember(ctx context.Context, m member, r client.ScheduleRequest) error {
-	i, err := client.AwaitClaim(ctx, p.c, m.ID)
+func (p *Project) addMember(ctx context.Context, m member, r backups.ScheduleRequest) error {
+	i, err := restore.AwaitClaim(ctx, p.c, m.ID)
 	if err != nil {
 		return err
 	}
-	set, err := p.c.SetBackups(ctx, i, r)
+	set, err := backups.SetSchedule(ctx, p.c, i, r)
 	if err == nil {
 		progress.Note(ctx, client.KindBackup, "%s", Scheduled{m.Name, set})
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -251,7 +252,7 @@ func (p *AddPlan) confirmOperator(ctx context.Context, key stmt.Key) (node api.N
 			Hint("to see why: %s sudo form doctor", p.request.Target.LoginCommand()).Hint("then repeat the command")
 	}
 	if err == nil && !isOpen {
-		_, _, err = p.swarm.ConfirmOperator(ctx, key.String(), false)
+		_, _, err = admin.ConfirmOperator(ctx, p.swarm, key.String(), false)
 	}
 	return node, err
 }

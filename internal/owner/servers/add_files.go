@@ -12,8 +12,10 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/download"
+	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -94,7 +96,7 @@ func (p *AddPlan) planPackage(ctx context.Context) (err error) {
 
 // findPublishedBase returns the CID of the network's base if a live node has it, and otherwise "".
 func findPublishedBase(ctx context.Context, c *client.Client) (string, error) {
-	bases, err := c.Bases(ctx)
+	bases, err := packs.Bases(ctx, c)
 	if err != nil {
 		return "", err
 	}
@@ -210,7 +212,7 @@ func (p *AddPlan) giveBase(ctx context.Context, node api.Node, imported cid.Cid)
 	if err != nil {
 		return err
 	}
-	founder, err := p.swarm.AsFounder(ctx)
+	founder, err := admin.AsFounder(ctx, p.swarm)
 	if founder == nil {
 		return err
 	}

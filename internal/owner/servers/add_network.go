@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
@@ -131,7 +132,7 @@ func (p *AddPlan) findKitNetwork(ctx context.Context, own *stmt.Ticket) (err err
 	case err != nil:
 		return err
 	}
-	live, err := p.swarm.AddressTicket(ctx)
+	live, err := admin.AddressTicket(ctx, p.swarm)
 	if own == nil {
 		p.network = live
 	} else if err == nil && live.Network() != own.Network() {
@@ -164,7 +165,7 @@ func (p *AddPlan) judgeNode(ctx context.Context) (isLive bool, err error) {
 		p.addStep("move the files of the former node to a folder in %s", p.settings.Data)
 	case !p.founds && node.network.Network() == p.network.Network():
 		if p.isNew = false; p.swarm != nil && !node.key.IsZero() {
-			p.isNew, err = p.swarm.IsRemoved(ctx, node.key)
+			p.isNew, err = admin.IsRemoved(ctx, p.swarm, node.key)
 		}
 		if p.setsAside = p.isNew; p.setsAside {
 			p.addStep("move the files of the removed node to a folder in %s", p.settings.Data)

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -283,8 +284,8 @@ func answerReplicas(ctx context.Context, c *client.Client, id string) error {
 	if err != nil {
 		return err
 	}
-	_, err = c.Wait(ctx, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) { // a wait answers requests for the key
-		_, err := c.ResyncSecrets(ctx, i)
+	_, err = await.Until(ctx, c, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) { // a wait answers requests for the key
+		_, err := await.ResyncSecrets(ctx, c, i)
 		return true, err
 	})
 	return err

@@ -9,9 +9,10 @@ import (
 	"sync"
 	"time"
 
-	manet "github.com/multiformats/go-multiaddr/net"
+	"github.com/multiformats/go-multiaddr/net"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/p2p"
 )
@@ -139,7 +140,7 @@ func mergeAddrs(lists ...[]string) (out []string) {
 // currentAddrs returns the addresses for the founder's ticket: the known ones, except those of removed nodes,
 // and one for each other live node. Every command tries them in turn, so more would slow it down.
 func currentAddrs(ctx context.Context, c *client.Client, known []string) (addrs []string, err error) {
-	live, err := c.AddressTicket(ctx)
+	live, err := admin.AddressTicket(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +149,7 @@ func currentAddrs(ctx context.Context, c *client.Client, known []string) (addrs 
 		if err != nil || slices.ContainsFunc(addrs, func(a string) bool { return isAddrOf(a, node) }) {
 			continue
 		}
-		if removed, err := c.IsRemoved(ctx, node); err != nil {
+		if removed, err := admin.IsRemoved(ctx, c, node); err != nil {
 			return nil, err
 		} else if !removed {
 			addrs = mergeAddrs(addrs, []string{a})

@@ -9,7 +9,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -39,7 +41,7 @@ type RemovePlan struct {
 	isDead    bool
 	forgets   bool    // another node can be told
 	server    *server // nil if it cannot be reached, or has another node by now
-	takeovers []*client.TakeoverPlan
+	takeovers []*move.TakeoverPlan
 
 	membership
 }
@@ -150,7 +152,7 @@ func (p *RemovePlan) checkAuthority(ctx context.Context) error {
 	if err != nil || self.Network.Open {
 		return err
 	}
-	isRemoved, err := p.swarm.IsRemoved(ctx, p.node.Key)
+	isRemoved, err := admin.IsRemoved(ctx, p.swarm, p.node.Key)
 	if err != nil || isRemoved {
 		return err
 	}
@@ -260,7 +262,7 @@ func (p *RemovePlan) planMoves(ctx context.Context) (err error) {
 		p.Steps = append(p.Steps, "move "+strings.Join(l.moving, ", ")+" to other nodes")
 	}
 	for _, s := range l.takeovers {
-		t, err := p.swarm.PlanTakeover(ctx, client.TakeoverRequest{Instance: s.instance, Replica: client.Ref{Slot: s.slot}, AcceptLoss: p.request.AcceptLoss})
+		t, err := move.PlanTakeover(ctx, p.swarm, move.TakeoverRequest{Instance: s.instance, Replica: client.Ref{Slot: s.slot}, AcceptLoss: p.request.AcceptLoss})
 		if err != nil {
 			return err
 		}
@@ -314,7 +316,7 @@ func (p *RemovePlan) evacuate(ctx context.Context) error {
 		}
 	}
 	for _, t := range p.takeovers {
-		if moved, err := p.swarm.Takeover(ctx, t); moved.To.IsZero() || ctx.Err() != nil {
+		if moved, err := move.Takeover(ctx, p.swarm, t); moved.To.IsZero() || ctx.Err() != nil {
 			return cmp.Or(err, ctx.Err())
 		} else if err != nil { // the data is safe, but the app has a problem of its own
 			progress.Warn(ctx, KindServer, "%v", err)
@@ -344,17 +346,17 @@ func (p *RemovePlan) leaveNetwork(ctx context.Context) error {
 	if !p.forgets {
 		return nil
 	}
-	forget, err := p.swarm.PlanForget(ctx, client.ForgetRequest{Node: p.node.Key.String(), Force: true})
+	forget, err := admin.PlanForget(ctx, p.swarm, admin.ForgetRequest{Node: p.node.Key.String(), Force: true})
 	if err != nil {
 		return err
 	}
-	if _, err := p.swarm.Forget(ctx, forget); err != nil {
+	if _, err := admin.Forget(ctx, p.swarm, forget); err != nil {
 		return err
 	}
 	if p.node.Self && !p.isFounder() {
 		return nil // the connected node accepts nothing any more
 	}
-	if _, _, err := p.swarm.ConfirmOperator(ctx, p.node.Key.String(), true); err != nil && client.ExitCode(err) != api.ExitNotFound {
+	if _, _, err := admin.ConfirmOperator(ctx, p.swarm, p.node.Key.String(), true); err != nil && client.ExitCode(err) != api.ExitNotFound {
 		return err
 	}
 	// Removing a second node too soon could leave a replica without a majority of its voters.

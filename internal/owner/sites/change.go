@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
@@ -62,7 +63,7 @@ func Change(ctx context.Context, c *client.Client, i api.Instance, e owndomain.E
 	if err := c.RequireOwner(i); err != nil {
 		return err
 	}
-	return client.RetryRaces(func() error { return signChange(ctx, c, i, e, move) })
+	return edit.RetryRaces(func() error { return signChange(ctx, c, i, e, move) })
 }
 
 func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndomain.Edit, move bool) error {
@@ -77,7 +78,7 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 		if !ok {
 			return usererr.Errorf(api.ExitNotFound, "instance %s is deleted", id)
 		}
-		domains, err := c.PlanDomains(ctx, e, spec, au.Instances())
+		domains, err := edit.PlanDomains(ctx, c, e, spec, au.Instances())
 		if err != nil {
 			return err
 		}
@@ -106,7 +107,7 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 		return err
 	}
 	// The new instance comes first, so that the name never lacks one.
-	if err := client.SubmitOn(ctx, c, before, au.Secrets(i.ID), slices.Concat(raws[given:], raws[:given])); err != nil {
+	if err := edit.SubmitOn(ctx, c, before, au.Secrets(i.ID), slices.Concat(raws[given:], raws[:given])); err != nil {
 		return err
 	}
 	for _, address := range opened {

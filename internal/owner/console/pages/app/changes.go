@@ -7,8 +7,11 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -17,24 +20,24 @@ import (
 const waitLimit = 10 * time.Minute
 
 // startWith runs Start or Restart, and waits until the app is ready.
-func startWith(verb func(*client.Client, context.Context, api.Instance) error) func(context.Context, *client.Client, api.Instance, Request) (route.None, error) {
+func startWith(verb func(context.Context, *client.Client, api.Instance) error) func(context.Context, *client.Client, api.Instance, Request) (route.None, error) {
 	return func(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
 		ctx, cancel := context.WithTimeout(ctx, waitLimit)
 		defer cancel()
-		return finish(ctx, c, i, client.Finish{Wait: true, Starts: true}, verb(c, ctx, i))
+		return finish(ctx, c, i, await.Finish{Wait: true, Starts: true}, verb(ctx, c, i))
 	}
 }
 
 // finish completes a change, unless signing it has failed with err.
-func finish(ctx context.Context, c *client.Client, i api.Instance, f client.Finish, err error) (route.None, error) {
+func finish(ctx context.Context, c *client.Client, i api.Instance, f await.Finish, err error) (route.None, error) {
 	if err == nil {
-		_, err = c.FinishChange(ctx, i, f)
+		_, err = await.FinishChange(ctx, c, i, f)
 	}
 	return route.None{}, err
 }
 
 func stop(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
-	return finish(ctx, c, i, client.Finish{}, c.Stop(ctx, i))
+	return finish(ctx, c, i, await.Finish{}, lifecycle.Stop(ctx, c, i))
 }
 
 // ScaleRequest sets the number of replicas.
@@ -48,12 +51,12 @@ func scale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest
 		return route.None{}, usererr.Errorf(api.ExitUsage, "%d is not a number of replicas between 1 and %d", r.Replicas, crdt.MaxReplicas).
 			Hint("to run no replicas: form manage stop %s", i.Name)
 	}
-	return finish(ctx, c, i, client.Finish{}, c.Scale(ctx, i, r.Replicas))
+	return finish(ctx, c, i, await.Finish{}, lifecycle.Scale(ctx, c, i, r.Replicas))
 }
 
 func deleteApp(ctx context.Context, c *client.Client, i api.Instance, _ Request) (none route.None, err error) {
 	if err = cmp.Or(c.RequireOwner(i), client.RequireWholeVMs([]api.Instance{i})); err == nil {
-		_, err = c.Delete(ctx, i)
+		_, err = lifecycle.Delete(ctx, c, i)
 	}
 	return none, err
 }
@@ -65,11 +68,11 @@ type MoveRequest struct {
 	To   string `json:"to"` // "" lets the swarm choose
 }
 
-func move(ctx context.Context, c *client.Client, i api.Instance, r MoveRequest) (route.None, error) {
+func moveReplica(ctx context.Context, c *client.Client, i api.Instance, r MoveRequest) (route.None, error) {
 	ctx, cancel := context.WithTimeout(ctx, waitLimit)
 	defer cancel()
 	client.NoteWholeVM(ctx, i)
-	_, err := c.Move(ctx, client.MoveRequest{Instance: i, Replica: replicaOf(i, &r.Slot), To: r.To, Wait: true})
+	_, err := move.Run(ctx, c, move.Request{Instance: i, Replica: replicaOf(i, &r.Slot), To: r.To, Wait: true})
 	return route.None{}, err
 }
 
@@ -80,11 +83,11 @@ type TakeoverRequest struct {
 	AcceptLoss bool   `json:"accept_loss"`
 }
 
-func (r TakeoverRequest) plan(ctx context.Context, c *client.Client, i api.Instance) (*client.TakeoverPlan, error) {
-	return c.PlanTakeover(ctx, client.TakeoverRequest{Instance: i, Replica: replicaOf(i, &r.Slot), AcceptLoss: r.AcceptLoss})
+func (r TakeoverRequest) plan(ctx context.Context, c *client.Client, i api.Instance) (*move.TakeoverPlan, error) {
+	return move.PlanTakeover(ctx, c, move.TakeoverRequest{Instance: i, Replica: replicaOf(i, &r.Slot), AcceptLoss: r.AcceptLoss})
 }
 
-// TakeoverPlan has the fields of client.TakeoverPlan that the user confirms.
+// TakeoverPlan has the fields of move.TakeoverPlan that the user confirms.
 type TakeoverPlan struct {
 	From      stmt.Key `json:"from"`
 	To        stmt.Key `json:"to"`
@@ -117,6 +120,6 @@ func takeOver(ctx context.Context, c *client.Client, i api.Instance, r TakeoverO
 	if !p.Automatic && (p.From != r.From || p.To != r.To) {
 		return none, usererr.Errorf(api.ExitFailed, "the plan for %s/%d has changed; nothing was taken over", i.Name, r.Slot).Hint("read the new plan, and confirm it")
 	}
-	_, err = c.Takeover(ctx, p)
+	_, err = move.Takeover(ctx, c, p)
 	return none, err
 }

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/logs"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -102,7 +104,7 @@ func followLogs(ctx context.Context, c *client.Client, r LogsRequest, send func(
 	q := &logQueue{search: strings.ToLower(r.Search)}
 	var sending sync.WaitGroup
 	var sendErr error
-	o := client.LogsRequest{Follow: r.Pack == "", Pack: r.Pack, ByTime: true, AfterPast: func() {
+	o := logs.Request{Follow: r.Pack == "", Pack: r.Pack, ByTime: true, AfterPast: func() {
 		sending.Go(func() {
 			defer stop()
 			sendErr = q.sendBatches(ctx, send)
@@ -112,7 +114,7 @@ func followLogs(ctx context.Context, c *client.Client, r LogsRequest, send func(
 		o.Tail = maxLines
 	}
 	// The log of a past release has ended, but its stream stays open. Otherwise the page would read it again.
-	if err = c.Logs(progress.WithObserver(ctx, q.observe), i, replicaOf(i, r.Slot), o, q.add); err != nil || o.Follow {
+	if err = logs.Read(progress.WithObserver(ctx, q.observe), c, i, replicaOf(i, r.Slot), o, q.add); err != nil || o.Follow {
 		stop()
 	}
 	if sending.Wait(); err != nil {
@@ -125,7 +127,7 @@ func readFailureLog(ctx context.Context, c *client.Client, i api.Instance, _ Req
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
-	lines, err := c.FailureLog(ctx, i, failureLines)
+	lines, err := logs.OfFailure(ctx, c, i, failureLines)
 	clipped := []api.LogLine{}
 	for _, l := range lines {
 		clipped = append(clipped, clip(l))
@@ -139,7 +141,7 @@ func listEarlierReleases(ctx context.Context, c *client.Client, i api.Instance, 
 	if err != nil {
 		return nil, err
 	}
-	h, err := c.History(ctx, i)
+	h, err := rollback.ReadHistory(ctx, c, i)
 	packs := []string{}
 	add := func(pack string) {
 		if pack != "" && pack != i.Pack && !slices.Contains(packs, pack) {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -58,12 +59,12 @@ func Routes(route.Machine) []route.Route {
 		route.Read("app.usage", readUsage),
 		route.Read("app.load", readLoad),
 
-		route.Action("app.restart", onApp(startWith((*client.Client).Restart))),
-		route.Action("app.start", onApp(startWith((*client.Client).Start))),
+		route.Action("app.restart", onApp(startWith(lifecycle.Restart))),
+		route.Action("app.start", onApp(startWith(lifecycle.Start))),
 		route.Action("app.stop", onApp(stop)),
 		route.Action("app.scale", onApp(scale)),
 		route.Action("app.delete", onApp(deleteApp)),
-		route.Action("app.move", onApp(move)),
+		route.Action("app.move", onApp(moveReplica)),
 		route.Read("app.takeover-plan", onApp(planTakeover)),
 		route.Action("app.takeover", onApp(takeOver)),
 

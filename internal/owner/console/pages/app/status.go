@@ -9,8 +9,12 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/owner/sites"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/owner/usage"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
@@ -22,7 +26,7 @@ type Status struct {
 	Ready    int             `json:"ready"`
 	Wanted   int             `json:"wanted"`
 	Hints    []string        `json:"hints"`
-	Remarks  []client.Remark `json:"remarks"`
+	Remarks  []status.Remark `json:"remarks"`
 	// Unprotected is the warning about simulated processors, or empty.
 	Unprotected string `json:"unprotected"`
 	// Undone tells why the nodes have undone the latest release, or is empty.
@@ -36,19 +40,19 @@ type Status struct {
 }
 
 func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Status, error) {
-	i = c.WithGuestReasons(ctx, s.describe(ctx, c, i))
-	out := Status{Instance: i, Hints: []string{}, Services: []string{}, Undone: client.WhyUndone(i), HasLog: client.HasLog(i) && !c.LacksLog(i),
-		HasVolumes: client.HasVolumes(i), HasCopies: i.HasCopies()}
-	out.Ready, out.Wanted = client.Readiness(i)
-	out.Remarks = append([]client.Remark{}, client.Remarks(i, func(k stmt.Key) string { return c.NodeName(ctx, k) })...)
-	hints, err := c.StatusHints(ctx, i)
+	i = guests.WithReasons(ctx, c, s.describe(ctx, c, i))
+	out := Status{Instance: i, Hints: []string{}, Services: []string{}, Undone: appinfo.WhyUndone(i), HasLog: appinfo.HasLog(i) && !c.LacksLog(i),
+		HasVolumes: appinfo.HasVolumes(i), HasCopies: i.HasCopies()}
+	out.Ready, out.Wanted = appinfo.Readiness(i)
+	out.Remarks = append([]status.Remark{}, status.Remarks(i, func(k stmt.Key) string { return c.NodeName(ctx, k) })...)
+	hints, err := status.Hints(ctx, c, i)
 	if out.Hints = append(out.Hints, hints...); err != nil { // as in form status, the rest is still worth showing
-		out.Remarks = append(out.Remarks, client.Remark{Text: err.Error()})
+		out.Remarks = append(out.Remarks, status.Remark{Text: err.Error()})
 	}
-	if hint := c.FailureHint(i); hint != "" {
+	if hint := status.FailureHint(c, i); hint != "" {
 		out.Hints = append(out.Hints, hint)
 	}
-	for _, service := range client.ServicesOf(i) {
+	for _, service := range appinfo.ServicesOf(i) {
 		out.Services = append(out.Services, service.Instance)
 	}
 	if i.Simulated {
@@ -87,7 +91,7 @@ func (s *serviceStates) describe(ctx context.Context, c *client.Client, i api.In
 	state, isKnown := s.known[key]
 	s.mu.Unlock()
 	if !isKnown {
-		if state = (serviceState{time.Now(), c.DescribeService(ctx, i)}); ctx.Err() == nil {
+		if state = (serviceState{time.Now(), guests.DescribeService(ctx, c, i)}); ctx.Err() == nil {
 			s.mu.Lock()
 			s.known[key] = state
 			s.mu.Unlock()
@@ -119,7 +123,7 @@ func readEvents(ctx context.Context, c *client.Client, r EventsRequest) ([]histo
 		return nil, err
 	}
 	events := []history.PastEvent{}
-	err := c.Events(ctx, client.EventsRequest{Instance: r.App, Since: time.Duration(r.Hours) * time.Hour}, func(e history.PastEvent) error {
+	err := logs.Events(ctx, c, logs.EventsRequest{Instance: r.App, Since: time.Duration(r.Hours) * time.Hour}, func(e history.PastEvent) error {
 		events = append(events[max(0, len(events)+1-maxEvents):], e)
 		return nil
 	})

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/guests"
 )
 
 // TerminalRequest is form manage exec -it.
@@ -46,7 +47,7 @@ func runTerminal(ctx context.Context, c *client.Client, r TerminalRequest, scree
 			}
 		}
 	}()
-	code, err := c.RunCommand(ctx, i, replicaOf(i, &r.Slot), client.Command{
+	code, err := guests.RunCommand(ctx, c, i, replicaOf(i, &r.Slot), guests.Command{
 		ExecRequest: guest.ExecRequest{Argv: r.Argv, TTY: true, Size: windowSize(r.Size)},
 		IO:          guest.ExecIO{Stdin: screen, Stdout: screen, Stderr: screen, Resize: sizes},
 	})

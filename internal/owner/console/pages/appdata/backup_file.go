@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -41,7 +42,7 @@ func (f folder) writeBackup(ctx context.Context, c *client.Client, i api.Instanc
 	}
 	var cleanUp error // after the backup was complete
 	size, err := f.createFile(r.File, func(w io.Writer) error {
-		done, err := c.Backup(ctx, client.BackupRequest{Instance: ref, To: w, NoSecrets: r.NoSecrets})
+		done, err := backups.Create(ctx, c, backups.Request{Instance: ref, To: w, NoSecrets: r.NoSecrets})
 		if done.Complete {
 			cleanUp, err = err, nil
 		}

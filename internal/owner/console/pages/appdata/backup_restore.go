@@ -9,8 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -29,12 +31,12 @@ const downloadLifetime = 15 * time.Minute
 type heldDownload struct {
 	mu     sync.Mutex
 	name   string
-	backup *client.DownloadedBackup
+	backup *backups.Downloaded
 	expiry *time.Timer // closes backup
 }
 
 // take returns the backup with this name, or nil. The caller must close it, or pass it to hold.
-func (h *heldDownload) take(name string) *client.DownloadedBackup {
+func (h *heldDownload) take(name string) *backups.Downloaded {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.name != name || !h.expiry.Stop() {
@@ -43,7 +45,7 @@ func (h *heldDownload) take(name string) *client.DownloadedBackup {
 	return h.backup
 }
 
-func (h *heldDownload) hold(name string, d *client.DownloadedBackup) {
+func (h *heldDownload) hold(name string, d *backups.Downloaded) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.expiry != nil && h.expiry.Stop() {
@@ -60,26 +62,26 @@ func (r BackupRestore) downloadName(i api.Instance) string {
 	return fmt.Sprintf("%s/%d/%s", i.ID, r.Slot, r.ID)
 }
 
-func (h *heldDownload) download(ctx context.Context, c *client.Client, i api.Instance, r BackupRestore) (d *client.DownloadedBackup, err error) {
+func (h *heldDownload) download(ctx context.Context, c *client.Client, i api.Instance, r BackupRestore) (d *backups.Downloaded, err error) {
 	if d = h.take(r.downloadName(i)); d != nil {
 		return d, nil
 	}
-	err = r.withBackup(ctx, c, i, func(l *client.BackupList, b client.ListedBackup) (err error) {
+	err = r.withBackup(ctx, c, i, func(l *backups.List, b backups.Listed) (err error) {
 		d, err = l.Download(ctx, b, c.PackStore())
 		return err
 	})
 	return d, err
 }
 
-func (r BackupRestore) plan(ctx context.Context, c *client.Client, i api.Instance, d *client.DownloadedBackup) (p *client.RestorePlan, shown RestorePlan, err error) {
-	to := client.RestoreTarget{Command: phrase.CommandLine("form", "restore", "--backup", r.ID, "--instance", r.App+"/"+strconv.Itoa(r.Slot))}
+func (r BackupRestore) plan(ctx context.Context, c *client.Client, i api.Instance, d *backups.Downloaded) (p *restore.Plan, shown RestorePlan, err error) {
+	to := restore.Target{Command: phrase.CommandLine("form", "restore", "--backup", r.ID, "--instance", r.App+"/"+strconv.Itoa(r.Slot))}
 	if to.Scope, err = r.readScope(); err != nil {
 		return nil, shown, err
 	}
 	if r.Scope != "" {
 		to.Command += " --" + r.Scope
 	}
-	if p, err = c.PlanScheduledRestore(ctx, d, to); err != nil {
+	if p, err = restore.PlanScheduled(ctx, c, d, to); err != nil {
 		return nil, shown, err
 	}
 	if p.Instance.ID != i.ID { // the backup names its target
@@ -108,7 +110,7 @@ func (h *heldDownload) restore(ctx context.Context, c *client.Client, i api.Inst
 		err = r.requireAgreed(i, shown)
 	}
 	if err == nil {
-		_, err = c.ApplyRestore(ctx, p)
+		_, err = restore.Apply(ctx, c, p)
 	}
 	return route.None{}, errors.Join(err, d.Close())
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -25,28 +26,28 @@ func readBackupStatus(ctx context.Context, c *client.Client, i api.Instance, _ R
 	if err := c.RequireOwner(i); err != nil {
 		return BackupStatus{}, err
 	}
-	s, replicas := i.Spec.Backups, orEmpty(c.BackupStatuses(ctx, i))
+	s, replicas := i.Spec.Backups, orEmpty(backups.Statuses(ctx, c, i))
 	for _, r := range replicas {
 		s = cmp.Or(r.Follows, s)
 	}
-	every := cmp.Or(s.EverySeconds, uint64(client.DefaultBackupEvery.Seconds()))
-	return BackupStatus{client.EveryText(every), cmp.Or(s.Keep, client.DefaultBackupKeep.String()), replicas}, nil
+	every := cmp.Or(s.EverySeconds, uint64(backups.DefaultEvery.Seconds()))
+	return BackupStatus{backups.EveryText(every), cmp.Or(s.Keep, backups.DefaultKeep.String()), replicas}, nil
 }
 
 // BackupList has the backups in the place of an app's schedule.
 type BackupList struct {
-	Place    string                `json:"place"`
-	Backups  []client.ListedBackup `json:"backups"`
-	Warnings []string              `json:"warnings"` // about nodes that may have more
+	Place    string           `json:"place"`
+	Backups  []backups.Listed `json:"backups"`
+	Warnings []string         `json:"warnings"` // about nodes that may have more
 }
 
 func listBackups(ctx context.Context, c *client.Client, i api.Instance, _ Request) (BackupList, error) {
 	warnings := []string{}
-	l, err := c.ListBackupsOf(progress.WithObserver(ctx, func(e progress.Event) {
+	l, err := backups.ListOf(progress.WithObserver(ctx, func(e progress.Event) {
 		if e.Type == progress.TypeWarning {
 			warnings = append(warnings, e.Text)
 		}
-	}), i, stmt.Key{})
+	}), c, i, stmt.Key{})
 	if err != nil {
 		return BackupList{}, err
 	}
@@ -66,16 +67,16 @@ type ScheduleRequest struct {
 	SecretKey string `json:"secret_key"`
 }
 
-func setSchedule(ctx context.Context, c *client.Client, i api.Instance, r ScheduleRequest) (done client.ScheduleSet, err error) {
-	want := client.ScheduleRequest{Place: place.Address{To: r.To, Endpoint: r.Endpoint, Region: r.Region, AccessKey: r.AccessKey, SecretKey: r.SecretKey}}
-	if err := client.CheckNodePlace(r.To); err != nil {
+func setSchedule(ctx context.Context, c *client.Client, i api.Instance, r ScheduleRequest) (done backups.ScheduleSet, err error) {
+	want := backups.ScheduleRequest{Place: place.Address{To: r.To, Endpoint: r.Endpoint, Region: r.Region, AccessKey: r.AccessKey, SecretKey: r.SecretKey}}
+	if err := backups.CheckNodePlace(r.To); err != nil {
 		return done, err
 	}
 	if (r.AccessKey == "") != (r.SecretKey == "") {
 		return done, usererr.Errorf(api.ExitUsage, "the bucket needs both an access key and its secret")
 	}
 	if r.Every != "" {
-		if want.Every, err = client.ParseEvery(r.Every); err != nil {
+		if want.Every, err = backups.ParseEvery(r.Every); err != nil {
 			return done, err
 		}
 	}
@@ -85,11 +86,11 @@ func setSchedule(ctx context.Context, c *client.Client, i api.Instance, r Schedu
 		}
 	}
 	client.NoteWholeVM(ctx, i)
-	return c.SetBackups(ctx, i, want)
+	return backups.SetSchedule(ctx, c, i, want)
 }
 
 func endSchedule(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
-	to, err := c.EndBackups(ctx, i)
+	to, err := backups.EndSchedule(ctx, c, i)
 	if err == nil {
 		progress.Note(ctx, client.KindBackup, "the existing backups stay in %s", cmp.Or(to, "their place"))
 	}
@@ -97,7 +98,7 @@ func endSchedule(ctx context.Context, c *client.Client, i api.Instance, _ Reques
 }
 
 func backUpNow(ctx context.Context, c *client.Client, i api.Instance, _ Request) ([]api.BackupStatus, error) {
-	return c.BackUpNow(ctx, i, -1, false)
+	return backups.RunNow(ctx, c, i, -1, false)
 }
 
 // BackupRequest names a scheduled backup.
@@ -108,8 +109,8 @@ type BackupRequest struct {
 }
 
 // withBackup calls use with the backup that r names.
-func (r BackupRequest) withBackup(ctx context.Context, c *client.Client, i api.Instance, use func(*client.BackupList, client.ListedBackup) error) error {
-	l, err := c.ListBackupsOf(ctx, i, stmt.Key{})
+func (r BackupRequest) withBackup(ctx context.Context, c *client.Client, i api.Instance, use func(*backups.List, backups.Listed) error) error {
+	l, err := backups.ListOf(ctx, c, i, stmt.Key{})
 	if err != nil {
 		return err
 	}
@@ -123,12 +124,12 @@ func (r BackupRequest) withBackup(ctx context.Context, c *client.Client, i api.I
 }
 
 func verifyBackups(ctx context.Context, c *client.Client, i api.Instance, r BackupRequest) (route.None, error) {
-	return route.None{}, r.withBackup(ctx, c, i, func(l *client.BackupList, b client.ListedBackup) error {
-		checked, err := l.Verify(ctx, []client.ListedBackup{b}, c.PackStore())
+	return route.None{}, r.withBackup(ctx, c, i, func(l *backups.List, b backups.Listed) error {
+		checked, err := l.Verify(ctx, []backups.Listed{b}, c.PackStore())
 		if err != nil {
 			return err
 		}
-		if err := client.RequireIntact(checked); err != nil {
+		if err := backups.RequireIntact(checked); err != nil {
 			for _, b := range checked {
 				progress.Warn(ctx, client.KindBackup, "backup %s: %s", b.ID, b.Problem)
 			}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -25,7 +26,7 @@ func restoreDeleted(ctx context.Context, c *client.Client, r Request) (BroughtBa
 	if err != nil {
 		return BroughtBack{}, err
 	}
-	done, err := c.RestoreDeleted(ctx, ref, client.RestoreTarget{Command: phrase.CommandLine("form", "restore", "--deleted", r.App)})
+	done, err := restore.Deleted(ctx, c, ref, restore.Target{Command: phrase.CommandLine("form", "restore", "--deleted", r.App)})
 	return BroughtBack{done.Instance.Name}, err
 }
 
@@ -47,7 +48,7 @@ type FilePlan struct {
 	Warnings []string  `json:"warnings"`
 }
 
-func describeFilePlan(p *client.RestorePlan) FilePlan {
+func describeFilePlan(p *restore.Plan) FilePlan {
 	return FilePlan{RestorePlan{p.ReplacesDisk, p.ChangesPack, p.LeftOut}, p.Source.Name, p.Source.Made, []string{}}
 }
 
@@ -58,7 +59,7 @@ func (f folder) planFileRestore(ctx context.Context, c *client.Client, r FileRes
 			warnings = append(warnings, e.Text)
 		}
 	})
-	err = f.withRestorePlan(ctx, c, r, func(p *client.RestorePlan) error {
+	err = f.withRestorePlan(ctx, c, r, func(p *restore.Plan) error {
 		shown = describeFilePlan(p)
 		return nil
 	})
@@ -67,13 +68,13 @@ func (f folder) planFileRestore(ctx context.Context, c *client.Client, r FileRes
 }
 
 func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore) (filled BroughtBack, err error) {
-	err = f.withRestorePlan(ctx, c, r, func(p *client.RestorePlan) error {
+	err = f.withRestorePlan(ctx, c, r, func(p *restore.Plan) error {
 		now := describeFilePlan(p)
 		if r.Replaces != "" && (now.RestorePlan != r.Agreed.RestorePlan || now.Source != r.Agreed.Source || !now.Made.Equal(r.Agreed.Made)) {
 			return usererr.Errorf(api.ExitFailed, "%s or %s has changed since this restore was planned; nothing was changed", p.Name, r.File).
 				Hint("open the restore again, and read its new plan")
 		}
-		done, err := c.ApplyRestore(ctx, p)
+		done, err := restore.Apply(ctx, c, p)
 		if filled.Name = done.Instance.Name; done.Instance.ID != "" {
 			progress.Note(ctx, client.KindRestore, "%s has the data that %s had at %s", p.Name, p.Source.Name, phrase.Time(&done.Made))
 		}
@@ -83,7 +84,7 @@ func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore
 }
 
 // withRestorePlan plans a restore, and keeps its file open while use runs.
-func (f folder) withRestorePlan(ctx context.Context, c *client.Client, r FileRestore, use func(*client.RestorePlan) error) error {
+func (f folder) withRestorePlan(ctx context.Context, c *client.Client, r FileRestore, use func(*restore.Plan) error) error {
 	scope, err := RestoreChoice{Scope: r.Scope}.readScope()
 	if err != nil {
 		return err
@@ -97,7 +98,7 @@ func (f folder) withRestorePlan(ctx context.Context, c *client.Client, r FileRes
 	if err != nil {
 		return err
 	}
-	b, err := client.OpenBackup(file, r.File, key)
+	b, err := restore.OpenBackup(file, r.File, key)
 	if err != nil {
 		return err
 	}
@@ -111,7 +112,7 @@ func (f folder) withRestorePlan(ctx context.Context, c *client.Client, r FileRes
 	if r.Scope != "" {
 		words = append(words, "--"+r.Scope)
 	}
-	p, err := c.PlanRestore(ctx, b, client.RestoreTarget{Name: r.Name, Scope: scope, New: r.Replaces == "", Command: phrase.CommandLine(words...)})
+	p, err := restore.NewPlan(ctx, c, b, restore.Target{Name: r.Name, Scope: scope, New: r.Replaces == "", Command: phrase.CommandLine(words...)})
 	switch {
 	case err != nil:
 		return err

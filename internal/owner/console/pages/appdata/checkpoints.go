@@ -6,8 +6,10 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -21,7 +23,7 @@ type Disks struct {
 }
 
 func listDisks(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Disks, error) {
-	survey, err := c.Disks(ctx, i)
+	survey, err := rollback.Disks(ctx, c, i)
 	return Disks{orEmpty(survey.Disks), orEmpty(slices.Concat(survey.Silent, survey.Down))}, err
 }
 
@@ -44,11 +46,11 @@ type DiskRequest struct {
 }
 
 func checkDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
-	return route.None{}, c.CheckDiskRestore(ctx, client.DiskRestoreRequest{Instance: i, Disk: r.Disk})
+	return route.None{}, rollback.CheckDiskRestore(ctx, c, rollback.DiskRestoreRequest{Instance: i, Disk: r.Disk})
 }
 
 func restoreDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
-	_, err := c.RestoreDisk(ctx, client.DiskRestoreRequest{Instance: i, Disk: r.Disk, Wait: true})
+	_, err := rollback.RestoreDisk(ctx, c, rollback.DiskRestoreRequest{Instance: i, Disk: r.Disk, Wait: true})
 	return route.None{}, err
 }
 
@@ -62,7 +64,7 @@ type CheckpointRequest struct {
 
 func (r CheckpointRequest) findReplicas(ctx context.Context, c *client.Client, i api.Instance) ([]api.Replica, error) {
 	client.NoteWholeVM(ctx, i)
-	return c.VolumeReplicas(i, r.ref())
+	return checkpoints.VolumeReplicas(c, i, r.ref())
 }
 
 func (r CheckpointRequest) ref() client.Ref {
@@ -72,7 +74,7 @@ func (r CheckpointRequest) ref() client.Ref {
 func createCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRequest) (route.None, error) {
 	replicas, err := r.findReplicas(ctx, c, i)
 	if err == nil {
-		err = c.CreateCheckpoint(ctx, i, replicas, r.Name, r.VolumesOnly)
+		err = checkpoints.Create(ctx, c, i, replicas, r.Name, r.VolumesOnly)
 	}
 	return route.None{}, err
 }
@@ -80,7 +82,7 @@ func createCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r C
 func deleteCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRequest) (route.None, error) {
 	replicas, err := r.findReplicas(ctx, c, i)
 	if err == nil {
-		err = c.DeleteCheckpoint(ctx, i, replicas, r.Name)
+		err = checkpoints.Delete(ctx, c, i, replicas, r.Name)
 	}
 	return route.None{}, err
 }
@@ -98,8 +100,8 @@ type RestoreChoice struct {
 	Agreed RestorePlan `json:"agreed"` // the plan that the user has seen
 }
 
-func (r RestoreChoice) readScope() (client.Scope, error) {
-	scope, known := map[string]client.Scope{"": client.ScopeUsual, "volumes-only": client.ScopeVolumes, "with-pack": client.ScopeWithPack}[r.Scope]
+func (r RestoreChoice) readScope() (checkpoints.Scope, error) {
+	scope, known := map[string]checkpoints.Scope{"": checkpoints.ScopeUsual, "volumes-only": checkpoints.ScopeVolumes, "with-pack": checkpoints.ScopeWithPack}[r.Scope]
 	if !known {
 		return 0, usererr.Errorf(api.ExitUsage, "%.40q is neither volumes-only nor with-pack", r.Scope)
 	}
@@ -119,17 +121,17 @@ type CheckpointRestore struct {
 	RestoreChoice
 }
 
-func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Instance) (p *client.CheckpointPlan, shown RestorePlan, err error) {
+func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Instance) (p *checkpoints.RestorePlan, shown RestorePlan, err error) {
 	scope, err := r.readScope()
 	if err != nil {
 		return nil, shown, err
 	}
 	client.NoteWholeVM(ctx, i)
-	replicas, err := c.RestorableReplicas(i, r.ref())
+	replicas, err := checkpoints.RestorableReplicas(c, i, r.ref())
 	if err != nil {
 		return nil, shown, err
 	}
-	if p, err = c.PlanCheckpointRestore(ctx, i, replicas, r.Name, scope); err != nil {
+	if p, err = checkpoints.PlanRestore(ctx, c, i, replicas, r.Name, scope); err != nil {
 		return nil, shown, err
 	}
 	return p, RestorePlan{p.ReplacesDisk, p.ChangesPack, p.LeftOut}, nil
@@ -146,7 +148,7 @@ func restoreCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r 
 		err = r.requireAgreed(i, shown)
 	}
 	if err == nil {
-		_, err = c.RestoreCheckpoint(ctx, p)
+		_, err = checkpoints.Restore(ctx, c, p)
 	}
 	return route.None{}, err
 }

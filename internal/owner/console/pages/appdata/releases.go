@@ -5,12 +5,13 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-func listReleases(ctx context.Context, c *client.Client, i api.Instance, _ Request) ([]client.Release, error) {
-	return c.Releases(ctx, i)
+func listReleases(ctx context.Context, c *client.Client, i api.Instance, _ Request) ([]rollback.Release, error) {
+	return rollback.Releases(ctx, c, i)
 }
 
 // DiffRequest has the CIDs of two packs.
@@ -20,7 +21,7 @@ type DiffRequest struct {
 }
 
 func diffReleases(ctx context.Context, c *client.Client, r DiffRequest) (packer.Diff, error) {
-	return c.DiffPacks(ctx, r.From, r.To)
+	return rollback.DiffPacks(ctx, c, r.From, r.To)
 }
 
 // RollbackRequest has the release that the user has agreed to.
@@ -32,12 +33,12 @@ type RollbackRequest struct {
 
 // RollbackPlan is a plan with its changes in words.
 type RollbackPlan struct {
-	client.ReturnPlan
+	rollback.ReleasePlan
 	Lines []string `json:"lines"`
 }
 
 func planRollback(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (RollbackPlan, error) {
-	p, err := c.PlanReturn(ctx, client.ReturnRequest{Instance: i, Release: r.Release, Volumes: r.Volumes})
+	p, err := rollback.PlanToRelease(ctx, c, rollback.ReleaseRequest{Instance: i, Release: r.Release, Volumes: r.Volumes})
 	if err != nil {
 		return RollbackPlan{}, err
 	}
@@ -50,6 +51,6 @@ func planRollback(ctx context.Context, c *client.Client, i api.Instance, r Rollb
 
 func rollBack(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (route.None, error) {
 	client.NoteWholeVM(ctx, i)
-	_, err := c.Return(ctx, client.ReturnRequest{Instance: i, Release: r.Release, Volumes: r.Volumes, Wait: true})
+	_, err := rollback.ToRelease(ctx, c, rollback.ReleaseRequest{Instance: i, Release: r.Release, Volumes: r.Volumes, Wait: true})
 	return route.None{}, err
 }

@@ -5,8 +5,11 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -31,14 +34,14 @@ type Secret struct {
 }
 
 func listSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Secrets, error) {
-	list, err := c.Secrets(ctx, i)
+	list, err := secrets.List(ctx, c, i)
 	if err != nil {
 		return Secrets{}, err
 	}
-	keepers, err := c.SecretKeepers(ctx, i)
+	keepers, err := readers.FindSecretKeepers(ctx, c, i)
 	out := Secrets{List: []Secret{}, Missing: orEmpty(storerun.DescribeSecrets(i.Spec.HeldFor)), MaxBytes: crdt.MaxSecretValue}
 	for _, s := range list {
-		shown := Secret{Secret: s, AwaitsRestart: client.AwaitsRestart(i, s), NeedsSync: len(s.Nodes) == 0}
+		shown := Secret{Secret: s, AwaitsRestart: secrets.AwaitsRestart(i, s), NeedsSync: len(s.Nodes) == 0}
 		shown.Nodes = orEmpty(keepers.Of(s))
 		if about := storerun.DescribeSecrets([]string{s.Name})[0]; about != s.Name {
 			shown.About = about
@@ -68,21 +71,21 @@ type SetSecretRequest struct {
 }
 
 func setSecret(ctx context.Context, c *client.Client, i api.Instance, r SetSecretRequest) (route.None, error) {
-	_, err := c.SetSecret(ctx, i, r.Name, r.Value, r.Env)
+	_, err := secrets.Set(ctx, c, i, r.Name, r.Value, r.Env)
 	return route.None{}, err
 }
 
 func removeSecret(ctx context.Context, c *client.Client, i api.Instance, r SecretRequest) (route.None, error) {
-	return route.None{}, c.RemoveSecret(ctx, i, r.Name)
+	return route.None{}, secrets.Remove(ctx, c, i, r.Name)
 }
 
 func syncSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
-	n, err := c.SyncSecrets(ctx, i)
+	n, err := secrets.Sync(ctx, c, i)
 	if err != nil {
 		return route.None{}, err
 	}
 	if i.Confidential {
-		_, err = c.SyncKey(ctx, i)
+		_, err = await.SyncKey(ctx, c, i)
 	} else {
 		progress.Note(ctx, client.KindSecrets, "%d of %d secrets encrypted again, for %s", n.Encrypted, n.Secrets, phrase.Count(n.Nodes, "node"))
 	}
@@ -97,17 +100,17 @@ type PasswordRequest struct {
 	Except   string `json:"except"` // as --except-port takes it
 }
 
-func setSitePassword(ctx context.Context, c *client.Client, i api.Instance, r PasswordRequest) (done client.SitePasswordSet, err error) {
-	except, err := client.ParseExceptedPorts(strings.FieldsFunc(r.Except, func(c rune) bool { return c == ',' }))
+func setSitePassword(ctx context.Context, c *client.Client, i api.Instance, r PasswordRequest) (done secrets.SitePasswordSet, err error) {
+	except, err := secrets.ParseExceptedPorts(strings.FieldsFunc(r.Except, func(c rune) bool { return c == ',' }))
 	if err != nil {
 		return done, err
 	}
-	if done, err = c.SetSitePassword(ctx, i, client.SitePassword{User: r.User, Password: r.Password, Except: except}); err == nil {
+	if done, err = secrets.SetSitePassword(ctx, c, i, secrets.SitePassword{User: r.User, Password: r.Password, Except: except}); err == nil {
 		progress.Note(ctx, client.KindSecrets, "%s asks for the password of the user %s", i.Name, done.User)
 	}
 	return done, err
 }
 
 func removeSitePassword(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
-	return route.None{}, c.RemoveSitePassword(ctx, i)
+	return route.None{}, secrets.RemoveSitePassword(ctx, c, i)
 }

@@ -5,12 +5,13 @@ import (
 
 	"github.com/formthefog/formation/internal/confidential/chain"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/verify"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-func listReaders(ctx context.Context, c *client.Client, i api.Instance, _ Request) (client.Audience, error) {
-	return c.Audience(ctx, i)
+func listReaders(ctx context.Context, c *client.Client, i api.Instance, _ Request) (readers.Audience, error) {
+	return readers.FindAudience(ctx, c, i)
 }
 
 // Verification is what form verify prints.

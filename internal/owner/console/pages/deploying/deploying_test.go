@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/store"
@@ -139,7 +140,7 @@ func TestMistakesInOptionsNameTheirFlagAndNoSecret(t *testing.T) {
 }
 
 func TestFewerReplicasAndChangedVolumesAreLosses(t *testing.T) {
-	for want, p := range map[string]*client.ShipPlan{
+	for want, p := range map[string]*ship.Plan{
 		"": {Before: crdt.Spec{Replicas: 1}, After: crdt.Spec{Replicas: 2}},
 		"db loses 2 replicas, and the data that only they have.":                                     {Before: crdt.Spec{Replicas: 3}, After: crdt.Spec{Replicas: 1}},
 		"db can no longer see the data in its volume /data.":                                         {LeftVolumes: []string{"/data"}},

@@ -12,6 +12,8 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -80,7 +82,7 @@ func parseReplicas(value string) (int, error) {
 }
 
 // readShipFlags checks every flag and secret, before anything is built.
-func readShipFlags(flags []Flag, secrets []Secret) (build packer.Request, r client.ShipRequest, err error) {
+func readShipFlags(flags []Flag, secrets []Secret) (build packer.Request, r ship.Request, err error) {
 	var env, labels, domains []string
 	table := flagTable{
 		"name": text(&r.Name), "replicas": parsed(&r.Replicas, parseReplicas), "env": list(&env), "label": list(&labels), "domain": list(&domains),
@@ -98,27 +100,27 @@ func readShipFlags(flags []Flag, secrets []Secret) (build packer.Request, r clie
 	}
 	build.Name, build.Overrides, build.Site.Hosts = r.Name, r.Overrides, r.On
 	var errs [4]error
-	r.Env, errs[0] = client.ParseEdits("--env", env)
-	r.Labels, errs[1] = client.ParseEdits("--label", labels)
-	r.Domains.Ensure, errs[2] = client.ParseDomains(domains)
+	r.Env, errs[0] = ship.ParseEdits("--env", env)
+	r.Labels, errs[1] = ship.ParseEdits("--label", labels)
+	r.Domains.Ensure, errs[2] = edit.ParseDomains(domains)
 	r.Secrets, errs[3] = readSecrets(secrets)
 	return build, r, cmp.Or(cmp.Or(errs[:]...), r.Check())
 }
 
-func readSecrets(given []Secret) (out []client.Secret, err error) {
+func readSecrets(given []Secret) (out []edit.Secret, err error) {
 	if len(given) > crdt.MaxSecrets {
 		return nil, usererr.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", len(given), crdt.MaxSecrets)
 	}
 	for _, s := range given {
-		switch err := client.CheckSecret(s.Name, []byte(s.Value), s.Env); {
+		switch err := edit.CheckSecret(s.Name, []byte(s.Value), s.Env); {
 		case err != nil:
 			return nil, err
 		case s.Value == "":
 			return nil, usererr.Errorf(api.ExitUsage, "secret %s has no value", s.Name).Hint("type its value, or remove its row; an update keeps the secrets that it does not name")
-		case slices.ContainsFunc(out, func(o client.Secret) bool { return o.Name == s.Name }):
+		case slices.ContainsFunc(out, func(o edit.Secret) bool { return o.Name == s.Name }):
 			return nil, usererr.Errorf(api.ExitUsage, "secret %s is given twice", s.Name)
 		}
-		out = append(out, client.Secret{Name: s.Name, Value: []byte(s.Value), Env: s.Env})
+		out = append(out, edit.Secret{Name: s.Name, Value: []byte(s.Value), Env: s.Env})
 	}
 	return out, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -73,7 +74,7 @@ func (h *heldPlans) take(id, typed string) (applier, error) {
 }
 
 func markStale(err error) error {
-	if errors.Is(err, client.ErrStalePlan) {
+	if errors.Is(err, edit.ErrStalePlan) {
 		return codeStalePlan.Wrap(err)
 	}
 	return err

@@ -10,6 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -28,12 +30,12 @@ type Plan struct {
 
 // App is what a plan does to one instance or service.
 type App struct {
-	Name     string          `json:"name"`
-	Action   deploy.Action   `json:"action"`
-	Losses   []string        `json:"losses,omitempty"` // in sentences
-	Settings []Setting       `json:"settings,omitempty"`
-	Readers  []client.Reader `json:"readers,omitempty"`
-	URLs     []string        `json:"urls,omitempty"` // unless another instance competes for them
+	Name     string           `json:"name"`
+	Action   deploy.Action    `json:"action"`
+	Losses   []string         `json:"losses,omitempty"` // in sentences
+	Settings []Setting        `json:"settings,omitempty"`
+	Readers  []readers.Reader `json:"readers,omitempty"`
+	URLs     []string         `json:"urls,omitempty"` // unless another instance competes for them
 }
 
 func (s *server) hold(name string, apps []App, apply applier) Plan {
@@ -56,7 +58,7 @@ func describeChange(c deploy.Change, losesVolumes bool) App {
 	return app
 }
 
-func describeShip(ctx context.Context, c *client.Client, p *client.ShipPlan, action deploy.Action) (app App, err error) {
+func describeShip(ctx context.Context, c *client.Client, p *ship.Plan, action deploy.Action) (app App, err error) {
 	before := release{Spec: p.Serving}
 	if !p.IsNew() {
 		err := c.WithStore(ctx, func(s *store.Store) (err error) {
@@ -70,14 +72,14 @@ func describeShip(ctx context.Context, c *client.Client, p *client.ShipPlan, act
 	after := release{p.After, p.Root}
 	app = App{Name: p.After.Name, Action: action, Losses: listLosses(p)}
 	app.Settings = append(compareSettings(before, after, hostNamer(ctx, c)), describeSecrets(p.Secrets)...)
-	if app.Readers, err = c.PlannedReaders(ctx, p); err != nil {
+	if app.Readers, err = ship.PlannedReaders(ctx, c, p); err != nil {
 		return app, err
 	}
 	app.URLs, err = predictURLs(ctx, c, p.After)
 	return app, err
 }
 
-func listLosses(p *client.ShipPlan) (losses []string) {
+func listLosses(p *ship.Plan) (losses []string) {
 	before, after := p.Before, p.After
 	add := func(format string, args ...any) { losses = append(losses, fmt.Sprintf(format, args...)) }
 	if p.ReplacesDisk && before.Labels[plan.VolumesLabel] == plan.VolumesKept {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/store"
 )
@@ -41,7 +42,7 @@ func readPresent(ctx context.Context, c *client.Client, r AppRequest) (Present, 
 	if err != nil {
 		return Present{}, err
 	}
-	p := Present{Name: i.Name, Project: now.Env[client.ProjectVariable], Pack: now.Pack, Undone: client.WhyUndone(i) != "", Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}
+	p := Present{Name: i.Name, Project: now.Env[appinfo.ProjectVariable], Pack: now.Pack, Undone: appinfo.WhyUndone(i) != "", Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}
 	p.Settings = slices.DeleteFunc(p.Settings, func(s Setting) bool { return s.Before == "" })
 	isImage := now.root != nil && strings.Contains(now.root.Run.Image, "@") // a Dockerfile has no digest
 	if isImage {

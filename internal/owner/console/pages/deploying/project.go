@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/tasks"
 )
 
 // ProjectRequest is a form up or a form down.
@@ -44,7 +45,7 @@ func (s *server) planUp(ctx context.Context, c *client.Client, in ProjectRequest
 	if err := deploy.ReportLoaded(ctx, r.Project); err != nil {
 		return Plan{}, err
 	}
-	nodes := &builders{Nodes: c, allowed: in.BuildOnNode}
+	nodes := &builders{Nodes: tasks.Builders{Client: c}, allowed: in.BuildOnNode}
 	r.Builders = nodes
 	p, err := deploy.PlanUp(ctx, c, r)
 	if err != nil {

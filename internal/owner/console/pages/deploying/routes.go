@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 )
@@ -74,7 +75,7 @@ func readLastLines(ctx context.Context, c *client.Client, r AppRequest) ([]strin
 		return nil, err
 	}
 	lines := []string{}
-	err = c.Logs(ctx, i, ref, client.LogsRequest{Tail: lastLines, ByTime: true}, func(l api.LogLine, _ bool) error {
+	err = logs.Read(ctx, c, i, ref, logs.Request{Tail: lastLines, ByTime: true}, func(l api.LogLine, _ bool) error {
 		text := []rune(l.Text)
 		lines = append(lines[max(0, len(lines)+1-lastLines):], string(text[:min(len(text), maxLineRunes)]))
 		return nil

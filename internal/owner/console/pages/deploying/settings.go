@@ -11,7 +11,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -102,7 +104,7 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 		pairs = append(pairs, [2]string{"Job " + name, r.Jobs[name].Cron + ": " + phrase.CommandLine(slices.Clone(r.Jobs[name].Command)...)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Env)) {
-		if name != client.ProjectVariable && name != client.ServiceVariable && name != client.RenamedVariable {
+		if name != appinfo.ProjectVariable && name != appinfo.ServiceVariable && name != edit.RenamedVariable {
 			pairs = append(pairs, [2]string{"Variable " + name, cmp.Or(r.Env[name], `""`)})
 		}
 	}

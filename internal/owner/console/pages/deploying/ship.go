@@ -9,9 +9,13 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/sites"
+	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/nodebuild"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -38,23 +42,23 @@ func (s *server) planShip(ctx context.Context, c *client.Client, in ShipRequest)
 	if err := s.setSource(ctx, &build, in); err != nil {
 		return Plan{}, err
 	}
-	if err := c.CheckMayShip(ctx, r); err != nil {
+	if err := ship.CheckAllowed(ctx, c, r); err != nil {
 		return Plan{}, err
 	}
-	var p *client.ShipPlan
-	nodes := &builders{Nodes: c, allowed: in.BuildOnNode}
-	err = c.WithStore(ctx, func(packs *store.Store) (err error) {
-		maker := c.Packer(packs)
+	var p *ship.Plan
+	nodes := &builders{Nodes: tasks.Builders{Client: c}, allowed: in.BuildOnNode}
+	err = c.WithStore(ctx, func(local *store.Store) (err error) {
+		maker := packs.NewPacker(c, local)
 		maker.Nodes = nodes
 		if r.Draft, err = maker.Draft(ctx, build); err == nil {
-			p, err = c.PlanShip(ctx, r)
+			p, err = ship.NewPlan(ctx, c, r)
 		}
 		return err
 	})
 	if err != nil {
 		return nodes.explain(err)
 	}
-	c.WarnPlannedQuota(ctx, p)
+	ship.WarnPlannedQuota(ctx, c, p)
 	app, err := describeShip(ctx, c, p, predictAction(p))
 	if err != nil {
 		return Plan{}, err
@@ -97,7 +101,7 @@ func (s *server) setSource(ctx context.Context, build *packer.Request, in ShipRe
 	return usererr.Errorf(api.ExitUsage, "%.80q is not image, cid or folder", in.Kind).Hint("reload the page")
 }
 
-func predictAction(p *client.ShipPlan) deploy.Action {
+func predictAction(p *ship.Plan) deploy.Action {
 	switch {
 	case p.IsNew():
 		return deploy.Created
@@ -108,21 +112,21 @@ func predictAction(p *client.ShipPlan) deploy.Action {
 }
 
 // applyShip does what form ship --wait does after its plan, but never plans again.
-func applyShip(ctx context.Context, c *client.Client, p *client.ShipPlan) error {
-	if err := c.CheckShownPlan(ctx, p); err != nil {
+func applyShip(ctx context.Context, c *client.Client, p *ship.Plan) error {
+	if err := ship.CheckShownPlan(ctx, c, p); err != nil {
 		return err
 	}
-	var done client.Shipment
+	var done ship.Result
 	err := c.WithStore(ctx, func(*store.Store) (err error) {
-		if done, err = c.Apply(ctx, p); err != nil {
+		if done, err = ship.Apply(ctx, c, p); err != nil {
 			return err
 		}
-		return c.Serve(ctx, done)
+		return ship.Serve(ctx, c, done)
 	})
 	if err != nil {
 		return err
 	}
-	if err := c.WaitReady(ctx, done.ID, client.Ready{Pack: p.Pack.String(), Shipped: p}); err != nil {
+	if err := await.Ready(ctx, c, done.ID, await.Release{Pack: p.Pack.String(), Shipped: p.Shipped()}); err != nil {
 		return err
 	}
 	i, err := c.API().Instance(ctx, done.ID)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -65,8 +65,8 @@ type Limits struct {
 	Disk      string `json:"disk"`
 }
 
-func (f *flags) limits(l Limits) client.QuotaChange {
-	return client.QuotaChange{
+func (f *flags) limits(l Limits) admin.QuotaChange {
+	return admin.QuotaChange{
 		Instances: f.count("max-instances", l.Instances, 0), Replicas: f.count("max-replicas", l.Replicas, 0), CPUs: f.count("max-cpus", l.CPUs, 0),
 		Memory: f.sizeLimit("max-memory", l.Memory), Disk: f.sizeLimit("max-disk", l.Disk),
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -25,7 +26,7 @@ func readAccess(ctx context.Context, c *client.Client, _ route.None) (Access, er
 	if err != nil {
 		return Access{}, err
 	}
-	founder, err := c.AsFounder(ctx)
+	founder, err := admin.AsFounder(ctx, c)
 	if err != nil {
 		return Access{}, err
 	}
@@ -55,7 +56,7 @@ type AdmitRequest struct {
 }
 
 func (r AdmitRequest) plan(ctx context.Context, c *client.Client) (key stmt.Key, quota api.Quota, err error) {
-	if key, err = client.ParseOwnerKey(r.Key); err != nil {
+	if key, err = admin.ParseOwnerKey(r.Key); err != nil {
 		return key, quota, err
 	}
 	var f flags
@@ -63,7 +64,7 @@ func (r AdmitRequest) plan(ctx context.Context, c *client.Client) (key stmt.Key,
 	if f.err != nil {
 		return key, quota, f.err
 	}
-	quota, _, err = c.PreviousQuota(ctx, key)
+	quota, _, err = admin.PreviousQuota(ctx, c, key)
 	return key, limits.ApplyTo(quota), err
 }
 
@@ -74,12 +75,12 @@ type EarlierQuota struct {
 }
 
 func readEarlierQuota(ctx context.Context, c *client.Client, r AdmitRequest) (e EarlierQuota, _ error) {
-	key, err := client.ParseOwnerKey(r.Key)
+	key, err := admin.ParseOwnerKey(r.Key)
 	if err != nil {
 		return e, err
 	}
 	p, err := collectPlan(ctx, func(ctx context.Context) (err error) {
-		e.Quota, err = c.ForgottenQuota(ctx, key)
+		e.Quota, err = admin.ForgottenQuota(ctx, c, key)
 		return err
 	})
 	e.Warnings = p.Warnings
@@ -97,7 +98,7 @@ func admit(ctx context.Context, c *client.Client, r AdmitRequest) (api.Member, e
 	if err != nil {
 		return api.Member{}, err
 	}
-	return c.AdmitMember(ctx, key, api.AdmitRequest{Role: r.Role, Quota: quota})
+	return admin.AdmitMember(ctx, c, key, api.AdmitRequest{Role: r.Role, Quota: quota})
 }
 
 // KeyRef names a member, or one of the caller's limited keys.
@@ -113,13 +114,13 @@ type QuotaRequest struct {
 	StopReplicas bool   `json:"stop_replicas"` // the user has seen that replicas would stop
 }
 
-func (r QuotaRequest) plan(ctx context.Context, c *client.Client) (client.QuotaPlan, error) {
+func (r QuotaRequest) plan(ctx context.Context, c *client.Client) (admin.QuotaPlan, error) {
 	var f flags
-	q := client.QuotaRequest{Member: r.Key.String(), Limits: f.limits(r.Limits), Budget: f.sizeLimit("max-state", r.Budget)}
+	q := admin.QuotaRequest{Member: r.Key.String(), Limits: f.limits(r.Limits), Budget: f.sizeLimit("max-state", r.Budget)}
 	if f.err != nil {
-		return client.QuotaPlan{}, f.err
+		return admin.QuotaPlan{}, f.err
 	}
-	return c.PlanQuota(ctx, q)
+	return admin.PlanQuota(ctx, c, q)
 }
 
 func planQuota(ctx context.Context, c *client.Client, r QuotaRequest) (Plan, error) {
@@ -137,19 +138,19 @@ func setQuota(ctx context.Context, c *client.Client, r QuotaRequest) (api.Member
 	if p.StopsReplicas && !r.StopReplicas {
 		return api.Member{}, usererr.Errorf(api.ExitFailed, "these limits would stop replicas, so the quota is unchanged").Hint("raise the limits, or confirm again")
 	}
-	return c.ApplyQuota(ctx, p)
+	return admin.ApplyQuota(ctx, c, p)
 }
 
 // planOwnersRemoval refuses a node, whose removal has its own plan.
-func planOwnersRemoval(ctx context.Context, c *client.Client, key stmt.Key) (client.RemovalPlan, error) {
-	m, err := c.FindMember(ctx, key.String())
+func planOwnersRemoval(ctx context.Context, c *client.Client, key stmt.Key) (admin.RemovalPlan, error) {
+	m, err := admin.FindMember(ctx, c, key.String())
 	if err != nil {
-		return client.RemovalPlan{}, err
+		return admin.RemovalPlan{}, err
 	}
 	if slices.Contains(m.Roles, string(stmt.RoleNode)) {
-		return client.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, key)).Hint("forget it on its page, or run: form member rm %s", key)
+		return admin.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, key)).Hint("forget it on its page, or run: form member rm %s", key)
 	}
-	return c.PlanRemoval(ctx, m)
+	return admin.PlanRemoval(ctx, c, m)
 }
 
 func planRemoval(ctx context.Context, c *client.Client, r KeyRef) (Plan, error) {
@@ -164,7 +165,7 @@ func removeMember(ctx context.Context, c *client.Client, r KeyRef) (api.Member, 
 	if err != nil {
 		return api.Member{}, err
 	}
-	return c.ApplyRemoval(ctx, p)
+	return admin.ApplyRemoval(ctx, c, p)
 }
 
 // LimitedKey is a key that acts for the caller.
@@ -176,7 +177,7 @@ type LimitedKey struct {
 }
 
 func listKeys(ctx context.Context, c *client.Client, _ route.None) ([]LimitedKey, error) {
-	devices, err := c.Devices(ctx)
+	devices, err := admin.Devices(ctx, c)
 	list := []LimitedKey{}
 	for _, d := range devices {
 		list = append(list, LimitedKey{Key: d.Key, Name: d.Name, May: orEmpty(d.May.Words()), Mesh: !d.MeshKey.IsZero()})
@@ -185,6 +186,6 @@ func listKeys(ctx context.Context, c *client.Client, _ route.None) ([]LimitedKey
 }
 
 func removeKey(ctx context.Context, c *client.Client, r KeyRef) (route.None, error) {
-	_, err := c.RemoveDevice(ctx, r.Key)
+	_, err := admin.RemoveDevice(ctx, c, r.Key)
 	return route.None{}, err
 }

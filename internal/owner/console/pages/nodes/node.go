@@ -8,7 +8,10 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -51,17 +54,17 @@ func readDetails(ctx context.Context, c *client.Client, r Ref) (Details, error) 
 	delete(labels, plan.AcceptLabel)
 	d := Details{
 		Version: n.Version, Accel: n.Accel, Addresses: orEmpty(n.Addrs), Operators: orEmpty(n.Operators), Assigned: n.Operator, Contact: n.Contact,
-		Accepts: api.DescribeAcceptLabel(n.Labels[plan.AcceptLabel]), Labels: client.NodeLabelsText(labels), Packs: len(n.Holds),
-		Reserved: client.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}), PerOwner: client.LimitsText(perOwner),
-		Strangers: client.StrangerLimitsText(n.StrangerLimits), Twin: n.Twin, Equivocations: client.EquivocationsText(n.Equivocations),
-		Unwritable: plan.Unwritable(n.Labels), Vouches: orEmpty(n.Vouches), Events: c.RecentEvents(ctx, api.HistoryOptions{Node: n.Key}),
+		Accepts: api.DescribeAcceptLabel(n.Labels[plan.AcceptLabel]), Labels: admin.NodeLabelsText(labels), Packs: len(n.Holds),
+		Reserved: admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}), PerOwner: admin.LimitsText(perOwner),
+		Strangers: admin.StrangerLimitsText(n.StrangerLimits), Twin: n.Twin, Equivocations: admin.EquivocationsText(n.Equivocations),
+		Unwritable: plan.Unwritable(n.Labels), Vouches: orEmpty(n.Vouches), Events: logs.RecentEvents(ctx, c, api.HistoryOptions{Node: n.Key}),
 	}
 	me, err := c.OwnerFilter()
 	if me == nil {
 		return d, err
 	}
 	d.Vouches = slices.DeleteFunc(d.Vouches, func(v api.Vouch) bool { return v.By == *me })
-	own, err := c.VouchesBy(ctx, *me)
+	own, err := hosting.VouchesBy(ctx, c, *me)
 	if v, exists := own.For(n.Key); exists && !v.Withdrawn {
 		d.OwnVouch = new(api.VouchOf(*me, v))
 	}
@@ -112,7 +115,7 @@ func drain(ctx context.Context, c *client.Client, r DrainRequest) (int, error) {
 	if err := requireSocketOf(ctx, c, r.Node); err != nil {
 		return 0, err
 	}
-	return c.Drain(ctx, r.On, r.On && r.Wait)
+	return admin.Drain(ctx, c, r.On, r.On && r.Wait)
 }
 
 func readRefusals(ctx context.Context, c *client.Client, r Ref) ([]api.Refusal, error) {
@@ -135,7 +138,7 @@ func refuse(ctx context.Context, c *client.Client, r RefuseRequest) (api.Refused
 	if err := requireSocketOf(ctx, c, r.Node); err != nil {
 		return api.Refused{}, err
 	}
-	return c.Refuse(ctx, r.Target, r.Reason, r.Undo)
+	return admin.Refuse(ctx, c, r.Target, r.Reason, r.Undo)
 }
 
 // VouchRequest has the flags of form node vouch. An empty one is not given.
@@ -150,19 +153,19 @@ type VouchRequest struct {
 
 func vouch(ctx context.Context, c *client.Client, r VouchRequest) (api.Vouch, error) {
 	var f flags
-	v := client.VouchRequest{
+	v := admin.VouchRequest{
 		Node: r.Node.String(), CPUs: orZero(f.count("cpus", r.CPUs, 1)), Memory: orZero(f.size("memory", r.Memory)),
 		Region: f.text(r.Region), Domain: f.text(r.Domain), Undo: r.Undo,
 	}
 	if f.err != nil {
 		return api.Vouch{}, f.err
 	}
-	return c.Vouch(ctx, v)
+	return admin.Vouch(ctx, c, v)
 }
 
 func planWithdrawal(ctx context.Context, c *client.Client, r Ref) (Plan, error) {
 	return collectPlan(ctx, func(ctx context.Context) error {
-		_, err := c.PlanWithdrawal(ctx, r.Node.String())
+		_, err := admin.PlanWithdrawal(ctx, c, r.Node.String())
 		return err
 	})
 }
@@ -173,8 +176,8 @@ type ForgetRequest struct {
 	DropBases bool `json:"drop_bases"`
 }
 
-func (r ForgetRequest) plan(ctx context.Context, c *client.Client) (client.ForgetPlan, error) {
-	return c.PlanForget(ctx, client.ForgetRequest{Node: r.Node.String(), DropBases: r.DropBases})
+func (r ForgetRequest) plan(ctx context.Context, c *client.Client) (admin.ForgetPlan, error) {
+	return admin.PlanForget(ctx, c, admin.ForgetRequest{Node: r.Node.String(), DropBases: r.DropBases})
 }
 
 func planForget(ctx context.Context, c *client.Client, r ForgetRequest) (Plan, error) {
@@ -189,5 +192,5 @@ func forget(ctx context.Context, c *client.Client, r ForgetRequest) (api.Forgott
 	if err != nil {
 		return api.Forgotten{}, err
 	}
-	return c.Forget(ctx, p)
+	return admin.Forget(ctx, c, p)
 }

@@ -5,13 +5,14 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func listTickets(ctx context.Context, c *client.Client, _ route.None) ([]api.InviteInfo, error) {
-	list, err := c.Invites(ctx)
+	list, err := admin.Invites(ctx, c)
 	for i, t := range list {
 		list[i].Roles, list[i].Members = orEmpty(t.Roles), orEmpty(t.Members)
 	}
@@ -29,12 +30,12 @@ func createTicket(ctx context.Context, c *client.Client, r TicketRequest) (api.I
 	var f flags
 	ttl, quota := f.duration("ttl", r.TTL), f.limits(r.Limits).ApplyTo(api.Quota{})
 	if f.err == nil && ttl != nil {
-		f.err = client.CheckTicketLifetime(*ttl)
+		f.err = admin.CheckTicketLifetime(*ttl)
 	}
 	if f.err != nil {
 		return api.Invite{}, f.err
 	}
-	return c.CreateTicket(ctx, api.InviteRequest{Roles: r.Roles, Seconds: int64(orZero(ttl) / time.Second), Quota: quota})
+	return admin.CreateTicket(ctx, c, api.InviteRequest{Roles: r.Roles, Seconds: int64(orZero(ttl) / time.Second), Quota: quota})
 }
 
 // RevokeRequest has the arguments of form net invite rm.
@@ -45,15 +46,15 @@ type RevokeRequest struct {
 
 func planRevocation(ctx context.Context, c *client.Client, r RevokeRequest) (Plan, error) {
 	return collectPlan(ctx, func(ctx context.Context) error {
-		_, err := c.PlanRevocation(ctx, r.Ticket.String(), r.Members)
+		_, err := admin.PlanRevocation(ctx, c, r.Ticket.String(), r.Members)
 		return err
 	})
 }
 
 func revokeTicket(ctx context.Context, c *client.Client, r RevokeRequest) (api.InviteInfo, error) {
-	p, err := c.PlanRevocation(ctx, r.Ticket.String(), r.Members)
+	p, err := admin.PlanRevocation(ctx, c, r.Ticket.String(), r.Members)
 	if err != nil {
 		return api.InviteInfo{}, err
 	}
-	return c.ApplyRevocation(ctx, p)
+	return admin.ApplyRevocation(ctx, c, p)
 }

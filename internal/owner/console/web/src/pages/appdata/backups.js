@@ -14,7 +14,7 @@ import { RestoreEffects, ScopeField } from "./restore.js";
 import { announced, replicaRef, silentHosts } from "./shared.js";
 
 /** @typedef {import("./shared.js").TabProps} TabProps */
-/** @typedef {Go.client.ListedBackup} Backup */
+/** @typedef {Go.backups.Listed} Backup */
 
 /**
  * @param {string} app

@@ -61,7 +61,7 @@ function Comparison({ from, to }) {
   );
 }
 
-/** @param {{ releases: Go.client.Release[] }} props */
+/** @param {{ releases: Go.rollback.Release[] }} props */
 export function Differences({ releases }) {
   const [chosen, choose] = useState({ from: "", to: "" });
   const distinct = releases.filter((r, n) => releases.findIndex((o) => o.pack === r.pack) === n);

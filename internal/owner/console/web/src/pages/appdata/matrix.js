@@ -5,7 +5,7 @@ import { html } from "../../core/html.js";
 import { Badge, NodeLink } from "../../ui/parts.js";
 import { ShortID } from "./shared.js";
 
-/** @typedef {Go.client.Reader} Reader */
+/** @typedef {Go.readers.Reader} Reader */
 
 /** The first four give away the app's data. */
 const parts = [

@@ -63,7 +63,7 @@ function Rollback({ app, instance, release, onClose }) {
   `;
 }
 
-/** @param {TabProps & { release: Go.client.Release, isLatest: boolean }} props */
+/** @param {TabProps & { release: Go.rollback.Release, isLatest: boolean }} props */
 function Release({ app, instance, release, isLatest }) {
   const { number, author } = release;
   const started = release.state === "current" && instance.replicas.find((r) => r.pack === release.pack)?.started_at;
@@ -104,7 +104,7 @@ function Release({ app, instance, release, isLatest }) {
 export function ReleasesTab({ app, instance }) {
   const reading = useRead("releases.list", { app }, whenAppChanges(instance, 60_000));
   const silent = silentHosts(instance);
-  const show = (/** @type {Go.client.Release[]} */ list) => html`
+  const show = (/** @type {Go.rollback.Release[]} */ list) => html`
     <ol class="releases">
       ${list.map((r, n) => html`<${Release} key=${`${r.pack} ${r.number}`} isLatest=${n === 0} app=${app} instance=${instance} release=${r} />`)}
     </ol>

@@ -10,7 +10,7 @@ import { SharedVM, SilentNodes, whenAppChanges } from "./shared.js";
 
 /** @typedef {import("./shared.js").TabProps} TabProps */
 
-/** @param {{ instance: Go.api.Instance, audience: Go.client.Audience }} props */
+/** @param {{ instance: Go.api.Instance, audience: Go.readers.Audience }} props */
 function Answer({ instance, audience }) {
   const [first, ...rest] = audience.summary.split(/(?<=\.) /);
   const isOpen = audience.readers.some((r) => r.kind === "any-node" && r.secrets);
@@ -59,7 +59,7 @@ function Verification({ app, instance }) {
 /** @param {TabProps} props */
 export function TrustTab({ app, instance }) {
   const reading = useRead("trust.readers", { app }, whenAppChanges(instance));
-  const show = (/** @type {Go.client.Audience} */ audience) => html`
+  const show = (/** @type {Go.readers.Audience} */ audience) => html`
     <${Answer} instance=${instance} audience=${audience} />
     <${SilentNodes} nodes=${audience.silent} />
     <${Card} title="Who can read what" command=${form("manage", "inspect", app)}>

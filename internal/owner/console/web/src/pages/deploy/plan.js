@@ -51,7 +51,7 @@ const parties = {
   backups: "The place of the backups",
 };
 
-/** @param {{ reader: Go.client.Reader }} props */
+/** @param {{ reader: Go.readers.Reader }} props */
 function Reader({ reader: { kind, key, name, why } }) {
   const who = parties[kind] ?? (name || short(key ?? kind));
   return html`<li><strong title=${name}>${kind === "node" && key ? html`<${NodeLink} node=${key} />` : who}</strong><small>${why}</small></li>`;
@@ -62,7 +62,7 @@ const maxReaders = 8;
 /** @param {{ app: Go.deploying.App }} props */
 function AppPlan({ app: { name, action, settings, readers = [], urls } }) {
   const [tone, title] = actions[action] ?? ["dim", action];
-  const list = (/** @type {Go.client.Reader[]} */ some) => html`<ul>${some.map((r) => html`<${Reader} reader=${r} />`)}</ul>`;
+  const list = (/** @type {Go.readers.Reader[]} */ some) => html`<ul>${some.map((r) => html`<${Reader} reader=${r} />`)}</ul>`;
   const others = readers.slice(maxReaders);
   return html`
     <${Card} title=${name} tools=${html`<${Badge} tone=${tone}>${title}<//>`}>

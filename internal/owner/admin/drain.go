@@ -1,0 +1,173 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// Drain makes the node at the client's socket move its replicas elsewhere and accept no new ones,
+// or with on false ends that. With wait, it returns when no replica runs there any more. It returns
+// the number of replicas that still run there.
+func Drain(ctx context.Context, c *client.Client, on, wait bool) (left int, err error) {
+	if err := c.API().Drain(ctx, on); err != nil {
+		return 0, err
+	}
+	self, err := c.API().Node(ctx)
+	if err == nil && wait {
+		err = waitDrained(ctx, c, self.Node.Key)
+	}
+	if err != nil {
+		return 0, err
+	}
+	list, err := replicasOn(ctx, c, self.Node.Key, false)
+	return len(list), err
+}
+
+type remainingReplica struct {
+	instance string // name
+	volumes  bool   // it has volumes without copies, so it cannot move
+	copied   bool
+	replica  api.Replica
+	hosts    []stmt.Key // this node, and those with other slots of the instance
+	named    crdt.Spec  // has what decides about the instance's named hosts
+}
+
+// replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
+// whose volumes are on the node too.
+func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool) ([]remainingReplica, error) {
+	list, err := c.API().Instances(ctx, nil)
+	if err != nil {
+		return nil, err
+	}
+	var out []remainingReplica
+	for _, i := range list {
+		for _, r := range i.Replicas {
+			var hosts []stmt.Key
+			for _, o := range i.Replicas {
+				if o.Slot != r.Slot || o.Node == node {
+					hosts = append(hosts, o.Node)
+				}
+			}
+			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
+			if r.Node == node && (runs || idle) {
+				named := crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies(), i.HasCopies(), r, hosts, named})
+			}
+		}
+	}
+	return out, nil
+}
+
+func namesWithVolumes(left []remainingReplica) (names []string) {
+	for _, l := range left {
+		if l.volumes {
+			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
+		}
+	}
+	return names
+}
+
+// whyNotMoved explains which replicas cannot move, as the end of a sentence. It may return "".
+func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) string {
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return n.Key == from || n.Live != "alive" || n.Draining })
+	if len(nodes) == 0 {
+		return ", and no other node accepts replicas: all are draining or down"
+	}
+	var stuck []string
+	for _, l := range left {
+		if !l.volumes && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
+			stuck = append(stuck, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
+		}
+	}
+	why := ""
+	if len(stuck) > 0 {
+		why = fmt.Sprintf("; %s cannot move, because every other node already runs that instance: scale it down, or add a node", strings.Join(stuck, ", "))
+	}
+	if names := namesWithVolumes(left); len(names) > 0 {
+		why += fmt.Sprintf("; %s cannot move, because volumes without copies stay on their node", strings.Join(names, ", "))
+	}
+	return why
+}
+
+// namesWithoutOtherHost lists the replicas whose owners name no other host that could take them.
+func namesWithoutOtherHost(ctx context.Context, c *client.Client, left []remainingReplica) (names []string, err error) {
+	for _, l := range left {
+		if l.volumes || len(l.named.Operators) == 0 {
+			continue
+		}
+		hosts, err := hosting.Load(ctx, c, l.named)
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(hosts.Allowed(), func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
+			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
+		}
+	}
+	return names, nil
+}
+
+func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
+	task := progress.Start(ctx, client.KindWait, "draining")
+	defer task.Done()
+	var left []remainingReplica
+	var confined []string
+	printed, hasBegun := "", false
+	err := c.Watch(ctx, "", func(*client.Waiting) (bool, error) {
+		now, err := replicasOn(ctx, c, node, false)
+		if err != nil {
+			return false, err // left stays, so that a timeout can list it
+		}
+		left = now
+		line := phrase.Count(len(left), "replica") + " left"
+		nodes, err := c.API().Nodes(ctx)
+		if err != nil {
+			return false, err
+		}
+		drains := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node && n.Draining })
+		if hasBegun && !drains {
+			return false, usererr.Errorf(api.ExitFailed, "another command has ended the drain").Hint("to start it again: form node drain")
+		}
+		if confined, err = namesWithoutOtherHost(ctx, c, left); err != nil {
+			return false, err
+		}
+		hasBegun, line = drains, line+whyNotMoved(left, nodes, node)
+		if line != printed && len(left) > 0 {
+			printed = line
+			task.State(line)
+		}
+		return len(confined)+len(namesWithVolumes(left)) == len(left), nil
+	})
+	task.Done()
+	if err == nil && len(confined) > 0 {
+		return usererr.Errorf(api.ExitFailed, "%s cannot move, because no other host is named: %s", phrase.Count(len(confined), "replica"), strings.Join(confined, ", ")).
+			Hint("the drain continues; an owner can name another host: form manage update INSTANCE --on NODE").
+			Hint("to stop an app, and tell its owner why: form node refuse INSTANCE --reason TEXT").
+			Hint("to leave the network without them: form node leave --force; their data stays on this machine")
+	}
+	if err == nil && len(left) > 0 {
+		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
+			Hint("they shut down with this machine, and start again with it").
+			Hint("to let one move, its owner can give it copies: form manage update %s --replicate sync", left[0].instance)
+	}
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		text := "timed out: " + printed
+		for _, l := range left {
+			text += fmt.Sprintf("\n  %s/%d is %s: %s", l.instance, l.replica.Slot, l.replica.Phase, l.replica.Reason)
+		}
+		return usererr.Errorf(api.ExitTimeout, "%s", text).Hint("the drain continues without form").Hint("form manage explain shows why an instance's replica stays")
+	}
+	return err
+}

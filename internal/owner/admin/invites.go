@@ -1,0 +1,151 @@
+package admin
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/rootkey"
+)
+
+// invite returns a ticket. The founder signs it, and any other caller asks the node at its socket.
+func invite(ctx context.Context, c *client.Client, r api.InviteRequest) (api.Invite, error) {
+	f, err := AsFounder(ctx, c)
+	if err != nil {
+		return api.Invite{}, err
+	} else if f == nil {
+		return c.API().Invite(ctx, r)
+	}
+	roles, err := rootkey.CheckInvite(r)
+	if err != nil {
+		return api.Invite{}, err
+	}
+	t, err := AddressTicket(ctx, c)
+	if err != nil {
+		return api.Invite{}, err
+	}
+	if r.Public {
+		if err := f.makePublic(ctx, r); err != nil {
+			return api.Invite{}, err
+		}
+	}
+	body := rootkey.NewInviteBody(r, roles, time.Now())
+	t.Operators = r.Operators
+	if t, err = rootkey.WithInvite(t, f.root, body); err != nil {
+		return api.Invite{}, err
+	}
+	if log := inviteLog(c, t.Network()); log != nil {
+		if err := os.MkdirAll(c.Config().InvitesDir, 0o700); err != nil {
+			return api.Invite{}, err
+		}
+		if err := log.Add(t.Invite); err != nil {
+			return api.Invite{}, err
+		}
+	}
+	return api.Invite{Ticket: t.String(), Expires: time.Unix(body.Expires, 0).UTC(), Budget: body.Budget, Limit: int(body.Limit)}, nil
+}
+
+func (f *Founder) makePublic(ctx context.Context, r api.InviteRequest) error {
+	nodes, err := f.c.API().Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	var older []string
+	for _, n := range nodes {
+		if !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBudgets) {
+			older = append(older, f.c.NodeName(ctx, n.Key))
+		}
+	}
+	return f.change(ctx, f.network.Root, func(rules rootkey.Rules) error { return rules.MakePublic(ctx, r, strings.Join(older, ", ")) })
+}
+
+// AddressTicket returns a ticket without an invite. It has the addresses at which the caller reaches nodes,
+// then those that live nodes publish. Public members are left out, because a newcomer trusts the node that
+// it connects to.
+func AddressTicket(ctx context.Context, c *client.Client) (t stmt.Ticket, err error) {
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return t, err
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return t, err
+	}
+	members, err := c.API().Members(ctx)
+	if err != nil && client.Code(err) != codes.NoEndpoint { // the first version has no public members
+		return t, err
+	}
+	t = stmt.Ticket{Name: self.Network.Name, Root: self.Network.Root}
+	if _, t.Settings, err = c.NetworkSettings(ctx); err != nil {
+		return t, err
+	} else if t.Settings == (stmt.Settings{}).Full() {
+		t.Settings = stmt.Settings{}
+	}
+	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool {
+		return n.Live == "dead" || slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == n.Key && m.Budget > 0 })
+	})
+	add := func(addr string) {
+		if len(t.Bootstrap) < stmt.MaxBootstrap && !slices.Contains(t.Bootstrap, addr) {
+			t.Bootstrap = append(t.Bootstrap, addr)
+		}
+	}
+	for _, addr := range c.Config().Route.Peers {
+		if slices.ContainsFunc(nodes, func(n api.Node) bool { return strings.HasSuffix(addr, "/p2p/"+n.Key.String()) }) {
+			add(addr)
+		}
+	}
+	const perNode = 2 // the most widely reachable come first
+	for round := range perNode {
+		for _, n := range nodes {
+			if round < len(n.Addrs) && (!client.IsLoopback(n.Addrs[round]) || client.IsLoopback(n.Addrs[0])) && len(n.Addrs[round]) < 200 {
+				add(n.Addrs[round])
+			}
+		}
+	}
+	if own := c.Ticket(); own != nil {
+		t.BasePublishers = own.BasePublishers
+	}
+	return t, nil
+}
+
+// inviteLog returns nil if the client records no invites.
+func inviteLog(c *client.Client, network stmt.NetworkID) *rootkey.InviteLog {
+	if c.Config().InvitesDir == "" {
+		return nil
+	}
+	return &rootkey.InviteLog{Path: filepath.Join(c.Config().InvitesDir, network.String()+".json")}
+}
+
+// Invites lists the invites that the connected node knows, and the unused ones that the caller has signed.
+func Invites(ctx context.Context, c *client.Client) ([]api.InviteInfo, error) {
+	list, err := c.API().Invites(ctx)
+	if err != nil {
+		return nil, err
+	}
+	network, err := c.Network(ctx)
+	if err != nil {
+		return nil, err
+	}
+	signed, err := inviteLog(c, network).List()
+	for _, b := range signed {
+		at := slices.IndexFunc(list, func(i api.InviteInfo) bool { return i.Invite == b.Invite })
+		if at < 0 {
+			at, list = len(list), append(list, api.InviteInfo{Invite: b.Invite, Members: []stmt.Key{}})
+		}
+		i := &list[at]
+		i.Roles, i.Expires, i.Quota, i.Public, i.Limit = nil, new(time.Unix(b.Expires, 0).UTC()), api.Quota(b.Quota), b.Public, int(b.Limit)
+		for _, role := range b.Roles {
+			i.Roles = append(i.Roles, string(role))
+		}
+	}
+	slices.SortFunc(list, func(a, b api.InviteInfo) int { return a.Invite.Compare(b.Invite) })
+	return list, err
+}

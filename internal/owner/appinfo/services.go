@@ -1,0 +1,50 @@
+package appinfo
+
+import (
+	"cmp"
+	"strings"
+
+	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// ServiceVariable names the compose service of an instance, in its environment.
+const ServiceVariable = "FORM_SERVICE"
+
+// ProjectVariable names the compose project of an instance, in its environment.
+const ProjectVariable = "FORM_PROJECT"
+
+// ServicesOf returns the services that share the VM of an instance, or nil.
+func ServicesOf(i api.Instance) []names.Service {
+	return names.Services(cmp.Or(i.RunsIn, i.Name), i.Spec.Env)
+}
+
+// AsService returns an instance as one of its services. Other names leave it unchanged.
+func AsService(i api.Instance, service string) api.Instance {
+	for _, s := range ServicesOf(i) {
+		if s.Name == service && s.Instance != "" {
+			i.RunsIn, i.Name, i.Service = cmp.Or(i.RunsIn, i.Name), s.Instance, s.Name
+		}
+	}
+	return i
+}
+
+func ListServiceInstances(i api.Instance) (all []string) {
+	for _, s := range ServicesOf(i) {
+		all = append(all, s.Instance)
+	}
+	return all
+}
+
+func ListStoppedServices(env map[string]string) []string {
+	return strings.FieldsFunc(env[guest.StoppedVariable], func(r rune) bool { return r == ',' })
+}
+
+// TaskOf reads the task from an instance's variables and labels. It returns false for other
+// instances.
+func TaskOf(env, labels map[string]string) (guest.Task, bool) {
+	t, ok := guest.ParseTask(env)
+	return t, ok && labels[plan.TasksLabel] == plan.TasksRun
+}

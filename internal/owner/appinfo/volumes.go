@@ -1,0 +1,45 @@
+package appinfo
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+func SpecHasVolumes(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
+
+var VolumesVariables = []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource}
+
+func WaitsByVariables(s crdt.Spec) bool {
+	return s.Env[guest.VolumesVariable] == guest.VolumesAwaited && s.Env[guest.VolumesCommand] != ""
+}
+
+// HasVolumes reports whether an instance has volumes. The volume of a task does not count, because it is a
+// builder's cache.
+func HasVolumes(i api.Instance) bool {
+	return i.Spec.Labels[plan.TasksLabel] != plan.TasksRun && i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
+}
+
+// AwaitsData reports whether a replica belongs to an unfinished restore, and has never run its app.
+func AwaitsData(s crdt.Spec, i api.Instance, slot int) bool {
+	return WaitsByVariables(s) || s.Restores[slot].ID != "" && !s.Restores[slot].Required && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Slot == slot && (r.Ready || r.StartedAt != nil || r.Phase == string(crdt.ClaimStopped))
+	})
+}
+
+// NotBegun is the restore of a replica that waits for a backup of its own.
+var NotBegun = crdt.Restore{ID: "not-begun"}
+
+func HasHolder(i api.Instance, slot int) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && HoldsSlot(r) })
+}
+
+// RunsWithoutRestore reports whether a replica is ready under a spec that names a restore, and has not got its data.
+func RunsWithoutRestore(i api.Instance, r api.Replica) bool {
+	return r.Ready && HoldsSlot(r) && r.Generation >= i.Generation && slices.Contains(i.Spec.Restoring, r.Slot)
+}
+
+func KeepsCopies(n api.Node) bool { return n.Labels[plan.CopiesLabel] == plan.CopiesKept }

@@ -1,0 +1,228 @@
+package checkpoints
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// The checkpoint or backup of a single replica includes its disk. That disk fits only the files of
+// the pack that it ran with. This file decides whether a copy has the disk, and whether a restore
+// brings it back.
+
+// Scope says how much a restore brings back.
+type Scope int
+
+const (
+	// ScopeUsual restores the disk unless a release has changed the pack's files. It undoes commits,
+	// because they only moved changes from the disk into the pack.
+	ScopeUsual    Scope = iota
+	ScopeVolumes        // leaves disk and pack as they are
+	ScopeWithPack       // also undoes releases
+)
+
+// KindLeftOut is the kind of the event that a copy or a restore lacks the replica's disk.
+const KindLeftOut progress.Kind = "left-out"
+
+// WhyNoDisk returns why a replica's disk cannot be copied, or "".
+func WhyNoDisk(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
+	if i.Desired.Replicas > 1 {
+		return fmt.Sprintf("it has %d replicas", i.Desired.Replicas), nil
+	}
+	_, err := c.APIWith(ctx, r.Node, plan.FeatureDiskCopies)
+	if errors.Is(err, client.ErrOutdated) {
+		return fmt.Sprintf("node %s runs an older version of formd", c.NodeName(ctx, r.Node)), nil
+	}
+	if err != nil && r.Live == "dead" {
+		err = c.ExplainSilentNode(ctx, i, r, err)
+	}
+	return "", err
+}
+
+// Take saves a replica's volumes, and its disk if it can. It returns the checkpoint if that
+// has the disk, and otherwise why not.
+func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name, why string, volumesOnly bool) (saved api.Disk, noDisk string, err error) {
+	if !volumesOnly {
+		if noDisk, err = WhyNoDisk(ctx, c, i, r); err != nil {
+			return saved, "", err
+		}
+	}
+	req := api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: why, WithDisk: !volumesOnly && noDisk == ""}
+	err = Request(ctx, c, i, r, req)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && noDisk != "" && i.Spec.Labels[plan.VolumesLabel] == "" {
+		e.Hint("the disk of %s cannot be copied either, because %s", i.Name, noDisk)
+	}
+	if err != nil || !req.WithDisk {
+		return saved, noDisk, err
+	}
+	if saved, err = findCheckpoint(ctx, c, i, r, name); saved.DiskBytes == 0 {
+		noDisk = "an older version of formd started its VM\nhint: to include the disk from now on: form manage restart " + i.Name
+	}
+	return saved, noDisk, err
+}
+
+// findCheckpoint returns the zero Disk if the replica has no such checkpoint.
+func findCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name string) (api.Disk, error) {
+	list, err := FindNamed(ctx, c, i, r, name)
+	if at := slices.IndexFunc(list, func(d api.Disk) bool { return d.Name == name }); at >= 0 {
+		return list[at], err
+	}
+	return api.Disk{}, err
+}
+
+// WarnLeftOut tells that the copy named what lacks the disk. It does nothing without a reason.
+func WarnLeftOut(ctx context.Context, what, instance, why string) {
+	if why != "" {
+		progress.Warn(ctx, KindLeftOut, "the %s has only the volumes of %s; changed files outside them are left out, because %s", what, instance, why)
+	}
+}
+
+// SavedDisk describes the disk in a checkpoint or backup.
+type SavedDisk struct {
+	What       string // names the copy in messages
+	Pack       string
+	Bytes      uint64 // 0: the copy has no disk
+	HasVolumes bool
+}
+
+// DiskReturn is what a restore does about a saved disk.
+type DiskReturn struct {
+	SavedDisk
+	To      *api.DiskTarget  // nil: the replica keeps its disk
+	Change  func(*crdt.Spec) // nil: the instance keeps its pack. Otherwise its edit needs givesUp
+	LeftOut string           // a warning, unless the disk returns or the user does not want it
+}
+
+// PlanDiskReturn decides whether the disk of a copy replaces that of replica r. It changes nothing.
+func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, saved SavedDisk, scope Scope) (d DiskReturn, err error) {
+	d.SavedDisk = saved
+	leaveOut := func(why, hint string) (DiskReturn, error) {
+		if !saved.HasVolumes || scope == ScopeWithPack {
+			return d, usererr.Errorf(api.ExitFailed, "the disk in %s cannot be restored, because %s; nothing was changed", saved.What, why).Hint("%s", hint)
+		}
+		d.LeftOut = fmt.Sprintf("only the volumes of %s are restored; the changed files outside them are left out, because %s\nhint: %s", i.Name, why, hint)
+		return d, nil
+	}
+	switch {
+	case scope == ScopeVolumes && !saved.HasVolumes:
+		return d, usererr.Errorf(api.ExitUsage, "%s has no volumes, only a disk", saved.What).Hint("omit --volumes-only")
+	case scope == ScopeVolumes:
+		return d, nil
+	case saved.Bytes == 0 && scope == ScopeWithPack:
+		return d, usererr.Errorf(api.ExitUsage, "%s has only volumes, and no disk", saved.What).Hint("omit --with-pack; to return to an earlier release: form rollback %s", i.Name)
+	case saved.Bytes == 0:
+		d.LeftOut = fmt.Sprintf("%s has only volumes, so the files of %s outside them are not restored", saved.What, i.Name)
+		return d, nil
+	}
+	if !r.Node.IsZero() {
+		if _, err := c.APIWith(ctx, r.Node, plan.FeatureDiskCopies); errors.Is(err, client.ErrOutdated) {
+			return leaveOut(fmt.Sprintf("node %s runs an older version of formd", c.NodeName(ctx, r.Node)), "upgrade formd on that node, and run the command again")
+		} else if err != nil {
+			return d, err
+		}
+	}
+	au, spec, err := c.LoadSpec(ctx, i)
+	if err != nil {
+		return d, err
+	}
+	// After a failed release, the disk to replace is that of the release that serves. The spec must
+	// then return to it too.
+	serving, err := edit.LoadServing(ctx, c, au, i)
+	if err != nil {
+		return d, err
+	}
+	standsIn := plan.Incarnation(&serving.Spec, serving.Spec.Pack) != plan.Incarnation(&spec, spec.Pack)
+	if standsIn {
+		spec = serving.Spec
+	}
+	to := &api.DiskTarget{Name: plan.Incarnation(&spec, spec.Pack), Pack: spec.Pack}
+	if saved.Pack == spec.Pack && !standsIn {
+		d.To = to
+		return d, nil
+	}
+	err = c.WithStore(ctx, func(s *store.Store) (err error) {
+		root := c.FindRoot(ctx, s, saved.Pack)
+		switch {
+		case root == nil:
+			d, err = leaveOut("no reachable node has the pack that they were made on", "if a node is down, start it, and run the command again")
+		case !standsIn && packs.HaveSameFiles(ctx, c, s, spec.Pack, saved.Pack):
+			d.To = to
+		case spec.Replicas > 1:
+			d, err = leaveOut("they were made on another pack, and the other replicas need the current one", "to get them, first run: form scale "+i.Name+" 1")
+		case scope != ScopeWithPack && !packs.HaveSameFiles(ctx, c, s, originOf(ctx, c, s, spec.Pack), originOf(ctx, c, s, saved.Pack)):
+			d, err = leaveOut("they were made on another release", "to return to that release with its disk, run the command again with --with-pack")
+		case spec.Phase == crdt.PhaseStopped:
+			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.What).
+				Hint("start it, and run the command again: form manage start %s", i.Name).Hint("or keep its disk and pack: add --volumes-only")
+		default:
+			if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err != nil {
+				return err
+			}
+			var earlier func(*crdt.Spec)
+			earlier, err = EarlierPackChange(ctx, c, s, i, saved.Pack, root)
+			if saved.Pack != spec.Pack {
+				to.Pack, to.Leaves = saved.Pack, spec.Pack
+			}
+			d.To, d.Change = to, func(s *crdt.Spec) {
+				replicas, size := s.Replicas, s.DiskBytes
+				earlier(s)
+				s.Replicas, s.DiskBytes = replicas, max(s.DiskBytes, size, saved.Bytes+root.Run.VolumeBytes()) // a disk cannot shrink
+				s.NameDisk(to.Name)
+			}
+		}
+		return errors.Join(err, ctx.Err())
+	})
+	return d, err
+}
+
+// originOf returns the pack that a pack's commits began with, as far as they can be read.
+func originOf(ctx context.Context, c *client.Client, s *store.Store, pack string) string {
+	for range packs.MaxHistory {
+		root := c.FindRoot(ctx, s, pack)
+		if root == nil || root.Parent == nil {
+			break
+		}
+		pack = root.Parent.String()
+	}
+	return pack
+}
+
+// OfferPack gives a node the pack that d returns to, if this machine has that pack. Otherwise the pack
+// is that of a checkpoint, which its node keeps.
+func OfferPack(ctx context.Context, c *client.Client, i api.Instance, d DiskReturn) error {
+	if d.Change == nil {
+		return nil
+	}
+	return c.WithStore(ctx, func(s *store.Store) error {
+		id := cid.MustParse(d.Pack) // PlanDiskReturn has read its root
+		if has, err := s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) || err == nil && !has {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		return packs.PushForInstance(ctx, c, id, i)
+	})
+}
+
+// Report tells what the user may not expect of a restore that has been signed.
+func (d DiskReturn) Report(ctx context.Context, instance string) {
+	if d.LeftOut != "" {
+		progress.Warn(ctx, KindLeftOut, "%s", d.LeftOut)
+	}
+	if d.Change != nil {
+		progress.Note(ctx, client.KindDisk, "%s returns to pack %s, which the disk in %s was made on", instance, d.Pack, d.What)
+	}
+}

@@ -1,0 +1,258 @@
+// Package clienttest gives tests a node with the real API and state, and clients that are connected to it.
+//
+// The node runs no VMs and places nothing: a test publishes the claims itself. Tests that use it can run in parallel.
+package clienttest
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/p2p"
+)
+
+// SomePack is a CID that no node has.
+const SomePack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
+
+var (
+	Network           = stmt.Settings{}.NetworkID("test", stmt.Key{})
+	OwnerKey, NodeKey = Key(1), Key(9)
+)
+
+func Key(n byte) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
+
+// Node is a formd with the real API and state, but no VMs. It answers on a socket, without a
+// session, and over libp2p, with the owner's.
+type Node struct {
+	api.Placement
+	api.Host
+	api.Guests
+	T           *testing.T
+	State       *crdt.Replica
+	Dir         string
+	Addrs       []string
+	StatusWord  atomic.Value // of every instance, as if probes had changed it
+	Code        atomic.Value // codes.Code of that status; may be unset
+	Wanted      atomic.Int32 // holders of every pack
+	Old         atomic.Bool  // it lists no features
+	Featureless atomic.Bool  // it describes itself as the first version does
+	Dead        sync.Map     // of stmt.Key
+	PeerList    atomic.Value // []api.Peer
+
+	DiskList atomic.Value // []api.Disk, of every instance
+	Past     atomic.Value // []history.PastEvent
+	P2P      *p2p.Node
+
+	mu      sync.Mutex
+	paths   []string             // of the requests so far
+	streams []context.CancelFunc // of status events
+}
+
+func NewNode(t *testing.T) *Node {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "client-") // a socket's path must be short
+	must(t, err)
+	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
+	n := &Node{T: t, Dir: dir}
+	n.StatusWord.Store(api.StatusPending)
+	n.PeerList.Store([]api.Peer{})
+	n.DiskList.Store([]api.Disk{{State: api.DiskInUse, HasData: true}})
+	n.Past.Store([]history.PastEvent{})
+	n.State, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: NodeKey, Network: Network, Engine: crdt.NewModel()})
+	must(t, err)
+	t.Cleanup(func() { must(t, n.State.Close()) })
+
+	peers, err := p2p.New(p2p.Config{Key: NodeKey, Network: Network.String(), Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Admission: openGate{}})
+	must(t, err)
+	streams := streamListener{make(chan net.Conn), t.Context()}
+	peers.Handle(api.Proto, func(ctx context.Context, _ peer.ID, c net.Conn) {
+		select {
+		case streams.conns <- c:
+		case <-ctx.Done():
+		}
+	})
+	ended := make(chan error, 1)
+	go func() { ended <- peers.Run(t.Context()) }()
+	t.Cleanup(func() { must(t, <-ended) })
+	<-peers.Ready()
+	n.Addrs, n.P2P = peers.Addrs(), peers
+
+	socket, err := net.Listen("unix", filepath.Join(dir, "s"))
+	must(t, err)
+	n.serve(socket, api.Caller{Local: true})
+	n.serve(streams, api.Caller{Peer: "client", Owner: stmt.KeyOf(OwnerKey)})
+	return n
+}
+
+func (n *Node) serve(l net.Listener, caller api.Caller) {
+	handler := api.NewHandler(api.Config{State: n.State, Statements: n.State, Memberships: n.State, Placement: n, Packs: n, Host: n, Guests: n, History: n, Placements: n, World: n.World})
+	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, drop := context.WithCancel(api.WithCaller(r.Context(), caller))
+		defer drop()
+		n.mu.Lock()
+		n.paths = append(n.paths, r.URL.Path)
+		if r.URL.Path == "/v1/events/status" {
+			n.streams = append(n.streams, drop)
+		}
+		n.mu.Unlock()
+		if r.URL.Path == "/v1/node" && n.Featureless.Load() {
+			fmt.Fprint(w, `{"node": {"labels": {}}}`)
+			return
+		}
+		if r.URL.Path == "/v1/node" && n.Old.Load() {
+			_ = json.NewEncoder(w).Encode(n.Self(caller)) // the client reports a broken answer
+			return
+		}
+		handler.ServeHTTP(w, r.WithContext(ctx))
+	})}
+	go func() { _ = server.Serve(l) }() // ends with Close
+	n.T.Cleanup(func() { _ = server.Close() })
+}
+
+// Requests counts the requests so far whose path ends in suffix.
+func (n *Node) Requests(suffix string) (count int) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, p := range n.paths {
+		if strings.HasSuffix(p, suffix) {
+			count++
+		}
+	}
+	return count
+}
+
+func (n *Node) DropStreams() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, drop := range n.streams {
+		drop()
+	}
+}
+
+func (n *Node) Status(*crdt.View, crdt.Spec) (word, reason string, code codes.Code) {
+	code, _ = n.Code.Load().(codes.Code)
+	return n.StatusWord.Load().(string), "", code
+}
+func (n *Node) Claims(v *crdt.View, id string) []crdt.Claim { return v.Claims(id) }
+func (n *Node) Peers() []api.Peer                           { return n.PeerList.Load().([]api.Peer) }
+func (n *Node) WantedHolders(*crdt.View, string) int        { return int(n.Wanted.Load()) }
+func (n *Node) List(context.Context) ([]api.Pack, error)    { return nil, nil }
+func (n *Node) Disks(string) []api.Disk                     { return n.DiskList.Load().([]api.Disk) }
+
+func (n *Node) Select(_ uint64, match func(*history.PastEvent) bool) (found []history.PastEvent, next uint64, more <-chan struct{}) {
+	for _, e := range n.Past.Load().([]history.PastEvent) {
+		if match(&e) {
+			found = append(found, e)
+		}
+	}
+	return found, 0, nil
+}
+
+func (n *Node) Live(k stmt.Key) string {
+	if _, dead := n.Dead.Load(k); dead {
+		return "dead"
+	}
+	return "alive"
+}
+
+func (n *Node) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func(api.FetchProgress)) error {
+	return nil // it has every pack already
+}
+
+func (n *Node) Self(api.Caller) api.Self {
+	return api.Self{Node: api.Node{Key: stmt.KeyOf(NodeKey), Addrs: n.Addrs}, Network: api.Network{Name: "test", ID: Network.String(), Open: true}}
+}
+
+// Dial returns a client of the owner, on the node's socket. The options change its settings.
+func (n *Node) Dial(options ...func(*client.Config)) *client.Client {
+	n.T.Helper()
+	cfg := client.Config{
+		Route: swarm.Route{Socket: filepath.Join(n.Dir, "s")},
+		Key:   func() (ed25519.PrivateKey, error) { return OwnerKey, nil },
+		Store: &client.Store{Dir: filepath.Join(n.Dir, "store")},
+	}
+	for _, option := range options {
+		option(&cfg)
+	}
+	c, err := client.Dial(n.T.Context(), cfg)
+	must(n.T, err)
+	n.T.Cleanup(func() { must(n.T, c.Close()) })
+	return c
+}
+
+func (n *Node) AddInstance(name string) api.Instance {
+	n.T.Helper()
+	au, err := crdt.NewAuthor(OwnerKey, Network, n.State.OwnerStatements(stmt.KeyOf(OwnerKey)))
+	must(n.T, err)
+	id, raws, err := au.Create(crdt.Spec{Name: name, Pack: SomePack, Replicas: 1})
+	must(n.T, err)
+	_, err = n.State.Submit(n.T.Context(), raws...)
+	must(n.T, err)
+	return api.Instance{ID: id, Name: name, Owner: au.Owner()}
+}
+
+// RunReplica makes the node claim an instance's first replica as ready.
+func (n *Node) RunReplica(id string) {
+	n.T.Helper()
+	spec, _ := n.State.View().Instance(id)
+	must(n.T, n.State.SetClaims(n.T.Context(), []crdt.Claim{{Instance: id, Owner: spec.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: spec.Pack}}))
+}
+
+type openGate struct{}
+
+func (openGate) Hello(peer.ID) ([]byte, error)                        { return stmt.EncodeHello(stmt.Hello{}) }
+func (openGate) Admit(context.Context, peer.ID, []byte) (bool, error) { return false, nil }
+func (openGate) Gone(peer.ID)                                         {}
+
+// streamListener accepts the connections in conns until ctx ends.
+type streamListener struct {
+	conns chan net.Conn
+	ctx   context.Context
+}
+
+func (l streamListener) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.conns:
+		return c, nil
+	case <-l.ctx.Done():
+		return nil, net.ErrClosed
+	}
+}
+
+func (streamListener) Close() error   { return nil }
+func (streamListener) Addr() net.Addr { return &net.UnixAddr{} }
+
+func (n *Node) Instance(c *client.Client, id string) api.Instance {
+	n.T.Helper()
+	i, err := c.API().Instance(n.T.Context(), id)
+	must(n.T, err)
+	return i
+}
+
+// DialAs returns a client on the node's socket that acts for the owner with another key.
+func (n *Node) DialAs(key ed25519.PrivateKey) *client.Client {
+	return n.Dial(func(cfg *client.Config) {
+		cfg.ActsFor, cfg.Key = stmt.KeyOf(OwnerKey), func() (ed25519.PrivateKey, error) { return key, nil }
+	})
+}
+
+func (n *Node) Instances() []crdt.Spec { return n.State.View().InstancesOf(stmt.KeyOf(OwnerKey)) }

@@ -1,0 +1,131 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/ipfs/go-cid"
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// FetchPack downloads a pack or base into s. It asks the entry node, the nodes that advertise the
+// pack, and any other peers that it learns of through them.
+func (c *Client) FetchPack(ctx context.Context, s *store.Store, id cid.Cid) error {
+	task := progress.Start(ctx, KindFetch, "fetching "+phrase.ShortCID(id.String()))
+	defer task.Done()
+	node, entry, err := c.EntryPeer(ctx)
+	if err != nil {
+		return err
+	}
+	s.SetFetcher(node)
+	from := []peer.ID{entry}
+	holders, err := c.API().Holders(ctx, id.String())
+	if err != nil {
+		return fmt.Errorf("find the nodes that have %s: %w", id, err)
+	}
+	for _, k := range holders.Nodes {
+		p := peer.ID(k.PeerID())
+		if p == entry {
+			continue
+		}
+		if len(from) == maxSources {
+			break
+		}
+		if err := c.Reach(ctx, k); err != nil {
+			var u *swarm.UnreachableError
+			if !errors.As(err, &u) {
+				return err
+			}
+			continue // this node is down; try the others
+		}
+		from = append(from, p)
+	}
+	err = s.Fetch(ctx, id, store.FetchOptions{From: from, Progress: func(p store.Progress) { task.Progress(p.Done, p.Total) }})
+	if errors.Is(err, store.ErrNoPeer) && len(holders.Nodes) > 0 {
+		c.cfg.Logger.Debug("no node gives the pack", "err", err)
+		return usererr.Errorf(ExitCode(err), "fetch %s: %w", id, store.ErrNoPeer).Hint("if the pack's instance names its hosts, only they and its owner can fetch it").
+			Hint("to see the answer of each node, add --debug")
+	}
+	return err
+}
+
+// maxSources is the number of nodes that a fetch asks at once.
+const maxSources = 4
+
+// rootTimeout limits the time to fetch one root block from the swarm.
+const rootTimeout = 10 * time.Second
+
+// ReadRoot reads the root block id, which belongs to the pack of or to its base. It tries the local
+// store first, then the nodes that have the pack.
+func (c *Client) ReadRoot(ctx context.Context, s *store.Store, id, of cid.Cid) (*store.Root, *store.Base, error) {
+	if pack, err := s.Pack(ctx, id); err == nil {
+		return pack, nil, nil
+	} else if base, err := s.Base(ctx, id); err == nil {
+		return nil, base, nil
+	} else if !errors.Is(err, store.ErrNotFound) {
+		return nil, nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, rootTimeout)
+	defer cancel()
+	node, entry, err := c.EntryPeer(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	holders, err := c.API().Holders(ctx, of.String())
+	if err != nil {
+		return nil, nil, err
+	}
+	from := []peer.ID{entry}
+	var mu sync.Mutex
+	var g sync.WaitGroup
+	dial, hangUp := context.WithTimeout(ctx, rootTimeout/2) // dead nodes must not use up the timeout
+	defer hangUp()
+	for _, k := range holders.Nodes[:min(len(holders.Nodes), maxSources)] {
+		g.Go(func() {
+			if c.Reach(dial, k) == nil { // on failure, another node may have the block
+				mu.Lock()
+				defer mu.Unlock()
+				from = append(from, peer.ID(k.PeerID()))
+			}
+		})
+	}
+	g.Wait()
+	session, err := node.Session(ctx, from)
+	if err != nil {
+		return nil, nil, err
+	}
+	block, err := session.GetBlock(ctx, id)
+	if err != nil {
+		return nil, nil, err
+	}
+	return store.ReadRoot(id, block.RawData())
+}
+
+// ReadPackRoot is ReadRoot for a pack's CID in text form. It returns nil for a base.
+func (c *Client) ReadPackRoot(ctx context.Context, s *store.Store, pack string) (*store.Root, error) {
+	id, err := cid.Decode(pack)
+	if err != nil {
+		return nil, err
+	}
+	root, _, err := c.ReadRoot(ctx, s, id, id)
+	return root, err
+}
+
+// FindRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
+func (c *Client) FindRoot(ctx context.Context, s *store.Store, pack string) *store.Root {
+	root, err := c.ReadPackRoot(ctx, s, pack)
+	if err != nil {
+		c.cfg.Logger.Debug("cannot read a pack's root", "pack", pack, "err", err)
+		return nil
+	}
+	return root
+}

@@ -1,0 +1,45 @@
+package client
+
+import (
+	"github.com/formthefog/formation/internal/text/progress"
+)
+
+// The kinds of the events that this package emits.
+const (
+	KindConnect  progress.Kind = "connect"
+	KindStore    progress.Kind = "store"    // the pack store is busy
+	KindFetch    progress.Kind = "fetch"    // a pack comes from the swarm
+	KindSend     progress.Kind = "send"     // a pack goes to a node
+	KindHold     progress.Kind = "hold"     // how many nodes have stored a pack
+	KindWait     progress.Kind = "wait"     // an instance's state during a wait
+	KindShortage progress.Kind = "shortage" // fewer replicas run than the owner asked for
+	KindQuota    progress.Kind = "quota"    // the owner's quota holds a change back
+	KindSilent   progress.Kind = "silent"   // a node does not answer
+	KindOldNode  progress.Kind = "old-node" // a node's formd is too old for something
+	KindDisk     progress.Kind = "disk"     // what happens to a disk or a volume
+	KindShip     progress.Kind = "ship"     // an instance is signed
+	KindSettings progress.Kind = "settings" // an update keeps or loses a setting of earlier ships
+	KindVoters   progress.Kind = "voters"
+	KindMembers  progress.Kind = "members" // what a change to the network's nodes, members or devices entails
+	KindNoEvents progress.Kind = "no-events"
+	KindSecrets  progress.Kind = "secrets" // which nodes can read the secrets
+)
+
+// KindCommit marks the events about a commit's files and its rollout.
+const KindCommit progress.Kind = "commit"
+
+// KindHosts marks the notes and warnings about the nodes that may run an instance.
+const KindHosts progress.Kind = "hosts"
+
+// KindPublish is the kind of events about who can get a published pack, and for how long.
+const KindPublish progress.Kind = "publish"
+
+// The kinds of the events of backups and restores.
+const (
+	KindBackup  progress.Kind = "backup"
+	KindRestore progress.Kind = "restore"
+	KindHeld    progress.Kind = "held" // an app does not start until its secrets are set
+)
+
+// KindCopies marks the notes and warnings about an instance's copies.
+const KindCopies progress.Kind = "copies"

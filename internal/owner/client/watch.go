@@ -1,0 +1,156 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/wakeup"
+)
+
+// Waiting is one call of Wait or Watch. Its methods arm timers, so that a condition that depends on
+// time is checked again when that time comes.
+type Waiting struct {
+	Begun time.Time
+	c     *Client
+	judge failureJudge
+	alarm time.Time // the earliest time that the latest check asked for; may be zero
+}
+
+// Passed reports whether d has passed since a time.
+func (w *Waiting) Passed(since time.Time, d time.Duration) bool {
+	if time.Since(since) >= d {
+		return true
+	}
+	w.CheckAgainAt(since.Add(d))
+	return false
+}
+
+func (w *Waiting) CheckAgainAt(at time.Time) {
+	if w.alarm.IsZero() || at.Before(w.alarm) {
+		w.alarm = at
+	}
+}
+
+// HasFailed reports whether the instance's release has failed for good. A failure of the previous
+// release, and an app that is restarted until its database answers, get some time first.
+func (w *Waiting) HasFailed(i api.Instance) bool {
+	now := time.Now()
+	failed := w.judge.hasFailed(i, i.Pack, now)
+	for _, end := range []time.Time{w.Begun.Add(oldReleaseGrace), w.judge.failing.Add(RestartGrace)} {
+		if i.Status == api.StatusFailure && end.After(now) {
+			w.CheckAgainAt(end)
+		}
+	}
+	return failed && !w.MayBeMended(i)
+}
+
+// Watch is Wait for a check that reads the state itself. It calls check when the instance or the
+// holders of its pack change. With the id "", it calls check when any instance changes.
+func (c *Client) Watch(ctx context.Context, id string, check func(*Waiting) (done bool, err error)) error {
+	return c.watch(ctx, watched{instance: id}, check)
+}
+
+// WatchSwarm is Watch for all instances and all nodes.
+func (c *Client) WatchSwarm(ctx context.Context, check func(*Waiting) (done bool, err error)) error {
+	return c.watch(ctx, watched{nodes: true}, check)
+}
+
+// watched selects the changes that end the pause of a wait.
+type watched struct {
+	instance string // "" means all
+	nodes    bool
+}
+
+func (c *Client) watch(ctx context.Context, what watched, check func(*Waiting) (done bool, err error)) error {
+	now := time.Now()
+	w := &Waiting{Begun: now, c: c, judge: failureJudge{begun: now}}
+	ctx, cancel := context.WithCancel(ctx)
+	var following sync.WaitGroup
+	defer following.Wait()
+	defer cancel()
+	changed := make(chan struct{}, 1)
+	recheck := time.NewTicker(eventsSilence)
+	defer recheck.Stop()
+	for first := true; ; first = false {
+		w.alarm = time.Time{}
+		if done, err := check(w); done || err != nil {
+			return err
+		}
+		if first {
+			following.Go(func() { c.followChanges(ctx, what, changed, recheck) })
+		}
+		var alarm <-chan time.Time
+		if !w.alarm.IsZero() {
+			alarm = time.After(time.Until(w.alarm))
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-changed:
+		case <-alarm:
+		case <-recheck.C:
+		}
+	}
+}
+
+const (
+	// maxStreams leaves room for requests: a node serves only 32 connections of one client.
+	maxStreams = 12
+	// ReopenPause is the time between two attempts to open a stream of events.
+	ReopenPause = 500 * time.Millisecond
+	// A wait reads the state again after such a silence. A stream may be dead without a sign, and
+	// the events of an older node omit the death of nodes and the holders of packs.
+	statusSilence = 30 * time.Second
+	eventsSilence = 2 * time.Second
+)
+
+// followChanges signals changed whenever the instance may have changed, until ctx ends. Each end of
+// a stream counts as a change. So nothing is missed while no stream is open, a node that gives this
+// caller no stream is polled, and the caller's own request reports a node that is gone.
+func (c *Client) followChanges(ctx context.Context, what watched, changed chan<- struct{}, recheck *time.Ticker) {
+	c.keyMu.Lock()
+	session := c.key != nil // a wait must not ask for a password
+	c.keyMu.Unlock()
+	follow := func() error {
+		defer c.streams.Add(-1)
+		if c.streams.Add(1) > maxStreams {
+			return errors.New("too many waits have a stream")
+		}
+		self, err := c.API().Node(ctx)
+		if self.Node.Supports(plan.FeatureStatusEvents) {
+			defer recheck.Reset(eventsSilence)
+			event := func(api.Event) error {
+				if !what.nodes || self.Node.Supports(plan.FeatureOverview) {
+					recheck.Reset(statusSilence)
+				}
+				wakeup.Send(changed)
+				return nil
+			}
+			if what.nodes {
+				return c.API().SwarmEvents(ctx, event)
+			}
+			return c.API().StatusEvents(ctx, what.instance, event)
+		}
+		if err != nil || !session {
+			return err
+		}
+		owner, err := c.OwnerAPI(ctx) // an older node has events only for an owner's session
+		if session = err == nil; !session {
+			return err
+		}
+		wakeup.Send(changed)
+		return owner.Events(ctx, what.instance, func(api.Event) error { wakeup.Send(changed); return nil })
+	}
+	for {
+		err := follow()
+		if !wakeup.Sleep(ctx, ReopenPause) {
+			return
+		}
+		c.cfg.Logger.Debug("no stream of events", "err", err)
+		wakeup.Send(changed)
+	}
+}

@@ -1,0 +1,80 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// RecordPackSent tells later waits that a node has just received a pack, so that they excuse an earlier failed fetch.
+func (c *Client) RecordPackSent(id cid.Cid) { c.packSentAt.Store(id.String(), time.Now()) }
+
+// fetchGrace is how long a node may take to notice that its pack has become available.
+const fetchGrace = 20 * time.Second
+
+// mayBeOldFetchFailure reports whether an instance has failed because of a fetch that may have ended
+// before this client sent the pack.
+func (w *Waiting) mayBeOldFetchFailure(i api.Instance) bool {
+	if i.Status != api.StatusFailure || !i.HasCode(codes.FetchFailed) {
+		return false
+	}
+	at, sent := w.c.packSentAt.Load(i.Pack)
+	return sent && !w.Passed(at.(time.Time), fetchGrace)
+}
+
+// MayBeMended reports whether an instance's failure may have a cause that this client has just removed.
+func (w *Waiting) MayBeMended(i api.Instance) bool {
+	return w.mayBeOldRefusal(i) || w.mayBeOldFetchFailure(i)
+}
+
+// PropagationGrace is how long a peer may still report the previous release after a new one is
+// signed.
+const PropagationGrace = 15 * time.Second
+
+// oldReleaseGrace is how long a node may take to start a new release. A failure after that counts,
+// whichever release it belongs to.
+const oldReleaseGrace = time.Minute
+
+// RestartGrace is how long an app may keep failing and restarting before form stops waiting: many
+// apps exit until their database answers. A guest is not ready for a minute after a failed start,
+// and the rest is time for its report to arrive.
+const RestartGrace = 80 * time.Second
+
+// failureJudge distinguishes a lasting failure from one that may be temporary.
+type failureJudge struct {
+	begun   time.Time // when the release was shipped
+	failing time.Time // start of the current failure; zero if the instance is not failing
+}
+
+// hasFailed reports whether the release has failed permanently.
+func (j *failureJudge) hasFailed(i api.Instance, pack string, now time.Time) bool {
+	if i.Status != api.StatusFailure || i.Code != codes.Undone && appinfo.IsOnTrial(i) {
+		j.failing = time.Time{}
+		return false
+	}
+	if i.Code == codes.Undone {
+		return true
+	}
+	if j.failing.IsZero() {
+		j.failing = now
+	}
+	restarts := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Phase == string(crdt.ClaimUnhealthy) && r.Live != "dead"
+	})
+	mayPass := mayBeOldFailure(i, pack) && now.Sub(j.begun) < oldReleaseGrace || restarts && now.Sub(j.failing) < RestartGrace
+	return !mayPass
+}
+
+// mayBeOldFailure reports whether the failure may belong to the previous release. The first version
+// of formd reports such failures, and omits a replica's generation.
+func mayBeOldFailure(i api.Instance, pack string) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Generation == 0 && r.Pack != "" && r.Pack != pack && !r.Ready && r.Live != "dead"
+	})
+}

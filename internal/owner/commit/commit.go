@@ -1,0 +1,305 @@
+// Package commit turns the files that were changed in a guest into a new release.
+//
+// [Preview] ships nothing. [Run] fails if another release has replaced the one that it builds on.
+package commit
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/tasks"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// Run makes a pack from the changes in a replica, and updates the replicas one at a time. If the
+// pack does not run, the instance returns to its earlier pack. Once the pack is made, Commit returns
+// its CID also with an error.
+func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err error) {
+	i, h := r.Instance, r.Replica
+	if err := r.Check(); err != nil {
+		return cid.Undef, err
+	}
+	if err := errors.Join(c.RequireOwner(i), refuseSharedCommit(i), client.RequireOneReplica(i, h, "commit")); err != nil {
+		return cid.Undef, err
+	}
+	if err := checkCommit(ctx, c, r); err != nil {
+		return cid.Undef, err
+	}
+	if err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRollback, GivesUp: true}); err != nil {
+		return cid.Undef, err
+	}
+	i.Pack = appinfo.ServingPack(i)
+	r.Instance = i
+	parent, err := replicaPack(ctx, c, i, h)
+	if err == nil {
+		err = c.RequireGrantedPack(ctx, i.ID, parent)
+	}
+	if err != nil {
+		return cid.Undef, err
+	}
+	err = c.WithStore(ctx, func(s *store.Store) (err error) {
+		if id, err = commitChanges(ctx, c, s, r, parent); ctx.Err() != nil {
+			return cmp.Or(err, ctx.Err())
+		}
+		return errors.Join(checkNotReplaced(ctx, c, i, h, parent, err == nil), err)
+	})
+	if err != nil {
+		return cid.Undef, err
+	}
+	return id, rollOut(ctx, c, i, parent, id, r.ReadyWithin)
+}
+
+// Preview lists the files that Commit would include. It does not pause the app.
+func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, err error) {
+	if err := errors.Join(c.RequireOwner(r.Instance), refuseSharedCommit(r.Instance), client.RequireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
+		return found, err
+	}
+	filter, err := newCommitFilter(c, r)
+	if err != nil {
+		return found, err
+	}
+	var root *store.Root
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		parent, err := replicaPack(ctx, c, r.Instance, r.Replica)
+		if err == nil {
+			root, err = c.ReadPackRoot(ctx, s, parent)
+		}
+		return err
+	})
+	if err != nil || root == nil {
+		return found, cmp.Or(err, fmt.Errorf("the pack of %s is a base", r.Instance.Name))
+	}
+	list, look := []ChangedFile{}, filter.changes(root)
+	look.OnFile = func(name string, size int64, deleted bool) {
+		list = append(list, ChangedFile{Path: name, Bytes: size, Deleted: deleted})
+	}
+	var files build.ChangedFiles
+	err = readChanges(ctx, c, r.Instance, r.Replica, false, func(changes io.Reader) (err error) {
+		files, err = look.Summarize(changes)
+		return err
+	})
+	if settings := root.Run.Settings; err == nil {
+		if _, err = filter.finish(&settings); err == nil {
+			err = filter.checkNodes(ctx, c, r.Instance)
+		}
+	}
+	found = filter.summarize(files)
+	found.List = append(list, filter.kept...)
+	return found, explainPrivateError(err, r.Replica)
+}
+
+// rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
+func rollOut(ctx context.Context, c *client.Client, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
+	r := ship.Request{Pack: id, Instance: i.ID, NewDisk: true, Swap: &ship.Swap{From: parent}, ReadyWithin: cmp.Or(readyWithin, appinfo.ReadyLimit(i))}
+	done, err := ship.Run(ctx, c, r)
+	if err == nil {
+		err = await.Ready(ctx, c, i.ID, await.Release{Pack: done.Plan.Pack.String(), All: true, Within: r.ReadyWithin})
+	}
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, await.ErrOvertaken):
+		return usererr.Errorf(api.ExitFailed, "another commit or release changed %s in the meantime; this commit is kept, but does not run", i.Name).
+			Hint("to see both: form manage history %s", i.Name).
+			Hint("to run this commit instead, without the other's changes: form manage update %s %s", i.Name, id)
+	case !errors.As(err, new(await.ReleaseFailure)): // a lost connection does not mean that the pack is bad
+		if done.ID != "" {
+			progress.Note(ctx, client.KindCommit, "the rollout continues without form: form status %s", i.Name)
+		} else {
+			progress.Note(ctx, client.KindCommit, "the commit is kept; to run it: form manage update %s %s", i.Name, id)
+		}
+		return err
+	}
+	edited := plan.Incarnation(&done.Plan.Before, parent)
+	if left := checkEditsAtHand(ctx, c, i, edited); left != nil {
+		return errors.Join(left, err)
+	}
+	progress.Warn(ctx, client.KindCommit, "the new pack does not run, so %s returns to its previous pack: %v", i.Name, err)
+	// The edited replica gets its edited disk back and may never become ready, so do not wait.
+	r.Pack, r.Swap = cid.MustParse(parent), &ship.Swap{From: id.String(), Disk: edited}
+	_, back := ship.Run(ctx, c, r)
+	if back == nil {
+		back = await.WarnShortage(ctx, c, i.ID)
+	}
+	return errors.Join(usererr.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
+		Hint("the edited replica keeps your edits; fix them and commit again").
+		Hint("or drop the edits (volumes stay, and the disks are kept for a week): form manage update %s %s --new-disk", i.Name, parent).
+		Hint("the pack is kept: form pack inspect %s", id), back)
+}
+
+// replicaPack returns the pack that a replica's changes apply to. During a release, it differs from
+// the instance's pack.
+func replicaPack(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) (pack string, err error) {
+	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
+		pack = cmp.Or(r.Pack, i.Pack) // older nodes report no disks
+		disks, err := c.DisksOn(ctx, r.Node, i.ID)
+		if err != nil && !errors.Is(err, client.ErrOutdated) {
+			return err
+		}
+		for _, d := range disks {
+			if d.State == api.DiskInUse && d.Slot == r.Slot {
+				pack = cmp.Or(d.Pack, pack)
+			}
+		}
+		return nil
+	})
+	return pack, err
+}
+
+// checkNotReplaced fails if a release replaced the replica while its changes were being read. If
+// the read failed, a change of the instance's pack counts as its cause.
+func checkNotReplaced(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, parent string, read bool) error {
+	now, err := c.API().Instance(ctx, i.ID)
+	if err == nil && read {
+		now.Pack, err = replicaPack(ctx, c, i, h)
+	}
+	if err != nil || now.Pack == parent {
+		return err
+	}
+	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.Text).
+		Hint("when that has finished, restore the disk and commit again: form manage disk restore %s", i.Name)
+}
+
+func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts Request, onto string) (id cid.Cid, err error) {
+	i, h := opts.Instance, opts.Replica
+	filter, err := newCommitFilter(c, opts)
+	if err != nil {
+		return cid.Undef, err
+	}
+	parent, err := cid.Decode(onto)
+	if err != nil {
+		return cid.Undef, fmt.Errorf("pack of %s: %w", i.Name, err)
+	}
+	root, err := packs.Ensure(ctx, c, s, parent)
+	if err != nil {
+		return cid.Undef, err
+	}
+	const baseLayers = 2 // the modules and the root file system
+	if len(root.Layers) >= guest.MaxLowers-baseLayers {
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
+			Hint("add the changes to its Formfile and ship that instead")
+	}
+	site := packer.Site{Platform: cmp.Or(root.Arch, packer.DefaultArch), Instance: i.Name, Confidential: root.Run.Confidential != ""}
+	p, done, err := tasks.NewPacker(c, s).At(ctx, site)
+	if err != nil {
+		return cid.Undef, err
+	}
+	defer done()
+	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.Message, Store: s, Key: filter.key, CacheDir: p.CacheDir, Changes: filter.changes(root)}
+	if o.Squash, err = p.LayerWriter(); err != nil {
+		return cid.Undef, err
+	}
+	o.Finish = func(next *store.RunConfig) (bool, error) {
+		changed, err := filter.finish(&next.Settings)
+		if err != nil {
+			return false, err
+		}
+		return changed, filter.checkNodes(ctx, c, i)
+	}
+	task := progress.Start(ctx, client.KindCommit, "reading the changes in "+i.Name)
+	defer task.Done()
+	var files build.ChangedFiles
+	err = readChanges(ctx, c, i, h, !opts.NoPause, func(changes io.Reader) (err error) {
+		id, files, err = build.Commit(ctx, o, changes)
+		return err
+	})
+	task.Done()
+	switch {
+	case errors.Is(err, build.ErrNoChanges):
+		for _, w := range filter.summarize(files).Warnings {
+			progress.Warn(ctx, client.KindCommit, "%s", w)
+		}
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
+			Hint("changes from before the last commit or release are on an earlier disk: form manage disk ls %s", i.Name)
+	case err != nil:
+		return cid.Undef, explainPrivateError(err, h)
+	}
+	if err := storePrivateFiles(ctx, c, i, filter.secrets, root.Run.PrivateFiles); err != nil {
+		return cid.Undef, err
+	}
+	filter.summarize(files).Report(ctx)
+	return id, nil
+}
+
+// readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
+// paused.
+func readChanges(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, pause bool, use func(io.Reader) error) error {
+	req := guest.ExecRequest{Argv: guest.ReadChangesCommand(pause)}
+	if pause && appinfo.CountReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
+		req.Env = []string{guest.WithdrawEnv}
+	}
+	err := guests.Read(ctx, c, i, h, req, use)
+	if errors.Is(err, guests.ErrPauseExpired) {
+		return usererr.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
+			Hint("to list the changes: form commit %s --dry-run", h.Text).
+			Hint("or stop its databases by hand, then commit without a pause: form commit %s --no-pause", h.Text)
+	}
+	return err
+}
+
+// checkCommit refuses to put the files of a confidential guest into a pack, unless the caller insists.
+func checkCommit(ctx context.Context, c *client.Client, r Request) error {
+	spec, err := c.VerifiedSpec(ctx, r.Instance.ID)
+	if err != nil || !spec.IsConfidential() {
+		return err
+	}
+	if err := c.RefuseLocked(ctx, spec.ID); err != nil || r.Reveal {
+		return err
+	}
+	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, and a commit would put its changed files into a pack, which its hosts can read; nothing was committed", spec.Name).
+		Hint("to list those files: form commit %s --dry-run", spec.Name).Hint("if they may be read, add --reveal")
+}
+
+// checkEditsAtHand fails if a replica with copies cannot return to the disk that it had before a commit,
+// because it has left its node since.
+func checkEditsAtHand(ctx context.Context, c *client.Client, before api.Instance, disk string) error {
+	i, err := c.API().Instance(ctx, before.ID)
+	if err != nil || !i.HasCopies() {
+		return err
+	}
+	for _, was := range before.Replicas {
+		now, silent := c.VolumeReplica(ctx, i, was.Slot)
+		if now.Node == was.Node && silent == nil {
+			continue
+		}
+		disks, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
+		if err != nil {
+			return err
+		}
+		if node := c.NodeName(ctx, was.Node); !client.HasDisk(disks.Disks, now, disk) {
+			e := usererr.Errorf(api.ExitFailed, "the committed pack does not run, and %s stays with it: the earlier disk of replica %d, with any edits, is on %s, which no longer runs the replica", i.Name, was.Slot, node)
+			return hosting.HintMoveBack(ctx, c, e, i, was.Slot, was.Node, "").Hint("then return to that disk: form manage disk restore %s %s", i.Name, disk)
+		}
+	}
+	return nil
+}
+
+// refuseSharedCommit fails for a VM with services, whose changes belong to several images.
+func refuseSharedCommit(i api.Instance) error {
+	if len(appinfo.ServicesOf(i)) == 0 {
+		return nil
+	}
+	return usererr.Errorf(api.ExitUsage, "%s shares its VM with other services, so its changes cannot become a pack", i.Name).
+		Hint("add the changes to its Dockerfile, and run form up")
+}

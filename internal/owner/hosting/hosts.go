@@ -1,0 +1,276 @@
+// Package hosting works out which nodes may run an instance, and which vote for it.
+//
+// It signs nothing. A node's list of hosts is unsigned; for a confidential instance, see [Verify].
+package hosting
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// Choice is Hosts with the names looked up. Its zero value changes nothing.
+type Choice struct {
+	Keys  []stmt.Key
+	IsAny bool
+}
+
+func (h Choice) IsMade() bool { return h.IsAny || len(h.Keys) > 0 }
+
+// Apply writes the choice into a spec, with the label that keeps the instance off older nodes.
+func (h Choice) Apply(s *crdt.Spec) {
+	if !h.IsMade() {
+		return
+	}
+	edit := client.Edits{Drop: []string{plan.HostsLabel}}
+	if !h.IsAny {
+		edit.Set = map[string]string{plan.HostsLabel: plan.HostsNamed}
+	}
+	s.Operators, s.AnyHost, s.Labels = h.Keys, h.IsAny, edit.ApplyTo(s.Labels)
+}
+
+// List is the nodes of the swarm, with the vouches that count for one spec.
+type List struct {
+	Spec  crdt.Spec // with verified Vouches
+	Nodes []api.Node
+}
+
+// Load trusts the connected node about which nodes exist, but not about who has vouched for them.
+func Load(ctx context.Context, c *client.Client, s crdt.Spec) (l List, err error) {
+	if l.Nodes, err = c.API().Nodes(ctx); err != nil {
+		return l, err
+	}
+	if slices.ContainsFunc(l.Nodes, func(n api.Node) bool { return plan.IsInvitedLabel(n.Labels[plan.AcceptLabel]) }) {
+		members, err := c.API().Members(ctx)
+		if err != nil {
+			return l, err
+		}
+		s.OwnerIsPublic = slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == s.Owner && m.Budget > 0 })
+	}
+	s.Vouches = nil
+	for _, k := range s.Operators {
+		if slices.ContainsFunc(l.Nodes, func(n api.Node) bool { return n.Key == k }) {
+			continue // form vouches only with owners' keys
+		}
+		vouches, err := VouchesBy(ctx, c, k)
+		if err != nil {
+			return l, err
+		}
+		s.Vouches = append(s.Vouches, vouches)
+	}
+	l.Spec = s
+	return l, nil
+}
+
+// Allows reports whether the spec lets a node be a host.
+func (l List) Allows(n api.Node) bool {
+	return len(l.Spec.Operators) == 0 || l.Spec.Names(n.Key, n.Operator)
+}
+
+func (l List) Allowed() []api.Node {
+	return slices.DeleteFunc(slices.Clone(l.Nodes), func(n api.Node) bool { return !l.Allows(n) })
+}
+
+func (l List) Find(k stmt.Key) (api.Node, bool) {
+	if at := slices.IndexFunc(l.Nodes, func(n api.Node) bool { return n.Key == k }); at >= 0 {
+		return l.Nodes[at], true
+	}
+	return api.Node{Key: k}, false
+}
+
+// Pin replaces the names of nodes by their peer IDs, which no other node can take.
+func Pin(ctx context.Context, c *client.Client, h client.Hosts) (client.Hosts, error) {
+	out := slices.Clone(h)
+	for at, word := range h {
+		if _, err := stmt.ParseKey(word); err != nil && word != client.AnyHost && word != client.OwnHosts {
+			n, err := c.FindNode(ctx, word)
+			if err != nil {
+				return nil, err
+			}
+			out[at] = n.Key.String()
+		}
+	}
+	return out, nil
+}
+
+// Resolve looks names up, first among the keys in has: a stranger's node may have the name of a
+// present host. g is the instance's grant, or nil.
+func Resolve(ctx context.Context, c *client.Client, h client.Hosts, has []stmt.Key, g *crdt.Grant) (out Choice, err error) {
+	if len(h) == 0 || h[0] == client.AnyHost {
+		return Choice{IsAny: len(h) > 0}, nil
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return out, err
+	}
+	present := slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return !slices.Contains(has, n.Key) })
+	for _, word := range h {
+		key, err := stmt.ParseKey(word)
+		if word == client.OwnHosts {
+			key, err = c.Owner()
+		} else if err != nil {
+			var n api.Node
+			if n, err = client.MatchNode(present, word); err != nil {
+				n, err = client.MatchNode(nodes, word)
+			}
+			if key = n.Key; err == nil && IsProtected(g) {
+				err = requireUnforgeable(c, word, n)
+			}
+		}
+		if err != nil {
+			return out, err
+		}
+		if !slices.Contains(out.Keys, key) {
+			out.Keys = append(out.Keys, key)
+		}
+	}
+	slices.SortFunc(out.Keys, stmt.Key.Compare)
+	return out, nil
+}
+
+// Check fails unless at least one named host could run a spec. It names the others in warnings.
+func Check(ctx context.Context, c *client.Client, l List) error {
+	s := l.Spec
+	if len(s.Operators) == 0 {
+		return nil
+	}
+	var able, problems []string
+	e := usererr.Errorf(api.ExitFailed, "none of the hosts of %s can run it; nothing was changed", s.Name)
+	for _, vouches := range s.Vouches {
+		if slices.ContainsFunc(vouches.List, func(v crdt.Vouch) bool { _, exists := l.Find(v.Node); return exists && !v.Withdrawn }) {
+			continue
+		}
+		if vouches.By == s.Owner {
+			problems = append(problems, "you vouch for no node")
+			e.Hint("to vouch for one: form node vouch NODE")
+		} else {
+			problems = append(problems, vouches.By.String()+" is no node of this network, and vouches for none")
+		}
+	}
+	for _, n := range l.Allowed() {
+		name := c.NodeName(ctx, n.Key)
+		if why := WhyIneligible(s, n); why != "" {
+			problems = append(problems, name+": "+why)
+		} else if name != n.Key.Short() {
+			able = append(able, name+" ("+n.Key.Short()+")")
+		} else {
+			able = append(able, name)
+		}
+	}
+	if len(able) == 0 {
+		e.Text += "\n  " + strings.Join(problems, "\n  ")
+		return e.Hint("name other hosts with --on; to list the nodes: form node ls")
+	}
+	progress.Note(ctx, client.KindHosts, "hosts of %s: %s", s.Name, strings.Join(able, ", "))
+	for _, text := range problems {
+		progress.Warn(ctx, client.KindHosts, "not all hosts of %s can run it now: %s", s.Name, text)
+	}
+	return nil
+}
+
+// CheckExposure deals with an instance that has secrets or volumes, and whose owner has not chosen hosts.
+// It warns if other operators have nodes. In a public network it refuses a change that adds such data.
+func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what string, adds bool, flagOf string) error {
+	if what == "" || len(s.Operators) > 0 || s.AnyHost {
+		return nil
+	}
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return err
+	}
+	advice := fmt.Sprintf("name the nodes that you trust: %s --on NODE,…; or accept every node: --on %s", flagOf, client.AnyHost)
+	if self.Network.Public && adds {
+		return usererr.Errorf(api.ExitUsage, "%s names no hosts, and in a public network any stranger's node could read its %s; nothing was changed", s.Name, what).
+			Hint("%s", advice).Hint("to list the nodes: form node ls; to set a default: form kit init --yes --on NODE,…")
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	var names []string
+	for _, n := range foreignNodes(c, nodes, s, self.Network.Public || self.Network.Open) {
+		names = append(names, c.NodeName(ctx, n.Key))
+	}
+	if len(names) > MaxShownNodes {
+		names = append(names[:MaxShownNodes], fmt.Sprintf("and %d more", len(names)-MaxShownNodes))
+	}
+	if len(names) > 0 {
+		progress.Warn(ctx, client.KindHosts, "%s names no hosts, so nodes of other operators may run it and read its %s: %s\nhint: %s", s.Name, what, strings.Join(names, ", "), advice)
+	}
+	return nil
+}
+
+const MaxShownNodes = 5
+
+// foreignNodes returns the nodes that would run s, and that its owner does not operate. A node that
+// names no operator counts as the owner's if the owner operates another node of a private network.
+func foreignNodes(c *client.Client, nodes []api.Node, s crdt.Spec, amongStrangers bool) []api.Node {
+	isOwn := func(n api.Node) bool {
+		return n.Self && c.IsLocal() || n.Operator == s.Owner || slices.Contains(n.Operators, s.Owner) || plan.IsOperatorIn(n.Labels, s.Owner) ||
+			slices.ContainsFunc(n.Vouches, func(v api.Vouch) bool { return v.By == s.Owner })
+	}
+	ownsUnnamed := !amongStrangers && slices.ContainsFunc(nodes, isOwn)
+	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
+		return isOwn(n) || ownsUnnamed && len(n.Operators) == 0 && !plan.HasOperators(n.Labels) && n.Operator.IsZero() || !plan.Welcomes(n.Labels, &s)
+	})
+}
+
+// PrivateData names what an instance's hosts could read besides its pack, or is "".
+func PrivateData(hasSecrets, hasVolumes bool) string {
+	switch {
+	case hasSecrets && hasVolumes:
+		return "secrets and volumes"
+	case hasSecrets:
+		return "secrets"
+	case hasVolumes:
+		return "volumes"
+	}
+	return ""
+}
+
+// WhyIneligible needs the Vouches of s; see Load.
+func WhyIneligible(s crdt.Spec, n api.Node) string {
+	if reason, refused := plan.RefusalIn(n.Labels, &s); refused {
+		return "its operator refuses it: " + cmp.Or(reason, "no reason was given")
+	}
+	if s.Labels[plan.HostsLabel] != "" && n.Labels[plan.HostsLabel] == "" && s.Names(n.Key, n.Operator) {
+		return "its formd is too old for named hosts"
+	}
+	if !plan.Welcomes(n.Labels, &s) {
+		return "it does not accept this owner's instances"
+	}
+	s.Labels = client.Edits{Drop: []string{plan.CopiesLabel}}.ApplyTo(s.Labels)
+	s.GPU = "" // the API does not tell a node's
+	_, why := place.Eligible(s, place.Candidate{
+		Key: n.Key, Operator: n.Operator, Labels: n.Labels, Region: n.Region, Draining: n.Draining, Alive: n.Live != "dead",
+		Total: crdt.Resources{CPUs: n.CPUs, Memory: n.Memory, Disk: n.Disk},
+	})
+	return why
+}
+
+// VouchesBy returns the vouches of a key whose signatures are valid. An older node knows none.
+func VouchesBy(ctx context.Context, c *client.Client, key stmt.Key) (crdt.Vouches, error) {
+	network, err := c.Network(ctx)
+	if err != nil {
+		return crdt.Vouches{}, err
+	}
+	raws, err := c.API().VouchStatements(ctx, key)
+	if err != nil && client.Code(err) != codes.NoEndpoint {
+		return crdt.Vouches{}, err
+	}
+	vouches := client.ViewOf(network, stmt.Key{}, raws).VouchesBy(key)
+	vouches.By = key
+	return vouches, nil
+}

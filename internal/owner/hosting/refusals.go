@@ -1,0 +1,59 @@
+package hosting
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// maxContacts limits the operators that RefusalHints names.
+const maxContacts = 4
+
+// RefusalHints returns what the owner can do about an instance that an operator refuses. It is empty for
+// other instances.
+func RefusalHints(ctx context.Context, c *client.Client, i api.Instance) (hints []string, err error) {
+	if !i.HasCode(codes.Refused) {
+		return nil, nil
+	}
+	kept := keptByRefusers(i)
+	l, err := Load(ctx, c, hostsSpec(i))
+	if err != nil {
+		return nil, fmt.Errorf("look up the operators that refuse %s: %w", i.Name, err)
+	}
+	for _, n := range l.Nodes {
+		_, refuses := plan.RefusalIn(n.Labels, &l.Spec)
+		keeps := slices.ContainsFunc(kept, func(r api.Replica) bool { return r.Node == n.Key })
+		// Any node can publish a refusal, so it counts only if no replica names the one that matters.
+		if n.Contact != "" && len(hints) < maxContacts && (keeps || len(kept) == 0 && refuses && l.Allows(n)) {
+			hints = append(hints, fmt.Sprintf("to reach the operator of %s: %s", c.NodeName(ctx, n.Key), n.Contact))
+		}
+	}
+	return append(hints, client.HintsOf(RefusalRemedies(i))...), nil
+}
+
+// keptByRefusers returns the replicas whose data stays on a node that refuses them.
+func keptByRefusers(i api.Instance) []api.Replica {
+	return slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Code != codes.Refused || r.Phase != string(crdt.ClaimStopped) })
+}
+
+func RefusalRemedies(i api.Instance) []client.Remedy {
+	move := client.Remedy{Text: fmt.Sprintf("to run it on other nodes: form manage update %s --on NODE", i.Name)}
+	if len(keptByRefusers(i)) == 0 {
+		return []client.Remedy{move}
+	}
+	if !i.HasCopies() {
+		move.Text += " --replicate sync"
+	}
+	return []client.Remedy{move, {"to save its data", "form backup " + i.Name}}
+}
+
+// hostsSpec returns a spec with the fields that decide which nodes may host an instance.
+func hostsSpec(i api.Instance) crdt.Spec {
+	return crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+}

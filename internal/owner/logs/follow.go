@@ -1,0 +1,181 @@
+package logs
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/wakeup"
+	"github.com/formthefog/formation/p2p"
+)
+
+// Follow calls line with the last tail lines of a slot's current release and with each new line,
+// across releases, restarts and moves. It returns line's error, or nil when ctx ends or the instance
+// is deleted.
+func Follow(ctx context.Context, c *client.Client, id string, slot, tail int, line func(api.LogLine) error) error {
+	return newLogFollower(c, id, slot, line).run(ctx, func(i api.Instance) api.LogOptions { return api.LogOptions{Tail: tail, Pack: i.Pack} })
+}
+
+// logCursor is how far a source has been read.
+type logCursor struct {
+	last   time.Time // of the latest line that has a time
+	recent []string  // the latest lines without a time, by which their repetition is recognised
+	wanted bool      // the node holds the slot
+	active bool      // a goroutine reads the source
+}
+
+const (
+	maxRecentLines = 200
+	logRetryPause  = time.Second
+)
+
+func (c *logCursor) advance(l api.LogLine) {
+	if l.Time.IsZero() {
+		c.recent = append(c.recent[max(0, len(c.recent)-maxRecentLines):], l.Text)
+	} else {
+		c.last, c.recent = l.Time, nil
+	}
+}
+
+// logFollower reads the log of each node that holds a slot, for as long as the node does.
+type logFollower struct {
+	c    *client.Client
+	id   string
+	slot int // negative: all
+
+	mu      sync.Mutex // also held during calls of line
+	line    func(api.LogLine) error
+	cursors map[logSource]*logCursor
+}
+
+func newLogFollower(c *client.Client, id string, slot int, line func(api.LogLine) error) *logFollower {
+	return &logFollower{c: c, id: id, slot: slot, line: line, cursors: map[logSource]*logCursor{}}
+}
+
+func (f *logFollower) cursor(s logSource) *logCursor {
+	if f.cursors[s] == nil {
+		f.cursors[s] = &logCursor{}
+	}
+	return f.cursors[s]
+}
+
+// run follows until parent ends, the instance is deleted or line fails. first selects the lines of
+// a source of which none has been read yet.
+func (f *logFollower) run(parent context.Context, first func(api.Instance) api.LogOptions) error {
+	ctx, stop := context.WithCancelCause(parent)
+	var reading sync.WaitGroup
+	defer reading.Wait()
+	defer stop(nil)
+	for warned := false; ; {
+		_, err := await.Until(ctx, f.c, f.id, func(_ *client.Waiting, i api.Instance) (bool, error) {
+			warned = false
+			for _, s := range f.updateSources(i) {
+				reading.Go(func() { f.followSource(ctx, stop, s, first(i)) })
+			}
+			return false, nil
+		})
+		switch refusal := refusalIn(err); {
+		case parent.Err() != nil:
+			return nil
+		case ctx.Err() != nil:
+			return context.Cause(ctx)
+		case api.ExitCode(err) == api.ExitNotFound:
+			progress.Note(ctx, client.KindSilent, "the instance was deleted")
+			return nil
+		case refusal != nil: // the key was removed
+			return refusal
+		case !warned:
+			progress.Warn(ctx, client.KindSilent, "%v; form keeps trying", err)
+			warned = true
+		}
+		wakeup.Sleep(ctx, logRetryPause)
+	}
+}
+
+// refusalIn returns the peer's refusal if that is why a request got no answer, and otherwise nil.
+func refusalIn(err error) error {
+	if p, ok := errors.AsType[*api.Problem](err); ok {
+		err = p.Cause()
+	}
+	if refusal, ok := errors.AsType[*p2p.RefusedError](err); ok && refusal.ByPeer {
+		return refusal
+	}
+	return nil
+}
+
+// updateSources notes which nodes hold the slots, and returns the sources that need a reader.
+func (f *logFollower) updateSources(i api.Instance) (fresh []logSource) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, c := range f.cursors {
+		c.wanted = false
+	}
+	for _, r := range i.Replicas {
+		if f.slot >= 0 && r.Slot != f.slot || r.Live == "dead" {
+			continue
+		}
+		s := logSource{r.Node, r.Slot}
+		c := f.cursor(s)
+		if !c.active {
+			fresh = append(fresh, s)
+		}
+		c.wanted, c.active = true, true
+	}
+	return fresh
+}
+
+func (f *logFollower) followSource(ctx context.Context, stop context.CancelCauseFunc, s logSource, first api.LogOptions) {
+	for {
+		err := f.readSource(ctx, stop, s, first)
+		if api.ExitCode(err) == api.ExitNotAllowed {
+			stop(err)
+		}
+		f.c.Logger().Debug("log stream ended", "instance", f.id, "slot", s.slot, "err", err) // normal at a move
+		if !wakeup.Sleep(ctx, logRetryPause) {
+			return
+		}
+		f.mu.Lock()
+		c := f.cursor(s)
+		wanted := c.wanted
+		c.active = wanted
+		f.mu.Unlock()
+		if !wanted {
+			return
+		}
+	}
+}
+
+// readSource reads one stream, from where the last one has ended.
+func (f *logFollower) readSource(ctx context.Context, stop context.CancelCauseFunc, s logSource, o api.LogOptions) error {
+	f.mu.Lock()
+	c := f.cursor(s)
+	repeated := slices.Clone(c.recent)
+	if len(repeated) > 0 {
+		o = api.LogOptions{Tail: len(repeated)}
+	} else if !c.last.IsZero() {
+		o = api.LogOptions{Since: c.last.Add(time.Nanosecond)}
+	}
+	f.mu.Unlock()
+	o.Slot, o.Follow = s.slot, true
+	return f.c.ReplicaLog(ctx, s.node, f.id, o, func(l api.LogLine) error {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		if at := slices.Index(repeated, l.Text); at >= 0 && l.Time.IsZero() {
+			repeated = repeated[at+1:]
+			return nil
+		}
+		repeated, l.Slot = nil, s.slot
+		c.advance(l)
+		err := f.line(l)
+		if err != nil {
+			stop(err)
+		}
+		return err
+	})
+}

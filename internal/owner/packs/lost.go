@@ -1,0 +1,85 @@
+package packs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/store"
+)
+
+// Only its hosts have the pack of an instance that names them. When they are lost, the pack must come
+// from the owner again.
+
+// Supply sends an instance's pack to a host if this machine has the pack and the hosts lack it. A
+// failure is only a warning, because a node may still find the pack elsewhere.
+func Supply(ctx context.Context, c *client.Client, i api.Instance) {
+	if err := pushMissingPack(ctx, c, i); err != nil && ctx.Err() == nil {
+		progress.Warn(ctx, client.KindSend, "the hosts of %s may lack its pack: %v\nhint: %s", i.Name, err, ResendRemedy(i.Name, i.Pack))
+	}
+}
+
+func pushMissingPack(ctx context.Context, c *client.Client, i api.Instance) error {
+	_, spec, err := c.LoadSpec(ctx, i)
+	if err != nil || c.PackStore() == nil {
+		return err
+	}
+	spec.Leaving = nil
+	hosts, err := hosting.Load(ctx, c, spec)
+	if err != nil {
+		return err
+	}
+	holders, err := c.API().Holders(ctx, spec.Pack)
+	if err != nil {
+		return err
+	}
+	live := slices.DeleteFunc(hosts.Allowed(), func(n api.Node) bool { return n.Live == "dead" })
+	hasPack := func(n api.Node) bool {
+		return slices.Contains(holders.Nodes, n.Key) || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+			return r.Node == n.Key && r.Pack == spec.Pack && (r.StartedAt != nil || r.Code == codes.AwaitsSecrets) // both follow the fetch
+		})
+	}
+	// A holder may have died a moment ago, so a failed fetch counts more than the list of holders.
+	if len(live) == 0 || slices.ContainsFunc(live, hasPack) && !i.HasCode(codes.FetchFailed) {
+		return nil
+	}
+	id, err := cid.Decode(spec.Pack)
+	if err != nil {
+		return err
+	}
+	return c.WithStore(ctx, func(s *store.Store) error {
+		if has, err := s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) || err == nil && !has {
+			if len(holders.Nodes) > 0 {
+				return nil
+			}
+			return errors.New("this machine lacks it too")
+		} else if err != nil {
+			return err
+		}
+		return PushFor(ctx, c, id, spec)
+	})
+}
+
+// FetchHints returns what the owner can do about an instance whose node cannot fetch its pack. It is
+// empty for other instances.
+func FetchHints(i api.Instance) []string { return client.HintsOf(FetchRemedies(i)) }
+
+func FetchRemedies(i api.Instance) []client.Remedy {
+	if !i.HasCode(codes.FetchFailed) {
+		return nil
+	}
+	return []client.Remedy{ResendRemedy(i.Name, i.Pack), {Text: "or ship its files again, or restore a backup of this release: form restore FILE"}}
+}
+
+// ResendRemedy sends the pack of an instance again.
+func ResendRemedy(name, pack string) client.Remedy {
+	return client.Remedy{Text: "if no node has the pack any more, send it from the machine that shipped it", Command: fmt.Sprintf("form ship %s --name %s", pack, name)}
+}

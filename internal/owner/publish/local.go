@@ -1,0 +1,107 @@
+package publish
+
+import (
+	"archive/tar"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/whole"
+)
+
+// publishedDir has one file for each network and owner, with a CID on each line.
+func publishedDir(s *client.Store) string { return filepath.Join(s.Dir, "published") }
+
+func notePublished(s *client.Store, network stmt.NetworkID, owner stmt.Key, slots []crdt.Publication) error {
+	var text []byte
+	for _, p := range slots {
+		if p.Pack != "" {
+			text = append(text, p.Pack+"\n"...)
+		}
+	}
+	if err := os.MkdirAll(publishedDir(s), 0o700); err != nil {
+		return err
+	}
+	return whole.Write(filepath.Join(publishedDir(s), network.Short()+"-"+owner.String()+".txt"), text, 0o600)
+}
+
+// ListLocal returns the CIDs of the packs that were published when a Client with this Store last
+// published, withdrew or listed any. It needs no swarm.
+func ListLocal(s *client.Store) (map[string]bool, error) {
+	files, err := os.ReadDir(publishedDir(s))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("list the published packs: %w", err)
+	}
+	out := map[string]bool{}
+	for _, f := range files {
+		if filepath.Ext(f.Name()) != ".txt" {
+			continue
+		}
+		text, err := os.ReadFile(filepath.Join(publishedDir(s), f.Name()))
+		if err != nil {
+			return nil, fmt.Errorf("list the published packs: %w", err)
+		}
+		for pack := range strings.FieldsSeq(string(text)) {
+			out[pack] = true
+		}
+	}
+	return out, nil
+}
+
+// Limits of the search for credentials in a pack's layers.
+const (
+	maxSearchedFiles = 1 << 20
+	maxShownFiles    = 8
+)
+
+// libraryFolders contain many certificates and test keys, and rarely the user's own.
+var libraryFolders = []string{"/etc/ssl/certs/", "/etc/pki/ca-trust/", "/usr/share/", "/usr/lib/", "/usr/local/lib/", "/node_modules/", "/site-packages/"}
+
+// warnPublicCredentials warns about credentials in a pack's settings, and in the names of its files. A
+// file that a later layer deletes counts too.
+func warnPublicCredentials(ctx context.Context, s *store.Store, root *store.Root) error {
+	packer.WarnCredentials(ctx, root)
+	var found []string
+	seen := 0
+	for _, layer := range root.Layers {
+		image, err := s.Path(layer)
+		if err != nil {
+			return err
+		}
+		err = squashfs.List(image, func(h *tar.Header) error {
+			name := path.Join("/", h.Name)
+			isLibrary := func(folder string) bool { return strings.Contains(name, folder) }
+			if h.Typeflag == tar.TypeReg && packer.IsCredentialFile(path.Base(name)) && !slices.ContainsFunc(libraryFolders, isLibrary) {
+				found = append(found, name)
+			}
+			if seen++; seen > maxSearchedFiles {
+				return errors.New("the pack has too many files")
+			}
+			return ctx.Err()
+		})
+		if ctx.Err() != nil {
+			return ctx.Err()
+		} else if err != nil {
+			progress.Warn(ctx, packer.KindCredentials, "cannot look for credentials in layer %s: %v", layer.Root, err)
+		}
+	}
+	slices.Sort(found)
+	if found = slices.Compact(found); len(found) > 0 {
+		progress.Warn(ctx, packer.KindCredentials, "these files look like credentials, and anybody can read a published pack: %s\nhint: to leave them out, list them in .formignore or .dockerignore, and build again",
+			strings.Join(found[:min(len(found), maxShownFiles)], ", "))
+	}
+	return nil
+}

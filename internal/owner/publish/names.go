@@ -1,0 +1,84 @@
+package publish
+
+import (
+	"context"
+	"slices"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// KindPackName is the kind of events that say which pack a name stands for.
+const KindPackName progress.Kind = "pack-name"
+
+// ChooseReleased returns the one of several packs that is the current release of the instance with their name.
+// If none is, it returns a hint instead. It fails if it cannot find such an instance.
+func ChooseReleased(ctx context.Context, c *client.Client, packs *packer.NameError) (id cid.Cid, hint string, err error) {
+	ref, err := client.ParseWholeRef(packs.Name)
+	if err != nil {
+		return cid.Undef, "", err
+	}
+	i, err := c.FindWhole(ctx, ref)
+	if err != nil {
+		return cid.Undef, "", err
+	}
+	at := slices.IndexFunc(packs.Matches, func(id cid.Cid) bool { return id.String() == i.Pack })
+	switch {
+	case at < 0:
+		return cid.Undef, "the instance " + i.Name + " runs none of them; to fetch its pack: form pack pull " + i.Pack, nil
+	case appinfo.ServingPack(i) != i.Pack:
+		return cid.Undef, "nodes have undone the release " + i.Pack + " of the instance " + i.Name + "; see form status " + i.Name, nil
+	}
+	progress.Note(ctx, KindPackName, "%d packs are named %s; taking %s, the current release of that instance", len(packs.Matches), packs.Name, i.Pack)
+	return packs.Matches[at], "", nil
+}
+
+// Find returns the caller's published pack that word names: by its CID, its name, or the start of a local
+// pack's CID.
+func Find(ctx context.Context, c *client.Client, s *store.Store, word string) (cid.Cid, error) {
+	if id, err := cid.Decode(word); err == nil {
+		return id, nil
+	}
+	list, err := List(ctx, c)
+	if err != nil {
+		return cid.Undef, err
+	}
+	switch list = slices.DeleteFunc(list, func(p Publication) bool { return p.Name != word }); len(list) {
+	case 0:
+		if id, err := packer.Resolve(ctx, s, word); err == nil {
+			return id, nil
+		}
+		return cid.Undef, usererr.Errorf(api.ExitNotFound, "you have published no pack named %q", word).Hint(listPublished)
+	case 1:
+		progress.Note(ctx, KindPackName, "the published pack named %s is %s", word, list[0].Pack)
+		return cid.Decode(list[0].Pack)
+	}
+	e := usererr.Errorf(api.ExitUsage, "you have published %d packs named %s:", len(list), word).Hint("use the CID")
+	for _, p := range list {
+		e.Text += "\n  " + p.Pack
+	}
+	return cid.Undef, e
+}
+
+// addLocalNames names publications by the packs in the store. The connected node may lack them.
+func addLocalNames(ctx context.Context, c *client.Client, list []Publication) error {
+	if c.PackStore() == nil || !slices.ContainsFunc(list, func(p Publication) bool { return p.Name == "" }) {
+		return nil
+	}
+	return c.WithStore(ctx, func(s *store.Store) error {
+		local, err := s.List(ctx)
+		for _, info := range local {
+			if at := slices.IndexFunc(list, func(p Publication) bool { return p.Pack == info.CID.String() }); at >= 0 {
+				list[at].Name = info.Name
+			}
+		}
+		return err
+	})
+}

@@ -1,0 +1,33 @@
+package restore
+
+import (
+	"slices"
+	"testing"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/status"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+func TestARefusalByTheQuotaGivesItsRemedy(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	c, serving := n.Dial(), n.AddInstance("web")
+	n.RunReplica(serving.ID)
+	n.StatusWord.Store(api.StatusFailure)
+	n.Code.Store(codes.OverQuota)
+	ctx, _ := clienttest.Listen(t)
+	restore := restoreJob{Client: c, plan: &Plan{}, inst: n.AddInstance("clone")}
+	for verb, err := range map[string]error{"ship": await.Ready(ctx, c, serving.ID, await.Release{Pack: clienttest.SomePack}), "restore": restore.awaitHost(ctx)} {
+		if _, hints, _ := client.Explain(err); len(hints) != 2 || !slices.Contains(hints, edit.QuotaRemedy.String()) { // and form manage explain
+			t.Errorf("%s: the hints are %q", verb, hints)
+		}
+	}
+	if got := status.FailureHint(c, n.Instance(c, serving.ID)); got != edit.QuotaRemedy.String() {
+		t.Errorf("status: the hint is %q", got)
+	}
+}

@@ -1,0 +1,107 @@
+package ship
+
+import (
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// hasLayersOf reports whether a pack is made of another's layers, and perhaps more on top.
+func hasLayersOf(pack, other *store.Root) bool {
+	more := len(pack.Layers) - len(other.Layers)
+	return more >= 0 && store.SameFiles(pack.Layers[more:], other.Layers)
+}
+
+// parentOf returns the pack that a commit was made from, or nil. A parent has fewer layers, so a
+// chain of them ends.
+func parentOf(ctx context.Context, c *client.Client, s *store.Store, commit *store.Root) *store.Root {
+	if commit.Parent == nil {
+		return nil
+	}
+	if parent := c.FindRoot(ctx, s, commit.Parent.String()); parent != nil && len(parent.Layers) < len(commit.Layers) {
+		return parent
+	}
+	return nil
+}
+
+// warnDiscardedCommits names the commits of an instance's present pack that the next one lacks.
+func warnDiscardedCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, present, next *store.Root) {
+	var messages []string
+	n := 0
+	for at := present; at != nil && at.Parent != nil && !hasLayersOf(next, at); at = parentOf(ctx, c, s, at) {
+		if n++; at.Message != "" {
+			messages = append(messages, fmt.Sprintf("%.80q", at.Message))
+		}
+	}
+	if n == 0 {
+		return
+	}
+	named := ""
+	if len(messages) > 0 {
+		named = " (" + strings.Join(messages, ", ") + ")"
+	}
+	progress.Warn(ctx, client.KindCommit, "this release discards %s of %s%s: the new pack lacks the changes that were made by hand\n"+
+		"hint: to run the committed pack again: form manage update %[2]s %[4]s", phrase.Count(n, "commit"), old.Name, named, old.Pack)
+}
+
+// warnNoPrivateFiles warns if a committed pack goes to an instance that lacks the commit's secrets.
+func warnNoPrivateFiles(ctx context.Context, name string, p *Plan) {
+	first := storerun.PrivateSecret(p.Root.Run.PrivateFiles, 0)
+	if p.Root.Run.PrivateFiles != "" && !slices.ContainsFunc(p.had, func(s crdt.Secret) bool { return s.Name == first }) &&
+		!slices.ContainsFunc(p.request.Secrets, func(s edit.Secret) bool { return s.Name == first }) {
+		progress.Warn(ctx, client.KindCommit, "%s runs without the keys and .env files that the commit kept out of this pack, because it lacks their secret %s", name, first)
+	}
+}
+
+// KeepCommits returns the pack to ship instead of next, so that an instance keeps its commits if
+// they were made on the files of next. That is the present pack, or its files with the settings of
+// next. In all other cases it returns next.
+func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, present *store.Root, next cid.Cid) (cid.Cid, error) {
+	if present == nil || present.Parent == nil {
+		return next, nil
+	}
+	root, err := s.Pack(ctx, next)
+	if err != nil || !hasLayersOf(present, root) {
+		return next, err
+	}
+	released := present
+	for released != nil && len(released.Layers) > len(root.Layers) {
+		released = parentOf(ctx, c, s, released)
+	}
+	if released == nil || !store.SameFiles(released.Layers, root.Layers) {
+		return next, ctx.Err()
+	}
+	kept := *root
+	kept.Layers, kept.Parent, kept.Message, kept.Source = present.Layers, present.Parent, present.Message, nil
+	kept.Run.OwnHostname, kept.Run.PrivateFiles, kept.Run.Hosts = present.Run.OwnHostname, present.Run.PrivateFiles, present.Run.Hosts
+	id := cid.MustParse(old.Pack) // present was read by this name
+	if !slices.Equal(released.Run.Hosts, root.Run.Hosts) {
+		byHand := slices.DeleteFunc(slices.Clone(present.Run.Hosts), func(h storerun.Host) bool {
+			return slices.Contains(released.Run.Hosts, h) || slices.Contains(root.Run.Hosts, h)
+		})
+		kept.Run.Hosts = slices.Concat(root.Run.Hosts, byHand)
+	}
+	if kept.Base != present.Base || !reflect.DeepEqual(kept.Run, present.Run) {
+		if _, err := packs.Ensure(ctx, c, s, id); err != nil {
+			return next, fmt.Errorf("get the commits of %s: %w", old.Name, err)
+		}
+		if id, err = packs.NewPacker(c, s).Sign(ctx, kept); err != nil {
+			return next, err
+		}
+	}
+	progress.Note(ctx, client.KindCommit, "%s keeps what was committed, because its image and files are unchanged\nhint: to discard that: form manage update %[1]s %s", old.Name, next)
+	return id, nil
+}

@@ -1,0 +1,163 @@
+package ship_test
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/ship/shiptest"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+)
+
+func expectCopies(t *testing.T, when string, s crdt.Spec, want string) {
+	t.Helper()
+	if got := ship.CopiesOf(s).String(); got != want || (s.Labels[plan.CopiesLabel] != "") != s.HasCopies() {
+		t.Errorf("%s: the copies are %q with the labels %v, want %q", when, got, s.Labels, want)
+	}
+}
+
+func TestTheLastChoiceOfCopiesStays(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	n.Join("a", clienttest.NodeKey, false)
+	n.Join("b", clienttest.Key(10), false)
+	c := n.Dial()
+	for at, step := range []struct{ name, written, flag, want, notice string }{
+		{"the Formfile chooses", "sync copies=4", "", "sync copies=4", ""},
+		{"a flag changes the mode alone", "sync copies=4", "async", "async copies=4", ""},
+		{"a ship with the same instruction", "sync copies=4", "", "async copies=4", "keeps --replicate async,copies=4"},
+		{"another instruction", "strict", "", "strict", ""},
+		{"no instruction", "", "", "strict", ""},
+		{"the flag wins over the instruction", "sync", "off", "off", "delete their copies"},
+		{"and still does", "sync", "", "off", "keeps --replicate off"},
+	} {
+		p := shiptest.Plan(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, fmt.Sprint(at), step.written), Settings: ship.Settings{Replicate: clienttest.Replication(t, step.flag)}})
+		_, err := ship.Apply(t.Context(), c, p)
+		must(t, err)
+		expectCopies(t, step.name, n.Instances()[0], step.want)
+		said := ""
+		for _, e := range p.Notices {
+			if e.Kind == client.KindCopies {
+				said += e.Text
+			}
+		}
+		if !strings.Contains(said, step.notice) || step.notice == "" && said != "" {
+			t.Errorf("%s: the plan says %q, want %q", step.name, said, step.notice)
+		}
+	}
+	spec := n.Instances()[0]
+	must(t, ship.Update(t.Context(), c, n.Instance(c, spec.ID), ship.Settings{Replicate: clienttest.Replication(t, "sync copies=2")}))
+	other := clienttest.PutDatabase(t, c, "other", "off")
+	for name, r := range map[string]ship.Request{
+		"a rollback": {Pack: other, IsRollback: true},
+		"a commit":   {Pack: other, Swap: &ship.Swap{From: spec.Pack}},
+	} {
+		expectCopies(t, name, shiptest.Plan(t, c, r).After, "sync copies=2")
+	}
+	spec = n.Instances()[0]
+	saved := backup.Describe(spec, 0).Settings
+	restored := crdt.Spec{Name: "restored", Replicate: saved.Replicate, Copies: saved.Copies}
+	expectCopies(t, "a restore", shiptest.Plan(t, c, ship.Request{Pack: other, Spec: &restored}).After, "sync copies=2")
+}
+
+func TestOnlyANewInstanceWithAVolumeGetsCopiesByDefault(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	n.Join("a", clienttest.NodeKey, true)
+	c := n.Dial()
+	db := clienttest.PutDatabase(t, c, "db", "")
+	p := shiptest.Plan(t, c, ship.Request{Pack: db})
+	if expectCopies(t, "an older swarm", p.After, ""); !strings.Contains(fmt.Sprint(p.Notices), "gets no copies") {
+		t.Errorf("an older swarm: the plan says %v", p.Notices)
+	}
+	shiptest.Apply(t, c, ship.Request{Pack: db, Name: "existing"})
+	n.Join("b", clienttest.Key(10), false)
+	elsewhere := ship.Settings{Labels: client.Edits{Set: map[string]string{"site": "none-yet"}}}
+	for name, one := range map[string]struct {
+		r    ship.Request
+		want string
+	}{
+		"a volume":                {ship.Request{Pack: db}, "sync"},
+		"no node fits yet":        {ship.Request{Pack: db, Settings: elsewhere}, "sync"},
+		"only an older node fits": {ship.Request{Pack: db, Nodes: []stmt.Key{stmt.KeyOf(clienttest.NodeKey)}}, ""},
+		"no volume":               {ship.Request{Pack: clienttest.PutPack(t, c, "web")}, ""},
+		"an existing instance":    {ship.Request{Pack: db, Name: "existing"}, ""},
+		"an older backup":         {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored"}}, "sync"},
+		"a backup with off":       {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored", Replicate: "off"}}, "off"},
+	} {
+		expectCopies(t, name, shiptest.Plan(t, c, one.r).After, one.want)
+	}
+}
+
+func TestOlderNodesCannotGiveCopies(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	n.Join("a", clienttest.NodeKey, true)
+	c := n.Dial()
+	plain, sync := clienttest.PutDatabase(t, c, "db", ""), ship.Settings{Replicate: clienttest.Replication(t, "sync")}
+	for name, r := range map[string]ship.Request{"the flag": {Pack: plain, Settings: sync}, "the Formfile": {Pack: clienttest.PutDatabase(t, c, "db", "sync")}} {
+		if _, err := ship.NewPlan(t.Context(), c, r); err == nil || !strings.Contains(err.Error(), "older formd") {
+			t.Errorf("%s: got %v", name, err)
+		}
+	}
+	p := shiptest.Plan(t, c, ship.Request{Pack: plain, Spec: &crdt.Spec{Name: "restored", Replicate: "sync"}})
+	if expectCopies(t, "a restore", p.After, ""); !strings.Contains(fmt.Sprint(p.Notices), "gets no copies") {
+		t.Errorf("a restore says %v", p.Notices)
+	}
+
+	id := shiptest.Apply(t, c, ship.Request{Pack: plain})
+	n.RunReplica(id)
+	n.Join("b", clienttest.Key(10), false)
+	if err := ship.Update(t.Context(), c, n.Instance(c, id), sync); err == nil || !strings.Contains(err.Error(), "its node a runs an older formd") {
+		t.Errorf("with the data on an older node: got %v", err)
+	}
+	expectCopies(t, "after the refusal", n.Instances()[0], "")
+}
+
+func TestAShipTellsWhatFarStandbysCost(t *testing.T) {
+	t.Parallel()
+	far := func(k stmt.Key, ip string, trip time.Duration) api.Peer {
+		return api.Peer{ID: k.String(), Addrs: []string{"/ip4/" + ip + "/tcp/1"}, Latency: trip.Seconds()}
+	}
+	n := clienttest.NewNode(t)
+	n.Join("a", clienttest.NodeKey, false)
+	b, d := n.Join("b", clienttest.Key(10), false).Key, n.Join("d", clienttest.Key(11), false).Key
+	c := n.Dial()
+	id := shiptest.Apply(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, "db", "sync")})
+	const ms = time.Millisecond
+	for _, one := range []struct {
+		name, mode string
+		peers      []api.Peer
+		warns      bool
+	}{
+		{"both are far", "sync", []api.Peer{far(b, "192.0.2.1", 80*ms), far(d, "192.0.2.2", 25*ms)}, true},
+		{"no write waits", "async", []api.Peer{far(b, "192.0.2.1", 80*ms), far(d, "192.0.2.2", 25*ms)}, false},
+		{"one is near", "sync", []api.Peer{far(b, "192.0.2.1", 80*ms), far(d, "192.0.2.2", ms)}, false},
+		{"one is not measured", "sync", []api.Peer{far(b, "192.0.2.1", 80*ms)}, false},
+		{"one is on a busy machine", "sync", []api.Peer{far(b, "192.0.2.1", 80*ms), far(d, "127.0.0.1", 25*ms)}, false},
+	} {
+		n.PeerList.Store(one.peers)
+		ctx, heard := clienttest.Listen(t)
+		ship.WarnFarStandbys(ctx, c, id, crdt.Spec{}, crdt.Spec{Name: "web", Replicate: one.mode})
+		got := strings.Join(heard.Texts(progress.TypeWarning), "")
+		if one.warns != (got != "") || one.warns && !(strings.Contains(got, "25ms away from a") && strings.Contains(got, "REPLICATE async")) {
+			t.Errorf("%s: got %q", one.name, got)
+		}
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -1,0 +1,212 @@
+package ship
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// DiskChoice is the disk that an instance's replicas use after a ship.
+type DiskChoice struct {
+	pack       cid.Cid // the current pack, if the new one differs only in its compression
+	Name       string  // of the disk
+	note       string  // printed before anything is signed; may be ""
+	replaces   bool    // a disk with data is set aside
+	mixesFiles bool    // a disk with data is kept under different files; see WarnMixed
+	dropsEmpty bool    // a disk is set aside that has no data so far
+	// The folders that stop being volumes, and those that become volumes over a disk that is kept.
+	leftVolumes, newVolumes []string
+	// size is that of the disk and the volumes afterwards, which never shrink; 0: as the pack asks.
+	size uint64
+}
+
+// Apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
+// the replicas.
+func (d DiskChoice) Apply(s *crdt.Spec) {
+	if plan.Incarnation(s, s.Pack) != d.Name {
+		s.NameDisk(d.Name)
+	}
+}
+
+func NewDiskName() string { return strings.ToLower(rand.Text()[:10]) }
+
+// chooseDisk compares the new pack with the running one. If the files are the same, the replicas
+// keep their disks; otherwise they get empty ones. --keep-disk and --new-disk override this.
+func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, id cid.Cid, root *store.Root, o Request) (choice DiskChoice, err error) {
+	choice = DiskChoice{pack: id, Name: NewDiskName()}
+	if old.ID == "" {
+		return choice, nil
+	}
+	present := plan.Incarnation(&old, old.Pack)
+	files, oldVolumes := packs.SameFiles, root.Run.VolumeBytes()
+	if old.Pack != id.String() {
+		before := c.FindRoot(ctx, s, old.Pack)
+		if files, err = packs.CompareRoots(ctx, c, s, old.Pack, before, id, root); err != nil {
+			return choice, err
+		}
+		if isNamed := o.Pack.Defined() || o.Draft.Root == nil; files == packs.SamePack && isNamed && !reflect.DeepEqual(before.Source, root.Source) {
+			files = packs.SameFiles // the owner names this pack, which others can rebuild from another source
+		}
+		if changes, err := changesLock(c, old, before, root); err != nil {
+			return choice, err
+		} else if changes && o.KeepDisk {
+			return choice, usererr.Errorf(api.ExitUsage, "%s cannot keep its disk between CONFIDENTIAL and CONFIDENTIAL locked, because a locked guest erases its disk at each start; nothing was changed", old.Name).
+				Hint("omit --keep-disk; the volumes stay, and the present disk is set aside for seven days")
+		} else if changes {
+			o.NewDisk = true
+		}
+		if files == packs.SamePack {
+			// The ship must be able to prove and serve the pack. Equal layers are not fetched again.
+			if _, err := packs.Ensure(ctx, c, s, cid.MustParse(old.Pack)); err != nil {
+				c.Logger().Debug("the present pack is replaced by its equal", "err", err)
+				files = packs.SameFiles
+			}
+		}
+		if before != nil {
+			oldVolumes = before.Run.VolumeBytes()
+			warnLostSettings(ctx, old.Name, before, root, o)
+			had, gets := PathsOf(before.Run.Volumes), PathsOf(root.Run.Volumes)
+			choice.leftVolumes, choice.newVolumes = appinfo.MissingFrom(had, gets), appinfo.MissingFrom(gets, had)
+			if o.Swap == nil {
+				warnDiscardedCommits(ctx, c, s, old, before, root)
+			}
+		}
+	}
+	keep := !o.NewDisk && (o.KeepDisk || files != packs.OtherFiles)
+	if !keep {
+		choice.newVolumes = nil
+	}
+	if files == packs.SamePack {
+		choice.pack = cid.MustParse(old.Pack)
+	}
+	if keep && old.DiskBytes <= root.Run.HostDisk() && (old.Pack == id.String() || files == packs.SamePack) {
+		choice.Name = present
+		return choice, nil
+	}
+	i, err := c.API().Instance(ctx, old.ID)
+	if err != nil {
+		return choice, err
+	}
+	disks, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
+	if err != nil {
+		return choice, err
+	}
+	if volumes := root.Run.VolumeBytes(); volumes > 0 {
+		choice.size = root.Run.DiskBytes + max(volumes, disks.LargestVolumeDisk())
+	}
+	if !disks.HasData() {
+		// An app may write before it is ready, and a restore may be about to fill the disk.
+		if o.KeepDisk && old.DiskBytes <= root.Run.HostDisk() || keep && len(old.Restores) > 0 {
+			choice.Name = present
+		}
+		choice.newVolumes = nil
+		choice.dropsEmpty = choice.Name != present
+		return choice, nil // no data to keep
+	}
+	if len(disks.Silent)+len(disks.Idle) == 0 && !slices.ContainsFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskVolumes || d.State == api.DiskVolumesLeft }) {
+		choice.newVolumes = nil // its first volumes start as copies of their folders
+	}
+	if choice.pack.String() != old.Pack {
+		warnOldNodes(ctx, c, disks)
+	}
+	if !keep {
+		choice.replaces = true
+		choice.note = replacedDiskNote(old.Name, !o.NewDisk, old.Pack != choice.pack.String())
+		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
+			choice.note = fmt.Sprintf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: form manage disk ls %[1]s", old.Name)
+			if old.Pack != choice.pack.String() {
+				choice.note += "\nhint: to undo this release: form rollback " + old.Name
+			}
+		}
+		return choice, nil
+	}
+	choice.Name, choice.mixesFiles = present, files == packs.OtherFiles || files == packs.UnknownFiles
+	if files == packs.UnknownFiles && !o.KeepDisk {
+		choice.note = fmt.Sprintf("the current pack of %s cannot be found, so the files cannot be compared and the disk is kept; use --new-disk for an empty one", old.Name)
+	}
+	return choice, refuseSmallerDisk(old, oldVolumes, root.Run.DiskBytes, disks)
+}
+
+func warnOldNodes(ctx context.Context, c *client.Client, s client.DiskSurvey) {
+	for _, n := range s.Outdated {
+		progress.Warn(ctx, client.KindOldNode, "node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd on that node first", c.NodeName(ctx, n))
+	}
+}
+
+// Recreate starts an instance's replicas again with empty disks. The old disks are set aside.
+func Recreate(ctx context.Context, c *client.Client, i api.Instance) error {
+	disks, err := c.SurveyDisks(ctx, i, false, client.BriefSurveyTimeout)
+	if err != nil {
+		return err
+	}
+	warnOldNodes(ctx, c, disks)
+	if disks.HasData() && len(disks.Outdated) == 0 {
+		progress.Note(ctx, client.KindDisk, "%s", replacedDiskNote(i.Name, false, false))
+	}
+	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Phase, s.Recreate = crdt.PhaseRunning, s.Recreate+1 })
+}
+
+// replacedDiskNote announces that a disk is replaced. files means that the cause is a pack with
+// different files, and otherPack that the pack changes too.
+func replacedDiskNote(name string, files, otherPack bool) string {
+	what, back, keep := "the disk of "+name+" is", "get it back", ""
+	if files {
+		what, keep = name+" has different files, so its disk is", "; to keep it next time: --keep-disk"
+	}
+	if otherPack {
+		back = "undo this release and get the old disk back"
+	}
+	return fmt.Sprintf("%s replaced by an empty one; to %s: form manage disk restore %s%s", what, back, name, keep)
+}
+
+// ErrDiskShrinks means that a ship would keep a disk that is larger than the pack allows.
+var ErrDiskShrinks = errors.New("cannot shrink")
+
+// refuseSmallerDisk fails if a disk that is kept would have to shrink. oldVolumes is the part of the spec's size that
+// its volumes take, which a silent node does not tell.
+func refuseSmallerDisk(old crdt.Spec, oldVolumes, want uint64, disks client.DiskSurvey) error {
+	size, used := disks.LargestDisk()
+	size = max(size, old.DiskBytes-min(old.DiskBytes, max(oldVolumes, disks.LargestVolumeDisk())))
+	if want >= size {
+		return nil
+	}
+	inUse := ""
+	if used > 0 {
+		inUse = fmt.Sprintf(", %s of it in use", phrase.Bytes(used))
+	}
+	return usererr.Errorf(api.ExitUsage, "the disk of %s has %s%s, and %w to %s", old.Name, phrase.Bytes(size), inUse, ErrDiskShrinks, phrase.Bytes(want)).
+		Hint("keep its size in the Formfile: DISK %s", FormfileSize(size)).
+		Hint("or with a flag: --disk %s", FormfileSize(size)).
+		Hint("or start with an empty disk, and keep the current one for a week: --new-disk")
+}
+
+// FormfileSize writes a size as a Formfile does.
+func FormfileSize(n uint64) string {
+	if n%(1<<30) == 0 {
+		return fmt.Sprintf("%dG", n>>30)
+	}
+	return fmt.Sprintf("%dM", (n+1<<20-1)>>20)
+}
+
+// WarnMixed explains what happens to a disk under a pack with different files.
+func WarnMixed(ctx context.Context, name, whose, hint string) {
+	progress.Warn(ctx, client.KindDisk, "files that %s has changed stay on its disk, and all others come from %s; if the pack contains a database's initial data, the database may end up mixed\nhint: %s", name, whose, hint)
+}

@@ -1,0 +1,3 @@
+package ship
+
+var CopiesOf = copiesOf

@@ -1,0 +1,97 @@
+package ship
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// KindJobs marks the notes about scheduled jobs.
+const KindJobs progress.Kind = "jobs"
+
+// chooseJobs returns the jobs that a spec has after a ship. A ship that changes only jobs keeps the running
+// pack, so the jobs in that pack may be outdated. They do not return when only its flags change.
+func (r Request) chooseJobs(s *crdt.Spec, root *store.Root) map[string]crdt.Job {
+	if len(r.Overrides) > 0 && r.Pack.Defined() && r.Pack.String() == s.Pack {
+		return s.Jobs
+	}
+	if previous, ok := s.Previous(); ok && r.IsRollback && previous.Pack == r.Pack.String() {
+		return previous.Jobs
+	}
+	return jobspec.WithPack(s.Jobs, &root.Run)
+}
+
+// CheckJobs fails if the nodes would not run the jobs of a changed spec, and otherwise notes the changes.
+// now is the instance before the change; it is zero for a new one.
+func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, now api.Instance) error {
+	if maps.EqualFunc(before.Jobs, after.Jobs, crdt.Job.Equal) {
+		return nil
+	}
+	if err := jobspec.Check(&after); err != nil {
+		return usererr.Errorf(api.ExitUsage, "%s was not changed: %w", after.Name, err)
+	}
+	if len(after.Jobs) > 0 {
+		if err := requireJobNodes(ctx, c, after.Name, now); err != nil {
+			return err
+		}
+	}
+	for _, line := range jobspec.Describe(before.Jobs, after.Jobs) {
+		if !after.JobsPaused {
+			progress.Note(ctx, KindJobs, "%s %s", after.Name, line)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(before.Jobs)) {
+		if was := before.Jobs[name]; !was.FromPack && after.Jobs[name].FromPack {
+			progress.Warn(ctx, KindJobs, "the file's job %s replaces the one that form jobs add gave %s, which ran at %q: %s\n"+
+				"hint: to have both, rename the job in the file, and add yours again", name, after.Name, was.Cron, phrase.CommandLine(was.Command...))
+		}
+	}
+	if after.JobsPaused {
+		progress.Note(ctx, KindJobs, "the scheduled jobs of %s are paused\nhint: to run them: form jobs resume %[1]s", after.Name)
+	}
+	return nil
+}
+
+// requireJobNodes refuses jobs while an older node has a replica or a copy, which would have to leave it.
+func requireJobNodes(ctx context.Context, c *client.Client, name string, now api.Instance) error {
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	var hosts []stmt.Key
+	for _, r := range now.Replicas {
+		hosts = append(hosts, r.Node)
+		for _, standby := range r.Copies {
+			hosts = append(hosts, standby.Node)
+		}
+	}
+	var older []string
+	canRun := false
+	for _, n := range nodes {
+		switch {
+		case n.Live == "dead":
+		case n.Supports(plan.FeatureJobs):
+			canRun = true
+		case len(hosts) == 0 || slices.Contains(hosts, n.Key):
+			older = append(older, c.NodeName(ctx, n.Key))
+		}
+	}
+	if len(older) == 0 || canRun && len(hosts) == 0 {
+		return nil
+	}
+	return codes.Unsupported.Wrap(usererr.Errorf(api.ExitFailed, "%s was not changed: nodes with an older formd (%s) cannot run its scheduled jobs", name, appinfo.ListPaths(older)).
+		Hint("upgrade formd on those nodes first"))
+}

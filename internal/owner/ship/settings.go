@@ -1,0 +1,268 @@
+package ship
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"fmt"
+	"maps"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
+	"github.com/formthefog/formation/internal/protocol/nodelabel"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// defaultReplicas applies when neither the request nor the pack sets the number.
+const defaultReplicas = 2
+
+// Settings are what an owner sets outside the pack. Zero values change nothing, except for SSHKeys.
+type Settings struct {
+	Replicas    int
+	Env, Labels client.Edits
+	Region      *string
+	Voters      hosting.Voters
+	// On names the hosts. Former hosts first hand over, unless LeaveNow gives up the data on them.
+	On       client.Hosts
+	LeaveNow bool
+	// Replicate keeps the instance's number of copies, unless it names one.
+	Replicate storerun.Replication
+	// Grant changes the conditions of a confidential instance.
+	Grant grant.Options
+	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
+	// earlier ships. If the list is nil, the keys of the owner's other kits stay.
+	SSHKeys     []string
+	KeepSSHKeys bool     // the instance keeps its keys instead
+	kitKeys     []string // see ChooseSSHKeys
+	// Needs replaces crdt.Spec.Needs, unless it is nil.
+	Needs []string
+}
+
+// Check also signs a trial spec with a throwaway key. This finds settings that do not fit into a
+// statement before anything is built.
+func (w Settings) Check(name string) error {
+	if w.Replicas < 0 || w.Replicas > crdt.MaxReplicas {
+		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, crdt.MaxReplicas)
+	}
+	if err := cmp.Or(w.Env.Check("--env", checkEnv), w.Labels.Check("--label", checkLabel), edit.RefuseReservedLabels(w.Labels.Drop, name)); err != nil {
+		return err
+	}
+	if w.Region != nil && len(*w.Region) > maxRegion {
+		return usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(*w.Region), maxRegion)
+	}
+	if err := (storerun.Settings{Replicate: w.Replicate}).Check(); err != nil {
+		return usererr.Errorf(api.ExitUsage, "%w", err)
+	}
+	what := "--name, --env, --label, --ssh-key"
+	if name == "" {
+		name = "x"
+	}
+	_, key, err := ed25519.GenerateKey(rand.Reader)
+	if err != nil {
+		return fmt.Errorf("validate the flags: %w", err)
+	}
+	au, err := crdt.NewAuthor(key, stmt.NetworkID{}, nil)
+	if err != nil {
+		return fmt.Errorf("validate the flags: %w", err)
+	}
+	spec := crdt.Spec{Name: name}
+	w.Change(&spec)
+	if _, _, err = au.Create(spec); err != nil {
+		return fmt.Errorf("%s: %w", what, err)
+	}
+	return nil
+}
+
+// maxRegion is the longest region a node may have, in bytes.
+const maxRegion = 63
+
+func checkEnv(k, v string) error {
+	switch {
+	case !edit.VariableName.MatchString(k):
+		return fmt.Errorf("%q is not a valid variable name; use letters, digits and _, and do not start with a digit", k)
+	case strings.ContainsRune(v, 0):
+		return fmt.Errorf("the value of %s contains a zero byte", k)
+	}
+	return nil
+}
+
+// checkLabel refuses a label that no node could have.
+func checkLabel(k, v string) error {
+	_, err := nodelabel.Parse([]string{k + "=" + v})
+	return err
+}
+
+// ParseEdits parses K=V, and K- to remove K. It refuses the reserved variables. Errors name the flag.
+func ParseEdits(flag string, list []string) (client.Edits, error) {
+	e := client.Edits{Set: map[string]string{}}
+	for _, w := range list {
+		k, v, set := strings.Cut(w, "=")
+		if err := edit.RefuseReservedVariable(flag, strings.TrimSuffix(k, "-")); err != nil {
+			return e, err
+		}
+		if !set {
+			var ok bool
+			if k, ok = strings.CutSuffix(w, "-"); !ok || k == "" {
+				return e, usererr.Errorf(api.ExitUsage, "%s %q is neither K=V nor K- (to remove K)", flag, w)
+			}
+			e.Drop = append(e.Drop, k)
+			continue
+		}
+		e.Set[k] = v
+	}
+	return e, nil
+}
+
+// release writes the pack and the settings into a spec. An update keeps the settings that it does
+// not mention.
+func (r Request) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
+	jobspec.Replace(s, r.chooseJobs(s, root))
+	s.Pack = id.String() // so the jobs stay
+	edit.SetSpecPack(s, id, root)
+	if !update || !r.InPlace {
+		s.Phase = crdt.PhaseRunning
+		switch {
+		case root.Run.Replicas > 0:
+			s.Replicas = root.Run.Replicas
+		case update && s.Replicas > 0:
+		case len(root.Run.Volumes) > 0:
+			s.Replicas = 1 // two replicas would be two separate databases
+		default:
+			s.Replicas = defaultReplicas
+		}
+	}
+	r.Settings.Change(s)
+}
+
+// Change writes the settings into a spec, except the voters and the copies.
+func (w Settings) Change(s *crdt.Spec) {
+	if w.Replicas > 0 {
+		s.Replicas = w.Replicas
+	}
+	s.Env, s.Labels = w.Env.ApplyTo(s.Env), w.Labels.ApplyTo(s.Labels)
+	if w.Region != nil {
+		s.Region = *w.Region
+	}
+	if w.Needs != nil {
+		s.Needs = w.Needs
+	}
+	if !w.KeepSSHKeys {
+		s.SSHKeys, s.KitKeys = w.SSHKeys, w.kitKeys
+	}
+}
+
+// Update changes an instance's settings, and keeps its pack and its disks.
+func Update(ctx context.Context, c *client.Client, i api.Instance, w Settings) error {
+	return UpdateAs(ctx, c, i, Request{Settings: w})
+}
+
+// UpdateAs is Update with a request's Settings, NoRollback and ReadyWithin.
+func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) (err error) {
+	w := r.Settings
+	r.Name = i.Name
+	if err := cmp.Or(r.Check(), c.RequireOwner(i)); err != nil {
+		return err
+	}
+	_, before, err := c.LoadSpec(ctx, i)
+	if err == nil {
+		err = w.ChooseSSHKeys(ctx, c, before)
+	}
+	if err != nil {
+		return err
+	}
+	hosts, err := hosting.Resolve(ctx, c, w.On, before.Operators, before.Grant)
+	if err != nil {
+		return err
+	}
+	after := before
+	w.Change(&after)
+	hosts.Apply(&after)
+	if after.Grant, err = ChangeGrant(i.Name, before.Grant, w.Grant); err != nil {
+		return err
+	}
+	if err := keyholder.CheckGrantChange(ctx, c, before, after, i); err != nil {
+		return err
+	}
+	if grant.SetLabels(&after); after.Grant.String() != before.Grant.String() || !maps.Equal(before.Env, after.Env) {
+		if after.Grant, err = refreshGrant(ctx, c, i, after.Grant); err != nil {
+			return err
+		}
+	}
+	var voters []stmt.Key
+	if w.Voters.IsGiven() || hosts.IsMade() {
+		if voters, err = hosting.ChooseVoters(ctx, c, w.Voters, after.Partition, after); err != nil {
+			return err
+		}
+	}
+	if w.Replicate.Mode != "" {
+		if w.Replicate, err = checkCopies(ctx, c, after, i, withCountOf(w.Replicate, copiesOf(before)), true); err != nil {
+			return err
+		}
+		setCopies(&after, w.Replicate)
+	}
+	if hosts.IsMade() {
+		if after.Leaving, err = PlanHostChange(ctx, c, before, after, i, w.LeaveNow); err != nil {
+			return err
+		}
+	}
+	var leftSlots []int
+	if w.LeaveNow {
+		if leftSlots, err = hosting.FindLeftSlots(ctx, c, before, after, i); err != nil {
+			return err
+		}
+	}
+	change := func(s *crdt.Spec) {
+		if w.Change(s); voters != nil {
+			s.Voters = voters
+		}
+		if hosts.Apply(s); hosts.IsMade() {
+			s.Leaving = after.Leaving
+		}
+		setCopies(s, cmp.Or(w.Replicate, copiesOf(*s)))
+		if after.Grant.String() != before.Grant.String() {
+			slots := s.Grant.Slots // a restore may have changed them meanwhile
+			s.Grant = new(*after.Grant)
+			s.Grant.Slots = slots
+		}
+		grant.AllowEmpty(s, leftSlots...)
+	}
+	if maps.Equal(before.Env, after.Env) {
+		err = edit.Spec(ctx, c, i, change)
+	} else {
+		readers.WarnPublicVariables(ctx, before, after)
+		err = changeVariables(ctx, c, i, r, change)
+	}
+	if err != nil {
+		return err
+	}
+	noteGrant(ctx, before, after)
+	if WarnFarStandbys(ctx, c, i.ID, before, after); !hosts.IsMade() {
+		return nil
+	}
+	packs.Supply(ctx, c, i)
+	return FinishLeaving(ctx, c, i)
+}
+
+// planShipDomains joins the domains of a request with those of its Formfile.
+func planShipDomains(ctx context.Context, c *client.Client, r Request, next crdt.Spec, au *crdt.Author) ([]string, error) {
+	e := r.Domains
+	if r.Draft.HasFormfile && !r.Pack.Defined() {
+		e.File, e.HasFile = r.Draft.Domains, true
+	}
+	return edit.PlanDomains(ctx, c, e, next, au.Instances())
+}

@@ -1,0 +1,527 @@
+// Package ship creates an instance or gives it a new release, and changes its settings.
+//
+// [NewPlan] changes nothing in the swarm. [Apply] signs a plan only if the instance has not changed since. Neither
+// waits for the app; package await does.
+package ship
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/ipfs/go-cid"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/owndomain"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// Request says what to run. Only Pack or Draft is required.
+type Request struct {
+	Pack  cid.Cid      // in the store, or else in the swarm
+	Draft packer.Draft // used if Pack is undefined
+	// Overrides change the pack's settings. An update also keeps those of earlier ships, unless
+	// Reset is set. An existing pack without Overrides is shipped unchanged.
+	Overrides packer.Overrides
+	Reset     bool
+
+	Name     string // of the instance to create or update; "" means the pack's
+	Instance string // the ID of the instance to update; "" finds it by its name
+	New      bool   // fail with edit.ErrNameTaken rather than update an instance
+	// Spec is the complete spec of a new instance, as from a backup. It implies New. The pack's
+	// settings do not change it, but Name, Settings and the pack's CID do. Without a Disk or
+	// Voters, it gets new ones.
+	Spec *crdt.Spec
+	// BuildsOn is the spec from whose release the request has taken files or variables. If the instance
+	// has another release by now, the ship fails with await.ErrOvertaken. It may be nil.
+	BuildsOn *crdt.Spec
+	// Swap changes only an instance's pack and disk.
+	Swap *Swap
+	// Conditions replace the default grant of a new confidential instance. It may be nil.
+	Conditions *crdt.Grant
+	// Predecessors pass their protection on. Without any, a new instance follows the last deleted one of its name.
+	Predecessors []Predecessor
+	asked        *Request // as it was before it inherited anything
+
+	Settings
+	// Domains are joined by those of the Draft's Formfile.
+	Domains owndomain.Edit
+	Secrets []edit.Secret
+	// AllVariables says that Secrets has all variables that the caller knows of, as from a file. A
+	// note names the instance's other variables.
+	AllVariables bool
+	Nodes        []stmt.Key // if set, only these nodes may run a new instance
+	// An update keeps the disks if the pack's files are the same. These two override that.
+	KeepDisk, NewDisk bool
+	// The nodes undo an update that does not become ready within ReadyWithin, unless NoRollback is
+	// set. 0 means DefaultReadyWithin, or more if the app's last start or its health check needs it.
+	NoRollback  bool
+	ReadyWithin time.Duration
+	InPlace     bool           // an update keeps the instance's phase and number of replicas
+	Hold        *time.Duration // for Ship; nil means await.DefaultHold
+
+	Order      func(*crdt.Spec) // see checkpoints.signOrder; nil: the volumes stay
+	IsRollback bool             // the pack's REPLICATE does not count, and the previous release's jobs return
+}
+
+// verb names the request's release in its record.
+func (r Request) verb() string {
+	switch {
+	case r.IsRollback:
+		return edit.VerbRollback
+	case r.Swap != nil:
+		return edit.VerbCommit
+	case r.Spec != nil:
+		return edit.VerbRestore
+	}
+	return edit.VerbShip
+}
+
+// Swap is a ship that fails with await.ErrOvertaken unless the instance still has a certain pack.
+type Swap struct {
+	From string // that pack
+	Disk string // the disk to run with; "" means the one that a ship would choose
+}
+
+// Check finds the mistakes that need neither the pack nor the swarm. NewPlan calls it too.
+func (r Request) Check() error {
+	switch {
+	case r.KeepDisk && r.NewDisk:
+		return usererr.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
+	case r.ReadyWithin < 0 || r.ReadyWithin > crdt.MaxReadyWithin:
+		return usererr.Errorf(api.ExitUsage, "--ready-within: %s is not between 0 and %s", r.ReadyWithin, crdt.MaxReadyWithin).Hint("for example: --ready-within 10m")
+	case r.Hold != nil && *r.Hold < 0:
+		return usererr.Errorf(api.ExitUsage, "--hold: %s is negative", *r.Hold)
+	}
+	if err := packer.CheckName(r.Name); err != nil {
+		return err
+	}
+	for _, s := range r.Secrets {
+		if err := s.Check(); err != nil {
+			return err
+		}
+	}
+	return r.Settings.Check(r.Name)
+}
+
+// Plan is what a ship would change. Its fields are for reading.
+type Plan struct {
+	Before, After crdt.Spec // Before.ID is "" for a new instance
+	Serving       crdt.Spec // Before, or the previous release if the nodes have undone Before
+	Pack          cid.Cid
+	Root          *store.Root
+	ReplacesDisk  bool     // replicas that have data start with empty disks; the old ones are set aside
+	MixesFiles    bool     // a disk with data is kept under different files
+	Secrets       []string // the names of those that are set to a new value or removed
+	// LeftVolumes are folders that are no longer volumes. CoveredFolders become volumes, over a kept disk that has
+	// data, in an instance that has had volumes. If such a folder was a volume before, its earlier data hides the disk's.
+	LeftVolumes, CoveredFolders []string
+	// Notices are the notes and warnings that the planning emitted.
+	Notices []progress.Event
+
+	request   Request
+	change    func(*crdt.Spec)
+	had       []crdt.Secret
+	leftSlots []int                       // see hosting.FindLeftSlots
+	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
+
+	inheritedBackups crdt.Backups
+
+	dropsEmptyDisk bool   // see CheckShownPlan
+	keptSize       uint64 // see DiskChoice.size
+}
+
+// IsNew reports whether the plan creates an instance.
+func (p *Plan) IsNew() bool { return p.Before.ID == "" }
+
+// LeavesHosts reports whether the plan must be followed by [FinishLeaving].
+func (p *Plan) LeavesHosts() bool { return p.request.On != nil && len(p.After.Leaving) > 0 }
+
+// Shipped describes an applied plan to the wait for its release. A nil plan gives nil.
+func (p *Plan) Shipped() *await.Shipped {
+	if p == nil {
+		return nil
+	}
+	return &await.Shipped{After: p.After, ReplacesDisk: p.ReplacesDisk}
+}
+
+// ChangesSpec reports whether the plan changes more than secrets.
+func (p *Plan) ChangesSpec() bool {
+	return fmt.Sprint(p.Before) != fmt.Sprint(p.After) // in print, an empty map or list equals nil
+}
+
+// Result is the result of a ship.
+type Result struct {
+	ID   string // of the instance; "" if nothing was signed
+	Plan *Plan  // as it was applied
+}
+
+// Run plans and applies a request. It then serves the pack until enough nodes have it, and gives
+// the secrets to the nodes that claim the replicas. If that fails, it returns the Shipment and the
+// error. It does not wait for the app; see [await.Ready].
+func Run(ctx context.Context, c *client.Client, r Request) (done Result, err error) {
+	err = c.WithStore(ctx, func(*store.Store) error {
+		p, err := NewPlan(ctx, c, r)
+		if err != nil {
+			return err
+		}
+		if done, err = ApplyOrReplan(ctx, c, p); err != nil {
+			return err
+		}
+		return Serve(ctx, c, done)
+	})
+	return done, err
+}
+
+// Serve is the part of Ship that follows Apply.
+func Serve(ctx context.Context, c *client.Client, done Result) error {
+	r, hold := done.Plan.request, await.DefaultHold
+	if r.Hold != nil {
+		hold = *r.Hold
+	}
+	var delivery *await.SecretDelivery
+	if edit.CountSecrets(r.Secrets) > 0 {
+		delivery = await.NewSecretDelivery(c)
+	}
+	var spreading errgroup.Group
+	serving, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	if !done.Plan.IsNew() || len(done.Plan.After.Restores) == 0 { // a restore has no guests yet
+		spreading.Go(func() (err error) {
+			if _, err = await.SpreadKey(serving, c, done.ID, hold); err != nil {
+				cancel(err)
+			}
+			return err
+		})
+	}
+	err := c.WithStore(ctx, func(*store.Store) error {
+		return await.ServeUntilStored(serving, c, done.Plan.Pack, done.ID, delivery, hold)
+	})
+	if err != nil {
+		cancel(err)
+	}
+	if cmp.Or(spreading.Wait(), err) != nil {
+		err = context.Cause(serving)
+	}
+	if err == nil {
+		WarnFarStandbys(ctx, c, done.ID, done.Plan.Before, done.Plan.After)
+	}
+	if err != nil || !done.Plan.LeavesHosts() {
+		return err
+	}
+	return FinishLeaving(ctx, c, api.Instance{ID: done.ID, Name: done.Plan.After.Name})
+}
+
+// NewPlan works out what a request would change. It changes nothing in the swarm.
+func NewPlan(ctx context.Context, c *client.Client, r Request) (*Plan, error) {
+	if err := r.Check(); err != nil {
+		return nil, err
+	}
+	p, caller := &Plan{request: r}, ctx
+	var mu sync.Mutex
+	ctx = progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Type == progress.TypeNote || e.Type == progress.TypeWarning {
+			mu.Lock()
+			p.Notices = append(p.Notices, e)
+			mu.Unlock()
+		}
+		progress.Emit(caller, e)
+	})
+	if err := c.WithStore(ctx, func(s *store.Store) error { return fillPlan(ctx, c, s, p) }); err != nil {
+		return nil, err
+	}
+	return p, nil
+}
+
+func fillPlan(ctx context.Context, c *client.Client, s *store.Store, p *Plan) error {
+	au, name, err := planPack(ctx, c, s, p)
+	if err == nil {
+		err = inheritProtection(ctx, c, p, au, name)
+	}
+	if err != nil {
+		return err
+	}
+	r := p.request
+	granted, err := planGrant(ctx, c, p, au.Owner(), name)
+	if err != nil {
+		return err
+	}
+	p.author.Store(au)
+	packer.WarnCredentials(ctx, p.Root)
+	if r.Swap != nil && p.Before.Pack != r.Swap.From {
+		return await.ErrOvertaken
+	}
+	if on := r.BuildsOn; on != nil && (on.Pack != p.Before.Pack || on.Restart != p.Before.Restart) { // new variables raise Restart
+		e := usererr.Errorf(api.ExitFailed, "another command has updated %s in the meantime", name).Hint("run the command again")
+		e.Err = await.ErrOvertaken
+		return e
+	}
+	r.KeepSSHKeys = r.KeepSSHKeys || r.IsRollback || r.Swap != nil
+	if err := r.ChooseSSHKeys(ctx, c, *cmp.Or(r.Spec, &p.Before)); err != nil {
+		return err
+	}
+	var now api.Instance
+	if !p.IsNew() {
+		if now, err = c.API().Instance(ctx, p.Before.ID); err != nil {
+			return err
+		}
+	}
+	if r.Draft.Root == nil && r.Draft.ID.Defined() { // the owner names a pack, which may be an earlier one
+		if err := CheckUploadsStay(ctx, c, now, r.Draft.ID.String()); err != nil {
+			return err
+		}
+	}
+	serving := edit.FindServingRelease(now, p.Before)
+	p.Serving = serving.OrLatest(p.Before)
+	inUse := serving.ReplacedBy(p.Before, p.Pack.String())
+	disk, err := chooseDisk(ctx, c, s, inUse, p.Pack, p.Root, r)
+	if err != nil {
+		return err
+	}
+	p.Pack, p.ReplacesDisk, p.MixesFiles, p.dropsEmptyDisk = disk.pack, disk.replaces, disk.mixesFiles, disk.dropsEmpty
+	p.LeftVolumes, p.CoveredFolders, p.keptSize = disk.leftVolumes, disk.newVolumes, disk.size
+	base := *cmp.Or(r.Spec, &p.Before)
+	hosts, err := ChooseHosts(ctx, c, r.On, base, granted, p.IsNew() && len(r.Nodes) == 0)
+	if err != nil {
+		return err
+	}
+	placed := base
+	placed.Name, placed.Grant = name, granted
+	hosts.Apply(&placed)
+	if grant.SetLabels(&placed); p.IsNew() {
+		if err := checkConfidentialHosts(ctx, c, placed, len(r.Nodes) > 0); err != nil {
+			return err
+		}
+	}
+	voters, err := hosting.ChooseVoters(ctx, c, r.Voters, p.Root.Run.Partition, placed)
+	if err != nil {
+		return err
+	}
+	prove, err := ProvePack(ctx, s, au.Owner(), p.Pack)
+	if err != nil {
+		return err
+	}
+	if disk.note != "" && r.Swap == nil {
+		progress.Note(ctx, client.KindDisk, "%s", disk.note)
+	}
+	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.Swap == nil && p.Root.Run.Project == "" {
+		progress.Warn(ctx, client.KindSettings, "%s gets a volume at %s, which starts as a copy of that folder; if the folder was a volume before, it shows the data of that time instead\n"+
+			"hint: the present files stay on the disk; to see them again, ship without that volume", name, covered)
+	}
+	if disk.mixesFiles {
+		WarnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
+	}
+	hasPassword, err := planSitePassword(ctx, c, p, au, name, now, granted != nil)
+	if err != nil {
+		return err
+	}
+	restart, err := planSecrets(ctx, c, p, au)
+	if err = cmp.Or(err, p.refuseHiddenVariables(name)); err != nil {
+		return err
+	}
+	warnNoPrivateFiles(ctx, name, p)
+	warnIgnoredSettings(ctx, c, name, p)
+	release := func(s *crdt.Spec) {
+		switch {
+		case r.Swap != nil:
+			s.Pack = disk.pack.String()
+			s.NameDisk(cmp.Or(r.Swap.Disk, disk.Name))
+			return
+		case r.Spec != nil:
+			*s = base
+			s.Pack = disk.pack.String()
+			r.Settings.Change(s)
+		default:
+			r.release(s, disk.pack, p.Root, !p.IsNew())
+		}
+		if hosts.Apply(s); p.IsNew() {
+			s.Name = name
+		}
+		if p.IsNew() && len(r.Nodes) > 0 {
+			s.Operators = r.Nodes
+		}
+		if restart {
+			s.Restart++
+		}
+		if p.setInherited(s); hasPassword {
+			secrets.RequirePasswordLabel(s)
+		}
+		if !p.IsNew() && len(r.Secrets) > 0 {
+			edit.UpdateHold(s, p.had, edit.WithAllVariables(r.Secrets, r.AllVariables))
+		}
+		if s.Voters = voters; r.Spec == nil || r.Spec.Disk == "" {
+			disk.Apply(s)
+		}
+	}
+	next := p.Before
+	release(&next)
+	next.Owner, next.Grant = au.Owner(), granted
+	grant.SetLabels(&next)
+	warnProtectedPorts(ctx, p, &next)
+	if err := CheckJobs(ctx, c, p.Before, next, now); err != nil {
+		return err
+	}
+	copies, err := planCopies(ctx, c, s, p, next, now)
+	if err != nil {
+		return err
+	}
+	setCopies(&next, copies)
+	leaving, err := planHosts(ctx, c, p, next, now)
+	if err != nil {
+		return err
+	}
+	if err := keyholder.CheckGrantChange(ctx, c, p.Before, next, now); err != nil {
+		return err
+	}
+	if r.LeaveNow {
+		if p.leftSlots, err = hosting.FindLeftSlots(ctx, c, p.Before, next, now); err != nil {
+			return err
+		}
+	}
+	domains, err := planShipDomains(ctx, c, r, next, au)
+	if err != nil {
+		return err
+	}
+	var unguarded error
+	p.change = func(s *crdt.Spec) {
+		release(s)
+		prove(s)
+		jobspec.ForgetPause(&p.Before, s)
+		p.setGrant(s, granted)
+		s.Leaving, s.Domains = leaving, domains
+		if setCopies(s, copies); !p.IsNew() {
+			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
+			edit.KeepFormerDomains(c, &p.Before, s)
+		}
+	}
+	p.After = p.Before
+	p.change(&p.After)
+	if granted != nil && (p.ChangesSpec() || len(p.Secrets) > 0) {
+		if granted, err = refreshGrant(ctx, c, now, granted); err != nil {
+			return err
+		}
+		p.setGrant(&p.After, granted)
+	}
+	if err := edit.CheckDiskQuota(ctx, c, inUse, p.withKeptSize()); err != nil {
+		return err
+	}
+	noteShip(ctx, c, p)
+	warnKeptSettings(ctx, serving, p)
+	edit.WarnUnguarded(ctx, name, unguarded)
+	readers.WarnPublicVariables(ctx, p.Before, p.After)
+	return checkPlanRights(ctx, c, p)
+}
+
+// Apply sends a plan's pack to a node, and signs the plan. If the instance has changed since the
+// plan was made, it signs nothing, and the error wraps edit.ErrStalePlan. The nodes may still need the
+// caller afterwards; see [Serve].
+func Apply(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
+	if err := c.WithStore(ctx, func(*store.Store) error { return packs.PushFor(ctx, c, p.Pack, p.After) }); err != nil {
+		return Result{}, err
+	}
+	au, err := confirmPlan(ctx, c, p)
+	if err != nil {
+		return Result{}, err
+	}
+	r, name := p.request, p.After.Name
+	st, err := edit.ReadState(ctx, c, au, api.Instance{ID: p.Before.ID})
+	if err != nil {
+		return Result{}, err
+	}
+	if !p.IsNew() {
+		progress.Note(ctx, client.KindShip, "updating %s (%s)", name, p.Before.ID)
+	}
+	id, isSigned, err := edit.Sign(ctx, c, st, edit.Edit{Verb: r.verb(), Change: p.change, Secrets: r.Secrets, IsPlanned: true})
+	if errors.Is(err, edit.ErrRaced) {
+		return Result{}, p.staleError()
+	} else if err != nil {
+		return Result{}, err
+	}
+	if chosen := r.Swap != nil || r.Spec != nil || r.Replicas > 0 || p.Root.Run.Replicas > 0; !chosen && p.After.Replicas > 1 {
+		progress.Note(ctx, client.KindDisk, "%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", p.After.Replicas)
+	}
+	if !isSigned {
+		progress.Note(ctx, client.KindShip, "%s is already up to date", name)
+	}
+	if slices.Contains(p.Secrets, sitepass.SecretName) && !p.IsNew() {
+		progress.Note(ctx, client.KindSecrets, "the site of %s has a new password, which also holds if this release fails", name)
+	}
+	progress.Note(ctx, client.KindShip, "shipped: %s", id)
+	if err = c.LearnSigned(ctx, au, id); err == nil {
+		c.LearnLock(ctx, c.KnownSpec(id), p.After.Pack, p.Root)
+	}
+	return Result{ID: id, Plan: p}, err
+}
+
+// MaxReplans limits how often ApplyOrReplan follows the changes of others.
+const MaxReplans = 5
+
+// ApplyOrReplan is Apply for a caller that has shown the plan to nobody. It plans again if the plan
+// is stale.
+func ApplyOrReplan(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
+	for replans := 0; ; replans++ {
+		done, err := Apply(ctx, c, p)
+		if !errors.Is(err, edit.ErrStalePlan) || replans == MaxReplans {
+			return done, err
+		}
+		if p, err = NewPlan(ctx, c, *p.request.asked); err != nil {
+			return Result{}, err
+		}
+	}
+}
+
+// confirmPlan returns an Author for a plan that is still current. It downloads the owner's
+// statements again only if the instance seems to have changed, or if its secrets matter: they have
+// no generation.
+func confirmPlan(ctx context.Context, c *client.Client, p *Plan) (*crdt.Author, error) {
+	au, withSecrets := p.author.Swap(nil), !p.IsNew() && len(p.request.Secrets) > 0
+	if au != nil && !withSecrets {
+		if same, err := seemsUnchanged(ctx, c, au.Owner(), p); same || err != nil {
+			return au, err
+		}
+	}
+	au, err := c.LoadAuthorFor(ctx, p.Before.ID)
+	if err != nil {
+		return nil, err
+	}
+	now, err := findUpdateTarget(au.Instances(), p.Before.ID, p.After.Name)
+	if err != nil {
+		return nil, err
+	}
+	sameSecret := func(x, y crdt.Secret) bool { return x.Name == y.Name && x.Env == y.Env && x.Sum == y.Sum }
+	if now.ID != p.Before.ID || now.Generation != p.Before.Generation || withSecrets && !slices.EqualFunc(au.Secrets(now.ID), p.had, sameSecret) {
+		return nil, p.staleError()
+	}
+	return au, nil
+}
+
+func seemsUnchanged(ctx context.Context, c *client.Client, owner stmt.Key, p *Plan) (bool, error) {
+	mine, err := c.API().Instances(ctx, &owner)
+	if p.IsNew() {
+		return !slices.ContainsFunc(mine, func(i api.Instance) bool { return i.Name == p.After.Name }), err
+	}
+	return slices.ContainsFunc(mine, func(i api.Instance) bool { return i.ID == p.Before.ID && i.Generation == p.Before.Generation }), err
+}

@@ -1,0 +1,106 @@
+package status
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// Remark is a note of form status.
+type Remark struct {
+	Text string `json:"text"`
+	Hint string `json:"hint,omitempty"`
+}
+
+func (r Remark) String() string {
+	if r.Hint == "" {
+		return r.Text
+	}
+	return r.Text + "\nhint: " + r.Hint
+}
+
+// FailureHint tells how to find out why an instance has failed. It is empty unless it has.
+func FailureHint(c *client.Client, i api.Instance) string {
+	switch {
+	case i.Status != api.StatusFailure:
+		return ""
+	case appinfo.HasLog(i), i.Code == codes.OverQuota:
+		return NotReadyHint(c, i)
+	}
+	return "to see why: form manage explain " + i.Name
+}
+
+// NotReadyHint is LogHint, unless the quota is the cause, of which the app's output tells nothing.
+func NotReadyHint(c *client.Client, i api.Instance) string {
+	if i.Code == codes.OverQuota {
+		return edit.QuotaRemedy.String()
+	}
+	return c.LogHint(i)
+}
+
+// Hints tell what to do about an instance that is refused, or lacks its pack or its key. They are valid
+// also beside an error.
+func Hints(ctx context.Context, c *client.Client, i api.Instance) ([]string, error) {
+	hints, err := hosting.RefusalHints(ctx, c, i)
+	return slices.Concat(hints, packs.FetchHints(i), keyholder.Hints(ctx, c, i)), err
+}
+
+// Remarks tell what protects an instance's data, which replicas are fake or not restored, and which nodes it has not left yet.
+func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
+	all := remarksOnCopies(i)
+	for _, r := range FakeReplicas(i) {
+		all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is fake: its node %s starts no VMs", i.Name, r.Slot, nodeName(r.Node))})
+	}
+	for _, r := range i.Replicas {
+		if appinfo.RunsWithoutRestore(i, r) {
+			all = append(all, Remark{fmt.Sprintf("the restore of %s/%d is not confirmed, so it may run with its earlier data", i.Name, r.Slot),
+				"if the restore was interrupted, repeat it, or withdraw it: form manage start " + i.Name})
+		}
+	}
+	for _, k := range i.Spec.Leaving {
+		all = append(all, Remark{fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, nodeName(k)),
+			fmt.Sprintf("to finish, repeat: form manage update %s --on …", i.Name)})
+	}
+	return all
+}
+
+// remarksOnCopies leaves out what the instance's reason says.
+func remarksOnCopies(i api.Instance) (all []Remark) {
+	switch {
+	case slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }): // the copies stay until a holder ends them
+	case LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
+		return []Remark{{Text: i.Name + ": its copies are off, so its volumes exist on one node only"}}
+	case LacksCopies(i):
+		all = append(all, Remark{i.Name + ": its volumes exist on one node only", CopiesRemedy(i).String()})
+	}
+	for _, p := range i.Protection {
+		name, text := i.Name, p.Text
+		if len(i.Protection) > 1 {
+			name += "/" + strconv.Itoa(p.Slot)
+		}
+		if p.Automatic && !p.HolderAbsent && !p.Waiting {
+			text += ", and a standby would take over by itself"
+		}
+		if isReason := len(i.Protection) == 1 && i.Status != api.StatusSuccess && (p.Waiting || p.HolderAbsent); !isReason {
+			all = append(all, Remark{Text: name + ": " + text})
+		}
+	}
+	return all
+}
+
+// FakeReplicas returns the replicas whose nodes start no VMs.
+func FakeReplicas(i api.Instance) []api.Replica {
+	return slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Accel == nil || *r.Accel != "fake" })
+}

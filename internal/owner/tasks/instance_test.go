@@ -1,0 +1,35 @@
+package tasks
+
+import (
+	"testing"
+
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/ship/shiptest"
+)
+
+func TestTaskOfAnUndoneInstanceRunsTheReleaseThatServes(t *testing.T) {
+	r := shiptest.NewReleases(t)
+	r.ShipBroken()
+	task, err := signTask(t.Context(), r.Client, taskRequest{Request: Request{Instance: r.Instance()}}, false)
+	must(t, err)
+	_, err = r.State.Submit(t.Context(), task.statements...)
+	if must(t, err); task.spec.Pack != r.First.Pack || r.PasswordOf(task.spec.ID) != "old" {
+		t.Errorf("the task has the pack %s and the password %q", task.spec.Pack, r.PasswordOf(task.spec.ID))
+	}
+}
+
+func TestATaskHasNoCopies(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	n.Join("a", clienttest.NodeKey, false)
+	n.Join("b", clienttest.Key(10), false)
+	c := n.Dial()
+	shiptest.Apply(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, "db", "sync copies=2")})
+	task := makeTaskSpec(n.Instances()[0], guest.Task{ID: "abcdefgh"}, taskRequest{})
+	if task.Replicate != "" || task.Copies != 0 || task.Labels[plan.CopiesLabel] != "" {
+		t.Errorf("the task has copies: %+v", task)
+	}
+}
