@@ -10,7 +10,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -23,16 +22,10 @@ import (
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/grant"
-	"github.com/formthefog/formation/internal/owner/hosting"
-	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/owner/packs"
-	"github.com/formthefog/formation/internal/owner/readers"
-	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -81,7 +74,7 @@ type Request struct {
 	NoRollback  bool
 	ReadyWithin time.Duration
 	InPlace     bool           // an update keeps the instance's phase and number of replicas
-	Hold        *time.Duration // for Ship; nil means await.DefaultHold
+	Hold        *time.Duration // for Run; nil means await.DefaultHold
 
 	Order      func(*crdt.Spec) // see checkpoints.signOrder; nil: the volumes stay
 	IsRollback bool             // the pack's REPLICATE does not count, and the previous release's jobs return
@@ -180,7 +173,7 @@ type Result struct {
 }
 
 // Run plans and applies a request. It then serves the pack until enough nodes have it, and gives
-// the secrets to the nodes that claim the replicas. If that fails, it returns the Shipment and the
+// the secrets to the nodes that claim the replicas. If that fails, it returns the Result and the
 // error. It does not wait for the app; see [await.Ready].
 func Run(ctx context.Context, c *client.Client, r Request) (done Result, err error) {
 	err = c.WithStore(ctx, func(*store.Store) error {
@@ -196,7 +189,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	return done, err
 }
 
-// Serve is the part of Ship that follows Apply.
+// Serve is the part of Run that follows Apply.
 func Serve(ctx context.Context, c *client.Client, done Result) error {
 	r, hold := done.Plan.request, await.DefaultHold
 	if r.Hold != nil {
@@ -250,189 +243,10 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (*Plan, error) {
 		}
 		progress.Emit(caller, e)
 	})
-	if err := c.WithStore(ctx, func(s *store.Store) error { return fillPlan(ctx, c, s, p) }); err != nil {
+	if err := c.WithStore(ctx, func(s *store.Store) error { return (&planner{c: c, store: s, plan: p}).fillPlan(ctx) }); err != nil {
 		return nil, err
 	}
 	return p, nil
-}
-
-func fillPlan(ctx context.Context, c *client.Client, s *store.Store, p *Plan) error {
-	au, name, err := planPack(ctx, c, s, p)
-	if err == nil {
-		err = inheritProtection(ctx, c, p, au, name)
-	}
-	if err != nil {
-		return err
-	}
-	r := p.request
-	granted, err := planGrant(ctx, c, p, au.Owner(), name)
-	if err != nil {
-		return err
-	}
-	p.author.Store(au)
-	packer.WarnCredentials(ctx, p.Root)
-	if r.Swap != nil && p.Before.Pack != r.Swap.From {
-		return await.ErrOvertaken
-	}
-	if on := r.BuildsOn; on != nil && (on.Pack != p.Before.Pack || on.Restart != p.Before.Restart) { // new variables raise Restart
-		e := usererr.Errorf(api.ExitFailed, "another command has updated %s in the meantime", name).Hint("run the command again")
-		e.Err = await.ErrOvertaken
-		return e
-	}
-	r.KeepSSHKeys = r.KeepSSHKeys || r.IsRollback || r.Swap != nil
-	if err := r.ChooseSSHKeys(ctx, c, *cmp.Or(r.Spec, &p.Before)); err != nil {
-		return err
-	}
-	var now api.Instance
-	if !p.IsNew() {
-		if now, err = c.API().Instance(ctx, p.Before.ID); err != nil {
-			return err
-		}
-	}
-	if r.Draft.Root == nil && r.Draft.ID.Defined() { // the owner names a pack, which may be an earlier one
-		if err := CheckUploadsStay(ctx, c, now, r.Draft.ID.String()); err != nil {
-			return err
-		}
-	}
-	serving := edit.FindServingRelease(now, p.Before)
-	p.Serving = serving.OrLatest(p.Before)
-	inUse := serving.ReplacedBy(p.Before, p.Pack.String())
-	disk, err := chooseDisk(ctx, c, s, inUse, p.Pack, p.Root, r)
-	if err != nil {
-		return err
-	}
-	p.Pack, p.ReplacesDisk, p.MixesFiles, p.dropsEmptyDisk = disk.pack, disk.replaces, disk.mixesFiles, disk.dropsEmpty
-	p.LeftVolumes, p.CoveredFolders, p.keptSize = disk.leftVolumes, disk.newVolumes, disk.size
-	base := *cmp.Or(r.Spec, &p.Before)
-	hosts, err := ChooseHosts(ctx, c, r.On, base, granted, p.IsNew() && len(r.Nodes) == 0)
-	if err != nil {
-		return err
-	}
-	placed := base
-	placed.Name, placed.Grant = name, granted
-	hosts.Apply(&placed)
-	if grant.SetLabels(&placed); p.IsNew() {
-		if err := checkConfidentialHosts(ctx, c, placed, len(r.Nodes) > 0); err != nil {
-			return err
-		}
-	}
-	voters, err := hosting.ChooseVoters(ctx, c, r.Voters, p.Root.Run.Partition, placed)
-	if err != nil {
-		return err
-	}
-	prove, err := ProvePack(ctx, s, au.Owner(), p.Pack)
-	if err != nil {
-		return err
-	}
-	if disk.note != "" && r.Swap == nil {
-		progress.Note(ctx, client.KindDisk, "%s", disk.note)
-	}
-	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.Swap == nil && p.Root.Run.Project == "" {
-		progress.Warn(ctx, client.KindSettings, "%s gets a volume at %s, which starts as a copy of that folder; if the folder was a volume before, it shows the data of that time instead\n"+
-			"hint: the present files stay on the disk; to see them again, ship without that volume", name, covered)
-	}
-	if disk.mixesFiles {
-		WarnMixed(ctx, name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
-	}
-	hasPassword, err := planSitePassword(ctx, c, p, au, name, now, granted != nil)
-	if err != nil {
-		return err
-	}
-	restart, err := planSecrets(ctx, c, p, au)
-	if err = cmp.Or(err, p.refuseHiddenVariables(name)); err != nil {
-		return err
-	}
-	warnNoPrivateFiles(ctx, name, p)
-	warnIgnoredSettings(ctx, c, name, p)
-	release := func(s *crdt.Spec) {
-		switch {
-		case r.Swap != nil:
-			s.Pack = disk.pack.String()
-			s.NameDisk(cmp.Or(r.Swap.Disk, disk.Name))
-			return
-		case r.Spec != nil:
-			*s = base
-			s.Pack = disk.pack.String()
-			r.Settings.Change(s)
-		default:
-			r.release(s, disk.pack, p.Root, !p.IsNew())
-		}
-		if hosts.Apply(s); p.IsNew() {
-			s.Name = name
-		}
-		if p.IsNew() && len(r.Nodes) > 0 {
-			s.Operators = r.Nodes
-		}
-		if restart {
-			s.Restart++
-		}
-		if p.setInherited(s); hasPassword {
-			secrets.RequirePasswordLabel(s)
-		}
-		if !p.IsNew() && len(r.Secrets) > 0 {
-			edit.UpdateHold(s, p.had, edit.WithAllVariables(r.Secrets, r.AllVariables))
-		}
-		if s.Voters = voters; r.Spec == nil || r.Spec.Disk == "" {
-			disk.Apply(s)
-		}
-	}
-	next := p.Before
-	release(&next)
-	next.Owner, next.Grant = au.Owner(), granted
-	grant.SetLabels(&next)
-	warnProtectedPorts(ctx, p, &next)
-	if err := CheckJobs(ctx, c, p.Before, next, now); err != nil {
-		return err
-	}
-	copies, err := planCopies(ctx, c, s, p, next, now)
-	if err != nil {
-		return err
-	}
-	setCopies(&next, copies)
-	leaving, err := planHosts(ctx, c, p, next, now)
-	if err != nil {
-		return err
-	}
-	if err := keyholder.CheckGrantChange(ctx, c, p.Before, next, now); err != nil {
-		return err
-	}
-	if r.LeaveNow {
-		if p.leftSlots, err = hosting.FindLeftSlots(ctx, c, p.Before, next, now); err != nil {
-			return err
-		}
-	}
-	domains, err := planShipDomains(ctx, c, r, next, au)
-	if err != nil {
-		return err
-	}
-	var unguarded error
-	p.change = func(s *crdt.Spec) {
-		release(s)
-		prove(s)
-		jobspec.ForgetPause(&p.Before, s)
-		p.setGrant(s, granted)
-		s.Leaving, s.Domains = leaving, domains
-		if setCopies(s, copies); !p.IsNew() {
-			unguarded = p.guardRelease(s, serving, cmp.Or(r.ReadyWithin, readyLimitOf(now, p.Root)))
-			edit.KeepFormerDomains(c, &p.Before, s)
-		}
-	}
-	p.After = p.Before
-	p.change(&p.After)
-	if granted != nil && (p.ChangesSpec() || len(p.Secrets) > 0) {
-		if granted, err = refreshGrant(ctx, c, now, granted); err != nil {
-			return err
-		}
-		p.setGrant(&p.After, granted)
-	}
-	if err := edit.CheckDiskQuota(ctx, c, inUse, p.withKeptSize()); err != nil {
-		return err
-	}
-	noteShip(ctx, c, p)
-	warnKeptSettings(ctx, serving, p)
-	edit.WarnUnguarded(ctx, name, unguarded)
-	readers.WarnPublicVariables(ctx, p.Before, p.After)
-	return checkPlanRights(ctx, c, p)
 }
 
 // Apply sends a plan's pack to a node, and signs the plan. If the instance has changed since the
