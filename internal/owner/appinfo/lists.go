@@ -27,10 +27,12 @@ func ListPaths(paths []string) string {
 	return strings.Join(shown, ", ")
 }
 
+// WithoutKeys returns a copy of keys without those in drop.
 func WithoutKeys(keys, drop []stmt.Key) []stmt.Key {
 	return slices.DeleteFunc(slices.Clone(keys), func(k stmt.Key) bool { return slices.Contains(drop, k) })
 }
 
+// SortedKeys returns the keys of all lists, in order and each once.
 func SortedKeys(lists ...[]stmt.Key) []stmt.Key {
 	return slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(lists...)), stmt.Key.Compare))
 }

@@ -82,6 +82,7 @@ func CountWantedSlots(i api.Instance) int {
 	return i.Desired.Replicas
 }
 
+// CountClaimedSlots counts the slots that have a replica, in any state.
 func CountClaimedSlots(i api.Instance) int {
 	slots := map[int]bool{}
 	for _, r := range i.Replicas {
@@ -101,6 +102,7 @@ func CountReadySlots(i api.Instance, pack string) int {
 	return len(slots)
 }
 
+// HoldsSlot reports whether a replica is on a live node, and is neither failed nor draining.
 func HoldsSlot(r api.Replica) bool {
 	return r.Live != "dead" && r.Phase != string(crdt.ClaimFailed) && r.Phase != string(crdt.ClaimDraining)
 }
@@ -142,7 +144,7 @@ func IsInCrashLoop(i api.Instance) bool {
 	})
 }
 
-// ReadyLimit suggests a value for Ready.Within: three times the longest last start-up time of an
+// ReadyLimit suggests a value for await.Release.Within: three times the longest last start-up time of an
 // instance's replicas, and at least two minutes.
 func ReadyLimit(i api.Instance) time.Duration {
 	limit := 2 * time.Minute

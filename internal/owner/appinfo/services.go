@@ -31,6 +31,7 @@ func AsService(i api.Instance, service string) api.Instance {
 	return i
 }
 
+// ListServiceInstances returns the instance names of the services that share a VM.
 func ListServiceInstances(i api.Instance) (all []string) {
 	for _, s := range ServicesOf(i) {
 		all = append(all, s.Instance)
@@ -38,6 +39,7 @@ func ListServiceInstances(i api.Instance) (all []string) {
 	return all
 }
 
+// ListStoppedServices returns the services of a shared VM that the owner has stopped.
 func ListStoppedServices(env map[string]string) []string {
 	return strings.FieldsFunc(env[guest.StoppedVariable], func(r rune) bool { return r == ',' })
 }

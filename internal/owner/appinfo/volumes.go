@@ -9,10 +9,13 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
+// SpecHasVolumes reports whether a spec asks its hosts to keep volumes.
 func SpecHasVolumes(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
 
+// VolumesVariables make a guest on an older node wait for restored volumes.
 var VolumesVariables = []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource}
 
+// WaitsByVariables reports whether VolumesVariables keep an instance waiting for its data.
 func WaitsByVariables(s crdt.Spec) bool {
 	return s.Env[guest.VolumesVariable] == guest.VolumesAwaited && s.Env[guest.VolumesCommand] != ""
 }
@@ -33,6 +36,7 @@ func AwaitsData(s crdt.Spec, i api.Instance, slot int) bool {
 // NotBegun is the restore of a replica that waits for a backup of its own.
 var NotBegun = crdt.Restore{ID: "not-begun"}
 
+// HasHolder reports whether any replica holds a slot; see [HoldsSlot].
 func HasHolder(i api.Instance, slot int) bool {
 	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == slot && HoldsSlot(r) })
 }
@@ -42,4 +46,5 @@ func RunsWithoutRestore(i api.Instance, r api.Replica) bool {
 	return r.Ready && HoldsSlot(r) && r.Generation >= i.Generation && slices.Contains(i.Spec.Restoring, r.Slot)
 }
 
+// KeepsCopies reports whether a node can keep copies of replicas.
 func KeepsCopies(n api.Node) bool { return n.Labels[plan.CopiesLabel] == plan.CopiesKept }

@@ -179,7 +179,7 @@ func progressLine(ctx context.Context, c *client.Client, i api.Instance) string 
 	return line
 }
 
-// readyDeadline implements Ready.Within.
+// readyDeadline implements Release.Within.
 type readyDeadline struct {
 	limit time.Duration
 	seen  map[int]time.Time // by slot: when the VM was first seen running but not ready

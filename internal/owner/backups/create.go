@@ -82,6 +82,7 @@ type Snapshot struct {
 	Manifest   backup.Manifest
 }
 
+// TakeSnapshot makes the checkpoint that a backup or a clone reads. verb names the command in errors.
 func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h client.Ref, noSecrets, volumesOnly bool, verb string) (from Snapshot, err error) {
 	i, h, err := c.Find(ctx, h)
 	if err != nil {

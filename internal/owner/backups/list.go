@@ -141,6 +141,7 @@ func (l *List) isWanted(ctx context.Context, s series.Series, only []string) (bo
 	return ShareName(Listed{Name: b.Name, latest: l.readManifest(b)}.Names(), only), err
 }
 
+// ShareName reports whether two lists have a name in common.
 func ShareName(a, b []string) bool {
 	return slices.ContainsFunc(a, func(name string) bool { return slices.Contains(b, name) })
 }

@@ -206,6 +206,7 @@ func backedUpReplicas(ctx context.Context, c *client.Client, i api.Instance, onl
 	return list, nil
 }
 
+// NodesOfReplicas returns the nodes of some replicas, each once.
 func NodesOfReplicas(replicas []api.Replica) (nodes []stmt.Key) {
 	for _, r := range replicas {
 		if !slices.Contains(nodes, r.Node) {
@@ -225,6 +226,7 @@ func backupsAPI(ctx context.Context, c *client.Client, node stmt.Key) (*api.Clie
 	return n, err
 }
 
+// CheckPlaceOn fails unless a node can write an instance's backups to a place.
 func CheckPlaceOn(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, to place.Address) error {
 	name := c.NodeName(ctx, node)
 	step := progress.Start(ctx, client.KindBackup, fmt.Sprintf("checking that %s can write to %s", name, to))

@@ -80,7 +80,7 @@ func TestAnOlderNodeAcceptsTheRollbackOfStoppedVolumes(t *testing.T) {
 
 func TestARollbackOfVolumesTellsASilentNodeFromAMissingCheckpoint(t *testing.T) {
 	a, b := stmt.KeyOf(clienttest.Key(9)), stmt.KeyOf(clienttest.Key(10))
-	onB := map[int]client.NodeDisk{0: {b, api.Disk{Name: "saved"}}}
+	onB := map[int]client.NodeDisk{0: {Node: b, Disk: api.Disk{Name: "saved"}}}
 	for name, tt := range map[string]struct {
 		replicas []api.Replica
 		silent   []stmt.Key

@@ -126,6 +126,7 @@ func FindSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
 // makes it do so. An interrupt does not cancel these two steps.
 const SignTimeout = time.Minute
 
+// Uninterruptible returns a context that outlasts the cancellation of ctx, and ends after SignTimeout.
 func Uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), SignTimeout)
 }

@@ -47,6 +47,7 @@ func (c *Client) LoadSpecs(ctx context.Context, owner stmt.Key) (*crdt.View, err
 	return v, err
 }
 
+// WithoutSecrets returns the statements that are well formed and are no secrets.
 func WithoutSecrets(network stmt.NetworkID, raws [][]byte) [][]byte {
 	return slices.DeleteFunc(slices.Clone(raws), func(raw []byte) bool {
 		st, err := stmt.Peek(raw, network)
@@ -54,6 +55,7 @@ func WithoutSecrets(network stmt.NetworkID, raws [][]byte) [][]byte {
 	})
 }
 
+// IsOwn reports whether the caller is this owner or acts for it.
 func (c *Client) IsOwn(owner stmt.Key) bool {
 	me, err := c.Owner()
 	return err == nil && me == owner
@@ -209,6 +211,7 @@ func (c *Client) RequireGrantKey(ctx context.Context, id, doing string) error {
 	return GrantKeyError(s.Name, doing)
 }
 
+// GrantKeyError refuses a limited key an action on a confidential instance.
 func GrantKeyError(name, doing string) error {
 	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, so %s needs the owner's own key; nothing was changed", name, doing).Hint(UseOwnersKey)
 }

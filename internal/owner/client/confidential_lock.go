@@ -95,6 +95,7 @@ func (c *Client) RefuseLocked(ctx context.Context, id string) error {
 	return LockedError(spec.Name)
 }
 
+// LockedError refuses access to the inside of a locked instance.
 func LockedError(name string) error {
 	return api.Problemf(api.ExitNotAllowed, "%s is locked: nobody can reach its inside, not even its owner", name).
 		WithHint("to get in, ship a release with CONFIDENTIAL in place of CONFIDENTIAL locked; form verify then shows that to everybody")
@@ -109,6 +110,7 @@ func (c *Client) LacksLog(i api.Instance) bool {
 // LogHint tells the owner how to see why an app fails.
 func (c *Client) LogHint(i api.Instance) string { return c.LogRemedy(i).String() }
 
+// LogRemedy is LogHint as a Remedy.
 func (c *Client) LogRemedy(i api.Instance) Remedy {
 	if c.LacksLog(i) {
 		return Remedy{Text: "a locked guest shows no output; to see it, ship the same app under another --name, with --confidential=on"}
@@ -135,6 +137,7 @@ func (c *Client) NoteNewPack(ctx context.Context, before crdt.Spec) {
 	}
 }
 
+// IsLocked reports whether a pack shuts its owner out. root may be nil.
 func IsLocked(root *store.Root) bool {
 	return root != nil && root.Run.Confidential == storerun.ConfidentialLocked
 }

@@ -27,6 +27,7 @@ func (e Edits) ApplyTo(old map[string]string) map[string]string {
 	return out
 }
 
+// Check returns a usage error for the first value to set that is not valid.
 func (e Edits) Check(flag string, valid func(k, v string) error) error {
 	for _, k := range slices.Sorted(maps.Keys(e.Set)) {
 		if err := valid(k, e.Set[k]); err != nil {

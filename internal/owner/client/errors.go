@@ -175,6 +175,7 @@ var revokedKeyHints = []string{
 	"then the owner adds the new key's ID: form key device add KEY --may SCOPES",
 }
 
+// UseOwnersKey is the hint for an action that a limited key may not take.
 const UseOwnersKey = "use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER"
 
 // TimeoutHint names a flag of form. Other front ends replace it.

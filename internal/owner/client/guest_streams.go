@@ -21,7 +21,8 @@ import (
 )
 
 // Exec, Proxy and ReplicaLog are the only ways into a guest. They use the owner's stream unless the instance's
-// verified spec shows that it is ordinary.
+// verified spec shows that it is ordinary. Exec and Proxy must stay methods: they hide those of swarm.Conn, which do
+// not check that.
 
 // Exec opens the framed standard streams of a command in a guest.
 func (c *Client) Exec(ctx context.Context, node stmt.Key, r api.ExecRequest) (net.Conn, error) {

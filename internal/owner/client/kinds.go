@@ -4,7 +4,7 @@ import (
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
-// The kinds of the events that this package emits.
+// The kinds of the events that the verbs share.
 const (
 	KindConnect  progress.Kind = "connect"
 	KindStore    progress.Kind = "store"    // the pack store is busy
@@ -23,23 +23,11 @@ const (
 	KindMembers  progress.Kind = "members" // what a change to the network's nodes, members or devices entails
 	KindNoEvents progress.Kind = "no-events"
 	KindSecrets  progress.Kind = "secrets" // which nodes can read the secrets
+	KindCommit   progress.Kind = "commit"  // a commit's files and its rollout
+	KindHosts    progress.Kind = "hosts"   // which nodes may run an instance
+	KindPublish  progress.Kind = "publish" // who can get a published pack, and for how long
+	KindCopies   progress.Kind = "copies"
+	KindBackup   progress.Kind = "backup"
+	KindRestore  progress.Kind = "restore"
+	KindHeld     progress.Kind = "held" // an app does not start until its secrets are set
 )
-
-// KindCommit marks the events about a commit's files and its rollout.
-const KindCommit progress.Kind = "commit"
-
-// KindHosts marks the notes and warnings about the nodes that may run an instance.
-const KindHosts progress.Kind = "hosts"
-
-// KindPublish is the kind of events about who can get a published pack, and for how long.
-const KindPublish progress.Kind = "publish"
-
-// The kinds of the events of backups and restores.
-const (
-	KindBackup  progress.Kind = "backup"
-	KindRestore progress.Kind = "restore"
-	KindHeld    progress.Kind = "held" // an app does not start until its secrets are set
-)
-
-// KindCopies marks the notes and warnings about an instance's copies.
-const KindCopies progress.Kind = "copies"

@@ -116,6 +116,7 @@ func (c *Client) NodeName(ctx context.Context, k stmt.Key) string {
 // HostTimeout limits the time to connect to the additional nodes.
 const HostTimeout = 5 * time.Second
 
+// NodeNames returns the names of nodes, separated by commas.
 func (c *Client) NodeNames(ctx context.Context, keys []stmt.Key) string {
 	var names []string
 	for _, k := range keys {
@@ -124,6 +125,7 @@ func (c *Client) NodeNames(ctx context.Context, keys []stmt.Key) string {
 	return strings.Join(names, ", ")
 }
 
+// IsLoopback reports whether an address works only on the node's own machine.
 func IsLoopback(multiaddr string) bool {
 	return strings.HasPrefix(multiaddr, "/ip4/127.") || strings.HasPrefix(multiaddr, "/ip6/::1/")
 }

@@ -14,6 +14,7 @@ func (r Remedy) String() string {
 	return r.Text + ": " + r.Command
 }
 
+// HintsOf returns remedies as the hints of an error.
 func HintsOf(list []Remedy) (hints []string) {
 	for _, r := range list {
 		hints = append(hints, r.String())

@@ -251,10 +251,12 @@ func hasAddress(r api.Replica, text string) bool {
 	})
 }
 
+// LooksLikeID reports whether s has the form of a whole instance ID.
 func LooksLikeID(s string) bool {
 	return len(s) == 32 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz234567") == ""
 }
 
+// AmbiguousInstanceError lists the instances that match a reference which must name only one.
 func AmbiguousInstanceError(what string, found []api.Instance) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%q matches %d instances:", what, len(found))

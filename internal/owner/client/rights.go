@@ -99,6 +99,7 @@ func (c *Client) RequireOwnersKey(verb string) error {
 	return err
 }
 
+// FindDevice returns the owner's device with this key.
 func FindDevice(au *crdt.Author, key stmt.Key) (crdt.Device, bool) {
 	devices := au.Devices()
 	if i := slices.IndexFunc(devices, func(d crdt.Device) bool { return d.Key == key }); i >= 0 {

@@ -189,6 +189,7 @@ func (s DiskSurvey) LargestDisk() (size, used uint64) {
 	return size, used
 }
 
+// LargestVolumeDisk returns the size of the largest disk with volumes, in bytes.
 func (s DiskSurvey) LargestVolumeDisk() (size uint64) {
 	for _, d := range s.Disks {
 		if d.State == api.DiskVolumes {

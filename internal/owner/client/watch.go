@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// Waiting is one call of Wait or Watch. Its methods arm timers, so that a condition that depends on
+// Waiting is one call of Watch or await.Until. Its methods arm timers, so that a condition that depends on
 // time is checked again when that time comes.
 type Waiting struct {
 	Begun time.Time
@@ -29,6 +29,7 @@ func (w *Waiting) Passed(since time.Time, d time.Duration) bool {
 	return false
 }
 
+// CheckAgainAt repeats the check by that time, even if nothing changes.
 func (w *Waiting) CheckAgainAt(at time.Time) {
 	if w.alarm.IsZero() || at.Before(w.alarm) {
 		w.alarm = at
@@ -48,7 +49,7 @@ func (w *Waiting) HasFailed(i api.Instance) bool {
 	return failed && !w.MayBeMended(i)
 }
 
-// Watch is Wait for a check that reads the state itself. It calls check when the instance or the
+// Watch calls check until it is done: at once, and again when the instance or the
 // holders of its pack change. With the id "", it calls check when any instance changes.
 func (c *Client) Watch(ctx context.Context, id string, check func(*Waiting) (done bool, err error)) error {
 	return c.watch(ctx, watched{instance: id}, check)

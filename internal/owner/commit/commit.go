@@ -33,7 +33,7 @@ import (
 )
 
 // Run makes a pack from the changes in a replica, and updates the replicas one at a time. If the
-// pack does not run, the instance returns to its earlier pack. Once the pack is made, Commit returns
+// pack does not run, the instance returns to its earlier pack. Once the pack is made, Run returns
 // its CID also with an error.
 func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err error) {
 	i, h := r.Instance, r.Replica
@@ -70,7 +70,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err erro
 	return id, rollOut(ctx, c, i, parent, id, r.ReadyWithin)
 }
 
-// Preview lists the files that Commit would include. It does not pause the app.
+// Preview lists the files that Run would include. It does not pause the app.
 func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, err error) {
 	if err := errors.Join(c.RequireOwner(r.Instance), refuseSharedCommit(r.Instance), client.RequireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
 		return found, err

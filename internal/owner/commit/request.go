@@ -27,7 +27,7 @@ type Request struct {
 	ReadyWithin time.Duration
 }
 
-// Check finds the mistakes that need no swarm. Commit calls it too.
+// Check finds the mistakes that need no swarm. Run calls it too.
 func (r Request) Check() error {
 	if r.ReadyWithin < 0 {
 		return usererr.Errorf(api.ExitUsage, "--ready-within %s is negative", r.ReadyWithin).Hint("for example: --ready-within 5m")

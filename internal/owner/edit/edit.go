@@ -32,10 +32,10 @@ import (
 // one that serves stays the fallback.
 type Edit struct {
 	Verb string // names the release in its record; "" means verbUpdate
-	// Check sees the instance before anything is signed, and may refuse the edit. It and change may be nil.
+	// Check sees the instance before anything is signed, and may refuse the edit. It and Change may be nil.
 	Check  func(*State) error
 	Change func(*crdt.Spec)
-	// Secrets are set or removed. returnsSecrets, if not nil, lists all secrets afterwards instead.
+	// Secrets are set or removed. ReturnsSecrets, if not nil, lists all secrets afterwards instead.
 	Secrets        []Secret
 	ReturnsSecrets func() []crdt.Secret
 
@@ -45,7 +45,7 @@ type Edit struct {
 	Restarts             bool // reboots the VMs of the release that serves
 	// Trial makes the result a release that the nodes undo unless it is ready within this time; 0 means that they do not.
 	Trial *time.Duration
-	// IsPlanned means that change comes from a ship.Plan, which has chosen grant and fallback, and checked the quota.
+	// IsPlanned means that Change comes from a ship.Plan, which has chosen grant and fallback, and checked the quota.
 	IsPlanned bool
 }
 
@@ -118,7 +118,7 @@ func (e Edit) endsLatest(st *State) bool {
 }
 
 // Sign signs the spec, the secrets and the record that follow from an edit, and submits them in one request. If
-// st.inst has no ID, it creates the instance. isSigned is false with an error, and if nothing changes.
+// st.Instance has no ID, it creates the instance. isSigned is false with an error, and if nothing changes.
 func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, isSigned bool, err error) {
 	if e.Check != nil {
 		if err := e.Check(st); err != nil {
@@ -370,7 +370,7 @@ func Spec(ctx context.Context, c *client.Client, i api.Instance, mutate func(*cr
 	return SignNext(ctx, c, i, Edit{Change: mutate})
 }
 
-// SpecWithSecrets is Change for a mutate that depends on the instance's secrets.
+// SpecWithSecrets is Spec for a mutate that depends on the instance's secrets.
 func SpecWithSecrets(ctx context.Context, c *client.Client, i api.Instance, mutate func(*crdt.Spec, []crdt.Secret)) error {
 	return SignNext(ctx, c, i, Edit{}.WithSecrets(mutate))
 }

@@ -34,6 +34,7 @@ type ServingRelease struct {
 	latest             crdt.Spec // with isFallback: the instance's own
 }
 
+// FindServingRelease works out from an instance's replicas whether spec or its fallback serves.
 func FindServingRelease(i api.Instance, spec crdt.Spec) ServingRelease {
 	anyReplica := func(has func(api.Replica) bool) bool {
 		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && has(r) })
@@ -122,6 +123,7 @@ func (r ServingRelease) Guard(s *crdt.Spec, changed []crdt.FormerSecret, within 
 	return s.SetFallback(&r.Spec, secrets, within)
 }
 
+// WarnUnguarded warns of an error from [ServingRelease.Guard], unless it is nil.
 func WarnUnguarded(ctx context.Context, name string, err error) {
 	if errors.Is(err, errFallbackEnds) {
 		progress.Warn(ctx, client.KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: form rollback %s", err, name)

@@ -62,6 +62,7 @@ func UpdateHold(s *crdt.Spec, have []crdt.Secret, given []Secret) {
 	DropRestoresLabel(s)
 }
 
+// DropRestoresLabel lets older nodes run an instance again, once it waits for neither secrets nor data.
 func DropRestoresLabel(s *crdt.Spec) {
 	if len(s.HeldFor) == 0 && len(s.Restores) == 0 {
 		s.Labels = client.Edits{Drop: []string{plan.RestoresLabel}}.ApplyTo(s.Labels)
@@ -91,12 +92,14 @@ func (p *SecretWriter) AfterSecretChange(ctx context.Context, unwanted string) e
 	return err
 }
 
+// NamesNotIn returns the names that none of the secrets provides.
 func NamesNotIn(names []string, have []crdt.Secret) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 		return slices.ContainsFunc(have, func(s crdt.Secret) bool { return Secret{Name: s.Name, Env: s.Env}.Provides(name) })
 	})
 }
 
+// WarnHeld tells the owner which secrets a held app still needs.
 func WarnHeld(ctx context.Context, i api.Instance, missing []string) {
 	switch name := i.Name; {
 	case slices.Contains(missing, crdt.UnknownSecrets):
@@ -116,6 +119,7 @@ func WarnHeld(ctx context.Context, i api.Instance, missing []string) {
 	}
 }
 
+// SetOrder sets the order for a slot, in a map that may be nil.
 func SetOrder[T any](orders *map[int]T, slot int, order T) {
 	if *orders == nil {
 		*orders = map[int]T{}

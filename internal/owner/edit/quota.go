@@ -75,6 +75,7 @@ func CheckDiskQuota(ctx context.Context, c *client.Client, before, after crdt.Sp
 	return nil
 }
 
+// PredictQuota returns the owner's limits, and how the nodes would count next against them.
 func PredictQuota(ctx context.Context, c *client.Client, next crdt.Spec) (limits api.Quota, none quota.Effect, err error) {
 	owner, err := c.Owner()
 	if err != nil || next.Phase == crdt.PhaseStopped {

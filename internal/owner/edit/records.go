@@ -194,6 +194,7 @@ func DeletedRecords(ctx context.Context, c *client.Client) ([]crdt.Record, error
 	return ReadDeletedRecords(ctx, c, au)
 }
 
+// ReadDeletedRecords is DeletedRecords for a caller that has an Author.
 func ReadDeletedRecords(ctx context.Context, c *client.Client, au *crdt.Author) ([]crdt.Record, error) {
 	if au.NumDeletions() == 0 {
 		return nil, nil

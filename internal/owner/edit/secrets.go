@@ -21,6 +21,7 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
+// IsGuestSecret reports false only for the secret with the schedule of backups.
 func IsGuestSecret(name string) bool { return name != crdt.BackupsSecret }
 
 // BindSchedule makes a schedule that of an instance, and checks it.

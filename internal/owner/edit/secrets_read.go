@@ -102,6 +102,7 @@ func OpenSecrets(c *client.Client, secrets []crdt.Secret) (out []Secret, err err
 	return out, nil
 }
 
+// OpenSecret decrypts a secret with the caller's key.
 func OpenSecret(c *client.Client, s crdt.Secret) (Secret, error) {
 	key, err := c.Key()
 	if err != nil {

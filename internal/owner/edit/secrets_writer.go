@@ -28,6 +28,7 @@ type SecretWriter struct {
 	Nodes    []stmt.Key // the recipients, besides the owner
 }
 
+// NewSecretWriter returns a writer for one of the caller's instances.
 func NewSecretWriter(ctx context.Context, c *client.Client, i api.Instance) (*SecretWriter, error) {
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
@@ -124,6 +125,7 @@ func (p *SecretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]
 	return raws, err
 }
 
+// SealValue encrypts and signs a secret. It submits nothing.
 func (p *SecretWriter) SealValue(s Secret) ([][]byte, error) {
 	if crdt.IsFormerSecretName(s.Name) && p.Grant() != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "the name %s is reserved for the secrets of the previous release", s.Name).Hint("choose another name")
@@ -193,6 +195,7 @@ func (p *SecretWriter) tryReencrypt(ctx context.Context, skip string) (n int, er
 // maxSubmit limits the raw statements in one request, so that their base64 form fits into MaxBody.
 const maxSubmit = api.MaxBody / 2
 
+// Submit sends statements, in as many requests as their size needs.
 func (p *SecretWriter) Submit(ctx context.Context, raws [][]byte) error {
 	for len(raws) > 0 {
 		size, n := 0, 0
@@ -208,6 +211,7 @@ func (p *SecretWriter) Submit(ctx context.Context, raws [][]byte) error {
 	return nil
 }
 
+// WarnNoRecipients warns if no node can read the instance's secrets.
 func (p *SecretWriter) WarnNoRecipients(ctx context.Context) {
 	if len(p.Nodes) == 0 && p.Grant() == nil {
 		progress.Warn(ctx, client.KindSecrets, "no node runs %s now, so only you can read its secrets; a replica will wait for them and not start until you sync them\n"+

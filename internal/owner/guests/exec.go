@@ -89,6 +89,7 @@ func RunCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 	return exit, err
 }
 
+// TryCommand is RunCommand for a caller that explains a missing program itself.
 func TryCommand(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, cmd Command) (exit int, err error) {
 	if len(cmd.Argv) == 0 {
 		return 0, NoCommandError()
@@ -116,4 +117,5 @@ func TryCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 	return exit, err
 }
 
+// NoCommandError refuses a request without a command.
 func NoCommandError() error { return usererr.Errorf(api.ExitUsage, "the request names no command") }

@@ -53,6 +53,7 @@ func HintMoveBack(ctx context.Context, c *client.Client, e *usererr.Error, i api
 	return e.Hint("move the replica back%s: form manage move %s/%d --to %s", then, i.Name, slot, name)
 }
 
+// ThenRunAgain ends a hint whose step must precede the command that has failed.
 const ThenRunAgain = ", and run the command again"
 
 // hostsFlagOf returns the value of --on that names the hosts of l.

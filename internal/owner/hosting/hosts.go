@@ -27,6 +27,7 @@ type Choice struct {
 	IsAny bool
 }
 
+// IsMade reports whether the owner has chosen hosts, or has allowed any.
 func (h Choice) IsMade() bool { return h.IsAny || len(h.Keys) > 0 }
 
 // Apply writes the choice into a spec, with the label that keeps the instance off older nodes.
@@ -79,10 +80,12 @@ func (l List) Allows(n api.Node) bool {
 	return len(l.Spec.Operators) == 0 || l.Spec.Names(n.Key, n.Operator)
 }
 
+// Allowed returns the nodes that the list allows.
 func (l List) Allowed() []api.Node {
 	return slices.DeleteFunc(slices.Clone(l.Nodes), func(n api.Node) bool { return !l.Allows(n) })
 }
 
+// Find returns a node. An unknown one has only its key.
 func (l List) Find(k stmt.Key) (api.Node, bool) {
 	if at := slices.IndexFunc(l.Nodes, func(n api.Node) bool { return n.Key == k }); at >= 0 {
 		return l.Nodes[at], true
@@ -212,6 +215,7 @@ func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what stri
 	return nil
 }
 
+// MaxShownNodes limits the nodes that a message names.
 const MaxShownNodes = 5
 
 // foreignNodes returns the nodes that would run s, and that its owner does not operate. A node that

@@ -42,6 +42,7 @@ func keptByRefusers(i api.Instance) []api.Replica {
 	return slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Code != codes.Refused || r.Phase != string(crdt.ClaimStopped) })
 }
 
+// RefusalRemedies returns what the owner can do about an instance that its hosts refuse.
 func RefusalRemedies(i api.Instance) []client.Remedy {
 	move := client.Remedy{Text: fmt.Sprintf("to run it on other nodes: form manage update %s --on NODE", i.Name)}
 	if len(keptByRefusers(i)) == 0 {
@@ -50,7 +51,7 @@ func RefusalRemedies(i api.Instance) []client.Remedy {
 	if !i.HasCopies() {
 		move.Text += " --replicate sync"
 	}
-	return []client.Remedy{move, {"to save its data", "form backup " + i.Name}}
+	return []client.Remedy{move, {Text: "to save its data", Command: "form backup " + i.Name}}
 }
 
 // hostsSpec returns a spec with the fields that decide which nodes may host an instance.

@@ -28,6 +28,7 @@ type Voters struct {
 	Nodes []string // by name or peer ID
 }
 
+// IsGiven reports whether the owner has named voters or their number.
 func (w Voters) IsGiven() bool { return w.Count > 0 || w.Nodes != nil }
 
 // ParseVoters parses "auto", a number, or a list of nodes.

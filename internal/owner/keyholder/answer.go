@@ -341,6 +341,7 @@ func Hints(ctx context.Context, c *client.Client, i api.Instance) (hints []strin
 	return append(hints, client.HintsOf(OlderDiskRemedies(i))...)
 }
 
+// OlderDiskRemedies returns what the owner can do if a replica refuses its disk.
 func OlderDiskRemedies(i api.Instance) (out []client.Remedy) {
 	if at := slices.IndexFunc(i.Replicas, refusesDisk); at >= 0 {
 		if len(i.Replicas[at].Copies) > 0 {

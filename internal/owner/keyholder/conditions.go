@@ -123,6 +123,7 @@ func conditionsHint(name string) string {
 	return fmt.Sprintf("form manage inspect %s shows its conditions; to change them: form manage update %[1]s, with --on, --min-firmware or --chip", name)
 }
 
+// WithRevocationLists is [grant.Refresh] with this machine's cache of the vendor's lists.
 func WithRevocationLists(c *client.Client, g *crdt.Grant, offered [][]byte) (_ *crdt.Grant, isCurrent bool, _ error) {
 	vendor := hardware.Cache{Dir: filepath.Join(c.Memory().Dir, "amd")}
 	if c.Memory().Dir == "" {

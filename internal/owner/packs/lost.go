@@ -72,6 +72,7 @@ func pushMissingPack(ctx context.Context, c *client.Client, i api.Instance) erro
 // empty for other instances.
 func FetchHints(i api.Instance) []string { return client.HintsOf(FetchRemedies(i)) }
 
+// FetchRemedies is FetchHints as remedies.
 func FetchRemedies(i api.Instance) []client.Remedy {
 	if !i.HasCode(codes.FetchFailed) {
 		return nil

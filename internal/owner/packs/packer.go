@@ -25,6 +25,7 @@ func NewPacker(c *client.Client, s *store.Store) *packer.Packer {
 	}
 }
 
+// CacheDir returns the folder with the caches of builds.
 func CacheDir(c *client.Client) string {
 	return cmp.Or(c.Config().CacheDir, c.PackStore().Dir+"-cache")
 }

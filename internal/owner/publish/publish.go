@@ -176,7 +176,7 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (Plan, error) {
 func hasInstalls(pack *store.Root) bool { return pack.Source != nil && len(pack.Source.Installs) > 0 }
 
 // Apply sends a pack to the connected node, and signs that nodes may give it to anybody. If the pack is
-// published already, Publish only sends it, and adds the plan's packages.
+// published already, Apply only sends it, and adds the plan's packages.
 func Apply(ctx context.Context, c *client.Client, planned Plan) (Publication, error) {
 	p, err := loadPublisher(ctx, c)
 	if err != nil {

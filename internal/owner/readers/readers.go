@@ -224,6 +224,7 @@ func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out [
 	return out, err
 }
 
+// ListKeys returns the devices and other keys that can read an instance.
 func ListKeys(devices []crdt.Device, s crdt.Spec) (out []Reader) {
 	forReading := []string{PartLogs, PartFiles, PartSettings}
 	for _, d := range devices {

@@ -127,7 +127,7 @@ func explainBackupError(label string, err error) error {
 
 // NewPlan works out how a backup would be restored. It puts the backup's pack into the store,
 // and changes nothing in the swarm. An existing instance keeps its release and secrets; see Scope and
-// restore_policy.go.
+// policy.go.
 func NewPlan(ctx context.Context, c *client.Client, b *backup.File, to Target) (*Plan, error) {
 	p := &Plan{Source: b.Manifest, target: to, writeDisk: b.Disks, isRepeatable: b.CanRewind()}
 	if b.Manifest.Version == backup.VersionFiles {

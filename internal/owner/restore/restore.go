@@ -41,7 +41,7 @@ import (
 //     nobody: it stops the VM, swaps the volumes, and starts the app.
 //  4. The node confirms the ID, and the client takes it out of the spec.
 //
-// restore_order.go does the same for checkpoints. older_restore.go has the steps for nodes that cannot do this.
+// Package checkpoints does the same for its data. older_restore.go has the steps for nodes that cannot do this.
 
 // Result is the result of a restore whose data is in the replica's volumes.
 type Result struct {
@@ -252,7 +252,7 @@ func (j *restoreJob) sign(ctx context.Context, mutate func(*crdt.Spec)) error {
 	return j.signRelease(ctx, false, mutate)
 }
 
-// signRelease is sign for a change that may bring another release; see edit.givesUp.
+// signRelease is sign for a change that may bring another release; see edit.Edit.GivesUp.
 func (j *restoreJob) signRelease(ctx context.Context, givesUp bool, mutate func(*crdt.Spec)) (err error) {
 	for range ship.MaxReplans {
 		err = edit.SignNext(ctx, j.Client, j.inst, edit.Edit{Verb: edit.VerbRestore, GivesUp: givesUp, Change: func(s *crdt.Spec) {

@@ -46,8 +46,8 @@ type rollbackPlan struct {
 	hasSecrets  bool
 }
 
-// PlanToPack tells where Rollback would lead, and refuses what Rollback would refuse. It changes nothing.
-// A front end asks with the step, and passes its Pack to Rollback.
+// PlanToPack tells where ToPack would lead, and refuses what ToPack would refuse. It changes nothing.
+// A front end asks with the step, and passes its Pack to ToPack.
 func PlanToPack(ctx context.Context, c *client.Client, r PackRequest) (Step, error) {
 	p, err := planRollback(ctx, c, r)
 	if err == nil && !p.step.IsFallback && p.step.Disks == DisksReturn {

@@ -34,7 +34,7 @@ type HistoryEntry struct {
 // History is the past of an instance's pack.
 type History struct {
 	Commits []HistoryEntry // the current pack and its parents, newest first
-	// Steps are the packs that Rollback can return to, newest first.
+	// Steps are the packs that ToPack can return to, newest first.
 	Steps []Step
 }
 
@@ -50,7 +50,7 @@ func ReadHistory(ctx context.Context, c *client.Client, i api.Instance) (h Histo
 			st.Running = len(h.Commits) == 0
 			h.Commits, at = append(h.Commits, st), st.parent
 		}
-		disks, err := c.SurveyDisks(ctx, i, true, client.BriefSurveyTimeout) // on all nodes, as Rollback counts
+		disks, err := c.SurveyDisks(ctx, i, true, client.BriefSurveyTimeout) // on all nodes, as ToPack counts
 		if err != nil {
 			return err
 		}
@@ -139,7 +139,7 @@ func commitAncestors(ctx context.Context, s *store.Store, pack string) (out []st
 	return out
 }
 
-// formerReleases returns the formerDisks that Rollback counts. It omits the disks of
+// formerReleases returns the formerDisks that ToPack counts. It omits the disks of
 // undone releases, and of commits that descend from the current pack.
 func formerReleases(ctx context.Context, s *store.Store, all []client.NodeDisk, present string) []client.NodeDisk {
 	all = slices.DeleteFunc(slices.Clone(all), func(d client.NodeDisk) bool { return d.Undone })

@@ -25,7 +25,7 @@ const (
 	DisksStay   = "stay"
 )
 
-// Step is where Rollback leads with one value of Back.
+// Step is where ToPack leads with one value of Back.
 type Step struct {
 	Back     int        `json:"back"`
 	Pack     string     `json:"pack"`

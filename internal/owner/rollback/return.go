@@ -46,7 +46,7 @@ type ReleaseRequest struct {
 	Wait, All bool
 }
 
-// ReleasePlan is what Return changes. A front end asks with it, and passes its Release to Return.
+// ReleasePlan is what ToRelease changes. A front end asks with it, and passes its Release to ToRelease.
 type ReleasePlan struct {
 	Release int              `json:"release"` // 0 if failed releases have pushed its record out
 	Pack    string           `json:"pack"`
@@ -119,7 +119,7 @@ func (p *ReleasePlan) report(ctx context.Context, name string) {
 	}
 }
 
-// PlanToRelease tells what Return would change, and refuses what Return would refuse. It changes nothing.
+// PlanToRelease tells what ToRelease would change, and refuses what ToRelease would refuse. It changes nothing.
 func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*ReleasePlan, error) {
 	i := r.Instance
 	err := cmp.Or(c.RequireOwner(i), ship.CheckMayDeploy(ctx, c, i), checkpoints.RefuseDuringMove(i, -1))

@@ -79,6 +79,7 @@ func SetSitePassword(ctx context.Context, c *client.Client, i api.Instance, r Si
 	return SitePasswordSet{cmp.Or(r.User, old.User, sitepass.DefaultUser), append([]int{}, r.Except...)}, AwaitSitePassword(ctx, c, i, frame.Salt())
 }
 
+// SignSitePassword gives an instance the secret with its site's password.
 func SignSitePassword(ctx context.Context, p *edit.SecretWriter, secret edit.Secret) error {
 	if !p.Author.HasRoomForSecrets(p.Instance.ID, []crdt.Secret{{Name: secret.Name}}) {
 		return usererr.Errorf(api.ExitFailed, "your instances have too many secrets to add the password of %s", p.Instance.Name).
@@ -95,6 +96,7 @@ func SignSitePassword(ctx context.Context, p *edit.SecretWriter, secret edit.Sec
 	return p.AfterSecretChange(ctx, "")
 }
 
+// SecretFor returns the secret with which a host checks this password for a user.
 func (r SitePassword) SecretFor(user string) (edit.Secret, error) {
 	v, err := sitepass.New(user, r.Password, r.Except)
 	if err != nil {
@@ -163,6 +165,7 @@ func OpenVerifier(key ed25519.PrivateKey, secrets []crdt.Secret) (sitepass.Verif
 	return sitepass.Verifier{}, err
 }
 
+// ConfidentialPasswordError refuses a site password for a confidential instance.
 func ConfidentialPasswordError(name string) error {
 	return usererr.Errorf(api.ExitUsage, "%s cannot have a site password, because it is confidential: its hosts cannot read its requests", name).
 		Hint("let the app check a password, and give it one with form secret set")
@@ -190,6 +193,7 @@ func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
 	return nil
 }
 
+// RequirePasswordLabel keeps an instance off the nodes that cannot check a site password.
 func RequirePasswordLabel(s *crdt.Spec) {
 	s.Labels = client.Edits{Set: map[string]string{sitepass.Label: sitepass.Checked}}.ApplyTo(s.Labels)
 }

@@ -66,6 +66,7 @@ func (p *Plan) setGrant(s *crdt.Spec, g *crdt.Grant) {
 	grant.Follow(p.Before, s)
 }
 
+// ChangeGrant applies options to a grant. g is nil for an ordinary instance, which allows none.
 func ChangeGrant(name string, g *crdt.Grant, o grant.Options) (*crdt.Grant, error) {
 	if g == nil {
 		return nil, RefuseGrantOptions(name, o)
@@ -77,6 +78,7 @@ func ChangeGrant(name string, g *crdt.Grant, o grant.Options) (*crdt.Grant, erro
 	return next, nil
 }
 
+// RefuseGrantOptions fails if an ordinary instance gets any option of a grant.
 func RefuseGrantOptions(name string, o grant.Options) error {
 	if o.IsZero() {
 		return nil

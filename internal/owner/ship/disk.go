@@ -46,6 +46,7 @@ func (d DiskChoice) Apply(s *crdt.Spec) {
 	}
 }
 
+// NewDiskName returns a random name for a disk.
 func NewDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
 // chooseDisk compares the new pack with the running one. If the files are the same, the replicas

@@ -69,7 +69,7 @@ func RunsService(s crdt.Spec, name string) bool {
 	return len(shared) == 0 && s.Name == name || slices.ContainsFunc(shared, func(o names.Service) bool { return o.Instance == name })
 }
 
-// inheritProtection completes the request of a plan that has its pack. For a restore, see restore_inherit.go.
+// inheritProtection completes the request of a plan that has its pack. For a restore, see package restore.
 func inheritProtection(ctx context.Context, c *client.Client, p *Plan, au *crdt.Author, name string) error {
 	p.request.asked = new(p.request)
 	p.request.Secrets = slices.Clone(p.request.Secrets)

@@ -15,6 +15,7 @@ import (
 // KindIgnored marks the warning about settings that an older node ignores.
 const KindIgnored progress.Kind = "ignored-settings"
 
+// NodesWithoutGuestSettings returns the live nodes that lack plan.FeatureGuestSettings.
 func NodesWithoutGuestSettings(ctx context.Context, c *client.Client) (live []stmt.Key, err error) {
 	nodes, err := c.API().Nodes(ctx)
 	for _, n := range nodes {

@@ -91,7 +91,7 @@ func secretRemedies(i api.Instance) (out []client.Remedy) {
 				out = append(out, up)
 			}
 		} else if crdt.SecretName(name) {
-			out = append(out, client.Remedy{"to set the secret " + name, fmt.Sprintf("form secret set %s %s", i.Name, name)})
+			out = append(out, client.Remedy{Text: "to set the secret " + name, Command: fmt.Sprintf("form secret set %s %s", i.Name, name)})
 		} else {
 			out = append(out, client.Remedy{Text: "set its secrets; to list those that it has", Command: "form secret ls " + i.Name})
 		}
@@ -105,6 +105,7 @@ func secretRemedies(i api.Instance) (out []client.Remedy) {
 	return out
 }
 
+// KeepPreviousRemedy gives up an undone release.
 func KeepPreviousRemedy(i api.Instance) client.Remedy {
 	return client.Remedy{Text: "to keep the previous release for good", Command: "form manage rollback " + i.Name}
 }

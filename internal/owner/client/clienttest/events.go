@@ -27,6 +27,7 @@ func Listen(t *testing.T) (context.Context, *Heard) {
 	}), h
 }
 
+// Texts returns the texts of the events of one type so far.
 func (h *Heard) Texts(of progress.Type) (texts []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -63,6 +63,7 @@ func (n *Node) World(v *crdt.View) plan.World {
 	return plan.WorldOf(v, stmt.KeyOf(NodeKey), dead)
 }
 
+// FirstEpoch is the epoch of a replica's first holder.
 const FirstEpoch = 1 << 16
 
 func must(t testing.TB, err error) {

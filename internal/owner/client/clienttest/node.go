@@ -38,6 +38,7 @@ var (
 	OwnerKey, NodeKey = Key(1), Key(9)
 )
 
+// Key returns a private key that depends only on n.
 func Key(n byte) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
 
 // Node is a formd with the real API and state, but no VMs. It answers on a socket, without a
@@ -67,6 +68,7 @@ type Node struct {
 	streams []context.CancelFunc // of status events
 }
 
+// NewNode starts a node, which ends with the test.
 func NewNode(t *testing.T) *Node {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "client-") // a socket's path must be short
@@ -140,6 +142,7 @@ func (n *Node) Requests(suffix string) (count int) {
 	return count
 }
 
+// DropStreams ends all streams of status events.
 func (n *Node) DropStreams() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -148,6 +151,7 @@ func (n *Node) DropStreams() {
 	}
 }
 
+// Status and the methods up to Self answer the API from the Node's fields.
 func (n *Node) Status(*crdt.View, crdt.Spec) (word, reason string, code codes.Code) {
 	code, _ = n.Code.Load().(codes.Code)
 	return n.StatusWord.Load().(string), "", code
@@ -199,6 +203,7 @@ func (n *Node) Dial(options ...func(*client.Config)) *client.Client {
 	return c
 }
 
+// AddInstance signs an instance of SomePack, with one replica.
 func (n *Node) AddInstance(name string) api.Instance {
 	n.T.Helper()
 	au, err := crdt.NewAuthor(OwnerKey, Network, n.State.OwnerStatements(stmt.KeyOf(OwnerKey)))
@@ -241,6 +246,7 @@ func (l streamListener) Accept() (net.Conn, error) {
 func (streamListener) Close() error   { return nil }
 func (streamListener) Addr() net.Addr { return &net.UnixAddr{} }
 
+// Instance reads an instance through the API.
 func (n *Node) Instance(c *client.Client, id string) api.Instance {
 	n.T.Helper()
 	i, err := c.API().Instance(n.T.Context(), id)
@@ -255,4 +261,5 @@ func (n *Node) DialAs(key ed25519.PrivateKey) *client.Client {
 	})
 }
 
+// Instances returns the owner's specs.
 func (n *Node) Instances() []crdt.Spec { return n.State.View().InstancesOf(stmt.KeyOf(OwnerKey)) }

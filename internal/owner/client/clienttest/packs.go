@@ -27,6 +27,7 @@ func PutDatabase(t *testing.T, c *client.Client, files, replicate string) cid.Ci
 	return id
 }
 
+// Replication parses the value of a REPLICATE instruction, which may be "".
 func Replication(t *testing.T, text string) (r storerun.Replication) {
 	t.Helper()
 	if text != "" {

@@ -25,20 +25,25 @@ func (g holderGuests) Checkpoint(context.Context, stmt.Key, string, api.Checkpoi
 	return nil
 }
 
+// Spec returns the instance's current spec.
 func (h *Holder) Spec() crdt.Spec {
 	s, _ := h.State.View().Instance(h.ID)
 	return s
 }
 
+// Now reads the instance through the API.
 func (h *Holder) Now() api.Instance { return h.Instance(h.Client, h.ID) }
 
+// Happened adds an event of some hours ago to the node's history.
 func (h *Holder) Happened(hours time.Duration, what plan.Change) {
 	e := history.PastEvent{Time: *HoursAgo(hours), Kind: string(what), Instance: h.ID, Owner: h.Spec().Owner}
 	h.Past.Store(append(slices.Clone(h.Past.Load().([]history.PastEvent)), e))
 }
 
+// AddDisk adds a disk to those that the node reports.
 func (h *Holder) AddDisk(d api.Disk) { h.DiskList.Store(append(slices.Clone(h.Disks("")), d)) }
 
+// ReadyClaim returns the claim of a ready replica with the latest spec.
 func (h *Holder) ReadyClaim() crdt.Claim {
 	return crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Pack: h.Spec().Pack, SpecGeneration: h.Spec().Generation, StartedAt: 1}
 }
@@ -62,6 +67,7 @@ func (h *Holder) WhenSigned(verb func() error, then func()) error {
 	return <-ended
 }
 
+// WantError fails the test unless err contains text. "" means no error.
 func (h *Holder) WantError(err error, text string) {
 	h.T.Helper()
 	if text == "" && err != nil || text != "" && (err == nil || !strings.Contains(err.Error(), text)) {
@@ -78,6 +84,7 @@ type Holder struct {
 	Left               []api.LeftVolumes
 }
 
+// NewHolder also makes the test parallel.
 func NewHolder(t *testing.T) *Holder {
 	t.Parallel()
 	n := clienttest.NewNode(t)
@@ -101,6 +108,7 @@ type holderGuests struct {
 	h *Holder
 }
 
+// HoursAgo returns the time n hours before now.
 func HoursAgo(n time.Duration) *time.Time { return new(time.Now().Add(-n * time.Hour)) }
 
 func must(t testing.TB, err error) {

@@ -13,10 +13,12 @@ import (
 
 var lastInStep = time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 
+// StandbyPart returns the part of a claim that describes a standby of B.
 func (p Pair) StandbyPart(listed bool) *crdt.Copy {
 	return &crdt.Copy{Origin: 7, Epoch: clienttest.FirstEpoch, Holder: p.B.Key, HasCopy: true, Whole: true, Listed: listed, InStepAt: lastInStep.Unix()}
 }
 
+// Hold makes a member the replica's holder.
 func (p Pair) Hold(m clienttest.Member, epoch uint64, move crdt.MoveResult, peers ...crdt.CopyPeer) {
 	m.Publish(p.ID, crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Generation: epoch, Move: move, Copy: &crdt.Copy{
 		Origin: 7, Epoch: epoch, Holder: m.Key, Generation: epoch, Holds: true, HasCopy: true, Whole: true, Listed: true, Peers: peers,
@@ -39,6 +41,7 @@ type Pair struct {
 	A, B   clienttest.Member
 }
 
+// NewPair ships a database whose REPLICATE is mode.
 func NewPair(t *testing.T, mode string, standby crdt.CopyState) Pair {
 	t.Helper()
 	n := clienttest.NewNode(t)

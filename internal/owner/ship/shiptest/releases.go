@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
+// BecomeReady makes the latest release ready.
 func (r *Releases) BecomeReady() { r.Claim(r.Spec(), crdt.ReleaseState{}) }
 
 // Releases is an instance whose first release has been ready.
@@ -20,6 +21,7 @@ type Releases struct {
 	First  crdt.Spec
 }
 
+// NewReleases ships the first release, with the password "old". It also makes the test parallel.
 func NewReleases(t *testing.T) *Releases {
 	t.Parallel()
 	n := clienttest.NewNode(t)
@@ -30,23 +32,28 @@ func NewReleases(t *testing.T) *Releases {
 	return r
 }
 
+// Password returns the secret variable PASSWORD.
 func Password(value string) []edit.Secret {
 	return []edit.Secret{{Name: "PASSWORD", Value: []byte(value), Env: true}}
 }
 
+// Spec returns the instance's current spec.
 func (r *Releases) Spec() crdt.Spec { return r.Instances()[0] }
 
+// Instance reads the instance through the API.
 func (r *Releases) Instance() api.Instance {
 	i, err := r.Client.API().Instance(r.T.Context(), r.Spec().ID)
 	must(r.T, err)
 	return i
 }
 
+// Ship signs a release with these files.
 func (r *Releases) Ship(files string, request ship.Request) {
 	request.Pack, request.Name = clienttest.PutPack(r.T, r.Client, files), "web"
 	Apply(r.T, r.Client, request)
 }
 
+// Claim makes the node report a ready replica of a spec.
 func (r *Releases) Claim(runs crdt.Spec, state crdt.ReleaseState) {
 	must(r.T, r.State.SetClaims(r.T.Context(), []crdt.Claim{{Instance: runs.ID, Generation: 1, Phase: crdt.ClaimRunning, Ready: true,
 		Pack: runs.Pack, SpecGeneration: runs.Generation, Release: state}}))
@@ -59,6 +66,7 @@ func (r *Releases) ShipBroken() crdt.Spec {
 	return r.Spec()
 }
 
+// PasswordOf decrypts an instance's PASSWORD.
 func (r *Releases) PasswordOf(instance string) string {
 	opened, err := edit.OpenSecrets(r.Client, r.State.View().Secrets(instance))
 	if must(r.T, err); len(opened) != 1 {

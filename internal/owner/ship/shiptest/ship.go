@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 )
 
+// Plan returns the plan of a request.
 func Plan(t *testing.T, c *client.Client, r ship.Request) *ship.Plan {
 	t.Helper()
 	p, err := ship.NewPlan(t.Context(), c, r)
@@ -17,6 +18,7 @@ func Plan(t *testing.T, c *client.Client, r ship.Request) *ship.Plan {
 	return p
 }
 
+// Apply plans and signs a request, and returns the instance's ID.
 func Apply(t *testing.T, c *client.Client, r ship.Request) string {
 	t.Helper()
 	done, err := ship.Apply(t.Context(), c, Plan(t, c, r))
