@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -18,22 +19,43 @@ import (
 // changeVerb is a verb of the client that changes an instance.
 type changeVerb func(context.Context, *client.Client, api.Instance) error
 
-// changeInstance changes one instance, and with --wait waits for it. starts says that the change
-// also starts a stopped instance.
-func (a *app) changeInstance(ctx context.Context, arg, done string, wait waitFlag, starts bool, verb changeVerb) error {
+// changeInstances changes the named instances, and with --wait then waits for them. It changes none unless
+// all exist. starts says that the change also starts a stopped instance. For several names, --json is a list.
+func (a *app) changeInstances(ctx context.Context, names []string, doing string, wait waitFlag, starts bool, verb changeVerb) (err error) {
 	if err := wait.check(); err != nil {
 		return err
 	}
-	return a.withWholeInstance(ctx, arg, func(c *client.Client, i api.Instance) error {
-		if err := verb(ctx, c, i); err != nil {
+	var list []api.Instance
+	for _, name := range names {
+		if err := a.withWholeInstance(ctx, name, func(_ *client.Client, i api.Instance) error {
+			if !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID && o.Name == i.Name }) {
+				list = append(list, i)
+			}
+			return nil
+		}); err != nil {
 			return err
 		}
-		isReady, err := await.FinishChange(ctx, c, i, await.Finish{Wait: wait != "", All: wait == waitAll, Starts: starts})
-		if isReady && !a.p.JSON {
-			done = pastTense.Replace(done)
+	}
+	var done []change
+	for _, i := range list {
+		if err = verb(ctx, a.client, i); err != nil {
+			break
 		}
-		return errors.Join(a.answerChange(i, done), err)
-	})
+		done = append(done, change{i.ID, i.Name, doing, i.Simulated})
+	}
+	for n := range done {
+		isReady, failure := await.FinishChange(ctx, a.client, list[n], await.Finish{Wait: wait != "", All: wait == waitAll, Starts: starts})
+		if err = errors.Join(err, failure); isReady && !a.p.JSON {
+			done[n].Done = pastTense.Replace(doing)
+		}
+	}
+	switch {
+	case len(done) == 0:
+		return err
+	case len(names) == 1:
+		return errors.Join(a.answerChange(list[0], done[0].Done), err)
+	}
+	return errors.Join(answerLines(a, done), err)
 }
 
 // pastTense has the words for a change that has been rolled out.

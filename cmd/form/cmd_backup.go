@@ -27,10 +27,10 @@ type backupOptions struct {
 	noBase, noSecrets, volumesOnly bool
 }
 
-func newBackupCommand(a *app) *cobra.Command {
+func newBackupsCreateCommand(a *app) *cobra.Command {
 	var o backupOptions
 	c := &cobra.Command{
-		Use: "backup INSTANCE[/N] -o FILE", Short: "write the data of an instance to a file",
+		Use: "create INSTANCE[/N] -o FILE", Short: "write the data of an instance to a file",
 		Long: `Writes a replica's volumes to an encrypted file, with the instance's pack, settings and secrets.
 Only your key can open the file, so keep your recovery words somewhere else. form restore reads
 the file, also on another network.
@@ -62,7 +62,8 @@ func addObsoletePauseFlag(c *cobra.Command) {
 
 func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error {
 	if o.out == "" {
-		return usererr.Errorf(api.ExitUsage, "form backup needs an output file").Hint("form backup %s -o %s.backup", arg, strings.ReplaceAll(arg, "/", "-"))
+		return usererr.Errorf(api.ExitUsage, "%s needs an output file", a.command).Hint("form backup %s -o %s.backup", arg, strings.ReplaceAll(arg, "/", "-")).
+			Hint("to make a scheduled backup now: form backups now %s", arg)
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
 		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backup %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))

@@ -19,9 +19,9 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-func newManageBackupsCommand(a *app) *cobra.Command {
-	return newGroupCommand("backups", "let the nodes back an instance or a project up on a schedule",
-		newBackupsSetCommand(a), newBackupsOffCommand(a), newBackupsNowCommand(a), newBackupsLsCommand(a), newBackupsVerifyCommand(a), newBackupsRmCommand(a))
+func newBackupsCommand(a *app) *cobra.Command {
+	return newGroupCommand("backups", "back up to a file, or let the nodes back up on a schedule",
+		newBackupsCreateCommand(a), newBackupsSetCommand(a), newBackupsOffCommand(a), newBackupsNowCommand(a), newBackupsLsCommand(a), newBackupsVerifyCommand(a), newBackupsRmCommand(a))
 }
 
 func newBackupsSetCommand(a *app) *cobra.Command {
@@ -193,7 +193,7 @@ func newBackupsLsCommand(a *app) *cobra.Command {
 	var from backupSourceFlags
 	var project projectFlag
 	c := &cobra.Command{
-		Use: "ls INSTANCE[/N]|PLACE|--project NAME", Aliases: []string{"list"}, Short: "list scheduled backups", Args: project.checkArgs(1, "one INSTANCE or PLACE"),
+		Use: "ls INSTANCE[/N]|PLACE|--project NAME", Short: "list scheduled backups", Args: project.checkArgs(1, "one INSTANCE or PLACE"),
 		Long: "Lists the backups of each replica, oldest first. SIZE is what a restore downloads, and ADDED what the backup has stored." + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {

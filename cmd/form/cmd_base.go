@@ -154,7 +154,7 @@ func (a *app) prepareBase(ctx context.Context) error {
 
 func newBaseLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list the bases on this machine", Args: noArgs(),
+		Use: "ls", Short: "list the bases on this machine", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.listStore(cmd.Context(), s, "base") })
 		},

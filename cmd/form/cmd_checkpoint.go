@@ -61,7 +61,7 @@ func partsOf(d api.Disk) string {
 
 func newCheckpointLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls INSTANCE", Aliases: []string{"list"}, Short: "list the checkpoints of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
+		Use: "ls INSTANCE", Short: "list the checkpoints of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
 				if err := c.RequireOwner(i); err != nil {

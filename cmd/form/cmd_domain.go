@@ -98,7 +98,7 @@ func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r
 
 func newDomainLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls [INSTANCE]", Short: "list your domains", Aliases: []string{"list"},
+		Use: "ls [INSTANCE]", Short: "list your domains",
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withOptionalInstance(cmd.Context(), args, func(c *client.Client, id string) error {
@@ -153,7 +153,7 @@ func printDomains(w io.Writer, all []sites.Domain) {
 
 func newDomainRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "rm [INSTANCE] HOST[/PATH]", Short: "remove a domain", Aliases: []string{"remove"},
+		Use: "rm [INSTANCE] HOST[/PATH]", Short: "remove a domain",
 		Long: `Removes a domain. A port that only this domain led to is closed again. Other paths of the host stay.`,
 		Args: argsBetween(1, 2, "a HOST, optionally after its INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {

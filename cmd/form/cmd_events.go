@@ -19,6 +19,7 @@ import (
 type eventsOptions struct {
 	since  time.Duration
 	follow bool
+	raw    bool
 	nodes  []string
 }
 
@@ -36,6 +37,9 @@ deleted. A node's local socket shows all events; from elsewhere you see the even
 instances and of nodes.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if o.raw {
+				return newManageEventsCommand(a).RunE(cmd, args)
+			}
 			if o.since < 0 {
 				return usererr.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
 			}
@@ -52,6 +56,9 @@ instances and of nodes.`,
 	c.Flags().DurationVar(&o.since, "since", 24*time.Hour, "how far to look back (0: no limit)")
 	c.Flags().StringSliceVar(&o.nodes, "node", nil, "also ask these nodes, such as former hosts")
 	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "keep printing new events")
+	c.Flags().BoolVar(&o.raw, "raw", false, "follow only the new events of your instances, in a raw form that suits programs")
+	c.MarkFlagsMutuallyExclusive("raw", "since")
+	c.MarkFlagsMutuallyExclusive("raw", "node")
 	return c
 }
 
@@ -82,16 +89,16 @@ past events and their reasons, use form events.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runManageEvents(cmd.Context(), c, "") })
+				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.followRawEvents(cmd.Context(), c, "") })
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				return a.runManageEvents(cmd.Context(), c, i.ID)
+				return a.followRawEvents(cmd.Context(), c, i.ID)
 			})
 		},
 	}
 }
 
-func (a *app) runManageEvents(ctx context.Context, c *client.Client, instance string) error {
+func (a *app) followRawEvents(ctx context.Context, c *client.Client, instance string) error {
 	owner, err := c.OwnerAPI(ctx)
 	if err != nil {
 		return err

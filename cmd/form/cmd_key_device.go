@@ -85,7 +85,7 @@ to it with form manage delegate. With --mesh, it reaches every port of your inst
 
 func newKeyDeviceRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "rm KEY", Aliases: []string{"remove"}, Short: "revoke a device permanently",
+		Use: "rm KEY", Short: "revoke a device permanently",
 		Long: `Removes a device. Every node closes the device's connections and stops treating it as a
 delegate of your instances. Its earlier changes stay. The key cannot be added again, so a
 lost device that turns up needs a new key. KEY may also be a delegate that is not a device.`,
@@ -113,7 +113,7 @@ lost device that turns up needs a new key. KEY may also be a delegate that is no
 
 func newKeyDeviceLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list your devices", Args: noArgs(),
+		Use: "ls", Short: "list your devices", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				devices, err := admin.Devices(cmd.Context(), c)

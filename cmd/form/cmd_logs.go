@@ -17,7 +17,7 @@ import (
 // logTimeLayout is RFC 3339 with a fixed width, as docker logs prints it.
 const logTimeLayout = "2006-01-02T15:04:05.000000000Z07:00"
 
-func newManageLogsCommand(a *app) *cobra.Command {
+func newLogsCommand(a *app) *cobra.Command {
 	var o logs.Request
 	var since string
 	var timestamps bool

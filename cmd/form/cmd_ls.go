@@ -21,10 +21,10 @@ import (
 
 type lsOptions struct{ all, attention bool }
 
-func newManageLsCommand(a *app) *cobra.Command {
+func newLsCommand(a *app) *cobra.Command {
 	var o lsOptions
 	c := &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list instances", Args: noArgs(),
+		Use: "ls", Short: "list instances", Args: noArgs(),
 		Long: `Lists your instances. If any has copies, three more columns describe the least protected replica of
 each. COPIES counts those in step, with the holder's own. TAKEOVER tells whether a standby would
 take over by itself. AT RISK is what the death of the holder would lose now.

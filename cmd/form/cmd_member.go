@@ -19,12 +19,12 @@ import (
 )
 
 func newMemberCommand(a *app) *cobra.Command {
-	return newGroupCommand("member", "manage the members of the network", newMemberLsCommand(a), newMemberAddCommand(a), newMemberRmCommand(a), newMemberQuotaCommand(a))
+	return newGroupCommand("member", "manage the members of the network", newMemberInviteCommand(a), newMemberLsCommand(a), newMemberAddCommand(a), newMemberRmCommand(a), newMemberQuotaCommand(a))
 }
 
 func newMemberLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list nodes, owners and operators, with their quotas",
+		Use: "ls", Short: "list nodes, owners and operators, with their quotas",
 		Long: `Lists every key in the network: its roles, the ticket that admitted it and when that ticket
 expires, and the resources that its instances use next to its quota. A member stays after its
 ticket expires. Removed keys are listed too.`,
@@ -229,7 +229,7 @@ func (a *app) printMember(ctx context.Context, c *client.Client, m api.Member) e
 func newMemberRmCommand(a *app) *cobra.Command {
 	var o forgetOptions
 	c := &cobra.Command{
-		Use: "rm KEY", Aliases: []string{"remove"}, Short: "remove a member from the network",
+		Use: "rm KEY", Short: "remove a member from the network",
 		Long: `Removes an owner, an operator or a node. An owner's instances stop on all nodes, and no ticket
 admits that key again. Their disks are set aside for seven days. form member add brings the
 instances back: with their disks within that time, and without them later.

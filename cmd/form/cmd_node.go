@@ -31,7 +31,7 @@ func newNodeCommand(a *app) *cobra.Command {
 func newNodeLsCommand(a *app) *cobra.Command {
 	wide := false
 	c := &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list the nodes of the swarm", Args: noArgs(),
+		Use: "ls", Short: "list the nodes of the swarm", Args: noArgs(),
 		Long: `Lists the nodes by name. If several have the same name, the end of the peer ID tells them
 apart. STATE is "here" for the node that form is connected to. MEMORY and DISK show how much of a
 node's offer is free. COPIES appears if a node keeps any as a standby. LIMITS appears if an

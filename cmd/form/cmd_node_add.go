@@ -137,7 +137,7 @@ func newNodeRmCommand(a *app) *cobra.Command {
 	var r servers.RemoveRequest
 	server := ""
 	c := &cobra.Command{
-		Use: "rm NODE", Aliases: []string{"remove"}, Short: "move a node's apps away, remove it, and uninstall it over ssh",
+		Use: "rm NODE", Short: "move a node's apps away, remove it, and uninstall it over ssh",
 		Long: `Undoes form node add. The command moves the node's replicas and their data to other nodes, removes the
 node from the network permanently, and uninstalls the package. If the node is dead, standbys take your
 replicas over, and the server may be unreachable.

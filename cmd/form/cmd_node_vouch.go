@@ -31,12 +31,12 @@ A vouch lasts until you undo it. The node then stops the replicas that depended 
 whose data is only there waits, and does not start empty elsewhere.
 
 Without an argument, lists your vouches.`,
-		Example: `  form node vouch berlin --memory 64G --region eu --domain rack1
+		Example: `  form node vouch berlin --memory 64G --region eu --failure-domain rack1
   form ship --on me`,
 		Args: argsBetween(0, 1, "at most one NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := cmd.Flags().Changed
-			describes := slices.ContainsFunc([]string{"cpus", "memory", "region", "domain"}, given)
+			describes := slices.ContainsFunc([]string{"cpus", "memory", "region", "failure-domain", "domain"}, given)
 			switch {
 			case len(args) == 0 && (describes || r.Undo):
 				return usererr.Errorf(api.ExitUsage, "name a NODE").Hint("to list the nodes: form node ls")
@@ -49,7 +49,7 @@ Without an argument, lists your vouches.`,
 				if len(args) == 0 {
 					return a.listVouches(cmd.Context(), c)
 				}
-				r.Node, r.Region, r.Domain = args[0], ifGiven(given("region"), region), ifGiven(given("domain"), domain)
+				r.Node, r.Region, r.Domain = args[0], ifGiven(given("region"), region), ifGiven(given("failure-domain") || given("domain"), domain)
 				if r.Undo {
 					p, err := admin.PlanWithdrawal(cmd.Context(), c, r.Node)
 					if err != nil {
@@ -78,7 +78,9 @@ Without an argument, lists your vouches.`,
 	f.IntVar(&r.CPUs, "cpus", 0, "the most cores that count")
 	f.Var((*byteSize)(&r.Memory), "memory", "the most memory that counts, such as 64G")
 	f.StringVar(&region, "region", "", "the node's region")
-	f.StringVar(&domain, "domain", "", "the node's failure domain, such as a rack; replicas avoid sharing one")
+	f.StringVar(&domain, "failure-domain", "", "the node's failure domain, such as a rack; replicas avoid sharing one")
+	f.StringVar(&domain, "domain", "", "the same as --failure-domain")
+	f.Lookup("domain").Hidden = true
 	f.BoolVar(&r.Undo, "undo", false, "withdraw the vouch")
 	f.BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return c

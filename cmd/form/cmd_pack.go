@@ -25,7 +25,7 @@ import (
 
 func newPackCommand(a *app) *cobra.Command {
 	return newGroupCommand("pack", "build, inspect and share packs",
-		newPackValidateCommand(a), newPackBuildCommand(a), newShipCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
+		newPackValidateCommand(a), newPackBuildCommand(a), newPackHistoryCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
 		newPackDiffCommand(a), newPackSBOMCommand(a), newPackPublishCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
 }
 
@@ -56,7 +56,7 @@ func (a *app) resolvePack(ctx context.Context, s *store.Store, arg string) (cid.
 
 func newPackLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list the packs on this machine", Args: noArgs(),
+		Use: "ls", Short: "list the packs on this machine", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.listStore(cmd.Context(), s, "pack") })
 		},
@@ -145,7 +145,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 func newPackRmCommand(a *app) *cobra.Command {
 	force := false
 	c := &cobra.Command{
-		Use: "rm CID|NAME...", Aliases: []string{"remove"}, Short: "remove packs from this machine",
+		Use: "rm CID|NAME...", Short: "remove packs from this machine",
 		Long: `Removes packs or bases from your local store and frees their space. The swarm keeps its
 copies. A base that a local pack needs is removed only together with that pack, or with
 --force.`,

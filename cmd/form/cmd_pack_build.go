@@ -21,7 +21,7 @@ docker save wrote, an OCI layout, or standard input (-).
 
 If this machine cannot build, as on macOS, the steps run in a VM on a node that you trust.`,
 		Example: `  form pack build
-  form pack build -f Dockerfile.prod --build-arg VERSION=1.2 --secret id=npm,src=.npmrc
+  form pack build -f Dockerfile.prod --build-arg VERSION=1.2 --build-secret id=npm,src=.npmrc
   form pack build postgres:16 --memory 1G
   form pack build --on berlin`,
 		Args: argsBetween(0, 1, "at most one DIR or IMAGE"),
@@ -44,6 +44,7 @@ If this machine cannot build, as on macOS, the steps run in a VM on a node that 
 	addBuildFlags(c.Flags(), &o)
 	c.Flags().StringVar(&o.Name, "name", "", "name of the pack (default: the Formfile's NAME, else that of the image or the folder)")
 	c.Flags().StringArrayVar(&secrets, "secret", nil, "the same as --build-secret")
+	c.Flags().Lookup("secret").Hidden = true
 	c.Flags().Var(&on, "on", "build in a VM on one of these nodes, which sees the source and can change the result")
 	return c
 }

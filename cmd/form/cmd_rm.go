@@ -13,24 +13,20 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-func newRmCommand(a *app) *cobra.Command {
-	c := newManageDeleteCommand(a)
-	c.Use, c.Aliases, c.Short = "rm INSTANCE...", nil, "delete instances (manage delete)"
-	return c
-}
-
 type deleteOptions struct{ yes bool }
 
-func newManageDeleteCommand(a *app) *cobra.Command {
+func newRmCommand(a *app) *cobra.Command {
 	var o deleteOptions
 	c := &cobra.Command{
-		Use: "delete INSTANCE...", Aliases: []string{"rm"}, Short: "delete instances and their disks",
+		Use: "rm INSTANCE...", Short: "delete instances and their disks",
 		Long: `Deletes instances and their disks. Nodes keep the volumes for seven days, and
 form restore --deleted brings them back. form manage disk erase erases them at once.`,
 		Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, o) },
 	}
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().BoolVarP(&o.yes, "force", "f", false, "the same as --yes")
+	c.Flags().Lookup("force").Hidden = true
 	return c
 }
 

@@ -47,7 +47,7 @@ The command runs at most once, and ends when form ends.`,
 		Example: `  form run web -- rails console
   form run web --pack . -- rails db:migrate && form ship
   form run web --quiet --timeout 1h -e DAYS=30 -- ./clean-up`,
-		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),
+		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND", hintShipImage),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// Without the dashes, form would parse the command's flags, such as -e, as its own.
 			if cmd.ArgsLenAtDash() != 1 {

@@ -48,7 +48,8 @@ type shipOptions struct {
 	undo      undoFlags
 	reset     bool // drop the overrides of earlier ships
 
-	update bool              // manage update: the instance exists and keeps its name
+	update bool              // form update: the instance exists and keeps its name
+	yes    bool              // recreate without a question
 	given  func(string) bool // whether a flag was given
 }
 
@@ -92,7 +93,7 @@ func (u *undoFlags) addFlags(f *pflag.FlagSet) {
 func newShipCommand(a *app) *cobra.Command {
 	var o shipOptions
 	c := &cobra.Command{
-		Use: "ship [CID|DIR|IMAGE|FILE.tar|URL|-]", Short: "build a pack if necessary, and run it on the swarm",
+		Use: "ship [CID|DIR|IMAGE|FILE.tar|URL|-]", Short: "run a folder, an image or a pack on the swarm, or update its instance",
 		Long: `Ships a pack to the swarm and prints the instance's ID as the last line. If you already have an
 instance of that name, it is updated and keeps its ID. Use --name to create a second instance.
 
@@ -133,7 +134,7 @@ from the command line.`,
   form ship --name worker --command 'node worker.js'
   docker save web | form ship -
   form ship --replicas 3 --wait --timeout 5m
-  form ship --to /ip4/192.0.2.7/tcp/51820/p2p/12D3Koo...
+  form ship --peer /ip4/192.0.2.7/tcp/51820/p2p/12D3Koo...
   form ship --secret tls.key=tls.key --wait
   pwgen 32 1 | form ship --secret-env DB_PASSWORD
   form pack ship bafyrei... --name canary --env MODE=canary`,
@@ -153,6 +154,8 @@ from the command line.`,
 	}
 	o.addFlags(c.Flags())
 	c.Flags().StringArrayVar(&a.flags.to, "to", nil, "peer to ship to: a multiaddr or a ticket, like --peer (repeatable)")
+	c.Flags().Lookup("to").Hidden = true
+	c.SetUsageFunc(printShipUsage)
 	return c
 }
 

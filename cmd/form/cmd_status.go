@@ -25,27 +25,18 @@ import (
 
 type statusOptions struct{ watch bool }
 
-func newManageGetStatusCommand(a *app) *cobra.Command {
-	var o statusOptions
-	c := &cobra.Command{
-		Use: "status INSTANCE|CID", Short: "print PENDING, SUCCESS or FAILURE { reason: … }",
-		Long: `Prints the status of an instance, named by its ID, its name or the CID of its pack. If
-several of your instances run that pack, it prints one "ID STATUS" line for each. The reason
-for PENDING, any remark on a SUCCESS, and the state of the instance's copies go to stderr.
-
-The exit code is 0 for every status, even FAILURE. With --watch, the command waits for
-SUCCESS or FAILURE, and exits 1 on FAILURE.`,
-		Args: argsBetween(1, 1, "one INSTANCE or CID"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runGetStatus(cmd.Context(), args[0], o) },
-	}
-	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
-	return c
-}
-
 func newStatusCommand(a *app) *cobra.Command {
 	var o statusOptions
 	c := &cobra.Command{
 		Use: "status [INSTANCE|CID]", Short: "print the status of an instance, or of the swarm",
+		Long: `Prints the status of an instance: PENDING, SUCCESS or FAILURE { reason: … }.
+
+Name the instance by its ID, its name or the CID of its pack. If several of your instances
+run that pack, form prints one "ID STATUS" line for each. The reason for PENDING, any remark
+on a SUCCESS, and the state of the instance's copies go to stderr.
+
+The exit code is 0 for every status, even FAILURE. With --watch, the command waits for
+SUCCESS or FAILURE, and exits 1 on FAILURE.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE or CID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -55,6 +46,13 @@ func newStatusCommand(a *app) *cobra.Command {
 		},
 	}
 	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
+	return c
+}
+
+// newManageGetStatusCommand is form status for instances only.
+func newManageGetStatusCommand(a *app) *cobra.Command {
+	c := newStatusCommand(a)
+	c.Use, c.Short, c.Args = "status INSTANCE|CID", "print PENDING, SUCCESS or FAILURE { reason: … }", argsBetween(1, 1, "one INSTANCE or CID")
 	return c
 }
 

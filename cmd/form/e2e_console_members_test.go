@@ -69,7 +69,6 @@ func (b consoleTab) wantEnabled(tab, labels string) {
 	})()`)
 }
 
-
 func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	ci, key := r.f.via(r.berlin).withOwnKit(t)
 	r.me.must("key", "device", "add", key, "--name", "ci", "--may", "deploy:web")

@@ -134,13 +134,24 @@ func explainFlagError(cmd *cobra.Command, err error) error {
 	var invalid *pflag.InvalidValueError
 	var missing *pflag.ValueRequiredError
 	usage := cmd.CommandPath() + " --help"
+	if words := cmd.Flags().Args(); cmd.HasSubCommands() && len(words) > 0 { // the flag may belong to a mistyped command
+		if err := cmd.ValidateArgs(words); err != nil {
+			return err
+		}
+	}
 	switch {
 	case errors.As(err, &unknown) && unknown.GetSpecifiedShortnames() != "" && strings.Trim(unknown.GetSpecifiedShortnames(), "0123456789") == "":
 		return usererr.Errorf(api.ExitUsage, "-%s is read as a flag, which %s does not have; numbers must not be negative",
 			unknown.GetSpecifiedShortnames(), cmd.CommandPath()).Hint("for usage: %s", usage)
 	case errors.As(err, &unknown):
 		e := usererr.Errorf(api.ExitUsage, "%w", err)
-		if near := spell.Nearest(unknown.GetSpecifiedName(), flagNames(cmd)); near != "" && unknown.GetSpecifiedShortnames() == "" {
+		dashes := "--"
+		if unknown.GetSpecifiedShortnames() != "" {
+			dashes = "-"
+		}
+		if hint := hintForFlag(cmd, dashes+unknown.GetSpecifiedName()); hint != "" {
+			e.Hint("%s", hint)
+		} else if near := spell.Nearest(unknown.GetSpecifiedName(), flagNames(cmd)); near != "" && dashes == "--" {
 			e.Hint("did you mean --%s?", near)
 		}
 		return e.Hint("for usage: %s", usage)

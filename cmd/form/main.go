@@ -43,7 +43,7 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	}
 	a.getenv = a.withAgentKit(a.getenv)
 	root := newRootCommand(a)
-	root.SetArgs(args)
+	root.SetArgs(respellBackup(args))
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)

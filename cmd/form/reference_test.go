@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -13,9 +14,6 @@ import (
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/testing/golden"
 )
-
-// longForms are the commands that the reference describes under their top-level names.
-var longForms = []string{"form pack ship", "form manage ls", "form manage logs", "form manage scale", "form manage delete"}
 
 // commandReference renders the command tree as Markdown.
 type commandReference struct {
@@ -75,7 +73,7 @@ func (r *commandReference) writeFlags(c *cobra.Command) {
 }
 
 func (r *commandReference) writeCommand(c *cobra.Command) {
-	if c.Hidden || slices.Contains(longForms, c.CommandPath()) {
+	if c.Hidden || slices.ContainsFunc(twins, func(t twin) bool { return "form "+t.path == c.CommandPath() }) {
 		return
 	}
 	if !c.HasSubCommands() || c.Long != "" { // a group without a description adds nothing
@@ -94,6 +92,21 @@ func (r *commandReference) writeCommand(c *cobra.Command) {
 	}
 }
 
+func (r *commandReference) writeSpellings() {
+	r.WriteString("\n## Other spellings\n\nEvery command and flag of an earlier release keeps working. " +
+		"Except below `form jobs`, `list` also means `ls`, and `remove` and `delete` mean `rm`.\n\n| spelling | described under |\n|---|---|\n")
+	for _, t := range twins {
+		fmt.Fprintf(r, "| `form %s` | `form %s` |\n", t.path, t.shown)
+	}
+	for _, f := range [][3]string{{"ship", "to", "peer"}, {"pack build", "secret", "build-secret"}, {"node vouch", "domain", "failure-domain"}, {"rm", "force", "yes"}} {
+		fmt.Fprintf(r, "| `form %s --%s` | `--%s` |\n", f[0], f[1], f[2])
+	}
+	for _, path := range slices.Sorted(maps.Keys(aliases)) {
+		parent := "form " + path[:strings.LastIndex(path, " ")+1]
+		fmt.Fprintf(r, "| `%s%s` | `form %s` |\n", parent, strings.Join(aliases[path], "`, `"+parent), path)
+	}
+}
+
 func TestCommandReferenceIsCurrent(t *testing.T) {
 	root := newRootCommand(&app{})
 	r := &commandReference{firstUse: map[string]string{}}
@@ -108,5 +121,6 @@ func TestCommandReferenceIsCurrent(t *testing.T) {
 			}
 		}
 	}
+	r.writeSpellings()
 	golden.Check(t, "../../docs/commands.md", r.String())
 }

@@ -18,6 +18,9 @@ It connects to the formd that --api or FORM_API names, or else to the one on the
 socket. No command needs a local daemon: form can also connect directly to the peers in
 --peer, FORM_PEER or the kit.
 
+Longer spellings work too, such as form pack ship and form manage get status;
+see form manage --help.
+
 Exit codes: 0 done, 1 failed, 2 usage or invalid input, 3 not found, 4 daemon or peer
 unreachable, 5 not allowed, 6 timed out.`
 
@@ -27,9 +30,9 @@ func newRootCommand(a *app) *cobra.Command {
 		Use: "form", Short: "build packs, ship them and manage instances", Long: rootLong,
 		SilenceErrors: true, SilenceUsage: true,
 		Example: `  form kit init
-  form pack validate
-  form ship --replicas 2 --wait
-  form ssh bigdog@hello-server`,
+  form node add root@203.0.113.7
+  form ship nginx:1.27 --name web --public 80 --wait
+  form logs web`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
 				return tree.UnknownCommandError(cmd, args[0])
@@ -59,7 +62,7 @@ func newRootCommand(a *app) *cobra.Command {
 		if a.flags.timeout < 0 {
 			return fmt.Errorf("--timeout: %s is negative", a.flags.timeout)
 		}
-		a.parsed = true
+		a.parsed, a.command = true, cmd.CommandPath()
 		a.p.JSON, a.p.Quiet = a.flags.json, a.flags.quiet
 		if a.flags.config != "" { // without it, a hint would act on another owner's instance of the same name
 			commands := listCommandWords(root)
@@ -76,34 +79,42 @@ func newRootCommand(a *app) *cobra.Command {
 	}
 	root.PersistentPostRun = func(*cobra.Command, []string) { cancel() }
 	root.SetFlagErrorFunc(explainFlagError)
-	root.AddGroup(
-		&cobra.Group{ID: "make", Title: "Build and ship:"},
-		&cobra.Group{ID: "run", Title: "Manage instances:"},
-		&cobra.Group{ID: "reach", Title: "Connect to instances:"},
-		&cobra.Group{ID: "swarm", Title: "Manage the swarm:"},
-		&cobra.Group{ID: "setup", Title: "Set up:"},
-	)
-	add := func(group string, cmds ...*cobra.Command) {
-		for _, c := range cmds {
-			c.GroupID = group
+	addCommands(a, root)
+	addSpellings(a, root)
+	addCommandGuesses(root)
+	usualHelp := root.HelpFunc()
+	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
+		if cmd == root {
+			fmt.Fprint(cmd.OutOrStdout(), rootHelp(root))
+		} else {
+			usualHelp(cmd, args)
+		}
+	})
+	return root
+}
+
+// addCommands adds the commands that help shows.
+func addCommands(a *app, root *cobra.Command) {
+	add := func(id, title string, builders ...func(*app) *cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: id, Title: title})
+		for _, build := range builders {
+			c := build(a)
+			c.GroupID = id
 			root.AddCommand(c)
 		}
 	}
-	shortForm := func(group string, c *cobra.Command) *cobra.Command {
-		c.Short += " (" + group + " " + c.Name() + ")"
-		return c
-	}
-	add("make", newPackCommand(a), newBaseCommand(a), shortForm("pack", newShipCommand(a)), newUpCommand(a), newDownCommand(a), newNewCommand(a), newCommitCommand(a))
-	add("run", newUICommand(a), newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
-		newWaitCommand(a), newReleasesCommand(a), newRollbackCommand(a), newJobsCommand(a), newEventsCommand(a), newTopCommand(a), newUsageCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a), newSiteCommand(a),
-		newCheckpointCommand(a), newBackupCommand(a), shortForm("manage", newManageBackupsCommand(a)), newRestoreCommand(a), newCloneCommand(a), newVerifyCommand(a))
-	add("reach", newDomainCommand(a), newSSHCommand(a), newCpCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
-	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))
-	add("setup", newKitCommand(a), newKeyCommand(a), newMCPCommand(a), newConfigCommand(a), newVersionCommand(a))
+	add("make", "Build and ship:", newShipCommand, newUpCommand, newDownCommand, newNewCommand, newCommitCommand, newPackCommand, newBaseCommand)
+	add("change", "Change instances:", newStartCommand, newStopCommand, newRestartCommand, newUpdateCommand, newScaleCommand,
+		newRollbackCommand, newRmCommand, newSecretCommand, newDomainCommand, newSiteCommand, newJobsCommand)
+	add("watch", "Watch instances:", newLsCommand, newStatusCommand, newLogsCommand, newInspectCommand, newExplainCommand, newURLsCommand,
+		newReleasesCommand, newEventsCommand, newTopCommand, newWaitCommand, newUICommand, newUsageCommand, newVerifyCommand)
+	add("reach", "Connect to instances:", newExecCommand, newSSHCommand, newCpCommand, newRunCommand, newSSHConfigCommand, newProxyCommand, newForwardCommand)
+	add("data", "Keep and move data:", newBackupsCommand, newRestoreCommand, newCheckpointCommand, newCloneCommand, newDiskCommand, newMoveCommand, newTakeoverCommand)
+	add("swarm", "Manage the swarm:", newNodeCommand, newMemberCommand, newNetCommand, newDoctorCommand, newSimCommand)
+	add("setup", "Set up:", newKitCommand, newKeyCommand, newMCPCommand, newConfigCommand, newVersionCommand)
 	root.SetHelpCommandGroupID("setup")
 	root.SetCompletionCommandGroupID("setup")
 	tree.AddBuiltinCommands(root)
-	return root
 }
 
 // listCommandWords returns the words that may follow "form".
@@ -122,14 +133,16 @@ func newGroupCommand(use, short string, subs ...*cobra.Command) *cobra.Command {
 }
 
 // argsBetween accepts low to high arguments; high < 0 means no limit. what describes them in
-// errors.
-func argsBetween(low, high int, what string) cobra.PositionalArgs {
+// errors, and hints follow the usage.
+func argsBetween(low, high int, what string, hints ...string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) >= low && (high < 0 || len(args) <= high) {
 			return nil
 		}
-		return usererr.Errorf(api.ExitUsage, "%s takes %s; %d given", cmd.CommandPath(), what, len(args)).
+		e := usererr.Errorf(api.ExitUsage, "%s takes %s; %d given", cmd.CommandPath(), what, len(args)).
 			Hint("usage: %s", cmd.UseLine())
+		e.Hints = append(e.Hints, hints...)
+		return e
 	}
 }
 

@@ -12,3 +12,7 @@ import (
 func TestDocumentedCommandsExist(t *testing.T) {
 	doctest.ResolveAll(t, "../..", func() *cobra.Command { return newRoot(io.Discard, io.Discard) })
 }
+
+func TestReleasedCommandsAndFlagsExist(t *testing.T) {
+	doctest.ResolveReleased(t, "testdata/released-commands.txt", newRoot(io.Discard, io.Discard))
+}

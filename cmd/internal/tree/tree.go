@@ -64,27 +64,44 @@ func findChild(cmd *cobra.Command, word string) *cobra.Command {
 	return nil
 }
 
+// hintAnnotation, followed by a word, names the annotation with the hint for that word.
+const hintAnnotation = "hint for "
+
+// Suggest sets the hint for words that are not subcommands of cmd.
+func Suggest(cmd *cobra.Command, words []string, hint string) {
+	if cmd.Annotations == nil {
+		cmd.Annotations = map[string]string{}
+	}
+	for _, word := range words {
+		cmd.Annotations[hintAnnotation+word] = hint
+	}
+}
+
 // UnknownCommandError returns the error for a word that is not a subcommand of cmd.
 func UnknownCommandError(cmd *cobra.Command, word string) error {
 	hint := cmd.CommandPath() + " --help"
-	if deeper := findDescendant(cmd, word); deeper != nil {
-		hint = "did you mean: " + deeper.CommandPath()
+	if suggested := cmd.Annotations[hintAnnotation+word]; suggested != "" {
+		hint = suggested
+	} else if deeper := findDescendants(cmd, word); len(deeper) > 0 {
+		hint = "did you mean: " + strings.Join(deeper, ", ")
 	} else if near := spell.Nearest(word, visibleSubcommands(cmd)); near != "" {
 		hint = "did you mean: " + cmd.CommandPath() + " " + near
 	}
 	return api.Problemf(api.ExitUsage, "unknown command %q for %q", word, cmd.CommandPath()).WithHint(hint)
 }
 
-func findDescendant(cmd *cobra.Command, word string) *cobra.Command {
+// findDescendants returns the paths of the visible commands of a name.
+func findDescendants(cmd *cobra.Command, name string) (paths []string) {
 	for _, c := range cmd.Commands() {
-		if c.Name() == word && !c.Hidden {
-			return c
-		}
-		if d := findDescendant(c, word); d != nil {
-			return d
+		switch {
+		case c.Hidden:
+		case c.Name() == name:
+			paths = append(paths, c.CommandPath())
+		default:
+			paths = append(paths, findDescendants(c, name)...)
 		}
 	}
-	return nil
+	return paths
 }
 
 func visibleSubcommands(cmd *cobra.Command) []string {

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-func newManageRollbackCommand(a *app) *cobra.Command {
+func newDiskRollbackCommand(a *app) *cobra.Command {
 	var r rollback.PackRequest
 	var wait waitFlag
 	c := &cobra.Command{

@@ -26,7 +26,7 @@ type execOptions struct {
 	env     []string
 }
 
-func newManageExecCommand(a *app) *cobra.Command {
+func newExecCommand(a *app) *cobra.Command {
 	var o execOptions
 	noTTY := false
 	c := &cobra.Command{
@@ -44,7 +44,7 @@ input on, and -i=false never does.`,
 		Example: `  form manage exec hello-server -- uname -a
   form manage exec -it hello-server/1 -- bash
   form manage exec -T db -- psql <dump.sql`,
-		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),
+		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND", "for a shell: form exec -it INSTANCE -- sh"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if noTTY && o.tty {
 				return usererr.Errorf(api.ExitUsage, "-t asks for a terminal, and -T for none").Hint("omit one of them")

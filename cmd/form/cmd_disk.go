@@ -15,13 +15,13 @@ import (
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
-func newManageDiskCommand(a *app) *cobra.Command {
-	return newGroupCommand("disk", "list, restore and erase the disks of an instance", newManageDiskLsCommand(a), newManageDiskRestoreCommand(a), newManageDiskEraseCommand(a))
+func newDiskCommand(a *app) *cobra.Command {
+	return newGroupCommand("disk", "list, restore and erase the disks of an instance", newDiskLsCommand(a), newDiskRestoreCommand(a), newDiskRollbackCommand(a), newDiskEraseCommand(a))
 }
 
-func newManageDiskLsCommand(a *app) *cobra.Command {
+func newDiskLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls INSTANCE", Aliases: []string{"list"}, Short: "list the disks of an instance, in use or set aside",
+		Use: "ls INSTANCE", Short: "list the disks of an instance, in use or set aside",
 		Long: `Lists the disks of an instance's replicas on all nodes. A disk is set aside when the owner
 replaces it or its replica leaves the node. The node deletes it after a week, or earlier if
 it needs the space. PACK is the last pack that ran on the disk; form manage disk restore
@@ -53,7 +53,7 @@ func (a *app) writeDisks(w io.Writer, disks []client.NodeDisk) {
 	cli.Table(w, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, rows)
 }
 
-func newManageDiskRestoreCommand(a *app) *cobra.Command {
+func newDiskRestoreCommand(a *app) *cobra.Command {
 	var r rollback.DiskRestoreRequest
 	var wait waitFlag
 	c := &cobra.Command{

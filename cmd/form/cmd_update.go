@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-func newManageUpdateCommand(a *app) *cobra.Command {
+func newUpdateCommand(a *app) *cobra.Command {
 	o := shipOptions{update: true}
 	c := &cobra.Command{
 		Use: "update INSTANCE [CID|DIR|IMAGE]", Short: "change an instance's pack or settings, or recreate it",
@@ -32,6 +32,8 @@ With neither a pack nor flags, recreates the replicas from their current pack wi
 For a week, form manage disk restore can bring the old disks back.
 
 The instance always keeps its ID.`,
+		Example: `  form update web --env MODE=live --memory 1G --wait
+  form update web nginx:1.28`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if err := refuseBareVariables(cmd, args); err != nil {
 				return err
@@ -40,10 +42,13 @@ The instance always keeps its ID.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.given = cmd.Flags().Changed
+			o.yes = o.yes || cmd.Parent().Name() == "manage" // released scripts expect no question
 			return a.runUpdate(cmd.Context(), args[0], args[1:], o)
 		},
 	}
 	o.addFlags(c.Flags())
+	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before recreating the replicas")
+	c.SetUsageFunc(printShipUsage)
 	return c
 }
 
@@ -81,6 +86,9 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		case o.given("domain"):
 			err = a.ensureDomains(ctx, c, i, r.Domains)
 		default:
+			if ok, err := a.confirm(ctx, "You named no pack and no setting. Recreate "+i.Name+" with empty disks?", "Recreate", "Keep", o.yes); err != nil || !ok {
+				return err
+			}
 			done, err = "recreating", ship.Recreate(ctx, c, i)
 		}
 		if err == nil {

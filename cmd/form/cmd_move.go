@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-func newManageMoveCommand(a *app) *cobra.Command {
+func newMoveCommand(a *app) *cobra.Command {
 	var r move.Request
 	c := &cobra.Command{
 		Use: "move INSTANCE[/N]", Short: "move a replica to another node, with its data",
@@ -49,7 +49,7 @@ Volumes without copies cannot move. A replica with neither starts with an empty 
 	return c
 }
 
-func newManageTakeoverCommand(a *app) *cobra.Command {
+func newTakeoverCommand(a *app) *cobra.Command {
 	var r move.TakeoverRequest
 	var yes bool
 	c := &cobra.Command{

@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
-func newManageInspectCommand(a *app) *cobra.Command {
+func newInspectCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "inspect INSTANCE", Short: "show the details of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {

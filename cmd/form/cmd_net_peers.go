@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-func newPeersCommand(a *app) *cobra.Command {
+func newNetPeersCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "peers", Short: "list the node's connections to its peers", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {

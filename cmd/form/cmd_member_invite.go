@@ -20,9 +20,9 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-func newNetInviteLsCommand(a *app) *cobra.Command {
+func newMemberInviteLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list tickets, and how many members joined with each",
+		Use: "ls", Short: "list tickets, and how many members joined with each",
 		Long: `Lists the tickets that this node or this kit created, those that members joined with, and those that
 were revoked. Each ticket is identified by the key of its invite.`,
 		Args: noArgs(),
@@ -50,10 +50,10 @@ were revoked. Each ticket is identified by the key of its invite.`,
 	}
 }
 
-func newNetInviteRmCommand(a *app) *cobra.Command {
+func newMemberInviteRmCommand(a *app) *cobra.Command {
 	members, yes := false, false
 	c := &cobra.Command{
-		Use: "rm TICKET", Aliases: []string{"remove", "revoke"}, Short: "revoke a ticket, so that nobody else can join with it",
+		Use: "rm TICKET", Aliases: []string{"revoke"}, Short: "revoke a ticket, so that nobody else can join with it",
 		Long: `Revokes a ticket. Members that joined with it stay, unless you add --members: then their nodes
 leave the network and their instances stop, as with form member rm. TICKET is the ticket
 itself, its key, or the end of the key.
@@ -102,7 +102,7 @@ type inviteOptions struct {
 	limit  int
 }
 
-func newNetInviteCommand(a *app) *cobra.Command {
+func newMemberInviteCommand(a *app) *cobra.Command {
 	var o inviteOptions
 	c := &cobra.Command{
 		Use: "invite", Short: "print a ticket that lets others join",
@@ -154,7 +154,7 @@ again. See docs/how-to/use-a-public-network.md.`,
 	f.BoolVar(&o.public, "public", false, "make a ticket that anybody may use, and the network public")
 	f.Var(&o.budget, "max-state", "with --public: the budget of state per member (default 256K)")
 	f.IntVar(&o.limit, "max-members", 0, "with --public: how many nodes and owners may join (default 1000)")
-	c.AddCommand(newNetInviteLsCommand(a), newNetInviteRmCommand(a))
+	c.AddCommand(newMemberInviteLsCommand(a), newMemberInviteRmCommand(a))
 	return c
 }
 

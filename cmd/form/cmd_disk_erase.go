@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
-func newManageDiskEraseCommand(a *app) *cobra.Command {
+func newDiskEraseCommand(a *app) *cobra.Command {
 	var yes bool
 	c := &cobra.Command{
 		Use: "erase INSTANCE[/N]", Short: "erase the volumes of a deleted instance now",

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
-func newManageHistoryCommand(a *app) *cobra.Command {
+func newPackHistoryCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "history INSTANCE", Short: "list the commits that led to an instance's pack, newest first",
 		Long: `Follows the parents of an instance's pack, as far as this machine or the nodes have them.

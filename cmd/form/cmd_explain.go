@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
-func newManageExplainCommand(a *app) *cobra.Command {
+func newExplainCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "explain INSTANCE", Short: "explain the placement of each replica", Args: argsBetween(1, 1, "one INSTANCE"),
 		Long: `Explains why each replica runs where it does, or why it does not run. On a node's own

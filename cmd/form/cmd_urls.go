@@ -1,0 +1,58 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/sites"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+func newURLsCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "urls INSTANCE", Short: "print the public URLs of an instance",
+		Long: `Prints the URLs of the ports that an instance EXPOSEs as public, one per line: https, http,
+tcp or udp. The URLs come from the swarm's ingress nodes. --json also lists those nodes, and
+the addresses that the DNS names must point to.`,
+		Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(_ *client.Client, i api.Instance) error {
+				if len(i.Public) == 0 {
+					a.p.Note("%s", sites.ExplainNoURLs(i))
+				}
+				return a.p.PrintResult(i.Public, func(w io.Writer) {
+					for _, u := range i.Public {
+						fmt.Fprintln(w, u.URL)
+					}
+				})
+			})
+		},
+	}
+}
+
+// publicPairs lists an instance's URLs with the nodes that serve them.
+func (a *app) publicPairs(i api.Instance) (out [][2]string) {
+	for _, u := range i.Public {
+		var nodes []string
+		for _, n := range u.Nodes {
+			nodes = append(nodes, a.nodeName(n))
+		}
+		out = append(out, [2]string{"public", u.URL + " by " + strings.Join(nodes, " ")})
+	}
+	return out
+}
+
+func (a *app) notePublicURLs(ctx context.Context, c *client.Client, inst string) {
+	i, err := c.API().Instance(ctx, inst)
+	if err == nil {
+		err = sites.Announce(ctx, c, i)
+	}
+	if err != nil {
+		a.p.Warn("could not read the public URLs: %v", err)
+	}
+}

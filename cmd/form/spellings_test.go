@@ -1,0 +1,97 @@
+package main
+
+import (
+	"encoding/json"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/doctest"
+)
+
+func TestReleasedCommandsAndFlagsExist(t *testing.T) {
+	doctest.ResolveReleased(t, "testdata/released-commands.txt", newRootCommand(&app{}))
+}
+
+func TestGuessesReachTheirCommand(t *testing.T) {
+	for line, want := range map[string]string{
+		"ps -a": "ls", "deploy --name web": "ship", "stop web db": "stop", "exec -it web sh -l": "exec", "delete -f web": "rm",
+		"secrets unset web A": "secret rm", "secrets list web": "secret ls", "snapshot delete web one": "checkpoint rm", "build .": "build",
+		"backup ls web": "backups ls", "--config backup backup list --project blog": "backups ls", "backup create web -o f": "backups create",
+		// These words are instances.
+		"backup ls -o f": "backup", "backup -qo f create": "backup", "backup web": "backup", "jobs list": "jobs", "exec backup ls": "exec",
+	} {
+		args := respellBackup(strings.Fields(line))
+		root := newRootCommand(&app{})
+		cmd, _, _ := root.Find(args) // Resolve returns the same error
+		if err := doctest.Resolve(root, args, doctest.Block); err != nil || cmd.CommandPath() != "form "+want {
+			t.Errorf("form %s runs %s, want form %s: %v", line, cmd.CommandPath(), want, err)
+		}
+	}
+}
+
+func TestWrongGuessesGetAHint(t *testing.T) {
+	h := newHome(t)
+	hints := map[string]string{
+		"compose up -d": "form up", "run nginx": "form ship", "run -dp 80:80 nginx": "form ship", "deploy --port 80": "--public", "build -t web .": "--name",
+		"backup ls": "usage: form backups ls", "invite": "mean: form member invite\n", "add": "form domain add, form jobs add", "shp --wait": "form ship",
+	}
+	for _, g := range commandGuesses {
+		for word := range strings.FieldsSeq(g.words) {
+			hints[g.after+" "+word] = g.hint
+		}
+	}
+	for line, want := range hints {
+		if code, _, talk := h.form(strings.Fields(line)...); code != api.ExitUsage || !strings.Contains(talk, want) {
+			t.Errorf("form %s exits %d with %q, want the hint %q", line, code, talk, want)
+		}
+	}
+	for _, g := range slices.Concat(commandGuesses, flagGuesses) {
+		for _, m := range regexp.MustCompile(`[:,] form ([^;,]+)`).FindAllStringSubmatch(g.hint, -1) {
+			if err := doctest.Resolve(newRootCommand(&app{}), strings.Fields(m[1]), doctest.Inline); err != nil {
+				t.Errorf("%s: %v", g.hint, err)
+			}
+		}
+	}
+}
+
+func TestNoWordNamesTwoCommands(t *testing.T) {
+	for queue := []*cobra.Command{newRootCommand(&app{})}; len(queue) > 0; queue = append(queue[1:], queue[0].Commands()...) {
+		words := slices.Sorted(slices.Values(listCommandWords(queue[0])))
+		if len(slices.Compact(slices.Clone(words))) != len(words) {
+			t.Errorf("%s has a word twice: %s", queue[0].CommandPath(), words)
+		}
+	}
+}
+
+func TestGroupedHelpHasEachFlagOnce(t *testing.T) {
+	for _, name := range []string{"ship", "update"} {
+		c := commandAt(newRootCommand(&app{}), []string{name})
+		usage := c.UsageString()
+		c.Flags().VisitAll(func(f *pflag.Flag) {
+			if n := len(regexp.MustCompile(`(?m)^  (-.,|   ) --`+f.Name+` `).FindAllString(usage, -1)); n != 1 && !f.Hidden {
+				t.Errorf("form %s --help lists --%s %d times; see shipFlagGroups", name, f.Name, n)
+			}
+		})
+	}
+}
+
+func TestStopTakesSeveralInstances(t *testing.T) {
+	h := newHome(t)
+	web, db := h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
+	if code, _, talk := h.form("stop", "web", "typo"); code != api.ExitNotFound || h.spec(web).Phase == crdt.PhaseStopped {
+		t.Fatalf("with an unknown name: exit %d, and web is %s: %s", code, h.spec(web).Phase, talk)
+	}
+	code, out, talk := h.form("stop", "web", "db", web, "--json")
+	var done []change
+	must(t, json.Unmarshal([]byte(out), &done))
+	if code != api.ExitOK || len(done) != 2 || h.spec(web).Phase != crdt.PhaseStopped || h.spec(db).Phase != crdt.PhaseStopped {
+		t.Errorf("exit %d: %s%s", code, out, talk)
+	}
+}
