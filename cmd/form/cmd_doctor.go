@@ -162,8 +162,6 @@ func (a *app) checkKey() api.Check {
 	return c
 }
 
-var errNoPassword = errors.New("no password given")
-
 func checkSSH() api.Check {
 	path, err := exec.LookPath("ssh")
 	if err != nil {

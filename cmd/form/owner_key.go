@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/charmbracelet/huh"
 	"golang.org/x/term"
@@ -44,6 +45,11 @@ func (a *app) openKey() (ed25519.PrivateKey, error) {
 		return nil, a.missingKeyError(path)
 	}
 	key, err := keystore.Load(path, func() ([]byte, error) { return a.findPassword(path, c) })
+	if errors.Is(err, errNoPassword) {
+		if key, err = a.cachedKey(path), nil; key == nil {
+			key, err = a.askForKey(path)
+		}
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -149,20 +155,44 @@ func (a *app) explainMissingPassword(path string, err error) error {
 }
 
 // findPassword returns the password of an existing key. It tries FORM_PASSWORD, FORM_PASSWORD_FILE,
-// PASSWORD and the key's password file, and then asks on the terminal.
+// PASSWORD and the key's password file, and then returns errNoPassword.
 func (a *app) findPassword(path string, c kit.Config) ([]byte, error) {
 	given, err := a.givenPassword(a.passwordFile(path, c))
 	if err != nil || given != "" {
 		return []byte(given), a.explainMissingPassword(path, err)
 	}
+	return nil, errNoPassword
+}
+
+var errNoPassword = errors.New("no password given")
+
+// askForKey decrypts a key with a password from the terminal, and keeps it unlocked for later commands.
+func (a *app) askForKey(path string) (ed25519.PrivateKey, error) {
 	if !a.isInteractive() {
 		return nil, usererr.Errorf(api.ExitNotAllowed, "%s is encrypted, and there is no terminal to ask for its password", path).
 			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password").Hint(client.LostPasswordHint)
 	}
-	if a.typedPassword, err = a.readPassword("password of " + path + ": "); err != nil {
+	lifetime, err := a.keyCacheLifetime()
+	if err != nil {
 		return nil, err
 	}
-	return []byte(a.typedPassword), nil
+	cache, cacheErr := a.keyCacheFor(path) // now, because the file may be replaced while the user types
+	key, err := keystore.Load(path, func() (_ []byte, err error) {
+		a.typedPassword, err = a.readPassword("password of " + path + ": ")
+		return []byte(a.typedPassword), err
+	})
+	if err != nil || lifetime == 0 {
+		return key, err
+	}
+	if cacheErr == nil {
+		cacheErr = startKeyCache(cache.Seal(key, lifetime))
+	}
+	if cacheErr != nil {
+		a.p.Warn("the next command will ask for the password again: %v", cacheErr)
+	} else {
+		a.p.Note("the key stays unlocked until %s; to end that sooner: form key lock", time.Now().Add(lifetime).Format("15:04"))
+	}
+	return key, nil
 }
 
 // givenPassword returns the password from the environment or from file, or "" if there is none.
@@ -320,9 +350,8 @@ func (a *app) keyNeedsPrompt() bool {
 	if given, err := a.givenPassword(a.passwordFile(path, c)); err != nil || given != "" {
 		return false
 	}
-	errPrompt := errors.New("the key is encrypted")
-	_, err = keystore.Load(path, func() ([]byte, error) { return nil, errPrompt })
-	return errors.Is(err, errPrompt)
+	_, err = keystore.Load(path, func() ([]byte, error) { return nil, errNoPassword })
+	return errors.Is(err, errNoPassword) && a.cachedKey(path) == nil
 }
 
 // openKeyForBackups is openKey for a command that decrypts a backup, which a limited key cannot do.

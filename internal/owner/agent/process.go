@@ -43,6 +43,12 @@ func DefaultLocation(id Identity, getenv func(string) string) (Location, error) 
 	return p, fmt.Errorf("agent: the path of its socket would be too long: %s", p.Socket())
 }
 
+// PrivateDir returns the folder of [DefaultLocation], which also suits the user's other sockets.
+func PrivateDir(getenv func(string) string) (string, error) {
+	p, err := DefaultLocation(Identity{}, getenv)
+	return p.dir, err
+}
+
 // FindRunning returns the locations of a device's running agents, one for each network, in the folder
 // of [DefaultLocation]. It omits agents of other protocol versions.
 func FindRunning(ctx context.Context, device stmt.Key, getenv func(string) string) ([]Location, error) {

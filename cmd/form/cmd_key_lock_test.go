@@ -1,0 +1,81 @@
+package main
+
+import (
+	"io"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/creack/pty"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/keystore"
+)
+
+// formAtTerminal runs form on a terminal at which the user has typed a line.
+func (h *home) formAtTerminal(typed string, args ...string) (code int, screen string) {
+	user, terminal, err := pty.Open()
+	must(h.t, err)
+	defer user.Close()
+	_, err = io.WriteString(user, typed+"\n")
+	must(h.t, err)
+	shown := make(chan []byte)
+	go func() {
+		b, _ := io.ReadAll(user) // a closed terminal is an error
+		shown <- b
+	}()
+	code = run(args, terminal, terminal, terminal)
+	must(h.t, terminal.Close())
+	return code, string(<-shown)
+}
+
+func TestPasswordIsTypedOnce(t *testing.T) {
+	h := newHome(t) // removing it ends the background process
+	for k, v := range map[string]string{"XDG_RUNTIME_DIR": h.dir, "FORM_TEST_MAIN": "1", "FORM_KEY_CACHE": "", "TERM": "xterm"} {
+		t.Setenv(k, v)
+	}
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	must(t, keystore.Save(os.Getenv("FORM_KEY_FILE"), h.owner, []byte("sesame")))
+	typeIn := func(password string, wantCode int, want string) {
+		t.Helper()
+		if code, screen := h.formAtTerminal(password, "stop", "web"); code != wantCode || !strings.Contains(screen, want) {
+			t.Fatalf("exit %d, want %d and %q: %s", code, wantCode, want, screen)
+		}
+	}
+	script := func(when string, want int) {
+		t.Helper()
+		if code, _, talk := h.form("stop", "web"); code != want {
+			t.Fatalf("%s: exit %d, want %d: %s", when, code, want, talk)
+		}
+	}
+	t.Setenv("FORM_PASSWORD", "sesame")
+	typeIn("", api.ExitOK, "stopping")
+	t.Setenv("FORM_PASSWORD", "")
+	typeIn("wrong", api.ExitNotAllowed, "wrong password")
+	t.Setenv("FORM_KEY_CACHE", "25h")
+	typeIn("sesame", api.ExitUsage, "at most 24h")
+	t.Setenv("FORM_KEY_CACHE", "off")
+	typeIn("sesame", api.ExitOK, "password of")
+	t.Setenv("FORM_KEY_CACHE", "")
+	script("before anything has unlocked the key", api.ExitNotAllowed)
+
+	typeIn("sesame", api.ExitOK, "form key lock")
+	typeIn("never read", api.ExitOK, "stopping")
+	script("unlocked", api.ExitOK)
+	t.Setenv("FORM_KEY_CACHE", "off")
+	script("with the cache off", api.ExitNotAllowed)
+	t.Setenv("FORM_KEY_CACHE", "")
+	if _, out, talk := h.form("key", "lock"); out != "locked\n" {
+		t.Fatal(out, talk)
+	}
+	script("locked", api.ExitNotAllowed)
+
+	typeIn("sesame", api.ExitOK, "form key lock")
+	must(t, keystore.Save(os.Getenv("FORM_KEY_FILE"), h.owner, []byte("another")))
+	script("with a new password", api.ExitNotAllowed)
+
+	must(t, os.Chmod(h.dir+"/form", 0o755))
+	typeIn("another", api.ExitOK, "only this user")
+	script("with a folder that others can enter", api.ExitNotAllowed)
+}
