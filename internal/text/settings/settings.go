@@ -55,7 +55,7 @@ type reader struct {
 
 // field describes a struct field. Messages never show a value tagged settings:"secret".
 type field struct {
-	reflect.Type
+	typ    reflect.Type // if embedded, its MethodByName would make the linker keep every exported method
 	secret bool
 }
 
@@ -148,14 +148,14 @@ func normalizeValue(want field, v *unstable.Node, raw string) (string, error) {
 	text := strings.TrimSpace(string(v.Data))
 	isText := v.Kind == unstable.String
 	switch {
-	case reflect.PointerTo(want.Type).Implements(textType):
+	case reflect.PointerTo(want.typ).Implements(textType):
 		if v.Kind == unstable.Array || v.Kind == unstable.InlineTable {
 			return "", errors.New("expected one value, not a list")
 		}
 		if !isText { // the decoder would store a bare number without calling UnmarshalText
 			return strconv.Quote(text), nil
 		}
-	case want.Kind() == reflect.Slice:
+	case want.typ.Kind() == reflect.Slice:
 		switch {
 		case isText && text == "":
 			return "[]", nil
@@ -169,7 +169,7 @@ func normalizeValue(want field, v *unstable.Node, raw string) (string, error) {
 				return "", fmt.Errorf("expected a list of strings, each in double quotes; %s is not a string", want.displayValue(string(e.Data)))
 			}
 		}
-	case want.Kind() == reflect.Bool:
+	case want.typ.Kind() == reflect.Bool:
 		b, ok := parseBool(text)
 		switch {
 		case v.Kind == unstable.Bool:
@@ -178,7 +178,7 @@ func normalizeValue(want field, v *unstable.Node, raw string) (string, error) {
 		default:
 			return "", fmt.Errorf("expected true or false, not %s", want.displayValue(raw))
 		}
-	case want.Kind() == reflect.Int:
+	case want.typ.Kind() == reflect.Int:
 		n, err := strconv.ParseFloat(text, 64)
 		switch {
 		case v.Kind == unstable.Integer:
@@ -187,7 +187,7 @@ func normalizeValue(want field, v *unstable.Node, raw string) (string, error) {
 		default:
 			return "", fmt.Errorf("expected a whole number, not %s", want.displayValue(raw))
 		}
-	case want.Kind() == reflect.String && !isText:
+	case want.typ.Kind() == reflect.String && !isText:
 		if v.Kind == unstable.Array || v.Kind == unstable.InlineTable {
 			return "", errors.New("expected one string, not a list")
 		}

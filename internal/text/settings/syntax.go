@@ -63,13 +63,13 @@ func (f *reader) suggestLine(line string) string {
 		}
 	case strings.ContainsAny(value, typographicQuotes+`"'\,`):
 		return ""
-	case want.Kind() == reflect.Bool:
+	case want.typ.Kind() == reflect.Bool:
 		b, ok := parseBool(value)
 		if !ok {
 			return ""
 		}
 		quoted = map[bool]string{true: "true", false: "false"}[b]
-	case want.Kind() != reflect.Int || reflect.PointerTo(want.Type).Implements(textType):
+	case want.typ.Kind() != reflect.Int || reflect.PointerTo(want.typ).Implements(textType):
 		quoted = `"` + want.displayValue(value) + `"`
 	}
 	if write := key + " = " + quoted; write != strings.TrimSpace(line) {
