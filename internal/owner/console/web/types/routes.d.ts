@@ -17,7 +17,7 @@ interface Reads {
   "app.earlier-releases": { input: Partial<Go.app.Request>; result: Array<string> };
   "app.jobs": { input: Partial<Go.app.Request>; result: Go.api.JobReport };
   "app.job-output": { input: Partial<Go.app.JobRequest>; result: Go.app.JobOutput };
-  "releases.list": { input: Partial<Go.appdata.Request>; result: Array<Go.client.Release> };
+  "releases.list": { input: Partial<Go.appdata.Request>; result: Array<Go.rollback.Release> };
   "releases.diff": { input: Partial<Go.appdata.DiffRequest>; result: Go.packer.Diff };
   "releases.plan": { input: Partial<Go.appdata.RollbackRequest>; result: Go.appdata.RollbackPlan };
   "data.disks": { input: Partial<Go.appdata.Request>; result: Go.appdata.Disks };
@@ -27,7 +27,7 @@ interface Reads {
   "backups.status": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupStatus };
   "backups.list": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupList };
   "secrets.list": { input: Partial<Go.appdata.Request>; result: Go.appdata.Secrets };
-  "trust.readers": { input: Partial<Go.appdata.Request>; result: Go.client.Audience };
+  "trust.readers": { input: Partial<Go.appdata.Request>; result: Go.readers.Audience };
   "trust.verify": { input: Partial<Go.appdata.Request>; result: Go.appdata.Verification };
   "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
   "deploy.present": { input: Partial<Go.deploying.AppRequest>; result: Go.deploying.Present };
@@ -73,7 +73,7 @@ interface Actions {
   "checkpoint.create": { input: Partial<Go.appdata.CheckpointRequest>; result: Go.route.None };
   "checkpoint.restore": { input: Partial<Go.appdata.CheckpointRestore>; result: Go.route.None };
   "checkpoint.delete": { input: Partial<Go.appdata.CheckpointRequest>; result: Go.route.None };
-  "backups.set": { input: Partial<Go.appdata.ScheduleRequest>; result: Go.client.ScheduleSet };
+  "backups.set": { input: Partial<Go.appdata.ScheduleRequest>; result: Go.backups.ScheduleSet };
   "backups.off": { input: Partial<Go.appdata.Request>; result: Go.route.None };
   "backups.now": { input: Partial<Go.appdata.Request>; result: Array<Go.api.BackupStatus> };
   "backups.verify": { input: Partial<Go.appdata.BackupRequest>; result: Go.route.None };
@@ -86,7 +86,7 @@ interface Actions {
   "secrets.set": { input: Partial<Go.appdata.SetSecretRequest>; result: Go.route.None };
   "secrets.remove": { input: Partial<Go.appdata.SecretRequest>; result: Go.route.None };
   "secrets.sync": { input: Partial<Go.appdata.Request>; result: Go.route.None };
-  "site-password.set": { input: Partial<Go.appdata.PasswordRequest>; result: Go.client.SitePasswordSet };
+  "site-password.set": { input: Partial<Go.appdata.PasswordRequest>; result: Go.secrets.SitePasswordSet };
   "site-password.remove": { input: Partial<Go.appdata.Request>; result: Go.route.None };
   "deploy.plan-ship": { input: Partial<Go.deploying.ShipRequest>; result: Go.deploying.Plan };
   "deploy.plan-up": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
@@ -487,7 +487,7 @@ declare namespace Go.app {
     ready: number;
     wanted: number;
     hints: Array<string>;
-    remarks: Array<Go.client.Remark>;
+    remarks: Array<Go.status.Remark>;
     unprotected: string;
     undone: string;
     has_log: boolean;
@@ -530,7 +530,7 @@ declare namespace Go.app {
 declare namespace Go.appdata {
   interface BackupList {
     place: string;
-    backups: Array<Go.client.ListedBackup>;
+    backups: Array<Go.backups.Listed>;
     warnings: Array<string>;
   }
   interface BackupRequest {
@@ -675,23 +675,8 @@ declare namespace Go.appdata {
   }
 }
 
-declare namespace Go.chain {
-  interface Link {
-    link: string;
-    verdict: string;
-    text: string;
-  }
-}
-
-declare namespace Go.client {
-  interface Audience {
-    summary: string;
-    readers: Array<Go.client.Reader>;
-    is_owner: boolean;
-    asked_nodes: boolean;
-    silent?: Array<string>;
-  }
-  interface ListedBackup {
+declare namespace Go.backups {
+  interface Listed {
     id: string;
     name: string;
     instance: string;
@@ -702,6 +687,22 @@ declare namespace Go.client {
     added_bytes: number;
     problem: string;
   }
+  interface ScheduleSet {
+    to: string;
+    every_seconds: number;
+    keep: string;
+  }
+}
+
+declare namespace Go.chain {
+  interface Link {
+    link: string;
+    verdict: string;
+    text: string;
+  }
+}
+
+declare namespace Go.client {
   interface NodeDisk {
     node: string;
     slot: number;
@@ -720,38 +721,6 @@ declare namespace Go.client {
     restored?: string;
     replaced_by?: string;
   }
-  interface Reader {
-    kind: string;
-    key?: string;
-    name?: string;
-    why: string;
-    secrets: boolean;
-    reads: Array<string>;
-    may_get: Array<string>;
-    operators?: Array<string>;
-    reported?: boolean;
-  }
-  interface Release {
-    number: number;
-    state: string;
-    why: string;
-    pack: string;
-    verb: string;
-    time: string | null;
-    author?: string;
-    author_name: string;
-    changes: Array<Go.release.Change>;
-    summary: string;
-    is_commit: boolean;
-    message: string;
-    image: string;
-    is_stored: boolean;
-    back: number;
-  }
-  interface Remark {
-    text: string;
-    hint?: string;
-  }
   interface Remedy {
     text: string;
     command?: string;
@@ -765,15 +734,6 @@ declare namespace Go.client {
     own: boolean;
     deploys?: Array<string>;
     shells?: Array<string>;
-  }
-  interface ScheduleSet {
-    to: string;
-    every_seconds: number;
-    keep: string;
-  }
-  interface SitePasswordSet {
-    user: string;
-    except_ports: Array<number>;
   }
 }
 
@@ -814,7 +774,7 @@ declare namespace Go.deploying {
     action: string;
     losses?: Array<string>;
     settings?: Array<Go.deploying.Setting>;
-    readers?: Array<Go.client.Reader>;
+    readers?: Array<Go.readers.Reader>;
     urls?: Array<string>;
   }
   interface AppRequest {
@@ -1227,6 +1187,27 @@ declare namespace Go.packer {
   }
 }
 
+declare namespace Go.readers {
+  interface Audience {
+    summary: string;
+    readers: Array<Go.readers.Reader>;
+    is_owner: boolean;
+    asked_nodes: boolean;
+    silent?: Array<string>;
+  }
+  interface Reader {
+    kind: string;
+    key?: string;
+    name?: string;
+    why: string;
+    secrets: boolean;
+    reads: Array<string>;
+    may_get: Array<string>;
+    operators?: Array<string>;
+    reported?: boolean;
+  }
+}
+
 declare namespace Go.release {
   interface Change {
     kind: string;
@@ -1247,6 +1228,26 @@ declare namespace Go.report {
   }
 }
 
+declare namespace Go.rollback {
+  interface Release {
+    number: number;
+    state: string;
+    why: string;
+    pack: string;
+    verb: string;
+    time: string | null;
+    author?: string;
+    author_name: string;
+    changes: Array<Go.release.Change>;
+    summary: string;
+    is_commit: boolean;
+    message: string;
+    image: string;
+    is_stored: boolean;
+    back: number;
+  }
+}
+
 declare namespace Go.route {
   interface None {
   }
@@ -1260,6 +1261,13 @@ declare namespace Go.run {
   interface Volume {
     path: string;
     bytes: number;
+  }
+}
+
+declare namespace Go.secrets {
+  interface SitePasswordSet {
+    user: string;
+    except_ports: Array<number>;
   }
 }
 
@@ -1289,6 +1297,13 @@ declare namespace Go.sites {
     name: string;
     type: string;
     value: string;
+  }
+}
+
+declare namespace Go.status {
+  interface Remark {
+    text: string;
+    hint?: string;
   }
 }
 
