@@ -8,9 +8,9 @@ import (
 
 	"github.com/containers/podman/v5/pkg/machine/qemu/command"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/internal/confidential/attest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // descriptors are the file descriptors that QEMU inherits. QEMU opens none of a VM's files by path.
@@ -47,8 +47,8 @@ const kernelArgs = "console=ttyS0 quiet panic=-1 rdinit=/init net.ifnames=0 " +
 
 // kernelCommandLine adds a variable to kernelArgs if process 1 must hand over to systemd.
 func kernelCommandLine(init string) string {
-	if init == guest.InitSystemd {
-		return kernelArgs + " " + guest.InitVariable + "=" + guest.InitSystemd
+	if init == guestwire.InitSystemd {
+		return kernelArgs + " " + guestwire.InitVariable + "=" + guestwire.InitSystemd
 	}
 	return kernelArgs
 }
@@ -87,7 +87,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	machine, kernelLine := machineType, kernelCommandLine(vm.Guest.Init)
 	if fd.ram != 0 {
 		machine += ",memory-backend=ram"
-		kernelLine = kernelArgs + " " + guest.TemplateVariable + "=1"
+		kernelLine = kernelArgs + " " + guestwire.TemplateVariable + "=1"
 	}
 	arrival := spec.Arrival
 	if arrival != nil {
@@ -152,7 +152,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	}
 	add("-device", "virtio-serial-pci", "max_ports=2")
 	add("-chardev", "socket", "id=agent", fmt.Sprintf("fd=%d", fd.agent))
-	add("-device", "virtserialport", "chardev=agent", "name="+guest.PortName)
+	add("-device", "virtserialport", "chardev=agent", "name="+guestwire.PortName)
 	if vm.Confidential == nil {
 		add("-device", "virtio-rng-pci")
 	}
@@ -165,9 +165,9 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=", "addr=0xf") // the disks keep their slots
 	}
 	for i, f := range fd.lowers {
-		serial := guest.LayerSerialOf
+		serial := guestwire.LayerSerialOf
 		if i >= len(vm.Lowers)-vm.Toolbox {
-			serial = guest.ToolboxSerialOf
+			serial = guestwire.ToolboxSerialOf
 		}
 		args = append(args, driveArgs(serial(i, filepath.Base(vm.Lowers[i])), f, i+1, true, false, layerAddress(i))...)
 	}
@@ -175,15 +175,15 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		// The writable disks get a thread of their own, so they do not queue behind the network.
 		// It does not poll: that would spend the CPU time of other guests.
 		add("-object", "iothread", "id=disks", "poll-max-ns=0")
-		args = append(args, driveArgs(guest.DiskSerial, fd.disk, len(fd.lowers)+1, false, fd.byNBD, "")...)
+		args = append(args, driveArgs(guestwire.DiskSerial, fd.disk, len(fd.lowers)+1, false, fd.byNBD, "")...)
 	}
 	if fd.volumes != 0 {
-		args = append(args, driveArgs(guest.VolumesSerial, fd.volumes, len(fd.lowers)+2, false, fd.byNBD, "")...)
+		args = append(args, driveArgs(guestwire.VolumesSerial, fd.volumes, len(fd.lowers)+2, false, fd.byNBD, "")...)
 	}
 	if fd.template && len(fd.lowers) > 0 {
-		args = append(args, placeholderDiskArgs(guest.DiskSerial)...)
+		args = append(args, placeholderDiskArgs(guestwire.DiskSerial)...)
 		if vm.VolumeBytes > 0 {
-			args = append(args, placeholderDiskArgs(guest.VolumesSerial)...)
+			args = append(args, placeholderDiskArgs(guestwire.VolumesSerial)...)
 		}
 	}
 	if vm.Confidential != nil {

@@ -5,10 +5,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/golden"
 )
 
@@ -43,8 +43,8 @@ func TestArgvHasNoPaths(t *testing.T) {
 }
 
 func TestKernelCommandLineSelectsSystemd(t *testing.T) {
-	for init, want := range map[string]bool{"": false, guest.InitAgent: false, guest.InitSystemd: true} {
-		vm := VM{Guest: guest.Config{Init: init}}
+	for init, want := range map[string]bool{"": false, guestwire.InitAgent: false, guestwire.InitSystemd: true} {
+		vm := VM{Guest: guestwire.Config{Init: init}}
 		if got := strings.Contains(strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: vm}, descriptors{}), " "), " FORMATION_INIT=systemd"); got != want {
 			t.Errorf("INIT %q: %v", init, got)
 		}

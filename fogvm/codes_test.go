@@ -8,7 +8,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // The text of an end must imply its code, because an older formd passes on only the text.
@@ -51,7 +51,7 @@ func TestErrorsOfShimsHaveCodes(t *testing.T) {
 func TestCodeOfTheGuestReachesTheManagersStatus(t *testing.T) {
 	s, w := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: slog.New(slog.DiscardHandler)}, &worker{}
 	crash := codes.Why{Code: codes.Killed, ExitCode: 139}
-	s.applyGuestStatus(guest.Status{Phase: guest.PhaseUnhealthy, Reason: "reworded", Why: crash})
+	s.applyGuestStatus(guestwire.Status{Phase: guestwire.PhaseUnhealthy, Reason: "reworded", Why: crash})
 	line, err := json.Marshal(s.currentStatus())
 	must(t, err)
 	for _, line := range []string{string(line), `{"phase": "unhealthy", "reason": "entrypoint was killed by signal 11"}`} {

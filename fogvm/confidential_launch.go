@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/internal/confidential/verity"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // defineConfidential completes the definition of a confidential VM in the run directory dir.
@@ -116,7 +116,7 @@ func confidentialArgv(spec shimSpec, fd descriptors) []string {
 				snpPolicy, c.CBit, c.ReducedBits, base64.StdEncoding.EncodeToString(hostData[:])))
 	}
 	if fd.trees != 0 {
-		args = append(args, driveArgs(guest.TreesSerial, fd.trees, len(fd.lowers)+3, true, false, "")...)
+		args = append(args, driveArgs(guestwire.TreesSerial, fd.trees, len(fd.lowers)+3, true, false, "")...)
 	}
 	return args
 }

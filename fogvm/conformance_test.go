@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -50,7 +50,7 @@ func testLife(t *testing.T, r rig) {
 		}
 	})
 	t.Run("exec", func(t *testing.T) {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"echo", "hello"}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"echo", "hello"}})
 		if code != 0 || !strings.Contains(out, "hello") {
 			t.Errorf("code %d, output %q", code, out)
 		}
@@ -177,7 +177,7 @@ func get(t testing.TB, m *managed, id string, port int) string {
 }
 
 // exec runs a command and returns stdout and stderr together.
-func (x *managed) exec(t testing.TB, id string, req guest.ExecRequest) (string, int) {
+func (x *managed) exec(t testing.TB, id string, req guestwire.ExecRequest) (string, int) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), guestTime)
 	defer cancel()
@@ -191,7 +191,7 @@ func (x *managed) exec(t testing.TB, id string, req guest.ExecRequest) (string, 
 		failed <- err
 	}()
 	var out strings.Builder
-	code, err := guest.RunExec(ctx, client, guest.ExecIO{Stdout: &out, Stderr: &out})
+	code, err := guestwire.RunExec(ctx, client, guestwire.ExecIO{Stdout: &out, Stderr: &out})
 	if execErr := <-failed; execErr != nil {
 		err = execErr
 	}

@@ -10,11 +10,11 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/disklog"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -57,7 +57,7 @@ func TestCopiedVMStartsOnlyWithARule(t *testing.T) {
 func TestStandbyTakesOverWithDisksAndNotes(t *testing.T) {
 	a, b, vm := copiedPair(t)
 	a.hold(2, b)
-	vm.Secrets = []guest.Secret{{Name: "token"}}
+	vm.Secrets = []guestwire.Secret{{Name: "token"}}
 	before := a.run(vm)
 	end := b.follow(a.runningLog())
 	a.write("r2", "v2")

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // sinceBitmap names QEMU's bitmap of the blocks that changed since the last copy.
@@ -258,7 +258,7 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (re
 	if s.spec.VM.VolumeBytes == 0 && (r.Name != "" || r.DiskName == "") {
 		return reply, errors.New("the VM has no volumes")
 	}
-	volumes, disk := &diskCopy{disk: guest.VolumesSerial, since: r.Since}, &diskCopy{disk: guest.DiskSerial, since: r.DiskSince}
+	volumes, disk := &diskCopy{disk: guestwire.VolumesSerial, since: r.Since}, &diskCopy{disk: guestwire.DiskSerial, since: r.DiskSince}
 	ask := keeperRequest{Op: askCreateCopies, Bytes: r.Room, Copies: [2]copyFile{
 		logged.Root:    {r.DiskName, !m.tracksChangesSince(disk.disk, disk.since)},
 		logged.Volumes: {r.Name, !m.tracksChangesSince(volumes.disk, volumes.since)},
@@ -287,16 +287,16 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (re
 func (s *shim) syncVolumes(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	return s.runInGuest(ctx, guest.SyncVolumesCommand())
+	return s.runInGuest(ctx, guestwire.SyncVolumesCommand())
 }
 
 // runInGuest runs a command without output, and returns an error unless it exits with 0.
 func (s *shim) runInGuest(ctx context.Context, argv []string) error {
-	conn, err := s.openExec(&guest.ExecRequest{Argv: argv})
+	conn, err := s.openExec(&guestwire.ExecRequest{Argv: argv})
 	if err != nil {
 		return err
 	}
-	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
+	code, err := guestwire.RunExec(ctx, conn, guestwire.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
 	if err == nil && code != 0 {
 		err = fmt.Errorf("exit code %d", code)
 	}

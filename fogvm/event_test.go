@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -70,8 +70,8 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 		return e
 	}
 	vm := VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
-		VCPU: 1, MemoryBytes: MinMemory, DiskBytes: MinDisk, Guest: guest.Config{Hostname: "web"},
-		Secrets: []guest.Secret{{Name: "key", Value: []byte("1")}, {Name: "old", Value: []byte("1")}, {Name: "same", Value: []byte("1")}}}
+		VCPU: 1, MemoryBytes: MinMemory, DiskBytes: MinDisk, Guest: guestwire.Config{Hostname: "web"},
+		Secrets: []guestwire.Secret{{Name: "key", Value: []byte("1")}, {Name: "old", Value: []byte("1")}, {Name: "same", Value: []byte("1")}}}
 	if err := m.Sync(ctx, []VM{vm}); err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +79,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	fake.Kill("web-0", "QEMU ended by SIGKILL")
 	next(Ended, CauseSignal)
 	next(Started, "")
-	vm.Secrets = []guest.Secret{{Name: "key", Value: []byte("2")}, {Name: "new", Value: []byte("1")}, {Name: "same", Value: []byte("1")}}
+	vm.Secrets = []guestwire.Secret{{Name: "key", Value: []byte("2")}, {Name: "new", Value: []byte("1")}, {Name: "same", Value: []byte("1")}}
 	if err := m.Sync(ctx, []VM{vm}); err != nil {
 		t.Fatal(err)
 	}

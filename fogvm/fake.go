@@ -15,13 +15,15 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/meter"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/internal/guest/jobtable"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -96,7 +98,7 @@ func (f *Fake) authorizedKeys(id string) []string {
 }
 
 // Secrets returns the secrets of a running VM, or nil.
-func (f *Fake) Secrets(id string) []guest.Secret {
+func (f *Fake) Secrets(id string) []guestwire.Secret {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, vm := range f.vms {
@@ -180,7 +182,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyr
 }
 
 func (h *fakeHypervisor) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
-	key, err := guest.NewHostKey()
+	key, err := guestwire.NewHostKey()
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +214,7 @@ func (h *fakeHypervisor) forget(v *fakeVM) {
 }
 
 func writeFakeLog(dir string, vm VM, output string) error {
-	log, err := vmlog.OpenWriter(guest.LogAt(filepath.Join(dir, appLog)), logStartOf(vm))
+	log, err := vmlog.OpenWriter(logfile.LogAt(filepath.Join(dir, appLog)), logStartOf(vm))
 	if err != nil {
 		return err
 	}
@@ -256,7 +258,7 @@ type fakeVM struct {
 	disks *logged.Disks // nil: it has no log
 	moves *moveServer   // nil without disks
 	meter *meter.Meter
-	jobs  guest.JobTable
+	jobs  jobtable.Table
 	gate  *fakeGate // nil unless it is confidential
 
 	mu       sync.Mutex
@@ -264,7 +266,7 @@ type fakeVM struct {
 	isMoving bool // it is paused for a move
 	stalled  bool
 	status   Status
-	secrets  []guest.Secret
+	secrets  []guestwire.Secret
 	held     Status        // the status to restore on resume; Phase is empty unless the VM is paused
 	changed  chan struct{} // closed and renewed at each change
 	once     sync.Once
@@ -503,7 +505,7 @@ func (f *Fake) meshOf(vm VM) (serve func(*MeshPort), key string) {
 func (v *fakeVM) serveNews(c net.Conn) {
 	var received [][]byte
 	for {
-		n, err := guest.ReadNews(c)
+		n, err := guestwire.ReadNews(c)
 		if err != nil {
 			return
 		}
@@ -513,7 +515,7 @@ func (v *fakeVM) serveNews(c net.Conn) {
 		if v.f.News != nil {
 			v.f.News(v.vm.ID, received)
 		}
-		if guest.WriteMeshReport(c, guest.MeshReport{Held: len(received)}) != nil {
+		if guestwire.WriteMeshReport(c, guestwire.MeshReport{Held: len(received)}) != nil {
 			return
 		}
 		received = nil

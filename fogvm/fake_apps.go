@@ -11,11 +11,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-func (v *fakeVM) runCommand(req guest.ExecRequest, c net.Conn) {
-	if req.OfferStdin && guest.WriteFrame(c, guest.FrameTaken, make([]byte, 4)) != nil { // invites the offer, as an agent does
+func (v *fakeVM) runCommand(req guestwire.ExecRequest, c net.Conn) {
+	if req.OfferStdin && guestwire.WriteFrame(c, guestwire.FrameTaken, make([]byte, 4)) != nil { // invites the offer, as an agent does
 		return
 	}
 	switch {
@@ -44,9 +44,9 @@ func fakeRunOf(argv []string) FakeRun {
 }
 
 // startFakeJob "runs" a job by printing its arguments. Only the program false fails.
-func startFakeJob(call guest.JobCall, out io.Writer, end func(guest.JobAnswer)) bool {
+func startFakeJob(call guestwire.JobCall, out io.Writer, end func(guestwire.JobAnswer)) bool {
 	fmt.Fprintln(out, strings.Join(call.Argv, "\n"))
-	result := guest.JobAnswer{State: guest.JobExited}
+	result := guestwire.JobAnswer{State: guestwire.JobExited}
 	if call.Argv[0] == "false" {
 		result.Exit = 1
 	}
@@ -63,14 +63,14 @@ func (v *fakeVM) servePort(port int, c net.Conn) {
 }
 
 // serveExec "runs" any command by printing its arguments.
-func (v *fakeVM) serveExec(req guest.ExecRequest, c net.Conn) {
+func (v *fakeVM) serveExec(req guestwire.ExecRequest, c net.Conn) {
 	for _, arg := range req.Argv {
-		if err := guest.WriteFrame(c, guest.FrameStdout, []byte(arg+"\n")); err != nil {
+		if err := guestwire.WriteFrame(c, guestwire.FrameStdout, []byte(arg+"\n")); err != nil {
 			return
 		}
 	}
 	// The client may be gone.
-	_ = guest.WriteFrame(c, guest.FrameExit, make([]byte, 4))
+	_ = guestwire.WriteFrame(c, guestwire.FrameExit, make([]byte, 4))
 }
 
 func (v *fakeVM) serveTCP(c net.Conn) {

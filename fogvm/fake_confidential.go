@@ -15,9 +15,9 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // FakeSecretCommand prints the value of the secret that its argument names, as the fake VM has it.
@@ -100,7 +100,7 @@ func (g *fakeGate) boot(u *custody.Unlocked) error {
 	if err == nil {
 		g.secrets = nil
 		for _, s := range secrets {
-			g.secrets = append(g.secrets, guest.Secret{Name: s.Name, Env: s.Env, Value: s.Frame.Value()})
+			g.secrets = append(g.secrets, guestwire.Secret{Name: s.Name, Env: s.Env, Value: s.Frame.Value()})
 		}
 	}
 	g.mu.Unlock()
@@ -119,7 +119,7 @@ func (g *fakeGate) boot(u *custody.Unlocked) error {
 	g.report(func(s *Status) {
 		g.booted = u
 		s.setReason("", "")
-		if s.SSHHostKey, s.MeshKey = guest.HostKeySeed(u.Key.HostKeySeed(u.Launch.Slot)).Public(), g.meshKey; s.MeshKey != "" {
+		if s.SSHHostKey, s.MeshKey = guestwire.HostKeySeed(u.Key.HostKeySeed(u.Launch.Slot)).Public(), g.meshKey; s.MeshKey != "" {
 			s.MeshKeyProof = base64.RawStdEncoding.EncodeToString(u.Key.ProveMeshKey(u.Launch.Slot, s.MeshKey))
 		}
 	})
@@ -194,7 +194,7 @@ func (g *fakeGate) serve(req shimRequest, c net.Conn) bool {
 		_ = server.Serve(g.running, c) // the client has been told
 	case req.Op == opOwner: // without the key, it cannot prove who it is
 	case req.Op == opExec:
-		_ = guest.WriteFrame(c, guest.FrameError, []byte("a confidential guest runs no command for its host"))
+		_ = guestwire.WriteFrame(c, guestwire.FrameError, []byte("a confidential guest runs no command for its host"))
 	default:
 		return false
 	}
@@ -224,8 +224,8 @@ func (g *fakeGate) sendStatus(c *tls.Conn) {
 	g.mu.Lock()
 	s := g.status
 	g.mu.Unlock()
-	phase := map[Phase]guest.Phase{Running: guest.PhaseReady, Unhealthy: guest.PhaseUnhealthy}[s.Phase]
-	_ = json.NewEncoder(c).Encode(guest.Status{Phase: cmp.Or(phase, guest.PhaseStarting), Reason: s.Reason, Why: s.Why, Restarts: s.Restarts}) // the client may be gone
+	phase := map[Phase]guestwire.Phase{Running: guestwire.PhaseReady, Unhealthy: guestwire.PhaseUnhealthy}[s.Phase]
+	_ = json.NewEncoder(c).Encode(guestwire.Status{Phase: cmp.Or(phase, guestwire.PhaseStarting), Reason: s.Reason, Why: s.Why, Restarts: s.Restarts}) // the client may be gone
 }
 
 func (g *fakeGate) sendLog(ctx context.Context, o ownerstream.LogOptions, c *tls.Conn) {

@@ -10,9 +10,9 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
@@ -136,12 +136,12 @@ func (v *fakeVM) serveDiskCommand(args []string, c net.Conn) {
 }
 
 func sendFakeOutput(c net.Conn, output []byte, err error) {
-	kind, exit := guest.FrameStdout, uint32(0)
+	kind, exit := guestwire.FrameStdout, uint32(0)
 	if err != nil {
-		kind, exit, output = guest.FrameStderr, 1, []byte(err.Error()+"\n")
+		kind, exit, output = guestwire.FrameStderr, 1, []byte(err.Error()+"\n")
 	}
-	if len(output) == 0 || guest.WriteFrame(c, kind, output) == nil {
-		_ = guest.WriteFrame(c, guest.FrameExit, binary.BigEndian.AppendUint32(nil, exit)) // the client may be gone
+	if len(output) == 0 || guestwire.WriteFrame(c, kind, output) == nil {
+		_ = guestwire.WriteFrame(c, guestwire.FrameExit, binary.BigEndian.AppendUint32(nil, exit)) // the client may be gone
 	}
 }
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // VM is the desired state of one virtual machine. Sync of an unchanged VM does nothing.
@@ -37,10 +37,10 @@ type VM struct {
 	Settings uint64 `json:"settings,omitempty"`
 
 	// Kernel is a bzImage. Initrd is the base's cpio archive of kernel modules, with their load
-	// list (guest.ModuleList). Both are paths on this host, and are only read.
+	// list (guestwire.ModuleList). Both are paths on this host, and are only read.
 	Kernel string `json:"kernel"`
 	Initrd string `json:"initrd"`
-	// Lowers are 1 to guest.MaxLowers squashfs images, topmost first, the root file system last.
+	// Lowers are 1 to guestwire.MaxLowers squashfs images, topmost first, the root file system last.
 	Lowers []string `json:"lowers"`
 	// Toolbox is the number of trailing Lowers that are not part of the root. They are the base
 	// from which the guest of a container image borrows kernel modules and tools.
@@ -87,17 +87,17 @@ type VM struct {
 	// gets them at once, and keeps running while this one stops.
 	Next *VM `json:"-"`
 
-	Guest guest.Config `json:"guest"`
+	Guest guestwire.Config `json:"guest"`
 
 	// Confidential is nil for an ordinary VM.
 	Confidential *Confidential `json:"confidential,omitempty"`
 
 	// AwaitSecrets delays the guest's configuration until it has received its secrets.
 	AwaitSecrets bool `json:"await_secrets,omitempty"`
-	// Secrets appear in guest.SecretsDir before the entrypoint starts, and are updated when they
+	// Secrets appear in guestwire.SecretsDir before the entrypoint starts, and are updated when they
 	// change. Manager and shim keep them in memory only. nil means unknown: a running guest keeps
 	// the secrets that it has.
-	Secrets []guest.Secret `json:"-"`
+	Secrets []guestwire.Secret `json:"-"`
 	// MissingSecrets names the secrets that the app needs beyond Secrets. See UnusedVolumes.Secrets.
 	MissingSecrets []string `json:"missing_secrets,omitempty"`
 }
@@ -154,7 +154,7 @@ type Status struct {
 
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
 	MeshKey    string `json:"mesh_key,omitempty"`
-	// MeshKeyProof is guest.Status.MeshKeyProof.
+	// MeshKeyProof is guestwire.Status.MeshKeyProof.
 	MeshKeyProof string `json:"mesh_key_proof,omitempty"`
 	// MeshFollows is true if the guest follows its peers when they move.
 	MeshFollows bool `json:"mesh_follows,omitempty"`
@@ -177,8 +177,8 @@ type Status struct {
 	// Settings is the VM.Settings that it was last started with.
 	Settings uint64 `json:"settings,omitempty"`
 	// Disk and Volumes are the disk usage that the guest reports. Zero: unknown.
-	Disk    guest.DiskUse `json:"disk,omitzero"`
-	Volumes guest.DiskUse `json:"volumes,omitzero"`
+	Disk    guestwire.DiskUse `json:"disk,omitzero"`
+	Volumes guestwire.DiskUse `json:"volumes,omitzero"`
 	// HasVolumes is like HasData, for the volumes on this host.
 	HasVolumes bool `json:"has_volumes,omitempty"`
 	// KeptVolumeBytes is the size of those volumes, also if the VM's pack does not use them.

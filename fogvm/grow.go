@@ -8,8 +8,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Disks and volumes grow while the guest runs. Each step is idempotent. If one fails, the VM is
@@ -79,9 +79,9 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 func (s *shim) growDisks(ctx context.Context, to growth) error {
 	ctx, cancel := context.WithTimeout(ctx, growTimeout)
 	defer cancel()
-	err := s.growDisk(ctx, logged.Root, guest.DiskSerial, to.DiskBytes)
+	err := s.growDisk(ctx, logged.Root, guestwire.DiskSerial, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
-		err = s.growDisk(ctx, logged.Volumes, guest.VolumesSerial, to.VolumeBytes)
+		err = s.growDisk(ctx, logged.Volumes, guestwire.VolumesSerial, to.VolumeBytes)
 	}
 	if err == nil {
 		s.updateStatus(func(st *Status) { st.Restart = to.Restart })
@@ -114,7 +114,7 @@ func (s *shim) growDisk(ctx context.Context, number int, serial string, size uin
 	if err := m.qmp.executeWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
 		return err
 	}
-	if err := s.runInGuest(ctx, guest.GrowDiskCommand(serial, size)); err != nil {
+	if err := s.runInGuest(ctx, guestwire.GrowDiskCommand(serial, size)); err != nil {
 		return fmt.Errorf("enlarge the file system of %s: %w", serial, err)
 	}
 	return nil

@@ -22,10 +22,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -168,7 +168,7 @@ func openKeeper(dir string) (k *keeper, err error) {
 	if k.spec.Template {
 		k.vm.from = inheritedTemplate(k.spec.TemplateOf, keeperMemoryFD, keeperDevicesFD)
 	}
-	k.log = slog.New(slog.NewTextHandler(sharedLog(guest.LogAt(k.pathOf(shimLog))), nil))
+	k.log = slog.New(slog.NewTextHandler(sharedLog(logfile.LogAt(k.pathOf(shimLog))), nil))
 	k.logFiles = logged.SourceOf(k.dir)
 	return k, nil
 }
@@ -198,7 +198,7 @@ func (k *keeper) ownDir() string { return cmp.Or(k.pinnedDir, k.dir) }
 func (k *keeper) pathOf(name string) string { return filepath.Join(k.ownDir(), name) }
 
 // sharedLog appends to a log that another process rotates.
-type sharedLog guest.LogOpener
+type sharedLog logfile.LogOpener
 
 func (open sharedLog) Write(p []byte) (int, error) {
 	f, err := open(false)

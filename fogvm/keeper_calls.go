@@ -11,11 +11,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
@@ -91,7 +91,7 @@ func (call keeperClient) open(r keeperRequest) (*os.File, error) {
 	return files[0], nil
 }
 
-func (call keeperClient) logNamed(name string) guest.LogOpener {
+func (call keeperClient) logNamed(name string) logfile.LogOpener {
 	return func(rotate bool) (*os.File, error) {
 		return call.open(keeperRequest{Op: askOpenLog, Name: name, Rotate: rotate})
 	}
@@ -127,7 +127,7 @@ func (k *keeper) answer(r keeperRequest) (reply keeperReply, files []*os.File, e
 		reply.Usage = k.noteShimUsage(r.Usage)
 	case askOpenLog:
 		if err = errRefused(r); slices.Contains(shimLogs, r.Name) {
-			giveFile(guest.LogAt(k.pathOf(r.Name))(r.Rotate))
+			giveFile(logfile.LogAt(k.pathOf(r.Name))(r.Rotate))
 		}
 	case askOpenHostFile:
 		giveFile(guestnet.OpenHostFile(r.Name))

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -120,12 +120,12 @@ func qemuRig(t testing.TB) rig {
 		vm: VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: filepath.Join(base, "vmlinuz"),
 			Initrd: filepath.Join(base, "modules.cpio"), Lowers: lowers,
 			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
-			Guest: guest.Config{Hostname: "web", Name: "web", Instance: "abc",
-				Users:      []guest.User{{Name: "bigdog", Sudo: true, DisableRoot: true}},
-				Env:        []guest.EnvVar{{Key: "GREETING", Value: "hello 'fog'"}, {Scope: "user:bigdog", Key: "BONE", Value: "two words"}},
+			Guest: guestwire.Config{Hostname: "web", Name: "web", Instance: "abc",
+				Users:      []guestwire.User{{Name: "bigdog", Sudo: true, DisableRoot: true}},
+				Env:        []guestwire.EnvVar{{Key: "GREETING", Value: "hello 'fog'"}, {Scope: "user:bigdog", Key: "BONE", Value: "two words"}},
 				Workdir:    "/app",
 				Entrypoint: []string{"python3", "-c", serverScript},
-				Expose:     []guest.Port{{Port: 8080, Proto: "tcp"}},
+				Expose:     []guestwire.Port{{Port: 8080, Proto: "tcp"}},
 			}},
 		patience: 6 * time.Minute, real: true, // on a busy host, a guest may need its third boot
 	}
@@ -133,7 +133,9 @@ func qemuRig(t testing.TB) rig {
 
 // serverScript answers HTTP on 8080 with its environment, as the fake does with its ID.
 const serverScript = `
-import os, socket
+import (
+	os, socket
+)
 s = socket.create_server(("0.0.0.0", 8080))
 print("serving in", os.getcwd(), flush=True)
 while True:

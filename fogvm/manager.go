@@ -18,9 +18,9 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -401,10 +401,10 @@ func (m *Manager) Dial(ctx context.Context, id string, port int) (net.Conn, erro
 	return m.openStream(ctx, id, shimRequest{Op: opDial, Port: port, Marks: true})
 }
 
-// Exec runs a command in the guest and relays its frames (guest.RunExec) over conn until either
+// Exec runs a command in the guest and relays its frames (guestwire.RunExec) over conn until either
 // side ends. It then closes conn. An error means that the command did not start; conn is then still
 // open and unused.
-func (m *Manager) Exec(ctx context.Context, id string, req guest.ExecRequest, conn net.Conn) error {
+func (m *Manager) Exec(ctx context.Context, id string, req guestwire.ExecRequest, conn net.Conn) error {
 	stream, err := m.OpenExec(ctx, id, req)
 	if err != nil {
 		return err
@@ -420,7 +420,7 @@ func (m *Manager) Exec(ctx context.Context, id string, req guest.ExecRequest, co
 
 // OpenExec starts a command in the guest and returns its stream of frames, for
 // callers that answer their client between start and stream.
-func (m *Manager) OpenExec(ctx context.Context, id string, req guest.ExecRequest) (net.Conn, error) {
+func (m *Manager) OpenExec(ctx context.Context, id string, req guestwire.ExecRequest) (net.Conn, error) {
 	if err := req.Validate(); err != nil {
 		return nil, err
 	}

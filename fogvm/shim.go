@@ -12,9 +12,10 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -24,7 +25,7 @@ type shim struct {
 	keeper       keeperClient
 	spec         shimSpec
 	log          *slog.Logger
-	console      *guest.RotatingFile
+	console      *logfile.RotatingFile
 	app          io.WriteCloser
 	stop         chan bool // requests a stop; true skips the guest's shutdown
 	ended        chan struct{}
@@ -35,12 +36,12 @@ type shim struct {
 	mu         sync.Mutex
 	status     Status
 	watchers   map[chan struct{}]struct{}
-	agent      *guest.Conn       // nil while no agent is connected
+	agent      *guestwire.Conn   // nil while no agent is connected
 	net        *guestnet.Network // nil while QEMU is not running
 	qemu       *qemuProcess      // nil while QEMU is not running
 	keys       []string          // the owner's latest SSH keys
 	rebooted   bool              // a client requested a reboot of this run
-	lastReport guest.Status      // of this run's guest
+	lastReport guestwire.Status  // of this run's guest
 	finalCopy  *finalCopy        // the copy of the volumes to make after the shutdown; nil: none
 
 	from *template // the template to resume; nil: boot
@@ -58,9 +59,9 @@ type shim struct {
 
 	limits lazyGuard
 
-	secretsMu      sync.Mutex     // orders the sending of secrets; lock before mu
-	secrets        []guest.Secret // the latest; never written to disk
-	secretsArrived chan struct{}  // closed when the secrets have arrived; nil: the guest does not wait for them
+	secretsMu      sync.Mutex         // orders the sending of secrets; lock before mu
+	secrets        []guestwire.Secret // the latest; never written to disk
+	secretsArrived chan struct{}      // closed when the secrets have arrived; nil: the guest does not wait for them
 }
 
 // run boots the VM, also after each reboot. It returns why the VM ended; nil: a requested stop.
@@ -103,7 +104,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	}
 	m.checkMayRun = func() error { return cmp.Or(m.checkNotFrozen(), s.fence.checkLease()) }
 	s.mu.Lock()
-	s.net, s.qemu, s.rebooted, s.lastReport = vn, m, false, guest.Status{}
+	s.net, s.qemu, s.rebooted, s.lastReport = vn, m, false, guestwire.Status{}
 	s.mu.Unlock()
 	s.updateStatus(func(st *Status) { st.PID = m.pid })
 
@@ -248,7 +249,7 @@ func (s *shim) updateStatus(change func(*Status)) {
 	before := s.status
 	change(&s.status)
 	// The reason may quote the console, which the guest controls.
-	s.status.Reason = guest.ClipReason(s.status.Reason)
+	s.status.Reason = guestwire.ClipReason(s.status.Reason)
 	if s.status == before {
 		return
 	}

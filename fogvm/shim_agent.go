@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -27,12 +27,12 @@ func (s *shim) followAgents(ctx context.Context, port net.Conn) {
 }
 
 // followChannel is followAgents. If begin is not nil, it prepares the channel for the first session.
-func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*guest.Channel) error) {
+func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*guestwire.Channel) error) {
 	defer panics.Contain(panics.Guest, nil) // the VM keeps running, and counts as silent
 	defer context.AfterFunc(ctx, func() { port.Close() })()
-	silence := time.AfterFunc(3*guest.StatusInterval, s.onAgentSilent)
+	silence := time.AfterFunc(3*guestwire.StatusInterval, s.onAgentSilent)
 	defer silence.Stop()
-	channel := guest.NewChannel(port)
+	channel := guestwire.NewChannel(port)
 	if begin != nil {
 		if err := begin(channel); err != nil && ctx.Err() == nil {
 			s.log.Warn("cannot take the agent's channel over", "err", err)
@@ -62,7 +62,7 @@ func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*gue
 }
 
 // runSession connects to one agent, configures it and follows its reports.
-func (s *shim) runSession(ctx context.Context, channel *guest.Channel, silence *time.Timer) error {
+func (s *shim) runSession(ctx context.Context, channel *guestwire.Channel, silence *time.Timer) error {
 	conn, err := channel.Connect(ctx)
 	if err != nil {
 		return err
@@ -98,7 +98,7 @@ func (s *shim) wakeFromTemplate(ctx context.Context, m *qemuProcess) error {
 	if s.spec.VM.VolumeBytes > 0 {
 		disks++
 	}
-	w := guest.Wake{Time: time.Now().UnixNano(), Seed: make([]byte, 32), Disks: disks, Init: s.spec.VM.Guest.Init}
+	w := guestwire.Wake{Time: time.Now().UnixNano(), Seed: make([]byte, 32), Disks: disks, Init: s.spec.VM.Guest.Init}
 	if _, err := rand.Read(w.Seed); err != nil {
 		return err
 	}
@@ -110,7 +110,7 @@ func (s *shim) wakeFromTemplate(ctx context.Context, m *qemuProcess) error {
 }
 
 // configureAndFollow handles the guest's reports until conn or ctx ends. It closes conn.
-func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg guest.Config, silence *time.Timer) error {
+func (s *shim) configureAndFollow(ctx context.Context, conn *guestwire.Conn, cfg guestwire.Config, silence *time.Timer) error {
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	defer conn.Close()
@@ -149,8 +149,8 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 		parts.Go(func() { s.copyLogs(ctx, conn) })
 	}
 	parts.Go(func() { s.syncClock(ctx, conn) })
-	return conn.Run(ctx, func(g guest.Status, refused error) {
-		silence.Reset(3 * guest.StatusInterval)
+	return conn.Run(ctx, func(g guestwire.Status, refused error) {
+		silence.Reset(3 * guestwire.StatusInterval)
 		if refused != nil {
 			s.log.Warn("rejected the guest's report", "err", refused)
 		}
@@ -167,12 +167,12 @@ func (s *shim) onAgentSilent() {
 	s.updateStatus(func(st *Status) {
 		if st.Phase == Running || st.Phase == Launching && !st.ReadyAt.IsZero() { // the latter after a live move
 			st.Phase, st.Ready = Unhealthy, false
-			st.setReason(codes.AgentSilent, fmt.Sprintf("the guest's agent has been silent for %s", 3*guest.StatusInterval))
+			st.setReason(codes.AgentSilent, fmt.Sprintf("the guest's agent has been silent for %s", 3*guestwire.StatusInterval))
 		}
 	})
 }
 
-func (s *shim) copyLogs(ctx context.Context, conn *guest.Conn) {
+func (s *shim) copyLogs(ctx context.Context, conn *guestwire.Conn) {
 	defer panics.Contain(panics.Guest, nil)
 	stream, err := conn.Logs()
 	if err != nil {
@@ -187,7 +187,7 @@ func (s *shim) copyLogs(ctx context.Context, conn *guest.Conn) {
 }
 
 // syncClock sets the guest's clock every minute, because the host may have been suspended.
-func (s *shim) syncClock(ctx context.Context, conn *guest.Conn) {
+func (s *shim) syncClock(ctx context.Context, conn *guestwire.Conn) {
 	for range wakeup.Every(ctx, time.Minute) {
 		if err := conn.SetTime(time.Now()); err != nil {
 			if ctx.Err() == nil {
@@ -198,7 +198,7 @@ func (s *shim) syncClock(ctx context.Context, conn *guest.Conn) {
 	}
 }
 
-func (s *shim) applyGuestStatus(g guest.Status) {
+func (s *shim) applyGuestStatus(g guestwire.Status) {
 	if g.Overdue {
 		grace, _ := s.spec.stopTimes()
 		s.noteOverdue(grace)
@@ -209,20 +209,20 @@ func (s *shim) applyGuestStatus(g guest.Status) {
 		if st.Phase == Stopping {
 			return
 		}
-		st.Why, st.Reason, st.Ready = g.Why, g.Reason, g.Phase == guest.PhaseReady
+		st.Why, st.Reason, st.Ready = g.Why, g.Reason, g.Phase == guestwire.PhaseReady
 		switch g.Phase {
-		case guest.PhaseStarting:
+		case guestwire.PhaseStarting:
 			st.Phase = Launching
-		case guest.PhaseReady:
+		case guestwire.PhaseReady:
 			st.Phase = Running
 			if st.ReadyAt.IsZero() {
 				st.ReadyAt = time.Now()
 			}
-		case guest.PhaseUnhealthy:
+		case guestwire.PhaseUnhealthy:
 			st.Phase = Unhealthy
-		case guest.PhaseFailed:
+		case guestwire.PhaseFailed:
 			st.Phase = Failed
-		case guest.PhaseStopping:
+		case guestwire.PhaseStopping:
 			st.Phase = Stopping
 		}
 	})

@@ -23,12 +23,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/limits"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -477,7 +477,7 @@ func (i *shimHandle) relayStatus(ctx context.Context, c *lineConn, out chan<- St
 		if s.ShimPID == 0 {
 			return // the final status; the caller reads it from disk
 		}
-		s.Reason, s.Next = guest.ClipReason(s.Reason), nil // a guest may have taken its shim over
+		s.Reason, s.Next = guestwire.ClipReason(s.Reason), nil // a guest may have taken its shim over
 		if i.template != "" && s.Template == "" && !s.AgentAt.IsZero() {
 			i.q.templates.dropBroken(i.template)
 		}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // openConfidentialStream opens the stream of opCustody or opOwner.
@@ -26,13 +26,13 @@ func (s *shim) openConfidentialStream(op string) (net.Conn, error) {
 }
 
 // greetConfidentialGuest sends the hints that a confidential guest accepts: the time, and its place on the mesh.
-func greetConfidentialGuest(conn *guest.Conn, cfg guest.Config) error {
-	return errors.Join(conn.SetTime(time.Now()), conn.Configure(guest.Config{Mesh: cfg.Mesh}))
+func greetConfidentialGuest(conn *guestwire.Conn, cfg guestwire.Config) error {
+	return errors.Join(conn.SetTime(time.Now()), conn.Configure(guestwire.Config{Mesh: cfg.Mesh}))
 }
 
 // passDiskVerdict tells the log of the copies whether a confidential guest refuses its disks, or runs on them.
-func (s *shim) passDiskVerdict(g guest.Status) {
-	isRefused, isInUse := g.Why.Code == codes.OlderDisk, g.MeshKey != "" || g.Phase == guest.PhaseReady
+func (s *shim) passDiskVerdict(g guestwire.Status) {
+	isRefused, isInUse := g.Why.Code == codes.OlderDisk, g.MeshKey != "" || g.Phase == guestwire.PhaseReady
 	if s.spec.VM.Confidential == nil || s.disks == nil || !isRefused && !isInUse {
 		return
 	}
@@ -50,11 +50,11 @@ func errFirmwareSilent(within time.Duration) error {
 
 // confidentialEnd returns why a confidential guest has ended its VM, or nil for a reboot. It has no console, so
 // only its last report can tell a failure from an orderly end.
-func confidentialEnd(vm VM, last guest.Status, wasReady, hasReset bool) error {
+func confidentialEnd(vm VM, last guestwire.Status, wasReady, hasReset bool) error {
 	switch {
-	case last.Phase == guest.PhaseFailed:
+	case last.Phase == guestwire.PhaseFailed:
 		return cmp.Or(last.Why.Code, codes.BootFailed).Wrap(errors.New(cmp.Or(last.Reason, "the confidential guest has failed")))
-	case last.Phase != guest.PhaseStopping:
+	case last.Phase != guestwire.PhaseStopping:
 		return codes.PoweredOff.Wrap(errors.New("the confidential guest ended without giving a reason; its kernel may have panicked, lacked memory, or read a damaged layer of its pack"))
 	case hasReset:
 		return nil

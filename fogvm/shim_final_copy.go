@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Before a release the volumes are copied while the old program runs. The final copy captures the
@@ -69,7 +69,7 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 		m.mu.Unlock()
 		m.disks.RefuseWaits(qemuEnds, true)
 		err := m.qmp.execute(ctx, "stop")
-		if err == nil && !m.tracksChangesSince(guest.VolumesSerial, last.ask.Since) {
+		if err == nil && !m.tracksChangesSince(guestwire.VolumesSerial, last.ask.Since) {
 			err = errors.New("QEMU has no record of the changes since the previous copy")
 		}
 		var reply shimReply

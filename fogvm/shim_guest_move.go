@@ -6,16 +6,16 @@ import (
 	"net"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // guestHandover is what the target of a live move must know about the running guest.
 type guestHandover struct {
-	Marks         guest.Marks `json:"marks"`
-	StartedAt     time.Time   `json:"started_at"`
-	ReadyAt       time.Time   `json:"ready_at"`
-	StartedBeside bool        `json:"started_beside,omitempty"`
+	Marks         guestwire.Marks `json:"marks"`
+	StartedAt     time.Time       `json:"started_at"`
+	ReadyAt       time.Time       `json:"ready_at"`
+	StartedBeside bool            `json:"started_beside,omitempty"`
 	// Connections end in the source's user-mode network, so the target resets them.
 	Connections []guestnet.Connection `json:"connections,omitempty"`
 }
@@ -40,7 +40,7 @@ func (s *shim) followMovedAgent(ctx context.Context, port net.Conn, h guestHando
 	s.updateStatus(func(st *Status) {
 		st.AgentAt, st.StartedAt, st.ReadyAt, st.StartedBeside = time.Now(), h.StartedAt, h.ReadyAt, h.StartedBeside
 	})
-	s.followChannel(ctx, port, func(c *guest.Channel) error {
+	s.followChannel(ctx, port, func(c *guestwire.Channel) error {
 		if err := c.TakeOver(h.Marks); err != nil {
 			return err
 		}
@@ -59,7 +59,7 @@ func (s *shim) followMovedAgent(ctx context.Context, port net.Conn, h guestHando
 
 // updateMovedGuest sends a running guest what this host knows. The guest keeps its secrets until this
 // shim has received any.
-func (s *shim) updateMovedGuest(conn *guest.Conn, cfg guest.Config) error {
+func (s *shim) updateMovedGuest(conn *guestwire.Conn, cfg guestwire.Config) error {
 	s.mu.Lock()
 	keys, hasSecrets := append([]string{}, s.keys...), s.secrets != nil
 	s.mu.Unlock()

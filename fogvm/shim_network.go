@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"os"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -40,7 +40,7 @@ func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
 }
 
 // sendLocations does nothing without an agent, which gets the locations when it connects.
-func (s *shim) sendLocations(where []guest.Location) {
+func (s *shim) sendLocations(where []guestwire.Location) {
 	agent, err := s.connectedAgent()
 	if err != nil {
 		return

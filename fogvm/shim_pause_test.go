@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // The events of QEMU 7.2 when a write finds no space.
@@ -140,7 +140,7 @@ func TestVMOnAFullHost(t *testing.T) {
 	before := m.await(t, r, "web-0", "ready", ready)
 	written := make(chan string, 1)
 	go func() {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "head -c 96000000 /dev/urandom >/big && sync && wc -c </big"}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "head -c 96000000 /dev/urandom >/big && sync && wc -c </big"}})
 		written <- fmt.Sprint(strings.TrimSpace(out), " ", code)
 	}()
 	s := m.await(t, r, "web-0", "paused", func(s Status) bool { return s.Phase == Unhealthy && strings.Contains(s.Reason, "No space left") })

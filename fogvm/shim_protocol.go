@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 const shimSocket = "shim.sock"
@@ -70,11 +70,11 @@ type shimRequest struct {
 	Op   string `json:"op"`
 	Port int    `json:"port,omitempty"`
 	// Marks is true if the client of a dial understands markBroken.
-	Marks bool               `json:"marks,omitempty"`
-	Exec  *guest.ExecRequest `json:"exec,omitempty"`
-	Keys  []string           `json:"keys,omitempty"`
+	Marks bool                   `json:"marks,omitempty"`
+	Exec  *guestwire.ExecRequest `json:"exec,omitempty"`
+	Keys  []string               `json:"keys,omitempty"`
 	// Secrets is the whole set.
-	Secrets []guest.Secret `json:"secrets,omitempty"`
+	Secrets []guestwire.Secret `json:"secrets,omitempty"`
 	// Until is when the VM must be paused unless its lease is renewed.
 	Until time.Duration `json:"until,omitempty"`
 	// Force skips the guest's shutdown.
@@ -147,7 +147,7 @@ func (r shimReply) err() error {
 	return r.Code.Or(r.Error).Wrap(errors.New(r.Error))
 }
 
-const maxShimLine = guest.MaxConfigBytes
+const maxShimLine = guestwire.MaxConfigBytes
 
 // lineConn reads lines and then raw bytes from one connection.
 type lineConn struct {

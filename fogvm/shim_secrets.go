@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -35,7 +35,7 @@ func (s *shim) awaitSecrets(ctx context.Context) bool {
 }
 
 // setSecrets keeps the secrets in memory, for this boot and later ones.
-func (s *shim) setSecrets(secrets []guest.Secret) error {
+func (s *shim) setSecrets(secrets []guestwire.Secret) error {
 	s.mu.Lock()
 	s.secrets = secrets
 	if !s.hasSecrets() {
@@ -50,7 +50,7 @@ func (s *shim) setSecrets(secrets []guest.Secret) error {
 }
 
 // sendSecrets sends the current secrets. The lock ensures that the last send has the latest ones.
-func (s *shim) sendSecrets(agent *guest.Conn) error {
+func (s *shim) sendSecrets(agent *guestwire.Conn) error {
 	s.secretsMu.Lock()
 	defer s.secretsMu.Unlock()
 	s.mu.Lock()

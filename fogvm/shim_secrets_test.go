@@ -14,8 +14,8 @@ import (
 
 	"github.com/hashicorp/yamux"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -26,7 +26,7 @@ func toldGuest(t *testing.T, s *shim) (told <-chan string) {
 	out := make(chan string, 16)
 	go func() {
 		defer close(out)
-		hello := append([]byte("formation-guest"), guest.Version)
+		hello := append([]byte("formation-guest"), guestwire.Version)
 		if _, err := theirs.Write(hello); err != nil {
 			return
 		}
@@ -43,14 +43,14 @@ func toldGuest(t *testing.T, s *shim) (told <-chan string) {
 		if err != nil {
 			return
 		}
-		if _, _, err := guest.ReadFrame(control); err != nil {
+		if _, _, err := guestwire.ReadFrame(control); err != nil {
 			return
 		}
-		if guest.WriteFrame(control, guest.FrameJSON, []byte(`{"hello":{"version":1}}`)) != nil {
+		if guestwire.WriteFrame(control, guestwire.FrameJSON, []byte(`{"hello":{"version":1}}`)) != nil {
 			return
 		}
 		for {
-			_, message, err := guest.ReadFrame(control)
+			_, message, err := guestwire.ReadFrame(control)
 			if err != nil {
 				return
 			}
@@ -98,7 +98,7 @@ const hunter = "aHVudGVyMg==" // "hunter2", as it would be in a file of JSON
 func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	dir := t.TempDir()
 	s := &shim{keeper: testKeeper(t, dir).answer, log: testLogger(t), secretsArrived: make(chan struct{})}
-	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guest.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
+	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guestwire.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
 	must(t, durable.SaveJSON(filepath.Join(dir, specFile), s.spec))
 	told := toldGuest(t, s)
 	testwait.Until(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
@@ -107,7 +107,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 		t.Fatalf("the guest received a message before the secrets were set: %s", m)
 	default:
 	}
-	if err := s.setSecrets([]guest.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}); err != nil {
+	if err := s.setSecrets([]guestwire.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}); err != nil {
 		t.Fatal(err)
 	}
 	want := `{"secrets":[{"name":"DB","value":"` + hunter + `","env":true}]}`
@@ -168,7 +168,7 @@ func TestBootTimesOutWithoutSecrets(t *testing.T) {
 func TestSecretsReachTheVM(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)
-	wish := func(secrets []guest.Secret, want string) {
+	wish := func(secrets []guestwire.Secret, want string) {
 		t.Helper()
 		r.vm.Secrets = secrets
 		m.sync(t, r.vm)
@@ -178,7 +178,7 @@ func TestSecretsReachTheVM(t *testing.T) {
 			return want == "" && len(got) == 0 || len(got) == 1 && string(got[0].Value) == want
 		})
 	}
-	one := func(v string) []guest.Secret { return []guest.Secret{{Name: "DB", Value: []byte(v)}} }
+	one := func(v string) []guestwire.Secret { return []guestwire.Secret{{Name: "DB", Value: []byte(v)}} }
 	wish(one("a"), "a")
 	wish(one("b"), "b")
 	m.end(t)
@@ -189,7 +189,7 @@ func TestSecretsReachTheVM(t *testing.T) {
 	r.cfg.Fake.fault = failing(opSecrets, 3)
 	m = r.manage(t)
 	wish(one("c"), "c")
-	wish([]guest.Secret{}, "")
+	wish([]guestwire.Secret{}, "")
 	if s, _ := m.status("web-0"); s.Launches != 0 {
 		t.Errorf("rebooted: %+v", s)
 	}

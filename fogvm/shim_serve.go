@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -158,7 +158,7 @@ func (s *shim) dialUDP(port int) (net.Conn, error) {
 	return n.DialUDP(port)
 }
 
-func (s *shim) connectedAgent() (*guest.Conn, error) {
+func (s *shim) connectedAgent() (*guestwire.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.agent == nil {
@@ -167,7 +167,7 @@ func (s *shim) connectedAgent() (*guest.Conn, error) {
 	return s.agent, nil
 }
 
-func (s *shim) openExec(req *guest.ExecRequest) (net.Conn, error) {
+func (s *shim) openExec(req *guestwire.ExecRequest) (net.Conn, error) {
 	if req == nil {
 		return nil, errors.New("exec: no command")
 	}
@@ -198,7 +198,7 @@ func (s *shim) rebootGuest() error {
 	s.rebooted = true
 	s.mu.Unlock()
 	grace, _ := s.spec.stopTimes()
-	return agent.Power(guest.Power{Reboot: true, GraceSeconds: int(grace.Seconds())})
+	return agent.Power(guestwire.Power{Reboot: true, GraceSeconds: int(grace.Seconds())})
 }
 
 // serveStop requests a stop, and keeps the connection open until the VM has ended.

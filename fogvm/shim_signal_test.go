@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -53,7 +53,9 @@ func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 
 // orderlyScript records on the disk that it was asked to stop.
 const orderlyScript = `
-import signal, socket, sys, time
+import (
+	signal, socket, sys, time
+)
 def end(*_):
     open("/srv/bye", "a").write("bye\n")
     sys.exit(0)
@@ -86,7 +88,7 @@ func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
 			m.sync(t, r.vm)
 			s := m.await(t, r, "web-0", "ready", ready)
 			run := func(script string) string {
-				out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", script}})
+				out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", script}})
 				if code != 0 {
 					t.Errorf("%s: code %d, output %q", script, code, out)
 				}

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/confine"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/p2p/panics"
@@ -105,8 +105,8 @@ func (s *shim) confine() (net.Listener, error) {
 }
 
 func (s *shim) openLogs() (closeAll func(), err error) {
-	own, ownErr := guest.NewRotatingFile(s.keeper.logNamed(shimLog), 1<<20)
-	console, consoleErr := guest.NewRotatingFile(s.keeper.logNamed(consoleLog), MaxLogBytes)
+	own, ownErr := logfile.NewRotatingFile(s.keeper.logNamed(shimLog), 1<<20)
+	console, consoleErr := logfile.NewRotatingFile(s.keeper.logNamed(consoleLog), MaxLogBytes)
 	app, appErr := vmlog.OpenWriter(s.keeper.logNamed(appLog), logStartOf(s.spec.VM))
 	if err := errors.Join(ownErr, consoleErr, appErr); err != nil {
 		return nil, err

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func notifyOfStopSignals() chan os.Signal {
@@ -82,7 +82,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	}
 	if !force && agent != nil {
 		grace, shutdown := s.spec.stopTimes()
-		ask := guest.Power{GraceSeconds: int(grace.Seconds())}
+		ask := guestwire.Power{GraceSeconds: int(grace.Seconds())}
 		steps = append(steps, stopStep{"agent", func() error { return agent.Power(ask) }, shutdown, halted},
 			stopStep{"timeout", func() error { s.noteOverdue(shutdown); return nil }, 0, halted})
 	}

@@ -17,8 +17,8 @@ import (
 
 	"github.com/hashicorp/yamux"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -31,7 +31,7 @@ func TestReasonsAreBounded(t *testing.T) {
 	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &saved); err != nil {
 		t.Fatal(err)
 	}
-	if n := len(saved.Reason); n == 0 || n > guest.MaxReason || strings.Contains(saved.Reason, "\x1b") {
+	if n := len(saved.Reason); n == 0 || n > guestwire.MaxReason || strings.Contains(saved.Reason, "\x1b") {
 		t.Errorf("the saved reason (%d bytes) is empty, too long or contains an escape character: %q", n, saved.Reason)
 	}
 }
@@ -90,7 +90,7 @@ func TestBrokenChannel(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
 	go func() {
-		hello := append([]byte("formation-guest"), guest.Version)
+		hello := append([]byte("formation-guest"), guestwire.Version)
 		if _, err := theirs.Write(hello); err != nil {
 			return
 		}
@@ -105,9 +105,9 @@ func TestBrokenChannel(t *testing.T) {
 		if err != nil {
 			return
 		}
-		if _, _, err := guest.ReadFrame(control); err == nil {
-			_ = guest.WriteFrame(control, guest.FrameJSON, []byte(`{"hello":{"version":1}}`))
-			_, _, _ = guest.ReadFrame(control) // the host's first message after the hello
+		if _, _, err := guestwire.ReadFrame(control); err == nil {
+			_ = guestwire.WriteFrame(control, guestwire.FrameJSON, []byte(`{"hello":{"version":1}}`))
+			_, _, _ = guestwire.ReadFrame(control) // the host's first message after the hello
 			_, _ = session.Ping()
 		}
 	}()

@@ -11,7 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // poolRig is a pool on a host with room for three templates of 1 GiB.
@@ -168,7 +168,7 @@ func TestWhichVMsShareATemplate(t *testing.T) {
 		{"replica", func(vm *VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
 		{"disk", func(vm *VM) { vm.DiskBytes = 1 << 30 }, "[pack base]"},
 		{"number of disks", func(vm *VM) { vm.VolumeBytes = 1 << 30 }, "[base]"},
-		{"environment", func(vm *VM) { vm.Guest.Env = []guest.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
+		{"environment", func(vm *VM) { vm.Guest.Env = []guestwire.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
 		{"layer", func(vm *VM) { vm.Lowers = []string{file("app", ""), vm.Lowers[0]} }, "[base]"},
 		{"content of a layer", func(*VM) { file("root", "repaired") }, "[base]"},
 		{"owner", func(vm *VM) { vm.OwnerKey = "bo" }, "[]"},

@@ -7,7 +7,7 @@ import (
 	"os"
 	"os/exec"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Template is the kind of template that a VM started from. It is empty for a VM that booted.
@@ -24,8 +24,8 @@ type templateRecipe struct {
 	key   string
 	of    Template
 	accel string
-	vm    VM             // without writable disks, settings and secrets
-	load  *guest.Preload // nil for a template of the base
+	vm    VM                 // without writable disks, settings and secrets
+	load  *guestwire.Preload // nil for a template of the base
 }
 
 // templateRecipes lists the templates that a VM can start from, fastest first.
@@ -45,7 +45,7 @@ func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templateRecipe,
 		return nil, err
 	}
 	pack := base
-	load := guest.PreloadFor(vm.Guest, vm.MemoryBytes)
+	load := guestwire.PreloadFor(vm.Guest, vm.MemoryBytes)
 	pack.of, pack.vm.Lowers, pack.vm.Pack, pack.load = PackTemplate, vm.Lowers, vm.Pack, &load
 	pack.vm.VolumeBytes = min(vm.VolumeBytes, MinDisk) // only the presence of a placeholder disk matters
 	pack.vm.Toolbox = vm.Toolbox

@@ -16,9 +16,9 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/confine"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // The VM that makes a template runs an owner's kernel, so a confined process reads from it too. That
@@ -38,9 +38,9 @@ const bootedReport = "booted\n"
 
 // templateTask is the standard input of a template's shim.
 type templateTask struct {
-	Spec    shimSpec       `json:"spec"`
-	Load    *guest.Preload `json:"load,omitempty"`
-	Sockets int            `json:"sockets"`
+	Spec    shimSpec           `json:"spec"`
+	Load    *guestwire.Preload `json:"load,omitempty"`
+	Sockets int                `json:"sockets"`
 }
 
 // superviseTemplateShim returns when a shim has saved the devices of qemu into t, or has failed. It calls
@@ -79,7 +79,7 @@ func (q *qemuHypervisor) superviseTemplateShim(ctx context.Context, name string,
 	}
 	report.Close()
 	if err = <-exited; err != nil && problem != "" {
-		err = errors.New(guest.ClipReason(strings.TrimSpace(problem)))
+		err = errors.New(guestwire.ClipReason(strings.TrimSpace(problem)))
 	}
 	if err != nil {
 		return errors.Join(err, ctx.Err())
@@ -124,9 +124,9 @@ func runTemplateShim(ctx context.Context) (err error) {
 }
 
 // makeTemplate waits for the guest, has it read load unless that is nil, and saves its devices.
-func (m *qemuProcess) makeTemplate(ctx context.Context, load *guest.Preload, report, devices io.Writer) error {
+func (m *qemuProcess) makeTemplate(ctx context.Context, load *guestwire.Preload, report, devices io.Writer) error {
 	hung := time.AfterFunc(firstBootTimeout, m.close)
-	agent, err := guest.AwaitTemplate(m.agent)
+	agent, err := guestwire.AwaitTemplate(m.agent)
 	if !hung.Stop() {
 		return fmt.Errorf("%s within %v", endedNoBoot, firstBootTimeout)
 	}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store/run"
 )
@@ -41,7 +41,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 	r.cfg.Templates, r.vm.VCPU = "on", 1
 	r.vm.Lowers = slices.Insert(r.vm.Lowers, len(r.vm.Lowers)-1, filepath.Join(filepath.Dir(r.vm.Kernel), "modules.sqfs"))
 	r.vm.Guest.Instance = strings.Repeat("a", 32)
-	r.vm.Guest.Mesh = &guest.MeshConfig{Network: "test", Owner: stmt.Key{1}, Node: stmt.Key{2}}
+	r.vm.Guest.Mesh = &guestwire.MeshConfig{Network: "test", Owner: stmt.Key{1}, Node: stmt.Key{2}}
 	r.vm.VolumeBytes, r.vm.Guest.Volumes = MinDisk, []run.Volume{{Path: "/data", Bytes: MinDisk}}
 	m := r.manage(t)
 	m.makeTemplateNow(t, r.vm, BaseTemplate)
@@ -63,7 +63,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		}
 		checkMemoryIsNotMerged(t, s)
 		serials := m.shellIn(t, id, "cd /sys/block; cat vda/serial vda/size vdb/serial vdb/size vd[ab]/queue/write_cache")
-		if want := fmt.Sprintf("%s%d\n%s%d\nwrite back\nwrite back", guest.DiskSerial, r.vm.DiskBytes/512, guest.VolumesSerial, MinDisk/512); serials != want {
+		if want := fmt.Sprintf("%s%d\n%s%d\nwrite back\nwrite back", guestwire.DiskSerial, r.vm.DiskBytes/512, guestwire.VolumesSerial, MinDisk/512); serials != want {
 			t.Errorf("%s: its first disks are %q, want %q", id, serials, want)
 		}
 		before := time.Now().Unix()
@@ -121,7 +121,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 	})
 	t.Run("a systemd VM uses the base template", func(t *testing.T) {
 		vm := named("systemd-0")
-		vm.Guest.Init = guest.InitSystemd
+		vm.Guest.Init = guestwire.InitSystemd
 		m.sync(t, vm)
 		up(t, vm.ID, BaseTemplate)
 		if got := m.shellIn(t, vm.ID, "cat /proc/1/comm"); got != "systemd" {

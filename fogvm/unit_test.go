@@ -16,7 +16,7 @@ import (
 
 	"github.com/u-root/u-root/pkg/cpio"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestValidate(t *testing.T) {
@@ -36,7 +36,7 @@ func TestValidate(t *testing.T) {
 		"no disk":           func(v *VM) { v.DiskBytes = 0 },
 		"odd disk":          func(v *VM) { v.DiskBytes += 512 },
 		"no rootfs":         func(v *VM) { v.Lowers = nil },
-		"too many lowers":   func(v *VM) { v.Lowers = make([]string, guest.MaxLowers+1) },
+		"too many lowers":   func(v *VM) { v.Lowers = make([]string, guestwire.MaxLowers+1) },
 		"no kernel":         func(v *VM) { v.Kernel = "" },
 		"another init":      func(v *VM) { v.Guest.Init = "openrc" },
 		"too much memory":   func(v *VM) { v.MemoryBytes = MaxMemory + 1<<20 },

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Bounds of a VM.
@@ -43,11 +43,11 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d bytes of volumes: want a multiple of 4096, at least 64 MiB", v.VolumeBytes)
 	case (v.VolumeBytes > 0) != (len(v.Guest.Volumes) > 0):
 		return fmt.Errorf("%d bytes for %d volumes", v.VolumeBytes, len(v.Guest.Volumes))
-	case len(v.Lowers) < 1 || len(v.Lowers) > guest.MaxLowers:
-		return fmt.Errorf("%d layers: want 1 to %d", len(v.Lowers), guest.MaxLowers)
+	case len(v.Lowers) < 1 || len(v.Lowers) > guestwire.MaxLowers:
+		return fmt.Errorf("%d layers: want 1 to %d", len(v.Lowers), guestwire.MaxLowers)
 	case v.Toolbox < 0 || v.Toolbox > len(v.Lowers) || (v.Toolbox > 0) != (v.Guest.Image != ""):
 		return fmt.Errorf("%d of %d layers as a toolbox: a container image needs one, and other packs have none", v.Toolbox, len(v.Lowers))
-	case v.Guest.Init != "" && v.Guest.Init != guest.InitAgent && v.Guest.Init != guest.InitSystemd:
+	case v.Guest.Init != "" && v.Guest.Init != guestwire.InitAgent && v.Guest.Init != guestwire.InitSystemd:
 		return fmt.Errorf("INIT %s is not supported on this host; use INIT systemd or agent", v.Guest.Init)
 	case v.Next == nil:
 		return nil

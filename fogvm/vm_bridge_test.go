@@ -16,9 +16,9 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv4"
 	"github.com/insomniacslk/dhcp/dhcpv4/server4"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -143,7 +143,7 @@ signal.pause()`}
 		{"the default route", "ip -4 route show default", "default via 192.168.127.1 dev eth0"},
 		{"the name servers", "cat /etc/resolv.conf", "nameserver 192.168.127.1"},
 	} {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"/bin/sh", "-c", c.script}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"/bin/sh", "-c", c.script}})
 		if code != 0 || strings.TrimSpace(out) != c.want {
 			t.Errorf("%s: code %d, got %q, want %q", c.name, code, strings.TrimSpace(out), c.want)
 		}

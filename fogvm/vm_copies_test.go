@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -41,7 +41,7 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 		t.Errorf("the checkpoint has the holes too: %+v: %v", list, err)
 	}
 
-	go a.Exec(ctx, vm.ID, guest.ExecRequest{Argv: []string{"sh", "-c", "sync; echo b >/proc/sysrq-trigger"}}, discardConn(t))
+	go a.Exec(ctx, vm.ID, guestwire.ExecRequest{Argv: []string{"sh", "-c", "sync; echo b >/proc/sysrq-trigger"}}, discardConn(t))
 	a.await(t, a.r, vm.ID, "rebooted", func(s Status) bool { return ready(s) && s.PID != first.PID && s.ShimPID == first.ShimPID })
 
 	// Without its standby the guest waits. It can be paused meanwhile, and sees no error.

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -31,7 +31,7 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 	s := m.await(t, r, "web-0", "ready", ready)
 	sh := func(script string) string {
 		t.Helper()
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-ec", script}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-ec", script}})
 		if code != 0 {
 			t.Fatalf("%s: exit %d: %s", script, code, out)
 		}

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // A guest's files survive a full disk, a larger disk and a change of layers. Debian's temporary
@@ -31,7 +31,7 @@ func TestGuestDisk(t *testing.T) {
 	}
 	sh := func(script string) string {
 		t.Helper()
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", script}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", script}})
 		if code != 0 {
 			t.Fatalf("%s: code %d: %s", script, code, out)
 		}
@@ -92,13 +92,13 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 		{"more than half full", "fallocate -l 600M /tmp/fill", "1"},
 	} {
 		m.shell(t, c.prepare)
-		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: guest.ReadChangesCommand(true), Env: []string{guest.WithdrawEnv}})
+		conn, err := m.OpenExec(t.Context(), "web-0", guestwire.ExecRequest{Argv: guestwire.ReadChangesCommand(true), Env: []string{guestwire.WithdrawEnv}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		changes, w := io.Pipe()
 		go func() {
-			code, err := guest.RunExec(t.Context(), conn, guest.ExecIO{Stdout: w, Stderr: os.Stderr})
+			code, err := guestwire.RunExec(t.Context(), conn, guestwire.ExecIO{Stdout: w, Stderr: os.Stderr})
 			if err == nil && code != 0 {
 				err = fmt.Errorf("exit code %d", code)
 			}

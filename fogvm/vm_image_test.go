@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
 )
@@ -19,7 +19,7 @@ func imageRig(t *testing.T, layers ...string) rig {
 	base := filepath.Dir(r.vm.Kernel)
 	r.vm.Lowers, r.vm.Toolbox = append(layers, filepath.Join(base, "modules.sqfs"), filepath.Join(base, "rootfs.sqfs")), 2
 	r.vm.VCPU, r.cfg.StopTimeout = 1, r.patience
-	r.vm.Guest = guest.Config{Hostname: "web", Name: "web", Settings: run.Settings{Image: "web:1"}}
+	r.vm.Guest = guestwire.Config{Hostname: "web", Name: "web", Settings: run.Settings{Image: "web:1"}}
 	return r
 }
 
@@ -52,14 +52,14 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 		"etc d 755 0 0", "etc/resolv.conf s 777 0 0 /missing/resolv.conf", "etc/hosts s 777 0 0 hosts",
 		"run d 755 0 0", "run/db d 2775 70 71", "run/formation s 777 0 0 /etc", "sys f 644 0 0 true",
 		"tmp d 1777 0 0", "tmp/kept f 644 0 0 echo kept", "data d 700 70 71", "data/seed f 600 70 71 echo seed")
-	r := imageRig(t, slices.Repeat([]string{layer}, guest.MaxLowers-2)...)
+	r := imageRig(t, slices.Repeat([]string{layer}, guestwire.MaxLowers-2)...)
 	g := &r.vm.Guest
 	g.User, g.StopSignal, g.Workdir = "70:71", "SIGUSR2", "/app"
-	g.Env, g.Expose = []guest.EnvVar{{Key: "discovery.type", Value: "single"}}, []guest.Port{{Port: 443}, {Port: 80}}
+	g.Env, g.Expose = []guestwire.EnvVar{{Key: "discovery.type", Value: "single"}}, []guestwire.Port{{Port: 443}, {Port: 80}}
 	g.Entrypoint = []string{"/bin/sh", "-c", `trap 'echo reloaded' HUP; trap 'kill -0 $! && echo "stopped before the worker" >/data/stop; exit' USR2
 		echo reopened >/dev/stderr; /busybox httpd -f -p $(hostname -i):80 & while :; do wait; done`}
 	r.vm.VolumeBytes, g.Volumes = MinDisk, []run.Volume{{Path: "/data", Bytes: MinDisk}}
-	r.vm.AwaitSecrets, r.vm.Secrets = true, []guest.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}
+	r.vm.AwaitSecrets, r.vm.Secrets = true, []guestwire.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	if s := m.await(t, r, "web-0", "ready", ready); s.Reason != "" {
@@ -70,12 +70,12 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 		{"", "id -u; id -G; pwd; umask; ulimit -n", "70\n71\n/app\n0022\n1048576"},
 		{"", "printenv discovery.type HOSTNAME DB", "single\nweb\nhunter2"},
 		{"", "stat -c '%u:%g %a' /run/db /data /dev/shm; echo /data/* /tmp/*", "70:71 2775\n70:71 700\n0:0 1777\n/data/seed /tmp/kept"},
-		{"", "hostname -i; cat /etc/resolv.conf", guest.Address + "\nnameserver " + guest.Gateway},
+		{"", "hostname -i; cat /etc/resolv.conf", guestwire.Address + "\nnameserver " + guestwire.Gateway},
 		{"", "echo a b | gzip | zcat | awk '{print $2}'", "b"},
 		{"root", "nsenter -S 99 -G 99 sh -c 'echo dropped >/dev/stdout'", "dropped"},
 		{"root", "ip link add test type wireguard; echo from cron >/proc/1/fd/1; kill -HUP 1", ""},
 	} {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{User: c.user, Argv: []string{"bash", "-ec", c.script}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{User: c.user, Argv: []string{"bash", "-ec", c.script}})
 		if code != 0 || strings.TrimSpace(out) != c.want {
 			t.Errorf("%s: code %d, got %q, want %q", c.script, code, out, c.want)
 		}
@@ -85,8 +85,8 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 	}
 
 	// The next release has no layer, and runs as process 1.
-	r.vm.Lowers, r.vm.Incarnation, r.vm.Restart = r.vm.Lowers[guest.MaxLowers-2:], "2", 1
-	g.Env = []guest.EnvVar{{Key: "FORMATION_PID1", Value: "1"}}
+	r.vm.Lowers, r.vm.Incarnation, r.vm.Restart = r.vm.Lowers[guestwire.MaxLowers-2:], "2", 1
+	g.Env = []guestwire.EnvVar{{Key: "FORMATION_PID1", Value: "1"}}
 	g.Entrypoint = []string{"/bin/sh", "-c", `trap exit USR2; sleep 1000 & : >/tmp/x
 		echo "process $$ of user $(id -u); $(cat /data/stop)" >/proc/1/fd/1; wait`}
 	m.sync(t, r.vm)

@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -34,7 +34,7 @@ type lentShim struct {
 func lendVM(t *testing.T, spec shimSpec, m *qemuProcess, secret string, from *guestHandover) lentShim {
 	dir := t.TempDir()
 	s := &shim{keeper: testKeeper(t, dir).answer, spec: spec, log: testLogger(t), status: Status{Phase: Launching}}
-	s.secrets = []guest.Secret{{Name: "DB", Value: []byte(secret)}}
+	s.secrets = []guestwire.Secret{{Name: "DB", Value: []byte(secret)}}
 	app, err := os.Create(filepath.Join(dir, appLog))
 	if err != nil {
 		t.Fatal(err)
@@ -66,14 +66,14 @@ func lendVM(t *testing.T, spec shimSpec, m *qemuProcess, secret string, from *gu
 }
 
 func (s lentShim) start(script string) net.Conn {
-	stream, err := s.openExec(&guest.ExecRequest{Argv: []string{"/bin/sh", "-c", script}})
+	stream, err := s.openExec(&guestwire.ExecRequest{Argv: []string{"/bin/sh", "-c", script}})
 	must(s.t, err)
 	return stream
 }
 
 func (s lentShim) output(script string) string {
 	var out strings.Builder
-	_, err := guest.RunExec(s.t.Context(), s.start(script), guest.ExecIO{Stdout: &out, Stderr: &out})
+	_, err := guestwire.RunExec(s.t.Context(), s.start(script), guestwire.ExecIO{Stdout: &out, Stderr: &out})
 	must(s.t, err)
 	return out.String()
 }
@@ -90,14 +90,14 @@ func (s lentShim) awaitLog(text string) {
 func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 	testtier.NeedAll(t)
 	const app = `echo $$ >/run/app.pid; echo started; /busybox nc -l -p 8080 -e /busybox sh -c 'echo open; /busybox cat'; echo the connection has ended; /busybox sleep 3600`
-	for _, init := range []string{guest.InitAgent, guest.InitSystemd, "image"} {
+	for _, init := range []string{guestwire.InitAgent, guestwire.InitSystemd, "image"} {
 		t.Run(init, func(t *testing.T) {
 			r, layer := qemuRig(t), makeLayer(t, "busybox f 755 0 0 cat /bin/busybox")
 			if r.vm.Lowers, r.vm.Guest.Init = append([]string{layer}, r.vm.Lowers...), init; init == "image" {
 				r = imageRig(t, layer)
 			}
 			g := &r.vm.Guest
-			g.Entrypoint, g.Expose, g.Health = []string{"/bin/sh", "-c", app}, nil, &guest.Health{Kind: guest.HealthCommand, Command: []string{"/busybox", "true"}}
+			g.Entrypoint, g.Expose, g.Health = []string{"/bin/sh", "-c", app}, nil, &guestwire.Health{Kind: guestwire.HealthCommand, Command: []string{"/busybox", "true"}}
 			r.quick, r.cfg.Templates, r.cfg.ShimCommand, r.cfg.Backoff = false, "off", []string{"/bin/false"}, time.Hour
 			manager := r.manage(t) // it only prepares the folder
 			manager.sync(t, r.vm)
@@ -125,7 +125,7 @@ func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 				return err
 			})
 			flood := old.start("echo $$ >/run/exec.pid; exec /busybox yes")
-			_, _, err = guest.ReadFrame(flood)
+			_, _, err = guestwire.ReadFrame(flood)
 			must(t, err)
 			handover, err := old.handOverGuest()
 			must(t, err)

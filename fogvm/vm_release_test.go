@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store/run"
@@ -21,7 +21,9 @@ import (
 // countingScript confirms the numbers that it has written to a volume. When it is asked to stop, it
 // writes a last one above 1000.
 const countingScript = `
-import os, signal, sys, time
+import (
+	os, signal, sys, time
+)
 ended = []
 signal.signal(signal.SIGTERM, lambda *_: ended.append(True))
 n = int(open("/data/n").read()) if os.path.exists("/data/n") else 0
@@ -113,7 +115,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			second.Restart++
 			m.sync(t, second)
 			m.await(t, r, "web-0", "back", func(s Status) bool { return ready(s) && s.Restart == second.Restart })
-			out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"cat", "/data/n"}})
+			out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"cat", "/data/n"}})
 			if got, err := strconv.Atoi(strings.TrimSpace(out)); code != 0 || err != nil || got < want || !fenced && got < 1000 {
 				t.Errorf("the old program confirmed write %d, and the checkpoint contains %q", want, out)
 			}

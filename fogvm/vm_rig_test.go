@@ -9,12 +9,12 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // readyAtOnce spares a guest without ports the ten seconds that it must otherwise run to be ready.
-var readyAtOnce = &guest.Health{Kind: guest.HealthCommand, Command: []string{"true"}}
+var readyAtOnce = &guestwire.Health{Kind: guestwire.HealthCommand, Command: []string{"true"}}
 
 // quickRig is qemuRig for a test that is not about booting. Its VMs start from a template of the
 // base that all tests share. In make test-all they boot, as they do on a host with KVM.

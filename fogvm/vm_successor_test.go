@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -18,7 +18,7 @@ func (x *managed) shell(t testing.TB, script string) string {
 
 func (x *managed) shellIn(t testing.TB, id, script string) string {
 	t.Helper()
-	out, code := x.exec(t, id, guest.ExecRequest{Argv: []string{"sh", "-ec", script}})
+	out, code := x.exec(t, id, guestwire.ExecRequest{Argv: []string{"sh", "-ec", script}})
 	if code != 0 {
 		t.Fatalf("%s: code %d: %s", script, code, out)
 	}
@@ -30,10 +30,10 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 	t.Parallel()
 	r := quickRig(t)
 	r.cfg.StopTimeout = r.patience
-	r.vm.Guest.Init, r.vm.Guest.Settings = guest.InitSystemd, run.Settings{StopSignal: "SIGUSR1"}
+	r.vm.Guest.Init, r.vm.Guest.Settings = guestwire.InitSystemd, run.Settings{StopSignal: "SIGUSR1"}
 	r.vm.Guest.Entrypoint = []string{"sh", "-c", `trap 'echo asked to end; exit' USR1; echo $$ >/run/app.pid
 		while :; do if mv /run/kill /run/killed 2>/dev/null; then kill -9 $(cat /run/killed); fi; echo tick; sleep 0.5; done`}
-	r.vm.Guest.Expose, r.vm.Guest.Health = nil, &guest.Health{Kind: guest.HealthCommand, Command: []string{"test", "-s", "/run/app.pid"}}
+	r.vm.Guest.Expose, r.vm.Guest.Health = nil, &guestwire.Health{Kind: guestwire.HealthCommand, Command: []string{"test", "-s", "/run/app.pid"}}
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	first := m.await(t, r, "web-0", "ready", ready)
@@ -52,7 +52,7 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 		const identity = "cat /run/app.pid /proc/sys/kernel/random/boot_id"
 		before, deaths := m.shell(t, identity), logged("agent died")
 		// The command's own stream ends with the agent.
-		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "echo $PPID >/run/pid; mv /run/pid /run/kill"}})
+		conn, err := m.OpenExec(t.Context(), "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "echo $PPID >/run/pid; mv /run/pid /run/kill"}})
 		if err != nil {
 			t.Fatal(err)
 		}

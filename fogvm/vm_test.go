@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -40,8 +40,8 @@ func TestInsideTheGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.vm.Guest.SSHKeys = []string{string(ssh.MarshalAuthorizedKey(signer.PublicKey()))}
-	r.vm.Guest.Env = append(r.vm.Guest.Env, guest.EnvVar{Key: "COLOR", Value: `#fff "x" \y`})
-	r.vm.AwaitSecrets, r.vm.Secrets = true, []guest.Secret{{Name: "DB", Value: []byte(hunterValue), Env: true}, {Name: "tls.key", Value: []byte("a\nb\n")}}
+	r.vm.Guest.Env = append(r.vm.Guest.Env, guestwire.EnvVar{Key: "COLOR", Value: `#fff "x" \y`})
+	r.vm.AwaitSecrets, r.vm.Secrets = true, []guestwire.Secret{{Name: "DB", Value: []byte(hunterValue), Env: true}, {Name: "tls.key", Value: []byte("a\nb\n")}}
 	r.vm.VCPU, r.vm.MemoryBytes = 2, 640<<20
 	m := r.manage(t)
 	m.readUsage(t, 0)
@@ -75,34 +75,34 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 		{"no zombies", "sh -c '(sleep 0.1 &) ; true'; sleep 0.5; grep -l '^State:.Z' /proc/[0-9]*/status 2>/dev/null | wc -l", "0"},
 		{"key is not in the root", "grep -rl 'PRIVATE KEY' /run/formation/disk/upper | wc -l", "0"},
 	} {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"/bin/sh", "-c", c.script}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"/bin/sh", "-c", c.script}})
 		if code != 0 || strings.TrimSpace(out) != c.want {
 			t.Errorf("%s: code %d, got %q, want %q", c.name, code, strings.TrimSpace(out), c.want)
 		}
 	}
 	checkMemoryIsNotMerged(t, status)
 	t.Run("exec as a user", func(t *testing.T) {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "id -un; pwd; echo $BONE; exit 7"}, User: "bigdog"})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "id -un; pwd; echo $BONE; exit 7"}, User: "bigdog"})
 		if code != 7 || out != "bigdog\n/home/bigdog\ntwo words\n" {
 			t.Errorf("code %d, got %q", code, out)
 		}
 	})
 	t.Run("exec with a terminal", func(t *testing.T) {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "tty; stty size 2>/dev/null || true"}, TTY: true, Size: guest.WindowSize{Rows: 33, Cols: 99}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "tty; stty size 2>/dev/null || true"}, TTY: true, Size: guestwire.WindowSize{Rows: 33, Cols: 99}})
 		if code != 0 || !strings.Contains(out, "/dev/pts/") || !strings.Contains(out, "33 99") {
 			t.Errorf("code %d, got %q", code, out)
 		}
 	})
 	t.Run("much output", func(t *testing.T) {
-		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "head -c 3000000 /dev/zero | tr '\\0' x"}})
+		out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "head -c 3000000 /dev/zero | tr '\\0' x"}})
 		if code != 0 || len(out) != 3000000 {
 			t.Errorf("code %d, %d bytes", code, len(out))
 		}
 	})
 	t.Run("unknown command", func(t *testing.T) {
 		client, server := net.Pipe()
-		go m.Exec(context.Background(), "web-0", guest.ExecRequest{Argv: []string{"no-such-thing"}}, server)
-		_, err := guest.RunExec(context.Background(), client, guest.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
+		go m.Exec(context.Background(), "web-0", guestwire.ExecRequest{Argv: []string{"no-such-thing"}}, server)
+		_, err := guestwire.RunExec(context.Background(), client, guestwire.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
 		if err == nil || !strings.Contains(err.Error(), "no-such-thing") {
 			t.Errorf("got %v", err)
 		}
@@ -153,10 +153,10 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 		}
 	})
 	t.Run("a new secret needs no reboot", func(t *testing.T) {
-		r.vm.Secrets = []guest.Secret{{Name: "DB", Value: []byte("new"), Env: true}}
+		r.vm.Secrets = []guestwire.Secret{{Name: "DB", Value: []byte("new"), Env: true}}
 		m.sync(t, r.vm)
 		testwait.Until(t, time.Minute, "the guest has the new secret", func() bool {
-			out, _ := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "cat /run/secrets/DB; ls -A /run/secrets"}})
+			out, _ := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "cat /run/secrets/DB; ls -A /run/secrets"}})
 			return out == "newDB\n"
 		})
 	})
@@ -185,21 +185,21 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 	t.Run("the counters match a known load", func(t *testing.T) { checkCountersOfAKnownLoad(t, m, r) })
 	beforeReboots := m.readUsage(t, 1)[0]
 	t.Run("reboot from inside", func(t *testing.T) {
-		m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "touch /kept && sync"}})
+		m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", "touch /kept && sync"}})
 		for _, how := range []string{
 			"kill -INT 1",                       // as ctrl-alt-del does: gracefully
 			"sync; echo b >/proc/sysrq-trigger", // at once
 		} {
 			before, _ := m.status("web-0")
-			go m.Exec(context.Background(), "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", how}}, discardConn(t))
+			go m.Exec(context.Background(), "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", how}}, discardConn(t))
 			after := m.await(t, r, "web-0", "ready after "+how, func(s Status) bool { return ready(s) && s.PID != before.PID })
 			if after.ShimPID != before.ShimPID {
 				t.Error("the shim's PID changed during the reboot")
 			}
-			if out, _ := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"ls", "/kept"}}); strings.TrimSpace(out) != "/kept" {
+			if out, _ := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"ls", "/kept"}}); strings.TrimSpace(out) != "/kept" {
 				t.Errorf("disk not kept: %q", out)
 			}
-			if out, _ := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"cat", "/run/secrets/DB"}}); out != "new" {
+			if out, _ := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"cat", "/run/secrets/DB"}}); out != "new" {
 				t.Errorf("after a reboot the secret is %q, want the new value", out)
 			}
 		}
@@ -340,7 +340,7 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 		return func(v *VM) {
 			v.Guest.Restart, v.Guest.Entrypoint = policy, argv
 			if port != 0 {
-				v.Guest.Expose = []guest.Port{{Port: port}}
+				v.Guest.Expose = []guestwire.Port{{Port: port}}
 			}
 		}
 	}
@@ -349,13 +349,13 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 		phase Phase
 		want  string // a pattern
 	}{
-		{broken("never-0", runs(guest.RestartNever, 0, "sh", "-c", "echo no such table >&2; exit 2")), Failed, "^entrypoint exited with code 2: no such table$"},
+		{broken("never-0", runs(guestwire.RestartNever, 0, "sh", "-c", "echo no such table >&2; exit 2")), Failed, "^entrypoint exited with code 2: no such table$"},
 		{broken("loop-0", runs("", 0, "/no/such/program")), Unhealthy, "^entrypoint could not start: /no/such/program does not exist; "},
 		{broken("kernel-0", func(v *VM) { v.Lowers = []string{r.vm.Kernel} }), Failed, `\(squashfs\) on /layers/00: invalid argument`},
 		// With a port, the VM cannot become ready while a slow guest is still running out of memory.
-		{broken("memory-0", runs(guest.RestartNever, 8080, "sh", "-c", "tail /dev/zero; exit 1")), Failed, "^out of memory: tail used [0-9]+ MiB of 256 MiB; raise MEM$"},
+		{broken("memory-0", runs(guestwire.RestartNever, 8080, "sh", "-c", "tail /dev/zero; exit 1")), Failed, "^out of memory: tail used [0-9]+ MiB of 256 MiB; raise MEM$"},
 		{broken("loopback-0", runs("", 8080, "python3", "-m", "http.server", "--bind", "127.0.0.1", "8080")), Unhealthy, "^port 8080 is open on 127.0.0.1 only, .* 0.0.0.0$"},
-		{broken("ssh-0", runs(guest.RestartNever, 22, "python3", "-c", "import socket, time; time.sleep(5); socket.create_server(('', 22))")), Failed, "^port 22 is used by the VM's SSH server; "},
+		{broken("ssh-0", runs(guestwire.RestartNever, 22, "python3", "-c", "import socket, time; time.sleep(5); socket.create_server(('', 22))")), Failed, "^port 22 is used by the VM's SSH server; "},
 	}
 	if !testtier.All() { // one that fails, and one that the kernel kills
 		cases = append(cases[:1], cases[3])

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -21,12 +21,12 @@ c.sendall(bytes(2 << 20))'`
 
 // checkCountersOfAKnownLoad is a part of TestInsideTheGuest.
 func checkCountersOfAKnownLoad(t *testing.T, m *managed, r rig) {
-	m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sync"}})
+	m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sync"}})
 	before, began := m.readUsage(t, 1)[0], time.Now()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		if out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", knownLoad}}); code != 0 {
+		if out, code := m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"sh", "-c", knownLoad}}); code != 0 {
 			t.Errorf("the load exits with %d: %s", code, out)
 		}
 	}()
@@ -76,7 +76,7 @@ func checkCountersOfAKnownLoad(t *testing.T, m *managed, r rig) {
 // checkTheEndIsCounted deletes a VM that has rebooted since the reading before. Only its shutdown writes the last data.
 func checkTheEndIsCounted(t *testing.T, m *managed, r rig, before VMUsage) {
 	rebooted := m.readUsage(t, 1)[0]
-	m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"dd", "if=/dev/zero", "of=/last", "bs=1M", "count=8"}})
+	m.exec(t, "web-0", guestwire.ExecRequest{Argv: []string{"dd", "if=/dev/zero", "of=/last", "bs=1M", "count=8"}})
 	m.sync(t)
 	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 	last := m.readUsage(t, 1)[0]

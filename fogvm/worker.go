@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -36,14 +36,14 @@ type worker struct {
 	olderShim outsideMeter
 
 	// Only the run loop touches these.
-	have      *shimSpec       // the definition that dir was last prepared for; nil: none
-	owner     string          // the last known VM.OwnerKey
-	unsure    bool            // have and inst may be out of date; see inspectRunDir
-	keys      *[]string       // the SSH keys in the running guest; nil: unknown
-	secrets   *[]guest.Secret // the secrets in the running guest; nil: unknown
-	failures  int             // consecutive failures
-	retryAt   time.Time       // back-off
-	drainTime time.Duration   // for the next beginStop
+	have      *shimSpec           // the definition that dir was last prepared for; nil: none
+	owner     string              // the last known VM.OwnerKey
+	unsure    bool                // have and inst may be out of date; see inspectRunDir
+	keys      *[]string           // the SSH keys in the running guest; nil: unknown
+	secrets   *[]guestwire.Secret // the secrets in the running guest; nil: unknown
+	failures  int                 // consecutive failures
+	retryAt   time.Time           // back-off
+	drainTime time.Duration       // for the next beginStop
 	loan      loan
 	label     []byte // the last that the running VM's log got; nil: unknown
 
@@ -173,7 +173,7 @@ func (w *worker) currentStatus() Status {
 	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.hasData, w.hasVolumes, w.pack, w.settings
 	s.KeptVolumeBytes, s.Restored, s.OwnerKey, s.Hostname = w.volumeBytes, w.restored, w.identity.owner, w.identity.hostname
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
-		s.setReason(codes.VMRestarting, guest.ClipReason("it starts again after a failure: "+w.cause))
+		s.setReason(codes.VMRestarting, guestwire.ClipReason("it starts again after a failure: "+w.cause))
 	}
 	s.Why = s.Why.Or(s.Reason)
 	return s

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func (h *tableHost) upload(restore string) error {
@@ -124,7 +124,7 @@ func TestCheckpointKeepsAReplicaHereBeforeItsFirstGoodStart(t *testing.T) {
 
 func TestDeletedVolumesRememberTheNamesOfTheirSecrets(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
-	h.vm.Secrets, h.vm.MissingSecrets = []guest.Secret{{Name: "DB", Value: []byte("hunter2")}}, []string{"API", "DB"}
+	h.vm.Secrets, h.vm.MissingSecrets = []guestwire.Secret{{Name: "DB", Value: []byte("hunter2")}}, []string{"API", "DB"}
 	h.step()
 	h.replace("new-0")
 	if left := h.UnusedVolumes(); len(left) != 1 || left[0].Secrets != "API DB" {

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -24,11 +24,13 @@ func (w *worker) syncSSHKeys(ctx context.Context, keys []string) error {
 }
 
 // changedSecrets returns the names of the secrets that differ, and never their values.
-func changedSecrets(before, after []guest.Secret) string {
+func changedSecrets(before, after []guestwire.Secret) string {
 	var names []string
-	for _, list := range [][2][]guest.Secret{{after, before}, {before, after}} {
+	for _, list := range [][2][]guestwire.Secret{{after, before}, {before, after}} {
 		for _, s := range list[0] {
-			same := func(o guest.Secret) bool { return guest.EqualSecrets([]guest.Secret{o}, []guest.Secret{s}) }
+			same := func(o guestwire.Secret) bool {
+				return guestwire.EqualSecrets([]guestwire.Secret{o}, []guestwire.Secret{s})
+			}
 			if !slices.ContainsFunc(list[1], same) && !slices.Contains(names, s.Name) {
 				names = append(names, s.Name)
 			}
@@ -41,7 +43,7 @@ func changedSecrets(before, after []guest.Secret) string {
 // syncSecrets sends secrets to the running guest, unless they are nil or it already has them.
 func (w *worker) syncSecrets(ctx context.Context, want VM) error {
 	secrets := want.Secrets
-	if secrets == nil || w.secrets != nil && guest.EqualSecrets(*w.secrets, secrets) {
+	if secrets == nil || w.secrets != nil && guestwire.EqualSecrets(*w.secrets, secrets) {
 		return nil
 	}
 	if want.Confidential == nil {

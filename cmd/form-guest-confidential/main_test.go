@@ -40,8 +40,12 @@ func TestProgramHasNoCodeThatObeysItsHost(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	ordinary, confidential := readFunctions(t, filepath.Join(dir, "form-guest")), readFunctions(t, filepath.Join(dir, "form-guest-confidential"))
-	for _, name := range []string{"Init", "linkByPort", "openPort", "serveHosts", "rejoinHost", "waitInTemplate", "runPreload", "reseedKernel"} {
-		name = "github.com/formthefog/formation/fogvm/guest." + name
+	const agent = "fogvm/guest."
+	for _, name := range []string{
+		agent + "Init", agent + "linkByPort", agent + "openPort", agent + "rejoinHost", agent + "waitInTemplate",
+		agent + "runPreload", agent + "reseedKernel", "internal/protocol/guestwire.ServeHosts",
+	} {
+		name = "github.com/formthefog/formation/" + name
 		if ordinary.LookupFunc(name) == nil {
 			t.Errorf("form-guest lacks %s too, so its absence proves nothing", name)
 		}

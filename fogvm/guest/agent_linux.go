@@ -19,6 +19,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/applog"
+	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/guest/jobtable"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/guest/secretstore"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -26,18 +34,18 @@ import (
 // agent serves the host. It runs as process 1 of a guest, or as a process beside systemd.
 type agent struct {
 	log      *slog.Logger
-	procs    *processes
-	output   *outputBuffer // entrypoint output for the host
-	statuses chan Status
-	power    chan Power
+	procs    *process.Reaper
+	output   *applog.Buffer // entrypoint output for the host
+	statuses chan guestwire.Status
+	power    chan guestwire.Power
 	workers  sync.WaitGroup // supervisors and joiners; they end with appCtx
-	keys     *keyring
-	secrets  *secretStore
+	keys     *login.Keyring
+	secrets  *secretstore.Store
 	private  privateFiles
 	mesh     Mesh // nil: no mesh
-	jobs     JobTable
+	jobs     jobtable.Table
 	volumes  volumes
-	memory   *memoryWatch // nil: the kernel log is unreadable
+	memory   *diagnose.MemoryWatch // nil: the kernel log is unreadable
 	sshd     atomic.Pointer[supervisor]
 	task     atomic.Pointer[awaitedTask]  // nil: no task waits for its command
 	address  atomic.Pointer[hostAddress]  // nil unless the guest runs an image on the mesh
@@ -59,23 +67,23 @@ type agent struct {
 	meshKey        string
 	meshProblem    string
 	grace          time.Duration
-	check          *healthCheck
+	check          *health.Check
 	stopCheck      context.CancelFunc
 	recheck        *time.Timer
-	config         Config
-	environment    environment
-	appCommand     func() command // without arguments; nil: no application yet
-	imageApp       *supervisor    // nil unless the agent is process 1 and runs an image's entrypoint
-	diagnoser      *diagnoser     // nil: no application yet
-	hasHealthcheck bool           // the pack has a HEALTHCHECK
+	config         guestwire.Config
+	environment    login.Environment
+	appCommand     func() process.Command // without arguments; nil: no application yet
+	imageApp       *supervisor            // nil unless the agent is process 1 and runs an image's entrypoint
+	diagnoser      *diagnoser             // nil: no application yet
+	hasHealthcheck bool                   // the pack has a HEALTHCHECK
 }
 
 func newAgent(log *slog.Logger, mesh Mesh) *agent {
 	a := &agent{
-		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: newProcesses(), output: newOutputBuffer(LogBufferBytes),
-		statuses: make(chan Status, 1), power: make(chan Power, 1), grace: 10 * time.Second,
-		keys:    &keyring{write: applyKeys},
-		secrets: &secretStore{dir: SecretsDir}, private: privateFiles{root: "/", disk: diskHome},
+		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: process.NewReaper(), output: applog.NewBuffer(guestwire.LogBufferBytes),
+		statuses: make(chan guestwire.Status, 1), power: make(chan guestwire.Power, 1), grace: 10 * time.Second,
+		keys:    &login.Keyring{Write: applyKeys},
+		secrets: &secretstore.Store{Dir: guestwire.SecretsDir}, private: privateFiles{root: "/", disk: guestwire.DiskHome},
 	}
 	a.appCtx, a.stopApp = context.WithCancel(context.Background())
 	return a
@@ -85,8 +93,8 @@ func newAgent(log *slog.Logger, mesh Mesh) *agent {
 type hostLink func(*agent) (serve func(ctx context.Context) error, err error)
 
 // SystemInfo returns the hello of this system, without marks.
-func SystemInfo() Info {
-	return Info{Version: Version, Kernel: kernelRelease(), CPUs: runtime.NumCPU(), UptimeMillis: uptimeMillis()}
+func SystemInfo() guestwire.Info {
+	return guestwire.Info{Version: guestwire.Version, Kernel: kernelRelease(), CPUs: runtime.NumCPU(), UptimeMillis: uptimeMillis()}
 }
 
 // linkByPort is the hostLink of an ordinary guest, which obeys whoever has the other end of its virtio port.
@@ -95,7 +103,7 @@ func linkByPort(a *agent) (func(context.Context) error, error) {
 	if err != nil {
 		return nil, err
 	}
-	info, mark := SystemInfo(), newMark()
+	info, mark := SystemInfo(), guestwire.NewMark()
 	switch {
 	case a.isSuccessor:
 		if mark, err = rejoinHost(port); err != nil {
@@ -104,28 +112,28 @@ func linkByPort(a *agent) (func(context.Context) error, error) {
 	case a.systemd != nil:
 		a.systemd.mark = hex.EncodeToString(mark)
 	}
-	if info.HostMark = hostMarkOf(mark); a.systemd != nil {
+	if info.HostMark = guestwire.HostMarkOf(mark); a.systemd != nil {
 		info.Mark = hex.EncodeToString(mark)
 	}
-	return func(ctx context.Context) error { return serveHosts(ctx, port, info, a.statuses, a) }, nil
+	return func(ctx context.Context) error { return guestwire.ServeHosts(ctx, port, info, a.statuses, a) }, nil
 }
 
 // run serves the host until the host or the power button requests a shutdown or reboot.
-func (a *agent) run(ctx context.Context, link hostLink) (Power, error) {
+func (a *agent) run(ctx context.Context, link hostLink) (guestwire.Power, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	serve, err := link(a)
 	if err != nil {
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
 	if a.systemd == nil {
 		go a.handleSignals(ctx)
 	}
 	a.watchMemory(ctx)
-	go a.procs.run(ctx)
+	go a.procs.Run(ctx)
 	go a.sendHeartbeats(ctx)
 	go a.trimRegularly(ctx)
-	go watchPowerButton(ctx, func() { a.requestPower(Power{}) })
+	go watchPowerButton(ctx, func() { a.requestPower(guestwire.Power{}) })
 	lost := make(chan error, 1)
 	go func() { lost <- serve(ctx) }()
 	select {
@@ -142,39 +150,39 @@ func (a *agent) run(ctx context.Context, link hostLink) (Power, error) {
 		return p, <-lost // keep reporting to the host until the VM ends
 	case err := <-lost:
 		if a.isSuccessor && !errors.Is(err, io.EOF) {
-			return Power{}, err // the next successor connects to the host again
+			return guestwire.Power{}, err // the next successor connects to the host again
 		}
 		// A live move never closes the channel. So the host's process is gone, and nobody can reach
 		// this guest again.
-		a.stopPrograms(Power{})
+		a.stopPrograms(guestwire.Power{})
 		err = fmt.Errorf("lost the connection to the host: %w", err)
 		if a.systemd != nil {
-			err = errors.Join(err, a.systemd.requestPower(Power{}))
+			err = errors.Join(err, a.systemd.requestPower(guestwire.Power{}))
 		}
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
 }
 
 // sendHeartbeats repeats the status, so that the host knows that the agent is alive.
 func (a *agent) sendHeartbeats(ctx context.Context) {
-	for range wakeup.Every(ctx, StatusInterval/2) {
+	for range wakeup.Every(ctx, guestwire.StatusInterval/2) {
 		a.refreshStatus()
 	}
 }
 
-func (a *agent) handleControl(m toGuest) {
+func (a *agent) HandleControl(m guestwire.Control) {
 	switch {
 	case m.Config != nil && a.hasNewHost.Swap(false):
 		a.followMove(*m.Config)
 	case m.Config != nil:
 		go a.configure(*m.Config)
 	case m.Authorize != nil:
-		if err := a.keys.replaceOwnerKeys(*m.Authorize); err != nil {
+		if err := a.keys.ReplaceOwnerKeys(*m.Authorize); err != nil {
 			a.log.Error("authorize keys", "err", err)
 		}
 		go a.services.Load().updateAccess()
 	case m.Secrets != nil:
-		if err := errors.Join(a.secrets.replaceAll(*m.Secrets), a.private.receive(*m.Secrets)); err != nil {
+		if err := errors.Join(a.secrets.ReplaceAll(*m.Secrets), a.private.receive(*m.Secrets)); err != nil {
 			a.log.Error("secrets", "err", err)
 		}
 		go a.services.Load().updateAccess()
@@ -197,7 +205,7 @@ func (a *agent) handleControl(m toGuest) {
 	}
 }
 
-func (a *agent) serveMesh(ctx context.Context, stream net.Conn) {
+func (a *agent) ServeMesh(ctx context.Context, stream net.Conn) {
 	if a.mesh == nil {
 		return
 	}
@@ -206,21 +214,21 @@ func (a *agent) serveMesh(ctx context.Context, stream net.Conn) {
 	}
 }
 
-func (a *agent) requestPower(p Power) {
+func (a *agent) requestPower(p guestwire.Power) {
 	select {
 	case a.power <- p:
 	default: // a request is already pending
 	}
 }
 
-func (a *agent) serveLogs(ctx context.Context, w io.Writer) {
-	if err := a.output.copyTo(ctx, w); err != nil && ctx.Err() == nil {
+func (a *agent) ServeLogs(ctx context.Context, w io.Writer) {
+	if err := a.output.CopyTo(ctx, w); err != nil && ctx.Err() == nil {
 		a.log.Warn("log stream ended", "err", err)
 	}
 }
 
 // configure applies the host's configuration, once per boot.
-func (a *agent) configure(cfg Config) {
+func (a *agent) configure(cfg guestwire.Config) {
 	a.mu.Lock()
 	if a.cond.configured || a.cond.configErr != nil {
 		a.mu.Unlock()
@@ -240,15 +248,15 @@ func (a *agent) configure(cfg Config) {
 	a.updateCondition(func(c *condition) { c.applying = false })
 }
 
-func (a *agent) applyConfig(cfg Config) error {
+func (a *agent) applyConfig(cfg guestwire.Config) error {
 	switch {
-	case cfg.Init == "" || cfg.Init == InitAgent || a.systemd != nil:
-	case cfg.Init == InitSystemd:
+	case cfg.Init == "" || cfg.Init == guestwire.InitAgent || a.systemd != nil:
+	case cfg.Init == guestwire.InitSystemd:
 		a.log.Warn("the root file system has no systemd, so the agent is process 1")
 	default:
 		return fmt.Errorf("INIT %s is not supported by this agent", cfg.Init)
 	}
-	env, err := newGuestEnvironment(cfg)
+	env, err := login.NewGuestEnvironment(cfg)
 	if err != nil {
 		return err
 	}
@@ -268,7 +276,7 @@ func (a *agent) applyConfig(cfg Config) error {
 			return err
 		}
 	}
-	if err := a.keys.applyConfig(cfg); err != nil {
+	if err := a.keys.ApplyConfig(cfg); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -297,9 +305,9 @@ func (a *agent) applyConfig(cfg Config) error {
 }
 
 // setUpVM runs the steps that are needed only once per boot.
-func (a *agent) setUpVM(cfg Config, env environment) error {
+func (a *agent) setUpVM(cfg guestwire.Config, env login.Environment) error {
 	for _, step := range []func() error{
-		func() error { return claimDisk(diskHome, "/", cfg) },
+		func() error { return claimDisk(guestwire.DiskHome, "/", cfg) },
 		func() error { return applyHostname(cfg) },
 		applyMachineID,
 		func() error { return applySysctls("/proc/sys", cfg.Sysctls) },
@@ -316,13 +324,13 @@ func (a *agent) setUpVM(cfg Config, env environment) error {
 }
 
 // joinMesh makes the guest a mesh peer. If that fails, the guest runs on and reports why.
-func (a *agent) joinMesh(cfg Config) {
+func (a *agent) joinMesh(cfg guestwire.Config) {
 	problem := func(text string) {
 		if text != "" {
 			a.log.Warn("mesh", "problem", text)
 		}
 		a.mu.Lock()
-		a.meshProblem = ClipReason(text)
+		a.meshProblem = guestwire.ClipReason(text)
 		a.mu.Unlock()
 		a.publishStatus()
 	}
@@ -352,13 +360,13 @@ func (a *agent) publishStatus() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s, recheck := a.cond.computeStatus(time.Now())
-	if s.Phase == PhaseReady {
+	if s.Phase == guestwire.PhaseReady {
 		a.cond.wasReady = true
 	}
 	s.SSHHostKey, s.MeshKey, s.MeshProblem, s.MeshFollows = a.hostKey, a.meshKey, a.meshProblem, true
 	s.Prepared, s.Started = a.cond.prepared, a.cond.prepared && a.cond.app != appEvent{}
-	s.Reason = ClipReason(s.Reason)
-	s.Disk, s.Volumes = measureDiskUse(diskHome), measureDiskUse(volumesHome)
+	s.Reason = guestwire.ClipReason(s.Reason)
+	s.Disk, s.Volumes = measureDiskUse(guestwire.DiskHome), measureDiskUse(volumesHome)
 	if a.recheck != nil {
 		a.recheck.Stop()
 	}
@@ -373,7 +381,7 @@ func (a *agent) publishStatus() {
 }
 
 // stopPrograms stops the application (as process 1, every program), and syncs the disks.
-func (a *agent) stopPrograms(p Power) {
+func (a *agent) stopPrograms(p guestwire.Power) {
 	a.updateCondition(func(c *condition) {
 		c.stopping = true
 		if seconds := cmp.Or(p.GraceSeconds, a.config.StopTimeout); seconds > 0 {
@@ -404,15 +412,15 @@ func openPort(limit time.Duration) (*os.File, error) {
 		}
 		for _, n := range names {
 			data, err := os.ReadFile(n)
-			if err == nil && strings.TrimSpace(string(data)) == PortName {
+			if err == nil && strings.TrimSpace(string(data)) == guestwire.PortName {
 				return os.OpenFile("/dev/"+filepath.Base(filepath.Dir(n)), os.O_RDWR, 0)
 			}
 		}
 		if time.Now().After(deadline) {
-			return nil, fmt.Errorf("no virtio-serial port %s after %s", PortName, limit)
+			return nil, fmt.Errorf("no virtio-serial port %s after %s", guestwire.PortName, limit)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 }
 
-var _ movingHandler = (*agent)(nil)
+var _ guestwire.MovingHandler = (*agent)(nil)

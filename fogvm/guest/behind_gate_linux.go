@@ -17,6 +17,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/guest/unitfiles"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // behindGate is true in every process of a confidential guest. Only BehindGate.Main sets it. It describes
@@ -27,7 +30,7 @@ var behindGate bool
 type BehindGate struct {
 	RunGate func() // the main function of the gate's process
 	Mesh    func(dir string, log *slog.Logger) Mesh
-	EndVM   func(Power) error // returns only if it fails
+	EndVM   func(guestwire.Power) error // returns only if it fails
 }
 
 // Main is the main function of every process of form-guest-confidential. It returns only outside a guest,
@@ -36,11 +39,11 @@ func (b BehindGate) Main() error {
 	behindGate = true
 	RunHelper()
 	switch {
-	case os.Args[0] == GateProcessName && os.Getppid() == 1:
+	case os.Args[0] == guestwire.GateProcessName && os.Getppid() == 1:
 		b.RunGate()
 	case os.Args[0] == BesideProcessName:
 		runBesideSystemd(b.Mesh, linkToGate)
-	case len(os.Args) == 2 && os.Args[1] == SuccessorArg:
+	case len(os.Args) == 2 && os.Args[1] == unitfiles.SuccessorArg:
 		return BecomeSuccessor()
 	case os.Getpid() != 1:
 	case os.Args[0] == "/shutdown" && len(os.Args) > 1: // systemd's last step
@@ -59,27 +62,27 @@ func (b BehindGate) Main() error {
 }
 
 // runInit is Init behind a gate. It returns when the VM must end.
-func (b BehindGate) runInit() (Power, error) {
+func (b BehindGate) runInit() (guestwire.Power, error) {
 	if err := errors.Join(mountKernel(), replaceConsole()); err != nil {
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
 	log := consoleLogger()
 	if err := prepareInit(log); err != nil {
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
 	gate, err := startGate()
 	if err != nil {
-		return Power{}, fmt.Errorf("start the gate: %w", err)
+		return guestwire.Power{}, fmt.Errorf("start the gate: %w", err)
 	}
-	var order GateOrder
+	var order guestwire.GateOrder
 	if err := json.NewDecoder(gate).Decode(&order); err != nil { // a key keeper waits here for good
-		return Power{}, fmt.Errorf("the gate has ended: %w", err)
+		return guestwire.Power{}, fmt.Errorf("the gate has ended: %w", err)
 	}
 	found, err := findMappedDisks("/sys")
 	if err == nil {
 		err = enterRoot(found, layerMounts{}, log)
 	}
-	var result GateResult
+	var result guestwire.GateResult
 	if err != nil {
 		result.Failure = "its root file system cannot be set up"
 		if errno, ok := errors.AsType[syscall.Errno](err); ok {
@@ -91,10 +94,10 @@ func (b BehindGate) runInit() (Power, error) {
 	}
 	if err := errors.Join(err, json.NewEncoder(gate).Encode(result)); err != nil {
 		_, _ = io.Copy(io.Discard, gate) // the gate tells the host, and ends the VM
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
 	gate.Close()
-	if order.Init == InitSystemd && isProgram(systemdPath) {
+	if order.Init == guestwire.InitSystemd && isProgram(systemdPath) {
 		return becomeSystemd(log)
 	}
 	return newAgent(log, b.Mesh(meshHome, log)).run(context.Background(), linkToGate)
@@ -123,7 +126,7 @@ func startGate() (*os.File, error) {
 		return nil, err
 	}
 	defer unix.Close(pair[1])
-	_, err = syscall.ForkExec("/init", []string{GateProcessName}, &syscall.ProcAttr{
+	_, err = syscall.ForkExec("/init", []string{guestwire.GateProcessName}, &syscall.ProcAttr{
 		Dir: "/", Files: []uintptr{0, 1, 2, uintptr(pair[1])}, Sys: &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWNS},
 	})
 	return os.NewFile(uintptr(pair[0]), "gate"), err
@@ -136,11 +139,11 @@ func linkToGate(a *agent) (func(context.Context) error, error) {
 		mesh.LogRefusals(a.output)
 	}
 	return func(ctx context.Context) error {
-		gate, err := dialGate(GateSocket)
+		gate, err := dialGate(guestwire.GateSocket)
 		if err != nil {
 			return errors.Join(io.EOF, err)
 		}
-		return errors.Join(io.EOF, serveSession(ctx, gate, SystemInfo(), a.statuses, a, new(sync.WaitGroup)))
+		return errors.Join(io.EOF, guestwire.ServeSession(ctx, gate, SystemInfo(), a.statuses, a, new(sync.WaitGroup)))
 	}, nil
 }
 
@@ -173,7 +176,7 @@ func CheckRootPeer(c *net.UnixConn) error {
 // awaitLastStatus lets the gate flush the disks and report that the VM ends. The VM also ends without that.
 func awaitLastStatus() {
 	const limit = 30 * time.Second
-	if gate, err := dialGate(GateEndSocket); err == nil {
+	if gate, err := dialGate(guestwire.GateEndSocket); err == nil {
 		defer time.AfterFunc(limit, func() { gate.Close() }).Stop()
 		_, _ = io.Copy(io.Discard, gate)
 		gate.Close()
@@ -193,7 +196,7 @@ func findMappedDisks(sys string) (map[string]string, error) {
 		if err != nil {
 			return nil, err
 		}
-		if serial, ok := strings.CutPrefix(strings.TrimSpace(string(name)), MappedPrefix); ok {
+		if serial, ok := strings.CutPrefix(strings.TrimSpace(string(name)), guestwire.MappedPrefix); ok {
 			found[serial] = "/dev/" + filepath.Base(filepath.Dir(filepath.Dir(file)))
 		}
 	}
@@ -218,7 +221,7 @@ func signalAllButGate(sig syscall.Signal) (found bool) {
 			continue
 		}
 		// The kernel's threads and ended processes have no command line.
-		if line, _ := os.ReadFile("/proc/" + e.Name() + "/cmdline"); len(line) > 0 && string(line) != GateProcessName+"\x00" {
+		if line, _ := os.ReadFile("/proc/" + e.Name() + "/cmdline"); len(line) > 0 && string(line) != guestwire.GateProcessName+"\x00" {
 			found = unix.Kill(pid, sig) == nil || found
 		}
 	}

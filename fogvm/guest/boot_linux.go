@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 const (
@@ -38,7 +40,7 @@ func mountKernel() error {
 // loadModules loads the modules of ModuleList in order, and skips those already in the kernel. It
 // continues after a failure and returns all errors: their effect, such as no disk, shows later.
 func loadModules() error {
-	list, err := os.ReadFile(ModuleList)
+	list, err := os.ReadFile(guestwire.ModuleList)
 	if err != nil {
 		return fmt.Errorf("read module list: %w", err)
 	}
@@ -49,7 +51,7 @@ func loadModules() error {
 			continue
 		}
 		if !filepath.IsAbs(name) {
-			name = filepath.Join(filepath.Dir(ModuleList), name)
+			name = filepath.Join(filepath.Dir(guestwire.ModuleList), name)
 		}
 		if err := loadModule(name); err != nil {
 			errs = append(errs, fmt.Errorf("load %s: %w", name, err))
@@ -129,7 +131,7 @@ func waitForDisks(sys string, least int, limit time.Duration) (map[string]string
 		if err != nil {
 			return nil, err
 		}
-		if layers := layerSerials(found); found[DiskSerial] != "" && len(layers) > 0 && strings.HasPrefix(layers[0], LayerSerial(0)) && len(found) >= want {
+		if layers := layerSerials(found); found[guestwire.DiskSerial] != "" && len(layers) > 0 && strings.HasPrefix(layers[0], guestwire.LayerSerial(0)) && len(found) >= want {
 			return found, nil
 		}
 		if time.Now().After(deadline) {
@@ -142,7 +144,7 @@ func waitForDisks(sys string, least int, limit time.Duration) (map[string]string
 // layerSerials returns the serials of the layers, the topmost first.
 func layerSerials(found map[string]string) []string {
 	serials := slices.Sorted(maps.Keys(found))
-	return slices.DeleteFunc(serials, func(s string) bool { return !strings.HasPrefix(s, layerSerial) })
+	return slices.DeleteFunc(serials, func(s string) bool { return !strings.HasPrefix(s, guestwire.LayerSerialPrefix) })
 }
 
 func mountLayers(found map[string]string) (layers layerMounts, err error) {
@@ -151,7 +153,7 @@ func mountLayers(found map[string]string) (layers layerMounts, err error) {
 		if err := mountAt(found[s], at, "squashfs", unix.MS_RDONLY, ""); err != nil {
 			return layers, err
 		}
-		if strings.Contains(s, toolboxMark) {
+		if strings.Contains(s, guestwire.ToolboxMark) {
 			layers.toolbox = append(layers.toolbox, at)
 		} else {
 			layers.root = append(layers.root, at)
@@ -168,11 +170,11 @@ func mountLayers(found map[string]string) (layers layerMounts, err error) {
 // mountRoot stacks the layers under the writable disk at newRoot. It first cleans up after the
 // previous boot, while nothing uses the disk. A failed cleanup does not stop the boot.
 func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error {
-	if err := mountWritable(found[DiskSerial], diskMount, 0, log); err != nil {
+	if err := mountWritable(found[guestwire.DiskSerial], diskMount, 0, log); err != nil {
 		return err
 	}
 	if !behindGate {
-		if err := diskReserve.release("/sys", found[DiskSerial]); err != nil {
+		if err := diskReserve.release("/sys", found[guestwire.DiskSerial]); err != nil {
 			log.Warn("cannot use the disk's reserve; a full disk may not boot", "err", err)
 		}
 	}
@@ -224,18 +226,18 @@ func mountAt(source, at, kind string, flags uintptr, options string) error {
 }
 
 // switchRoot makes newRoot the root and frees the initramfs. The layers stay
-// mounted under the overlay; the disk moves to diskHome.
+// mounted under the overlay; the disk moves to guestwire.DiskHome.
 func switchRoot(layers layerMounts) error {
 	if err := mountRun(layers); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(newRoot+diskHome, 0o700); err != nil {
+	if err := os.MkdirAll(newRoot+guestwire.DiskHome, 0o700); err != nil {
 		return err
 	}
-	if err := os.Chmod(newRoot+filepath.Dir(diskHome), 0o755); err != nil {
+	if err := os.Chmod(newRoot+filepath.Dir(guestwire.DiskHome), 0o755); err != nil {
 		return err
 	}
-	moves := [][2]string{{diskMount, newRoot + diskHome}}
+	moves := [][2]string{{diskMount, newRoot + guestwire.DiskHome}}
 	for _, m := range []string{"/proc", "/sys", "/dev"} {
 		if err := os.MkdirAll(newRoot+m, 0o755); err != nil {
 			return err
@@ -281,3 +283,12 @@ func emptyInitramfs(keepAgent bool) {
 		return nil
 	})
 }
+
+// layerMounts are the folders where the layers are mounted, the topmost first.
+type layerMounts struct {
+	root    []string
+	toolbox []string // empty unless the root is a container image
+	agent   string   // this program, if it is not /init
+}
+
+func (l layerMounts) isImage() bool { return len(l.toolbox) > 0 }

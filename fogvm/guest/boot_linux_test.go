@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // The root is mounted only when every disk on the bus is up, in any order.
@@ -22,15 +24,15 @@ func TestWaitForDisks(t *testing.T) {
 	}
 	write("bus/pci/devices/0000:00:1f.0/vendor", "0x8086")
 	write("bus/pci/devices/0000:00:1f.0/device", "0x1042")
-	for i, serial := range []string{DiskSerial, LayerSerial(0), LayerSerial(2)} {
+	for i, serial := range []string{guestwire.DiskSerial, guestwire.LayerSerial(0), guestwire.LayerSerial(2)} {
 		write("block/vd"+string(rune('a'+i))+"/serial", serial)
 		if found, err := waitForDisks(sys, 0, 0); err == nil {
 			t.Errorf("waitForDisks returned %v before all disks were up", found)
 		}
 	}
-	write("block/vdd/serial", LayerSerial(1))
+	write("block/vdd/serial", guestwire.LayerSerial(1))
 	found, err := waitForDisks(sys, 0, time.Second)
-	if err != nil || len(found) != 4 || found[LayerSerial(1)] != "/dev/vdd" {
+	if err != nil || len(found) != 4 || found[guestwire.LayerSerial(1)] != "/dev/vdd" {
 		t.Errorf("%v, %v", found, err)
 	}
 }

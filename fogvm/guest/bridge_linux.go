@@ -17,13 +17,15 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/internal/bridgelease"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
 // joinBridge keeps an address on the node's bridge until the application stops. It does nothing
 // without a bridge card, and only logs a failure.
-func (a *agent) joinBridge(cfg Config) {
+func (a *agent) joinBridge(cfg guestwire.Config) {
 	defer panics.Contain(panics.Guest, nil)
 	if behindGate {
 		return
@@ -32,7 +34,7 @@ func (a *agent) joinBridge(cfg Config) {
 	if cfg.Mesh != nil {
 		mesh = cfg.Mesh.Full().Prefix4
 	}
-	if err := KeepBridgeAddress(a.appCtx, BridgeInterface, mesh, a.log); err != nil {
+	if err := KeepBridgeAddress(a.appCtx, bridgelease.Interface, mesh, a.log); err != nil {
 		a.log.Error("bridge", "err", err)
 	}
 }
@@ -73,7 +75,7 @@ type bridgeAddress struct {
 	log  *slog.Logger
 
 	lease     *nclient4.Lease // nil: none
-	current   BridgeLease
+	current   bridgelease.Lease
 	expiresAt time.Time
 	lastError string // the last logged error
 }
@@ -84,9 +86,9 @@ func (b *bridgeAddress) acquireOrRenew(ctx context.Context) time.Duration {
 	if ctx.Err() != nil {
 		return 0
 	}
-	var got BridgeLease
+	var got bridgelease.Lease
 	if err == nil {
-		got, err = ReadBridgeLease(lease.ACK, b.mesh)
+		got, err = bridgelease.Read(lease.ACK, b.mesh)
 	}
 	if err == nil {
 		err = b.setAddress(got)
@@ -106,8 +108,8 @@ func (b *bridgeAddress) acquireOrRenew(ctx context.Context) time.Duration {
 	if b.lease == nil {
 		return bridgeRetryDelay
 	}
-	if !errors.As(err, new(*nclient4.ErrNak)) && left > minRenewal {
-		return max(min(left/2, bridgeRetryDelay), minRenewal)
+	if !errors.As(err, new(*nclient4.ErrNak)) && left > bridgelease.MinRenewal {
+		return max(min(left/2, bridgeRetryDelay), bridgelease.MinRenewal)
 	}
 	// The lease is over, so another host may get the address.
 	if err := b.removeAddress(); err != nil {
@@ -140,7 +142,7 @@ func (b *bridgeAddress) requestLease(ctx context.Context) (*nclient4.Lease, erro
 }
 
 // setAddress assigns the address. The kernel removes it when the lease expires.
-func (b *bridgeAddress) setAddress(l BridgeLease) error {
+func (b *bridgeAddress) setAddress(l bridgelease.Lease) error {
 	if b.lease != nil && b.current.Address != l.Address {
 		if err := b.removeAddress(); err != nil {
 			return err
@@ -177,7 +179,7 @@ func (c dhcpOnly) ReadFrom(b []byte) (int, net.Addr, error) {
 		if err != nil {
 			return n, from, err
 		}
-		if _, err := DHCPPayload(b[:n]); err == nil {
+		if _, err := bridgelease.DHCPPayload(b[:n]); err == nil {
 			return n, from, nil
 		}
 	}

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func mountUntilCleanup(t *testing.T, kind, at, options string) {
@@ -22,17 +25,17 @@ func mountUntilCleanup(t *testing.T, kind, at, options string) {
 }
 
 // becomeGuestLike makes the test inherit orphans like process 1, and returns a cgroup for an application.
-func becomeGuestLike(t *testing.T) *cgroup {
+func becomeGuestLike(t *testing.T) *process.Cgroup {
 	skipUnlessRoot(t)
 	check(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 	root := t.TempDir()
 	mountUntilCleanup(t, "cgroup2", root, "")
-	g, err := newCgroup(root, "formation-test-"+t.Name()[strings.LastIndexByte(t.Name(), '/')+1:])
+	g, err := process.NewCgroup(root, "formation-test-"+t.Name()[strings.LastIndexByte(t.Name(), '/')+1:])
 	if err != nil {
 		t.Skip(err)
 	}
 	t.Cleanup(func() {
-		if err := os.Remove(g.dir); err != nil {
+		if err := os.Remove(g.Dir); err != nil {
 			t.Error(err)
 		}
 	})
@@ -43,23 +46,23 @@ func becomeGuestLike(t *testing.T) *cgroup {
 func TestDaemonsAreSupervised(t *testing.T) {
 	t.Run("a daemon keeps running until it gets SIGTERM", func(t *testing.T) {
 		g := becomeGuestLike(t)
-		events, out := superviseIn(t, g, RestartAlways, []string{"sh", "-c", `setsid sh -c 'trap "echo bye; exit 0" TERM; echo up; while :; do sleep 0.1; done' & exit 0`},
+		events, out := superviseIn(t, g, guestwire.RestartAlways, []string{"sh", "-c", `setsid sh -c 'trap "echo bye; exit 0" TERM; echo up; while :; do sleep 0.1; done' & exit 0`},
 			func(_ appEvent, output string) bool { return strings.Contains(output, "went to the background") })
 		if len(events) != 1 || !events[0].running || !strings.HasSuffix(out, "bye\n") {
 			t.Errorf("%+v, output %q", events, out)
 		}
-		if left := g.listPIDs(); len(left) > 0 {
+		if left := g.ListPIDs(); len(left) > 0 {
 			t.Errorf("left: %v", left)
 		}
 	})
 	t.Run("a daemon fails in the background", func(t *testing.T) {
-		events, _ := superviseIn(t, becomeGuestLike(t), RestartNever, []string{"sh", "-c", `setsid sh -c 'sleep 1.5; echo no database; exit 3' & exit 0`}, nil)
+		events, _ := superviseIn(t, becomeGuestLike(t), guestwire.RestartNever, []string{"sh", "-c", `setsid sh -c 'sleep 1.5; echo no database; exit 3' & exit 0`}, nil)
 		if last := events[len(events)-1]; !last.failed || !strings.Contains(last.reason, "went to the background") || !strings.Contains(last.reason, "code 3): no database") {
 			t.Errorf("%+v", events)
 		}
 	})
 	t.Run("a short-lived child is not a daemon", func(t *testing.T) {
-		events, out := superviseIn(t, becomeGuestLike(t), RestartOnFailure, []string{"sh", "-c", "(sleep 0.2; echo last) & exit 0"}, nil)
+		events, out := superviseIn(t, becomeGuestLike(t), guestwire.RestartOnFailure, []string{"sh", "-c", "(sleep 0.2; echo last) & exit 0"}, nil)
 		if last := events[len(events)-1]; !last.done || out != "last\n" {
 			t.Errorf("%+v, output %q", events, out)
 		}
@@ -67,9 +70,9 @@ func TestDaemonsAreSupervised(t *testing.T) {
 	t.Run("the children of a failed program are killed", func(t *testing.T) {
 		g := becomeGuestLike(t)
 		begun := time.Now()
-		events, _ := superviseIn(t, g, RestartNever, []string{"sh", "-c", "setsid sleep 60 & exit 3"}, nil)
-		if last := events[len(events)-1]; !last.failed || len(g.listPIDs()) > 0 || time.Since(begun) > 10*time.Second {
-			t.Errorf("%+v, left %v after %s", events, g.listPIDs(), time.Since(begun))
+		events, _ := superviseIn(t, g, guestwire.RestartNever, []string{"sh", "-c", "setsid sleep 60 & exit 3"}, nil)
+		if last := events[len(events)-1]; !last.failed || len(g.ListPIDs()) > 0 || time.Since(begun) > 10*time.Second {
+			t.Errorf("%+v, left %v after %s", events, g.ListPIDs(), time.Since(begun))
 		}
 	})
 }
@@ -78,9 +81,9 @@ func TestDaemonsAreSupervised(t *testing.T) {
 func TestIsBusy(t *testing.T) {
 	run := func(t *testing.T, line string) (v *diagnoser, took time.Duration) {
 		g := becomeGuestLike(t)
-		v = &diagnoser{group: g, cpu: g.cpuTime(), cpuAt: time.Now()}
-		superviseIn(t, g, RestartNever, []string{"sh", "-c", line}, nil)
-		return v, g.cpuTime() - v.cpu
+		v = &diagnoser{group: g, cpu: g.CPUTime(), cpuAt: time.Now()}
+		superviseIn(t, g, guestwire.RestartNever, []string{"sh", "-c", line}, nil)
+		return v, g.CPUTime() - v.cpu
 	}
 	t.Run("waits", func(t *testing.T) {
 		if v, took := run(t, "sleep 0.5"); v.isBusy(time.Now()) {
@@ -94,16 +97,4 @@ func TestIsBusy(t *testing.T) {
 			t.Errorf("%s of CPU time in %s did not count as busy", took, took*3/2)
 		}
 	})
-}
-
-func TestDescribeDaemonized(t *testing.T) {
-	for want, argv := range map[string][]string{
-		"nginx went to the background; keep it in the foreground: nginx -g 'daemon off;'":               {"/usr/sbin/nginx", "-c", "/x"},
-		"the entrypoint went to the background; keep it in the foreground: redis-server --daemonize no": {"/bin/sh", "-c", "redis-server /etc/redis.conf"},
-		"acmed went to the background; keep it in the foreground":                                       {"acmed"},
-	} {
-		if got := describeDaemonized(argv); got != want {
-			t.Errorf("%q", got)
-		}
-	}
 }

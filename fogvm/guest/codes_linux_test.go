@@ -9,13 +9,17 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Each status has the code of its cause. Its text must imply the same code, because older hosts and
 // nodes pass on only the text.
 func TestEndsOfTheAppHaveCodes(t *testing.T) {
-	app := supervisor{policy: RestartAlways, explain: (&diagnoser{}).explainExit}
-	cmd := command{argv: []string{"/bin/true"}, dir: "/"}
+	app := supervisor{policy: guestwire.RestartAlways, explain: (&diagnoser{}).explainExit}
+	cmd := process.Command{Argv: []string{"/bin/true"}, Dir: "/"}
 	for _, c := range []struct {
 		end  runResult
 		want codes.Why
@@ -37,7 +41,7 @@ func TestEndsOfTheAppHaveCodes(t *testing.T) {
 		ended, _ := a.cond.computeStatus(time.Now())
 		a.onAppEvent(appEvent{running: true, since: time.Now(), restarts: 1})
 		restarted, _ := a.cond.computeStatus(time.Now())
-		for _, s := range []Status{ended, restarted} {
+		for _, s := range []guestwire.Status{ended, restarted} {
 			implied := codes.FromText(s.Reason)
 			if c.want.Code == codes.OutOfMemory {
 				implied.ExitCode = c.want.ExitCode // the text lacks it
@@ -51,9 +55,9 @@ func TestEndsOfTheAppHaveCodes(t *testing.T) {
 
 func TestChecksAndWarningsHaveCodes(t *testing.T) {
 	now, none := time.Now(), func(uint64) bool { return false }
-	closed := checkReachable(80, nil, none)
-	loopback := checkReachable(80, []listener{{at: netip.MustParseAddrPort("127.0.0.1:80")}}, none)
-	kill, _ := describeOOMKill("Out of memory: Killed process 7 (app) total-vm:9kB, anon-rss:8kB", 1<<30)
+	closed := health.CheckReachable(80, nil, none)
+	loopback := health.CheckReachable(80, []health.Listener{{At: netip.MustParseAddrPort("127.0.0.1:80")}}, none)
+	kill, _ := diagnose.DescribeOOMKill("Out of memory: Killed process 7 (app) total-vm:9kB, anon-rss:8kB", 1<<30)
 	for _, c := range []struct {
 		c    condition
 		want codes.Code
@@ -62,9 +66,9 @@ func TestChecksAndWarningsHaveCodes(t *testing.T) {
 		{condition{checkErr: closed}, codes.Checking},
 		{condition{checkErr: closed, wasReady: true}, codes.CheckFailed},
 		{condition{checkErr: loopback}, codes.PortUnreachable},
-		{condition{checkErr: noOpenPortError{text: closed.Error()}}, codes.PortUnreachable},
-		{condition{checkErr: foreignPortError{describeSSHConflict(22)}}, codes.PortInUse},
-		{condition{hold: &Hold{Code: codes.AwaitsData, Reason: ReasonRestoringVolumes}}, codes.AwaitsData},
+		{condition{checkErr: health.NoOpenPortError{Text: closed.Error()}}, codes.PortUnreachable},
+		{condition{checkErr: health.ForeignPortError{Text: describeSSHConflict(22)}}, codes.PortInUse},
+		{condition{hold: &guestwire.Hold{Code: codes.AwaitsData, Reason: guestwire.ReasonRestoringVolumes}}, codes.AwaitsData},
 		{condition{withdrawn: 1}, codes.Starting},
 		{condition{note: kill, noteCode: codes.OutOfMemory}, codes.OutOfMemory},
 		{condition{diskProblem: "its disk is full (1 GiB); delete files"}, codes.DiskFull},
@@ -78,30 +82,17 @@ func TestChecksAndWarningsHaveCodes(t *testing.T) {
 	}
 }
 
-func TestHostReplacesAMissingOrInvalidCode(t *testing.T) {
-	for sent, want := range map[codes.Why]codes.Why{
-		{}:                                 {Code: codes.Exited, ExitCode: 3},
-		{Code: "\x1b[31m"}:                 {Code: codes.Exited, ExitCode: 3},
-		{Code: codes.Killed, ExitCode: -1}: {Code: codes.Exited, ExitCode: 3},
-		{Code: "of-a-later-version"}:       {Code: "of-a-later-version"},
-	} {
-		if s, err := (Status{Reason: "entrypoint exited with code 3", Why: sent}).sanitized(); err != nil || s.Why != want {
-			t.Errorf("%v becomes %v (%v), want %v", sent, s.Why, err, want)
-		}
-	}
-}
-
 // An older client ends with an error of its own on a frame that it does not know.
 func TestExecSendsACodeOnlyOnRequest(t *testing.T) {
-	for asked, first := range map[bool]FrameType{true: FrameCode, false: FrameError} {
-		req := ExecRequest{Argv: []string{"no-such-program"}, Workdir: "/", Codes: asked}
+	for asked, first := range map[bool]guestwire.FrameType{true: guestwire.FrameCode, false: guestwire.FrameError} {
+		req := guestwire.ExecRequest{Argv: []string{"no-such-program"}, Workdir: "/", Codes: asked}
 		client, _ := execRequestOn(t, req)
-		if kind, text, err := ReadFrame(client); err != nil || kind != first || asked && codes.Code(text) != codes.NoProgram {
+		if kind, text, err := guestwire.ReadFrame(client); err != nil || kind != first || asked && codes.Code(text) != codes.NoProgram {
 			t.Errorf("asked %v: the first frame is of type %d with %q (%v)", asked, kind, text, err)
 		}
 		client.Close()
 		client, _ = execRequestOn(t, req)
-		if _, err := RunExec(t.Context(), client, ExecIO{Stdout: io.Discard, Stderr: io.Discard}); codes.Of(err) != codes.NoProgram {
+		if _, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Stdout: io.Discard, Stderr: io.Discard}); codes.Of(err) != codes.NoProgram {
 			t.Errorf("asked %v: %v has the code %q", asked, err, codes.Of(err))
 		}
 	}

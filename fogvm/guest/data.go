@@ -10,16 +10,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-const (
-	conflictsFile = "/run/formation/conflicts"
-	maxConflicts  = 100 // lines of conflictsFile
-)
-
-// ReadConflictsCommand prints a line for each file of a writable mount that both the app and the
-// owner had changed when the VM started. Run it with MaintenanceEnv.
-func ReadConflictsCommand() []string {
-	return []string{"sh", "-c", "[ ! -e " + conflictsFile + " ] || cat " + conflictsFile}
-}
+const maxConflicts = 100 // lines of guestwire.ConflictsFile
 
 // describeConflict returns one line for the owner.
 func describeConflict(d run.Data, s run.Seed, c seed.Conflict) string {

@@ -12,31 +12,33 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
 // mountVolumes mounts the volumes of a guest. A task has no volume disk, but needs the files of its
 // writable mounts, so it keeps those volumes on its own disk.
-func (a *agent) mountVolumes(cfg Config) error {
+func (a *agent) mountVolumes(cfg guestwire.Config) error {
 	if cfg.Member != nil { // its host has mounted the disk
 		return a.volumes.mountFolders(cfg.Volumes, cfg.Data)
 	}
 	if cfg.Task == nil || len(cfg.Data.Seeds)+len(cfg.Data.Views) == 0 {
 		return a.volumes.mountAll(cfg.Volumes, cfg.Data, volumeFlags(cfg.Settings))
 	}
-	const onDisk = diskHome + "/volumes"
+	const onDisk = guestwire.DiskHome + "/volumes"
 	if err := os.MkdirAll(onDisk, 0o700); err != nil {
 		return err
 	}
 	if err := mountAt(onDisk, a.volumes.home, "", unix.MS_BIND, ""); err != nil {
 		return err
 	}
-	return a.volumes.mountFolders(cfg.listVolumes(), cfg.Data)
+	return a.volumes.mountFolders(listVolumes(cfg), cfg.Data)
 }
 
 // listVolumes returns the volumes that mountVolumes mounts.
-func (c Config) listVolumes() []run.Volume {
+func listVolumes(c guestwire.Config) []run.Volume {
 	if c.Task == nil || len(c.Data.Seeds)+len(c.Data.Views) == 0 {
 		return c.Volumes
 	}
@@ -80,13 +82,15 @@ func (v volumes) prepareSeeded(list []run.Volume, d run.Data) error {
 	return nil
 }
 
-func readSecretFile(name string) ([]byte, error) { return os.ReadFile(filepath.Join(SecretsDir, name)) }
+func readSecretFile(name string) ([]byte, error) {
+	return os.ReadFile(filepath.Join(guestwire.SecretsDir, name))
+}
 
 // mergeSeeds brings the owner's local changes into the volumes, and reports the conflicts. It
 // returns the settings to mount.
-func (a *agent) mergeSeeds(cfg Config, user account) (run.Settings, error) {
+func (a *agent) mergeSeeds(cfg guestwire.Config, user login.Account) (run.Settings, error) {
 	s := cfg.Settings
-	if s.Volumes = cfg.listVolumes(); cfg.Hold != nil { // the data or the secrets have not arrived
+	if s.Volumes = listVolumes(cfg); cfg.Hold != nil { // the data or the secrets have not arrived
 		s.Data.Seeds, s.Data.Views = nil, nil
 	}
 	if len(s.Data.Seeds) == 0 || a.isSuccessor {
@@ -97,7 +101,7 @@ func (a *agent) mergeSeeds(cfg Config, user account) (run.Settings, error) {
 		return s, err
 	}
 	merger := seed.Merger{
-		Root: a.volumes.root, Volumes: a.volumes.home, Changes: filepath.Join(diskHome, changedFiles),
+		Root: a.volumes.root, Volumes: a.volumes.home, Changes: filepath.Join(guestwire.DiskHome, changedFiles),
 		Release: strings.Join(layerSerials(disks), " "), UID: user.UID, GID: user.GID,
 		ReadSecret: readSecretFile, Sync: func() error { return syncFolder(a.volumes.home) }, Log: a.log,
 	}
@@ -122,11 +126,11 @@ func (a *agent) mergeSeeds(cfg Config, user account) (run.Settings, error) {
 	if more := len(lines) - maxConflicts; more > 0 {
 		lines = append(lines[:maxConflicts], fmt.Sprintf("its log names %d more such files", more))
 	}
-	return s, os.WriteFile(conflictsFile, []byte(strings.Join(lines, "\n")+"\n"), 0o600)
+	return s, os.WriteFile(guestwire.ConflictsFile, []byte(strings.Join(lines, "\n")+"\n"), 0o600)
 }
 
 // prepareView returns the path of a view's place, which it creates if it is missing.
-func prepareView(home string, v run.View, user account) (string, error) {
+func prepareView(home string, v run.View, user login.Account) (string, error) {
 	source, err := copyfs.RootPath(filepath.Join(home, run.Place{Volume: v.Volume}.OnDisk()), v.Sub)
 	if err != nil {
 		return "", err
@@ -135,7 +139,7 @@ func prepareView(home string, v run.View, user account) (string, error) {
 }
 
 // makeOwned creates a missing file or folder, and its missing parents, for a user.
-func makeOwned(name string, isFile bool, user account) error {
+func makeOwned(name string, isFile bool, user login.Account) error {
 	_, err := os.Lstat(name)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -14,14 +14,18 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // diagnoser inspects the VM to find out why the application fails or cannot be reached.
 type diagnoser struct {
-	memory *memoryWatch // nil: the kernel log is unreadable
-	group  *cgroup      // the application's; may be nil
-	ports  []int        // the EXPOSEd TCP ports
-	sshPID func() int   // returns the SSH server's PID, or 0
+	memory *diagnose.MemoryWatch // nil: the kernel log is unreadable
+	group  *process.Cgroup       // the application's; may be nil
+	ports  []int                 // the EXPOSEd TCP ports
+	sshPID func() int            // returns the SSH server's PID, or 0
 
 	agentPorts []int       // ports on which the agent itself serves SSH
 	served     atomic.Bool // checkAnyPort has succeeded in this boot
@@ -32,7 +36,7 @@ type diagnoser struct {
 
 // isBusy reports whether the application used more than half a CPU since the previous call.
 func (d *diagnoser) isBusy(now time.Time) bool {
-	took, passed := d.group.cpuTime()-d.cpu, now.Sub(d.cpuAt)
+	took, passed := d.group.CPUTime()-d.cpu, now.Sub(d.cpuAt)
 	d.cpu, d.cpuAt = d.cpu+took, now
 	return took > passed/2
 }
@@ -40,7 +44,7 @@ func (d *diagnoser) isBusy(now time.Time) bool {
 // explainExit returns why a run of the application ended, with a fix, or "" if that is unknown.
 func (d *diagnoser) explainExit(end runResult) (codes.Code, string) {
 	if end.err != nil {
-		if text := explainStartFailure(end.cmd); text != "" {
+		if text := diagnose.ExplainStartFailure(end.cmd); text != "" {
 			return codes.CouldNotStart, "entrypoint could not start: " + text
 		}
 		return "", ""
@@ -52,14 +56,14 @@ func (d *diagnoser) explainExit(end runResult) (codes.Code, string) {
 		return "", ""
 	}
 	const notExecutable, notFound = 126, 127
-	if text := explainScriptFailure(end.cmd); text != "" && (end.code == notExecutable || end.code == notFound || strings.Contains(text, "line endings")) {
+	if text := diagnose.ExplainScriptFailure(end.cmd); text != "" && (end.code == notExecutable || end.code == notFound || strings.Contains(text, "line endings")) {
 		return codes.CouldNotStart, "entrypoint could not start: " + text
 	}
 	total := uint64(0)
 	if d.memory != nil {
-		total = d.memory.total
+		total = d.memory.Total
 	}
-	if text := explainAllocationFailure(end.output, total); text != "" {
+	if text := diagnose.ExplainAllocationFailure(end.output, total); text != "" {
 		return codes.OutOfMemory, text
 	}
 	output := strings.ToLower(end.output)
@@ -80,18 +84,18 @@ func (d *diagnoser) explainOOMKill(end runResult) string {
 	if recently := time.Now().Add(-soon); end.code != killed && recently.After(since) {
 		since = recently
 	}
-	return d.memory.awaitKillSince(since)
+	return d.memory.AwaitKillSince(since)
 }
 
 // explainPortConflict names the program that uses a port that the application needs. output is the
 // application's output in lower case.
 func (d *diagnoser) explainPortConflict(output string) string {
-	all, err := findTCPListeners()
+	all, err := health.FindTCPListeners()
 	if err != nil {
 		return ""
 	}
 	for _, l := range all {
-		port := int(l.at.Port())
+		port := int(l.At.Port())
 		if !slices.Contains(d.ports, port) && !strings.Contains(output, ":"+strconv.Itoa(port)) && !strings.Contains(output, "port "+strconv.Itoa(port)) {
 			continue
 		}
@@ -101,7 +105,7 @@ func (d *diagnoser) explainPortConflict(output string) string {
 		if d.isSSH(l) {
 			return describeSSHConflict(port)
 		}
-		if name := socketOwnerName(l.inode); name != "" {
+		if name := socketOwnerName(l.Inode); name != "" {
 			return fmt.Sprintf("port %d is in use by %s, another program in the VM; make one of them listen on another port", port, name)
 		}
 	}
@@ -112,74 +116,55 @@ func describeSSHConflict(port int) string {
 	return fmt.Sprintf("port %d is used by the VM's SSH server; make the app listen on another port", port)
 }
 
-func (d *diagnoser) isSSH(l listener) bool {
+func (d *diagnoser) isSSH(l health.Listener) bool {
 	if d.agentPorts != nil {
-		return slices.Contains(d.agentPorts, int(l.at.Port()))
+		return slices.Contains(d.agentPorts, int(l.At.Port()))
 	}
 	pid := d.sshPID()
-	return pid != 0 && hasSocket(pid, l.inode)
+	return pid != 0 && process.HasSocket(pid, l.Inode)
 }
 
 // checkPort returns an error unless clients outside the VM can reach the application on port.
 func (d *diagnoser) checkPort(ctx context.Context, port int) error {
-	all, err := findTCPListeners()
+	all, err := health.FindTCPListeners()
 	if err != nil {
-		return acceptsTCP(ctx, port)
+		return health.AcceptsTCP(ctx, port)
 	}
 	return d.checkPortAmong(ctx, port, all)
 }
 
-func (d *diagnoser) checkPortAmong(ctx context.Context, port int, all []listener) error {
-	if err := checkReachable(port, all, d.group.ownsSocket); err != nil {
+func (d *diagnoser) checkPortAmong(ctx context.Context, port int, all []health.Listener) error {
+	if err := health.CheckReachable(port, all, d.group.OwnsSocket); err != nil {
 		return err
 	}
 	for _, l := range all {
-		if int(l.at.Port()) != port || l.at.Addr().IsLoopback() {
+		if int(l.At.Port()) != port || l.At.Addr().IsLoopback() {
 			continue
 		}
 		if d.group != nil && d.isSSH(l) {
-			return foreignPortError{describeSSHConflict(port)}
+			return health.ForeignPortError{Text: describeSSHConflict(port)}
 		}
-		if !l.at.Addr().IsUnspecified() && l.at.Addr() != netip.MustParseAddr(Address) {
-			return dialOnce(ctx, l.at.String())
+		if !l.At.Addr().IsUnspecified() && l.At.Addr() != netip.MustParseAddr(guestwire.Address) {
+			return health.DialOnce(ctx, l.At.String())
 		}
 	}
-	return acceptsTCP(ctx, port)
+	return health.AcceptsTCP(ctx, port)
 }
 
 // explainLoopbackPort returns a reason if an exposed port is open on loopback only, or "". A
 // HEALTHCHECK runs inside the VM, so it passes in that case.
 func (d *diagnoser) explainLoopbackPort() string {
-	all, err := findTCPListeners()
+	all, err := health.FindTCPListeners()
 	if err != nil {
 		return ""
 	}
 	for _, port := range d.ports {
-		var broken loopbackError
-		if errors.As(checkReachable(port, all, d.group.ownsSocket), &broken) {
-			return broken.text
+		var broken health.LoopbackError
+		if errors.As(health.CheckReachable(port, all, d.group.OwnsSocket), &broken) {
+			return broken.Text
 		}
 	}
 	return ""
-}
-
-func findTCPListeners() ([]listener, error) {
-	var out []listener
-	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
-		f, err := os.Open(table)
-		if errors.Is(err, os.ErrNotExist) {
-			continue // a kernel without IPv6
-		}
-		if err != nil {
-			return nil, err
-		}
-		part, err := readListeners(f)
-		if err := errors.Join(err, f.Close()); err != nil {
-			return nil, err
-		}
-		out = append(out, part...)
-	}
-	return out, nil
 }
 
 // socketOwnerName returns the name of a program that has the socket open, or "".
@@ -190,7 +175,7 @@ func socketOwnerName(inode uint64) string {
 	}
 	for _, dir := range all {
 		pid, err := strconv.Atoi(filepath.Base(dir))
-		if err != nil || !hasSocket(pid, inode) {
+		if err != nil || !process.HasSocket(pid, inode) {
 			continue
 		}
 		name, err := os.ReadFile(filepath.Join(dir, "comm"))

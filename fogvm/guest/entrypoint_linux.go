@@ -17,22 +17,30 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
+	"github.com/formthefog/formation/internal/guest/applog"
+	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/guest/secretstore"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
-func (a *agent) startApp(cfg Config, env environment) error {
+func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 	users, err := readAccounts()
 	if err != nil {
 		return err
 	}
-	acc, err := users.entrypointAccount(cfg)
+	acc, err := users.EntrypointAccount(cfg)
 	if err != nil {
 		return err
 	}
-	if err := a.volumes.chownNew(cfg.listOwnedVolumes(cfg.listVolumes()), acc); err != nil {
+	if err := a.volumes.chownNew(listOwnedVolumes(cfg, listVolumes(cfg)), acc); err != nil {
 		return err
 	}
-	if err := a.secrets.setReader(acc, secretMode(cfg)); err != nil {
+	if err := a.secrets.SetReader(acc, secretstore.FileMode(cfg)); err != nil {
 		return err
 	}
 	mounts, err := a.mergeSeeds(cfg, acc)
@@ -42,7 +50,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err := applyMounts(mounts, acc); err != nil {
 		return err
 	}
-	if err := cfg.revealArguments(a.secrets.envVariables()); err != nil {
+	if err := revealArguments(&cfg, a.secrets.EnvVariables()); err != nil {
 		return err
 	}
 	dir := cmp.Or(cfg.Workdir, "/")
@@ -52,10 +60,10 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err := a.volumes.allowLinks(); err != nil {
 		return fmt.Errorf("allow links in the volumes: %w", err)
 	}
-	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc, image: cfg.Image != ""}
-	diag := &diagnoser{memory: a.memory, ports: cfg.exposedTCP(), sshPID: a.sshPID, cpuAt: time.Now()}
-	if cmd.image {
-		diag.agentPorts = cfg.sshPorts()
+	cmd := process.Command{Argv: cfg.Entrypoint, Dir: dir, As: acc, Image: cfg.Image != ""}
+	diag := &diagnoser{memory: a.memory, ports: cfg.ExposedTCP(), sshPID: a.sshPID, cpuAt: time.Now()}
+	if cmd.Image {
+		diag.agentPorts = sshPorts(cfg)
 	}
 	var unit *appUnit
 	switch {
@@ -64,30 +72,32 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		unit = newAppUnit(a.log)
 		diag.group = unit.group
 	default:
-		if diag.group, err = newCgroup("/sys/fs/cgroup", "formation-app"); err != nil {
+		if diag.group, err = process.NewCgroup("/sys/fs/cgroup", "formation-app"); err != nil {
 			a.log.Warn("no control group for the application", "err", err)
 		}
 	}
-	variables := func() []string { return env.forEntrypoint(acc, cfg, a.secrets.envVariables()...) }
+	variables := func() []string { return env.ForEntrypoint(acc, cfg, a.secrets.EnvVariables()...) }
 	if cfg.Task != nil {
 		return a.prepareTask(cfg, cmd, variables)
 	}
-	check, err := newCheck(cfg, func(ctx context.Context, argv []string) error {
+	check, err := health.NewCheck(cfg, func(ctx context.Context, argv []string) error {
 		probe := cmd
 		// Run outside the application's cgroup, where the check would look like a daemon.
-		probe.argv, probe.env, probe.group = argv, variables(), nil
+		probe.Argv, probe.Env, probe.Group = argv, variables(), nil
 		return a.runCheck(ctx, withToolboxShell(probe))
 	}, diag.checkPort)
 	if err != nil {
 		return err
 	}
-	if check != nil && cmd.image && cfg.Health == nil {
-		public := slices.ContainsFunc(cfg.Expose, func(p Port) bool { return p.Public })
-		check.probe = func(ctx context.Context) error { return diag.checkAnyPort(ctx, !public) }
+	if check != nil && cmd.Image && cfg.Health == nil {
+		public := slices.ContainsFunc(cfg.Expose, func(p guestwire.Port) bool { return p.Public })
+		check.Probe = func(ctx context.Context) error { return diag.checkAnyPort(ctx, !public) }
 	}
 	a.mu.Lock()
 	a.check, a.cond.hasCheck = check, check != nil
-	a.appCommand = func() command { return command{dir: dir, as: acc, image: cfg.Image != "", env: variables()} }
+	a.appCommand = func() process.Command {
+		return process.Command{Dir: dir, As: acc, Image: cfg.Image != "", Env: variables()}
+	}
 	a.diagnoser, a.hasHealthcheck = diag, cfg.Health != nil
 	a.mu.Unlock()
 	if a.systemd != nil {
@@ -97,7 +107,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		a.startServices()
 		return nil
 	}
-	cmd.group = diag.group
+	cmd.Group = diag.group
 	var stopSignal int
 	if cfg.StopSignal != "" {
 		if stopSignal, err = run.Signal(cfg.StopSignal); err != nil {
@@ -105,9 +115,9 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		}
 	}
 	app := &supervisor{
-		mask:       a.secrets.maskSecrets,
+		mask:       a.secrets.MaskSecrets,
 		stopSignal: syscall.Signal(stopSignal),
-		procs:      a.procs, cmd: cmd, env: variables, policy: cfg.Restart, tail: newOutputBuffer(tailBytes),
+		procs:      a.procs, cmd: cmd, env: variables, policy: cfg.Restart, tail: applog.NewBuffer(applog.TailBytes),
 		report: a.onAppEvent, explain: diag.explainExit, unit: unit,
 		overdue: func() { a.updateCondition(func(c *condition) { c.overdue = true }) },
 	}
@@ -119,14 +129,14 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		}
 	} else {
 		app.out = a.output
-		if !cfg.isLocked() { // /var/log may be a volume, which the owner can read and fill with links
+		if !cfg.IsLocked() { // /var/log may be a volume, which the owner can read and fill with links
 			log, err := openLog(cfg, "app.log")
 			if err != nil {
 				return err
 			}
 			app.out = io.MultiWriter(log, a.output)
 		}
-		if cmd.image {
+		if cmd.Image {
 			if err := a.forwardPID1ToApp(app); err != nil {
 				return err
 			}
@@ -172,26 +182,26 @@ func (a *agent) startServices() {
 	})
 }
 
-func openLog(cfg Config, name string) (*RotatingFile, error) {
+func openLog(cfg guestwire.Config, name string) (*logfile.RotatingFile, error) {
 	dir := "/var/log/formation"
 	if cfg.Image != "" {
-		dir = diskHome + "/log" // the image's /var/log may be missing, or a volume
+		dir = guestwire.DiskHome + "/log" // the image's /var/log may be missing, or a volume
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
-	return OpenRotatingFile(filepath.Join(dir, name), 1<<20)
+	return logfile.OpenRotatingFile(filepath.Join(dir, name), 1<<20)
 }
 
-func (a *agent) runCheck(ctx context.Context, cmd command) error {
-	output, code, err := a.procs.runForOutput(ctx, cmd)
+func (a *agent) runCheck(ctx context.Context, cmd process.Command) error {
+	output, code, err := a.procs.RunForOutput(ctx, cmd)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return errors.New("health check timed out")
 	case err != nil:
 		return fmt.Errorf("health check: %w", err)
 	case code != 0:
-		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, summarizeOutput(a.secrets.maskSecrets(output), MaxReason/2)), ": "))
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, applog.Summarize(a.secrets.MaskSecrets(output), guestwire.MaxReason/2)), ": "))
 	}
 	return nil
 }
@@ -216,12 +226,12 @@ func (a *agent) onAppEvent(e appEvent) {
 		a.stopCheck = cancel
 		check, syncOnce := a.check, sync.OnceFunc(a.syncAddress) // the node must be able to reach a ready program
 		a.workers.Go(func() {
-			watchHealth(ctx, check, func(err error) {
+			health.Watch(ctx, check, func(err error) {
 				if err == nil {
 					syncOnce()
 				}
 				a.updateCondition(func(c *condition) {
-					if ctx.Err() == nil && !equalExceptDurations(c.checkErr, err) {
+					if ctx.Err() == nil && !health.EqualExceptDurations(c.checkErr, err) {
 						c.checkErr = err
 					}
 					c.checked = c.checked || ctx.Err() == nil
@@ -240,7 +250,7 @@ func (a *agent) refreshStatus() {
 	a.mu.Unlock()
 	code, note := codes.OutOfMemory, ""
 	if a.memory != nil {
-		note = a.memory.lastKillSince(time.Now().Add(-oomNoticeTime))
+		note = a.memory.LastKillSince(time.Now().Add(-oomNoticeTime))
 	}
 	if note == "" && a.private.areMissing() {
 		code, note = codes.Other, reasonNoPrivateFiles
@@ -251,7 +261,7 @@ func (a *agent) refreshStatus() {
 	if note == "" && diag != nil && healthcheck {
 		code, note = codes.PortUnreachable, diag.explainLoopbackPort()
 	}
-	disk, busy := cmp.Or(describeFullDisk(diskHome, "disk", "DISK"), describeFullDisk(volumesHome, "volume disk", "VOLUME")), diag != nil && diag.isBusy(time.Now())
+	disk, busy := cmp.Or(diagnose.DescribeFullDisk(guestwire.DiskHome, "disk", "DISK"), diagnose.DescribeFullDisk(volumesHome, "volume disk", "VOLUME")), diag != nil && diag.isBusy(time.Now())
 	a.updateCondition(func(c *condition) { c.diskProblem, c.noteCode, c.note, c.busy = disk, code, note, busy })
 }
 
@@ -271,8 +281,8 @@ func (a *agent) watchMemory(ctx context.Context) {
 		return
 	}
 	defer areas.Close()
-	a.memory = newMemoryWatch(installedMemory(areas), countOOMKills, func(text string) { fmt.Fprintf(a.output, "[%s]\n", text) })
-	go a.memory.run(ctx, log)
+	a.memory = diagnose.NewMemoryWatch(diagnose.InstalledMemory(areas), diagnose.CountOOMKills, func(text string) { fmt.Fprintf(a.output, "[%s]\n", text) })
+	go a.memory.Run(ctx, log)
 }
 
 // sshPID returns the PID of the VM's SSH server, or 0 if it does not run.

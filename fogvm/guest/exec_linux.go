@@ -17,7 +17,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -25,30 +27,31 @@ import (
 // withdrawTime lets the swarm learn that this guest is not ready, before its programs are frozen.
 const withdrawTime = 2 * time.Second
 
-func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn) {
-	out := &frameWriter{w: stream}
-	if slices.Equal(req.Argv, SyncVolumesCommand()) { // faster than starting a program
+func (a *agent) ServeExec(ctx context.Context, req guestwire.ExecRequest, stream net.Conn) {
+	out := guestwire.NewFrameWriter(stream)
+	if slices.Equal(req.Argv, guestwire.SyncVolumesCommand()) { // faster than starting a program
 		code := 0
 		if err := a.prepareCopy(); err != nil {
 			code = 1
 			a.log.Warn("cannot prepare the disks for a copy", "err", err)
 		}
-		_ = out.write(FrameExit, encodeExit(code))
+		_ = out.SendExit(code)
 		return
 	}
-	if len(req.Argv) == 3 && req.Argv[0] == fillCommand {
-		kind, answer := FrameExit, encodeExit(0)
-		if err := fillGrownDisk(ctx, req.Argv[1], req.Argv[2]); err != nil {
-			kind, answer = FrameError, []byte(clip.KeepEnd(err.Error(), maxExecError))
-		}
+	if len(req.Argv) == 3 && req.Argv[0] == guestwire.GrowDiskName {
+		err := fillGrownDisk(ctx, req.Argv[1], req.Argv[2])
 		a.refreshStatus()
-		_ = out.write(kind, answer) // the host may have stopped waiting
+		if err != nil {
+			_ = out.SendError(err) // the host may have stopped waiting
+		} else {
+			_ = out.SendExit(0)
+		}
 		return
 	}
-	if a.services.Load().serveExec(req, stream) || !behindGate && a.jobs.Serve(ctx, req, stream, a.startJob) {
+	if a.services.Load().ServeExec(req, stream) || !behindGate && a.jobs.Serve(ctx, req, stream, a.startJob) {
 		return
 	}
-	if slices.Contains(req.Env, WithdrawEnv) {
+	if slices.Contains(req.Env, guestwire.WithdrawEnv) {
 		a.updateCondition(func(c *condition) { c.withdrawn++ })
 		defer a.updateCondition(func(c *condition) { c.withdrawn-- })
 		if !wakeup.Sleep(ctx, withdrawTime) {
@@ -59,25 +62,25 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	if req.Task != "" {
 		task, err := a.claimTask(req.Task)
 		if err != nil {
-			_ = out.write(FrameError, []byte(err.Error())) // as below
+			_ = out.Send(guestwire.FrameError, []byte(err.Error())) // as below
 			return
 		}
 		defer task.scheduleAbandon()
-		start = func(req ExecRequest) (*execSession, error) { return a.startTask(task, req) }
+		start = func(req guestwire.ExecRequest) (*execSession, error) { return a.startTask(task, req) }
 	}
 	s, err := start(req)
 	if err != nil {
 		// If the write fails, the client is gone and needs no reason.
 		if req.Codes {
-			_ = out.write(FrameCode, []byte(codes.Of(err)))
+			_ = out.Send(guestwire.FrameCode, []byte(codes.Of(err)))
 		}
-		_ = out.write(FrameError, []byte(clip.KeepEnd(err.Error(), maxExecError)))
+		_ = out.SendError(err)
 		return
 	}
 	if s.offered = req.OfferStdin && !s.tty; s.offered {
-		_ = out.write(FrameTaken, encodeTaken(0)) // readInput notices a client that is gone
+		_ = out.SendTaken(0) // readInput notices a client that is gone
 	}
-	gone, input := make(chan struct{}), newStdinQueue()
+	gone, input := make(chan struct{}), guestwire.NewStdinQueue()
 	go func() {
 		defer panics.Contain(panics.Guest, nil)
 		defer close(gone)
@@ -85,7 +88,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	}()
 	go s.feedStdin(input, out)
 	code := s.copyOutput(ctx, out, gone)
-	_ = out.write(FrameExit, encodeExit(code))
+	_ = out.SendExit(code)
 	s.close()
 }
 
@@ -94,12 +97,12 @@ type execSession struct {
 	exited <-chan syscall.WaitStatus
 	stdin  *os.File // pipe, or the terminal
 	// outputs are the command's output files, by the frame type that carries them.
-	outputs map[FrameType]*os.File
+	outputs map[guestwire.FrameType]*os.File
 	tty     bool
 	offered bool // see ExecRequest.OfferStdin
 }
 
-func (a *agent) startExec(req ExecRequest) (*execSession, error) {
+func (a *agent) startExec(req guestwire.ExecRequest) (*execSession, error) {
 	cmd, err := a.sessionCommand(req)
 	if err != nil {
 		return nil, err
@@ -107,14 +110,14 @@ func (a *agent) startExec(req ExecRequest) (*execSession, error) {
 	return a.startSession(cmd, req)
 }
 
-func (a *agent) startSession(cmd command, req ExecRequest) (*execSession, error) {
+func (a *agent) startSession(cmd process.Command, req guestwire.ExecRequest) (*execSession, error) {
 	if req.TTY {
 		return a.startTTY(cmd, req.Size)
 	}
 	return a.startPipes(cmd)
 }
 
-func (a *agent) startPipes(cmd command) (*execSession, error) {
+func (a *agent) startPipes(cmd process.Command) (*execSession, error) {
 	var ends [3][2]*os.File // reader, writer
 	closeAll := func(side ...int) {
 		for _, e := range ends {
@@ -133,20 +136,20 @@ func (a *agent) startPipes(cmd command) (*execSession, error) {
 		}
 		ends[i] = [2]*os.File{r, w}
 	}
-	cmd.files = []*os.File{ends[0][0], ends[1][1], ends[2][1]}
-	pid, exited, err := a.procs.start(cmd)
+	cmd.Files = []*os.File{ends[0][0], ends[1][1], ends[2][1]}
+	pid, exited, err := a.procs.Start(cmd)
 	if err != nil {
 		closeAll(0, 1)
 		return nil, err
 	}
-	for _, f := range cmd.files {
+	for _, f := range cmd.Files {
 		f.Close()
 	}
 	return &execSession{pid: pid, exited: exited, stdin: ends[0][1],
-		outputs: map[FrameType]*os.File{FrameStdout: ends[1][0], FrameStderr: ends[2][0]}}, nil
+		outputs: map[guestwire.FrameType]*os.File{guestwire.FrameStdout: ends[1][0], guestwire.FrameStderr: ends[2][0]}}, nil
 }
 
-func (a *agent) startTTY(cmd command, size WindowSize) (*execSession, error) {
+func (a *agent) startTTY(cmd process.Command, size guestwire.WindowSize) (*execSession, error) {
 	master, slave, err := openTerminal()
 	if err != nil {
 		return nil, err
@@ -156,21 +159,21 @@ func (a *agent) startTTY(cmd command, size WindowSize) (*execSession, error) {
 			return nil, errors.Join(err, master.Close(), slave.Close())
 		}
 	}
-	if err := slave.Chown(cmd.as.UID, -1); err != nil {
+	if err := slave.Chown(cmd.As.UID, -1); err != nil {
 		return nil, errors.Join(err, master.Close(), slave.Close())
 	}
-	if lookupVariable(cmd.env, "TERM") == "" {
-		cmd.env = append(cmd.env, "TERM=xterm-256color")
+	if login.LookupVariable(cmd.Env, "TERM") == "" {
+		cmd.Env = append(cmd.Env, "TERM=xterm-256color")
 	}
-	cmd.files, cmd.tty = []*os.File{slave, slave, slave}, true
-	pid, exited, err := a.procs.start(cmd)
+	cmd.Files, cmd.TTY = []*os.File{slave, slave, slave}, true
+	pid, exited, err := a.procs.Start(cmd)
 	slave.Close()
 	if err != nil {
 		master.Close()
 		return nil, err
 	}
 	return &execSession{pid: pid, exited: exited, stdin: master, tty: true,
-		outputs: map[FrameType]*os.File{FrameStdout: master}}, nil
+		outputs: map[guestwire.FrameType]*os.File{guestwire.FrameStdout: master}}, nil
 }
 
 // openTerminal makes a pseudo-terminal pair, as posix_openpt(3) does.
@@ -197,7 +200,7 @@ func openTerminal() (master, slave *os.File, err error) {
 	return master, slave, nil
 }
 
-func setWindow(f *os.File, s WindowSize) error {
+func setWindow(f *os.File, s guestwire.WindowSize) error {
 	return withDescriptor(f, func(fd int) error {
 		return unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Row: s.Rows, Col: s.Cols})
 	})
@@ -218,29 +221,29 @@ func withDescriptor(f *os.File, do func(fd int) error) error {
 }
 
 // readInput handles the client's frames. It blocks only on the stream, to notice its end.
-func (s *execSession) readInput(stream io.Reader, input *stdinQueue) {
-	defer input.endInput()
+func (s *execSession) readInput(stream io.Reader, input *guestwire.StdinQueue) {
+	defer input.EndInput()
 	for first := true; ; first = false {
-		t, payload, err := ReadFrame(stream)
+		t, payload, err := guestwire.ReadFrame(stream)
 		if err != nil {
 			return
 		}
 		switch t {
-		case FrameStdin:
-			if !input.enqueue(payload) {
+		case guestwire.FrameStdin:
+			if !input.Enqueue(payload) {
 				return
 			}
-		case FrameEOF:
+		case guestwire.FrameEOF:
 			if !s.tty && !(s.offered && first) {
-				input.endInput()
+				input.EndInput()
 			}
-		case FrameResize:
+		case guestwire.FrameResize:
 			if s.tty {
-				_ = setWindow(s.stdin, decodeSize(payload))
+				_ = setWindow(s.stdin, guestwire.DecodeSize(payload))
 			}
-		case FrameSignal:
+		case guestwire.FrameSignal:
 			if sig := syscall.Signal(payload[0]); sig > 0 && sig < 32 {
-				killGroup(s.pid, sig)
+				process.KillGroup(s.pid, sig)
 			}
 		default:
 			return
@@ -249,12 +252,12 @@ func (s *execSession) readInput(stream io.Reader, input *stdinQueue) {
 }
 
 // feedStdin writes the input to the command. It returns when the input ends, or after close.
-func (s *execSession) feedStdin(input *stdinQueue, out *frameWriter) {
+func (s *execSession) feedStdin(input *guestwire.StdinQueue, out *guestwire.FrameWriter) {
 	defer panics.Contain(panics.Guest, nil)
 	if s.offered && !s.feedOffer(input, out) {
 		return
 	}
-	input.copyTo(s.stdin, func(cost int) error { return out.write(FrameTaken, encodeTaken(cost)) })
+	input.CopyTo(s.stdin, out.SendTaken)
 	if !s.tty {
 		s.stdin.Close()
 	}
@@ -262,7 +265,7 @@ func (s *execSession) feedStdin(input *stdinQueue, out *frameWriter) {
 
 // copyOutput sends the command's output until the command has ended and the output is drained. It
 // returns the exit code. If the client disconnects, the command gets SIGHUP.
-func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-chan struct{}) int {
+func (s *execSession) copyOutput(ctx context.Context, out *guestwire.FrameWriter, gone <-chan struct{}) int {
 	var busy atomic.Int32
 	var copies sync.WaitGroup
 	for t, f := range s.outputs {
@@ -277,10 +280,10 @@ func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-c
 	select {
 	case status = <-s.exited:
 	case <-gone:
-		killGroup(s.pid, syscall.SIGHUP)
-		status = stopGroup(s.pid, s.exited, syscall.SIGTERM, 2*time.Second)
+		process.KillGroup(s.pid, syscall.SIGHUP)
+		status = process.StopGroup(s.pid, s.exited, syscall.SIGTERM, 2*time.Second)
 	case <-ctx.Done():
-		status = stopGroup(s.pid, s.exited, syscall.SIGTERM, 2*time.Second)
+		status = process.StopGroup(s.pid, s.exited, syscall.SIGTERM, 2*time.Second)
 	}
 	// A background child may keep a pipe open for ever, so do not wait for the end of file. Stop
 	// when the pipes are empty and no frame is being sent.
@@ -289,9 +292,9 @@ func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-c
 	for quiet := 0; quiet < 2; {
 		select {
 		case <-copied:
-			return exitCode(status)
+			return process.ExitCode(status)
 		case <-gone:
-			return exitCode(status)
+			return process.ExitCode(status)
 		case <-tick.C:
 			if busy.Load() == 0 && s.isDrained() {
 				quiet++
@@ -300,17 +303,17 @@ func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-c
 			}
 		}
 	}
-	return exitCode(status)
+	return process.ExitCode(status)
 }
 
 // copyFrames sends f's data as frames. It increments busy while it sends one.
-func copyFrames(out *frameWriter, t FrameType, f *os.File, busy *atomic.Int32) {
-	buf := make([]byte, MaxFrame)
+func copyFrames(out *guestwire.FrameWriter, t guestwire.FrameType, f *os.File, busy *atomic.Int32) {
+	buf := make([]byte, guestwire.MaxFrame)
 	for {
 		n, err := f.Read(buf)
 		if n > 0 {
 			busy.Add(1)
-			werr := out.write(t, buf[:n])
+			werr := out.Send(t, buf[:n])
 			busy.Add(-1)
 			if werr != nil {
 				return

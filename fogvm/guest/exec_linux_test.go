@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"pgregory.net/rapid"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // endless is infinite input. It signals once more was read than a pipe and the relays can buffer.
@@ -37,10 +37,10 @@ func (e *endless) Read(p []byte) (int, error) {
 // execOn runs a command as the agent does. ended closes when the command is completely gone.
 func execOn(t *testing.T, argv ...string) (client net.Conn, ended <-chan struct{}) {
 	t.Helper()
-	return execRequestOn(t, ExecRequest{Argv: argv, Workdir: "/"})
+	return execRequestOn(t, guestwire.ExecRequest{Argv: argv, Workdir: "/"})
 }
 
-func execRequestOn(t *testing.T, req ExecRequest) (client net.Conn, ended <-chan struct{}) {
+func execRequestOn(t *testing.T, req guestwire.ExecRequest) (client net.Conn, ended <-chan struct{}) {
 	t.Helper()
 	skipUnlessRoot(t)
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
@@ -51,7 +51,7 @@ func execRequestOn(t *testing.T, req ExecRequest) (client net.Conn, ended <-chan
 	go func() {
 		defer close(done)
 		defer stream.Close()
-		a.serveExec(ctx, req, stream)
+		a.ServeExec(ctx, req, stream)
 	}()
 	t.Cleanup(func() {
 		client.Close()
@@ -74,7 +74,7 @@ func TestExecPassesInput(t *testing.T) {
 	client, _ := execOn(t, "sha256sum")
 	input := bytes.Repeat([]byte("0123456789abcdef"), 1<<16) // 1 MiB, many windows
 	var out bytes.Buffer
-	code, err := RunExec(t.Context(), client, ExecIO{Stdin: bytes.NewReader(input), Stdout: &out, Stderr: io.Discard})
+	code, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Stdin: bytes.NewReader(input), Stdout: &out, Stderr: io.Discard})
 	want := sha256.Sum256(input)
 	if err != nil || code != 0 || !bytes.HasPrefix(out.Bytes(), []byte(hex.EncodeToString(want[:]))) {
 		t.Errorf("code %d, %v, %q", code, err, out.String())
@@ -91,7 +91,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 			<-input.much
 			signals <- byte(syscall.SIGINT)
 		}()
-		code, err := RunExec(t.Context(), client, ExecIO{Stdin: input, Stdout: io.Discard, Stderr: io.Discard, Signals: signals})
+		code, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Stdin: input, Stdout: io.Discard, Stderr: io.Discard, Signals: signals})
 		if err != nil || code != 128+int(syscall.SIGINT) {
 			t.Errorf("code %d, %v", code, err)
 		}
@@ -105,7 +105,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 			<-input.much
 			leave()
 		}()
-		if _, err := RunExec(ctx, client, ExecIO{Stdin: input, Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, context.Canceled) {
+		if _, err := guestwire.RunExec(ctx, client, guestwire.ExecIO{Stdin: input, Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v", err)
 		}
 		awaitClosed(t, "the command exits", ended)
@@ -114,86 +114,13 @@ func TestExecThatDoesNotRead(t *testing.T) {
 		client, ended := execOn(t, "sleep", "9999")
 		go func() { _, _ = io.Copy(io.Discard, client) }()
 		sent := 0
-		for WriteFrame(client, FrameStdin, make([]byte, MaxFrame)) == nil {
-			if sent += MaxFrame; sent > 4*stdinWindow {
+		for guestwire.WriteFrame(client, guestwire.FrameStdin, make([]byte, guestwire.MaxFrame)) == nil {
+			if sent += guestwire.MaxFrame; sent > 4*guestwire.StdinWindow {
 				t.Fatal("the guest accepted more than four windows of unread input")
 			}
 		}
 		awaitClosed(t, "the command exits", ended)
 	})
-}
-
-// Input of any chunk size arrives in order, and the data in flight never exceeds the window.
-func TestStdinWindow(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		window, box, done := newStdinCredit(), newStdinQueue(), make(chan struct{})
-		pieces := rapid.SliceOfN(rapid.IntRange(1, MaxFrame), 1, 40).Draw(t, "pieces")
-		var sent, got []byte
-		copied := make(chan struct{})
-		go func() {
-			defer close(copied)
-			box.copyTo(writeTo(func(p []byte) { got = append(got, p...) }), func(cost int) error {
-				window.addCredit(uint32(cost))
-				return nil
-			})
-		}()
-		for i, want := range pieces {
-			size := window.reserveFrame(done)
-			n := min(size, want)
-			window.addCredit(uint32(size - n))
-			chunk := bytes.Repeat([]byte{byte(i)}, n)
-			sent = append(sent, chunk...)
-			if !box.enqueue(chunk) {
-				t.Fatal("a chunk within the window was refused")
-			}
-		}
-		box.endInput()
-		<-copied
-		if !bytes.Equal(got, sent) {
-			t.Fatalf("%d bytes of %d", len(got), len(sent))
-		}
-		if window.left != stdinWindow {
-			t.Fatalf("the window has %d bytes of credit at the end, want the full window", window.left)
-		}
-	})
-}
-
-type writeTo func([]byte)
-
-func (f writeTo) Write(p []byte) (int, error) {
-	f(p)
-	return len(p), nil
-}
-
-// Frames grow again after a phase of small reads, such as an archive of many small files.
-func TestFramesOfInputGrowAgain(t *testing.T) {
-	window, done := newStdinCredit(), make(chan struct{})
-	var sent []int // not read by the command yet
-	for i := range 2000 {
-		for {
-			window.mu.Lock()
-			left := window.left
-			window.mu.Unlock()
-			if left >= stdinCost(MaxFrame) {
-				break
-			}
-			if len(sent) == 0 {
-				t.Fatal("the window lacks credit for a full frame although no data is in flight")
-			}
-			window.addCredit(uint32(stdinCost(sent[0])))
-			sent = sent[1:]
-		}
-		size := window.reserveFrame(done)
-		if size != MaxFrame {
-			t.Fatalf("frame %d is limited to %d bytes, want MaxFrame", i, size)
-		}
-		n := size
-		if i < 1000 {
-			n = 512
-		}
-		window.addCredit(uint32(size - n))
-		sent = append(sent, n)
-	}
 }
 
 // The agent syncs the volumes itself, so checkpoints are fast and work without /bin/sync.
@@ -204,9 +131,9 @@ func TestSyncVolumesStartsNoProgram(t *testing.T) {
 		client, stream := net.Pipe()
 		go func() {
 			defer stream.Close()
-			a.serveExec(t.Context(), ExecRequest{Argv: SyncVolumesCommand()}, stream)
+			a.ServeExec(t.Context(), guestwire.ExecRequest{Argv: guestwire.SyncVolumesCommand()}, stream)
 		}()
-		if code, err := RunExec(t.Context(), client, ExecIO{Stdout: io.Discard, Stderr: io.Discard}); err != nil || code != want {
+		if code, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Stdout: io.Discard, Stderr: io.Discard}); err != nil || code != want {
 			t.Errorf("%s: code %d, %v, want %d", home, code, err, want)
 		}
 	}

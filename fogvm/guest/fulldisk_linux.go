@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // A guest must boot even with a full disk, because nobody else can free space on it.
@@ -61,7 +63,7 @@ var keptInMemory atomic.Bool
 
 // writeFile gives path this content and mode. If the disk is full, that lasts for this boot only.
 func writeFile(path, content string, mode fs.FileMode) error {
-	if IsWrittenByAgent(path) && !slices.Contains(editableFiles, path) {
+	if guestwire.IsWrittenByAgent(path) && !slices.Contains(editableFiles, path) {
 		if err := RecordWritten(path, content); err != nil {
 			return err
 		}

@@ -13,6 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -56,13 +58,13 @@ func fillGrownDisk(ctx context.Context, serial, size string) error {
 	if err != nil {
 		return err
 	}
-	dir := map[string]string{DiskSerial: diskHome, VolumesSerial: volumesHome}[serial]
+	dir := map[string]string{guestwire.DiskSerial: guestwire.DiskHome, guestwire.VolumesSerial: volumesHome}[serial]
 	if dir == "" || found[serial] == "" {
 		return fmt.Errorf("there is no writable disk %q", serial)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	for deviceSize(dir, 0) < want {
+	for diagnose.DeviceSize(dir, 0) < want {
 		if !wakeup.Sleep(ctx, 10*time.Millisecond) {
 			return fmt.Errorf("disk %s has not grown to %d bytes: %w", serial, want, ctx.Err())
 		}
@@ -79,12 +81,12 @@ func isWritableDisk(st *unix.Statfs_t) bool {
 }
 
 // measureDiskUse returns the usage of the file system at dir, or zero if that is unknown.
-func measureDiskUse(dir string) DiskUse {
+func measureDiskUse(dir string) guestwire.DiskUse {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil || !isWritableDisk(&st) {
-		return DiskUse{} // the boot failed before the disk was mounted
+		return guestwire.DiskUse{} // the boot failed before the disk was mounted
 	}
-	return newDiskUse(st.Blocks*uint64(st.Bsize), st.Bavail*uint64(st.Bsize))
+	return guestwire.NewDiskUse(st.Blocks*uint64(st.Bsize), st.Bavail*uint64(st.Bsize))
 }
 
 // emptyTmp removes what the previous boot left in /tmp, as Debian does. upper is the upper folder

@@ -11,6 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/hostsfile"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -34,11 +36,11 @@ func chosenHostname(disk string) (string, error) {
 	return "", nil
 }
 
-func applyHostname(cfg Config) error {
+func applyHostname(cfg guestwire.Config) error {
 	if cfg.Hostname == "" {
 		return nil
 	}
-	chosen, err := chosenHostname(diskHome)
+	chosen, err := chosenHostname(guestwire.DiskHome)
 	if err != nil {
 		return fmt.Errorf("read the hostname: %w", err)
 	}
@@ -50,7 +52,7 @@ func applyHostname(cfg Config) error {
 		return err
 	}
 	if chosen == "" {
-		if err := replaceFile(filepath.Join(diskHome, givenHostname), name, 0o600); err != nil && !isDiskFull(err) {
+		if err := replaceFile(filepath.Join(guestwire.DiskHome, givenHostname), name, 0o600); err != nil && !isDiskFull(err) {
 			return err
 		}
 	}
@@ -58,16 +60,16 @@ func applyHostname(cfg Config) error {
 		return writeImageHosts(name, cfg.Member.Address, cfg.Hosts)
 	}
 	if cfg.Image != "" {
-		return writeImageHosts(name, Address, cfg.Hosts)
+		return writeImageHosts(name, guestwire.Address, cfg.Hosts)
 	}
-	if isChanged(diskHome, "/etc/hosts") {
+	if isChanged(guestwire.DiskHome, "/etc/hosts") {
 		cfg.Hosts = nil // the first boot has added them, and the user may have deleted one since
 	}
 	hosts, err := os.ReadFile("/etc/hosts")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return writeFile("/etc/hosts", completeHosts(string(hosts), name, cfg.Hosts), 0o644)
+	return writeFile("/etc/hosts", hostsfile.Complete(string(hosts), name, cfg.Hosts), 0o644)
 }
 
 // isChanged reports whether the disk has its own version of a path, or has deleted the pack's.

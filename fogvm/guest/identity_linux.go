@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // A clone or a restore gives a VM the disk of another. The guest then drops what identified the
@@ -25,7 +26,7 @@ type diskUser struct {
 const diskUserFile = "replica.json"
 
 // claimDisk makes the disk that is mounted at disk belong to this VM. root is the VM's root folder.
-func claimDisk(disk, root string, cfg Config) error {
+func claimDisk(disk, root string, cfg guestwire.Config) error {
 	me := diskUser{Instance: cfg.Instance, Slot: cfg.Slot}
 	if cfg.Mesh != nil {
 		me.Node = cfg.Mesh.Node
@@ -40,7 +41,7 @@ func claimDisk(disk, root string, cfg Config) error {
 		foreign = append(foreign, mesh)
 	}
 	if last != nil && (last.Instance != me.Instance || last.Slot != me.Slot) {
-		foreign = append(foreign, filepath.Join(disk, filepath.Base(hostKeyPath)), filepath.Join(root, "etc/machine-id"))
+		foreign = append(foreign, filepath.Join(disk, filepath.Base(guestwire.HostKeyPath)), filepath.Join(root, "etc/machine-id"))
 		dbus := filepath.Join(root, "var/lib/dbus/machine-id")
 		if info, err := os.Lstat(dbus); err == nil && info.Mode().IsRegular() { // usually a link to the other
 			foreign = append(foreign, dbus)

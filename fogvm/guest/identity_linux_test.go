@@ -7,16 +7,17 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestCopiedDiskLosesTheIdentityOfItsOriginal(t *testing.T) {
 	all := []string{"etc/machine-id", "mesh/key", "ssh_host_ed25519_key", "var/lib/dbus/machine-id"}
-	on := func(instance string, slot int, node byte) Config {
-		return Config{Instance: instance, Slot: slot, Mesh: &MeshConfig{Node: stmt.Key{node}}}
+	on := func(instance string, slot int, node byte) guestwire.Config {
+		return guestwire.Config{Instance: instance, Slot: slot, Mesh: &guestwire.MeshConfig{Node: stmt.Key{node}}}
 	}
 	for _, c := range []struct {
 		what  string
-		next  Config
+		next  guestwire.Config
 		stays []string
 	}{
 		{"the same replica", on("a", 0, 1), all},

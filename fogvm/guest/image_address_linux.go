@@ -10,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -27,7 +29,7 @@ type hostAddress struct {
 }
 
 // joinMeshFirst joins the mesh before an image's program starts and looks its host name up.
-func (a *agent) joinMeshFirst(cfg Config) {
+func (a *agent) joinMeshFirst(cfg guestwire.Config) {
 	LoadModules(toolboxRoot, "wireguard")
 	a.joinMesh(cfg)
 	a.address.Store(&hostAddress{name: kernelHostname(cfg.Hostname), extra: cfg.Hosts, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
@@ -54,15 +56,15 @@ func (h *hostAddress) syncHostsAndRelays() error {
 		h.at = at
 		return writeImageHosts(h.name, at.String(), h.extra)
 	}
-	all, err := findTCPListeners()
+	all, err := health.FindTCPListeners()
 	if err != nil {
 		return err
 	}
-	return h.relays.syncRelays(netip.MustParseAddr(Address), at, all)
+	return h.relays.syncRelays(netip.MustParseAddr(guestwire.Address), at, all)
 }
 
 func findMeshAddress(reserved netip.Prefix) (netip.Addr, error) {
-	link, err := netlink.LinkByName(MeshInterface)
+	link, err := netlink.LinkByName(guestwire.MeshInterface)
 	if errors.As(err, new(netlink.LinkNotFoundError)) {
 		return netip.Addr{}, nil
 	} else if err != nil {
@@ -81,9 +83,9 @@ func findMeshAddress(reserved netip.Prefix) (netip.Addr, error) {
 type portRelays map[netip.AddrPort]*net.TCPListener
 
 // syncRelays keeps one relay on address from for each port that is open only on address to.
-func (r portRelays) syncRelays(from, to netip.Addr, all []listener) error {
+func (r portRelays) syncRelays(from, to netip.Addr, all []health.Listener) error {
 	isOpen := func(at netip.AddrPort) bool {
-		return slices.ContainsFunc(all, func(l listener) bool { return l.at == at })
+		return slices.ContainsFunc(all, func(l health.Listener) bool { return l.At == at })
 	}
 	var errs []error
 	for target, l := range r {
@@ -93,14 +95,14 @@ func (r portRelays) syncRelays(from, to netip.Addr, all []listener) error {
 		}
 	}
 	for _, target := range all {
-		at := netip.AddrPortFrom(from, target.at.Port())
-		if target.at.Addr() != to || r[target.at] != nil || isOpen(at) {
+		at := netip.AddrPortFrom(from, target.At.Port())
+		if target.At.Addr() != to || r[target.At] != nil || isOpen(at) {
 			continue
 		}
 		l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
 		if errs = append(errs, err); err == nil {
-			r[target.at] = l
-			go relayPort(l, target.at)
+			r[target.At] = l
+			go relayPort(l, target.At)
 		}
 	}
 	return errors.Join(errs...)

@@ -14,6 +14,10 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
 )
 
 // firstProcessVariable in an image's environment ("1" or "0") decides whether its entrypoint is
@@ -21,27 +25,27 @@ import (
 // signal of a process 1 that does not handle it.
 const firstProcessVariable = "FORMATION_PID1"
 
-func adaptEntrypoint(c command) command {
+func adaptEntrypoint(c process.Command) process.Command {
 	if wantsFirstProcess("/", c) {
-		ids := strings.Trim(fmt.Sprint(append([]int{c.as.UID, c.as.GID}, c.as.Groups...)), "[]")
-		c.argv = append([]string{toolPath(initHelper), ids}, c.argv...)
-		c.as, c.namespaces = account{}, unix.CLONE_NEWPID|unix.CLONE_NEWNS
-	} else if strings.HasPrefix(filepath.Base(c.argv[0]), "tini") {
-		c.env = append(slices.Clone(c.env), "TINI_SUBREAPER=1") // else it warns that it is not process 1
+		ids := strings.Trim(fmt.Sprint(append([]int{c.As.UID, c.As.GID}, c.As.Groups...)), "[]")
+		c.Argv = append([]string{toolPath(initHelper), ids}, c.Argv...)
+		c.As, c.Namespaces = login.Account{}, unix.CLONE_NEWPID|unix.CLONE_NEWNS
+	} else if strings.HasPrefix(filepath.Base(c.Argv[0]), "tini") {
+		c.Env = append(slices.Clone(c.Env), "TINI_SUBREAPER=1") // else it warns that it is not process 1
 	}
 	return c
 }
 
-func wantsFirstProcess(root string, c command) bool {
-	if choice, err := strconv.ParseBool(lookupVariable(c.env, firstProcessVariable)); err == nil {
+func wantsFirstProcess(root string, c process.Command) bool {
+	if choice, err := strconv.ParseBool(login.LookupVariable(c.Env, firstProcessVariable)); err == nil {
 		return choice
 	}
-	if slices.Contains([]string{"init", "systemd", "my_init", "runit-init", "openrc-init"}, filepath.Base(c.argv[0])) {
+	if slices.Contains([]string{"init", "systemd", "my_init", "runit-init", "openrc-init"}, filepath.Base(c.Argv[0])) {
 		return true
 	}
 	// Images with s6-overlay often start its /init from a script.
 	_, err := os.Lstat(filepath.Join(root, "package/admin/s6-overlay"))
-	return err == nil && (strings.HasSuffix(c.argv[0], "sh") || strings.Contains(c.argv[0], "entrypoint"))
+	return err == nil && (strings.HasSuffix(c.Argv[0], "sh") || strings.Contains(c.Argv[0], "entrypoint"))
 }
 
 // becomeFirstProcess runs as root in the namespaces of adaptEntrypoint. args[0] has the UID and
@@ -67,7 +71,7 @@ func becomeFirstProcess(args []string) error {
 	if err := errors.Join(syscall.Setgroups(ids[2:]), syscall.Setgid(ids[1]), syscall.Setuid(ids[0])); err != nil {
 		return fmt.Errorf("become user %d: %w", ids[0], err)
 	}
-	path, err := lookPath(args[1], os.Environ(), ".")
+	path, err := process.LookPath(args[1], os.Environ(), ".")
 	if err != nil {
 		return err
 	}
@@ -75,9 +79,9 @@ func becomeFirstProcess(args []string) error {
 }
 
 // withToolboxShell gives a command the toolbox's shell and tools if it names a shell that the image lacks.
-func withToolboxShell(c command) command {
-	if name := c.argv[0]; c.image && (name == "/bin/sh" || name == "/bin/bash") && !isProgram(name) {
-		c.argv, c.env = append([]string{toolPath(filepath.Base(name))}, c.argv[1:]...), appendTools(c.env)
+func withToolboxShell(c process.Command) process.Command {
+	if name := c.Argv[0]; c.Image && (name == "/bin/sh" || name == "/bin/bash") && !isProgram(name) {
+		c.Argv, c.Env = append([]string{toolPath(filepath.Base(name))}, c.Argv[1:]...), appendTools(c.Env)
 	}
 	return c
 }
@@ -129,11 +133,11 @@ func (a *agent) forwardSignal(s os.Signal) bool {
 // checkAnyPort is the check for an image without a HEALTHCHECK. Images often expose ports that they
 // never open, so one open port is enough. If optional is set, the image need not open any.
 func (d *diagnoser) checkAnyPort(ctx context.Context, optional bool) error {
-	all, err := findTCPListeners()
+	all, err := health.FindTCPListeners()
 	if err != nil {
 		return err
 	}
-	for _, port := range portsOf(all) {
+	for _, port := range health.PortsOf(all) {
 		if !slices.Contains(d.ports, port) {
 			continue
 		}
@@ -145,16 +149,16 @@ func (d *diagnoser) checkAnyPort(ctx context.Context, optional bool) error {
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf("nothing listens on an exposed port (%s)", joinPorts(d.ports))
+	text := fmt.Sprintf("nothing listens on an exposed port (%s)", health.JoinPorts(d.ports))
 	const resolverPort = 53 // the agent's own
-	others := slices.DeleteFunc(all, func(l listener) bool {
-		return l.at.Addr().IsLoopback() || d.isSSH(l) || l.at.Port() == resolverPort
+	others := slices.DeleteFunc(all, func(l health.Listener) bool {
+		return l.At.Addr().IsLoopback() || d.isSSH(l) || l.At.Port() == resolverPort
 	})
 	if len(others) > 0 {
-		text += ", but the app listens on " + joinPorts(portsOf(others))
+		text += ", but the app listens on " + health.JoinPorts(health.PortsOf(others))
 	}
 	if optional && !d.served.Load() {
-		return noOpenPortError{text, len(others) > 0}
+		return health.NoOpenPortError{Text: text, OtherPort: len(others) > 0}
 	}
 	return errors.New(text)
 }

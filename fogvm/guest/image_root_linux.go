@@ -14,6 +14,8 @@ import (
 	"github.com/formthefog/formation/store/run"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/toolbox"
+	"github.com/formthefog/formation/internal/guest/hostsfile"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Paths in the guest of a container image.
@@ -67,11 +69,11 @@ func mountRun(layers layerMounts) error {
 	if err := unix.Mount(staged, newRoot+"/run", "", unix.MS_MOVE, ""); err != nil {
 		return fmt.Errorf("move /run: %w", err)
 	}
-	if err := makeMountPoints(newRoot, agentHome, SecretsDir, "run/lock"); err != nil {
+	if err := makeMountPoints(newRoot, agentHome, guestwire.SecretsDir, "run/lock"); err != nil {
 		return err
 	}
 	// The image may let its user write to /run, but nobody can rename a mount.
-	if err := errors.Join(mountMemory(newRoot+agentHome), mountMemory(newRoot+SecretsDir)); err != nil {
+	if err := errors.Join(mountMemory(newRoot+agentHome), mountMemory(newRoot+guestwire.SecretsDir)); err != nil {
 		return err
 	}
 	return mountToolbox(layers.toolbox, cmp.Or(layers.agent, "/init"))
@@ -120,6 +122,6 @@ func tuneForImage() error {
 // writeImageHosts replaces /etc/hosts, as a container runtime does. Programs listen on the
 // address of their host name, so that must not be a loopback address.
 func writeImageHosts(hostname, address string, extra []run.Host) error {
-	text := localHosts + hostsText(extra) + address + "\t" + hostname + "\n"
+	text := hostsfile.Local + hostsfile.Format(extra) + address + "\t" + hostname + "\n"
 	return errors.Join(writeFile("/etc/hosts", text, 0o644), RecordWritten("/etc/hosts", text))
 }

@@ -9,10 +9,13 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-// meshHome is outside the root file system, for the same reasons as hostKeyPath.
-const meshHome = diskHome + "/mesh"
+// meshHome is outside the root file system, for the same reasons as guestwire.HostKeyPath.
+const meshHome = guestwire.DiskHome + "/mesh"
 
 // consoleFile stays the guest's console when captureOwnOutput has replaced standard error.
 var consoleFile = sync.OnceValue(func() *os.File {
@@ -43,13 +46,13 @@ func Init(mesh func(dir string, log *slog.Logger) Mesh) {
 	failed := boot(log)
 	if failed != nil {
 		log.Error("boot", "err", failed)
-		if os.Getenv(TemplateVariable) != "" {
+		if os.Getenv(guestwire.TemplateVariable) != "" {
 			os.Exit(1) // the VM ends, and the host boots it again without a template
 		}
 	}
-	var power Power
+	var power guestwire.Power
 	var err error
-	if failed == nil && os.Getenv(InitVariable) == InitSystemd && isProgram(systemdPath) {
+	if failed == nil && os.Getenv(guestwire.InitVariable) == guestwire.InitSystemd && isProgram(systemdPath) {
 		power, err = becomeSystemd(log)
 	} else {
 		a := newAgent(log, mesh(meshHome, log))
@@ -80,9 +83,9 @@ func boot(log *slog.Logger) error {
 		return err
 	}
 	modules := loadModules()
-	var wake Wake
+	var wake guestwire.Wake
 	var layers layerMounts
-	if os.Getenv(TemplateVariable) != "" {
+	if os.Getenv(guestwire.TemplateVariable) != "" {
 		var err error
 		if wake, layers, err = waitInTemplate(); err != nil {
 			return err
@@ -108,7 +111,7 @@ func prepareInit(log *slog.Logger) error {
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, limit); err != nil {
 		log.Warn("raise file limit", "err", err)
 	}
-	return os.Setenv("PATH", defaultPath)
+	return os.Setenv("PATH", login.DefaultPath)
 }
 
 // enterRoot is the part of the boot that needs the disks. It mounts the layers unless a template has.

@@ -7,9 +7,12 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -19,20 +22,20 @@ func TestARunLeavesNoProcessBehind(t *testing.T) {
 	for _, c := range []struct {
 		state, line string
 		limit       time.Duration
-	}{{JobExited, daemon, time.Minute}, {JobTimedOut, daemon + "sleep 60", 3 * time.Second}} {
+	}{{guestwire.JobExited, daemon, time.Minute}, {guestwire.JobTimedOut, daemon + "sleep 60", 3 * time.Second}} {
 		t.Run(c.state, func(t *testing.T) {
-			group, err := newCgroup(becomeGuestLike(t).dir, "run")
+			group, err := process.NewCgroup(becomeGuestLike(t).Dir, "run")
 			check(t, err)
 			a := newAgent(slog.New(slog.DiscardHandler), nil)
 			a.procs = startReaper(t)
 			var out lockedBuffer
-			result, err := a.runJob(command{argv: []string{"sh", "-c", c.line}, dir: "/", as: currentAccount(), group: group}, c.limit, &out)
+			result, err := a.runJob(process.Command{Argv: []string{"sh", "-c", c.line}, Dir: "/", As: currentAccount(), Group: group}, c.limit, &out)
 			pid, notPID := strconv.Atoi(strings.TrimSpace(out.String()))
 			if err != nil || notPID != nil || result.State != c.state {
 				t.Fatalf("%+v, %v, output %q", result, err, out.String())
 			}
-			testwait.Until(t, 10*time.Second, "the daemon to end", func() bool { return parentOf(pid) == 0 })
-			if _, err := os.Stat(group.dir); !errors.Is(err, fs.ErrNotExist) {
+			testwait.Until(t, 10*time.Second, "the daemon to end", func() bool { return syscall.Kill(pid, 0) == syscall.ESRCH })
+			if _, err := os.Stat(group.Dir); !errors.Is(err, fs.ErrNotExist) {
 				t.Errorf("the control group stays: %v", err)
 			}
 		})

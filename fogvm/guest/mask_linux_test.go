@@ -5,14 +5,21 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/guest/secretstore"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/store/run"
 )
 
 func TestReasonsHideSecrets(t *testing.T) {
-	v := &secretStore{
-		secrets: []Secret{{Name: "key", Value: []byte("first line\nsecond line\n")}},
-		bundled: []string{"PORT=5432", "USER=hunter", "URL=postgres://app:hunter22@db/shop"},
-	}
-	app := &supervisor{mask: v.maskSecrets}
+	parts, err := run.PackVariables(map[string]string{"PORT": "5432", "USER": "hunter", "URL": "postgres://app:hunter22@db/shop"}, 4<<10)
+	check(t, err)
+	v := &secretstore.Store{}
+	check(t, v.ReplaceAll([]guestwire.Secret{
+		{Name: "key", Value: []byte("first line\nsecond line\n")},
+		{Name: run.VariablesSecret(0), Value: parts[0], Env: true},
+	}))
+	app := &supervisor{mask: v.MaskSecrets}
 	for output, want := range map[string]string{
 		"cannot reach postgres://app:hunter22@db/shop": "cannot reach ***",
 		"password hunter22 is wrong on 5432":           "password *** is wrong on 5432",
@@ -25,19 +32,19 @@ func TestReasonsHideSecrets(t *testing.T) {
 }
 
 func TestRestoreIsNotReportedAsAFailedCheck(t *testing.T) {
-	held := condition{configured: true, hold: &Hold{Code: codes.AwaitsData, Reason: ReasonRestoringVolumes}}
-	if s, _ := held.computeStatus(time.Now()); s.Phase != PhaseStarting || s.Reason != ReasonRestoringVolumes {
+	held := condition{configured: true, hold: &guestwire.Hold{Code: codes.AwaitsData, Reason: guestwire.ReasonRestoringVolumes}}
+	if s, _ := held.computeStatus(time.Now()); s.Phase != guestwire.PhaseStarting || s.Reason != guestwire.ReasonRestoringVolumes {
 		t.Errorf("a held guest has the status %+v; want it to be starting, with the node's reason", s)
 	}
 }
 
 func TestFailedCheckIsReportedWithItsOutput(t *testing.T) {
-	a := &agent{procs: startReaper(t), secrets: &secretStore{}}
+	a := &agent{procs: startReaper(t), secrets: &secretstore.Store{}}
 	for output, want := range map[string]string{
-		ReasonRestoringVolumes: "health check exited with code 1: " + ReasonRestoringVolumes, // an app cannot pose as the node
-		"no such table":        "health check exited with code 1: no such table",
+		guestwire.ReasonRestoringVolumes: "health check exited with code 1: " + guestwire.ReasonRestoringVolumes, // an app cannot pose as the node
+		"no such table":                  "health check exited with code 1: no such table",
 	} {
-		check := command{argv: []string{"/bin/sh", "-c", `echo "$0"; exit 1`, output}, dir: "/", as: currentAccount()}
+		check := process.Command{Argv: []string{"/bin/sh", "-c", `echo "$0"; exit 1`, output}, Dir: "/", As: currentAccount()}
 		if err := a.runCheck(t.Context(), check); err == nil || err.Error() != want {
 			t.Errorf("a check that prints %q is reported as %v, want %q", output, err, want)
 		}

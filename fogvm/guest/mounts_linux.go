@@ -12,6 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -31,7 +33,7 @@ func orderMounts(s run.Settings) []run.Mount {
 }
 
 // applyMounts makes the pack's mounts. The volumes and the secrets must be in place.
-func applyMounts(s run.Settings, user account) error {
+func applyMounts(s run.Settings, user login.Account) error {
 	s.Mounts = slices.Clone(s.Mounts)
 	for _, v := range s.Data.Views {
 		source, err := prepareView(volumesHome, v, user)
@@ -62,7 +64,7 @@ func applyMounts(s run.Settings, user account) error {
 	return nil
 }
 
-func applyMount(m run.Mount, user account) (err error) {
+func applyMount(m run.Mount, user login.Account) (err error) {
 	switch m.Kind {
 	case run.MountTmpfs:
 		options := fmt.Sprintf("mode=%o,uid=%d,gid=%d", m.Mode, m.UID, m.GID)
@@ -72,7 +74,7 @@ func applyMount(m run.Mount, user account) (err error) {
 		return mountAt("tmpfs", m.Path, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options)
 	case run.MountSecret:
 		if m.Parts == 0 {
-			m.Source = filepath.Join(SecretsDir, m.Source)
+			m.Source = filepath.Join(guestwire.SecretsDir, m.Source)
 		} else if m.Source, err = joinSecretFile(m); err != nil {
 			return err
 		}
@@ -100,7 +102,7 @@ func applyMount(m run.Mount, user account) (err error) {
 }
 
 // chownTreeOnce gives a tree to a user other than root. It changes top last, to mark the work done.
-func chownTreeOnce(top string, user account) error {
+func chownTreeOnce(top string, user login.Account) error {
 	var st unix.Stat_t
 	if err := unix.Stat(top, &st); err != nil || user.UID == 0 || int(st.Uid) == user.UID {
 		return err
@@ -136,7 +138,7 @@ func makeBindTarget(source, target string) error {
 }
 
 // revealArguments fills in the arguments that were sent as secret variables.
-func (c *Config) revealArguments(env []string) (err error) {
+func revealArguments(c *guestwire.Config, env []string) (err error) {
 	if c.Entrypoint, err = run.RevealArguments(c.Entrypoint, env); err != nil || c.Health == nil {
 		return err
 	}

@@ -1,7 +1,11 @@
 package guest
 
-// changeHost implements movingHandler.
-func (a *agent) changeHost() (configured bool) {
+import (
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+)
+
+// ChangeHost implements guestwire.MovingHandler.
+func (a *agent) ChangeHost() (configured bool) {
 	a.log.Info("another host has taken over")
 	a.mu.Lock()
 	configured = a.cond.configured
@@ -10,14 +14,14 @@ func (a *agent) changeHost() (configured bool) {
 	if mesh, ok := a.mesh.(MeshMover); ok && configured {
 		mesh.LeaveNode()
 	}
-	a.output.rewind()
+	a.output.Rewind()
 	a.publishStatus()
 	return configured
 }
 
 // followMove applies the part of a new host's configuration that names its node. It does not block:
 // the disks confirm no write until the takeover is complete.
-func (a *agent) followMove(cfg Config) {
+func (a *agent) followMove(cfg guestwire.Config) {
 	a.publishStatus() // in case the old session has taken the last one
 	mesh, ok := a.mesh.(MeshMover)
 	if !ok || cfg.Mesh == nil {
@@ -28,7 +32,7 @@ func (a *agent) followMove(cfg Config) {
 	me := diskUser{Instance: a.config.Instance, Slot: a.config.Slot, Node: cfg.Mesh.Node}
 	a.mu.Unlock()
 	go func() { // the next boot then keeps the mesh key
-		if err := saveDiskUser(diskHome, me); err != nil {
+		if err := saveDiskUser(guestwire.DiskHome, me); err != nil {
 			a.log.Warn("cannot record the guest's new node", "err", err)
 		}
 	}()

@@ -107,16 +107,3 @@ func TestUnchangedFileIsNotRewritten(t *testing.T) {
 	write("app\n", 0o644)
 	write("app\n", 0o600)
 }
-
-func TestDiskUseIsChecked(t *testing.T) {
-	for _, c := range []struct{ size, free, used uint64 }{{1000, 1000, 0}, {1000, 999, 10}, {1000, 0, 1000}, {1000, 2000, 0}, {10, 3, 7}, {0, 0, 0}} {
-		if got := newDiskUse(c.size, c.free); got != (DiskUse{c.size, c.used}) || got.sanitized() != got {
-			t.Errorf("%d of %d free: %+v", c.free, c.size, got)
-		}
-	}
-	for _, bad := range []DiskUse{{10, 11}, {1 << 60, 5}} {
-		if got := bad.sanitized(); got != (DiskUse{}) {
-			t.Errorf("%+v is believed: %+v", bad, got)
-		}
-	}
-}

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // handleSignals reacts to signals as a classic init does. It also catches the other fatal signals:
@@ -31,9 +33,9 @@ func (a *agent) handleSignals(ctx context.Context) {
 			}
 			switch s {
 			case syscall.SIGINT, syscall.SIGTERM: // ctrl-alt-del, `kill 1`
-				a.requestPower(Power{Reboot: true})
+				a.requestPower(guestwire.Power{Reboot: true})
 			case syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPWR: // halt, power off
-				a.requestPower(Power{})
+				a.requestPower(guestwire.Power{})
 			}
 		}
 	}
@@ -105,7 +107,7 @@ func waitNoChildren(limit time.Duration) bool {
 }
 
 // powerOff powers the VM off or reboots it. It returns only if the kernel refuses.
-func powerOff(p Power) error {
+func powerOff(p guestwire.Power) error {
 	unix.Sync()
 	how := unix.LINUX_REBOOT_CMD_POWER_OFF
 	if p.Reboot {

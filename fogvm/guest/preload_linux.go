@@ -15,10 +15,13 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // runPreload executes p, and returns the layers that it has mounted.
-func runPreload(p Preload) (layers layerMounts, err error) {
+func runPreload(p guestwire.Preload) (layers layerMounts, err error) {
 	found, err := waitForDisks("/sys", 0, time.Minute)
 	if err == nil {
 		err = removePlaceholders(found)
@@ -82,9 +85,9 @@ var (
 const entryCost = 4 << 10
 
 // readAll reads the programs and folders of p, and then the files of the layers.
-func (r *preloader) readAll(p Preload, layers []string) {
+func (r *preloader) readAll(p guestwire.Preload, layers []string) {
 	for _, name := range p.Programs {
-		r.readProgram(name, filepath.SplitList(cmp.Or(p.Path, defaultPath)))
+		r.readProgram(name, filepath.SplitList(cmp.Or(p.Path, login.DefaultPath)))
 	}
 	for _, folder := range p.Folders {
 		r.readFolder(r.root.Name(), folder)
@@ -225,11 +228,23 @@ func (r *preloader) loadModule(name string) {
 // removePlaceholders unplugs the empty disks that stand in for the writable ones. They reserve the
 // first device names, so that /dev/vda is the same disk as after a normal boot.
 func removePlaceholders(found map[string]string) error {
-	for _, serial := range []string{DiskSerial, VolumesSerial} {
+	for _, serial := range []string{guestwire.DiskSerial, guestwire.VolumesSerial} {
 		if device := found[serial]; device != "" {
 			if err := os.WriteFile("/sys/block/"+path.Base(device)+"/device/../remove", []byte("1"), 0o200); err != nil {
 				return fmt.Errorf("remove the placeholder %s: %w", device, err)
 			}
+		}
+	}
+	return nil
+}
+
+// moduleLoadOrder returns the files that a module needs, in load order, from the text of modules.dep.
+func moduleLoadOrder(dependencies, module string) []string {
+	for line := range strings.Lines(dependencies) {
+		if file, needs, _ := strings.Cut(line, ":"); path.Base(file) == module+".ko" {
+			files := strings.Fields(needs)
+			slices.Reverse(files)
+			return append(files, file)
 		}
 	}
 	return nil

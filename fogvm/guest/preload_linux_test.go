@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestPreloadedFiles(t *testing.T) {
@@ -32,18 +34,11 @@ func TestPreloadedFiles(t *testing.T) {
 		4 << 20:          "/app/main.py /bin/server /opt/server /usr/lib/libc.so.6",
 	} {
 		r := newPreloader(root, int64(bytes))
-		r.readAll(Preload{Programs: []string{"pipe", "loop", "outside", "missing", "server"}}, []string{dir})
+		r.readAll(guestwire.Preload{Programs: []string{"pipe", "loop", "outside", "missing", "server"}}, []string{dir})
 		maps.DeleteFunc(r.seen, func(_ string, read bool) bool { return !read })
 		if got := strings.Join(slices.Sorted(maps.Keys(r.seen)), " "); got != want {
 			t.Errorf("with a limit of %d bytes the preloader read %s, want %s", bytes, got, want)
 		}
-	}
-}
-
-func TestPreloadFindsTheProgramOfAShellCommand(t *testing.T) {
-	p := PreloadFor(Config{Workdir: "/app", Entrypoint: []string{"/bin/sh", "-c", "exec ./server --port 80"}}, 512<<20)
-	if !slices.Contains(p.Programs, "/app/server") || p.Bytes != 128<<20 {
-		t.Errorf("%+v", p)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -33,7 +34,7 @@ type privateFiles struct {
 }
 
 // receive takes the parts from a new set of secrets. They may arrive after the boot.
-func (p *privateFiles) receive(secrets []Secret) error {
+func (p *privateFiles) receive(secrets []guestwire.Secret) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.parts = map[string][]byte{}

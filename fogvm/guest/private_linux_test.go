@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -23,7 +24,7 @@ func TestPrivateFilesArePlacedOnce(t *testing.T) {
 		check(t, err)
 	}
 	check(t, errors.Join(w.WriteHeader(&tar.Header{Name: "etc/link", Typeflag: tar.TypeLink, Linkname: "etc/app/.env"}), w.Close(), zipped.Close()))
-	parts := []Secret{{Name: run.PrivateSecret(id, 0), Value: b.Bytes()[:b.Len()-3]}, {Name: run.PrivateSecret(id, 1), Value: b.Bytes()[b.Len()-3:]}}
+	parts := []guestwire.Secret{{Name: run.PrivateSecret(id, 0), Value: b.Bytes()[:b.Len()-3]}, {Name: run.PrivateSecret(id, 1), Value: b.Bytes()[b.Len()-3:]}}
 	disk := t.TempDir()
 	root := filepath.Join(disk, changedFiles)
 	putFile(t, "newer", root, "etc/edited.key")

@@ -3,7 +3,6 @@ package guest
 import (
 	"bytes"
 	"context"
-	"errors"
 	"os"
 	"strings"
 	"sync"
@@ -11,6 +10,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/guest/applog"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -21,7 +24,9 @@ func skipUnlessRoot(t *testing.T) {
 	}
 }
 
-func currentAccount() account { return account{UID: os.Getuid(), GID: os.Getgid(), Home: "/"} }
+func currentAccount() login.Account {
+	return login.Account{UID: os.Getuid(), GID: os.Getgid(), Home: "/"}
+}
 
 type lockedBuffer struct {
 	mu sync.Mutex
@@ -41,13 +46,13 @@ func (l *lockedBuffer) String() string {
 }
 
 // startReaper runs a reaper until the test ends. Two reapers would steal each other's exit statuses.
-func startReaper(t *testing.T) *processes {
-	procs := newProcesses()
+func startReaper(t *testing.T) *process.Reaper {
+	procs := process.NewReaper()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		procs.run(ctx)
+		procs.Run(ctx)
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -63,7 +68,7 @@ func supervise(t *testing.T, policy string, argv []string, stop func(last appEve
 	return superviseIn(t, nil, policy, argv, stop)
 }
 
-func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop func(last appEvent, output string) bool, with ...func(*supervisor)) (events []appEvent, output string) {
+func superviseIn(t *testing.T, in *process.Cgroup, policy string, argv []string, stop func(last appEvent, output string) bool, with ...func(*supervisor)) (events []appEvent, output string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -72,8 +77,8 @@ func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop fu
 	defer end()
 	var out lockedBuffer
 	var mu sync.Mutex
-	e := &supervisor{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + defaultPath} }, out: &out, tail: newOutputBuffer(tailBytes),
-		cmd: command{argv: argv, dir: "/", as: currentAccount(), group: in},
+	e := &supervisor{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + login.DefaultPath} }, out: &out, tail: applog.NewBuffer(applog.TailBytes),
+		cmd: process.Command{Argv: argv, Dir: "/", As: currentAccount(), Group: in},
 		report: func(ev appEvent) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -107,32 +112,32 @@ func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop fu
 func TestSupervise(t *testing.T) {
 	skipUnlessRoot(t)
 	t.Run("restart never: the failure reason has the exit code and last output", func(t *testing.T) {
-		events, out := supervise(t, RestartNever, []string{"sh", "-c", "echo one; echo two >&2; exit 3"}, nil)
+		events, out := supervise(t, guestwire.RestartNever, []string{"sh", "-c", "echo one; echo two >&2; exit 3"}, nil)
 		last := events[len(events)-1]
 		if len(events) != 2 || !last.failed || !strings.Contains(last.reason, "exited with code 3: one | two") || out != "one\ntwo\n" {
 			t.Errorf("%+v, output %q", events, out)
 		}
 	})
 	t.Run("restart on-failure: a successful program is done", func(t *testing.T) {
-		events, _ := supervise(t, RestartOnFailure, []string{"true"}, nil)
+		events, _ := supervise(t, guestwire.RestartOnFailure, []string{"true"}, nil)
 		if last := events[len(events)-1]; !last.done || last.failed {
 			t.Errorf("%+v", events)
 		}
 	})
 	t.Run("restart always: the program is restarted", func(t *testing.T) {
-		events, _ := supervise(t, RestartAlways, []string{"true"}, func(e appEvent, _ string) bool { return e.restarts >= 1 })
+		events, _ := supervise(t, guestwire.RestartAlways, []string{"true"}, func(e appEvent, _ string) bool { return e.restarts >= 1 })
 		if len(events) < 3 || events[1].running || !strings.Contains(events[1].reason, "next start in 1s") {
 			t.Errorf("%+v", events)
 		}
 	})
 	t.Run("a signal", func(t *testing.T) {
-		events, _ := supervise(t, RestartNever, []string{"sh", "-c", "kill -9 $$"}, nil)
+		events, _ := supervise(t, guestwire.RestartNever, []string{"sh", "-c", "kill -9 $$"}, nil)
 		if last := events[len(events)-1]; !strings.Contains(last.reason, "killed by signal 9") {
 			t.Errorf("%+v", events)
 		}
 	})
 	t.Run("no such program", func(t *testing.T) {
-		events, _ := supervise(t, RestartNever, []string{"no-such-thing"}, nil)
+		events, _ := supervise(t, guestwire.RestartNever, []string{"no-such-thing"}, nil)
 		if last := events[len(events)-1]; !last.failed || !strings.Contains(last.reason, "not found in PATH") {
 			t.Errorf("%+v", events)
 		}
@@ -142,13 +147,13 @@ func TestSupervise(t *testing.T) {
 		// PostgreSQL waits for its clients on SIGTERM, and ends at once on SIGINT.
 		argv := []string{"sh", "-c", "trap 'echo interrupted; exit' INT; trap 'echo waits' TERM; echo up; while :; do sleep 0.01; done"}
 		up := func(_ appEvent, output string) bool { return strings.Contains(output, "up") }
-		_, out := superviseIn(t, nil, RestartAlways, argv, up, func(e *supervisor) { e.stopSignal = syscall.SIGINT })
+		_, out := superviseIn(t, nil, guestwire.RestartAlways, argv, up, func(e *supervisor) { e.stopSignal = syscall.SIGINT })
 		if out != "up\ninterrupted\n" {
 			t.Errorf("the program printed %q", out)
 		}
 	})
 	t.Run("the program gets SIGTERM on stop", func(t *testing.T) {
-		_, out := supervise(t, RestartAlways, []string{"sh", "-c", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 60 & wait; done"},
+		_, out := supervise(t, guestwire.RestartAlways, []string{"sh", "-c", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 60 & wait; done"},
 			func(_ appEvent, output string) bool { return output == "up\n" })
 		if out != "up\nbye\n" {
 			t.Errorf("output %q", out)
@@ -164,9 +169,9 @@ func TestOnlyAProgramThatOutlastsItsGraceIsReported(t *testing.T) {
 			defer stop()
 			var out lockedBuffer
 			overdue := false
-			e := &supervisor{procs: startReaper(t), out: &out, tail: newOutputBuffer(tailBytes), overdue: func() { overdue = true },
-				cmd: command{argv: []string{"sh", "-c", "trap '" + onTerm + "' TERM; echo up; while :; do sleep 0.01; done"},
-					env: []string{"PATH=" + defaultPath}, dir: "/", as: currentAccount()}}
+			e := &supervisor{procs: startReaper(t), out: &out, tail: applog.NewBuffer(applog.TailBytes), overdue: func() { overdue = true },
+				cmd: process.Command{Argv: []string{"sh", "-c", "trap '" + onTerm + "' TERM; echo up; while :; do sleep 0.01; done"},
+					Env: []string{"PATH=" + login.DefaultPath}, Dir: "/", As: currentAccount()}}
 			e.runOnce(ctx, func() time.Duration { return grace }, func() {
 				testwait.Until(t, time.Minute, "the program to start", func() bool { return out.String() != "" })
 				stop()
@@ -175,56 +180,5 @@ func TestOnlyAProgramThatOutlastsItsGraceIsReported(t *testing.T) {
 				t.Errorf("overdue: %v, output: %q", overdue, out.String())
 			}
 		})
-	}
-}
-
-// Each exit status reaches its own receiver, while other children are reaped too.
-func TestReapsManyChildren(t *testing.T) {
-	skipUnlessRoot(t)
-	procs := startReaper(t)
-	null, err := os.Open(os.DevNull)
-	check(t, err)
-	defer null.Close()
-	var all sync.WaitGroup
-	for i := range 30 {
-		all.Go(func() {
-			_, exited, err := procs.start(command{argv: []string{"sh", "-c", "exit " + string(rune('0'+i%10))},
-				env: []string{"PATH=" + defaultPath}, dir: "/", as: currentAccount(), files: []*os.File{null, null, null}})
-			if err != nil {
-				t.Error(err)
-				return
-			}
-			select {
-			case s := <-exited:
-				if exitCode(s) != i%10 {
-					t.Errorf("child %d: code %d", i, exitCode(s))
-				}
-			case <-time.After(20 * time.Second):
-				t.Errorf("child %d: no exit status within 20 s", i)
-			}
-		})
-	}
-	all.Wait()
-	if _, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil); err != syscall.ECHILD {
-		t.Errorf("children left: %v", err)
-	}
-}
-
-// runForOutput waits for the program, but not for the processes that it leaves behind.
-func TestOutputOfAProgram(t *testing.T) {
-	p := startReaper(t)
-	sh := func(script string) command {
-		return command{argv: []string{"/bin/sh", "-c", script}, env: []string{"PATH=" + defaultPath}, dir: "/", as: currentAccount()}
-	}
-	if said, code, err := p.runForOutput(t.Context(), sh("echo three; sleep 600 & exit 3")); strings.TrimSpace(said) != "three" || code != 3 || err != nil {
-		t.Errorf("%q, exit code %d, %v", said, code, err)
-	}
-	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
-	defer cancel()
-	if _, _, err := p.runForOutput(short, sh("sleep 600")); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("program that never exits: got %v, want a timeout", err)
-	}
-	if _, _, err := p.runForOutput(t.Context(), command{argv: []string{"/no/such"}, dir: "/", as: currentAccount()}); err == nil {
-		t.Error("running a nonexistent program returned no error")
 	}
 }

@@ -1,6 +1,10 @@
 package guest
 
-import "time"
+import (
+	"time"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+)
 
 const (
 	firstBackoff = time.Second
@@ -13,9 +17,9 @@ const (
 // consecutive runs that were shorter than steadyRun, including this one.
 func decideRestart(policy string, code int, failures int) (again bool, delay time.Duration) {
 	switch policy {
-	case RestartNever:
+	case guestwire.RestartNever:
 		return false, 0
-	case RestartOnFailure:
+	case guestwire.RestartOnFailure:
 		if code == 0 {
 			return false, 0
 		}

@@ -8,7 +8,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/tmpfiles"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // makeRuntimeFiles creates what packages expect in folders such as /run, which are empty at each
@@ -48,7 +50,7 @@ func vmSpecifiers() tmpfiles.Specifiers {
 	return s
 }
 
-func makeRuntimeFiles(root string, users accounts, machine tmpfiles.Specifiers) []error {
+func makeRuntimeFiles(root string, users login.Accounts, machine tmpfiles.Specifiers) []error {
 	items, bad := tmpfiles.Load(root, machine)
 	for _, item := range items {
 		if err := makeItem(root, users, item); err != nil {
@@ -59,13 +61,13 @@ func makeRuntimeFiles(root string, users accounts, machine tmpfiles.Specifiers) 
 }
 
 // makeItem creates one item, unless its path belongs to the agent.
-func makeItem(root string, users accounts, item tmpfiles.Item) error {
-	for _, own := range []string{SecretsDir, path.Dir(diskHome)} {
+func makeItem(root string, users login.Accounts, item tmpfiles.Item) error {
+	for _, own := range []string{guestwire.SecretsDir, path.Dir(guestwire.DiskHome)} {
 		if item.Path == own || strings.HasPrefix(item.Path, own+"/") {
 			return errors.New("the path is reserved for the agent")
 		}
 	}
-	uid, gid, err := users.resolveOwner(item)
+	uid, gid, err := resolveOwner(users, item)
 	if err != nil {
 		return err
 	}
@@ -73,15 +75,15 @@ func makeItem(root string, users accounts, item tmpfiles.Item) error {
 }
 
 // resolveOwner returns the IDs of an item's user and group, each a name or a number; -1 for "".
-func (a accounts) resolveOwner(item tmpfiles.Item) (uid, gid int, err error) {
+func resolveOwner(a login.Accounts, item tmpfiles.Item) (uid, gid int, err error) {
 	uid, gid = -1, -1
 	if n, err := strconv.ParseUint(item.User, 10, 31); err == nil {
 		uid = int(n)
 	}
-	if login := item.LoginGroup && item.Group == ""; item.User != "" && (uid < 0 || login) {
-		acc, err := a.lookupUser(item.User)
+	if ownGroup := item.LoginGroup && item.Group == ""; item.User != "" && (uid < 0 || ownGroup) {
+		acc, err := a.LookupUser(item.User)
 		switch {
-		case err == nil && login:
+		case err == nil && ownGroup:
 			uid, gid = acc.UID, acc.GID
 		case err == nil:
 			uid = acc.UID
@@ -92,7 +94,7 @@ func (a accounts) resolveOwner(item tmpfiles.Item) (uid, gid int, err error) {
 	if n, err := strconv.ParseUint(item.Group, 10, 31); err == nil {
 		gid = int(n)
 	} else if item.Group != "" {
-		if gid, err = a.lookupGroup(item.Group); err != nil {
+		if gid, err = a.LookupGroup(item.Group); err != nil {
 			return 0, 0, err
 		}
 	}

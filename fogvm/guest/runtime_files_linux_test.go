@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/tmpfiles"
 )
 
@@ -16,7 +17,7 @@ import (
 func TestMakeRuntimeFiles(t *testing.T) {
 	root := t.TempDir()
 	uid, gid := os.Getuid(), os.Getgid()
-	users := accounts{passwd: fmt.Sprintf("app:x:%d:%d::/:/bin/sh\n", uid, gid), group: fmt.Sprintf("web:x:%d:\n", gid)}
+	users := login.Accounts{Passwd: fmt.Sprintf("app:x:%d:%d::/:/bin/sh\n", uid, gid), Group: fmt.Sprintf("web:x:%d:\n", gid)}
 	for _, dir := range []string{"usr/lib/tmpfiles.d", "lib/systemd/system", "etc", "run"} {
 		check(t, os.MkdirAll(filepath.Join(root, dir), 0o755))
 	}
@@ -82,7 +83,7 @@ nonsense
 
 // A service's folder belongs to its user's group, as under systemd.
 func TestOwnerOfServiceFolder(t *testing.T) {
-	users := accounts{passwd: "redis:x:101:109::/var/lib/redis:/usr/sbin/nologin\n", group: "redis:x:109:\nweb:x:33:\n"}
+	users := login.Accounts{Passwd: "redis:x:101:109::/var/lib/redis:/usr/sbin/nologin\n", Group: "redis:x:109:\nweb:x:33:\n"}
 	for _, c := range []struct {
 		item     tmpfiles.Item
 		uid, gid int
@@ -92,7 +93,7 @@ func TestOwnerOfServiceFolder(t *testing.T) {
 		{tmpfiles.Item{User: "redis"}, 101, -1},
 		{tmpfiles.Item{LoginGroup: true}, -1, -1},
 	} {
-		if uid, gid, err := users.resolveOwner(c.item); err != nil || uid != c.uid || gid != c.gid {
+		if uid, gid, err := resolveOwner(users, c.item); err != nil || uid != c.uid || gid != c.gid {
 			t.Errorf("%+v: %d:%d, %v, want %d:%d", c.item, uid, gid, err, c.uid, c.gid)
 		}
 	}

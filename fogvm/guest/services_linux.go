@@ -18,7 +18,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/internal/guest/applog"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -42,25 +45,25 @@ type serviceGroup struct {
 // member is a service while the VM runs. serviceGroup.mu guards serviceState and the last three fields.
 type member struct {
 	serviceState
-	log        *linePrefixer
+	log        *applog.LinePrefixer
 	restart    chan struct{}
-	ended      chan struct{} // closed once it has stopped for the VM's shutdown
-	conn       *Conn         // nil while it has no agent
-	pid        int           // of that agent
-	hasStarted bool          // so a restart does not wait for its dependencies
+	ended      chan struct{}   // closed once it has stopped for the VM's shutdown
+	conn       *guestwire.Conn // nil while it has no agent
+	pid        int             // of that agent
+	hasStarted bool            // so a restart does not wait for its dependencies
 }
 
 // provenMark names the release whose services have all been ready on this disk.
-const provenMark = diskHome + "/proven"
+const provenMark = guestwire.DiskHome + "/proven"
 
-// startServiceGroup is applyConfig for a VM with Config.Services.
-func (a *agent) startServiceGroup(cfg Config) error {
+// startServiceGroup is ApplyConfig for a VM with Config.Services.
+func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 	text, err := json.Marshal(cfg.Services)
 	if err != nil {
 		return err
 	}
 	g := &serviceGroup{vm: a, prepared: make(chan struct{}), changed: make(chan struct{}), release: fmt.Sprintf("%x", sha256.Sum256(text))}
-	if variables, err := BundledVariables(a.secrets.listAll()); err == nil {
+	if variables, err := guestwire.BundledVariables(a.secrets.ListAll()); err == nil {
 		sum := sha256.Sum256(fmt.Append(nil, variables))
 		g.release += fmt.Sprintf(" %x", sum[:2]) // too short to confirm a guessed password
 	}
@@ -69,11 +72,11 @@ func (a *agent) startServiceGroup(cfg Config) error {
 	for i := range cfg.Services {
 		s := &cfg.Services[i]
 		g.members = append(g.members, &member{
-			serviceState: serviceState{Service: s, status: Status{Phase: PhaseStarting}}, log: &linePrefixer{prefix: LogPrefix(s.Name), out: a.output},
+			serviceState: serviceState{Service: s, status: guestwire.Status{Phase: guestwire.PhaseStarting}}, log: &applog.LinePrefixer{Prefix: guestwire.LogPrefix(s.Name), Out: a.output},
 			restart: make(chan struct{}, 1), ended: make(chan struct{}),
 		})
 	}
-	if err := claimDisk(diskHome, "/", cfg); err != nil {
+	if err := claimDisk(guestwire.DiskHome, "/", cfg); err != nil {
 		return err
 	}
 	hostKey, err := installHostKey(cfg.SSHHostKeySeed)
@@ -81,13 +84,13 @@ func (a *agent) startServiceGroup(cfg Config) error {
 		return err
 	}
 	// All services answer with the key that the VM publishes.
-	if text, err = os.ReadFile(hostKeyPath); err == nil {
-		cfg.SSHHostKeySeed, err = parseHostKey(text)
+	if text, err = os.ReadFile(guestwire.HostKeyPath); err == nil {
+		cfg.SSHHostKeySeed, err = guestwire.ParseHostKey(text)
 	}
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(applyHostname(cfg), a.keys.applyConfig(cfg), a.mountServices(cfg)); err != nil {
+	if err := errors.Join(applyHostname(cfg), a.keys.ApplyConfig(cfg), a.mountServices(cfg)); err != nil {
 		return err
 	}
 	if cfg.Mesh != nil && a.mesh != nil {
@@ -105,12 +108,12 @@ func (a *agent) startServiceGroup(cfg Config) error {
 	a.hostKey = hostKey
 	a.mu.Unlock()
 	a.services.Store(g)
-	g.setStatus(g.members[0], Status{Phase: PhaseStarting})
+	g.setStatus(g.members[0], guestwire.Status{Phase: guestwire.PhaseStarting})
 	a.workers.Go(func() {
 		// One at a time, because they fill the same volumes. No program runs meanwhile.
 		for _, m := range g.members {
 			a.workers.Go(func() { g.supervise(a.appCtx, m) })
-			g.awaitChange(a.appCtx, func() bool { return m.Stopped || m.status.Prepared || m.status.Phase != PhaseStarting })
+			g.awaitChange(a.appCtx, func() bool { return m.Stopped || m.status.Prepared || m.status.Phase != guestwire.PhaseStarting })
 		}
 		a.awaitMesh(cfg)
 		g.routePorts()
@@ -148,7 +151,7 @@ func (g *serviceGroup) find(name string) *member {
 }
 
 // setStatus records a service's status, and publishes the VM's.
-func (g *serviceGroup) setStatus(m *member, s Status) {
+func (g *serviceGroup) setStatus(m *member, s guestwire.Status) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	m.status = s
@@ -182,7 +185,7 @@ func (g *serviceGroup) routePorts() {
 }
 
 // startProgram lets a service's program start once its dependencies allow, unless ctx ends first.
-func (g *serviceGroup) startProgram(ctx context.Context, m *member, conn *Conn) {
+func (g *serviceGroup) startProgram(ctx context.Context, m *member, conn *guestwire.Conn) {
 	select {
 	case <-g.prepared:
 	case <-ctx.Done():
@@ -202,7 +205,7 @@ func (g *serviceGroup) startProgram(ctx context.Context, m *member, conn *Conn) 
 	g.mu.Lock()
 	m.hasStarted = true
 	g.mu.Unlock()
-	if err := conn.sendMessage(toGuest{Start: true}); err != nil {
+	if err := conn.StartService(); err != nil {
 		g.vm.log.Warn("cannot start a service", "service", m.Name, "err", err)
 	}
 }
@@ -216,14 +219,14 @@ func (g *serviceGroup) supervise(ctx context.Context, m *member) {
 		return
 	}
 	for failures := 1; ; failures++ {
-		g.setStatus(m, Status{Phase: PhaseStarting})
+		g.setStatus(m, guestwire.Status{Phase: guestwire.PhaseStarting})
 		err := g.runAgent(ctx, m)
-		m.log.flush()
-		_, delay := decideRestart(RestartAlways, 1, failures)
+		m.log.Flush()
+		_, delay := decideRestart(guestwire.RestartAlways, 1, failures)
 		if err == nil {
 			failures, delay = 0, 0
 		} else if ctx.Err() == nil {
-			g.setStatus(m, Status{Phase: PhaseUnhealthy, Why: codes.Why{Code: codes.CouldNotStart}, Reason: ClipReason(err.Error())})
+			g.setStatus(m, guestwire.Status{Phase: guestwire.PhaseUnhealthy, Why: codes.Why{Code: codes.CouldNotStart}, Reason: guestwire.ClipReason(err.Error())})
 		}
 		if !wakeup.Sleep(ctx, delay) || ctx.Err() != nil {
 			return
@@ -245,7 +248,7 @@ func (g *serviceGroup) runAgent(ctx context.Context, m *member) error {
 		logs, err = conn.Logs()
 	}
 	if err != nil {
-		killGroup(pid, syscall.SIGKILL)
+		process.KillGroup(pid, syscall.SIGKILL)
 	}
 	var following sync.WaitGroup
 	starting, cancel := context.WithCancel(ctx)
@@ -253,7 +256,7 @@ func (g *serviceGroup) runAgent(ctx context.Context, m *member) error {
 		following.Go(func() { g.startProgram(starting, m, conn) })
 		following.Go(func() { _, _ = io.Copy(m.log, logs) }) // both end with the agent
 		following.Go(func() {
-			_ = conn.Run(context.Background(), func(s Status, _ error) {
+			_ = conn.Run(context.Background(), func(s guestwire.Status, _ error) {
 				g.routePorts() // a ready service must be reachable
 				g.setStatus(m, s)
 			})
@@ -261,7 +264,7 @@ func (g *serviceGroup) runAgent(ctx context.Context, m *member) error {
 	}
 	select {
 	case status := <-exited:
-		err = cmp.Or(err, fmt.Errorf("its agent ended with code %d", exitCode(status)))
+		err = cmp.Or(err, fmt.Errorf("its agent ended with code %d", process.ExitCode(status)))
 	case <-m.restart:
 		g.stopAgent(m, conn, pid, exited)
 	case <-ctx.Done():
@@ -276,13 +279,13 @@ func (g *serviceGroup) runAgent(ctx context.Context, m *member) error {
 	return err
 }
 
-func (g *serviceGroup) startAgent(m *member) (pid int, exited <-chan syscall.WaitStatus, conn *Conn, err error) {
+func (g *serviceGroup) startAgent(m *member) (pid int, exited <-chan syscall.WaitStatus, conn *guestwire.Conn, err error) {
 	// Below the application's cgroup, which a copy of the disk freezes.
-	app, err := newCgroup("/sys/fs/cgroup", "formation-app")
+	app, err := process.NewCgroup("/sys/fs/cgroup", "formation-app")
 	if err != nil {
 		return 0, nil, nil, err
 	}
-	group, err := newCgroup(app.dir, "service-"+m.Name)
+	group, err := process.NewCgroup(app.Dir, "service-"+m.Name)
 	if err != nil {
 		return 0, nil, nil, err
 	}
@@ -294,10 +297,10 @@ func (g *serviceGroup) startAgent(m *member) (pid int, exited <-chan syscall.Wai
 	ours, theirs := os.NewFile(uintptr(pair[0]), "service"), os.NewFile(uintptr(pair[1]), "host")
 	if err == nil {
 		err = g.network.enter(m.Name, func() (err error) {
-			pid, exited, err = g.vm.procs.start(command{
-				argv: []string{toolPath(serviceHelper), m.Name}, env: []string{"PATH=" + defaultPath}, dir: "/", group: group,
-				files:      []*os.File{theirs, consoleFile(), consoleFile()},
-				namespaces: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
+			pid, exited, err = g.vm.procs.Start(process.Command{
+				Argv: []string{toolPath(serviceHelper), m.Name}, Env: []string{"PATH=" + login.DefaultPath}, Dir: "/", Group: group,
+				Files:      []*os.File{theirs, consoleFile(), consoleFile()},
+				Namespaces: unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS | unix.CLONE_NEWIPC,
 			})
 			return err
 		})
@@ -306,14 +309,14 @@ func (g *serviceGroup) startAgent(m *member) (pid int, exited <-chan syscall.Wai
 	if err != nil {
 		return 0, nil, nil, errors.Join(err, ours.Close())
 	}
-	if conn, err = Connect(context.Background(), ours); err != nil {
-		killGroup(pid, syscall.SIGKILL)
+	if conn, err = guestwire.Connect(context.Background(), ours); err != nil {
+		process.KillGroup(pid, syscall.SIGKILL)
 		<-exited
 	}
 	return pid, exited, conn, err
 }
 
-func (g *serviceGroup) configureAgent(m *member, conn *Conn, pid int) error {
+func (g *serviceGroup) configureAgent(m *member, conn *guestwire.Conn, pid int) error {
 	g.sending.Lock()
 	defer g.sending.Unlock()
 	if err := g.sendAccess(m, conn); err != nil {
@@ -329,12 +332,12 @@ func (g *serviceGroup) configureAgent(m *member, conn *Conn, pid int) error {
 }
 
 // sendAccess gives an agent its secrets and the owner's SSH keys. g.sending is held.
-func (g *serviceGroup) sendAccess(m *member, conn *Conn) error {
-	secrets, err := SecretsOfService(g.vm.secrets.listAll(), m.Name, m.Own, m.Config.SecretNames())
+func (g *serviceGroup) sendAccess(m *member, conn *guestwire.Conn) error {
+	secrets, err := guestwire.SecretsOfService(g.vm.secrets.ListAll(), m.Name, m.Own, m.Config.SecretNames())
 	if err != nil {
 		return err
 	}
-	return errors.Join(conn.SetSecrets(secrets), conn.Authorize(g.vm.keys.listOwnerKeys()))
+	return errors.Join(conn.SetSecrets(secrets), conn.Authorize(g.vm.keys.ListOwnerKeys()))
 }
 
 // updateAccess passes changed secrets or keys on. A nil group does nothing.
@@ -375,13 +378,13 @@ func (g *serviceGroup) awaitDependents(m *member) {
 }
 
 // stopAgent ends a service. Its program has its own stop timeout, or else half of the VM's time.
-func (g *serviceGroup) stopAgent(m *member, conn *Conn, pid int, exited <-chan syscall.WaitStatus) {
+func (g *serviceGroup) stopAgent(m *member, conn *guestwire.Conn, pid int, exited <-chan syscall.WaitStatus) {
 	seconds := cmp.Or(m.Config.StopTimeout, max(int(g.vm.stopTime().Seconds())/2, 10))
-	if err := conn.Power(Power{GraceSeconds: seconds}); err != nil {
+	if err := conn.Power(guestwire.Power{GraceSeconds: seconds}); err != nil {
 		g.vm.log.Warn("cannot ask a service to stop", "service", m.Name, "err", err)
 	}
 	const agentTime = 10 * time.Second
-	awaitExit(pid, exited, time.Duration(seconds)*time.Second+agentTime)
+	process.AwaitExit(pid, exited, time.Duration(seconds)*time.Second+agentTime)
 }
 
 func (a *agent) stopTime() time.Duration {
@@ -390,26 +393,26 @@ func (a *agent) stopTime() time.Duration {
 	return a.grace
 }
 
-// serveExec serves a request for a service. It returns false for a command of the VM itself, and
+// ServeExec serves a request for a service. It returns false for a command of the VM itself, and
 // if g is nil.
-func (g *serviceGroup) serveExec(req ExecRequest, stream net.Conn) bool {
-	if g == nil || req.Service == "" && slices.Contains(req.Env, MaintenanceEnv) && req.Argv[0] != statusCommand {
+func (g *serviceGroup) ServeExec(req guestwire.ExecRequest, stream net.Conn) bool {
+	if g == nil || req.Service == "" && slices.Contains(req.Env, guestwire.MaintenanceEnv) && req.Argv[0] != guestwire.ServiceStatusName {
 		return false
 	}
-	out := &frameWriter{w: stream}
+	out := guestwire.NewFrameWriter(stream)
 	if err := g.runCommand(req, stream, out); err != nil {
-		_ = out.write(FrameError, []byte(clip.KeepEnd(err.Error(), maxExecError))) // the client may be gone
+		_ = out.SendError(err) // the client may be gone
 	}
 	return true
 }
 
-func (g *serviceGroup) runCommand(req ExecRequest, stream net.Conn, out *frameWriter) error {
-	if req.Argv[0] == statusCommand {
+func (g *serviceGroup) runCommand(req guestwire.ExecRequest, stream net.Conn, out *guestwire.FrameWriter) error {
+	if req.Argv[0] == guestwire.ServiceStatusName {
 		text, err := json.Marshal(g.listStatuses())
 		if err != nil {
 			return err
 		}
-		return errors.Join(out.write(FrameStdout, text), out.write(FrameExit, encodeExit(0)))
+		return errors.Join(out.Send(guestwire.FrameStdout, text), out.SendExit(0))
 	}
 	m := g.find(req.Service)
 	if m == nil {
@@ -421,14 +424,14 @@ func (g *serviceGroup) runCommand(req ExecRequest, stream net.Conn, out *frameWr
 	if conn == nil {
 		return fmt.Errorf("the service %s does not run: %s", m.Name, status.Reason)
 	}
-	if req.Argv[0] == restartCommand {
+	if req.Argv[0] == guestwire.RestartServiceName {
 		wakeup.Send(m.restart)
 		if !g.awaitChange(g.vm.appCtx, func() bool {
-			return m.conn != conn && m.conn != nil || m.conn == nil && m.status.Phase == PhaseUnhealthy
+			return m.conn != conn && m.conn != nil || m.conn == nil && m.status.Phase == guestwire.PhaseUnhealthy
 		}) {
 			return errors.New("the VM is stopping")
 		}
-		return out.write(FrameExit, encodeExit(0))
+		return out.SendExit(0)
 	}
 	inner, err := conn.Exec(req)
 	if err != nil {
@@ -442,12 +445,12 @@ func (g *serviceGroup) runCommand(req ExecRequest, stream net.Conn, out *frameWr
 	return nil
 }
 
-func (g *serviceGroup) listStatuses() (all []ServiceStatus) {
+func (g *serviceGroup) listStatuses() (all []guestwire.ServiceStatus) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for _, m := range g.members {
 		s := m.describe()
-		all = append(all, ServiceStatus{m.Name, Status{Phase: s.Phase, Why: s.Why, Reason: s.Reason, Restarts: s.Restarts}})
+		all = append(all, guestwire.ServiceStatus{m.Name, guestwire.Status{Phase: s.Phase, Why: s.Why, Reason: s.Reason, Restarts: s.Restarts}})
 	}
 	return all
 }

@@ -11,6 +11,8 @@ import (
 
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // serviceHelper is the name under which the agent starts the agent of a service.
@@ -34,15 +36,17 @@ func runMemberAgent(args []string) error {
 	ctx := context.Background()
 	go a.handleSignals(ctx)
 	a.watchMemory(ctx)
-	go a.procs.run(ctx)
+	go a.procs.Run(ctx)
 	go a.sendHeartbeats(ctx)
 	lost := make(chan error, 1)
-	go func() { lost <- serveHost(ctx, host, Info{Version: Version}, a.statuses, a) }()
+	go func() {
+		lost <- guestwire.ServeHost(ctx, host, guestwire.Info{Version: guestwire.Version}, a.statuses, a)
+	}()
 	select {
 	case p := <-a.power:
 		a.stopPrograms(p)
 		a.publishStatus()
-		time.Sleep(reportInterval) // the host does not acknowledge the last output and status
+		time.Sleep(guestwire.ReportInterval) // the host does not acknowledge the last output and status
 		return nil
 	case err := <-lost:
 		return err // the kernel ends the service's other processes
@@ -81,7 +85,7 @@ func enterServiceRoot(home string) error {
 		return err
 	}
 	if err := errors.Join(
-		bindAt(home+"/disk", newRoot+diskHome), bindAt(volumesHome, newRoot+volumesHome),
+		bindAt(home+"/disk", newRoot+guestwire.DiskHome), bindAt(volumesHome, newRoot+volumesHome),
 		copyDevices(newRoot+"/dev"),
 		mountAt("proc", newRoot+"/proc", "proc", unix.MS_NOSUID, ""), mountAt("sysfs", newRoot+"/sys", "sysfs", unix.MS_NOSUID, ""),
 	); err != nil {
@@ -100,7 +104,7 @@ func enterServiceRoot(home string) error {
 		}
 		return mountSystem(toolboxRoot)
 	})
-	return errors.Join(err, tuneForImage(), writeFile("/etc/resolv.conf", "nameserver "+Gateway+"\n", 0o644))
+	return errors.Join(err, tuneForImage(), writeFile("/etc/resolv.conf", "nameserver "+guestwire.Gateway+"\n", 0o644))
 }
 
 // copyDevices gives a service a /dev of its own, because programs create files there, such as /dev/log.

@@ -12,15 +12,16 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
 // servicesHome has a folder for each service, with the mounts "root" and "disk". The latter is the
-// service's part of the VM's disk, and has the layout of diskHome.
+// service's part of the VM's disk, and has the layout of guestwire.DiskHome.
 const servicesHome = agentHome + "/services"
 
 // mountServices mounts the root file system of each service, and the volume disk.
-func (a *agent) mountServices(cfg Config) error {
+func (a *agent) mountServices(cfg guestwire.Config) error {
 	found, err := findDisks("/sys")
 	if err != nil {
 		return err
@@ -32,7 +33,7 @@ func (a *agent) mountServices(cfg Config) error {
 	serials := layerSerials(found)
 	var layers []string
 	for i, serial := range serials {
-		if strings.Contains(serial, toolboxMark) {
+		if strings.Contains(serial, guestwire.ToolboxMark) {
 			break
 		}
 		layers = append(layers, fmt.Sprintf("%s/.%02d", servicesHome, i))
@@ -66,8 +67,8 @@ func (a *agent) mountServices(cfg Config) error {
 	return nil
 }
 
-func (a *agent) mountServiceRoot(s Service, lowers []string, release string) error {
-	disk, home := filepath.Join(diskHome, "services", s.Name), filepath.Join(servicesHome, s.Name)
+func (a *agent) mountServiceRoot(s guestwire.Service, lowers []string, release string) error {
+	disk, home := filepath.Join(guestwire.DiskHome, "services", s.Name), filepath.Join(servicesHome, s.Name)
 	upper, work := filepath.Join(disk, "upper"), filepath.Join(disk, "work")
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755), os.Chmod(disk, 0o700)); err != nil {
 		return err
@@ -80,9 +81,9 @@ func (a *agent) mountServiceRoot(s Service, lowers []string, release string) err
 
 // createSharedVolume creates a missing volume. As in Docker, it starts with the files of the first
 // service whose image has any at its mount point. A local folder hides those files.
-func (a *agent) createSharedVolume(v run.Volume, services []Service) error {
+func (a *agent) createSharedVolume(v run.Volume, services []guestwire.Service) error {
 	whole := run.Place{Volume: v.Path}
-	local := slices.ContainsFunc(services, func(s Service) bool {
+	local := slices.ContainsFunc(services, func(s guestwire.Service) bool {
 		return slices.ContainsFunc(s.Config.Data.Seeds, func(seed run.Seed) bool { return seed.Place == whole })
 	})
 	var filled, empty string
@@ -109,7 +110,7 @@ func (a *agent) createSharedVolume(v run.Volume, services []Service) error {
 // mountOverRun mounts a volume at /run, where services share their sockets. The folders of the
 // agent stay visible. Their mounts are private, so other services do not see them in the volume.
 func mountOverRun(source string) error {
-	for _, own := range []string{SecretsDir, agentHome} {
+	for _, own := range []string{guestwire.SecretsDir, agentHome} {
 		if err := bindAt(own, filepath.Join(source, filepath.Base(own))); err != nil {
 			return err
 		}

@@ -18,6 +18,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store/run"
 )
@@ -32,7 +34,7 @@ const (
 )
 
 type serviceNetwork struct {
-	config     Config
+	config     guestwire.Config
 	mesh       netip.Prefix
 	addresses  map[string]netip.Addr
 	namespaces map[string]netns.NsHandle
@@ -41,7 +43,7 @@ type serviceNetwork struct {
 	rules string // describes the rules in the kernel
 }
 
-func newServiceNetwork(cfg Config) (*serviceNetwork, error) {
+func newServiceNetwork(cfg guestwire.Config) (*serviceNetwork, error) {
 	n := &serviceNetwork{config: cfg, addresses: map[string]netip.Addr{}, namespaces: map[string]netns.NsHandle{}}
 	if cfg.Mesh != nil {
 		n.mesh = cfg.Mesh.Full().Prefix4
@@ -51,7 +53,7 @@ func newServiceNetwork(cfg Config) (*serviceNetwork, error) {
 	for _, s := range cfg.Services {
 		names = append(names, s.Name)
 	}
-	for i, at := range ServiceAddresses(n.mesh, cfg.Instance, cfg.Slot, names) {
+	for i, at := range guestwire.ServiceAddresses(n.mesh, cfg.Instance, cfg.Slot, names) {
 		n.addresses[names[i]] = at
 	}
 	for i, s := range cfg.Services {
@@ -83,7 +85,7 @@ func (n *serviceNetwork) addNamespace(name, link string) error {
 		}
 	}
 	attrs := netlink.NewLinkAttrs()
-	attrs.Name, attrs.MTU = link, MeshMTU
+	attrs.Name, attrs.MTU = link, guestwire.MeshMTU
 	pair := netlink.NewVeth(attrs)
 	pair.PeerName, pair.PeerNamespace = "eth0", netlink.NsFd(space)
 	if err := netlink.LinkAdd(pair); err != nil {
@@ -142,14 +144,14 @@ func (n *serviceNetwork) enter(service string, f func() error) error {
 
 // configOf returns the configuration for a service's agent. The other services are in its /etc/hosts,
 // so their names resolve at once, without a mesh, and in a clone to the clone's.
-func (n *serviceNetwork) configOf(s *Service) Config {
+func (n *serviceNetwork) configOf(s *guestwire.Service) guestwire.Config {
 	cfg := s.Config
 	cfg.Hosts, cfg.SSHHostKeySeed = slices.Clone(cfg.Hosts), n.config.SSHHostKeySeed
 	for i, other := range n.config.Services {
 		at, instance := n.addresses[other.Name].String(), run.ServiceInstance(n.config.Project, other.Name)
 		names := []string{other.Name}
 		if other.Name == s.Name {
-			cfg.Member = &Member{Address: at, SSHPort: ServiceSSHPort(i)}
+			cfg.Member = &guestwire.Member{Address: at, SSHPort: guestwire.ServiceSSHPort(i)}
 		} else {
 			names = append(names, instance)
 		}
@@ -175,7 +177,7 @@ func (n *serviceNetwork) syncRules(pids map[string]int) error {
 	for name, pid := range pids {
 		listening[name] = findOpenPorts(pid)
 	}
-	r := serviceRules{within: ServiceRange(n.mesh), ports: choosePortOwners(n.config.Services, n.addresses, listening)}
+	r := serviceRules{within: guestwire.ServiceRange(n.mesh), ports: choosePortOwners(n.config.Services, n.addresses, listening)}
 	text, err := os.ReadFile("/etc/resolv.conf") // the mesh names its server there once it runs
 	if err != nil {
 		return err
@@ -200,15 +202,15 @@ func (n *serviceNetwork) syncRules(pids map[string]int) error {
 // findOpenPorts lists the TCP ports that others can reach in the network namespace of a process. A
 // process that has ended has none.
 func findOpenPorts(pid int) []int {
-	var all []listener
+	var all []health.Listener
 	for _, table := range []string{"tcp", "tcp6"} {
 		if f, err := os.Open(fmt.Sprintf("/proc/%d/net/%s", pid, table)); err == nil {
-			part, _ := readListeners(f)
+			part, _ := health.ReadListeners(f)
 			all = append(all, part...)
 			f.Close()
 		}
 	}
-	return portsOf(slices.DeleteFunc(all, func(l listener) bool { return l.at.Addr().IsLoopback() }))
+	return health.PortsOf(slices.DeleteFunc(all, func(l health.Listener) bool { return l.At.Addr().IsLoopback() }))
 }
 
 // portOwner sends a port of the VM's addresses to a service.
@@ -222,18 +224,18 @@ func (p portOwner) String() string { return fmt.Sprint(p.udp, p.port, p.to) }
 
 // choosePortOwners gives each port to the first of: the service that makes it public, one that
 // exposes it, and one that listens on it. Among equals, the instance's own service wins.
-func choosePortOwners(services []Service, addresses map[string]netip.Addr, listening map[string][]int) (owners []portOwner) {
-	add := func(udp bool, port int, s Service, to int) {
-		reserved := udp && port == MeshPort || !udp && port == GatePort
+func choosePortOwners(services []guestwire.Service, addresses map[string]netip.Addr, listening map[string][]int) (owners []portOwner) {
+	add := func(udp bool, port int, s guestwire.Service, to int) {
+		reserved := udp && port == guestwire.MeshPort || !udp && port == guestwire.GatePort
 		if !reserved && !slices.ContainsFunc(owners, func(o portOwner) bool { return o.udp == udp && o.port == port }) {
 			owners = append(owners, portOwner{udp, port, netip.AddrPortFrom(addresses[cmp.Or(s.Network, s.Name)], uint16(to))})
 		}
 	}
 	for i, s := range services {
-		add(false, ServiceSSHPort(i), s, ServiceSSHPort(i))
+		add(false, guestwire.ServiceSSHPort(i), s, guestwire.ServiceSSHPort(i))
 	}
-	own := max(0, slices.IndexFunc(services, func(s Service) bool { return s.Own }))
-	ranked := append([]Service{services[own]}, services...)
+	own := max(0, slices.IndexFunc(services, func(s guestwire.Service) bool { return s.Own }))
+	ranked := append([]guestwire.Service{services[own]}, services...)
 	for _, public := range []bool{true, false} {
 		for _, s := range ranked {
 			for _, p := range s.Config.Expose {
@@ -243,8 +245,8 @@ func choosePortOwners(services []Service, addresses map[string]netip.Addr, liste
 			}
 		}
 	}
-	add(false, 22, services[own], ServiceSSHPort(own))
-	add(false, SpareSSHPort, services[own], ServiceSSHPort(own))
+	add(false, 22, services[own], guestwire.ServiceSSHPort(own))
+	add(false, guestwire.SpareSSHPort, services[own], guestwire.ServiceSSHPort(own))
 	for _, s := range ranked {
 		for _, port := range listening[s.Name] {
 			add(false, port, s, port)
@@ -255,7 +257,7 @@ func choosePortOwners(services []Service, addresses map[string]netip.Addr, liste
 
 // openGate serves GatePort until ctx ends.
 func (n *serviceNetwork) openGate(ctx context.Context) error {
-	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: GatePort})
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: guestwire.GatePort})
 	if err != nil {
 		return err
 	}
@@ -283,7 +285,7 @@ func (n *serviceNetwork) passGate(client *net.TCPConn) {
 	service, port, err := readGateRequest(client)
 	late.Stop()
 	at, known := n.addresses[service]
-	if err != nil || !known || IsSSHPort(int(port)) && port != 22 { // nodes guard those ports
+	if err != nil || !known || guestwire.IsSSHPort(int(port)) && port != 22 { // nodes guard those ports
 		return
 	}
 	server, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(netip.AddrPortFrom(at, port)))
@@ -291,7 +293,7 @@ func (n *serviceNetwork) passGate(client *net.TCPConn) {
 		return
 	}
 	defer server.Close()
-	if _, err := client.Write([]byte{GateOpen}); err == nil {
+	if _, err := client.Write([]byte{guestwire.GateOpen}); err == nil {
 		spliceTCP(client, server)
 	}
 }

@@ -11,6 +11,8 @@ import (
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // serviceRules are the packet filter's rules in a VM with services.
@@ -32,10 +34,10 @@ func (r serviceRules) install() error {
 
 	incoming := t.addChain("incoming", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest)
 	for _, udp := range []bool{true, false} {
-		incoming(fromService, matchAddress(destinationOffset, hostPrefix(Gateway)), matchPort(udp, 53), translate(expr.NATTypeDestNAT, r.resolver, 0))
+		incoming(fromService, matchAddress(destinationOffset, hostPrefix(guestwire.Gateway)), matchPort(udp, 53), translate(expr.NATTypeDestNAT, r.resolver, 0))
 	}
 	incoming(fromService, accept)
-	incoming(matchAddress(destinationOffset, r.within), matchLink(expr.MetaKeyIIFNAME, MeshInterface), accept)
+	incoming(matchAddress(destinationOffset, r.within), matchLink(expr.MetaKeyIIFNAME, guestwire.MeshInterface), accept)
 	for _, p := range r.ports {
 		incoming(matchPort(p.udp, p.port), translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
 	}
@@ -43,21 +45,21 @@ func (r serviceRules) install() error {
 	if behindGate { // which dials the owner's ports from inside
 		local := t.addChain("local", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest)
 		for _, p := range r.ports {
-			local(matchAddress(destinationOffset, hostPrefix(Address)), matchPort(p.udp, p.port), translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
+			local(matchAddress(destinationOffset, hostPrefix(guestwire.Address)), matchPort(p.udp, p.port), translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
 		}
 	}
 
 	outgoing := t.addChain("outgoing", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
 	outgoing(toService, accept)
 	if r.mesh.IsValid() { // that interface also has the resolver's address
-		outgoing(fromService, matchLink(expr.MetaKeyOIFNAME, MeshInterface), translate(expr.NATTypeSourceNAT, r.mesh, 0))
+		outgoing(fromService, matchLink(expr.MetaKeyOIFNAME, guestwire.MeshInterface), translate(expr.NATTypeSourceNAT, r.mesh, 0))
 	}
 	outgoing(fromService, []expr.Any{&expr.Masq{}})
 
 	// The VM is no router for others, such as the machines on a node's bridge.
 	forward := t.addChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter)
 	forward(fromService, accept)
-	forward(toService, matchLink(expr.MetaKeyIIFNAME, MeshInterface), accept)
+	forward(toService, matchLink(expr.MetaKeyIIFNAME, guestwire.MeshInterface), accept)
 	forward(toService, matchTranslated(), accept)
 	forward([]expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}})
 	return t.commit()
@@ -69,13 +71,13 @@ func redirectDockerResolver(space netns.NsHandle) error {
 	if err != nil {
 		return err
 	}
-	gateway := netip.MustParseAddr(Gateway)
+	gateway := netip.MustParseAddr(guestwire.Gateway)
 	local := t.addChain("local", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest)
 	for _, udp := range []bool{true, false} {
 		local(matchAddress(destinationOffset, hostPrefix("127.0.0.11")), matchPort(udp, 53), translate(expr.NATTypeDestNAT, gateway, 0))
 	}
 	outgoing := t.addChain("outgoing", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
-	outgoing(matchAddress(sourceOffset, netip.MustParsePrefix("127.0.0.0/8")), matchAddress(destinationOffset, hostPrefix(Gateway)), []expr.Any{&expr.Masq{}})
+	outgoing(matchAddress(sourceOffset, netip.MustParsePrefix("127.0.0.0/8")), matchAddress(destinationOffset, hostPrefix(guestwire.Gateway)), []expr.Any{&expr.Masq{}})
 	return t.commit()
 }
 

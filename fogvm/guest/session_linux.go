@@ -4,68 +4,47 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
+
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-func (a *agent) sessionCommand(req ExecRequest) (command, error) {
+func (a *agent) sessionCommand(req guestwire.ExecRequest) (process.Command, error) {
 	a.mu.Lock()
 	cfg, env := a.config, a.environment
 	a.mu.Unlock()
-	cmd := command{argv: req.Argv, dir: "/", image: cfg.Image != ""}
-	maintenance := slices.Contains(req.Env, MaintenanceEnv)
-	if maintenance && cmd.image {
-		cmd.argv, cmd.env = append([]string{filepath.Base(req.Argv[0])}, req.Argv[1:]...), []string{"PATH=" + toolsDir}
+	cmd := process.Command{Argv: req.Argv, Dir: "/", Image: cfg.Image != ""}
+	maintenance := slices.Contains(req.Env, guestwire.MaintenanceEnv)
+	if maintenance && cmd.Image {
+		cmd.Argv, cmd.Env = append([]string{filepath.Base(req.Argv[0])}, req.Argv[1:]...), []string{"PATH=" + toolsDir}
 		return cmd, nil
 	}
 	users, err := readAccounts()
 	if err != nil {
 		return cmd, err
 	}
-	if cmd.as, err = users.findSessionUser(cfg, req.User); err != nil {
+	if cmd.As, err = users.FindSessionUser(cfg, req.User); err != nil {
 		return cmd, err
 	}
-	if !maintenance && users.mayReadSecrets(cfg, cmd.as) {
-		cmd.env = env.forEntrypoint(cmd.as, cfg, append(a.secrets.envVariables(), req.Env...)...)
+	if !maintenance && users.MayReadSecrets(cfg, cmd.As) {
+		cmd.Env = env.ForEntrypoint(cmd.As, cfg, append(a.secrets.EnvVariables(), req.Env...)...)
 	} else {
-		cmd.env = env.forUser(cmd.as, req.Env...)
+		cmd.Env = env.ForUser(cmd.As, req.Env...)
 	}
-	dir := cmp.Or(req.Workdir, cmd.as.Home)
-	if cmd.image {
-		dir, cmd.env = cmp.Or(req.Workdir, cfg.Workdir), appendTools(cmd.env)
+	dir := cmp.Or(req.Workdir, cmd.As.Home)
+	if cmd.Image {
+		dir, cmd.Env = cmp.Or(req.Workdir, cfg.Workdir), appendTools(cmd.Env)
 	}
 	if info, err := os.Stat(dir); err == nil && info.IsDir() {
-		cmd.dir = dir
+		cmd.Dir = dir
 	} else if req.Workdir != "" {
 		return cmd, fmt.Errorf("workdir %s is not a folder in the guest", req.Workdir)
 	}
 	return withToolboxShell(cmd), nil
-}
-
-// findSessionUser resolves the user of an exec request. In an image, name may have any form that
-// USER accepts, and defaults to the program's user.
-func (a accounts) findSessionUser(cfg Config, name string) (account, error) {
-	if cfg.Image == "" {
-		return a.lookupUser(cmp.Or(name, "root"))
-	}
-	cfg.User = cmp.Or(name, cfg.User)
-	return a.entrypointAccount(cfg)
-}
-
-// mayReadSecrets reports whether sessions of an account get the program's environment. These do:
-//   - root, logins with sudo, and the program's user, who can all read SecretsDir;
-//   - the image's own accounts, because its entrypoint passes the variables on to them.
-func (a accounts) mayReadSecrets(cfg Config, acc account) bool {
-	if program, err := a.entrypointAccount(cfg); acc.UID == 0 || err == nil && program.UID == acc.UID {
-		return true
-	}
-	if i := slices.IndexFunc(cfg.Users, func(u User) bool { return u.Name == acc.Name }); i >= 0 {
-		return cfg.Users[i].Sudo
-	}
-	return cfg.Image != ""
 }
 
 // OpenSSH sessions get the program's variables, as they were at boot, from files in memory. sshd
@@ -76,26 +55,18 @@ const (
 	sessionsProfile = `[ ! -r "` + sessionsDir + `/${USER-}.sh" ] || . "` + sessionsDir + `/$USER.sh"` + "\n"
 )
 
-func writeSessionFiles(dir string, users accounts, cfg Config, env environment, secrets []string) error {
+func writeSessionFiles(dir string, users login.Accounts, cfg guestwire.Config, env login.Environment, secrets []string) error {
 	// sshd fails with 256 KiB of configuration, or 1000 variables.
 	const maxConfig, maxVariables = 128 << 10, 900
 	var config string
 	var errs []error
-	for _, u := range append([]User{{Name: "root"}}, cfg.Users...) {
-		acc, err := users.lookupUser(u.Name)
-		if err != nil || !users.mayReadSecrets(cfg, acc) {
+	for _, u := range append([]guestwire.User{{Name: "root"}}, cfg.Users...) {
+		acc, err := users.LookupUser(u.Name)
+		if err != nil || !users.MayReadSecrets(cfg, acc) {
 			continue // a deleted account has no sessions
 		}
-		all, script := map[string]string{}, ""
-		maps.Copy(all, env.system)
-		maps.Copy(all, env.users[u.Name])
-		for _, kv := range append(env.programVariables(cfg), secrets...) {
-			if k, v, _ := strings.Cut(kv, "="); validEnvKey.MatchString(k) {
-				all[k] = v
-				script += "export " + k + "=" + shellQuote(v) + "\n"
-			}
-		}
-		if block := "Match User " + u.Name + "\n" + setEnv(all); len(config)+len(block) <= maxConfig && len(all) <= maxVariables {
+		block, variables, script := env.ForSession(u.Name, cfg, secrets)
+		if len(config)+len(block) <= maxConfig && variables <= maxVariables {
 			config += block
 		} else {
 			errs = append(errs, fmt.Errorf("the environment is too large for sshd: user %s gets it in login shells only", u.Name))

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/sshd"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // serveInheritedSSH is the unprivileged process of one SSH connection. Descriptor 3 is the
@@ -30,14 +31,14 @@ func serveInheritedSSH() error {
 
 func serveSSHClient(client, agent net.Conn) error {
 	var private []byte
-	if err := readJSON(agent, &private); err != nil {
+	if err := guestwire.ReadJSON(agent, &private); err != nil {
 		return fmt.Errorf("read the host key: %w", err)
 	}
 	key, err := ssh.ParsePrivateKey(private)
 	if err != nil {
 		return err
 	}
-	session, err := yamux.Client(agent, muxConfig())
+	session, err := yamux.Client(agent, guestwire.MuxConfig())
 	if err != nil {
 		return err
 	}
@@ -62,7 +63,7 @@ func (m sshMachine) askPermission(r sshRequest) error {
 	}
 	defer stream.Close()
 	var granted bool
-	if err := readJSON(stream, &granted); err != nil || granted {
+	if err := guestwire.ReadJSON(stream, &granted); err != nil || granted {
 		return err
 	}
 	return fmt.Errorf("the key is not authorised for %.40q", r.User)
@@ -73,20 +74,20 @@ func (m sshMachine) Run(ctx context.Context, p sshd.Program, s sshd.Streams) (in
 	if err != nil {
 		return 0, err
 	}
-	sizes := make(chan WindowSize)
+	sizes := make(chan guestwire.WindowSize)
 	go func() {
 		for ctx.Err() == nil {
 			select {
 			case size := <-s.Resize:
 				select {
-				case sizes <- WindowSize(size):
+				case sizes <- guestwire.WindowSize(size):
 				case <-ctx.Done():
 				}
 			case <-ctx.Done():
 			}
 		}
 	}()
-	return RunExec(ctx, stream, ExecIO{Stdin: s.Stdin, Stdout: s.Stdout, Stderr: s.Stderr, Resize: sizes, Signals: s.Signals})
+	return guestwire.RunExec(ctx, stream, guestwire.ExecIO{Stdin: s.Stdin, Stdout: s.Stdout, Stderr: s.Stderr, Resize: sizes, Signals: s.Signals})
 }
 
 func (m sshMachine) sendRequest(r sshRequest) (net.Conn, error) {
@@ -94,7 +95,7 @@ func (m sshMachine) sendRequest(r sshRequest) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := writeJSON(stream, r); err != nil {
+	if err := guestwire.WriteJSON(stream, r); err != nil {
 		return nil, errors.Join(err, stream.Close())
 	}
 	return stream, nil

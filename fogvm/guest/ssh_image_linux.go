@@ -18,6 +18,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/sshd"
+	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -41,7 +45,7 @@ type sshRequest struct {
 	Run    *sshd.Program
 }
 
-func (a *agent) startImageSSH(cfg Config) error {
+func (a *agent) startImageSSH(cfg guestwire.Config) error {
 	public, err := installHostKey(cfg.SSHHostKeySeed)
 	if err != nil {
 		return err
@@ -49,7 +53,7 @@ func (a *agent) startImageSSH(cfg Config) error {
 	a.mu.Lock()
 	a.hostKey = public
 	a.mu.Unlock()
-	for _, port := range cfg.sshPorts() {
+	for _, port := range sshPorts(cfg) {
 		l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: port})
 		if err != nil {
 			return err
@@ -92,7 +96,7 @@ func (a *agent) runSSHChild(client *net.TCPConn, loggedIn func()) error {
 		return err
 	}
 	defer socket.Close()
-	private, err := os.ReadFile(hostKeyPath)
+	private, err := os.ReadFile(guestwire.HostKeyPath)
 	if err != nil {
 		return err
 	}
@@ -107,13 +111,13 @@ func (a *agent) runSSHChild(client *net.TCPConn, loggedIn func()) error {
 	}
 	ours, theirs := os.NewFile(uintptr(pair[0]), "ssh child"), os.NewFile(uintptr(pair[1]), "agent")
 	defer ours.Close()
-	pid, _, err := a.procs.start(command{argv: []string{toolPath(sshHelper)}, dir: "/", as: account{UID: sshUID, GID: sshUID},
-		files: []*os.File{null, consoleFile(), consoleFile(), socket, theirs}})
+	pid, _, err := a.procs.Start(process.Command{Argv: []string{toolPath(sshHelper)}, Dir: "/", As: login.Account{UID: sshUID, GID: sshUID},
+		Files: []*os.File{null, consoleFile(), consoleFile(), socket, theirs}})
 	theirs.Close()
 	if err != nil {
 		return err
 	}
-	late := time.AfterFunc(loginTime, func() { killGroup(pid, syscall.SIGKILL) })
+	late := time.AfterFunc(loginTime, func() { process.KillGroup(pid, syscall.SIGKILL) })
 	defer late.Stop()
 	return a.serveSSHChild(ours, private, func() {
 		late.Stop()
@@ -122,10 +126,10 @@ func (a *agent) runSSHChild(client *net.TCPConn, loggedIn func()) error {
 }
 
 func (a *agent) serveSSHChild(child io.ReadWriteCloser, hostKey []byte, loggedIn func()) error {
-	if err := writeJSON(child, hostKey); err != nil {
+	if err := guestwire.WriteJSON(child, hostKey); err != nil {
 		return err
 	}
-	session, err := yamux.Server(child, muxConfig())
+	session, err := yamux.Server(child, guestwire.MuxConfig())
 	if err != nil {
 		return err
 	}
@@ -149,12 +153,12 @@ func (a *agent) serveSSHChild(child io.ReadWriteCloser, hostKey []byte, loggedIn
 type sshLogin struct {
 	agent    *agent
 	loggedIn func()
-	user     atomic.Pointer[account] // nil until the client has logged in
+	user     atomic.Pointer[login.Account] // nil until the client has logged in
 }
 
 func (l *sshLogin) serveRequest(stream net.Conn) error {
 	var r sshRequest
-	if err := readJSON(stream, &r); err != nil {
+	if err := guestwire.ReadJSON(stream, &r); err != nil {
 		return err
 	}
 	if r.Run != nil {
@@ -162,28 +166,28 @@ func (l *sshLogin) serveRequest(stream net.Conn) error {
 		if acc == nil {
 			return errors.New("a program was requested before the login")
 		}
-		l.agent.serveExec(l.agent.appCtx, newLoginRequest(*acc, *r.Run), stream)
+		l.agent.ServeExec(l.agent.appCtx, newLoginRequest(*acc, *r.Run), stream)
 		return nil
 	}
 	users, err := readAccounts()
 	if err != nil {
 		return fmt.Errorf("accounts: %w", err)
 	}
-	acc, err := users.entrypointAccount(Config{EntrypointUser: r.User})
-	granted := err == nil && l.agent.keys.isAuthorized(acc, r.Key)
+	acc, err := users.EntrypointAccount(guestwire.Config{EntrypointUser: r.User})
+	granted := err == nil && l.agent.keys.IsAuthorized(acc, r.Key)
 	if granted && r.Proved && l.user.CompareAndSwap(nil, &acc) {
 		l.loggedIn()
 	}
-	return writeJSON(stream, granted)
+	return guestwire.WriteJSON(stream, granted)
 }
 
 // newLoginRequest starts the program of an SSH session in the user's home. The shell is no
 // login shell, because /etc/profile would replace the image's PATH.
-func newLoginRequest(acc account, p sshd.Program) ExecRequest {
+func newLoginRequest(acc login.Account, p sshd.Program) guestwire.ExecRequest {
 	shell := findShell(acc)
-	req := ExecRequest{Argv: []string{shell}, User: acc.Name, Workdir: "/", TTY: p.TTY, Size: WindowSize(p.Size),
+	req := guestwire.ExecRequest{Argv: []string{shell}, User: acc.Name, Workdir: "/", TTY: p.TTY, Size: guestwire.WindowSize(p.Size),
 		Env: append(slices.Clone(p.Env), "SHELL="+shell, "USER="+acc.Name, "LOGNAME="+acc.Name)}
-	if isFolder(acc.Home+"/") && (acc.UID == 0 || firstDeniedPath(acc.Home, acc) == "") {
+	if isFolder(acc.Home+"/") && (acc.UID == 0 || diagnose.FirstDeniedPath(acc.Home, acc) == "") {
 		req.Workdir = acc.Home
 	}
 	switch {
@@ -196,11 +200,21 @@ func newLoginRequest(acc account, p sshd.Program) ExecRequest {
 }
 
 // findShell returns a usable shell, even for a service account that has none.
-func findShell(acc account) string {
+func findShell(acc login.Account) string {
 	for _, shell := range []string{acc.Shell, "/bin/bash", "/bin/sh"} {
 		if name := filepath.Base(shell); name != "nologin" && name != "false" && isProgram(shell) {
 			return shell
 		}
 	}
 	return toolPath("bash")
+}
+
+func sshPorts(c guestwire.Config) []int {
+	if c.Member != nil {
+		return []int{c.Member.SSHPort}
+	}
+	if slices.Contains(c.ExposedTCP(), 22) {
+		return []int{guestwire.SpareSSHPort}
+	}
+	return []int{guestwire.SpareSSHPort, 22}
 }

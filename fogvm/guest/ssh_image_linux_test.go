@@ -17,6 +17,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/sshd"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -28,8 +29,8 @@ func orPanic[T any](v T, err error) T {
 }
 
 func newTestKey(t *testing.T) (private []byte, public string, signer ssh.Signer) {
-	seed := NewHostKeySeed()
-	private = orPanic(seed.encodeFile())
+	seed := guestwire.NewHostKeySeed()
+	private = orPanic(seed.EncodeFile())
 	return private, seed.Public(), orPanic(ssh.ParsePrivateKey(private))
 }
 
@@ -48,7 +49,8 @@ func TestImageSSH(t *testing.T) {
 	skipUnlessRoot(t)
 	_, public, owner := newTestKey(t)
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
-	a.procs, a.config.Image, a.keys.owner = startReaper(t), "web:1", []string{public}
+	a.procs, a.config.Image = startReaper(t), "web:1"
+	check(t, a.keys.ReplaceOwnerKeys([]string{public}))
 	t.Cleanup(a.stopApp)
 	client := orPanic(dialAgent(t, a, "nobody", owner))
 	defer client.Close()
@@ -65,7 +67,7 @@ func TestImageSSH(t *testing.T) {
 		ours, theirs := net.Pipe()
 		go func() {
 			defer theirs.Close()
-			writeJSON(theirs, sshRequest{User: "nobody", Run: &sshd.Program{Command: "true"}})
+			guestwire.WriteJSON(theirs, sshRequest{User: "nobody", Run: &sshd.Program{Command: "true"}})
 		}()
 		if err := (&sshLogin{agent: a}).serveRequest(ours); err == nil {
 			t.Error("a request to run a program was accepted before the login")
@@ -113,18 +115,4 @@ func TestImageSSH(t *testing.T) {
 			t.Error(err)
 		}
 	})
-}
-
-func TestKeysOpenOnlyTheirAccounts(t *testing.T) {
-	_, ownerLine, owner := newTestKey(t)
-	_, bobLine, bob := newTestKey(t)
-	k := &keyring{owner: []string{ownerLine}, users: []User{{Name: "bob", DisableRoot: true, SSHKeys: []string{bobLine}}}}
-	for _, c := range []struct {
-		acc        account
-		owner, bob bool
-	}{{account{Name: "bob", UID: 1000}, true, true}, {account{Name: "postgres", UID: 70}, true, false}, {account{Name: "toor"}, false, false}} {
-		if o, b := k.isAuthorized(c.acc, owner.PublicKey().Marshal()), k.isAuthorized(c.acc, bob.PublicKey().Marshal()); o != c.owner || b != c.bob {
-			t.Errorf("%s: the owner's key is authorized: %v, bob's key: %v", c.acc.Name, o, b)
-		}
-	}
 }

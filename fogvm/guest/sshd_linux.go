@@ -5,13 +5,18 @@ import (
 	"errors"
 	"os"
 	"time"
+
+	"github.com/formthefog/formation/internal/guest/applog"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 var errNoSSHD = errors.New("the root filesystem has no /usr/sbin/sshd")
 
 // startSSH installs the host key, and keeps sshd running.
-func (a *agent) startSSH(cfg Config, env environment) error {
-	if cfg.isLocked() {
+func (a *agent) startSSH(cfg guestwire.Config, env login.Environment) error {
+	if cfg.IsLocked() {
 		return nil
 	}
 	if cfg.Image != "" {
@@ -27,13 +32,13 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	}
 	users, err := readAccounts()
 	if err == nil {
-		err = writeSessionFiles(sessionsDir, users, cfg, env, a.secrets.envVariables())
+		err = writeSessionFiles(sessionsDir, users, cfg, env, a.secrets.EnvVariables())
 	}
 	if err != nil {
 		a.log.Warn("SSH sessions lack the program's variables", "err", err)
 	}
 	const include = "Include " + sessionsDir + "/" + sessionsConfig + "\n"
-	if err := writeFile("/etc/ssh/sshd_config.d/00-formation.conf", include+sshdConfig(cfg, env), 0o644); err != nil {
+	if err := writeFile("/etc/ssh/sshd_config.d/00-formation.conf", include+login.SSHDConfig(cfg, env), 0o644); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -49,10 +54,10 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	if err != nil {
 		return err
 	}
-	root := account{Name: "root", Home: "/root", Shell: "/bin/sh"}
+	root := login.Account{Name: "root", Home: "/root", Shell: "/bin/sh"}
 	daemon := &supervisor{
-		procs: a.procs, policy: RestartAlways, out: log, tail: newOutputBuffer(tailBytes),
-		cmd: command{argv: []string{sshd, "-D", "-e"}, env: []string{"PATH=" + defaultPath}, dir: "/", as: root},
+		procs: a.procs, policy: guestwire.RestartAlways, out: log, tail: applog.NewBuffer(applog.TailBytes),
+		cmd: process.Command{Argv: []string{sshd, "-D", "-e"}, Env: []string{"PATH=" + login.DefaultPath}, Dir: "/", As: root},
 		report: func(e appEvent) {
 			if !e.running {
 				a.log.Warn("sshd", "reason", e.reason)
@@ -66,22 +71,22 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 
 // installHostKey puts the slot's key on the disk, in place of any other. Without one, it keeps the
 // disk's key, or generates a key.
-func installHostKey(seed HostKeySeed) (public string, err error) {
-	if file, err := os.ReadFile(hostKeyPath); err == nil {
-		if has, err := parseHostKey(file); err == nil && (seed.Public() == "" || bytes.Equal(has, seed)) {
+func installHostKey(seed guestwire.HostKeySeed) (public string, err error) {
+	if file, err := os.ReadFile(guestwire.HostKeyPath); err == nil {
+		if has, err := guestwire.ParseHostKey(file); err == nil && (seed.Public() == "" || bytes.Equal(has, seed)) {
 			return has.Public(), nil
 		}
 	}
 	if seed.Public() == "" {
-		seed = NewHostKeySeed()
+		seed = guestwire.NewHostKeySeed()
 	}
-	file, err := seed.encodeFile()
+	file, err := seed.EncodeFile()
 	if err != nil {
 		return "", err
 	}
-	if err := writeFile(hostKeyPath, string(file), 0o600); err != nil {
+	if err := writeFile(guestwire.HostKeyPath, string(file), 0o600); err != nil {
 		return "", err
 	}
 	// The key will be published, so it must survive a crash of the host.
-	return seed.Public(), syncFolder(diskHome)
+	return seed.Public(), syncFolder(guestwire.DiskHome)
 }

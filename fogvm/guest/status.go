@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/clip"
 )
 
@@ -32,9 +34,9 @@ type condition struct {
 	withdrawn   int  // number of running commands with WithdrawEnv
 	stopping    bool
 	overdue     bool // see Status.Overdue
-	hold        *Hold
-	services    *Status // of Config.Services together
-	prepared    bool    // see Status.Prepared
+	hold        *guestwire.Hold
+	services    *guestwire.Status // of Config.Services together
+	prepared    bool              // see Status.Prepared
 	hasApp      bool
 	app         appEvent
 	hasCheck    bool
@@ -53,18 +55,15 @@ type condition struct {
 	passed      bool          // the check has succeeded in this run of the application
 }
 
-// longestImageStart bounds how long an image that is busy, or has no port open, counts as starting.
-const longestImageStart = 10 * time.Minute
-
 // startGrace returns how long after a start a check may fail before its first success. Images get
 // time by default: many set up a database first, with its port closed or on loopback.
 func (c condition) startGrace() time.Duration {
-	closed, isClosed := errors.AsType[noOpenPortError](c.checkErr)
+	closed, isClosed := errors.AsType[health.NoOpenPortError](c.checkErr)
 	switch {
 	case !c.image:
 		return c.startPeriod
-	case !c.wasReady && (c.busy || isClosed && !closed.otherPort):
-		return max(c.startPeriod, longestImageStart)
+	case !c.wasReady && (c.busy || isClosed && !closed.OtherPort):
+		return max(c.startPeriod, health.LongestImageStart)
 	}
 	return max(c.startPeriod, steadyRun)
 }
@@ -74,16 +73,16 @@ func (c condition) startGrace() time.Duration {
 //
 // After a run that was shorter than steadyRun, the application is not ready for steadyRun, even if
 // its checks pass. Otherwise it would look healthy between two crashes.
-func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration) {
+func (c condition) computeStatus(now time.Time) (s guestwire.Status, recheck time.Duration) {
 	s.Restarts = c.app.restarts
-	set := func(phase Phase, code codes.Code, reason string) {
+	set := func(phase guestwire.Phase, code codes.Code, reason string) {
 		s.Phase, s.Why.Code, s.Reason = phase, code, reason
 	}
 	starting := func(code codes.Code, reason string) {
-		set(PhaseStarting, code, reason)
+		set(guestwire.PhaseStarting, code, reason)
 		// A crashing application must not look like a fresh start after each crash.
 		if c.app.restarts > 0 && c.lastExit != "" {
-			s.Phase = PhaseUnhealthy
+			s.Phase = guestwire.PhaseUnhealthy
 			if reason == "" {
 				s.Why, s.Reason = c.lastWhy, c.lastExit
 			}
@@ -91,55 +90,55 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 	}
 	ran := now.Sub(c.app.since)
 	loop := steadyRun - now.Sub(c.app.failedAt)
-	var broken loopbackError
-	var other foreignPortError
+	var broken health.LoopbackError
+	var other health.ForeignPortError
 	switch {
 	case c.stopping:
-		s.Phase, s.Overdue = PhaseStopping, c.overdue
+		s.Phase, s.Overdue = guestwire.PhaseStopping, c.overdue
 	case c.configErr != nil:
-		set(PhaseFailed, codes.Other, c.configErr.Error())
+		set(guestwire.PhaseFailed, codes.Other, c.configErr.Error())
 	case !c.configured, c.applying:
-		s.Phase = PhaseStarting
+		s.Phase = guestwire.PhaseStarting
 	case c.hold != nil:
-		set(PhaseStarting, c.hold.Code, clip.KeepStart(c.hold.Reason, MaxReason))
+		set(guestwire.PhaseStarting, c.hold.Code, clip.KeepStart(c.hold.Reason, guestwire.MaxReason))
 	case c.withdrawn > 0:
-		set(PhaseStarting, codes.Starting, "form commit is reading its changes")
+		set(guestwire.PhaseStarting, codes.Starting, "form commit is reading its changes")
 	case c.services != nil:
 		s = *c.services
 	case c.hasApp && c.app.failed:
-		s.Phase, s.Why, s.Reason = PhaseFailed, c.app.why, c.app.reason
+		s.Phase, s.Why, s.Reason = guestwire.PhaseFailed, c.app.why, c.app.reason
 	case c.hasApp && c.app.done:
-		s.Phase, s.Why, s.Reason = PhaseReady, c.app.why, c.app.reason
+		s.Phase, s.Why, s.Reason = guestwire.PhaseReady, c.app.why, c.app.reason
 	case c.hasApp && !c.app.running && c.app.reason == "":
-		s.Phase = PhaseStarting
+		s.Phase = guestwire.PhaseStarting
 	case c.hasApp && !c.app.running:
-		s.Phase, s.Why, s.Reason = PhaseUnhealthy, c.app.why, c.app.reason
+		s.Phase, s.Why, s.Reason = guestwire.PhaseUnhealthy, c.app.why, c.app.reason
 	case c.hasApp && !c.app.failedAt.IsZero() && loop > 0:
-		s.Phase, s.Why, s.Reason = PhaseUnhealthy, c.lastWhy, c.lastExit
+		s.Phase, s.Why, s.Reason = guestwire.PhaseUnhealthy, c.lastWhy, c.lastExit
 		recheck = loop
 	case c.hasCheck && !c.checked:
 		starting("", "")
 	case c.hasCheck && c.checkErr == nil:
-		s.Phase = PhaseReady
+		s.Phase = guestwire.PhaseReady
 	case c.hasCheck && !c.passed && ran < c.startGrace():
-		set(PhaseStarting, codes.Checking, "waiting: "+c.checkErr.Error())
+		set(guestwire.PhaseStarting, codes.Checking, "waiting: "+c.checkErr.Error())
 		recheck = c.startGrace() - ran
-	case errors.As(c.checkErr, &noOpenPortError{}):
-		set(PhaseReady, codes.PortUnreachable, "the program runs, but "+c.checkErr.Error())
+	case errors.As(c.checkErr, &health.NoOpenPortError{}):
+		set(guestwire.PhaseReady, codes.PortUnreachable, "the program runs, but "+c.checkErr.Error())
 	case errors.As(c.checkErr, &broken):
-		if starting(codes.Checking, "waiting: "+broken.text); ran >= settleTime {
-			set(PhaseUnhealthy, codes.PortUnreachable, broken.text)
+		if starting(codes.Checking, "waiting: "+broken.Text); ran >= settleTime {
+			set(guestwire.PhaseUnhealthy, codes.PortUnreachable, broken.Text)
 		} else {
 			recheck = settleTime - ran
 		}
 	case errors.As(c.checkErr, &other):
-		if starting(codes.Checking, "waiting: "+other.text); ran >= steadyRun {
-			set(PhaseReady, codes.PortInUse, other.text)
+		if starting(codes.Checking, "waiting: "+other.Text); ran >= steadyRun {
+			set(guestwire.PhaseReady, codes.PortInUse, other.Text)
 		} else {
 			recheck = steadyRun - ran
 		}
 	case c.hasCheck && c.wasReady:
-		set(PhaseUnhealthy, codes.CheckFailed, c.checkErr.Error())
+		set(guestwire.PhaseUnhealthy, codes.CheckFailed, c.checkErr.Error())
 	case c.hasCheck:
 		starting(codes.Checking, "waiting: "+c.checkErr.Error())
 	case c.hasApp && ran < settleTime:
@@ -150,7 +149,7 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 		starting(codes.Starting, "it is still busy starting")
 		recheck = steadyRun - ran
 	default:
-		s.Phase = PhaseReady
+		s.Phase = guestwire.PhaseReady
 	}
 	if c.configured && !c.stopping {
 		c.addWarnings(&s)
@@ -159,8 +158,8 @@ func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration
 }
 
 // addWarnings adds the disk problem or the note to the reason of s.
-func (c condition) addWarnings(s *Status) {
-	if s.Reason == "" && s.Phase == PhaseReady && c.note != "" {
+func (c condition) addWarnings(s *guestwire.Status) {
+	if s.Reason == "" && s.Phase == guestwire.PhaseReady && c.note != "" {
 		s.Why.Code, s.Reason = c.noteCode, c.note
 	}
 	switch {
@@ -168,6 +167,6 @@ func (c condition) addWarnings(s *Status) {
 	case s.Reason == "":
 		s.Why.Code, s.Reason = codes.DiskFull, c.diskProblem
 	default:
-		s.Reason = clip.KeepStart(c.diskProblem+"; "+s.Reason, MaxReason)
+		s.Reason = clip.KeepStart(c.diskProblem+"; "+s.Reason, guestwire.MaxReason)
 	}
 }

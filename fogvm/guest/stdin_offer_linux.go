@@ -4,16 +4,14 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // feedOffer writes the client's offer to the command. It returns false if the command ends without
 // reading from it.
-func (s *execSession) feedOffer(input *stdinQueue, out *frameWriter) bool {
-	offer, ended := input.nextChunk()
-	for offer == nil && !ended {
-		<-input.more
-		offer, ended = input.nextChunk()
-	}
+func (s *execSession) feedOffer(input *guestwire.StdinQueue, out *guestwire.FrameWriter) bool {
+	offer := input.AwaitChunk()
 	if offer == nil {
 		return true
 	}
@@ -31,8 +29,7 @@ func (s *execSession) feedOffer(input *stdinQueue, out *frameWriter) bool {
 			return false
 		}
 		if unread < len(offer) {
-			input.releaseChunk(offer)
-			return out.write(FrameTaken, encodeTaken(stdinCost(len(offer)))) == nil
+			return out.SendTaken(input.ReleaseChunk(offer)) == nil
 		}
 		time.Sleep(pause)
 	}

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 type offeredText struct {
@@ -16,7 +18,7 @@ type offeredText struct {
 func (o *offeredText) Invite() { o.invited = true }
 
 func (o *offeredText) Peek(<-chan struct{}) []byte {
-	start := make([]byte, min(o.Size(), MaxOffer))
+	start := make([]byte, min(o.Size(), guestwire.MaxOffer))
 	n, _ := o.ReadAt(start, 0) // the only error is the end
 	return start[:n]
 }
@@ -35,10 +37,10 @@ func TestOfferedInputIsConsumedOnlyIfTheCommandReads(t *testing.T) {
 		{script: "cat; echo ended", input: long, output: "ended\n", older: true, left: true},
 	} {
 		t.Run(tt.script, func(t *testing.T) {
-			client, ended := execRequestOn(t, ExecRequest{Argv: []string{"sh", "-c", tt.script}, OfferStdin: !tt.older})
+			client, ended := execRequestOn(t, guestwire.ExecRequest{Argv: []string{"sh", "-c", tt.script}, OfferStdin: !tt.older})
 			in := &offeredText{Reader: strings.NewReader(tt.input)}
 			var out strings.Builder
-			code, err := RunExec(t.Context(), client, ExecIO{Offer: in, Stdout: &out, Stderr: io.Discard})
+			code, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Offer: in, Stdout: &out, Stderr: io.Discard})
 			awaitClosed(t, "the session", ended)
 			if err != nil || code != 0 || out.String() != tt.output || in.invited == tt.older || tt.left && in.Len() != len(tt.input) {
 				t.Errorf("exit %d, %v, output %.20q, invited %v", code, err, out.String(), in.invited)
@@ -51,9 +53,9 @@ func TestInputThatBreaksOffIsAnError(t *testing.T) {
 	broken := errors.New("input/output error")
 	for start, want := range map[string]error{"half a dump": broken, "": nil} {
 		t.Run(start, func(t *testing.T) { // two agents at once would reap each other's children
-			client, ended := execRequestOn(t, ExecRequest{Argv: []string{"cat"}})
+			client, ended := execRequestOn(t, guestwire.ExecRequest{Argv: []string{"cat"}})
 			in := io.MultiReader(strings.NewReader(start), iotest.ErrReader(broken))
-			_, err := RunExec(t.Context(), client, ExecIO{Stdin: in, Stdout: io.Discard, Stderr: io.Discard})
+			_, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Stdin: in, Stdout: io.Discard, Stderr: io.Discard})
 			if awaitClosed(t, "the session", ended); !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
 			}

@@ -18,6 +18,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/unitfiles"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -32,13 +35,13 @@ func BecomeSuccessor() error {
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return fmt.Errorf("close inherited files: %w", err)
 	}
-	return syscall.Exec(shutdownProgram, []string{BesideProcessName, SuccessorArg}, []string{"PATH=" + defaultPath})
+	return syscall.Exec(unitfiles.ShutdownProgram, []string{BesideProcessName, unitfiles.SuccessorArg}, []string{"PATH=" + login.DefaultPath})
 }
 
-// lockAgentFile writes the channel's mark to agentFile, and locks the file until the result
+// lockAgentFile writes the channel's mark to unitfiles.AgentFile, and locks the file until the result
 // is closed or this process ends.
 func lockAgentFile(mark string) (*os.File, error) {
-	f, err := os.OpenFile(agentFile, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	f, err := os.OpenFile(unitfiles.AgentFile, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
@@ -46,23 +49,23 @@ func lockAgentFile(mark string) (*os.File, error) {
 		err = unix.Flock(int(f.Fd()), unix.LOCK_EX)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("%s: %w", agentFile, err), f.Close())
+		return nil, errors.Join(fmt.Errorf("%s: %w", unitfiles.AgentFile, err), f.Close())
 	}
 	return f, nil
 }
 
 // rejoinHost ends the dead agent's session on port, and returns the mark of this boot.
 func rejoinHost(port io.ReadWriteCloser) ([]byte, error) {
-	text, err := os.ReadFile(agentFile)
+	text, err := os.ReadFile(unitfiles.AgentFile)
 	if err != nil {
 		return nil, err
 	}
 	mark, err := hex.DecodeString(string(text))
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", agentFile, err)
+		return nil, fmt.Errorf("%s: %w", unitfiles.AgentFile, err)
 	}
 	defer time.AfterFunc(rejoinTime, func() { port.Close() }).Stop()
-	return mark, exchangeMarks(port, mark)
+	return mark, guestwire.ExchangeMarks(port, mark)
 }
 
 // Files in appUnit.dir.
@@ -106,7 +109,7 @@ func (u *appUnit) loadRun() (run savedRun) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		u.log.Warn("cannot read the entrypoint's saved state", "err", err)
 	}
-	if !run.Running && len(u.group.listPIDs()) > 0 { // the agent died right after a start
+	if !run.Running && len(u.group.ListPIDs()) > 0 { // the agent died right after a start
 		return savedRun{Since: time.Now(), Restarts: run.Restarts, Running: true}
 	}
 	return run
@@ -145,15 +148,15 @@ func (e *supervisor) resumeRun(ctx context.Context, run savedRun, grace func() t
 	end := runResult{cmd: e.cmd, began: run.Since, code: unknownCode}
 	r, err := e.unit.openOutput()
 	if err != nil {
-		e.cmd.group.terminate(grace())
+		e.cmd.Group.Terminate(grace())
 		end.err = err
 		return end
 	}
 	finishCopy := e.copyOutput(r)
 	e.pid.Store(int64(run.PID))
-	foreground := slices.Contains(e.cmd.group.listPIDs(), run.PID)
+	foreground := slices.Contains(e.cmd.Group.ListPIDs(), run.PID)
 	runs := func() bool {
-		pids := e.cmd.group.listPIDs()
+		pids := e.cmd.Group.ListPIDs()
 		return slices.Contains(pids, run.PID) || !foreground && len(pids) > 0
 	}
 	awaitEnd := func(ctx context.Context) {
@@ -172,7 +175,7 @@ func (e *supervisor) resumeRun(ctx context.Context, run savedRun, grace func() t
 		defer cancel()
 		awaitEnd(stopping)
 	}
-	if e.cmd.group.terminate(time.Until(limit)) && ctx.Err() != nil {
+	if e.cmd.Group.Terminate(time.Until(limit)) && ctx.Err() != nil {
 		e.reportOverdue(grace())
 	}
 	end.output = finishCopy()

@@ -11,6 +11,10 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/applog"
+	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -19,13 +23,13 @@ import (
 type supervisor struct {
 	mask func(output string) string // hides secrets in a reason; may be nil
 
-	procs      *processes
-	cmd        command
+	procs      *process.Reaper
+	cmd        process.Command
 	env        func() []string // returns the environment of the next start; nil: use cmd.env
 	policy     string
-	out        io.Writer     // entrypoint output, both streams; writes never fail
-	tail       *outputBuffer // keeps the end of the output for reasons
-	pid        atomic.Int64  // of the latest run
+	out        io.Writer      // entrypoint output, both streams; writes never fail
+	tail       *applog.Buffer // keeps the end of the output for reasons
+	pid        atomic.Int64   // of the latest run
 	report     func(appEvent)
 	stopSignal syscall.Signal // 0 means SIGTERM
 	// explain returns why a run ended, or "" if that is unknown. It may be nil.
@@ -41,7 +45,7 @@ const unknownCode = -1
 
 // runResult describes a run that has ended or could not start.
 type runResult struct {
-	cmd    command
+	cmd    process.Command
 	began  time.Time
 	code   int
 	forked bool   // the program forked a daemon, and code is the daemon's
@@ -90,7 +94,7 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 			return
 		}
 		next := fmt.Sprintf(" (next start in %s)", delay)
-		e.report(appEvent{restarts: restarts, failedAt: failed, why: why, cause: text, reason: clip.KeepStart(text, MaxReason-len(next)) + next})
+		e.report(appEvent{restarts: restarts, failedAt: failed, why: why, cause: text, reason: clip.KeepStart(text, guestwire.MaxReason-len(next)) + next})
 		if !wakeup.Sleep(ctx, delay) {
 			return
 		}
@@ -108,20 +112,20 @@ func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
 	if e.explain != nil {
 		if code, text := e.explain(end); text != "" {
 			why.Code = code
-			return why, clip.KeepStart(text, MaxReason)
+			return why, clip.KeepStart(text, guestwire.MaxReason)
 		}
 	}
 	text := fmt.Sprintf("entrypoint exited with code %d", end.code)
 	switch {
 	case end.err != nil:
-		return codes.Why{Code: codes.CouldNotStart}, clip.KeepStart("entrypoint could not start: "+end.err.Error(), MaxReason)
+		return codes.Why{Code: codes.CouldNotStart}, clip.KeepStart("entrypoint could not start: "+end.err.Error(), guestwire.MaxReason)
 	case end.code == unknownCode:
 		text = "entrypoint ended (its exit code is unknown, because the agent was restarted)"
 	case end.forked:
-		text = fmt.Sprintf("%s (the background process exited with code %d)", describeDaemonized(end.cmd.argv), end.code)
+		text = fmt.Sprintf("%s (the background process exited with code %d)", diagnose.DescribeDaemonized(end.cmd.Argv), end.code)
 	case end.code > 128:
 		why.Code, text = codes.Killed, fmt.Sprintf("entrypoint was killed by signal %d", end.code-128)
-	case end.code == 0 && e.policy != RestartOnFailure && e.policy != RestartNever:
+	case end.code == 0 && e.policy != guestwire.RestartOnFailure && e.policy != guestwire.RestartNever:
 		text += "; if it is meant to exit, use RESTART on-failure"
 	}
 	if end.code == 0 {
@@ -131,7 +135,7 @@ func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
 		end.output = e.mask(end.output)
 	}
 	const next = len(" (next start in 30s)")
-	if summary := summarizeOutput(end.output, MaxReason-next-len(text)-len(": ")); summary != "" {
+	if summary := applog.Summarize(end.output, guestwire.MaxReason-next-len(text)-len(": ")); summary != "" {
 		text += ": " + summary
 	}
 	return why, text
@@ -142,7 +146,7 @@ func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
 func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, started func()) runResult {
 	end := runResult{cmd: e.cmd, began: time.Now(), code: 127}
 	if e.env != nil {
-		end.cmd.env = e.env()
+		end.cmd.Env = e.env()
 	}
 	end.cmd = withToolboxShell(end.cmd)
 	r, w, err := e.unit.newOutput()
@@ -163,7 +167,7 @@ func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, st
 	killed := false
 	select {
 	case status := <-exited:
-		if end.code = exitCode(status); end.code == 0 && time.Since(end.began) < forkTime {
+		if end.code = process.ExitCode(status); end.code == 0 && time.Since(end.began) < forkTime {
 			end.code, end.forked = e.superviseDaemons(ctx)
 		}
 		limit = time.Now().Add(grace())
@@ -171,15 +175,15 @@ func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, st
 		timeout := grace()
 		limit = time.Now().Add(timeout)
 		e.askToStop(pid)
-		end.code = exitCode(awaitExit(pid, exited, timeout))
+		end.code = process.ExitCode(process.AwaitExit(pid, exited, timeout))
 		killed = end.code == 128+int(syscall.SIGKILL) && !time.Now().Before(limit)
 	}
 	// A remaining process may be a database, so it gets SIGTERM before SIGKILL.
-	if left := e.cmd.group.terminate(time.Until(limit)); ctx.Err() != nil && (killed || left) {
+	if left := e.cmd.Group.Terminate(time.Until(limit)); ctx.Err() != nil && (killed || left) {
 		e.reportOverdue(grace())
 	}
 	end.output = finishCopy()
-	killGroup(pid, syscall.SIGKILL)
+	process.KillGroup(pid, syscall.SIGKILL)
 	return end
 }
 
@@ -207,21 +211,21 @@ func (e *supervisor) copyOutput(r *os.File) (finish func() string) {
 		}
 		r.Close()
 		<-copied
-		return e.tail.takeTail()
+		return e.tail.TakeTail()
 	}
 }
 
-func (e *supervisor) startProcess(c command, w *os.File) (pid int, exited <-chan syscall.WaitStatus, err error) {
+func (e *supervisor) startProcess(c process.Command, w *os.File) (pid int, exited <-chan syscall.WaitStatus, err error) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {
 		return 0, nil, err
 	}
 	defer null.Close()
-	c.files = []*os.File{null, w, w}
-	if c.image {
+	c.Files = []*os.File{null, w, w}
+	if c.Image {
 		c = adaptEntrypoint(c)
 	}
-	if pid, exited, err = e.procs.start(c); err == nil {
+	if pid, exited, err = e.procs.Start(c); err == nil {
 		e.pid.Store(int64(pid))
 	}
 	return pid, exited, err
@@ -241,9 +245,9 @@ func (e *supervisor) superviseDaemons(ctx context.Context) (code int, daemon boo
 	defer close(done)
 	ends, open := make(chan int), 0
 	for begun := time.Now(); ; {
-		left := e.cmd.group.listPIDs()
+		left := e.cmd.Group.ListPIDs()
 		for _, pid := range left {
-			exited, ok := e.procs.watchOrphan(pid)
+			exited, ok := e.procs.WatchOrphan(pid)
 			if !ok {
 				continue
 			}
@@ -252,7 +256,7 @@ func (e *supervisor) superviseDaemons(ctx context.Context) (code int, daemon boo
 				select {
 				case status := <-exited:
 					select {
-					case ends <- exitCode(status):
+					case ends <- process.ExitCode(status):
 					case <-done:
 					}
 				case <-done:
@@ -265,7 +269,7 @@ func (e *supervisor) superviseDaemons(ctx context.Context) (code int, daemon boo
 		pause := daemonTime / 10
 		if !daemon && time.Since(begun) >= daemonTime {
 			daemon = true
-			fmt.Fprintf(e.out, "[%s]\n", describeDaemonized(e.cmd.argv))
+			fmt.Fprintf(e.out, "[%s]\n", diagnose.DescribeDaemonized(e.cmd.Argv))
 		}
 		if daemon {
 			pause = time.Minute // exits arrive on ends; polling only finds grandchildren
@@ -282,31 +286,11 @@ func (e *supervisor) superviseDaemons(ctx context.Context) (code int, daemon boo
 	}
 }
 
-// stopGroup sends a signal to a process group, and SIGKILL after the grace time.
-func stopGroup(pid int, exited <-chan syscall.WaitStatus, ask syscall.Signal, grace time.Duration) syscall.WaitStatus {
-	killGroup(pid, ask)
-	return awaitExit(pid, exited, grace)
-}
-
 // askToStop sends the stop signal. In an image only the first process gets it, as in a
 // container: the same signal may mean something else to its workers.
 func (e *supervisor) askToStop(pid int) {
-	if !e.cmd.image {
+	if !e.cmd.Image {
 		pid = -pid
 	}
 	_ = syscall.Kill(pid, cmp.Or(e.stopSignal, syscall.SIGTERM)) // it may just have ended
 }
-
-// awaitExit waits for a process, and kills its group after the grace time.
-func awaitExit(pid int, exited <-chan syscall.WaitStatus, grace time.Duration) syscall.WaitStatus {
-	select {
-	case s := <-exited:
-		return s
-	case <-time.After(grace):
-		killGroup(pid, syscall.SIGKILL)
-		return <-exited
-	}
-}
-
-// killGroup signals a session's process group, which may already be gone.
-func killGroup(pid int, sig syscall.Signal) { _ = syscall.Kill(-pid, sig) }

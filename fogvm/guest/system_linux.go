@@ -14,6 +14,10 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/unitfiles"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // mountSystem adds the other mounts that Debian expects. base is the root with the kernel modules.
@@ -61,19 +65,19 @@ func makeDevices(base string) error {
 	} else if err != nil {
 		return err
 	}
-	nodes, err := parseDeviceNodes(string(list))
+	nodes, err := unitfiles.ParseDeviceNodes(string(list))
 	if err != nil {
 		return err
 	}
 	for _, n := range nodes {
-		path, kind := filepath.Join("/dev", n.name), uint32(unix.S_IFCHR)
-		if n.block {
+		path, kind := filepath.Join("/dev", n.Name), uint32(unix.S_IFCHR)
+		if n.Block {
 			kind = unix.S_IFBLK
 		}
 		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 			return err
 		}
-		if err := unix.Mknod(path, kind|0o600, int(unix.Mkdev(n.major, n.minor))); err != nil && !errors.Is(err, fs.ErrExist) {
+		if err := unix.Mknod(path, kind|0o600, int(unix.Mkdev(n.Major, n.Minor))); err != nil && !errors.Is(err, fs.ErrExist) {
 			return fmt.Errorf("make %s: %w", path, err)
 		}
 	}
@@ -93,20 +97,20 @@ func configureNetwork() error {
 	if err != nil {
 		return fmt.Errorf("find eth0: %w", err)
 	}
-	addr, err := netlink.ParseAddr(Address + "/24")
+	addr, err := netlink.ParseAddr(guestwire.Address + "/24")
 	if err != nil {
 		return err
 	}
 	if err := netlink.AddrReplace(nic, addr); err != nil {
 		return fmt.Errorf("set address: %w", err)
 	}
-	if err := netlink.LinkSetMTU(nic, MTU); err != nil {
+	if err := netlink.LinkSetMTU(nic, guestwire.MTU); err != nil {
 		return fmt.Errorf("MTU of eth0: %w", err)
 	}
 	if err := netlink.LinkSetUp(nic); err != nil {
 		return fmt.Errorf("eth0 up: %w", err)
 	}
-	gateway, err := netlink.ParseAddr(Gateway + "/32")
+	gateway, err := netlink.ParseAddr(guestwire.Gateway + "/32")
 	if err != nil {
 		return err
 	}
@@ -117,7 +121,7 @@ func configureNetwork() error {
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0o644); err != nil {
 		return fmt.Errorf("allow low ports for all users: %w", err)
 	}
-	return writeFile("/etc/resolv.conf", "nameserver "+Gateway+"\n", 0o644)
+	return writeFile("/etc/resolv.conf", "nameserver "+guestwire.Gateway+"\n", 0o644)
 }
 
 // syncFolder flushes the whole file system that contains dir.
@@ -149,25 +153,25 @@ var accountPaths = [4]string{"/etc/passwd", "/etc/shadow", "/etc/group", "/etc/g
 
 const onlyRoot = "root:x:0:0:root:/:/bin/sh\n"
 
-func readAccounts() (accounts, error) {
-	var a accounts
-	for i, into := range []*string{&a.passwd, &a.shadow, &a.group, &a.gshadow} {
+func readAccounts() (login.Accounts, error) {
+	var a login.Accounts
+	for i, into := range []*string{&a.Passwd, &a.Shadow, &a.Group, &a.Gshadow} {
 		data, err := os.ReadFile(accountPaths[i])
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return a, err
 		}
 		*into = string(data)
 	}
-	if findEntry(splitLines(a.passwd), "root") < 0 { // an image may have no passwd, or one without root
-		a.passwd = onlyRoot + a.passwd
+	if !a.HasUser("root") { // an image may have no passwd, or one without root
+		a.Passwd = onlyRoot + a.Passwd
 	}
 	return a, nil
 }
 
 // appliedUsers records the created users, so that a reboot does not reset a changed password.
-const appliedUsers = diskHome + "/users.sha256"
+const appliedUsers = guestwire.DiskHome + "/users.sha256"
 
-func applyUsers(cfg Config) error {
+func applyUsers(cfg guestwire.Config) error {
 	if cfg.Image != "" && len(cfg.Users) == 0 {
 		return nil
 	}
@@ -180,7 +184,7 @@ func applyUsers(cfg Config) error {
 	if done, err := os.ReadFile(appliedUsers); err == nil && string(done) == mark {
 		return nil
 	}
-	own, err := findUntouched(diskHome)
+	own, err := findUntouched(guestwire.DiskHome)
 	if err != nil {
 		return err
 	}
@@ -192,19 +196,19 @@ func applyUsers(cfg Config) error {
 	if _, err := os.Stat("/bin/bash"); err == nil {
 		shell = "/bin/bash"
 	}
-	after, err := before.addUsers(cfg.Users, shell)
+	after, err := before.AddUsers(cfg.Users, shell)
 	if err != nil {
 		return err
 	}
 	for i, f := range []struct {
 		content string
 		mode    fs.FileMode
-	}{{after.passwd, 0o644}, {after.shadow, 0o640}, {after.group, 0o644}, {after.gshadow, 0o640}} {
+	}{{after.Passwd, 0o644}, {after.Shadow, 0o640}, {after.Group, 0o644}, {after.Gshadow, 0o640}} {
 		if err := writeFile(accountPaths[i], f.content, f.mode); err != nil {
 			return err
 		}
 	}
-	if acc, err := after.lookupGroup("shadow"); err == nil {
+	if acc, err := after.LookupGroup("shadow"); err == nil {
 		for _, p := range []string{accountPaths[1], accountPaths[3]} {
 			if err := os.Chown(p, 0, acc); err != nil {
 				return err
@@ -224,14 +228,14 @@ func applyUsers(cfg Config) error {
 	if keptInMemory.Load() {
 		return nil // the accounts may be in memory only; the next boot creates them again
 	}
-	if err := recordUntouched(diskHome, own); err != nil {
+	if err := recordUntouched(guestwire.DiskHome, own); err != nil {
 		return err
 	}
 	return writeFile(appliedUsers, mark, 0o600)
 }
 
 // makeWorkdir creates dir with its parents if it is missing, as in /run, and then gives it to acc.
-func makeWorkdir(dir string, acc account) error {
+func makeWorkdir(dir string, acc login.Account) error {
 	_, err := os.Stat(dir)
 	if made := os.MkdirAll(dir, 0o755); made != nil || !errors.Is(err, fs.ErrNotExist) {
 		return made
@@ -240,8 +244,8 @@ func makeWorkdir(dir string, acc account) error {
 }
 
 // makeHome creates a user's home from /etc/skel unless it exists.
-func makeHome(a accounts, u User) error {
-	acc, err := a.lookupUser(u.Name)
+func makeHome(a login.Accounts, u guestwire.User) error {
+	acc, err := a.LookupUser(u.Name)
 	if err != nil {
 		return err
 	}
@@ -269,39 +273,39 @@ func makeHome(a accounts, u User) error {
 	})
 }
 
-func applySudo(u User) error {
+func applySudo(u guestwire.User) error {
 	if _, err := os.Stat("/usr/bin/sudo"); err != nil || !u.Sudo {
 		return nil
 	}
 	return writeFile("/etc/sudoers.d/formation-"+u.Name, u.Name+" ALL=(ALL:ALL) NOPASSWD: ALL\n", 0o440)
 }
 
-func applyEnvironment(cfg Config, env environment) error {
+func applyEnvironment(cfg guestwire.Config, env login.Environment) error {
 	if cfg.Image == "" { // leave an image's files alone: the agent starts its sessions
-		if err := writeFile("/etc/environment", env.environmentFile(), 0o644); err != nil {
+		if err := writeFile("/etc/environment", env.EnvironmentFile(), 0o644); err != nil {
 			return err
 		}
-		if err := writeFile("/etc/profile.d/00-formation.sh", env.profileScript()+sessionsProfile, 0o644); err != nil {
+		if err := writeFile("/etc/profile.d/00-formation.sh", env.ProfileScript()+sessionsProfile, 0o644); err != nil {
 			return err
 		}
 	}
-	for name := range env.services {
+	for name := range env.Services {
 		if name == "entrypoint" || name == cfg.Name {
 			continue
 		}
-		if err := writeFile("/etc/default/"+name, env.defaultsFile(name), 0o644); err != nil {
+		if err := writeFile("/etc/default/"+name, env.DefaultsFile(name), 0o644); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func applyKeys(users []User, owner []string) error {
-	if err := os.MkdirAll(keysDir, 0o755); err != nil {
+func applyKeys(users []guestwire.User, owner []string) error {
+	if err := os.MkdirAll(login.KeysDir, 0o755); err != nil {
 		return err
 	}
-	for name, content := range keyFiles(users, owner) {
-		if err := writeFile(filepath.Join(keysDir, name), content, 0o644); err != nil {
+	for name, content := range login.KeyFiles(users, owner) {
+		if err := writeFile(filepath.Join(login.KeysDir, name), content, 0o644); err != nil {
 			return err
 		}
 	}

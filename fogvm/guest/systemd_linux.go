@@ -20,6 +20,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/guest/unitfiles"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -27,7 +31,7 @@ const (
 	systemdPath = "/lib/systemd/systemd"
 	systemdRun  = "/run/systemd"
 	unitGroups  = "/sys/fs/cgroup/system.slice"
-	oldRoot     = "/oldroot" // where systemd moves the root before it starts shutdownProgram
+	oldRoot     = "/oldroot" // where systemd moves the root before it starts unitfiles.ShutdownProgram
 )
 
 // Commands from the agent to process 1, which waits for one of them.
@@ -39,39 +43,39 @@ const (
 
 // becomeSystemd starts the agent as a separate process, and executes systemd as process 1 once the
 // agent is configured. It returns only if the VM must power off or reboot instead.
-func becomeSystemd(log *slog.Logger) (Power, error) {
-	if err := copyProgram(shutdownProgram); err != nil {
-		return Power{}, err
+func becomeSystemd(log *slog.Logger) (guestwire.Power, error) {
+	if err := copyProgram(unitfiles.ShutdownProgram); err != nil {
+		return guestwire.Power{}, err
 	}
 	r, w, err := os.Pipe()
 	if err != nil {
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
 	null, err := os.Open(os.DevNull)
 	if err != nil {
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
-	if _, err := syscall.ForkExec(shutdownProgram, []string{BesideProcessName}, &syscall.ProcAttr{
-		Dir: "/", Env: []string{"PATH=" + defaultPath}, Files: []uintptr{null.Fd(), 1, 2, w.Fd()},
+	if _, err := syscall.ForkExec(unitfiles.ShutdownProgram, []string{BesideProcessName}, &syscall.ProcAttr{
+		Dir: "/", Env: []string{"PATH=" + login.DefaultPath}, Files: []uintptr{null.Fd(), 1, 2, w.Fd()},
 		Sys: &syscall.SysProcAttr{Setsid: true},
 	}); err != nil {
-		return Power{}, fmt.Errorf("start the agent: %w", err)
+		return guestwire.Power{}, fmt.Errorf("start the agent: %w", err)
 	}
 	if err := errors.Join(w.Close(), null.Close()); err != nil {
-		return Power{}, err
+		return guestwire.Power{}, err
 	}
 	var code [1]byte
 	if _, err := io.ReadFull(r, code[:]); err != nil {
-		return Power{Reboot: true}, fmt.Errorf("the agent has ended: %w", err)
+		return guestwire.Power{Reboot: true}, fmt.Errorf("the agent has ended: %w", err)
 	}
 	if code[0] != commandSystemd {
-		return Power{Reboot: code[0] == commandReboot}, nil
+		return guestwire.Power{Reboot: code[0] == commandReboot}, nil
 	}
 	if err := diskReserve.restore(); err != nil { // this process released it, not the agent
 		log.Warn("disk", "err", err)
 	}
-	err = syscall.Exec(systemdPath, []string{"/sbin/init"}, []string{"PATH=" + defaultPath, "TERM=linux"})
-	return Power{Reboot: true}, fmt.Errorf("start systemd: %w", err)
+	err = syscall.Exec(systemdPath, []string{"/sbin/init"}, []string{"PATH=" + login.DefaultPath, "TERM=linux"})
+	return guestwire.Power{Reboot: true}, fmt.Errorf("start systemd: %w", err)
 }
 
 func copyProgram(to string) error {
@@ -100,7 +104,7 @@ func runBesideSystemd(mesh func(dir string, log *slog.Logger) Mesh, link hostLin
 	log := consoleLogger()
 	a := newAgent(log, mesh(meshHome, log))
 	a.systemd = &systemd{procs: a.procs, log: log}
-	if a.isSuccessor = slices.Contains(os.Args, SuccessorArg); a.isSuccessor {
+	if a.isSuccessor = slices.Contains(os.Args, unitfiles.SuccessorArg); a.isSuccessor {
 		a.systemd.commandSent.Store(true)
 		fmt.Fprintln(a.output, "[the VM's agent died and was restarted; programs kept running]")
 	} else {
@@ -122,14 +126,14 @@ type systemd struct {
 	initPipe    *os.File // process 1 waits for a command on this pipe
 	commandSent atomic.Bool
 	mark        string   // see Info.Mark
-	lockFile    *os.File // agentFile, locked
-	procs       *processes
+	lockFile    *os.File // unitfiles.AgentFile, locked
+	procs       *process.Reaper
 	log         *slog.Logger
 	failed      atomic.Pointer[string] // the reason that names the failed services
 }
 
 // handOver writes systemd's configuration, and lets it start as process 1.
-func (s *systemd) handOver(cfg Config, env environment) error {
+func (s *systemd) handOver(cfg guestwire.Config, env login.Environment) error {
 	var generators []string
 	have, err := os.ReadDir("/lib/systemd/system-generators")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -138,15 +142,15 @@ func (s *systemd) handOver(cfg Config, env environment) error {
 	for _, g := range have {
 		generators = append(generators, g.Name())
 	}
-	files := systemdFiles(cfg, env, generators)
+	files := unitfiles.Generate(cfg, env, generators)
 	root := os.DirFS("/")
-	for _, unit := range findUnneededUnits(root) {
+	for _, unit := range unitfiles.FindUnneededUnits(root) {
 		files["system/"+unit] = ""
 	}
-	for _, g := range findUnneededGenerators(root) {
+	for _, g := range unitfiles.FindUnneededGenerators(root) {
 		files["system-generators/"+g] = ""
 	}
-	if usesDefaultSSHUnit(root) { // sshd checks its configuration anyway
+	if unitfiles.UsesDefaultSSHUnit(root) { // sshd checks its configuration anyway
 		files["system/ssh.service.d/20-formation.conf"] = "[Service]\nExecStartPre=\n"
 	}
 	for name, text := range files {
@@ -190,7 +194,7 @@ func (s *systemd) sendCommand(code byte) error {
 	return errors.Join(err, s.initPipe.Close())
 }
 
-func (s *systemd) requestPower(p Power) error {
+func (s *systemd) requestPower(p guestwire.Power) error {
 	const firstRealTime = 34 // glibc's SIGRTMIN, which systemd counts from
 	signal, code := syscall.Signal(firstRealTime+4), byte(commandPowerOff)
 	if p.Reboot {
@@ -232,7 +236,7 @@ func (s *systemd) awaitServices(ctx context.Context) error {
 
 // runSystemctl returns a non-zero exit code without an error, since the code may be the answer.
 func (s *systemd) runSystemctl(ctx context.Context, args ...string) (output string, code int, err error) {
-	return s.procs.runForOutput(ctx, command{argv: append([]string{"systemctl"}, args...), env: []string{"PATH=" + defaultPath, "LANG=C.UTF-8"}, dir: "/"})
+	return s.procs.RunForOutput(ctx, process.Command{Argv: append([]string{"systemctl"}, args...), Env: []string{"PATH=" + login.DefaultPath, "LANG=C.UTF-8"}, Dir: "/"})
 }
 
 const unitPollInterval = 30 * time.Second
@@ -248,7 +252,7 @@ func (s *systemd) pollFailedUnits(ctx context.Context) {
 	if err != nil || code != 0 {
 		return // the next poll tries again
 	}
-	text := describeFailedUnits(list)
+	text := unitfiles.DescribeFailedUnits(list)
 	s.failed.Store(&text)
 }
 
@@ -269,22 +273,22 @@ func (s *systemd) sshPID() int {
 }
 
 // firstPID returns the first process of the control group at dir, or 0 if it is empty.
-func firstPID(dir string) int { return cmp.Or((&cgroup{dir}).listPIDs()...) }
+func firstPID(dir string) int { return cmp.Or((&process.Cgroup{Dir: dir}).ListPIDs()...) }
 
-// appUnit ties the application to entrypointUnit, so that systemctl can stop and start it.
+// appUnit ties the application to unitfiles.EntrypointUnit, so that systemctl can stop and start it.
 type appUnit struct {
-	dir   string  // for the state that a successor needs
-	group *cgroup // the application's, below the unit's own
+	dir   string          // for the state that a successor needs
+	group *process.Cgroup // the application's, below the unit's own
 	out   *journal
 	log   *slog.Logger
 }
 
 func newAppUnit(log *slog.Logger) *appUnit {
-	return &appUnit{dir: filepath.Dir(agentFile), group: &cgroup{filepath.Join(unitGroups, entrypointUnit, "app")}, out: &journal{}, log: log}
+	return &appUnit{dir: filepath.Dir(unitfiles.AgentFile), group: &process.Cgroup{Dir: filepath.Join(unitGroups, unitfiles.EntrypointUnit, "app")}, out: &journal{}, log: log}
 }
 
 func (u *appUnit) placeholderPID() int {
-	return firstPID(filepath.Dir(u.group.dir))
+	return firstPID(filepath.Dir(u.group.Dir))
 }
 
 func (u *appUnit) isStopped() bool { return u.placeholderPID() == 0 }
@@ -295,7 +299,7 @@ func (u *appUnit) awaitRunning(ctx context.Context, waiting func(reason string))
 	reported, begun := false, time.Now()
 	for {
 		if pid := u.placeholderPID(); pid != 0 {
-			if err := os.Mkdir(u.group.dir, 0o755); err == nil || errors.Is(err, fs.ErrExist) {
+			if err := os.Mkdir(u.group.Dir, 0o755); err == nil || errors.Is(err, fs.ErrExist) {
 				if err := u.out.connectAs(pid); err != nil {
 					u.log.Warn("cannot send the application's output to the journal; form logs still shows it", "err", err)
 				}
@@ -369,14 +373,14 @@ func (j *journal) Write(p []byte) (int, error) {
 // and hands process 1 back. It kills the agent, unmounts the disks, and powers off or reboots.
 func FinishShutdown(verb string) { finishShutdown(verb, powerOff) }
 
-func finishShutdown(verb string, powerOff func(Power) error) {
+func finishShutdown(verb string, powerOff func(guestwire.Power) error) {
 	log := consoleLogger()
 	killRemaining(2 * time.Second)
 	unix.Sync()
 	if err := unmountDisks(); err != nil {
 		log.Warn("the disk's journal will be replayed at the next start", "err", err)
 	}
-	if err := powerOff(Power{Reboot: verb == "reboot" || verb == "kexec"}); err != nil {
+	if err := powerOff(guestwire.Power{Reboot: verb == "reboot" || verb == "kexec"}); err != nil {
 		log.Error("power off", "err", err)
 	}
 	os.Exit(1)

@@ -7,6 +7,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -19,14 +22,14 @@ const (
 
 type awaitedTask struct {
 	id      string
-	cmd     command // without argv
+	cmd     process.Command // without argv
 	abandon *time.Timer
 }
 
 // prepareTask reports the guest as ready once it has its secrets and is on the mesh.
-func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) error {
+func (a *agent) prepareTask(cfg guestwire.Config, cmd process.Command, variables func() []string) error {
 	for _, dir := range cfg.Task.Folders {
-		if err := makeWorkdir(dir, cmd.as); err != nil {
+		if err := makeWorkdir(dir, cmd.As); err != nil {
 			return fmt.Errorf("folder for the volume %s: %w", dir, err)
 		}
 	}
@@ -34,15 +37,15 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 	a.workers.Go(func() {
 		a.awaitMesh(cfg)
 		// The node may learn of the instance before it has all the secrets.
-		for a.secrets.receivedCount() < cfg.Task.Secrets {
+		for a.secrets.ReceivedCount() < cfg.Task.Secrets {
 			if !wakeup.Sleep(a.appCtx, 50*time.Millisecond) {
 				return
 			}
 		}
-		cmd.env = variables()
+		cmd.Env = variables()
 		abandon := time.AfterFunc(taskWaitTime, func() {
 			a.task.Store(nil)
-			a.onAppEvent(appEvent{done: true, why: codes.Why{Code: codes.TaskAbandoned}, reason: ReasonTaskAbandoned})
+			a.onAppEvent(appEvent{done: true, why: codes.Why{Code: codes.TaskAbandoned}, reason: guestwire.ReasonTaskAbandoned})
 		})
 		a.task.Store(&awaitedTask{id: cfg.Task.ID, cmd: cmd, abandon: abandon})
 		a.onAppEvent(appEvent{done: true, why: codes.Why{Code: codes.Other}, reason: "a task of form run"})
@@ -54,7 +57,7 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 func (a *agent) claimTask(id string) (*awaitedTask, error) {
 	t := a.task.Load()
 	if t == nil || t.id != id || !a.task.CompareAndSwap(t, nil) || !t.abandon.Stop() {
-		return nil, ErrNoTask
+		return nil, guestwire.ErrNoTask
 	}
 	return t, nil
 }
@@ -62,16 +65,16 @@ func (a *agent) claimTask(id string) (*awaitedTask, error) {
 func (t *awaitedTask) scheduleAbandon() { t.abandon.Reset(taskLinger) }
 
 // startTask starts a request's command as the entrypoint would run.
-func (a *agent) startTask(t *awaitedTask, req ExecRequest) (*execSession, error) {
+func (a *agent) startTask(t *awaitedTask, req guestwire.ExecRequest) (*execSession, error) {
 	env := map[string]string{}
-	for _, kv := range slices.Concat(t.cmd.env, req.Env) {
+	for _, kv := range slices.Concat(t.cmd.Env, req.Env) {
 		k, v, _ := strings.Cut(kv, "=")
 		env[k] = v
 	}
 	cmd := t.cmd
-	cmd.argv, cmd.env = req.Argv, envList(env)
-	if cmd.image {
-		cmd.env = appendTools(cmd.env)
+	cmd.Argv, cmd.Env = req.Argv, login.EnvList(env)
+	if cmd.Image {
+		cmd.Env = appendTools(cmd.Env)
 	}
 	return a.startSession(withToolboxShell(cmd), req)
 }

@@ -1,25 +1,23 @@
 package guest
 
 import (
-	"bufio"
 	"crypto/ed25519"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
-	"runtime"
 	"syscall"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // waitInTemplate signals that the VM can be saved, and returns in each VM that resumes from it. The
 // clock and random seed are new then. lowers are the layers mounted by a pack's template.
-func waitInTemplate() (w Wake, lowers layerMounts, err error) {
+func waitInTemplate() (w guestwire.Wake, lowers layerMounts, err error) {
 	port, err := openPort(time.Minute)
 	if err != nil {
 		return w, lowers, err
@@ -28,7 +26,7 @@ func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 	if err := warmAgent(); err != nil {
 		return w, lowers, err
 	}
-	req, err := waitForHost(port)
+	req, err := guestwire.AwaitTemplateRequest(port)
 	for begin := time.Now(); err == nil && (req.Clock || req.Preload != nil); {
 		if req.Clock {
 			err = binary.Write(port, binary.BigEndian, int64(time.Since(begin)))
@@ -36,37 +34,24 @@ func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 			lowers, err = runPreload(*req.Preload)
 		}
 		if err == nil {
-			req, err = waitForHost(port)
+			req, err = guestwire.AwaitTemplateRequest(port)
 		}
 	}
 	if err != nil {
 		return w, lowers, fmt.Errorf("wait in a template: %w", err)
 	}
-	if w = req.Wake; len(w.Seed) < seedSize {
+	if w = req.Wake; len(w.Seed) < guestwire.SeedSize {
 		return w, lowers, fmt.Errorf("wait in a template: a seed of %d bytes", len(w.Seed))
 	}
 	now := syscall.NsecToTimeval(w.Time)
-	return w, lowers, errors.Join(syscall.Settimeofday(&now), reseedKernel(w.Seed), os.Setenv(InitVariable, w.Init),
+	return w, lowers, errors.Join(syscall.Settimeofday(&now), reseedKernel(w.Seed), os.Setenv(guestwire.InitVariable, w.Init),
 		os.WriteFile("/sys/bus/pci/rescan", []byte("1"), 0o200))
-}
-
-func waitForHost(port io.ReadWriter) (req templateRequest, err error) {
-	runtime.GC() // once here, instead of in every resumed VM
-	if _, err := io.WriteString(port, TemplateReadyLine+"\n"); err != nil {
-		return req, err
-	}
-	line, err := bufio.NewReader(io.LimitReader(port, maxWake)).ReadBytes('\n') // the VM is saved here
-	if err == nil {
-		err = json.Unmarshal(line, &req)
-	}
-	return req, err
 }
 
 // warmAgent makes libraries build their lazily built tables. It must not draw random numbers.
 func warmAgent() error {
 	ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	_, err := json.Marshal([]any{templateRequest{}, openStream{}, toGuest{}, toHost{}})
-	return err
+	return guestwire.WarmEncoding()
 }
 
 // reseedKernel mixes seed into the kernel's random number generator, with immediate effect.
@@ -78,8 +63,8 @@ func reseedKernel(seed []byte) error {
 	defer random.Close()
 	pool := struct { // struct rand_pool_info
 		bits, size int32
-		buf        [seedSize]byte
-	}{bits: seedSize * 8, size: seedSize}
+		buf        [guestwire.SeedSize]byte
+	}{bits: guestwire.SeedSize * 8, size: guestwire.SeedSize}
 	copy(pool.buf[:], seed)
 	if _, _, no := unix.Syscall(unix.SYS_IOCTL, random.Fd(), unix.RNDADDENTROPY, uintptr(unsafe.Pointer(&pool))); no != 0 {
 		return fmt.Errorf("add a seed: %w", no)

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -30,7 +31,7 @@ const (
 
 // forEachDisk calls f with the mount point of each writable disk that the VM has.
 func (a *agent) forEachDisk(f func(dir string) error) (err error) {
-	for _, dir := range []string{a.volumes.home, diskHome} {
+	for _, dir := range []string{a.volumes.home, guestwire.DiskHome} {
 		var st unix.Statfs_t
 		switch statErr := unix.Statfs(dir, &st); {
 		case statErr == nil && isWritableDisk(&st):

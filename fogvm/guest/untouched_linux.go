@@ -11,7 +11,7 @@ import (
 )
 
 // The agent writes the VM's users into the account files, which then count as changed. It records
-// their hashes, so that changes.sh can omit a file that only the agent has changed. An unused VM
+// their hashes, so that guestwire's changes.sh can omit a file that only the agent has changed. An unused VM
 // then has nothing to commit.
 
 const (

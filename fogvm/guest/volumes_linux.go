@@ -13,13 +13,15 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
 const (
 	// volumesHome is the mount point of the volume disk, which has one folder per volume.
 	volumesHome = "/run/formation/volumes"
-	// volumesList lists the volumes' paths, one per line, for changes.sh.
+	// volumesList lists the volumes' paths, one per line, for guestwire's changes.sh.
 	volumesList = "/run/formation/volumes.list"
 
 	// Prefixes for a volume's folder name. They cannot collide, as those names begin with "%2F".
@@ -74,7 +76,7 @@ func (v volumes) mountDisk(flags uintptr) error {
 	if err != nil {
 		return fmt.Errorf("volumes: %w", err)
 	}
-	device := found[VolumesSerial]
+	device := found[guestwire.VolumesSerial]
 	if device == "" {
 		return errors.New("the node gave the VM no volume disk; upgrade formd on that node")
 	}
@@ -197,7 +199,7 @@ func (v volumes) ensureFolderFrom(one run.Volume, from string) (string, error) {
 }
 
 // chownNew gives the volumes that were created empty to the application's user.
-func (v volumes) chownNew(list []run.Volume, acc account) error {
+func (v volumes) chownNew(list []run.Volume, acc login.Account) error {
 	for _, one := range list {
 		folder, mark := filepath.Join(v.home, one.Folder()), filepath.Join(v.home, unownedPrefix+one.Folder())
 		if _, err := os.Stat(mark); errors.Is(err, fs.ErrNotExist) {

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -82,7 +83,7 @@ func TestEmptyVolumesBelongToTheAppUser(t *testing.T) {
 		return int(info.Sys().(*syscall.Stat_t).Uid)
 	}
 	for _, uid := range []int{1234, 5678} {
-		check(t, v.chownNew([]run.Volume{one}, account{UID: uid, GID: uid}))
+		check(t, v.chownNew([]run.Volume{one}, login.Account{UID: uid, GID: uid}))
 		if got := owner(); got != 1234 {
 			t.Errorf("the volume belongs to UID %d, want 1234", got)
 		}

@@ -9,7 +9,7 @@ import (
 )
 
 // writtenList has a line "SHA-256 PATH" for each content that the agent has given one of its own
-// files since the boot. changes.sh omits such a file, so a commit can name those that a user edited.
+// files since the boot. guestwire's changes.sh omits such a file, so a commit can name those that a user edited.
 const writtenList = "/run/formation/written"
 
 // editableFiles are written by the agent, but may contain edits from before the boot.

@@ -14,9 +14,9 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/keyrelay"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store"
 )
 
@@ -115,16 +115,16 @@ func (r *Reconciler) makeConfidential(ctx context.Context, vm *fogvm.VM, s crdt.
 
 // secretOutlines returns the secrets of a confidential instance with their sums in place of their values. The VM
 // manager sends none to the guest, but notes their names with the volumes, and reports their changes.
-func secretOutlines(view *crdt.View, instance string, isPrevious bool) []guest.Secret {
+func secretOutlines(view *crdt.View, instance string, isPrevious bool) []guestwire.Secret {
 	spec, _ := view.Instance(instance)
 	if previous, has := spec.Previous(); has && isPrevious {
 		spec = previous
 	}
 	secrets, _ := view.ReleaseSecrets(&spec)
-	out := []guest.Secret{}
+	out := []guestwire.Secret{}
 	for _, s := range secrets {
 		if isForGuest(s) {
-			out = append(out, guest.Secret{Name: s.Name, Env: s.Env, Value: s.Sum[:]})
+			out = append(out, guestwire.Secret{Name: s.Name, Env: s.Env, Value: s.Sum[:]})
 		}
 	}
 	return out
@@ -142,7 +142,7 @@ func nodeSecrets(view *crdt.View, instance string) []crdt.Secret {
 func (c *Confidential) explainKeyWait(s fogvm.Status) fogvm.Status {
 	if c != nil && s.Why.Code == codes.AwaitsKey {
 		if reason := c.Relay.Reason(s.ID); reason != "" {
-			s.Reason = guest.ClipReason(reason)
+			s.Reason = guestwire.ClipReason(reason)
 		}
 	}
 	return s
@@ -174,7 +174,7 @@ func (r *Reconciler) defineKeeper(ctx context.Context, s *crdt.Spec, pack string
 	}
 	vm = fogvm.VM{
 		ID: keeperID(s.Owner, rt.pack.Base), Incarnation: "keys", OwnerKey: s.Owner.String(), Pack: pack, Run: true,
-		VCPU: custody.KeeperCPUs, MemoryBytes: plan.KeyKeeperMemory, Guest: guest.Config{Hostname: "key-keeper"},
+		VCPU: custody.KeeperCPUs, MemoryBytes: plan.KeyKeeperMemory, Guest: guestwire.Config{Hostname: "key-keeper"},
 	}
 	if r.cfg.Confidential.TEE == plan.TEESimulated { // it restarts when the node gets real hardware, or loses it
 		vm.Restart = 1

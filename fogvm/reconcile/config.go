@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store"
 )
 
@@ -109,7 +109,7 @@ type Config struct {
 
 	// OpenExec starts a command in a guest. Without it, the SSH host key of an older guest ends with
 	// its disk.
-	OpenExec func(ctx context.Context, id string, req guest.ExecRequest) (net.Conn, error)
+	OpenExec func(ctx context.Context, id string, req guestwire.ExecRequest) (net.Conn, error)
 	// Streams lets SSH host keys follow their replicas to other nodes. It may be nil.
 	Streams Streams
 

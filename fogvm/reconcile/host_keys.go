@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -39,7 +39,7 @@ type hostKeyStore struct {
 	searches sync.WaitGroup
 
 	mu      sync.Mutex
-	seeds   map[string]guest.HostKeySeed // by VM ID
+	seeds   map[string]guestwire.HostKeySeed // by VM ID
 	unsaved map[string]bool
 	latest  map[string]*hostKeySearch // by VM ID
 }
@@ -54,14 +54,14 @@ type hostKeySearch struct {
 }
 
 func loadHostKeys(r *Reconciler, dir string) (*hostKeyStore, error) {
-	k := &hostKeyStore{r: r, dir: dir, seeds: map[string]guest.HostKeySeed{}, unsaved: map[string]bool{}, latest: map[string]*hostKeySearch{}}
+	k := &hostKeyStore{r: r, dir: dir, seeds: map[string]guestwire.HostKeySeed{}, unsaved: map[string]bool{}, latest: map[string]*hostKeySearch{}}
 	files, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for _, f := range files {
 		seed, err := os.ReadFile(filepath.Join(dir, f.Name()))
-		if err != nil || guest.HostKeySeed(seed).Public() == "" {
+		if err != nil || guestwire.HostKeySeed(seed).Public() == "" {
 			r.log.Warn("ignoring a damaged SSH host key", "file", filepath.Join(dir, f.Name()), "err", err)
 			continue
 		}
@@ -70,7 +70,7 @@ func loadHostKeys(r *Reconciler, dir string) (*hostKeyStore, error) {
 	return k, nil
 }
 
-func (k *hostKeyStore) seedOf(id string) guest.HostKeySeed {
+func (k *hostKeyStore) seedOf(id string) guestwire.HostKeySeed {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.seeds[id]
@@ -95,7 +95,7 @@ func (k *hostKeyStore) prepareKey(ctx context.Context, w plan.World, v plan.VM) 
 		return false
 	}
 	if k.seeds[v.ID] == nil {
-		k.storeSeed(v.ID, guest.NewHostKeySeed())
+		k.storeSeed(v.ID, guestwire.NewHostKeySeed())
 	}
 	return true
 }
@@ -112,8 +112,8 @@ func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.
 		if vm.SSHHostKey == "" || vm.ShimPID == 0 || k.r.cfg.OpenExec == nil || derivesHostKey(w, vm.ID) {
 			continue
 		}
-		k.startSearch(ctx, vm.ID, vm.SSHHostKey, false, func(ctx context.Context) (guest.HostKeySeed, error) {
-			return guest.ReadHostKey(ctx, func(req guest.ExecRequest) (net.Conn, error) { return k.r.cfg.OpenExec(ctx, vm.ID, req) })
+		k.startSearch(ctx, vm.ID, vm.SSHHostKey, false, func(ctx context.Context) (guestwire.HostKeySeed, error) {
+			return guestwire.ReadHostKey(ctx, func(req guestwire.ExecRequest) (net.Conn, error) { return k.r.cfg.OpenExec(ctx, vm.ID, req) })
 		})
 	}
 	for _, slot := range standby {
@@ -161,14 +161,14 @@ func (k *hostKeyStore) fetchPublished(ctx context.Context, w plan.World, slot pl
 	if latest.SSHHostKey == "" {
 		return false
 	}
-	return k.startSearch(ctx, plan.VMID(s.ID, slot.Slot), latest.SSHHostKey, isUrgent, func(ctx context.Context) (guest.HostKeySeed, error) {
+	return k.startSearch(ctx, plan.VMID(s.ID, slot.Slot), latest.SSHHostKey, isUrgent, func(ctx context.Context) (guestwire.HostKeySeed, error) {
 		return k.askNodes(ctx, hostKeySources(w, s, slot.Slot, k.r.cfg.Self), slot, latest.SSHHostKey)
 	})
 }
 
 // startSearch runs find in the background, unless the store has the key or find has just failed. It
 // reports whether a search is running. An urgent search runs once. The caller holds mu.
-func (k *hostKeyStore) startSearch(ctx context.Context, id, public string, isUrgent bool, find func(context.Context) (guest.HostKeySeed, error)) bool {
+func (k *hostKeyStore) startSearch(ctx context.Context, id, public string, isUrgent bool, find func(context.Context) (guestwire.HostKeySeed, error)) bool {
 	s := k.latest[id]
 	isSame := s != nil && s.public == public
 	switch {
@@ -187,7 +187,7 @@ func (k *hostKeyStore) startSearch(ctx context.Context, id, public string, isUrg
 	}
 	s.isRunning = true
 	k.searches.Go(func() {
-		var seed guest.HostKeySeed
+		var seed guestwire.HostKeySeed
 		err := errors.New("the search panicked")
 		defer func() { k.endSearch(id, s, seed, err) }()
 		defer panics.Contain(panics.Stream, nil)
@@ -198,7 +198,7 @@ func (k *hostKeyStore) startSearch(ctx context.Context, id, public string, isUrg
 	return true
 }
 
-func (k *hostKeyStore) endSearch(id string, s *hostKeySearch, seed guest.HostKeySeed, err error) {
+func (k *hostKeyStore) endSearch(id string, s *hostKeySearch, seed guestwire.HostKeySeed, err error) {
 	defer k.r.Kick()
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -220,7 +220,7 @@ func (k *hostKeyStore) endSearch(id string, s *hostKeySearch, seed guest.HostKey
 
 // storeSeed keeps a key in memory even if the disk is full; update then tries again. The caller
 // holds mu.
-func (k *hostKeyStore) storeSeed(id string, seed guest.HostKeySeed) {
+func (k *hostKeyStore) storeSeed(id string, seed guestwire.HostKeySeed) {
 	k.seeds[id] = seed
 	err := os.MkdirAll(k.dir, 0o700)
 	if err == nil {

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -60,7 +60,7 @@ func hostKeySources(w plan.World, s *crdt.Spec, slot int, self stmt.Key) (out []
 
 // askNodes returns the private part of public. It asks a node that refuses again until ctx ends,
 // because the claim that entitles this node may not have reached it.
-func (k *hostKeyStore) askNodes(ctx context.Context, nodes []stmt.Key, slot plan.Slot, public string) (guest.HostKeySeed, error) {
+func (k *hostKeyStore) askNodes(ctx context.Context, nodes []stmt.Key, slot plan.Slot, public string) (guestwire.HostKeySeed, error) {
 	errs := []error{errors.New("no live node has it")}
 	for pause := hostKeyAskPause / 8; ; pause = min(2*pause, hostKeyAskPause) {
 		var refusers []stmt.Key
@@ -71,7 +71,7 @@ func (k *hostKeyStore) askNodes(ctx context.Context, nodes []stmt.Key, slot plan
 				errs = append(errs, fmt.Errorf("%s: %w", node, err))
 			case a.Refused:
 				refusers = append(refusers, node)
-			case guest.HostKeySeed(a.Seed).Public() == public:
+			case guestwire.HostKeySeed(a.Seed).Public() == public:
 				return a.Seed, nil
 			}
 		}

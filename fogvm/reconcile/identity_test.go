@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store"
 )
 
@@ -175,10 +175,10 @@ func TestHostKeyOfAnOlderGuestIsKept(t *testing.T) {
 		isStored bool
 	}{
 		"its key":     {hostKeyFile(t, seed), true},
-		"another key": {hostKeyFile(t, guest.NewHostKeySeed()), false},
+		"another key": {hostKeyFile(t, guestwire.NewHostKeySeed()), false},
 		"no key":      {[]byte("nonsense"), false},
 	} {
-		r, err := New(Config{Dir: t.TempDir(), VMs: m.vms, OpenExec: func(context.Context, string, guest.ExecRequest) (net.Conn, error) {
+		r, err := New(Config{Dir: t.TempDir(), VMs: m.vms, OpenExec: func(context.Context, string, guestwire.ExecRequest) (net.Conn, error) {
 			return fakeCat(tt.file), nil
 		}})
 		must(t, err)
@@ -188,12 +188,12 @@ func TestHostKeyOfAnOlderGuestIsKept(t *testing.T) {
 		r.hostKeys.prepareKey(t.Context(), m.rec.World(), plan.VM{ID: id, Slot: plan.Slot{Instance: o.id}})
 		next := r.hostKeys.seedOf(id)
 		if tt.isStored != bytes.Equal(stored, seed) || !bytes.Equal(next, stored) {
-			t.Errorf("the guest shows %s: stored %q, next boot %q", name, guest.HostKeySeed(stored).Public(), next.Public())
+			t.Errorf("the guest shows %s: stored %q, next boot %q", name, guestwire.HostKeySeed(stored).Public(), next.Public())
 		}
 	}
 }
 
-func hostKeyFile(t *testing.T, seed guest.HostKeySeed) []byte {
+func hostKeyFile(t *testing.T, seed guestwire.HostKeySeed) []byte {
 	block, err := ssh.MarshalPrivateKey(ed25519.NewKeyFromSeed(seed), "")
 	must(t, err)
 	return pem.EncodeToMemory(block)
@@ -204,8 +204,8 @@ func fakeCat(text []byte) net.Conn {
 	ours, theirs := net.Pipe()
 	go func() { _, _ = io.Copy(io.Discard, theirs) }() // ends when the reader closes the stream
 	go func() {
-		if guest.WriteFrame(theirs, guest.FrameStdout, text) == nil {
-			_ = guest.WriteFrame(theirs, guest.FrameExit, []byte{0, 0, 0, 0}) // the reader reports a failure
+		if guestwire.WriteFrame(theirs, guestwire.FrameStdout, text) == nil {
+			_ = guestwire.WriteFrame(theirs, guestwire.FrameExit, []byte{0, 0, 0, 0}) // the reader reports a failure
 		}
 	}()
 	return ours

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/meshaddr"
 	"github.com/formthefog/formation/wg"
 )
@@ -26,11 +26,11 @@ type GuestMesh struct {
 }
 
 // guestMeshConfig returns the mesh configuration for a guest of s, or nil if there is no mesh.
-func (m *GuestMesh) guestMeshConfig(s *crdt.Spec, self stmt.Key) *guest.MeshConfig {
+func (m *GuestMesh) guestMeshConfig(s *crdt.Spec, self stmt.Key) *guestwire.MeshConfig {
 	if m == nil {
 		return nil
 	}
-	return &guest.MeshConfig{Network: m.Network, Root: m.Root, Settings: m.Settings, Owner: s.Owner, Node: self}
+	return &guestwire.MeshConfig{Network: m.Network, Root: m.Root, Settings: m.Settings, Owner: s.Owner, Node: self}
 }
 
 // addressClaims gives this node's claims their mesh addresses.

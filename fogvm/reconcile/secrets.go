@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -195,7 +195,7 @@ func (v *SecretStore) hasAllValues(id string) bool {
 // Secrets returns the secrets for the VMs of an instance, sorted by name. It uses older values
 // until new ones arrive, and returns nil if any has no value. await is true if the instance has
 // secrets.
-func (v *SecretStore) Secrets(id string) (out []guest.Secret, await bool) {
+func (v *SecretStore) Secrets(id string) (out []guestwire.Secret, await bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.wholeSecrets(id), hasGuestSecrets(v.known[id])
@@ -203,18 +203,18 @@ func (v *SecretStore) Secrets(id string) (out []guest.Secret, await bool) {
 
 // wholeSecrets returns nil while a secret has no value here, or while the bundled variables are
 // partly old and partly new. The caller holds mu.
-func (v *SecretStore) wholeSecrets(id string) []guest.Secret {
+func (v *SecretStore) wholeSecrets(id string) []guestwire.Secret {
 	known, wanted := v.known[id]
 	if !wanted || !v.hasAllValues(id) {
 		return nil
 	}
-	out := []guest.Secret{}
+	out := []guestwire.Secret{}
 	for _, c := range known {
 		if isForGuest(c) {
-			out = append(out, guest.Secret{Name: c.Name, Value: v.values[id][c.Name].Value(), Env: c.Env})
+			out = append(out, guestwire.Secret{Name: c.Name, Value: v.values[id][c.Name].Value(), Env: c.Env})
 		}
 	}
-	if _, err := guest.BundledVariables(out); err != nil {
+	if _, err := guestwire.BundledVariables(out); err != nil {
 		return nil
 	}
 	return out

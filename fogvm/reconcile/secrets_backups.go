@@ -6,7 +6,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // crdt.BackupsSecret travels like every secret, but no guest receives it, and no replica waits for it.
@@ -34,7 +34,7 @@ func (v *SecretStore) CurrentValue(id, name string) []byte {
 
 // SecretsOfRelease returns the secrets that the guests of an instance's release get, or with previous
 // those of its fallback. It returns nil if this node lacks any.
-func (v *SecretStore) SecretsOfRelease(id string, previous bool) (out []guest.Secret) {
+func (v *SecretStore) SecretsOfRelease(id string, previous bool) (out []guestwire.Secret) {
 	if spec, _ := v.cfg.View().Instance(id); spec.IsConfidential() {
 		return nil
 	}

@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // A release may fail because of a secret that it changes, so undoing it needs the earlier value. The
@@ -74,7 +74,7 @@ func (v *SecretStore) keepFormer(id string, wanted []crdt.FormerSecret) {
 
 // formerSecrets is Secrets for the VMs of an instance's previous release. If this node never had the
 // earlier values, it returns the current ones.
-func (v *SecretStore) formerSecrets(id string) (out []guest.Secret, await bool) {
+func (v *SecretStore) formerSecrets(id string) (out []guestwire.Secret, await bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	current, f := v.wholeSecrets(id), v.former[id]
@@ -86,13 +86,13 @@ func (v *SecretStore) formerSecrets(id string) (out []guest.Secret, await bool) 
 		if s.Name == crdt.BackupsSecret { // a delegate can write a fallback
 			continue
 		}
-		out = slices.DeleteFunc(out, func(o guest.Secret) bool { return o.Name == s.Name })
+		out = slices.DeleteFunc(out, func(o guestwire.Secret) bool { return o.Name == s.Name })
 		if frame := f.frameOf(s); frame != nil {
-			out = append(out, guest.Secret{Name: s.Name, Value: frame.Value(), Env: s.Env})
+			out = append(out, guestwire.Secret{Name: s.Name, Value: frame.Value(), Env: s.Env})
 		} else if len(s.Sum) > 0 {
 			return current, len(current) > 0
 		}
 	}
-	slices.SortFunc(out, func(a, b guest.Secret) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(out, func(a, b guestwire.Secret) int { return strings.Compare(a.Name, b.Name) })
 	return out, len(out) > 0
 }

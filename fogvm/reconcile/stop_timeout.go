@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -23,7 +23,7 @@ func setStopTimeout(vm *fogvm.VM, partition string) {
 		vm.Guest.StopTimeout = min(vm.Guest.StopTimeout, run.MaxVotedStopTimeout)
 	case own == 0:
 		vm.StopTimeout = keepStopTimeout
-	case vm.Guest.Init == guest.InitSystemd && len(vm.Guest.Entrypoint) > 0:
+	case vm.Guest.Init == guestwire.InitSystemd && len(vm.Guest.Entrypoint) > 0:
 		vm.StopTimeout = 2*own + time.Minute // the services stop after the entrypoint
 	default:
 		vm.StopTimeout = own + time.Minute

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestOnlyKeepAllowsALongStop(t *testing.T) {
@@ -16,11 +16,11 @@ func TestOnlyKeepAllowsALongStop(t *testing.T) {
 	}{
 		{"", "", 0, 0, 2 * time.Minute},
 		{"keep", "", 300, 300, 6 * time.Minute},
-		{"keep", guest.InitSystemd, 300, 300, 11 * time.Minute},
+		{"keep", guestwire.InitSystemd, 300, 300, 11 * time.Minute},
 		{"stop-minority", "", 300, 10, 0},
 		{"fence", "", 3, 3, 0},
 	} {
-		vm := fogvm.VM{Guest: guest.Config{Init: c.init, Entrypoint: []string{"app"}}}
+		vm := fogvm.VM{Guest: guestwire.Config{Init: c.init, Entrypoint: []string{"app"}}}
 		vm.Guest.StopTimeout = c.asked
 		if setStopTimeout(&vm, c.partition); vm.Guest.StopTimeout != c.granted || vm.StopTimeout != c.vm {
 			t.Errorf("%+v: the program gets %d s, and the VM %s", c, vm.Guest.StopTimeout, vm.StopTimeout)

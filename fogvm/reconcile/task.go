@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // isTaskVM reports whether a VM belongs to a task of this owner. Its disks are not set aside.
@@ -16,6 +16,6 @@ func isTaskVM(specs map[string]*crdt.Spec, vm, owner string) bool {
 		return false
 	}
 	// Check the label too: an ordinary instance with a copied variable must not lose its data.
-	_, ok := guest.ParseTask(s.Env)
+	_, ok := guestwire.ParseTask(s.Env)
 	return ok && s.Labels[plan.TasksLabel] == plan.TasksRun
 }

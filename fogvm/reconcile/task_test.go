@@ -5,19 +5,19 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
 )
 
 func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
-	root := &store.Root{Run: store.RunConfig{Init: guest.InitSystemd, Entrypoint: []string{"serve"}, Expose: []store.Port{{Port: 80}},
+	root := &store.Root{Run: store.RunConfig{Init: guestwire.InitSystemd, Entrypoint: []string{"serve"}, Expose: []store.Port{{Port: 80}},
 		Health: &store.Health{}, Settings: run.Settings{User: "app", Project: "shop", Volumes: []run.Volume{{Path: "/data"}}}}}
-	s := &crdt.Spec{ID: "id", Env: map[string]string{guest.TaskVariable: guest.Task{ID: "one", Source: "web"}.String()}}
+	s := &crdt.Spec{ID: "id", Env: map[string]string{guestwire.TaskVariable: guestwire.Task{ID: "one", Source: "web"}.String()}}
 	g := guestconfig.Of(s, root, 0)
 	task := g.Task
-	if len(g.Entrypoint)+len(g.Expose)+len(g.Volumes) > 0 || g.Health != nil || g.Init != guest.InitAgent ||
+	if len(g.Entrypoint)+len(g.Expose)+len(g.Volumes) > 0 || g.Health != nil || g.Init != guestwire.InitAgent ||
 		g.EntrypointUser != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
 		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -43,7 +43,7 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 				CPUs: max(vm.Size.CPUs, d.VCPU), Memory: max(vm.Size.Memory, d.MemoryBytes), Disk: max(vm.Size.Disk, d.DiskBytes+d.VolumeBytes),
 			}
 			if missing := unsetSecrets(d.VM); vm.Why.Code == codes.Held && len(missing) > 0 && len(missing) < len(d.MissingSecrets) {
-				vm.Reason = guest.ClipReason(guestconfig.HeldReason(missing))
+				vm.Reason = guestwire.ClipReason(guestconfig.HeldReason(missing))
 			}
 			out[id] = vm
 		}
@@ -72,7 +72,7 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 // unsetSecrets returns those that a held VM still lacks. Its guest names all that it was started for.
 func unsetSecrets(vm fogvm.VM) []string {
 	return slices.DeleteFunc(slices.Clone(vm.MissingSecrets), func(name string) bool {
-		return slices.ContainsFunc(vm.Secrets, func(s guest.Secret) bool { return name == s.Name || name == run.NeededSecret(s.Name, s.Env) })
+		return slices.ContainsFunc(vm.Secrets, func(s guestwire.Secret) bool { return name == s.Name || name == run.NeededSecret(s.Name, s.Env) })
 	})
 }
 
@@ -264,7 +264,7 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	}
 	setStopTimeout(&vm, s.Partition)
 	// Under the other contracts, another node would take a stopped replica over.
-	vm.MayPowerOff = vm.Guest.Init == guest.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, crdt.PartitionKeep) == crdt.PartitionKeep
+	vm.MayPowerOff = vm.Guest.Init == guestwire.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, crdt.PartitionKeep) == crdt.PartitionKeep
 	if vm.Kernel, err = content.Path(base.Kernel); err != nil {
 		return fogvm.VM{}, fmt.Errorf("kernel: %w", err)
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/build"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store"
 )
 
@@ -37,7 +37,7 @@ func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 		return nil, err
 	}
 	defer st.Close()
-	o := build.CommitOptions{Store: st, CacheDir: filepath.Join(e.Dir, "build"), Changes: build.Changes{IsGuestFile: guest.IsWrittenByAgent},
+	o := build.CommitOptions{Store: st, CacheDir: filepath.Join(e.Dir, "build"), Changes: build.Changes{IsGuestFile: guestwire.IsWrittenByAgent},
 		Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
 	o.Root = store.Root{Name: "bench", Base: base, Run: store.RunConfig{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, DiskBytes: vm.DiskBytes}}
 	if o.Parent, err = st.PutPack(ctx, o.Root, o.Key); err != nil {
@@ -53,7 +53,7 @@ func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 		}
 		start := time.Now()
 		r, w := io.Pipe()
-		go func() { w.CloseWithError(inGuest(ctx, m, vm.ID, w, guest.ReadChangesCommand(true)...)) }()
+		go func() { w.CloseWithError(inGuest(ctx, m, vm.ID, w, guestwire.ReadChangesCommand(true)...)) }()
 		id, files, err := build.Commit(ctx, o, r)
 		if err != nil {
 			return err

@@ -11,7 +11,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func init() {
@@ -108,7 +108,7 @@ func startMirror(ctx context.Context, m *monitor, there *env) (stop func(), err 
 	target := filepath.Join(there.Dir, "mirror.raw")
 	err = os.WriteFile(target, nil, 0o600)
 	for _, n := range nodes {
-		if n.Name == guest.VolumesSerial {
+		if n.Name == guestwire.VolumesSerial {
 			err = errors.Join(err, os.Truncate(target, n.Image.Size))
 		}
 	}
@@ -133,7 +133,7 @@ func startMirror(ctx context.Context, m *monitor, there *env) (stop func(), err 
 		err = m.run("blockdev-add", object{"driver": "nbd", "node-name": "target", "discard": "unmap", "server": object{"type": "inet", "host": there.Address, "port": port}}, nil)
 	}
 	if err == nil {
-		err = m.run("blockdev-mirror", object{"job-id": "mirror", "device": guest.VolumesSerial, "target": "target", "sync": "full", "copy-mode": "write-blocking"}, nil)
+		err = m.run("blockdev-mirror", object{"job-id": "mirror", "device": guestwire.VolumesSerial, "target": "target", "sync": "full", "copy-mode": "write-blocking"}, nil)
 	}
 	if err == nil {
 		err = m.awaitMirror(ctx)
@@ -155,7 +155,7 @@ func addMonitors(e *env) error {
 		return err
 	}
 	dir, bin := monitorDir(e), filepath.Join(e.Dir, "bin")
-	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *serial=%s*) set -- \"$@\" -qmp \"unix:%s/$$,server=on,wait=off\" ;; esac\nexec %q \"$@\"\n", guest.VolumesSerial, dir, qemu)
+	script := fmt.Sprintf("#!/bin/sh\ncase \"$*\" in *serial=%s*) set -- \"$@\" -qmp \"unix:%s/$$,server=on,wait=off\" ;; esac\nexec %q \"$@\"\n", guestwire.VolumesSerial, dir, qemu)
 	e.Environ = append(e.Environ, "PATH="+bin+":"+os.Getenv("PATH"))
 	// QEMU runs as another user.
 	return errors.Join(os.Chmod(e.Dir, 0o711), os.Mkdir(dir, 0o700), os.Chmod(dir, 0o733|os.ModeSticky),

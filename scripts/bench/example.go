@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 const examplePort = 8080
@@ -29,7 +29,7 @@ func exampleVM(ctx context.Context, e *env) (fogvm.VM, error) {
 	layers, err := filepath.Glob(filepath.Join(dir, "vm", "layer-*.sqfs"))
 	vm.Lowers = append(layers, vm.Lowers...)
 	vm.Guest.Entrypoint = []string{"python3", "/app/hello.py"}
-	vm.Guest.Expose = []guest.Port{{Port: examplePort, Proto: "tcp"}}
+	vm.Guest.Expose = []guestwire.Port{{Port: examplePort, Proto: "tcp"}}
 	return vm, err
 }
 

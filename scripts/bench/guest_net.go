@@ -17,7 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -63,8 +63,8 @@ func measureGuestNet(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	ours, untuned := filepath.Join(e.Dir, "ours"), filepath.Join(e.Dir, "untuned")
 	stacks := []guestStack{
-		{"ours", guest.MTU, []string{ours, "-profile", os.Getenv(profileEnv), guestNetOutside}},
-		{"passt", 65520, []string{"passt", "--foreground", "--quiet", "--fd", "3", "--ipv4-only", "--address", guest.Address, "--netmask", "24", "--gateway", guest.Gateway, "--no-map-gw"}},
+		{"ours", guestwire.MTU, []string{ours, "-profile", os.Getenv(profileEnv), guestNetOutside}},
+		{"passt", 65520, []string{"passt", "--foreground", "--quiet", "--fd", "3", "--ipv4-only", "--address", guestwire.Address, "--netmask", "24", "--gateway", guestwire.Gateway, "--no-map-gw"}},
 		{"untuned", 1500, []string{untuned, guestNetOutside}},
 		{"slirp", 1500, nil},
 	}
@@ -211,7 +211,7 @@ func openGuestTap(ctx context.Context, vm *wgtest.NetNS, mtu int) (tap *os.File,
 	})
 	if err == nil {
 		_, err = vm.Output(ctx, "sh", "-ec", `ip link set eth0 address 5a:94:ef:e4:0c:ee mtu $0 up; ip address add $1/24 dev eth0; ip route add default via $2`,
-			strconv.Itoa(mtu), guest.Address, guest.Gateway)
+			strconv.Itoa(mtu), guestwire.Address, guestwire.Gateway)
 	}
 	if err != nil && tap != nil {
 		tap.Close()
@@ -224,7 +224,7 @@ func openGuestTap(ctx context.Context, vm *wgtest.NetNS, mtu int) (tap *os.File,
 func (s guestStack) start(ctx context.Context, e *env, host *wgtest.NetNS, tap *os.File) (stop func() time.Duration, err error) {
 	if s.argv == nil {
 		qemu := host.Command(ctx, "qemu-system-x86_64", "-machine", "none", "-nodefaults", "-display", "none",
-			"-netdev", "tap,id=guest,fd=3", "-netdev", "user,id=stack,net="+guest.Subnet+",host="+guest.Gateway,
+			"-netdev", "tap,id=guest,fd=3", "-netdev", "user,id=stack,net="+guestwire.Subnet+",host="+guestwire.Gateway,
 			"-netdev", "hubport,id=a,hubid=0,netdev=guest", "-netdev", "hubport,id=b,hubid=0,netdev=stack")
 		qemu.ExtraFiles = []*os.File{tap}
 		return func() time.Duration { return endProcess(qemu, 0) }, qemu.Start()

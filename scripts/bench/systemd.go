@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func init() {
@@ -28,7 +28,7 @@ func benchSystemd(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	seconds := map[string][]float64{}
 	for round := range 5 {
-		for _, init := range []string{guest.InitAgent, guest.InitSystemd} {
+		for _, init := range []string{guestwire.InitAgent, guestwire.InitSystemd} {
 			vm.Guest.Init = init
 			err := withManager(ctx, e, filepath.Join(e.Dir, fmt.Sprint(init, round)), func(ctx context.Context, m *fogvm.Manager) error {
 				_, took, err := timeFirstAnswer(ctx, m, vm)
@@ -40,6 +40,6 @@ func benchSystemd(ctx context.Context, e *env) (map[string]float64, error) {
 			}
 		}
 	}
-	e.logf("vm-systemd: first answer after %.1f s with the agent, %.1f s with systemd", seconds[guest.InitAgent], seconds[guest.InitSystemd])
-	return map[string]float64{"vm-systemd-ratio": median(seconds[guest.InitSystemd]) / median(seconds[guest.InitAgent])}, nil
+	e.logf("vm-systemd: first answer after %.1f s with the agent, %.1f s with systemd", seconds[guestwire.InitAgent], seconds[guestwire.InitSystemd])
+	return map[string]float64{"vm-systemd-ratio": median(seconds[guestwire.InitSystemd]) / median(seconds[guestwire.InitAgent])}, nil
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store"
 )
 
@@ -60,7 +60,7 @@ func benchBoot(ctx context.Context, e *env) (map[string]float64, error) {
 // modules.cpio, rootfs.sqfs) if that is set, and otherwise the base's CAR.
 func benchVM(ctx context.Context, e *env) (fogvm.VM, error) {
 	vm := fogvm.VM{ID: "bench-0", Incarnation: "1", Run: true, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
-		Guest: guest.Config{Hostname: "bench"}}
+		Guest: guestwire.Config{Hostname: "bench"}}
 	if dir := os.Getenv("FORMATION_VM_BASE"); dir != "" {
 		vm.Kernel, vm.Initrd = filepath.Join(dir, "vmlinuz"), filepath.Join(dir, "modules.cpio")
 		vm.Lowers = []string{filepath.Join(dir, "rootfs.sqfs")}
@@ -212,10 +212,10 @@ func bootBare(ctx context.Context, e *env, vm fogvm.VM, initramfs, accel string)
 	argv := []string{"-nodefaults", "-nographic", "-machine", "q35", "-accel", accel, "-cpu", cpu,
 		"-m", fmt.Sprintf("%dM", vm.MemoryBytes>>20), "-smp", fmt.Sprint(vm.VCPU),
 		"-kernel", vm.Kernel, "-initrd", initramfs, "-append", "console=ttyS0 quiet", "-serial", "file:" + filepath.Join(e.Dir, "console"),
-		"-device", "virtio-serial-pci", "-chardev", "socket,id=agent,path=" + socket, "-device", "virtserialport,chardev=agent,name=" + guest.PortName,
-		"-drive", "if=none,id=disk,format=raw,file=" + disk, "-device", "virtio-blk-pci,drive=disk,serial=" + guest.DiskSerial}
+		"-device", "virtio-serial-pci", "-chardev", "socket,id=agent,path=" + socket, "-device", "virtserialport,chardev=agent,name=" + guestwire.PortName,
+		"-drive", "if=none,id=disk,format=raw,file=" + disk, "-device", "virtio-blk-pci,drive=disk,serial=" + guestwire.DiskSerial}
 	for i, path := range vm.Lowers {
-		id := guest.LayerSerial(i)
+		id := guestwire.LayerSerial(i)
 		argv = append(argv, "-drive", "if=none,readonly=on,format=raw,id="+id+",file="+path, "-device", "virtio-blk-pci,drive="+id+",serial="+id)
 	}
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", argv...)
@@ -236,7 +236,7 @@ func bootBare(ctx context.Context, e *env, vm fogvm.VM, initramfs, accel string)
 	if err != nil {
 		return 0, fmt.Errorf("bare boot: %w %s", err, said.String())
 	}
-	agent, err := guest.Connect(ctx, c)
+	agent, err := guestwire.Connect(ctx, c)
 	if err != nil {
 		return 0, fmt.Errorf("bare boot: %w %s", err, said.String())
 	}

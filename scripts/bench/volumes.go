@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -32,7 +32,9 @@ func init() {
 
 // commitScript commits rows to SQLite, and prints how many microseconds each commit took.
 const commitScript = `
-import os, sqlite3, time
+import (
+	os, sqlite3, time
+)
 db = sqlite3.connect("/data/db", isolation_level=None)
 db.executescript("pragma journal_mode=wal; pragma synchronous=full; create table rows (body)")
 while True:
@@ -77,11 +79,11 @@ func (c *commitLog) durationsBetween(from, to time.Time) (out []time.Duration) {
 }
 
 func inGuest(ctx context.Context, m *fogvm.Manager, id string, out io.Writer, argv ...string) error {
-	conn, err := m.OpenExec(ctx, id, guest.ExecRequest{Argv: argv})
+	conn, err := m.OpenExec(ctx, id, guestwire.ExecRequest{Argv: argv})
 	if err != nil {
 		return err
 	}
-	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: out, Stderr: os.Stderr})
+	code, err := guestwire.RunExec(ctx, conn, guestwire.ExecIO{Stdout: out, Stderr: os.Stderr})
 	if err == nil && code != 0 {
 		err = fmt.Errorf("%v: exit code %d", argv, code)
 	}

@@ -8,8 +8,9 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // serveAgent is the host of one agent, until the connection or ctx ends. Calls must not overlap.
@@ -18,7 +19,7 @@ func (g *gate) serveAgent(ctx context.Context, c io.ReadWriteCloser) error {
 	if r == nil {
 		return errors.Join(errors.New("an agent has connected before the guest has its key"), c.Close())
 	}
-	conn, err := guest.Connect(ctx, c)
+	conn, err := guestwire.Connect(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -30,7 +31,7 @@ func (g *gate) serveAgent(ctx context.Context, c io.ReadWriteCloser) error {
 	defer cancel() // closes conn
 	following.Go(func() {
 		defer cancel()
-		_ = conn.Run(ctx, func(s guest.Status, _ error) { g.takeReport(s) }) // it ends with the agent
+		_ = conn.Run(ctx, func(s guestwire.Status, _ error) { g.takeReport(s) }) // it ends with the agent
 	})
 	if !r.IsLocked() { // else nobody may read the output
 		following.Go(func() {
@@ -40,19 +41,19 @@ func (g *gate) serveAgent(ctx context.Context, c io.ReadWriteCloser) error {
 		})
 	}
 	defer g.update(func() { g.agent = nil })
-	s := session{gate: g, replica: r, conn: conn, taught: map[guest.Name]bool{}}
+	s := session{gate: g, replica: r, conn: conn, taught: map[guestwire.Name]bool{}}
 	g.await(ctx, func() bool { err = s.sendChanges(); return err != nil })
 	return err
 }
 
 // keepOutput copies the app's output to the log on the root disk.
-func (g *gate) keepOutput(r *replica, conn *guest.Conn) error {
+func (g *gate) keepOutput(r *replica, conn *guestwire.Conn) error {
 	output, err := conn.Logs()
 	if err != nil {
 		return err
 	}
 	defer output.Close()
-	file, err := vmlog.OpenWriter(guest.LogAt(g.machine.logFile()), vmlog.StartOf(r.Launch.Root, string(r.Launch.Settings[:])))
+	file, err := vmlog.OpenWriter(logfile.LogAt(g.machine.logFile()), vmlog.StartOf(r.Launch.Root, string(r.Launch.Settings[:])))
 	if err != nil {
 		return err
 	}
@@ -61,7 +62,7 @@ func (g *gate) keepOutput(r *replica, conn *guest.Conn) error {
 }
 
 // awaitAgent returns the connection to a configured agent, or nil if ctx ends first.
-func (g *gate) awaitAgent(ctx context.Context) (agent *guest.Conn) {
+func (g *gate) awaitAgent(ctx context.Context) (agent *guestwire.Conn) {
 	g.await(ctx, func() bool {
 		g.mu.Lock()
 		defer g.mu.Unlock()
@@ -75,14 +76,14 @@ func (g *gate) awaitAgent(ctx context.Context) (agent *guest.Conn) {
 type session struct {
 	*gate
 	replica *replica
-	conn    *guest.Conn
+	conn    *guestwire.Conn
 
 	view          *crdt.View // nil: nothing was sent
-	taught        map[guest.Name]bool
-	secrets       []guest.Secret
+	taught        map[guestwire.Name]bool
+	secrets       []guestwire.Secret
 	keys          []string
-	sentLocations *[]guest.Location
-	sentPower     *guest.Power
+	sentLocations *[]guestwire.Location
+	sentPower     *guestwire.Power
 }
 
 func (s *session) sendChanges() error {
@@ -112,7 +113,7 @@ func (s *session) sendChanges() error {
 	return err
 }
 
-func (s *session) buildConfig() guest.Config {
+func (s *session) buildConfig() guestwire.Config {
 	r := s.replica
 	cfg := r.config
 	if cfg.SSHKeys = s.keys; !r.IsLocked() {
@@ -120,7 +121,7 @@ func (s *session) buildConfig() guest.Config {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	cfg.Mesh = &guest.MeshConfig{
+	cfg.Mesh = &guestwire.MeshConfig{
 		Network: r.Network.Name, Root: r.Network.Root, Settings: r.Network.Settings, Owner: r.Launch.Owner, Node: r.Node, Home: s.home, HomeAddress: s.homeAt,
 	}
 	return cfg
@@ -128,8 +129,8 @@ func (s *session) buildConfig() guest.Config {
 
 func (s *session) sendStatements() error {
 	var fresh [][]byte
-	held := map[guest.Name]bool{}
-	for _, h := range guest.HashStatements(s.custody.Statements()) {
+	held := map[guestwire.Name]bool{}
+	for _, h := range guestwire.HashStatements(s.custody.Statements()) {
 		if held[h.Name] = true; !s.taught[h.Name] {
 			fresh = append(fresh, h.Raw)
 		}
@@ -144,7 +145,7 @@ func (s *session) sendSecrets() error {
 	if err != nil {
 		s.log.Warn("the app keeps its old secrets", "err", err)
 	}
-	if guest.EqualSecrets(secrets, s.secrets) {
+	if guestwire.EqualSecrets(secrets, s.secrets) {
 		return nil
 	}
 	s.secrets = secrets

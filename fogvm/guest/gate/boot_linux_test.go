@@ -11,9 +11,9 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
@@ -42,10 +42,10 @@ func serverPack(confidential string) rootnode.RunConfig {
 // checkCard knocks in an order in which the last answer proves that the others are not coming.
 func checkCard(q *qemu, h *hostSide) {
 	h.Helper()
-	q.card.knock(guest.Gateway, 1001, privatePort)
-	q.card.knock(guest.Gateway, 1002, 22)
+	q.card.knock(guestwire.Gateway, 1001, privatePort)
+	q.card.knock(guestwire.Gateway, 1002, 22)
 	q.card.knock("172.16.0.9", 1003, publicPort)
-	q.card.knock(guest.Gateway, 1004, publicPort)
+	q.card.knock(guestwire.Gateway, 1004, publicPort)
 	h.waitUntil("the public port's answer", func() bool { return q.card.seen.contains("answers 1004") })
 	for port := 1001; port < 1004; port++ {
 		if q.card.seen.contains(fmt.Sprint("answers ", port)) {
@@ -70,14 +70,14 @@ func TestRealGuestServesItsOwnerAndHidesEverythingFromItsHost(t *testing.T) {
 	s := newSite(t, serverPack(run.ConfidentialOn))
 	s.SetSecret("TOKEN", secretMarker, true)
 	q, h := s.boot(s.honestLaunch(0))
-	s.Must(h.conn.SetSecrets([]guest.Secret{{Name: "TOKEN", Value: []byte("from the host")}}))
-	s.Must(h.conn.Configure(guest.Config{Entrypoint: []string{"touch", "/obeyed"}}))
-	status := h.awaitStatus(guest.PhaseReady, "")
+	s.Must(h.conn.SetSecrets([]guestwire.Secret{{Name: "TOKEN", Value: []byte("from the host")}}))
+	s.Must(h.conn.Configure(guestwire.Config{Entrypoint: []string{"touch", "/obeyed"}}))
+	status := h.awaitStatus(guestwire.PhaseReady, "")
 	t.Logf("CPU time of the first boot: %s", q.cpuTime())
 
 	key := s.InstanceKey()
 	proof, _ := base64.RawStdEncoding.DecodeString(status.MeshKeyProof)
-	if status.SSHHostKey != guest.HostKeySeed(key.HostKeySeed(0)).Public() || !instancekey.IsMeshKeyProven(key.Public(), 0, status.MeshKey, proof) || status.Volumes.Bytes == 0 {
+	if status.SSHHostKey != guestwire.HostKeySeed(key.HostKeySeed(0)).Public() || !instancekey.IsMeshKeyProven(key.Public(), 0, status.MeshKey, proof) || status.Volumes.Bytes == 0 {
 		t.Errorf("the status is %+v; the owner sees %+v", status, h.fullStatus())
 	}
 	if _, err := h.runAsHost("touch", "/obeyed"); codes.Of(err) != codes.NotAllowed {
@@ -90,7 +90,7 @@ func TestRealGuestServesItsOwnerAndHidesEverythingFromItsHost(t *testing.T) {
 	h.expect(`for f in /data/file /file; do yes `+fileMarker+` | head -c 100000 >$f; done; touch /data/new; chattr +C /data/new; ls /obeyed`, "Invalid argument")
 	h.expect(`test -e /obeyed || echo ignored`, "ignored")
 	h.expect(`for n in db 0.db db.dev.formation.cloud example.com; do getent hosts $n; done`, forgedAddress)
-	h.expect(`cp /etc/resolv.conf /tmp; echo nameserver `+guest.Gateway+` >/etc/resolv.conf; getent hosts db || echo denied; cp /tmp/resolv.conf /etc`, "denied")
+	h.expect(`cp /etc/resolv.conf /tmp; echo nameserver `+guestwire.Gateway+` >/etc/resolv.conf; getent hosts db || echo denied; cp /tmp/resolv.conf /etc`, "denied")
 	if q.card.seen.contains("db.") || !q.card.seen.contains("query example.com.") {
 		t.Errorf("the host has seen:\n%s", q.card.seen.data)
 	}
@@ -114,7 +114,7 @@ func TestRealGuestServesItsOwnerAndHidesEverythingFromItsHost(t *testing.T) {
 		if h.received.contains(text) || q.card.frames.contains(text) {
 			t.Errorf("the host has received %q", text)
 		}
-		for _, serial := range []string{guest.DiskSerial, guest.VolumesSerial} {
+		for _, serial := range []string{guestwire.DiskSerial, guestwire.VolumesSerial} {
 			if bytes.Contains(s.readFile(s.path(serial)), []byte(text)) {
 				t.Errorf("the disk %s contains %q", serial, text)
 			}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 var guestMAC, hostMAC = net.HardwareAddr{2, 0, 0, 0, 0, 2}, net.HardwareAddr{2, 0, 0, 0, 0, 1}
@@ -76,7 +76,7 @@ func checksum(b []byte) []byte {
 }
 
 func addressPair(from string) []byte {
-	return slices.Concat(netip.MustParseAddr(from).AsSlice(), netip.MustParseAddr(guest.Address).AsSlice())
+	return slices.Concat(netip.MustParseAddr(from).AsSlice(), netip.MustParseAddr(guestwire.Address).AsSlice())
 }
 
 // send ignores errors: the test misses the answer then.

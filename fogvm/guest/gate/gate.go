@@ -6,7 +6,7 @@
 // configures the ordinary agent from the statements that it has verified, and serves the owner's streams.
 //
 // Guarantees:
-//   - The host can ask only for what guest.GateHandler lists.
+//   - The host can ask only for what guestwire.GateHandler lists.
 //   - A status for the host contains no text of the app or of the agent. Nor does one for the owner of a locked release.
 //   - A failed boot ends the VM. No program of the pack runs before the packet filter is in place.
 //
@@ -29,9 +29,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -42,7 +42,7 @@ type machine interface {
 	// loadDrivers prepares a replica's devices while it waits for its key.
 	loadDrivers()
 	// openLayers maps the layers, and installs the packet filter.
-	openLayers(u *custody.Unlocked, cfg guest.Config) error
+	openLayers(u *custody.Unlocked, cfg guestwire.Config) error
 	// openDisks is called again after custody.ErrOlderDisk.
 	openDisks(u *custody.Unlocked, hasVolumes bool) error
 	// startAgent lets process 1 enter the root file system.
@@ -58,47 +58,47 @@ type machine interface {
 	setClock(time.Time) error
 }
 
-// gate implements guest.GateHandler.
+// gate implements guestwire.GateHandler.
 type gate struct {
 	machine  machine
 	custody  *custody.Guest
 	log      *slog.Logger
-	statuses chan guest.Status // unbuffered; see announce
-	refresh  chan struct{}     // unbuffered; sendStatuses drops the status that it has in hand
-	end      chan guest.Power  // the gate itself must end the VM
-	copying  sync.Mutex        // held while an agent's output is copied
+	statuses chan guestwire.Status // unbuffered; see announce
+	refresh  chan struct{}         // unbuffered; sendStatuses drops the status that it has in hand
+	end      chan guestwire.Power  // the gate itself must end the VM
+	copying  sync.Mutex            // held while an agent's output is copied
 	// lastMarksTime is how long an ending guest waits for a host that does not ask for its marks.
 	lastMarksTime time.Duration
 
 	mu        sync.Mutex
-	changed   chan struct{} // closed and replaced by update
-	replica   *replica      // nil until the guest has its key
-	own       *guest.Status // the gate's own status, which replaces the agent's
-	detail    string        // replaces the reason of own for the owner
-	reported  guest.Status  // by the agent
-	silence   int           // heartbeats since then
-	agent     *guest.Conn   // nil unless a configured agent is connected
-	hasInit   bool          // process 1 has its order, so only an agent may end the VM
-	isFinal   bool          // own does not change any more
-	power     *guest.Power  // the host's request
-	locations *[]guest.Location
+	changed   chan struct{}     // closed and replaced by update
+	replica   *replica          // nil until the guest has its key
+	own       *guestwire.Status // the gate's own status, which replaces the agent's
+	detail    string            // replaces the reason of own for the owner
+	reported  guestwire.Status  // by the agent
+	silence   int               // heartbeats since then
+	agent     *guestwire.Conn   // nil unless a configured agent is connected
+	hasInit   bool              // process 1 has its order, so only an agent may end the VM
+	isFinal   bool              // own does not change any more
+	power     *guestwire.Power  // the host's request
+	locations *[]guestwire.Location
 	home      stmt.Key
 	homeAt    string
-	complete  []guest.Secret // see readSecrets
-	sentMarks [][]byte       // in the last reply to the host
+	complete  []guestwire.Secret // see readSecrets
+	sentMarks [][]byte           // in the last reply to the host
 }
 
 // replica is what a guest with its key runs. It never changes.
 type replica struct {
 	*custody.Unlocked
-	config guest.Config
+	config guestwire.Config
 }
 
 func newGate(m machine, c *custody.Guest, log *slog.Logger) *gate {
 	return &gate{
 		machine: m, custody: c, log: log, changed: make(chan struct{}), lastMarksTime: 5 * time.Second,
-		statuses: make(chan guest.Status), refresh: make(chan struct{}), end: make(chan guest.Power, 1),
-		own: &guest.Status{Phase: guest.PhaseStarting, Why: codes.Why{Code: codes.AwaitsKey}, Reason: "waits for its key"},
+		statuses: make(chan guestwire.Status), refresh: make(chan struct{}), end: make(chan guestwire.Power, 1),
+		own: &guestwire.Status{Phase: guestwire.PhaseStarting, Why: codes.Why{Code: codes.AwaitsKey}, Reason: "waits for its key"},
 	}
 }
 
@@ -135,20 +135,20 @@ func (g *gate) await(ctx context.Context, done func() bool) bool {
 
 // run serves the host, and boots the guest. It returns if the caller must end the VM. Once an agent runs,
 // process 1 does that instead.
-func (g *gate) run(ctx context.Context, port io.ReadWriteCloser, info guest.Info) guest.Power {
+func (g *gate) run(ctx context.Context, port io.ReadWriteCloser, info guestwire.Info) guestwire.Power {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		if err := guest.ServeGate(ctx, port, info, g.statuses, g); err != nil {
+		if err := guestwire.ServeGate(ctx, port, info, g.statuses, g); err != nil {
 			g.log.Error("lost the connection to the host", "err", err)
-			g.Power(guest.Power{})
+			g.Power(guestwire.Power{})
 		}
 	}()
 	go g.sendStatuses(ctx)
 	go func() {
 		if err := panics.Contained(panics.Guest, func() error { return g.boot(ctx) })(); err != nil && ctx.Err() == nil {
-			g.setFinal(guest.Status{Phase: guest.PhaseFailed, Why: codes.Why{Code: codes.BootFailed}, Reason: guest.ClipReason("the confidential guest could not boot: " + err.Error())})
-			g.requestEnd(guest.Power{})
+			g.setFinal(guestwire.Status{Phase: guestwire.PhaseFailed, Why: codes.Why{Code: codes.BootFailed}, Reason: guestwire.ClipReason("the confidential guest could not boot: " + err.Error())})
+			g.requestEnd(guestwire.Power{})
 		}
 	}()
 	select {
@@ -156,11 +156,11 @@ func (g *gate) run(ctx context.Context, port io.ReadWriteCloser, info guest.Info
 		g.finish(ctx)
 		return p
 	case <-ctx.Done():
-		return guest.Power{}
+		return guestwire.Power{}
 	}
 }
 
-func (g *gate) requestEnd(p guest.Power) {
+func (g *gate) requestEnd(p guestwire.Power) {
 	select {
 	case g.end <- p:
 	default: // a request is already pending
@@ -177,7 +177,7 @@ func (g *gate) boot(ctx context.Context) error {
 	}
 	r := &replica{u, guestconfig.Of(&u.Spec, u.Pack, u.Launch.Slot)}
 	g.update(func() { g.replica = r })
-	g.setOwn(&guest.Status{Phase: guest.PhaseStarting}, "")
+	g.setOwn(&guestwire.Status{Phase: guestwire.PhaseStarting}, "")
 	g.SetTime(time.Now())
 	if err := g.machine.openLayers(u, r.config); err != nil {
 		return err
@@ -188,7 +188,7 @@ func (g *gate) boot(ctx context.Context) error {
 	if !g.await(ctx, g.checkSecrets) {
 		return ctx.Err()
 	}
-	g.setOwn(&guest.Status{Phase: guest.PhaseStarting}, "")
+	g.setOwn(&guestwire.Status{Phase: guestwire.PhaseStarting}, "")
 	isEnding := false
 	if g.update(func() { isEnding, g.hasInit = g.power != nil, g.power == nil }); isEnding {
 		return nil
@@ -220,7 +220,7 @@ func (g *gate) awaitKey(ctx context.Context) (u *custody.Unlocked, err error) {
 		return u != nil || err != nil || isKeeper
 	})
 	if isKeeper {
-		g.setOwn(&guest.Status{Phase: guest.PhaseReady}, "")
+		g.setOwn(&guestwire.Status{Phase: guestwire.PhaseReady}, "")
 	}
 	return u, err
 }
@@ -242,7 +242,7 @@ func (g *gate) awaitDisks(ctx context.Context, r *replica) (err error) {
 			return true
 		}
 		reason := fmt.Sprintf("%v; if that is intended: form secret sync %s --accept-disk", err, r.Spec.Name)
-		g.setOwn(&guest.Status{Phase: guest.PhaseStarting, Why: codes.Why{Code: codes.OlderDisk}, Reason: guest.ClipReason(reason)}, "")
+		g.setOwn(&guestwire.Status{Phase: guestwire.PhaseStarting, Why: codes.Why{Code: codes.OlderDisk}, Reason: guestwire.ClipReason(reason)}, "")
 		return false
 	})
 	if !done {
@@ -256,20 +256,20 @@ func (g *gate) checkSecrets() bool {
 	_, err := g.readSecrets()
 	if err != nil {
 		const text = "waits for its secrets"
-		g.setOwn(&guest.Status{Phase: guest.PhaseStarting, Why: codes.Why{Code: codes.AwaitsSecrets}, Reason: text}, text+": "+err.Error())
+		g.setOwn(&guestwire.Status{Phase: guestwire.PhaseStarting, Why: codes.Why{Code: codes.AwaitsSecrets}, Reason: text}, text+": "+err.Error())
 	}
 	return err == nil
 }
 
 // readSecrets returns the current secrets, or with an error the last ones that were complete.
-func (g *gate) readSecrets() ([]guest.Secret, error) {
+func (g *gate) readSecrets() ([]guestwire.Secret, error) {
 	all, err := g.custody.Secrets()
-	var secrets []guest.Secret
+	var secrets []guestwire.Secret
 	for _, s := range all {
-		secrets = append(secrets, guest.Secret{Name: s.Name, Value: s.Frame.Value(), Env: s.Env})
+		secrets = append(secrets, guestwire.Secret{Name: s.Name, Value: s.Frame.Value(), Env: s.Env})
 	}
 	if err == nil {
-		_, err = guest.BundledVariables(secrets) // its parts arrive one by one
+		_, err = guestwire.BundledVariables(secrets) // its parts arrive one by one
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -293,7 +293,7 @@ func (g *gate) finish(ctx context.Context) {
 		g.log.Warn("cannot flush the disks", "err", err)
 	}
 	last := g.statusForHost()
-	last.Phase, last.Why, last.Reason = guest.PhaseStopping, codes.Why{}, ""
+	last.Phase, last.Why, last.Reason = guestwire.PhaseStopping, codes.Why{}, ""
 	g.setFinal(last)
 	g.awaitMarksSent(ctx)
 	ctx, cancel := context.WithTimeout(ctx, lastStatusTime)

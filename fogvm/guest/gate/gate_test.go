@@ -14,10 +14,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -33,14 +33,14 @@ func (m *fakeMachine) do(step string) error {
 	return m.fail(step)
 }
 
-func (m *fakeMachine) loadDrivers()                                     {}
-func (m *fakeMachine) openLayers(*custody.Unlocked, guest.Config) error { return m.do("layers") }
-func (m *fakeMachine) openDisks(*custody.Unlocked, bool) error          { return m.do("disks") }
-func (m *fakeMachine) startAgent(string) error                          { return m.do("agent") }
-func (m *fakeMachine) flushDisks() error                                { return m.do("flush") }
-func (m *fakeMachine) markDisks() error                                 { return nil }
-func (m *fakeMachine) logFile() string                                  { return filepath.Join(m.dir, "log") }
-func (m *fakeMachine) setClock(t time.Time) error                       { return m.do(fmt.Sprint("clock ", t.Unix())) }
+func (m *fakeMachine) loadDrivers()                                         {}
+func (m *fakeMachine) openLayers(*custody.Unlocked, guestwire.Config) error { return m.do("layers") }
+func (m *fakeMachine) openDisks(*custody.Unlocked, bool) error              { return m.do("disks") }
+func (m *fakeMachine) startAgent(string) error                              { return m.do("agent") }
+func (m *fakeMachine) flushDisks() error                                    { return m.do("flush") }
+func (m *fakeMachine) markDisks() error                                     { return nil }
+func (m *fakeMachine) logFile() string                                      { return filepath.Join(m.dir, "log") }
+func (m *fakeMachine) setClock(t time.Time) error                           { return m.do(fmt.Sprint("clock ", t.Unix())) }
 
 func (m *fakeMachine) dialPort(context.Context, int) (*net.TCPConn, error) {
 	return nil, errors.New("refused")
@@ -62,7 +62,7 @@ func startGateIn(w *custodytest.World, fail func(step string) error) (*hostSide,
 	near, far := net.Pipe()
 	go func() {
 		defer far.Close()
-		g.run(w.Context(), far, guest.Info{Version: guest.Version})
+		g.run(w.Context(), far, guestwire.Info{Version: guestwire.Version})
 	}()
 	return connectHost(w, near), g, m, node
 }
@@ -71,15 +71,15 @@ func failNever(string) error { return nil }
 
 func TestGateWaitsForItsKeyAndRunsOnlySyncForItsHost(t *testing.T) {
 	h, _, m, _ := startGate(t, failNever)
-	if s := h.awaitStatus(guest.PhaseStarting, "waits for its key"); s.Why.Code != codes.AwaitsKey || h.conn.Info().Marks() != (guest.Marks{}) {
+	if s := h.awaitStatus(guestwire.PhaseStarting, "waits for its key"); s.Why.Code != codes.AwaitsKey || h.conn.Info().Marks() != (guestwire.Marks{}) {
 		t.Errorf("status %+v, hello %+v", s, h.conn.Info())
 	}
-	for _, argv := range [][]string{{"sh"}, append(guest.SyncVolumesCommand(), "x"), guest.GrowDiskCommand(guest.DiskSerial, 1)} {
+	for _, argv := range [][]string{{"sh"}, append(guestwire.SyncVolumesCommand(), "x"), guestwire.GrowDiskCommand(guestwire.DiskSerial, 1)} {
 		if _, err := h.runAsHost(argv...); codes.Of(err) != codes.NotAllowed {
 			t.Errorf("%q: %v", argv, err)
 		}
 	}
-	if code, err := h.runAsHost(guest.SyncVolumesCommand()...); code != 0 || err != nil || !m.steps.contains("[flush]") {
+	if code, err := h.runAsHost(guestwire.SyncVolumesCommand()...); code != 0 || err != nil || !m.steps.contains("[flush]") {
 		t.Errorf("sync: code %d, %v", code, err)
 	}
 	logs, err := h.conn.Logs()
@@ -87,8 +87,8 @@ func TestGateWaitsForItsKeyAndRunsOnlySyncForItsHost(t *testing.T) {
 	if n, err := logs.Read(make([]byte, 1)); n > 0 || err == nil {
 		t.Error("the host gets logs")
 	}
-	err = h.conn.Power(guest.Power{}) // may fail although it arrived, because it ends the VM
-	if s := h.awaitEnd(); s.Phase != guest.PhaseStopping || m.steps.contains("[layers]") {
+	err = h.conn.Power(guestwire.Power{}) // may fail although it arrived, because it ends the VM
+	if s := h.awaitEnd(); s.Phase != guestwire.PhaseStopping || m.steps.contains("[layers]") {
 		t.Errorf("the last status is %+v; %v", s, err)
 	}
 }
@@ -104,7 +104,7 @@ func TestFailureOfEachStepEndsTheVMWithItsReason(t *testing.T) {
 		h.unlock(node)
 		<-h.gone
 		s := h.lastStatus()
-		if s.Phase != guest.PhaseFailed || s.Why.Code != codes.BootFailed || !strings.HasSuffix(s.Reason, "no "+failing) || failing != "agent" && m.steps.contains("[agent]") {
+		if s.Phase != guestwire.PhaseFailed || s.Why.Code != codes.BootFailed || !strings.HasSuffix(s.Reason, "no "+failing) || failing != "agent" && m.steps.contains("[agent]") {
 			t.Errorf("%s: the last status is %+v", failing, s)
 		}
 	}
@@ -127,7 +127,7 @@ func TestEndingGuestWaitsAWhileForItsHostToTakeItsLastMarks(t *testing.T) {
 		})
 		if h.unlock(node); limit == time.Hour {
 			h.waitUntil("the last mark", func() bool { return len(g.custody.Handle(custody.Call{}).State.Marks) == 1 })
-			h.awaitStatus(guest.PhaseFailed, "the end")
+			h.awaitStatus(guestwire.PhaseFailed, "the end")
 			if marks := h.call(custody.Call{}).Marks; len(marks) != 1 {
 				t.Errorf("the host gets %d marks", len(marks))
 			}
@@ -139,7 +139,7 @@ func TestEndingGuestWaitsAWhileForItsHostToTakeItsLastMarks(t *testing.T) {
 func TestForeignDiskEndsTheBoot(t *testing.T) {
 	h, _, _, node := startGate(t, func(step string) error { return map[string]error{"disks": custody.ErrForeignDisk}[step] })
 	h.unlock(node)
-	if s := h.awaitStatus(guest.PhaseFailed, "restore a checkpoint"); s.Why.Code != codes.BootFailed {
+	if s := h.awaitStatus(guestwire.PhaseFailed, "restore a checkpoint"); s.Why.Code != codes.BootFailed {
 		t.Errorf("the last status is %+v", s)
 	}
 }
@@ -153,7 +153,7 @@ func TestRefusedDiskIsTriedAgainAfterNews(t *testing.T) {
 		return err
 	})
 	h.unlock(node)
-	h.awaitStatus(guest.PhaseStarting, "form secret sync db --accept-disk")
+	h.awaitStatus(guestwire.PhaseStarting, "form secret sync db --accept-disk")
 	if s := h.fullStatus(); s.Why.Code != codes.OlderDisk {
 		t.Errorf("the owner sees %+v", s)
 	}
@@ -171,8 +171,8 @@ func TestHostGetsCodesButNoTextsAndCannotSetAnOldTime(t *testing.T) {
 	h.waitUntil("the agent's start", func() bool { return m.steps.contains("[agent]") })
 	const private = "private"
 	for code, want := range map[codes.Code]codes.Code{codes.Exited: codes.Exited, codes.Held: codes.Other, private: codes.Other} {
-		g.takeReport(guest.Status{Phase: private, Why: codes.Why{Code: code, ExitCode: 7}, Reason: private, MeshProblem: private, MeshKeyProof: private, SSHHostKey: private})
-		if s := h.awaitStatus(guest.PhaseUnhealthy, reasons[want]); s.Why != (codes.Why{Code: want}) || h.fullStatus().Reason != private {
+		g.takeReport(guestwire.Status{Phase: private, Why: codes.Why{Code: code, ExitCode: 7}, Reason: private, MeshProblem: private, MeshKeyProof: private, SSHHostKey: private})
+		if s := h.awaitStatus(guestwire.PhaseUnhealthy, reasons[want]); s.Why != (codes.Why{Code: want}) || h.fullStatus().Reason != private {
 			t.Errorf("%s: the host sees %+v", code, s)
 		}
 	}
@@ -195,7 +195,7 @@ func TestOwnerOfALockedReleaseGetsOnlyTheExitCode(t *testing.T) {
 		{Code: codes.CheckFailed, ExitCode: 5}: "its check fails",
 		{Code: private, ExitCode: 5}:           "a locked guest does not give this reason",
 	} {
-		g.takeReport(guest.Status{Phase: guest.PhaseUnhealthy, Why: why, Reason: private, MeshProblem: private, SSHHostKey: private})
+		g.takeReport(guestwire.Status{Phase: guestwire.PhaseUnhealthy, Why: why, Reason: private, MeshProblem: private, SSHHostKey: private})
 		want := g.statusForHost()
 		if want.Why.ExitCode != 0 || strings.ContainsAny(want.Reason, "0123456789") {
 			t.Errorf("the host sees %+v", want)
@@ -213,7 +213,7 @@ func TestAnotherRecordedLaunchEndsTheVM(t *testing.T) {
 	h, _, m, node := startGate(t, failNever)
 	node.Start.Launch.Owner = custodytest.Key("n1")
 	h.tryCall(custody.Call{Start: &node.Start})
-	if h.awaitStatus(guest.PhaseFailed, "another launch"); m.steps.contains("[layers]") {
+	if h.awaitStatus(guestwire.PhaseFailed, "another launch"); m.steps.contains("[layers]") {
 		t.Error("the guest has opened its layers")
 	}
 	<-h.gone

@@ -18,11 +18,11 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/attest/simulated"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/internal/confidential/verity"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -80,12 +80,12 @@ func newSite(t *testing.T, cfg rootnode.RunConfig) *site {
 	s.Instance = id
 	s.Processor, err = simulated.New(simulated.Options{})
 	s.Must(err)
-	trees, err := os.Create(s.path(guest.TreesSerial))
+	trees, err := os.Create(s.path(guestwire.TreesSerial))
 	s.Must(err)
 	s.Must(verity.WriteTrees(trees, s.lowers))
 	s.Must(trees.Close())
-	s.emptyDisk(guest.DiskSerial)
-	s.emptyDisk(guest.VolumesSerial)
+	s.emptyDisk(guestwire.DiskSerial)
+	s.emptyDisk(guestwire.VolumesSerial)
 	return s
 }
 
@@ -121,9 +121,9 @@ func (s *site) honestLaunch(slot int) launch {
 	}
 	for i, file := range s.lowers {
 		// The serial claims a toolbox, which must not matter.
-		l.disks = append(l.disks, [2]string{guest.ToolboxSerialOf(i, fmt.Sprint(sha256.Sum256([]byte(file)))), file})
+		l.disks = append(l.disks, [2]string{guestwire.ToolboxSerialOf(i, fmt.Sprint(sha256.Sum256([]byte(file)))), file})
 	}
-	for _, serial := range []string{guest.TreesSerial, guest.DiskSerial, guest.VolumesSerial} {
+	for _, serial := range []string{guestwire.TreesSerial, guestwire.DiskSerial, guestwire.VolumesSerial} {
 		l.disks = append(l.disks, [2]string{serial, s.path(serial)})
 	}
 	return l
@@ -142,7 +142,7 @@ func (s *site) start(l launch) *qemu {
 	s.Helper()
 	args := strings.Fields(`-nodefaults -no-user-config -no-reboot -display none -m 384M -smp 1
 		-machine q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off -accel tcg -cpu max,erms=off,fsrm=off,la57=off
-		-device virtio-serial-pci,max_ports=2 -chardev socket,id=agent,fd=3 -device virtserialport,chardev=agent,name=` + guest.PortName + `
+		-device virtio-serial-pci,max_ports=2 -chardev socket,id=agent,fd=3 -device virtserialport,chardev=agent,name=` + guestwire.PortName + `
 		-chardev socket,id=qmp,fd=4 -mon chardev=qmp,mode=control`)
 	// QEMU before 10.2 edits the header of -kernel. The firmware prefers this file, which stays as it is.
 	args = append(args, "-bios", filepath.Join(s.files, "firmware.fd"), "-kernel", l.kernel, "-fw_cfg", "name=etc/boot/kernel,file="+l.kernel,
@@ -156,7 +156,7 @@ func (s *site) start(l launch) *qemu {
 	}
 	for i, d := range l.disks {
 		mode := "read-only=on"
-		if d[0] == guest.DiskSerial || d[0] == guest.VolumesSerial {
+		if d[0] == guestwire.DiskSerial || d[0] == guestwire.VolumesSerial {
 			mode = "discard=unmap,cache.no-flush=on"
 		}
 		args = append(args, "-blockdev", fmt.Sprintf("driver=raw,node-name=d%d,%s,file.driver=file,file.locking=off,file.filename=%s", i, mode, d[1]),
@@ -239,11 +239,11 @@ func (s *site) boot(l launch) (*qemu, *hostSide) {
 // stop keeps a guest's marks, and ends it in order.
 func (q *qemu) stop(h *hostSide) {
 	q.Helper()
-	if code, err := h.runAsHost(guest.SyncVolumesCommand()...); code != 0 || err != nil {
+	if code, err := h.runAsHost(guestwire.SyncVolumesCommand()...); code != 0 || err != nil {
 		q.Errorf("sync: code %d, %v", code, err)
 	}
 	q.marks = h.call(custody.Call{}).Marks
-	q.Must(h.conn.Power(guest.Power{}))
+	q.Must(h.conn.Power(guestwire.Power{}))
 	q.awaitEnd("guest-shutdown")
-	h.awaitStatus(guest.PhaseStopping, "")
+	h.awaitStatus(guestwire.PhaseStopping, "")
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -36,7 +36,7 @@ func (g *gate) currentReplica() *replica {
 }
 
 // Power leaves the request to the agent, if one runs or is about to.
-func (g *gate) Power(p guest.Power) {
+func (g *gate) Power(p guestwire.Power) {
 	g.update(func() {
 		if g.power = &p; !g.hasInit {
 			g.requestEnd(p)
@@ -45,7 +45,7 @@ func (g *gate) Power(p guest.Power) {
 }
 
 // Locate keeps the locations for the present agent and its successors.
-func (g *gate) Locate(where []guest.Location) { g.update(func() { g.locations = &where }) }
+func (g *gate) Locate(where []guestwire.Location) { g.update(func() { g.locations = &where }) }
 
 // SuggestHome keeps the hint for the agent's configuration.
 func (g *gate) SuggestHome(node stmt.Key, address string) {
@@ -89,21 +89,21 @@ func (g *gate) ServeMesh(ctx context.Context, stream net.Conn) {
 		defer panics.Contain(panics.Guest, nil)
 		defer inner.Close()
 		for {
-			news, err := guest.ReadNews(stream)
-			if err != nil || guest.WriteNews(inner, news) != nil {
+			news, err := guestwire.ReadNews(stream)
+			if err != nil || guestwire.WriteNews(inner, news) != nil {
 				return
 			}
 		}
 	}()
 	for {
-		report, err := guest.ReadMeshReport(inner)
+		report, err := guestwire.ReadMeshReport(inner)
 		if report.Problem != "" {
 			report.Problem = "the guest has refused a statement"
 		}
-		if err != nil || guest.WriteMeshReport(stream, report) != nil {
+		if err != nil || guestwire.WriteMeshReport(stream, report) != nil {
 			return
 		}
 	}
 }
 
-var _ guest.GateHandler = (*gate)(nil)
+var _ guestwire.GateHandler = (*gate)(nil)

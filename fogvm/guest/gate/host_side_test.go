@@ -11,10 +11,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // patience limits every wait. It is long, because an emulated VM on a busy machine is slow.
@@ -42,13 +42,13 @@ func (r *recording) contains(text string) bool {
 // hostSide plays the host of a gate, and the owner behind that host.
 type hostSide struct {
 	*custodytest.World
-	conn     *guest.Conn
+	conn     *guestwire.Conn
 	slot     int // that the owner asks for
 	received recording
 	gone     chan struct{} // closed after the last status
 
 	mu     sync.Mutex
-	status guest.Status
+	status guestwire.Status
 }
 
 func connectHost(w *custodytest.World, port net.Conn) *hostSide {
@@ -57,14 +57,14 @@ func connectHost(w *custodytest.World, port net.Conn) *hostSide {
 	ctx, cancel := context.WithTimeout(w.Context(), patience)
 	defer cancel()
 	var err error
-	h.conn, err = guest.Connect(ctx, struct {
+	h.conn, err = guestwire.Connect(ctx, struct {
 		io.Reader
 		io.WriteCloser
 	}{io.TeeReader(port, &h.received), port})
 	w.Must(err)
 	go func() {
 		defer close(h.gone)
-		_ = h.conn.Run(w.Context(), func(s guest.Status, _ error) {
+		_ = h.conn.Run(w.Context(), func(s guestwire.Status, _ error) {
 			h.mu.Lock()
 			defer h.mu.Unlock()
 			h.status = s
@@ -73,7 +73,7 @@ func connectHost(w *custodytest.World, port net.Conn) *hostSide {
 	return h
 }
 
-func (h *hostSide) lastStatus() guest.Status {
+func (h *hostSide) lastStatus() guestwire.Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.status
@@ -97,7 +97,7 @@ func (h *hostSide) waitUntil(what string, done func() bool) {
 }
 
 // awaitEnd returns the last status.
-func (h *hostSide) awaitEnd() guest.Status {
+func (h *hostSide) awaitEnd() guestwire.Status {
 	h.Helper()
 	select {
 	case <-h.gone:
@@ -108,7 +108,7 @@ func (h *hostSide) awaitEnd() guest.Status {
 }
 
 // awaitStatus waits for a status with this phase, whose reason contains text.
-func (h *hostSide) awaitStatus(phase guest.Phase, text string) (s guest.Status) {
+func (h *hostSide) awaitStatus(phase guestwire.Phase, text string) (s guestwire.Status) {
 	h.Helper()
 	h.waitUntil("the status "+string(phase)+" "+text, func() bool {
 		s = h.lastStatus()
@@ -190,7 +190,7 @@ func (h *hostSide) open(r ownerstream.Request) halfCloser {
 	return c
 }
 
-func (h *hostSide) fullStatus() (s guest.Status) {
+func (h *hostSide) fullStatus() (s guestwire.Status) {
 	h.Helper()
 	c := h.open(ownerstream.Request{Status: true})
 	defer c.Close()
@@ -215,12 +215,12 @@ func (h *hostSide) readLogs() (text string) {
 
 // tryRun runs a script as the owner, and returns its output.
 func (h *hostSide) tryRun(script string) (string, error) {
-	c, err := h.openAs("owner", ownerstream.Request{Exec: &guest.ExecRequest{Argv: []string{"/bin/sh", "-c", script}}})
+	c, err := h.openAs("owner", ownerstream.Request{Exec: &guestwire.ExecRequest{Argv: []string{"/bin/sh", "-c", script}}})
 	if err != nil {
 		return "", err
 	}
 	var out bytes.Buffer
-	_, err = guest.RunExec(h.Context(), c, guest.ExecIO{Stdout: &out, Stderr: &out})
+	_, err = guestwire.RunExec(h.Context(), c, guestwire.ExecIO{Stdout: &out, Stderr: &out})
 	return strings.TrimSpace(out.String()), err
 }
 
@@ -234,9 +234,9 @@ func (h *hostSide) expect(script, want string) {
 
 // runAsHost returns the result of a command that the host itself asks for.
 func (h *hostSide) runAsHost(argv ...string) (int, error) {
-	c, err := h.conn.Exec(guest.ExecRequest{Argv: argv, Codes: true})
+	c, err := h.conn.Exec(guestwire.ExecRequest{Argv: argv, Codes: true})
 	h.Must(err)
-	return guest.RunExec(h.Context(), c, guest.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
+	return guestwire.RunExec(h.Context(), c, guestwire.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
 }
 
 // grantTime lies far in the future, so a guest's own clock is too early.

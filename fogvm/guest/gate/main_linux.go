@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/attest/guestreport"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/rootnode"
 )
 
@@ -32,26 +33,26 @@ func Main() {
 	os.Exit(1) // process 1 or the agent tries too
 }
 
-func serveVM(log *slog.Logger) (guest.Power, error) {
+func serveVM(log *slog.Logger) (guestwire.Power, error) {
 	unix.CloseOnExec(3)
 	signal.Notify(make(chan os.Signal, 1)) // catch every signal, and drop it
 	err := errors.Join(unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0), os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0))
 	if err != nil {
-		return guest.Power{}, err
+		return guestwire.Power{}, err
 	}
-	list, err := os.ReadFile(guest.ModuleList)
+	list, err := os.ReadFile(guestwire.ModuleList)
 	if err != nil {
-		return guest.Power{}, err
+		return guestwire.Power{}, err
 	}
 	control, forDisks, _ := strings.Cut(string(list), "# disks\n")
 	modules := loadModules(control)
 	port, err := openPort()
 	if err != nil {
-		return guest.Power{}, errors.Join(err, modules)
+		return guestwire.Power{}, errors.Join(err, modules)
 	}
 	line, err := os.ReadFile("/proc/cmdline") // the firmware has checked it
 	if err != nil {
-		return guest.Power{}, err
+		return guestwire.Power{}, err
 	}
 	cfg := custody.GuestConfig{Report: askProcessor}
 	if slices.Contains(strings.Fields(string(line)), rootnode.TEEVariable+"="+rootnode.TEESimulated) {
@@ -61,11 +62,11 @@ func serveVM(log *slog.Logger) (guest.Power, error) {
 	g := newGate(&vm{keys: keys, log: log, init: os.NewFile(3, "process 1"), diskModules: forDisks}, keys, log)
 	ctx := context.Background()
 	err = errors.Join(
-		serveRoot(guest.GateSocket, log, func(c net.Conn) error { return g.serveAgent(ctx, c) }),
-		serveRoot(guest.GateEndSocket, log, func(net.Conn) error { g.finish(ctx); return nil }),
+		serveRoot(guestwire.GateSocket, log, func(c net.Conn) error { return g.serveAgent(ctx, c) }),
+		serveRoot(guestwire.GateEndSocket, log, func(net.Conn) error { g.finish(ctx); return nil }),
 	)
 	if err != nil {
-		return guest.Power{}, err
+		return guestwire.Power{}, err
 	}
 	return g.run(ctx, port, guest.SystemInfo()), nil
 }
@@ -96,7 +97,7 @@ func serveRoot(name string, log *slog.Logger, serve func(net.Conn) error) error 
 
 // askProcessor implements custody.GuestConfig.Report on real hardware.
 func askProcessor(data [64]byte) ([]byte, error) {
-	list, err := os.ReadFile(guest.ModuleList + "-tee")
+	list, err := os.ReadFile(guestwire.ModuleList + "-tee")
 	if err != nil {
 		return nil, err
 	}
@@ -120,7 +121,7 @@ func loadModules(list string) (all error) {
 			continue
 		}
 		if !filepath.IsAbs(name) {
-			name = filepath.Join(filepath.Dir(guest.ModuleList), name)
+			name = filepath.Join(filepath.Dir(guestwire.ModuleList), name)
 		}
 		f, err := os.Open(name)
 		if err == nil {
@@ -142,10 +143,10 @@ func openPort() (*os.File, error) {
 	for end := time.Now().Add(deviceTime); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		names, _ := filepath.Glob("/sys/class/virtio-ports/*/name") // fails only for a bad pattern
 		for _, file := range names {
-			if name, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(name)) == guest.PortName {
+			if name, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(name)) == guestwire.PortName {
 				return os.OpenFile("/dev/"+filepath.Base(filepath.Dir(file)), os.O_RDWR, 0)
 			}
 		}
 	}
-	return nil, fmt.Errorf("no virtio-serial port %s after %s", guest.PortName, deviceTime)
+	return nil, fmt.Errorf("no virtio-serial port %s after %s", guestwire.PortName, deviceTime)
 }

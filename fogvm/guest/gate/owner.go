@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // ServeOwner serves one of the owner's streams. Without its key, the guest cannot prove who it is.
@@ -54,7 +54,7 @@ func (g *gate) openRequest(ctx context.Context, r ownerstream.Request) (func(*tl
 // agentStartTime is how long a command waits for an agent that is starting.
 const agentStartTime = 30 * time.Second
 
-func (g *gate) openExec(ctx context.Context, req guest.ExecRequest) (func(*tls.Conn), error) {
+func (g *gate) openExec(ctx context.Context, req guestwire.ExecRequest) (func(*tls.Conn), error) {
 	waiting, cancel := context.WithTimeout(ctx, agentStartTime)
 	defer cancel()
 	if s := g.statusForOwner(); s.Why.Code == codes.OlderDisk || s.Why.Code == codes.AwaitsSecrets {

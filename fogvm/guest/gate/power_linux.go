@@ -6,14 +6,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // EndVM powers a confidential guest off, or reboots it. It returns only if the kernel refuses.
 //
 // The kernel cannot power off without ACPI's interpreter, and would only halt. If the chipset does not react
 // either, a reset ends the VM.
-func EndVM(p guest.Power) (err error) {
+func EndVM(p guestwire.Power) (err error) {
 	unix.Sync()
 	if !p.Reboot {
 		if err = cutPower(); err == nil {

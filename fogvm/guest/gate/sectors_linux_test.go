@@ -11,8 +11,8 @@ import (
 	"golang.org/x/crypto/xts"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -56,9 +56,9 @@ func mixSectors(disk, other []byte, offsets []int) []byte {
 
 func TestChangedOrMixedSectorsNeverGiveWrongData(t *testing.T) {
 	s := newRareSite(t, serverPack(run.ConfidentialOn))
-	volumes := s.path(guest.VolumesSerial)
+	volumes := s.path(guestwire.VolumesSerial)
 	q, h := s.boot(s.honestLaunch(0))
-	h.awaitStatus(guest.PhaseReady, "")
+	h.awaitStatus(guestwire.PhaseReady, "")
 	// btrfs keeps a small file in its metadata. The padding gives that file a node which no boot reads.
 	h.expect(`cd /data; pad() { mkdir $1; seq 100 | split -l 1 - $1/; }; pad a; echo old-note >note; pad b
 		yes large-file | head -c 64K >large; echo kept >other; sync; echo done`, "done")
@@ -68,14 +68,14 @@ func TestChangedOrMixedSectorsNeverGiveWrongData(t *testing.T) {
 	current := s.readFile(volumes)
 	bootWith := func(disk []byte, slot int) (*qemu, *hostSide) {
 		s.Must(os.WriteFile(volumes, disk, 0o600))
-		s.emptyDisk(guest.DiskSerial)
+		s.emptyDisk(guestwire.DiskSerial)
 		return s.boot(s.honestLaunch(slot))
 	}
 
 	damaged := mixSectors(current, old, s.findSectors(current, "new-note"))
 	damaged[s.findSectors(current, "large-file")[0]+100] ^= 1
 	q, h = bootWith(damaged, 0)
-	h.awaitStatus(guest.PhaseReady, "")
+	h.awaitStatus(guestwire.PhaseReady, "")
 	h.expect(`cat /data/large >/dev/null`, "Input/output error")
 	h.expect(`cat /data/note`, "Input/output error")
 	h.expect(`cat /data/other`, "kept")
@@ -85,18 +85,18 @@ func TestChangedOrMixedSectorsNeverGiveWrongData(t *testing.T) {
 		name   string
 		disk   []byte
 		slot   int
-		phase  guest.Phase
+		phase  guestwire.Phase
 		reason string
 	}{
-		{"old metadata under new superblocks", mixSectors(old, current, superblocks), 0, guest.PhaseFailed, "volumes: its file system is damaged"},
-		{"old superblocks", mixSectors(current, old, superblocks), 0, guest.PhaseStarting, "--accept-disk"},
-		{"a blank disk", make([]byte, diskBytes), 0, guest.PhaseStarting, "--accept-disk"},
-		{"another slot's disk", current, 1, guest.PhaseFailed, "volumes: " + custody.ErrForeignDisk.Error()},
+		{"old metadata under new superblocks", mixSectors(old, current, superblocks), 0, guestwire.PhaseFailed, "volumes: its file system is damaged"},
+		{"old superblocks", mixSectors(current, old, superblocks), 0, guestwire.PhaseStarting, "--accept-disk"},
+		{"a blank disk", make([]byte, diskBytes), 0, guestwire.PhaseStarting, "--accept-disk"},
+		{"another slot's disk", current, 1, guestwire.PhaseFailed, "volumes: " + custody.ErrForeignDisk.Error()},
 	} {
 		q, h = bootWith(c.disk, c.slot)
 		h.waitUntil("a verdict on "+c.name, func() bool {
 			got := h.lastStatus()
-			return got.Phase == guest.PhaseReady || got.Phase == guest.PhaseFailed || got.Why.Code == codes.OlderDisk
+			return got.Phase == guestwire.PhaseReady || got.Phase == guestwire.PhaseFailed || got.Why.Code == codes.OlderDisk
 		})
 		if got := h.lastStatus(); got.Phase != c.phase || !strings.Contains(got.Reason, c.reason) {
 			t.Errorf("%s: the status is %+v", c.name, got)

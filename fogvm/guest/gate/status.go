@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // reasons are the only texts that the host gets for the agent's codes.
@@ -26,36 +26,36 @@ var reasons = map[codes.Code]string{
 	codes.PortInUse:       "a port of the app is in use by another program in the VM",
 	codes.PortUnreachable: "an exposed port is unreachable from outside the VM",
 	codes.DiskFull:        "a disk is full; delete files, or ship with a larger DISK or VOLUME",
-	codes.TaskAbandoned:   guest.ReasonTaskAbandoned,
+	codes.TaskAbandoned:   guestwire.ReasonTaskAbandoned,
 }
 
-var phases = []guest.Phase{guest.PhaseStarting, guest.PhaseReady, guest.PhaseUnhealthy, guest.PhaseFailed, guest.PhaseStopping}
+var phases = []guestwire.Phase{guestwire.PhaseStarting, guestwire.PhaseReady, guestwire.PhaseUnhealthy, guestwire.PhaseFailed, guestwire.PhaseStopping}
 
 const (
-	heartbeat = guest.StatusInterval / 2
+	heartbeat = guestwire.StatusInterval / 2
 	// maxSilence is counted in heartbeats, because the host can make a guest's time jump.
 	maxSilence = 12
 )
 
 // censorStatus builds a status for the host from the agent's. It copies only the fields that it names.
-func (r *replica) censorStatus(from guest.Status) guest.Status {
-	s := guest.Status{Phase: guest.PhaseUnhealthy, Restarts: from.Restarts, Overdue: from.Overdue, Disk: from.Disk, Volumes: from.Volumes, MeshFollows: true}
+func (r *replica) censorStatus(from guestwire.Status) guestwire.Status {
+	s := guestwire.Status{Phase: guestwire.PhaseUnhealthy, Restarts: from.Restarts, Overdue: from.Overdue, Disk: from.Disk, Volumes: from.Volumes, MeshFollows: true}
 	if slices.Contains(phases, from.Phase) {
 		s.Phase = from.Phase
 	}
 	switch code, hold := from.Why.Code, r.config.Hold; {
 	case from.Reason == "":
 	case hold != nil && code == hold.Code: // from the spec, which the host knows
-		s.Why.Code, s.Reason = code, guest.ClipReason(hold.Reason)
+		s.Why.Code, s.Reason = code, guestwire.ClipReason(hold.Reason)
 	case reasons[code] != "":
 		s.Why.Code, s.Reason = code, reasons[code]
 	default:
 		s.Why.Code, s.Reason = codes.Other, reasons[codes.Other]
 	}
 	if from.SSHHostKey != "" && !r.IsLocked() {
-		s.SSHHostKey = guest.HostKeySeed(r.Key.HostKeySeed(r.Launch.Slot)).Public()
+		s.SSHHostKey = guestwire.HostKeySeed(r.Key.HostKeySeed(r.Launch.Slot)).Public()
 	}
-	if s.MeshKey = from.MeshKey; s.MeshKey != "" { // guest.Conn.Run has checked that it is a key
+	if s.MeshKey = from.MeshKey; s.MeshKey != "" { // guestwire.Conn.Run has checked that it is a key
 		s.MeshKeyProof = base64.RawStdEncoding.EncodeToString(r.Key.ProveMeshKey(r.Launch.Slot, s.MeshKey))
 	}
 	return s
@@ -63,7 +63,7 @@ func (r *replica) censorStatus(from guest.Status) guest.Status {
 
 // censorForOwner builds the status for the owner of a locked release: the host's, and the number with which the
 // app has ended.
-func (r *replica) censorForOwner(from guest.Status) guest.Status {
+func (r *replica) censorForOwner(from guestwire.Status) guestwire.Status {
 	s := r.censorStatus(from)
 	const signalled = 128
 	switch exit := from.Why.ExitCode; {
@@ -78,7 +78,7 @@ func (r *replica) censorForOwner(from guest.Status) guest.Status {
 }
 
 // setOwn replaces the gate's own status, unless that is final. detail is a reason for the owner, or "".
-func (g *gate) setOwn(s *guest.Status, detail string) {
+func (g *gate) setOwn(s *guestwire.Status, detail string) {
 	g.mu.Lock()
 	isSame := g.own != nil && *g.own == *s && g.detail == detail
 	g.mu.Unlock()
@@ -93,7 +93,7 @@ func (g *gate) setOwn(s *guest.Status, detail string) {
 }
 
 // setFinal sets the last status of the boot. Only the first call counts.
-func (g *gate) setFinal(s guest.Status) {
+func (g *gate) setFinal(s guestwire.Status) {
 	g.update(func() {
 		if !g.isFinal {
 			g.own, g.detail, g.isFinal = &s, "", true
@@ -102,7 +102,7 @@ func (g *gate) setFinal(s guest.Status) {
 }
 
 // takeReport records a status of the agent.
-func (g *gate) takeReport(s guest.Status) {
+func (g *gate) takeReport(s guestwire.Status) {
 	g.update(func() {
 		if g.reported, g.silence = s, 0; !g.isFinal {
 			g.own = nil
@@ -110,7 +110,7 @@ func (g *gate) takeReport(s guest.Status) {
 	})
 }
 
-func (g *gate) statusForHost() guest.Status {
+func (g *gate) statusForHost() guestwire.Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.own != nil {
@@ -119,7 +119,7 @@ func (g *gate) statusForHost() guest.Status {
 	return g.noteSilence(g.replica.censorStatus(g.reported))
 }
 
-func (g *gate) statusForOwner() guest.Status {
+func (g *gate) statusForOwner() guestwire.Status {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.own == nil && g.replica.IsLocked() {
@@ -128,14 +128,14 @@ func (g *gate) statusForOwner() guest.Status {
 		return g.noteSilence(g.reported)
 	}
 	s := *g.own
-	s.Reason = guest.ClipReason(cmp.Or(g.detail, s.Reason))
+	s.Reason = guestwire.ClipReason(cmp.Or(g.detail, s.Reason))
 	return s
 }
 
 // noteSilence keeps the gate's heartbeats from hiding an agent that hangs. g.mu is held.
-func (g *gate) noteSilence(s guest.Status) guest.Status {
-	if g.silence >= maxSilence && s.Phase != guest.PhaseStopping {
-		s.Phase, s.Why, s.Reason = guest.PhaseUnhealthy, codes.Why{Code: codes.AgentSilent}, "the guest's agent does not answer"
+func (g *gate) noteSilence(s guestwire.Status) guestwire.Status {
+	if g.silence >= maxSilence && s.Phase != guestwire.PhaseStopping {
+		s.Phase, s.Why, s.Reason = guestwire.PhaseUnhealthy, codes.Why{Code: codes.AgentSilent}, "the guest's agent does not answer"
 	}
 	return s
 }
@@ -144,7 +144,7 @@ func (g *gate) noteSilence(s guest.Status) guest.Status {
 func (g *gate) sendStatuses(ctx context.Context) {
 	tick := time.NewTicker(heartbeat)
 	defer tick.Stop()
-	var sent guest.Status
+	var sent guestwire.Status
 	for {
 		changed, out := g.nextChange(), g.statuses
 		s := g.statusForHost()
@@ -157,7 +157,7 @@ func (g *gate) sendStatuses(ctx context.Context) {
 		case <-changed:
 		case <-g.refresh:
 		case <-tick.C:
-			sent = guest.Status{}
+			sent = guestwire.Status{}
 			g.mu.Lock()
 			g.silence++
 			g.mu.Unlock()

@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -36,7 +36,7 @@ func markerTable() []byte {
 
 func TestHostGainsNothingBesideSystemd(t *testing.T) {
 	cfg := serverPack(run.ConfidentialOn)
-	cfg.Init = guest.InitSystemd
+	cfg.Init = guestwire.InitSystemd
 	s := newRareSite(t, cfg)
 	l := s.honestLaunch(0)
 	s.Must(os.WriteFile(s.path("aml"), markerTable(), 0o600))
@@ -60,7 +60,7 @@ func TestHostGainsNothingBesideSystemd(t *testing.T) {
 	}
 
 	q, h = s.boot(l) // QEMU empties the debug file
-	h.awaitStatus(guest.PhaseReady, "")
+	h.awaitStatus(guestwire.PhaseReady, "")
 	h.expect(`grep -ac planted /sys/firmware/dmi/tables/DMI`, "1")
 	h.expect(`cat /proc/1/comm; ls /run/credentials/@system 2>/dev/null; systemctl is-system-running`, "systemd\nrunning")
 	if _, err := h.tryRun(`kill -9 $PPID; sleep 600`); err == nil {
@@ -80,14 +80,14 @@ func TestHostGainsNothingBesideSystemd(t *testing.T) {
 	}
 	_, _ = h.tryRun("poweroff") // the VM may end first
 	q.awaitEnd("guest-shutdown")
-	h.awaitStatus(guest.PhaseStopping, "")
+	h.awaitStatus(guestwire.PhaseStopping, "")
 }
 
 // checkHostsKeyIsIgnored offers an SSH key as a node does to an ordinary guest. The owner's key shows that the
 // search works.
 func checkHostsKeyIsIgnored(h *hostSide) {
 	h.Helper()
-	hosts, owners := guest.NewHostKeySeed().Public(), guest.NewHostKeySeed().Public()
+	hosts, owners := guestwire.NewHostKeySeed().Public(), guestwire.NewHostKeySeed().Public()
 	search := func(key string) string { return `grep -rqsF '` + key + `' /run/formation/authorized_keys.d` }
 	h.Change(func(spec *crdt.Spec) { spec.SSHKeys = []string{owners} })
 	h.call(custody.Call{News: h.News()})
@@ -106,14 +106,14 @@ func TestLockedImageShutsItsOwnerOut(t *testing.T) {
 	s := newRareSite(t, cfg)
 	s.Change(func(spec *crdt.Spec) { spec.Expose = []string{"8079/tcp public", "8080/tcp public", "8081/tcp"} })
 	q, h := s.boot(s.honestLaunch(0))
-	if status := h.awaitStatus(guest.PhaseReady, ""); status.SSHHostKey != "" {
+	if status := h.awaitStatus(guestwire.PhaseReady, ""); status.SSHHostKey != "" {
 		t.Errorf("the status is %+v", status)
 	}
 	if _, err := h.openAs("owner", ownerstream.Request{Logs: &ownerstream.LogOptions{}}); err == nil {
 		t.Error("the owner gets logs")
 	}
 	checkCard(q, h)
-	s.Must(h.conn.Power(guest.Power{Reboot: true}))
+	s.Must(h.conn.Power(guestwire.Power{Reboot: true}))
 	q.awaitEnd("guest-reset")
 }
 
@@ -126,14 +126,14 @@ func TestServicesRunBehindTheGateAndEndWithIt(t *testing.T) {
 	q, h := s.boot(s.honestLaunch(0))
 	h.waitUntil("the service", func() bool { return h.lastStatus().MeshKey != "" }) // so the agent takes commands
 	// No node announces this guest, so its services start only after the wait for the mesh.
-	h.awaitStatus(guest.PhaseReady, "")
+	h.awaitStatus(guestwire.PhaseReady, "")
 	checkCard(q, h)
 	checkOwnersPort(h)
 	h.expect(`getent hosts db; getent hosts example.com`, forgedAddress)
 	if q.card.seen.contains("query db.") {
 		t.Error("the host was asked for db")
 	}
-	h.open(ownerstream.Request{Exec: &guest.ExecRequest{Env: []string{guest.MaintenanceEnv}, Argv: []string{
+	h.open(ownerstream.Request{Exec: &guestwire.ExecRequest{Env: []string{guestwire.MaintenanceEnv}, Argv: []string{
 		"sh", "-c", `kill -9 $(grep -la '^@form-gate' /proc/[0-9]*/cmdline | cut -d/ -f3)`,
 	}}})
 	q.awaitEnd("guest-shutdown")
@@ -141,9 +141,9 @@ func TestServicesRunBehindTheGateAndEndWithIt(t *testing.T) {
 
 func TestOlderDiskWaitsForTheOwnerAndDamagedDataIsRefused(t *testing.T) {
 	s := newRareSite(t, serverPack(run.ConfidentialOn))
-	volumes, old := s.path(guest.VolumesSerial), s.path("old")
+	volumes, old := s.path(guestwire.VolumesSerial), s.path("old")
 	q, h := s.boot(s.honestLaunch(0))
-	h.awaitStatus(guest.PhaseReady, "")
+	h.awaitStatus(guestwire.PhaseReady, "")
 	h.expect(`head -c 16M /dev/zero >/data/file; sync; echo done`, "done")
 	before := s.readFile(volumes)
 	h.expect(`head -c 4M /dev/zero >/data/second; echo kept >/data/small; sync; echo done`, "done")
@@ -163,10 +163,10 @@ func TestOlderDiskWaitsForTheOwnerAndDamagedDataIsRefused(t *testing.T) {
 	s.Must(os.WriteFile(volumes, disk, 0o600))
 	s.Must(os.Truncate(volumes, 2*diskBytes))
 	q, h = s.boot(s.honestLaunch(0))
-	h.awaitStatus(guest.PhaseStarting, "form secret sync app --accept-disk")
+	h.awaitStatus(guestwire.PhaseStarting, "form secret sync app --accept-disk")
 	s.Change(func(spec *crdt.Spec) { spec.Grant = custody.Rewind(spec.Grant, 0) })
 	h.call(custody.Call{News: s.News()})
-	if status := h.awaitStatus(guest.PhaseReady, ""); status.Volumes.Bytes <= diskBytes {
+	if status := h.awaitStatus(guestwire.PhaseReady, ""); status.Volumes.Bytes <= diskBytes {
 		t.Errorf("the volumes have not grown: %+v", status)
 	}
 	t.Logf("CPU time of a later boot: %s", q.cpuTime())
@@ -183,13 +183,13 @@ func TestGuestSurvivesFullAndTornDisksButNoChangedLayer(t *testing.T) {
 	}
 	const fill = `for s in 64M 16M 4M 1M 64K; do while fallocate -l $s /filler$((i+=1)); do :; done; done; sync`
 	q, h := s.boot(s.honestLaunch(0))
-	h.awaitStatus(guest.PhaseReady, "")
+	h.awaitStatus(guestwire.PhaseReady, "")
 	h.expect(`echo kept >/data/file; `+fill, "No space left")
 	q.stop(h)
 
-	damage(s.path(guest.VolumesSerial), 128<<10) // the first superblock
+	damage(s.path(guestwire.VolumesSerial), 128<<10) // the first superblock
 	q, h = s.boot(s.honestLaunch(0))
-	h.waitUntil("the agent", func() bool { return h.lastStatus().MeshKey != "" || h.lastStatus().Phase == guest.PhaseFailed })
+	h.waitUntil("the agent", func() bool { return h.lastStatus().MeshKey != "" || h.lastStatus().Phase == guestwire.PhaseFailed })
 	t.Logf("with a full disk: %+v", h.lastStatus())
 	h.expect(`rm /filler* && sync && head -c 8M /dev/zero >/new && cat /data/file`, "kept")
 	if t.Failed() {
@@ -200,12 +200,12 @@ func TestGuestSurvivesFullAndTornDisksButNoChangedLayer(t *testing.T) {
 	h.expect(fill+`; mkdir /small; yes | split -a 5 -b 2000 - /small/; sync`, "No space left")
 	q.stop(h)
 
-	s.Must(os.Truncate(s.path(guest.DiskSerial), 2*diskBytes))
+	s.Must(os.Truncate(s.path(guestwire.DiskSerial), 2*diskBytes))
 	l := s.honestLaunch(0)
 	s.copyFile(l.disks[0][1], s.path("layer"))
 	l.disks[0][1] = s.path("layer")
 	q, h = s.boot(l)
-	h.awaitStatus(guest.PhaseReady, "")
+	h.awaitStatus(guestwire.PhaseReady, "")
 	damage(s.path("layer"), 8<<10)
 	_, _ = h.tryRun(`echo 3 >/proc/sys/vm/drop_caches; cat /dev/dm-0 >/dev/null`) // the VM ends first
 	q.awaitEnd("guest-reset")
@@ -219,6 +219,6 @@ func TestChangedLayerEndsTheBoot(t *testing.T) {
 	l.disks[0][1] = s.path("layer")
 	s.Must(os.WriteFile(s.path("layer"), layer, 0o600))
 	q, h := s.boot(l)
-	h.awaitStatus(guest.PhaseFailed, "layer 0 is not the one that the owner signed")
+	h.awaitStatus(guestwire.PhaseFailed, "layer 0 is not the one that the owner signed")
 	q.awaitEnd("guest-shutdown")
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/firewall"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Mount points that only the gate sees.
@@ -50,7 +51,7 @@ func (v *vm) loadDrivers() {
 	v.missing = loadModules(strings.Join(list, ""))
 }
 
-func (v *vm) openLayers(u *custody.Unlocked, cfg guest.Config) error {
+func (v *vm) openLayers(u *custody.Unlocked, cfg guestwire.Config) error {
 	layers := disks.ListLayers(guestconfig.Pack(&u.Spec, u.Pack), u.Base)
 	if err := disks.MapLayers(layers, baseMount, deviceTime); err != nil {
 		v.log.Error("modules", "err", v.missing)
@@ -107,8 +108,8 @@ func (v *vm) startAgent(init string) error {
 	if err := v.startSite(); err != nil {
 		return err
 	}
-	var result guest.GateResult
-	err := json.NewEncoder(v.init).Encode(guest.GateOrder{Init: init})
+	var result guestwire.GateResult
+	err := json.NewEncoder(v.init).Encode(guestwire.GateOrder{Init: init})
 	if err == nil {
 		err = json.NewDecoder(v.init).Decode(&result)
 	}
@@ -136,7 +137,7 @@ func (v *vm) logFile() string { return disksMount + string(custody.RootDisk) + "
 // dialPort uses the address at which a node reaches an ordinary guest.
 func (v *vm) dialPort(ctx context.Context, port int) (*net.TCPConn, error) {
 	dialer := net.Dialer{Timeout: 10 * time.Second}
-	c, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(guest.Address, strconv.Itoa(port)))
+	c, err := dialer.DialContext(ctx, "tcp", net.JoinHostPort(guestwire.Address, strconv.Itoa(port)))
 	if err != nil {
 		return nil, err
 	}

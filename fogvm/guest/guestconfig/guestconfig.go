@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/rootnode"
 )
 
@@ -19,7 +19,7 @@ const volumesLabel = "formd.volumes"
 
 // Of returns the configuration of the guest in a slot. root is the spec's whole pack. The caller adds
 // what belongs to the slot or the node: the SSH host key and the mesh.
-func Of(s *crdt.Spec, root *rootnode.Root, slot int) guest.Config {
+func Of(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	root, task := reduceForTask(s, root)
 	g := guestConfig(s, root, slot)
 	g.Task = task
@@ -35,8 +35,8 @@ func Pack(s *crdt.Spec, root *rootnode.Root) *rootnode.Root {
 
 // reduceForTask removes the entrypoint, health check, ports and volumes from a pack if the instance
 // is a task of form run. A builder is a task whose spec asks for volumes, and keeps them. For other instances it returns the pack itself and no task.
-func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guest.Task) {
-	task, ok := guest.ParseTask(s.Env)
+func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guestwire.Task) {
+	task, ok := guestwire.ParseTask(s.Env)
 	if !ok {
 		return root, nil
 	}
@@ -45,7 +45,7 @@ func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guest.Ta
 	}
 	reduced := *root
 	run := &reduced.Run
-	run.Init, run.Entrypoint, run.Health, run.Expose = guest.InitAgent, nil, nil, nil
+	run.Init, run.Entrypoint, run.Health, run.Expose = guestwire.InitAgent, nil, nil, nil
 	if s.Labels[volumesLabel] == "" {
 		for _, v := range run.Volumes {
 			task.Folders = append(task.Folders, v.Path)
@@ -57,67 +57,67 @@ func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guest.Ta
 
 // guestConfig returns the pack's run configuration, with the spec's environment, ports and keys
 // added.
-func guestConfig(s *crdt.Spec, root *rootnode.Root, slot int) guest.Config {
+func guestConfig(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	run := &root.Run
-	g := guest.Config{
+	g := guestwire.Config{
 		Hostname: s.Name, Instance: s.ID, Name: root.Name, Slot: slot, SSHKeys: s.SSHKeys,
 		Workdir: run.Workdir, Entrypoint: run.Entrypoint, Restart: run.Restart, Init: run.Init,
 		Expose: mergePorts(run.Expose, s.Expose), Health: guestHealth(run.Health),
 		EntrypointUser: run.User, Settings: run.Settings,
 	}
 	for _, u := range run.Users {
-		g.Users = append(g.Users, guest.User{
+		g.Users = append(g.Users, guestwire.User{
 			Name: u.Name, UID: u.UID, PasswordHash: u.PasswordHash, SSHKeys: u.SSHAuthorizedKeys, Groups: u.Groups,
 			Shell: u.Shell, Sudo: u.Sudo, LockPasswd: u.LockPassword, SSHPasswordAuth: u.SSHPasswordAuth,
 			DisableRoot: u.DisableRoot, PasswordExpire: u.ExpirePassword,
 		})
 	}
 	for _, e := range run.Env {
-		g.Env = append(g.Env, guest.EnvVar{Scope: e.Scope, Key: e.Key, Value: e.Value})
+		g.Env = append(g.Env, guestwire.EnvVar{Scope: e.Scope, Key: e.Key, Value: e.Value})
 	}
 	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
-		g.Env = append(g.Env, guest.EnvVar{Key: k, Value: s.Env[k]})
+		g.Env = append(g.Env, guestwire.EnvVar{Key: k, Value: s.Env[k]})
 	}
 	g.Services = guestServices(s, root, slot)
 	if g.Hold = holdOf(s); g.Hold != nil {
 		g.Services = nil
-		g.Entrypoint, g.Mounts, g.Health, g.Init = nil, nil, nil, guest.InitAgent
+		g.Entrypoint, g.Mounts, g.Health, g.Init = nil, nil, nil, guestwire.InitAgent
 	}
 	return g
 }
 
 // mergePorts joins the pack's ports with those that the owner added. It skips entries that it
 // cannot parse. Those come from another version, because form validates its own.
-func mergePorts(pack []rootnode.Port, owner []string) []guest.Port {
-	var out []guest.Port
+func mergePorts(pack []rootnode.Port, owner []string) []guestwire.Port {
+	var out []guestwire.Port
 	for _, p := range pack {
-		out = append(out, guest.Port{Port: p.Port, Proto: p.Proto, Public: p.Public})
+		out = append(out, guestwire.Port{Port: p.Port, Proto: p.Proto, Public: p.Public})
 	}
 	for _, word := range owner {
 		if !strings.Contains(word, "/") {
 			word += "/tcp"
 		}
 		x, ok := policy.ParsePort(word)
-		if !ok || slices.ContainsFunc(out, func(p guest.Port) bool { return p.Port == x.Number && p.Proto == x.Proto }) {
+		if !ok || slices.ContainsFunc(out, func(p guestwire.Port) bool { return p.Port == x.Number && p.Proto == x.Proto }) {
 			continue
 		}
-		out = append(out, guest.Port{Port: x.Number, Proto: x.Proto, Public: x.Public})
+		out = append(out, guestwire.Port{Port: x.Number, Proto: x.Proto, Public: x.Public})
 	}
 	return out
 }
 
-func guestHealth(h *rootnode.Health) *guest.Health {
+func guestHealth(h *rootnode.Health) *guestwire.Health {
 	if h == nil {
 		return nil
 	}
-	out := &guest.Health{
+	out := &guestwire.Health{
 		Kind: h.Kind, Command: h.Command, Host: h.Host, Retries: h.Retries,
 		IntervalSeconds: ceilSeconds(h.Interval), TimeoutSeconds: ceilSeconds(h.Timeout),
 	}
 	switch h.Kind {
-	case guest.HealthTCP:
+	case guestwire.HealthTCP:
 		out.Target = strconv.Itoa(h.Port)
-	case guest.HealthHTTP:
+	case guestwire.HealthHTTP:
 		out.Target = strconv.Itoa(h.Port) + "/" + strings.TrimPrefix(h.Path, "/")
 	}
 	return out

@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/runtest"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -14,29 +14,29 @@ import (
 
 // While volumes are being restored, no program of the pack runs that could initialise them.
 func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
-	spec := &crdt.Spec{ID: "id", Name: "db", Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: "form restore 'my db'"}}
-	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd}}
+	spec := &crdt.Spec{ID: "id", Name: "db", Env: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: "form restore 'my db'"}}
+	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guestwire.InitSystemd}}
 	g := guestConfig(spec, root, 0)
-	if len(g.Entrypoint) > 0 || g.Init != guest.InitAgent || g.Hold == nil {
+	if len(g.Entrypoint) > 0 || g.Init != guestwire.InitAgent || g.Hold == nil {
 		t.Fatalf("entrypoint %v, init %s, hold %+v; want no entrypoint, the agent as init and a hold", g.Entrypoint, g.Init, g.Hold)
 	}
-	if want := (guest.Hold{Code: codes.AwaitsData, Reason: guest.ReasonRestoringVolumes + "; if that was interrupted, run it again: form restore 'my db'"}); *g.Hold != want {
+	if want := (guestwire.Hold{Code: codes.AwaitsData, Reason: guestwire.ReasonRestoringVolumes + "; if that was interrupted, run it again: form restore 'my db'"}); *g.Hold != want {
 		t.Errorf("the hold is %+v; want it to name the restore command", g.Hold)
 	}
-	delete(spec.Env, guest.VolumesVariable)
-	if g := guestConfig(spec, root, 0); len(g.Entrypoint) == 0 || g.Init != guest.InitSystemd || g.Health != nil || g.Hold != nil {
+	delete(spec.Env, guestwire.VolumesVariable)
+	if g := guestConfig(spec, root, 0); len(g.Entrypoint) == 0 || g.Init != guestwire.InitSystemd || g.Health != nil || g.Hold != nil {
 		t.Errorf("afterwards: %+v", g)
 	}
 }
 
 func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
-	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd, Health: &rootnode.Health{Kind: "cmd", Command: []string{"check"}}}}
+	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guestwire.InitSystemd, Health: &rootnode.Health{Kind: "cmd", Command: []string{"check"}}}}
 	for says, names := range map[string][]string{
 		"set: DB, the variables from its compose file": {"DB", run.VariablesSecret(0), run.VariablesSecret(1)},
 		"form manage start db":                         {crdt.UnknownSecrets},
 	} {
 		g := guestConfig(&crdt.Spec{Name: "db", HeldFor: names}, root, 0)
-		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guest.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {
+		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guestwire.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {
 			t.Errorf("held for %v: the guest gets %+v with the hold %+v; want no program, and %q", names, g, g.Hold, says)
 		} else if got := codes.FromText(g.Hold.Reason).Code; got != codes.Held {
 			t.Errorf("through an older node, which passes on only the text, the code is %s", got)
@@ -48,7 +48,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 // a reason.
 func TestPackArrivesInTheGuest(t *testing.T) {
 	spec := &crdt.Spec{ID: "id", Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}
-	convert := func(c rootnode.RunConfig) guest.Config {
+	convert := func(c rootnode.RunConfig) guestwire.Config {
 		return guestConfig(spec, &rootnode.Root{Name: "web", Run: c}, 1)
 	}
 	all := rootnode.RunConfig{
@@ -103,8 +103,8 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 
 func TestLongRestoreCommandLeavesTheReasonWhole(t *testing.T) {
 	for command, shown := range map[string]bool{"form restore f": true, "form restore " + strings.Repeat("folder/", 30): false} {
-		spec := &crdt.Spec{Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: command}}
-		if reason := guestConfig(spec, &rootnode.Root{}, 0).Hold.Reason; len(reason) > guest.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
+		spec := &crdt.Spec{Env: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: command}}
+		if reason := guestConfig(spec, &rootnode.Root{}, 0).Hold.Reason; len(reason) > guestwire.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
 			t.Errorf("the reason is too long, or wrongly shows or omits the command: %q", reason)
 		}
 	}

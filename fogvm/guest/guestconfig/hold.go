@@ -6,27 +6,27 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
 // holdOf returns why the guests of an instance must not run its app, or nil.
-func holdOf(s *crdt.Spec) *guest.Hold {
-	awaited, again := s.Env[guest.VolumesVariable] == guest.VolumesAwaited, s.Env[guest.VolumesCommand]
+func holdOf(s *crdt.Spec) *guestwire.Hold {
+	awaited, again := s.Env[guestwire.VolumesVariable] == guestwire.VolumesAwaited, s.Env[guestwire.VolumesCommand]
 	switch {
 	case awaited && (again != "" || len(s.HeldFor) == 0):
-		reason := guest.ReasonRestoringVolumes
+		reason := guestwire.ReasonRestoringVolumes
 		if again != "" {
 			reason += "; if that was interrupted, run it again"
-			if whole := reason + ": " + again; len(whole) <= guest.MaxReason/2 { // half a command is worse than none
+			if whole := reason + ": " + again; len(whole) <= guestwire.MaxReason/2 { // half a command is worse than none
 				reason = whole
 			}
 		}
-		return &guest.Hold{Code: codes.AwaitsData, Reason: reason}
+		return &guestwire.Hold{Code: codes.AwaitsData, Reason: reason}
 	case slices.Contains(s.HeldFor, crdt.UnknownSecrets):
-		return &guest.Hold{Code: codes.Held, Reason: "its app is held until its secrets are set; once it has all that it needs: form manage start " + s.Name}
+		return &guestwire.Hold{Code: codes.Held, Reason: "its app is held until its secrets are set; once it has all that it needs: form manage start " + s.Name}
 	case len(s.HeldFor) > 0:
-		return &guest.Hold{Code: codes.Held, Reason: HeldReason(s.HeldFor)}
+		return &guestwire.Hold{Code: codes.Held, Reason: HeldReason(s.HeldFor)}
 	}
 	return nil
 }

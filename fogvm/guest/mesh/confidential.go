@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // admitsPeer reports whether the guests of the confidential instance own accept the replicas of another
@@ -42,7 +43,7 @@ func (m *Mesh) LogRefusals(log io.Writer) {
 		}
 		var refused, fresh []string
 		for _, other := range view.InstancesOf(m.pin.Owner) {
-			if _, isTask := guest.ParseTask(other.Env); isTask || admitsPeer(view.View, own.ID, other.ID) {
+			if _, isTask := guestwire.ParseTask(other.Env); isTask || admitsPeer(view.View, own.ID, other.ID) {
 				continue
 			}
 			if refused = append(refused, other.ID); !slices.Contains(logged, other.ID) {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
 	"github.com/formthefog/formation/wg/kernel"
@@ -20,7 +21,7 @@ import (
 
 // OpenKernel opens the kernel's WireGuard interface. The kernel loads the module if it needs to.
 func OpenKernel(private wg.Key) (Interface, error) {
-	dev, err := kernel.Open(kernel.Config{Name: guest.MeshInterface, Key: private, Port: guest.MeshPort})
+	dev, err := kernel.Open(kernel.Config{Name: guestwire.MeshInterface, Key: private, Port: guestwire.MeshPort})
 	if errors.Is(err, kernel.ErrUnsupported) {
 		return nil, fmt.Errorf("the guest is not on the mesh: its base has no kernel module wireguard, or no modprobe to load it: %w", err)
 	}
@@ -39,7 +40,7 @@ func (k kernelInterface) Address(own []netip.Addr, space wg.Space) error {
 var _ sourceRouter = kernelInterface{}
 
 func (k kernelInterface) addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, space wg.Space) error {
-	inTheWay, err := link.Set(link.Config{Name: k.Name(), MTU: guest.MeshMTU, Addresses: own, Sources: sources,
+	inTheWay, err := link.Set(link.Config{Name: k.Name(), MTU: guestwire.MeshMTU, Addresses: own, Sources: sources,
 		Prefixes: []netip.Prefix{space.Prefix6(), space.Prefix4()}})
 	if err == nil && len(inTheWay) > 0 {
 		err = fmt.Errorf("the guest has other routes to %v, which bypass the mesh", inTheWay)
@@ -87,8 +88,8 @@ func ServeNames(ctx context.Context, s *dns.Server, at netip.Addr) error {
 		servers = append(servers, func() error { return s.Run(ctx, udp, tcp) })
 	}
 	s.StartWarmUp()
-	s.ForwardTo(netip.AddrPortFrom(netip.MustParseAddr(guest.Gateway), 53))
-	without := "nameserver " + guest.Gateway + "\n"
+	s.ForwardTo(netip.AddrPortFrom(netip.MustParseAddr(guestwire.Gateway), 53))
+	without := "nameserver " + guestwire.Gateway + "\n"
 	if err := replaceIfUnchanged(resolvConf, without, with); err != nil {
 		return err
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/whole"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
@@ -79,7 +80,7 @@ type Mesh struct {
 	lastProblem string // the text last passed to problem
 
 	hint    crdt.Home // the slot's addresses, as the host gave them at the boot
-	beside  bool      // guest.MeshConfig.Beside
+	beside  bool      // guestwire.MeshConfig.Beside
 	usesOwn bool      // under mu: the interface has the guest's own addresses beside the slot's
 
 	// Under mu; see LeaveNode.
@@ -100,7 +101,7 @@ func New(cfg Config) *Mesh {
 }
 
 // Start implements [guest.Mesh]. It may be called once.
-func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)) (_ string, err error) {
+func (m *Mesh) Start(ctx context.Context, cfg guestwire.Config, problem func(string)) (_ string, err error) {
 	defer func() {
 		if err != nil {
 			close(m.failed)
@@ -143,7 +144,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 			return "", errors.Join(err, dev.Close())
 		}
 	}
-	peers, err := wg.New(wg.Config{Device: dev, Space: space, Behind: guest.ServiceRange(space.Prefix4()), Log: m.cfg.Log})
+	peers, err := wg.New(wg.Config{Device: dev, Space: space, Behind: guestwire.ServiceRange(space.Prefix4()), Log: m.cfg.Log})
 	if err != nil {
 		return "", errors.Join(err, dev.Close())
 	}
@@ -170,11 +171,11 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 }
 
 // Locate implements [guest.Mesh].
-func (m *Mesh) Locate(where []guest.Location) {
+func (m *Mesh) Locate(where []guestwire.Location) {
 	next := make(map[wg.Key]netip.AddrPort, len(where))
-	for _, l := range where[:min(len(where), guest.MaxLocations)] {
+	for _, l := range where[:min(len(where), guestwire.MaxLocations)] {
 		key, err := wgtypes.ParseKey(l.Key)
-		if err == nil && guest.MeshVirtual.Contains(l.At.Addr()) && l.At.Port() != 0 {
+		if err == nil && guestwire.MeshVirtual.Contains(l.At.Addr()) && l.At.Port() != 0 {
 			next[key] = l.At
 		}
 	}
@@ -221,7 +222,7 @@ func reserveStatements(l *rate.Limiter, n int, now time.Time) time.Duration {
 func (m *Mesh) readRounds(ctx context.Context, stream net.Conn) error {
 	limiter, sawFullRound := rate.NewLimiter(statementsPerSecond, statementBurst), false
 	for {
-		news, err := guest.ReadNews(stream)
+		news, err := guestwire.ReadNews(stream)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -242,21 +243,21 @@ func (m *Mesh) readRounds(ctx context.Context, stream net.Conn) error {
 			continue
 		}
 		if news.Since && !sawFullRound {
-			return fmt.Errorf("%w: an incremental round came before the first full round", guest.ErrFrame)
+			return fmt.Errorf("%w: an incremental round came before the first full round", guestwire.ErrFrame)
 		}
 		sawFullRound = true
 		report, err := m.endRound(news.Since)
 		if err != nil {
 			m.cfg.Log.Warn("mesh: cannot save the statements", "err", err)
 		}
-		if err := guest.WriteMeshReport(stream, report); err != nil {
+		if err := guestwire.WriteMeshReport(stream, report); err != nil {
 			return err
 		}
 	}
 }
 
 // applyUpdate passes one message to the verifier. It returns false if stream has been replaced.
-func (m *Mesh) applyUpdate(stream net.Conn, news guest.News) bool {
+func (m *Mesh) applyUpdate(stream net.Conn, news guestwire.News) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.stream != stream {
@@ -275,12 +276,12 @@ func (m *Mesh) applyUpdate(stream net.Conn, news guest.News) bool {
 }
 
 // endRound configures the resulting peers, saves the statements, and returns the report.
-func (m *Mesh) endRound(since bool) (guest.MeshReport, error) {
+func (m *Mesh) endRound(since bool) (guestwire.MeshReport, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.verifier.End(since)
 	n := m.configurePeers()
-	report := guest.MeshReport{Peers: n, Held: m.verifier.Held(), Refused: m.refused}
+	report := guestwire.MeshReport{Peers: n, Held: m.verifier.Held(), Refused: m.refused}
 	report.Sum, report.Again, report.All = m.verifier.Acknowledge()
 	if m.lastRefusal != nil {
 		report.Problem = m.lastRefusal.Error()
@@ -342,7 +343,7 @@ func (m *Mesh) loadStatements(v *Verifier) error {
 	}
 	defer f.Close()
 	for {
-		news, err := guest.ReadNews(f)
+		news, err := guestwire.ReadNews(f)
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
@@ -366,8 +367,8 @@ func (m *Mesh) saveStatements() error {
 	}
 	var b bytes.Buffer
 	for len(lasting) > 0 {
-		n := min(len(lasting), guest.MaxNews)
-		if err := guest.WriteNews(&b, guest.News{Statements: lasting[:n]}); err != nil {
+		n := min(len(lasting), guestwire.MaxNews)
+		if err := guestwire.WriteNews(&b, guestwire.News{Statements: lasting[:n]}); err != nil {
 			return err
 		}
 		lasting = lasting[n:]

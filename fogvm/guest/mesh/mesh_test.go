@@ -19,7 +19,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
 )
@@ -64,13 +64,13 @@ type guestBoot struct {
 	problems []string
 }
 
-func (w *world) config() guest.Config {
+func (w *world) config() guestwire.Config {
 	p := w.pin()
-	return guest.Config{Instance: p.Instance, Slot: p.Slot,
-		Mesh: &guest.MeshConfig{Network: p.Network, Root: p.Root, Owner: p.Owner, Node: p.Node}}
+	return guestwire.Config{Instance: p.Instance, Slot: p.Slot,
+		Mesh: &guestwire.MeshConfig{Network: p.Network, Root: p.Root, Owner: p.Owner, Node: p.Node}}
 }
 
-func boot(t *testing.T, dir string, cfg guest.Config) *guestBoot {
+func boot(t *testing.T, dir string, cfg guestwire.Config) *guestBoot {
 	t.Helper()
 	b := &guestBoot{t: t, dev: &fakeInterface{}}
 	b.Mesh = New(Config{Dir: dir, Log: slog.New(slog.DiscardHandler), Open: func(k wg.Key) (Interface, error) {
@@ -97,9 +97,9 @@ func boot(t *testing.T, dir string, cfg guest.Config) *guestBoot {
 	return b
 }
 
-func (b *guestBoot) sendRound(statements [][]byte) guest.MeshReport {
+func (b *guestBoot) sendRound(statements [][]byte) guestwire.MeshReport {
 	b.t.Helper()
-	m, err := new(guest.StatementSender).Round(b.host, guest.HashStatements(statements))
+	m, err := new(guestwire.StatementSender).Round(b.host, guestwire.HashStatements(statements))
 	check(b.t, err)
 	return m
 }
@@ -138,7 +138,7 @@ func TestJoin(t *testing.T) {
 	}
 	w.claim("one", crdt.Claim{Slot: 0, MeshKey: b.key, Address: space.Candidate4(me, 0).String()})
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two")), Address: space.Candidate4(two, 1).String()})
-	b.Locate([]guest.Location{
+	b.Locate([]guestwire.Location{
 		{Key: encodeKey(meshKey("guest-two")), At: netip.MustParseAddrPort("198.18.0.7:51820")},
 		{Key: encodeKey(meshKey("laptop")), At: netip.MustParseAddrPort("192.0.2.1:51820")}, // outside MeshVirtual, so it is ignored
 		{Key: "no key", At: netip.MustParseAddrPort("198.18.0.8:51820")},
@@ -210,17 +210,17 @@ func TestIdentityIsPinned(t *testing.T) {
 	w.publishAll(raws, err)
 	for _, tt := range []struct {
 		what   string
-		change func(*guest.Config)
+		change func(*guestwire.Config)
 	}{
-		{"network", func(c *guest.Config) { c.Mesh.Network = "other" }},
-		{"network", func(c *guest.Config) { c.Mesh.Root = pub("mallory") }},
-		{"network", func(c *guest.Config) { c.Mesh.Root = stmt.Key{} }}, // open: everybody would be a member
-		{"network", func(c *guest.Config) { c.Mesh.Prefix4 = netip.MustParsePrefix("100.64.0.0/10") }},
-		{"network", func(c *guest.Config) { c.Mesh.Zone = "mallory.example.org" }},
-		{"owner", func(c *guest.Config) { c.Mesh.Owner = pub("otto") }},
-		{"node", func(c *guest.Config) { c.Mesh.Node = pub("two") }},
-		{"instance", func(c *guest.Config) { c.Instance = other }},
-		{"slot", func(c *guest.Config) { c.Slot = 1 }},
+		{"network", func(c *guestwire.Config) { c.Mesh.Network = "other" }},
+		{"network", func(c *guestwire.Config) { c.Mesh.Root = pub("mallory") }},
+		{"network", func(c *guestwire.Config) { c.Mesh.Root = stmt.Key{} }}, // open: everybody would be a member
+		{"network", func(c *guestwire.Config) { c.Mesh.Prefix4 = netip.MustParsePrefix("100.64.0.0/10") }},
+		{"network", func(c *guestwire.Config) { c.Mesh.Zone = "mallory.example.org" }},
+		{"owner", func(c *guestwire.Config) { c.Mesh.Owner = pub("otto") }},
+		{"node", func(c *guestwire.Config) { c.Mesh.Node = pub("two") }},
+		{"instance", func(c *guestwire.Config) { c.Instance = other }},
+		{"slot", func(c *guestwire.Config) { c.Slot = 1 }},
 	} {
 		cfg := w.config()
 		tt.change(&cfg)
@@ -229,13 +229,13 @@ func TestIdentityIsPinned(t *testing.T) {
 			t.Errorf("another %s: key %q, %v", tt.what, b.key, b.err)
 		}
 	}
-	for _, change := range []func(*guest.Config){
-		func(c *guest.Config) { c.Mesh = nil },
-		func(c *guest.Config) { c.Instance = "app" },
-		func(c *guest.Config) { c.Slot = -1 },
-		func(c *guest.Config) { c.Mesh.Owner = stmt.Key{} },
-		func(c *guest.Config) { c.Mesh.Prefix4 = netip.MustParsePrefix("0.0.0.0/0") },
-		func(c *guest.Config) { c.Mesh.Zone = "org" },
+	for _, change := range []func(*guestwire.Config){
+		func(c *guestwire.Config) { c.Mesh = nil },
+		func(c *guestwire.Config) { c.Instance = "app" },
+		func(c *guestwire.Config) { c.Slot = -1 },
+		func(c *guestwire.Config) { c.Mesh.Owner = stmt.Key{} },
+		func(c *guestwire.Config) { c.Mesh.Prefix4 = netip.MustParsePrefix("0.0.0.0/0") },
+		func(c *guestwire.Config) { c.Mesh.Zone = "org" },
 	} {
 		cfg := w.config()
 		change(&cfg)

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // In a live move the guest keeps its key, and gets another node. That node claims the slot a moment
@@ -39,7 +40,7 @@ func (m *Mesh) LeaveNode() {
 
 // JoinNode implements [guest.MeshMover]. The pin changes like at the first boot after a takeover: the
 // node is the host's word, and only that node's signed claim gives the guest any peers.
-func (m *Mesh) JoinNode(cfg guest.MeshConfig) {
+func (m *Mesh) JoinNode(cfg guestwire.MeshConfig) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.verifier == nil || cfg.Node.IsZero() {

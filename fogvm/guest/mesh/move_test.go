@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
 )
@@ -39,7 +39,7 @@ func TestGuestKeepsItsAddressesAndPeersInALiveMove(t *testing.T) {
 					return nil
 				})
 			}
-			locate := func(at string) { b.Locate([]guest.Location{{Key: peer, At: netip.MustParseAddrPort(at)}}) }
+			locate := func(at string) { b.Locate([]guestwire.Location{{Key: peer, At: netip.MustParseAddrPort(at)}}) }
 			w.claim("one", crdt.Claim{MeshKey: b.key, Address: slot4.String(), Follows: true})
 			locate("198.18.0.7:51820")
 			step("before the move", "198.18.0.7")

@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/meshaddr"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
@@ -23,8 +23,8 @@ type nameServer struct {
 
 // needsDNSPort reports whether an image exposes port 53. It could not listen on 0.0.0.0 beside the
 // guest's own DNS server, so its guest gets no mesh names.
-func needsDNSPort(cfg guest.Config) bool {
-	return cfg.Image != "" && len(cfg.Services) == 0 && slices.ContainsFunc(cfg.Expose, func(p guest.Port) bool { return p.Port == 53 })
+func needsDNSPort(cfg guestwire.Config) bool {
+	return cfg.Image != "" && len(cfg.Services) == 0 && slices.ContainsFunc(cfg.Expose, func(p guestwire.Port) bool { return p.Port == 53 })
 }
 
 func newNameServer(pin Pin, space wg.Space, p project) (*nameServer, error) {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
 )
@@ -63,9 +63,9 @@ func TestNamesInTheGuest(t *testing.T) {
 	me, two := w.pin().identity(), Pin{Node: pub("two"), Instance: w.id, Slot: 1}.identity()
 	w.claim("one", crdt.Claim{Slot: 0, MeshKey: key, Address: space.Candidate4(me, 0).String()})
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two")), Address: space.Candidate4(me, 0).String()}) // not its own
-	where := []guest.Location{{Key: encodeKey(meshKey("guest-two")), At: netip.MustParseAddrPort("198.18.0.7:51820")}}
+	where := []guestwire.Location{{Key: encodeKey(meshKey("guest-two")), At: netip.MustParseAddrPort("198.18.0.7:51820")}}
 	m.Locate(where)
-	m.applyUpdate(nil, guest.News{Statements: w.host.MeshStatements(pub("olga"))})
+	m.applyUpdate(nil, guestwire.News{Statements: w.host.MeshStatements(pub("olga"))})
 	if _, err := m.endRound(false); err != nil {
 		t.Fatal(err)
 	}

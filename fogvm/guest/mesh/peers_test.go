@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
 )
@@ -34,7 +34,7 @@ type movingGuest struct {
 	key string
 }
 
-func startMovingGuest(t *testing.T, change func(*world, wg.Space, *guest.Config)) movingGuest {
+func startMovingGuest(t *testing.T, change func(*world, wg.Space, *guestwire.Config)) movingGuest {
 	g := movingGuest{w: newWorld(t), dev: &routingInterface{}}
 	space, err := wg.NewSpace(netID, netip.Prefix{})
 	check(t, err)
@@ -65,15 +65,15 @@ func (g movingGuest) claim(node string, slot int, home string, generation uint64
 		c.Home = crdt.Home{Node: pub(home), Address: v4.String()}
 	}
 	g.w.claim(node, c)
-	g.applyUpdate(nil, guest.News{Statements: g.w.host.MeshStatements(pub("olga"))})
+	g.applyUpdate(nil, guestwire.News{Statements: g.w.host.MeshStatements(pub("olga"))})
 	_, err := g.endRound(false)
 	check(g.w.t, err)
 }
 
 func (g movingGuest) locate(nodes ...string) {
-	var where []guest.Location
+	var where []guestwire.Location
 	for i, node := range nodes {
-		where = append(where, guest.Location{Key: encodeKey(meshKey(node)), At: netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 51820)})
+		where = append(where, guestwire.Location{Key: encodeKey(meshKey(node)), At: netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 18, 0, byte(i + 1)}), 51820)})
 	}
 	g.Locate(where)
 }
@@ -89,7 +89,7 @@ func (g movingGuest) awaitRoute(node string, v4, v6 netip.Addr) {
 }
 
 func TestAPeersAddressFollowsIt(t *testing.T) {
-	g := startMovingGuest(t, func(*world, wg.Space, *guest.Config) {})
+	g := startMovingGuest(t, func(*world, wg.Space, *guestwire.Config) {})
 	g.locate("two", "three")
 	g.claim("one", 0, "one", 1)
 	g.claim("two", 1, "", 1)
@@ -109,7 +109,7 @@ func TestAPeersAddressFollowsIt(t *testing.T) {
 }
 
 func TestAMovedGuestHasItsSlotsAddress(t *testing.T) {
-	g := startMovingGuest(t, func(w *world, space wg.Space, cfg *guest.Config) {
+	g := startMovingGuest(t, func(w *world, space wg.Space, cfg *guestwire.Config) {
 		cfg.Mesh.Home = pub("three") // it has no claim, so its admission must come along with the guest's
 		cfg.Mesh.HomeAddress = space.Candidate4(Pin{Node: pub("three"), Instance: w.id}.identity(), 0).String()
 	})
@@ -137,7 +137,7 @@ func TestAMovedGuestHasItsSlotsAddress(t *testing.T) {
 }
 
 func TestGuestBesideTheOldVMSendsFromAddressesOfItsKey(t *testing.T) {
-	g := startMovingGuest(t, func(_ *world, _ wg.Space, cfg *guest.Config) { cfg.Mesh.Beside = true })
+	g := startMovingGuest(t, func(_ *world, _ wg.Space, cfg *guestwire.Config) { cfg.Mesh.Beside = true })
 	identity := append([]byte("k"), g.public[:]...)
 	own4, own6 := g.space.Candidate4(identity, 0), g.space.Address6(identity)
 	slot4, slot6 := g.on("one", 0)
@@ -154,7 +154,7 @@ func TestGuestBesideTheOldVMSendsFromAddressesOfItsKey(t *testing.T) {
 }
 
 func TestAPeersNextVMKeepsItsAddressesAfterTheSwitch(t *testing.T) {
-	g := startMovingGuest(t, func(*world, wg.Space, *guest.Config) {})
+	g := startMovingGuest(t, func(*world, wg.Space, *guestwire.Config) {})
 	next := meshKey("next")
 	identity := append([]byte("k"), next[:]...)
 	next4, next6 := g.space.Candidate4(identity, 0), g.space.Address6(identity)

@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -31,7 +31,7 @@ type Pin struct {
 // maxNetwork is longer than any valid network name.
 const maxNetwork = 256
 
-func pinOf(cfg guest.Config) (Pin, error) {
+func pinOf(cfg guestwire.Config) (Pin, error) {
 	if cfg.Mesh == nil {
 		return Pin{}, errors.New("mesh: no configuration")
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/wg"
 )
@@ -30,14 +30,14 @@ func TestNamesOfAProject(t *testing.T) {
 		w.publishAll(raws, err)
 		db = id
 	}
-	var where []guest.Location
+	var where []guestwire.Location
 	claim := func(node string, slot int, phase crdt.ClaimPhase) string {
 		c := crdt.Claim{Instance: db, Owner: pub("olga"), Slot: slot, Phase: phase, Ready: phase == crdt.ClaimRunning, StartedAt: 1, MeshKey: encodeKey(meshKey(node)),
 			Address: b.space.Candidate4(Pin{Node: pub(node), Instance: db, Slot: slot}.identity(), 0).String()}
 		err := w.node[node].SetClaims(t.Context(), []crdt.Claim{c})
 		raws := w.node[node].ClaimStatements(db)
 		w.publishAll(raws[len(raws)-1:], err)
-		where = append(where, guest.Location{Key: c.MeshKey, At: netip.MustParseAddrPort("198.18.0.7:51820")})
+		where = append(where, guestwire.Location{Key: c.MeshKey, At: netip.MustParseAddrPort("198.18.0.7:51820")})
 		b.Locate(where)
 		b.sendRound(w.host.MeshStatements(pub("olga")))
 		return c.Address

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // history returns the successive sets of statements that a host has for its guest.
@@ -44,7 +44,7 @@ func history(w *world) (states [][][]byte) {
 // session is a guest that receives incremental rounds, and the stream to it.
 type session struct {
 	v      *Verifier
-	teller guest.StatementSender
+	teller guestwire.StatementSender
 }
 
 // round runs one round over a lossless stream. The guest's side mirrors [Mesh].
@@ -55,7 +55,7 @@ func (s *session) round(t *rapid.T, all [][]byte) {
 		defer agent.Close()
 		done <- func() error {
 			for {
-				n, err := guest.ReadNews(agent)
+				n, err := guestwire.ReadNews(agent)
 				if err != nil {
 					return err
 				}
@@ -69,13 +69,13 @@ func (s *session) round(t *rapid.T, all [][]byte) {
 					continue
 				}
 				s.v.End(n.Since)
-				var m guest.MeshReport
+				var m guestwire.MeshReport
 				m.Sum, m.Again, m.All = s.v.Acknowledge()
-				return guest.WriteMeshReport(agent, m)
+				return guestwire.WriteMeshReport(agent, m)
 			}
 		}()
 	}()
-	_, err := s.teller.Round(host, guest.HashStatements(all))
+	_, err := s.teller.Round(host, guestwire.HashStatements(all))
 	if err := errors.Join(err, <-done, host.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func TestIncrementalRoundsEqualFullRounds(t *testing.T) {
 					_ = s.v.Tell(raw)
 					_ = dumb.Tell(raw)
 				}
-				s.teller = guest.StatementSender{}
+				s.teller = guestwire.StatementSender{}
 				s.v.Begin()
 				dumb.Begin()
 			case 1:
@@ -173,11 +173,11 @@ func TestCostOfRounds(t *testing.T) {
 		}
 		b := boot(t, t.TempDir(), w.config())
 		c := &countingConn{Conn: b.host}
-		var teller guest.StatementSender
+		var teller guestwire.StatementSender
 		peers := 0
 		round := func() int64 {
 			before := c.n.Load()
-			m, err := teller.Round(c, guest.HashStatements(w.host.MeshStatements(pub("olga"))))
+			m, err := teller.Round(c, guestwire.HashStatements(w.host.MeshStatements(pub("olga"))))
 			if err != nil || m.Refused != 0 || m.All || len(m.Again) > 0 {
 				t.Fatalf("%+v, %v", m, err)
 			}
@@ -219,8 +219,8 @@ func TestIncrementalRoundNeedsAFullRoundFirst(t *testing.T) {
 	defer host.Close()
 	heard := make(chan error, 1)
 	go func() { heard <- m.Hear(t.Context(), agent) }()
-	check(t, guest.WriteNews(host, guest.News{End: true, Since: true}))
-	if err := <-heard; !errors.Is(err, guest.ErrFrame) {
+	check(t, guestwire.WriteNews(host, guestwire.News{End: true, Since: true}))
+	if err := <-heard; !errors.Is(err, guestwire.ErrFrame) {
 		t.Error(err)
 	}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/wg"
 )
 
@@ -27,7 +27,7 @@ func (m *Mesh) serviceAddresses(spec crdt.Spec, slot int) ([]names.Service, []ne
 	for _, s := range services {
 		list = append(list, s.Name)
 	}
-	return services, guest.ServiceAddresses(m.space.Prefix4(), spec.ID, slot, list)
+	return services, guestwire.ServiceAddresses(m.space.Prefix4(), spec.ID, slot, list)
 }
 
 // listSharedVMs returns the owner's instances that run several services. m.mu is held.

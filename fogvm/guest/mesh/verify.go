@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Limits of a Verifier.
@@ -40,11 +40,11 @@ type Verifier struct {
 	full      bool // until the round ends
 	byteLimit int  // MaxBytes, except in tests
 
-	round, set             map[guest.Name]receivedStatement // received in this round; the whole set after the last round
-	gone                   map[guest.Name]bool              // removed in this round
-	overflow, lastOverflow bool                             // this round exceeded maxTracked; the last round did
-	claims                 map[claimVersion]bool            // the stored claims of set
-	trackLimit             int                              // maxTracked, except in tests
+	round, set             map[guestwire.Name]receivedStatement // received in this round; the whole set after the last round
+	gone                   map[guestwire.Name]bool              // removed in this round
+	overflow, lastOverflow bool                                 // this round exceeded maxTracked; the last round did
+	claims                 map[claimVersion]bool                // the stored claims of set
+	trackLimit             int                                  // maxTracked, except in tests
 }
 
 type receivedStatement struct {
@@ -102,7 +102,7 @@ func (v *Verifier) applyStatement(raw []byte, st *stmt.Statement) error {
 
 // Begin starts a new stream of updates, and discards the unfinished round of an earlier stream.
 func (v *Verifier) Begin() {
-	v.round, v.gone, v.overflow = map[guest.Name]receivedStatement{}, map[guest.Name]bool{}, false
+	v.round, v.gone, v.overflow = map[guestwire.Name]receivedStatement{}, map[guestwire.Name]bool{}, false
 }
 
 // trackStatement adds raw to the current round. st is nil if raw could not be parsed.
@@ -118,11 +118,11 @@ func (v *Verifier) trackStatement(raw []byte, st *stmt.Statement) {
 			t.claim = claimVersion{st.Author, st.Epoch, st.Seq}
 		}
 	}
-	v.round[guest.NameOf(raw)] = t
+	v.round[guestwire.NameOf(raw)] = t
 }
 
 // Gone removes a statement of an earlier round from the set.
-func (v *Verifier) Gone(n guest.Name) {
+func (v *Verifier) Gone(n guestwire.Name) {
 	if _, ok := v.set[n]; ok {
 		v.gone[n] = true
 	}
@@ -156,7 +156,7 @@ func (v *Verifier) End(since bool) {
 			delete(v.set, n)
 		}
 	} else {
-		v.set = map[guest.Name]receivedStatement{}
+		v.set = map[guestwire.Name]receivedStatement{}
 	}
 	if !since || !v.overflow { // otherwise the report requests the full set
 		maps.Copy(v.set, v.round)
@@ -171,19 +171,19 @@ func (v *Verifier) End(since bool) {
 	v.Begin()
 }
 
-// Acknowledge returns the fields of the [guest.MeshReport] for the last round: the hash of the
+// Acknowledge returns the fields of the [guestwire.MeshReport] for the last round: the hash of the
 // received set, the statements that are not stored, and whether the full set is needed.
-func (v *Verifier) Acknowledge() (sum guest.Name, again []guest.Name, all bool) {
+func (v *Verifier) Acknowledge() (sum guestwire.Name, again []guestwire.Name, all bool) {
 	for n, t := range v.set {
 		if !v.state.Holds(t.id) {
 			again = append(again, n)
 		}
 	}
-	slices.SortFunc(again, guest.Name.Compare)
-	if len(again) > guest.MaxAgain {
-		return guest.Sum(v.set), nil, true
+	slices.SortFunc(again, guestwire.Name.Compare)
+	if len(again) > guestwire.MaxAgain {
+		return guestwire.Sum(v.set), nil, true
 	}
-	return guest.Sum(v.set), again, v.lastOverflow
+	return guestwire.Sum(v.set), again, v.lastOverflow
 }
 
 // Held returns the number of stored statements.

@@ -20,8 +20,8 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Request says what a stream is for. Exactly one field after Slot is set.
@@ -29,10 +29,10 @@ type Request struct {
 	// Slot is the replica that the client wants. A host could connect it to another.
 	Slot int `json:"slot"`
 
-	Exec   *guest.ExecRequest `json:"exec,omitempty"`   // exec frames follow
-	Port   int                `json:"port,omitempty"`   // the bytes of a TCP connection follow, with half-close
-	Logs   *LogOptions        `json:"logs,omitempty"`   // a line of JSON follows for each LogLine
-	Status bool               `json:"status,omitempty"` // a guest.Status follows as JSON, with the texts that the host never gets
+	Exec   *guestwire.ExecRequest `json:"exec,omitempty"`   // exec frames follow
+	Port   int                    `json:"port,omitempty"`   // the bytes of a TCP connection follow, with half-close
+	Logs   *LogOptions            `json:"logs,omitempty"`   // a line of JSON follows for each LogLine
+	Status bool                   `json:"status,omitempty"` // a guestwire.Status follows as JSON, with the texts that the host never gets
 }
 
 // LogOptions select lines of the app's output.

@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -54,7 +54,7 @@ func (g *echoGuest) open(key string, r Request) (*tls.Conn, error) {
 
 func TestEachKeyGetsWhatItsScopesAllow(t *testing.T) {
 	g := newEchoGuest(t)
-	exec := &guest.ExecRequest{Argv: []string{"id"}}
+	exec := &guestwire.ExecRequest{Argv: []string{"id"}}
 	requests := map[string]Request{"exec": {Exec: exec}, "port": {Port: 22}, "logs": {Logs: &LogOptions{}}, "status": {Status: true}, "mixed": {Exec: exec, Status: true}}
 	const all = "exec port logs status mixed"
 	for key, allowed := range map[string]string{"owner": all, "shell": all, "reader": "logs status", "ci": "logs status", "other shell": "", "n1": ""} {
@@ -91,7 +91,7 @@ func TestAHostCannotPoseAsTheGuestOrSwapReplicas(t *testing.T) {
 func TestALockedGuestShutsItsOwnerOut(t *testing.T) {
 	g := newEchoGuest(t)
 	g.Locked = true
-	exec := &guest.ExecRequest{Argv: []string{"id"}}
+	exec := &guestwire.ExecRequest{Argv: []string{"id"}}
 	for _, r := range []Request{{Exec: exec}, {Port: 22}, {Logs: &LogOptions{}}, {Exec: exec, Status: true}} {
 		if _, err := g.open("owner", r); err == nil || !strings.Contains(err.Error(), "locked") {
 			t.Errorf("%+v: %v", r, err)

@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -66,7 +66,7 @@ func (s *Server) Serve(ctx context.Context, c net.Conn) error {
 		use, err = s.Open(ctx, r)
 	}
 	if err != nil {
-		return errors.Join(err, custody.WriteMessage(stream, reply{guest.ClipReason(err.Error()), codes.Of(err)}))
+		return errors.Join(err, custody.WriteMessage(stream, reply{guestwire.ClipReason(err.Error()), codes.Of(err)}))
 	}
 	go func() {
 		for range wakeup.Every(ctx, recheckPause) {

@@ -14,7 +14,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/bridgelease"
 )
 
 // Bridge is a network bridge of the operator. It gives guests a second NIC, and so an address in
@@ -55,7 +55,7 @@ func (b *Bridge) Check() error {
 	for _, a := range addresses {
 		ip, _ := netip.AddrFromSlice(a.IP.To4())
 		bits, _ := a.Mask.Size()
-		if err := guest.CheckBridgeNetwork(netip.PrefixFrom(ip, bits), b.Mesh); err != nil {
+		if err := bridgelease.CheckNetwork(netip.PrefixFrom(ip, bits), b.Mesh); err != nil {
 			return &BridgeError{fmt.Sprintf("guests cannot use the bridge %s: %v", b.Name, err), "give the bridge another network, or use --bridge to choose another bridge"}
 		}
 	}

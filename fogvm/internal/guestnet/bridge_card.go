@@ -12,7 +12,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Card is a guest's network card on a bridge. It is saved in the VM's definition.
@@ -54,7 +54,7 @@ type OpenCard struct {
 
 // Open creates the card and attaches it to the bridge. Its rules let the LAN reach the ports in
 // expose, and let the guest connect to the networks in allowed.
-func (c *Card) Open(expose []guest.Port, allowed []netip.Prefix) (*OpenCard, error) {
+func (c *Card) Open(expose []guestwire.Port, allowed []netip.Prefix) (*OpenCard, error) {
 	tap, err := openTap(c.tapName())
 	if err != nil {
 		return nil, err
@@ -67,7 +67,7 @@ func (c *Card) Open(expose []guest.Port, allowed []netip.Prefix) (*OpenCard, err
 }
 
 // attachToBridge installs the rules first, so that they apply from the first frame.
-func (c *Card) attachToBridge(expose []guest.Port, allowed []netip.Prefix) error {
+func (c *Card) attachToBridge(expose []guestwire.Port, allowed []netip.Prefix) error {
 	if err := runNFT(c.rules(expose, allowed)); err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ import (
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/bridgelease"
 )
 
 const dhcpTimeout = 20 * time.Second
@@ -96,7 +96,7 @@ func (w *LeaseWatch) Run(ctx context.Context) error {
 
 // handlePacket handles one untrusted packet.
 func (w *LeaseWatch) handlePacket(frame []byte) error {
-	payload, err := guest.DHCPPayload(frame)
+	payload, err := bridgelease.DHCPPayload(frame)
 	if err != nil {
 		return nil
 	}
@@ -115,7 +115,7 @@ func (w *LeaseWatch) handlePacket(frame []byte) error {
 	case dhcpv4.MessageTypeNak:
 		return w.setAddress(netip.Prefix{}, "the DHCP server on "+w.card.Bridge+" withdrew the guest's address")
 	case dhcpv4.MessageTypeAck:
-		lease, err := guest.ReadBridgeLease(m, w.card.Mesh)
+		lease, err := bridgelease.Read(m, w.card.Mesh)
 		if err != nil {
 			return w.setAddress(netip.Prefix{}, err.Error())
 		}

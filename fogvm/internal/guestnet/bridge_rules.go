@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // bridgeRules are the nftables rules of one card: %[1]s is its interface on the host, %[2]s the
@@ -69,7 +69,7 @@ table bridge %[1]s {
 // rules returns nft commands that replace the card's rules. The LAN can reach the exposed ports.
 // The guest can connect to the allowed networks only; it reaches the internet through its first
 // NIC.
-func (c *Card) rules(expose []guest.Port, allowed []netip.Prefix) string {
+func (c *Card) rules(expose []guestwire.Port, allowed []netip.Prefix) string {
 	ports := map[string][]string{}
 	for _, p := range expose {
 		proto := cmp.Or(p.Proto, "tcp")

@@ -22,6 +22,8 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/bridgelease"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -175,12 +177,12 @@ const (
 )
 
 // wiredGuest returns a namespace that stands in for a VM, linked to the card's tap device.
-func (x *operatorLAN) wiredGuest(card *Card, expose []guest.Port, allowed ...string) *wgtest.Namespace {
+func (x *operatorLAN) wiredGuest(card *Card, expose []guestwire.Port, allowed ...string) *wgtest.Namespace {
 	x.t.Helper()
 	ns := wgtest.NewNamespace(x.t, "guest")
-	wgtest.Link(x.host, card.tapName(), "192.0.2.1/32", ns, guest.BridgeInterface, "192.0.2.2/32")
-	ns.Run("ip", "address", "flush", "dev", guest.BridgeInterface)
-	ns.Run("ip", "link", "set", guest.BridgeInterface, "address", card.GuestMAC())
+	wgtest.Link(x.host, card.tapName(), "192.0.2.1/32", ns, bridgelease.Interface, "192.0.2.2/32")
+	ns.Run("ip", "address", "flush", "dev", bridgelease.Interface)
+	ns.Run("ip", "link", "set", bridgelease.Interface, "address", card.GuestMAC())
 	x.do(x.host, func() error { return card.attachToBridge(expose, mustParsePrefixes(allowed...)) })
 	return ns
 }
@@ -189,7 +191,7 @@ func TestGuestOnABridge(t *testing.T) {
 	t.Parallel()
 	x := newOperatorLAN(t, time.Hour)
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
-	vm := x.wiredGuest(card, []guest.Port{{Port: 80}, {Port: 53, Proto: "udp"}}, allowedByLAN+"/32")
+	vm := x.wiredGuest(card, []guestwire.Port{{Port: 80}, {Port: 53, Proto: "udp"}}, allowedByLAN+"/32")
 	x.serve(vm, "", 80, 81, 53)
 	x.serve(x.lan, lanMachine, 9000)
 	x.serve(x.lan, allowedByLAN, 9000)
@@ -220,7 +222,7 @@ func TestGuestOnABridge(t *testing.T) {
 	})
 	parts.Go(func() {
 		err := vm.Do(func() error {
-			return guest.KeepBridgeAddress(ctx, guest.BridgeInterface, netip.Prefix{}, slog.New(slog.DiscardHandler))
+			return guest.KeepBridgeAddress(ctx, bridgelease.Interface, netip.Prefix{}, slog.New(slog.DiscardHandler))
 		})
 		if err != nil {
 			t.Error(err)
@@ -271,16 +273,16 @@ func TestGuestOnABridge(t *testing.T) {
 		}
 	})
 	t.Run("traffic with a spoofed guest address is dropped", func(t *testing.T) {
-		vm.Run("ip", "address", "add", "192.168.77.66/24", "dev", guest.BridgeInterface)
-		vm.Run("ip", "route", "add", allowedByLAN, "dev", guest.BridgeInterface, "src", "192.168.77.66")
+		vm.Run("ip", "address", "add", "192.168.77.66/24", "dev", bridgelease.Interface)
+		vm.Run("ip", "route", "add", allowedByLAN, "dev", bridgelease.Interface, "src", "192.168.77.66")
 		if reaches(vm, "tcp", allowedByLAN, 9000, silent) {
 			t.Error("the guest reached the LAN from a spoofed address")
 		}
 		if reaches(x.lan, "tcp", "192.168.77.66", 80, silent) {
 			t.Error("the LAN reached the guest at a spoofed address")
 		}
-		vm.Run("ip", "route", "del", allowedByLAN, "dev", guest.BridgeInterface)
-		vm.Run("ip", "address", "del", "192.168.77.66/24", "dev", guest.BridgeInterface)
+		vm.Run("ip", "route", "del", allowedByLAN, "dev", bridgelease.Interface)
+		vm.Run("ip", "address", "del", "192.168.77.66/24", "dev", bridgelease.Interface)
 	})
 	t.Run("the guest cannot forge its own DHCP lease", func(t *testing.T) {
 		ack, err := dhcpv4.New(dhcpv4.WithHwAddr(net.HardwareAddr(hardware(t, card.GuestMAC()))), dhcpv4.WithMessageType(dhcpv4.MessageTypeAck),
@@ -355,7 +357,7 @@ func hardware(t *testing.T, text string) tcpip.LinkAddress {
 // sender. A bridge keeps frames in order.
 func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *Card) {
 	own, other := hardware(t, card.GuestMAC()), hardware(t, "02:00:00:00:00:01")
-	lan, out := x.raw(t, x.lan, "eth0", unix.ETH_P_ARP), x.raw(t, vm, guest.BridgeInterface, unix.ETH_P_ARP)
+	lan, out := x.raw(t, x.lan, "eth0", unix.ETH_P_ARP), x.raw(t, vm, bridgelease.Interface, unix.ETH_P_ARP)
 	const first = 200
 	asks := []struct {
 		what             string
@@ -424,7 +426,7 @@ func (x *operatorLAN) reservedFrame(t *testing.T, vm *wgtest.Namespace, card *Ca
 	udp := header.UDP(ip[header.IPv4MinimumSize:])
 	udp.Encode(&header.UDPFields{SrcPort: 53, DstPort: uint16(host.LocalAddr().(*net.UDPAddr).Port), Length: uint16(len(udp))})
 	copy(udp[header.UDPMinimumSize:], text)
-	out := x.raw(t, vm, guest.BridgeInterface, unix.ETH_P_IP)
+	out := x.raw(t, vm, bridgelease.Interface, unix.ETH_P_IP)
 	if _, err := out.WriteTo(frame, &packet.Addr{HardwareAddr: net.HardwareAddr(reserved)}); err != nil {
 		t.Fatal(err)
 	}
@@ -520,6 +522,6 @@ func TestCheckRejectsUnusableBridges(t *testing.T) {
 
 func TestBridgeRulesGolden(t *testing.T) {
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
-	got := card.rules([]guest.Port{{Port: 80}, {Port: 443, Proto: "tcp"}, {Port: 53, Proto: "udp"}}, mustParsePrefixes("192.168.77.10/32", "10.1.0.0/16"))
+	got := card.rules([]guestwire.Port{{Port: 80}, {Port: 443, Proto: "tcp"}, {Port: 53, Proto: "udp"}}, mustParsePrefixes("192.168.77.10/32", "10.1.0.0/16"))
 	golden.Check(t, "testdata/bridge-rules.txt", got)
 }

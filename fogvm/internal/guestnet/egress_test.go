@@ -24,7 +24,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -314,9 +314,9 @@ func answerARP(question header.ARP) []byte {
 func TestGuestReachesNoOtherGuest(t *testing.T) {
 	t.Parallel()
 	x := newTenant(t)
-	x.ns.Run("ip", "address", "add", guest.Address+"/32", "dev", "lo")
-	x.ns.Run("ip", "address", "add", guest.Gateway+"/32", "dev", "lo")
-	x.mustNotReach(guest.Gateway, "192.168.127.3")
+	x.ns.Run("ip", "address", "add", guestwire.Address+"/32", "dev", "lo")
+	x.ns.Run("ip", "address", "add", guestwire.Gateway+"/32", "dev", "lo")
+	x.mustNotReach(guestwire.Gateway, "192.168.127.3")
 
 	other, err := newNetwork(defaultLimits, Config{Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
@@ -336,7 +336,7 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 	if _, err := other.DialTCP(t.Context(), echoPort+1); codes.Of(err) != codes.PortClosed {
 		t.Errorf("a closed port gives %v, with the code %q", err, codes.Of(err))
 	}
-	if got := syn(t, x.neighbour(), guest.Address); got != header.TCPFlagRst|header.TCPFlagAck {
+	if got := syn(t, x.neighbour(), guestwire.Address); got != header.TCPFlagRst|header.TCPFlagAck {
 		t.Errorf("a SYN to the address that all guests share was answered with flags %v, want a refusal", got)
 	}
 	if got := syn(t, x.neighbour(), "8.8.8.8"); got&header.TCPFlagSyn == 0 {

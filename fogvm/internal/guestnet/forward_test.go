@@ -24,7 +24,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -79,7 +79,7 @@ func guestAt(t *testing.T, nic net.Conn, served <-chan error) *stack.Stack {
 		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, arp.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
 	})
-	link, err := tap.NewLinkEndpoint(false, mtu, GuestMAC, guest.Address, nil)
+	link, err := tap.NewLinkEndpoint(false, mtu, GuestMAC, guestwire.Address, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func guestAt(t *testing.T, nic net.Conn, served <-chan error) *stack.Stack {
 	if err := s.AddProtocolAddress(nicID, address, stack.AddressProperties{}); err != nil {
 		t.Fatal(err)
 	}
-	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nicID, Gateway: tcpip.AddrFrom4Slice(net.ParseIP(guest.Gateway).To4())}})
+	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nicID, Gateway: tcpip.AddrFrom4Slice(net.ParseIP(guestwire.Gateway).To4())}})
 	over, read := make(chan struct{}), make(chan struct{})
 	go func() {
 		for {

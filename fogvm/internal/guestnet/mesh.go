@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -22,9 +22,9 @@ type Mesh struct {
 
 	mu    sync.Mutex
 	table addressTable
-	wire  *frameWriter     // nil while QEMU is not running
-	port  *meshQueue       // nil while formd is not connected
-	where []guest.Location // the latest locations of the guest's peers
+	wire  *frameWriter         // nil while QEMU is not running
+	port  *meshQueue           // nil while formd is not connected
+	where []guestwire.Location // the latest locations of the guest's peers
 }
 
 type meshQueue struct {
@@ -79,7 +79,7 @@ func (m *Mesh) deliverToGuest(buf, b []byte, from netip.AddrPort) []byte {
 }
 
 // setLocations stores the addresses of peers, and returns them translated to virtual addresses.
-func (m *Mesh) setLocations(where []MeshLocation) []guest.Location {
+func (m *Mesh) setLocations(where []MeshLocation) []guestwire.Location {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	reals := make([]netip.AddrPort, len(where))
@@ -90,14 +90,14 @@ func (m *Mesh) setLocations(where []MeshLocation) []guest.Location {
 	m.where = nil
 	for _, l := range where {
 		if at, ok := m.table.virtualAddress(l.At); ok {
-			m.where = append(m.where, guest.Location{Key: KeyText(l.Key), At: at})
+			m.where = append(m.where, guestwire.Location{Key: KeyText(l.Key), At: at})
 		}
 	}
 	return m.where
 }
 
 // Locations returns the virtual addresses of the guest's peers.
-func (m *Mesh) Locations() []guest.Location {
+func (m *Mesh) Locations() []guestwire.Location {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.where
@@ -125,7 +125,7 @@ func (m *Mesh) detachFormd(q *meshQueue) {
 
 // Serve relays the frames of formd's MeshPort on c, until c ends or another call replaces it. It
 // first calls reply, and returns if that fails. It calls located with each new list of peers.
-func (m *Mesh) Serve(ctx context.Context, c net.Conn, reply func() bool, located func([]guest.Location)) {
+func (m *Mesh) Serve(ctx context.Context, c net.Conn, reply func() bool, located func([]guestwire.Location)) {
 	q := m.attachFormd(c) // before the reply, so that no datagram after it is lost
 	defer m.detachFormd(q)
 	if !reply() {

@@ -8,7 +8,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/checksum"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // maxDatagram is the largest datagram of the mesh. It fits the host's Ethernet, and every version of
@@ -17,7 +17,7 @@ const maxDatagram = 1500 - header.IPv4MinimumSize - header.UDPMinimumSize
 
 func isForMesh(frame []byte) bool {
 	return len(frame) >= header.EthernetMinimumSize+header.IPv4MinimumSize && binary.BigEndian.Uint16(frame[12:]) == 0x0800 &&
-		guest.MeshVirtual.Contains(netip.AddrFrom4([4]byte(frame[30:34])))
+		guestwire.MeshVirtual.Contains(netip.AddrFrom4([4]byte(frame[30:34])))
 }
 
 // meshDatagram extracts the datagram from a frame for the mesh. It accepts only valid, unfragmented
@@ -28,7 +28,7 @@ func meshDatagram(frame []byte) (b []byte, to netip.AddrPort, ok bool) {
 		return nil, to, false
 	}
 	udp := header.UDP(ip.Payload())
-	if len(udp) < header.UDPMinimumSize || len(udp) > header.UDPMinimumSize+maxDatagram || int(udp.Length()) != len(udp) || udp.SourcePort() != guest.MeshPort || udp.DestinationPort() == 0 {
+	if len(udp) < header.UDPMinimumSize || len(udp) > header.UDPMinimumSize+maxDatagram || int(udp.Length()) != len(udp) || udp.SourcePort() != guestwire.MeshPort || udp.DestinationPort() == 0 {
 		return nil, to, false
 	}
 	b = udp.Payload()
@@ -48,7 +48,7 @@ func appendMeshFrame(buf, b []byte, from netip.AddrPort) []byte {
 	buf = append(buf, b...)
 	ip := encodeHeaders(buf[at:], from.Addr(), header.UDPProtocolNumber)
 	udp := header.UDP(ip.Payload())
-	udp.Encode(&header.UDPFields{SrcPort: from.Port(), DstPort: guest.MeshPort, Length: uint16(len(udp))})
+	udp.Encode(&header.UDPFields{SrcPort: from.Port(), DstPort: guestwire.MeshPort, Length: uint16(len(udp))})
 	sum := header.PseudoHeaderChecksum(header.UDPProtocolNumber, ip.SourceAddress(), ip.DestinationAddress(), uint16(len(udp)))
 	udp.SetChecksum(^udp.CalculateChecksum(checksum.Checksum(b, sum)))
 	return buf

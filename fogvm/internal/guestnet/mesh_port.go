@@ -11,7 +11,7 @@ import (
 	"net/netip"
 	"sync"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // MeshPort carries the datagrams of a guest's WireGuard. They are untrusted; only their size is
@@ -40,7 +40,7 @@ const (
 const (
 	meshAddressSize  = 18 // an IPv6 or IPv4-mapped address, and a port
 	meshLocationSize = 32 + meshAddressSize
-	maxMeshFrame     = 1 + guest.MaxLocations*meshLocationSize
+	maxMeshFrame     = 1 + guestwire.MaxLocations*meshLocationSize
 )
 
 var errMeshFrame = errors.New("invalid mesh frame")
@@ -66,7 +66,7 @@ func (p *MeshPort) Send(b []byte, addr netip.AddrPort) error {
 
 // Locate sends all known addresses of the guest's peers.
 func (p *MeshPort) Locate(where []MeshLocation) error {
-	where = where[:min(len(where), guest.MaxLocations)]
+	where = where[:min(len(where), guestwire.MaxLocations)]
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.buf = append(binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+len(where)*meshLocationSize)), meshFrameLocations)

@@ -22,7 +22,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
 	"pgregory.net/rapid"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -63,7 +63,7 @@ func TestVirtualAddresses(t *testing.T) {
 			}
 			for real, e := range v.byReal {
 				at := e.Value.(*addressMapping).virtual
-				if got, ok := v.byVirtual[at]; !ok || got.Value.(*addressMapping).real != real || !guest.MeshVirtual.Contains(at.Addr()) {
+				if got, ok := v.byVirtual[at]; !ok || got.Value.(*addressMapping).real != real || !guestwire.MeshVirtual.Contains(at.Addr()) {
 					t.Fatalf("%s has the virtual address %s, which is out of range or maps back to %v", real, at, got)
 				}
 			}
@@ -107,7 +107,7 @@ func fromGuest(payload string, to netip.AddrPort) []byte {
 	ip.SetDestinationAddress(src)
 	udp := header.UDP(ip.Payload())
 	udp.SetDestinationPort(to.Port())
-	udp.SetSourcePort(guest.MeshPort)
+	udp.SetSourcePort(guestwire.MeshPort)
 	return resum(frame)
 }
 
@@ -180,7 +180,7 @@ func TestOnlyWholeDatagramsOfTheMesh(t *testing.T) {
 type meshRig struct {
 	t     *testing.T
 	mesh  *Mesh
-	guest *gonet.UDPConn // at guest.MeshPort
+	guest *gonet.UDPConn // at guestwire.MeshPort
 }
 
 func newMeshRig(t *testing.T) *meshRig {
@@ -191,7 +191,7 @@ func newMeshRig(t *testing.T) *meshRig {
 	t.Cleanup(n.Close)
 	mesh := new(Mesh)
 	t.Cleanup(n.JoinMesh(mesh, ""))
-	at := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(guestAddress.As4()), Port: guest.MeshPort}
+	at := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(guestAddress.As4()), Port: guestwire.MeshPort}
 	c, err := gonet.DialUDP(guestOn(t, n), &at, nil, ipv4.ProtocolNumber)
 	if err != nil {
 		t.Fatal(err)
@@ -212,7 +212,7 @@ func (r *meshRig) formd() *MeshPort {
 	go func() {
 		defer close(done)
 		defer theirs.Close()
-		r.mesh.Serve(context.Background(), theirs, func() bool { close(attached); return true }, func([]guest.Location) {})
+		r.mesh.Serve(context.Background(), theirs, func() bool { close(attached); return true }, func([]guestwire.Location) {})
 	}()
 	r.t.Cleanup(func() {
 		ours.Close()
@@ -254,7 +254,7 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 		t.Fatal(err)
 	}
 	from := r.hears("hello")
-	if !guest.MeshVirtual.Contains(from.(*net.UDPAddr).AddrPort().Addr()) {
+	if !guestwire.MeshVirtual.Contains(from.(*net.UDPAddr).AddrPort().Addr()) {
 		t.Errorf("the guest sees the phone at %s, which is not a virtual address", from)
 	}
 	if _, err := r.guest.WriteTo([]byte("hi"), from); err != nil {
@@ -325,7 +325,7 @@ func FuzzMeshDatagram(f *testing.F) {
 			return
 		}
 		b, to, ok := meshDatagram(frame)
-		if ok && (len(b) > maxDatagram || !guest.MeshVirtual.Contains(to.Addr()) || to.Port() == 0) {
+		if ok && (len(b) > maxDatagram || !guestwire.MeshVirtual.Contains(to.Addr()) || to.Port() == 0) {
 			t.Fatalf("%d bytes to %s", len(b), to)
 		}
 	})

@@ -6,13 +6,13 @@ import (
 	"encoding/binary"
 	"net/netip"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // maxVirtual limits a guest's virtual addresses, for announced and unannounced peers together.
-const maxVirtual = 4 * guest.MaxLocations
+const maxVirtual = 4 * guestwire.MaxLocations
 
-// addressTable maps each peer of the guest's WireGuard to an address in guest.MeshVirtual. When the
+// addressTable maps each peer of the guest's WireGuard to an address in guestwire.MeshVirtual. When the
 // table is full, it evicts the least recently used entry that is not pinned. The zero value is
 // ready to use.
 type addressTable struct {
@@ -89,8 +89,8 @@ func (v *addressTable) remove(e *list.Element) {
 
 // nthVirtualAddress counts from the second address of the prefix.
 func nthVirtualAddress(n int) netip.AddrPort {
-	base := guest.MeshVirtual.Addr().As4()
+	base := guestwire.MeshVirtual.Addr().As4()
 	var a [4]byte
 	binary.BigEndian.PutUint32(a[:], binary.BigEndian.Uint32(base[:])+uint32(n)+1)
-	return netip.AddrPortFrom(netip.AddrFrom4(a), guest.MeshPort)
+	return netip.AddrPortFrom(netip.AddrFrom4(a), guestwire.MeshPort)
 }

@@ -25,7 +25,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -74,9 +74,9 @@ func newNetwork(limits forwardLimits, cfg Config) (*Network, error) {
 }
 
 func assembleNetwork(forward *forwarder) (*Network, error) {
-	cfg := &types.Configuration{MTU: mtu, Subnet: guest.Subnet, GatewayIP: guest.Gateway, Protocol: types.QemuProtocol}
-	gateway, subnet := netip.MustParseAddr(guest.Gateway), netip.MustParsePrefix(guest.Subnet)
-	link, err := tap.NewLinkEndpoint(false, mtu, gatewayMAC, guest.Gateway, nil)
+	cfg := &types.Configuration{MTU: mtu, Subnet: guestwire.Subnet, GatewayIP: guestwire.Gateway, Protocol: types.QemuProtocol}
+	gateway, subnet := netip.MustParseAddr(guestwire.Gateway), netip.MustParsePrefix(guestwire.Subnet)
+	link, err := tap.NewLinkEndpoint(false, mtu, gatewayMAC, guestwire.Gateway, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -140,7 +140,7 @@ func (n *Network) startServers(cfg *types.Configuration, gateway netip.Addr, sub
 	}
 	pool := tap.NewIPPool(&net.IPNet{IP: subnet.Masked().Addr().AsSlice(), Mask: net.CIDRMask(subnet.Bits(), 32)})
 	pool.Reserve(gateway.AsSlice(), gatewayMAC)
-	pool.Reserve(net.ParseIP(guest.Address), GuestMAC)
+	pool.Reserve(net.ParseIP(guestwire.Address), GuestMAC)
 	leases, err := dhcp.New(cfg, n.stack, pool)
 	if err != nil {
 		return err

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestFrameFilter(t *testing.T) {
@@ -20,7 +20,7 @@ func TestFrameFilter(t *testing.T) {
 		copy(frame[6:], guestMAC[:])
 		binary.BigEndian.PutUint16(frame[12:], 0x0800)
 		frame[14] = 0x45
-		copy(frame[14+12:], net.ParseIP(guest.Address).To4())
+		copy(frame[14+12:], net.ParseIP(guestwire.Address).To4())
 		copy(frame[14+16:], net.ParseIP(dst).To4())
 		return frame
 	}
@@ -39,7 +39,7 @@ func TestFrameFilter(t *testing.T) {
 		frame []byte
 		ok    bool
 	}{
-		{"gateway", ip(guest.Gateway), true},
+		{"gateway", ip(guestwire.Gateway), true},
 		{"internet", ip("93.184.216.34"), true},
 		{"broadcast", ip("255.255.255.255"), true},
 		{"arp", ether(0x0806, 28), true},
@@ -55,11 +55,11 @@ func TestFrameFilter(t *testing.T) {
 		{"short ip", ether(0x0800, 19), false},
 		{"ip version 0", ether(0x0800, 20), false},
 		{"ipv6", ether(0x86dd, 40), false},
-		{"largest", append(ip(guest.Gateway), make([]byte, mtu-20)...), true},
-		{"too large", append(ip(guest.Gateway), make([]byte, mtu-19)...), false},
-		{"another's MAC", with(ip(guest.Gateway), 6, 2), false},
+		{"largest", append(ip(guestwire.Gateway), make([]byte, mtu-20)...), true},
+		{"too large", append(ip(guestwire.Gateway), make([]byte, mtu-19)...), false},
+		{"another's MAC", with(ip(guestwire.Gateway), 6, 2), false},
 		{"the gateway's MAC", with(ether(0x0806, 28), 6, 0x5a, 0x94, 0xef, 0xe4, 0x0c, 0xdd), false},
-		{"another's address", with(ip(guest.Gateway), 14+12, 10, 0, 0, 1), false},
+		{"another's address", with(ip(guestwire.Gateway), 14+12, 10, 0, 0, 1), false},
 		{"no address yet", with(ip("255.255.255.255"), 14+12, 0, 0, 0, 0), true},
 	} {
 		if got := frameAllowed(c.frame); got != c.ok {
@@ -114,7 +114,7 @@ func FuzzFrameAllowed(f *testing.F) {
 	})
 }
 
-// See guest.MTU.
+// See guestwire.MTU.
 func TestFullSocketTakesNoPartOfAFrame(t *testing.T) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -13,13 +13,13 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // On a NIC's socket, QEMU puts the length of each Ethernet frame before the frame.
 const lengthPrefix = 4
 
-const mtu = guest.MTU
+const mtu = guestwire.MTU
 
 // maxNICFrame is more than any frame that QEMU sends.
 const maxNICFrame = 128 << 10
@@ -165,7 +165,7 @@ func frameAllowed(frame []byte) bool {
 // sourceAllowed accepts the guest's address, and the unspecified address for DHCP.
 func sourceAllowed(a netip.Addr) bool { return a == guestAddress || a.IsUnspecified() }
 
-var guestAddress = netip.MustParseAddr(guest.Address)
+var guestAddress = netip.MustParseAddr(guestwire.Address)
 
 func destinationAllowed(a netip.Addr) bool {
 	return !a.IsLoopback() && a.As4()[0] != 0 &&

@@ -14,7 +14,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 )
 
 func must(t interface{ Fatal(...any) }, err error) {
@@ -42,7 +42,7 @@ func (r *replica) path(run string) string { return filepath.Join(r.dir, run, "ap
 
 func (r *replica) start(run string, start Start, limit int64) *Writer {
 	must(r.t, os.MkdirAll(filepath.Join(r.dir, run), 0o700))
-	w, err := openWriter(guest.LogAt(r.path(run)), start, limit, func() time.Time { r.now = r.now.Add(time.Second); return r.now })
+	w, err := openWriter(logfile.LogAt(r.path(run)), start, limit, func() time.Time { r.now = r.now.Add(time.Second); return r.now })
 	must(r.t, err)
 	r.t.Cleanup(func() { must(r.t, w.Close()) })
 	return w
@@ -174,7 +174,7 @@ func TestOutputComesBackAsItWasWritten(t *testing.T) {
 			must(t, os.RemoveAll(f.Path))
 		}
 		limit := rapid.SampledFrom([]int64{200, MaxFileBytes}).Draw(t, "limit")
-		w, err := openWriter(guest.LogAt(path), 1, limit, func() time.Time { return epoch })
+		w, err := openWriter(logfile.LogAt(path), 1, limit, func() time.Time { return epoch })
 		must(t, err)
 		defer w.Close()
 		parts := rapid.SliceOf(rapid.SampledFrom([]string{"\n", "a", "b\nc", "\r", forged, "\n" + forged + "\n", strings.Repeat("x", MaxLineBytes)})).Draw(t, "writes")

@@ -20,7 +20,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/internal/logfile"
 )
 
 const (
@@ -72,9 +72,9 @@ func parseRecord(line []byte) record {
 }
 
 // Writer appends output to a log, and notes when each line began. It is safe for concurrent use.
-// Like guest.RotatingFile, it drops what does not fit on the disk.
+// Like logfile.RotatingFile, it drops what does not fit on the disk.
 type Writer struct {
-	file  *guest.RotatingFile
+	file  *logfile.RotatingFile
 	start Start
 	now   func() time.Time
 
@@ -85,16 +85,16 @@ type Writer struct {
 }
 
 // OpenWriter opens or creates a log file.
-func OpenWriter(log guest.LogOpener, start Start) (*Writer, error) {
+func OpenWriter(log logfile.LogOpener, start Start) (*Writer, error) {
 	return openWriter(log, start, MaxFileBytes, time.Now)
 }
 
-func openWriter(log guest.LogOpener, start Start, limit int64, now func() time.Time) (*Writer, error) {
+func openWriter(log logfile.LogOpener, start Start, limit int64, now func() time.Time) (*Writer, error) {
 	open, err := endsWithinLine(log)
 	if err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
-	file, err := guest.NewRotatingFile(log, limit)
+	file, err := logfile.NewRotatingFile(log, limit)
 	if err != nil {
 		return nil, err
 	}
@@ -108,7 +108,7 @@ func openWriter(log guest.LogOpener, start Start, limit int64, now func() time.T
 	return w, err
 }
 
-func endsWithinLine(log guest.LogOpener) (bool, error) {
+func endsWithinLine(log logfile.LogOpener) (bool, error) {
 	f, err := log(false)
 	if errors.Is(err, syscall.ENOSPC) { // it does not exist
 		return false, nil

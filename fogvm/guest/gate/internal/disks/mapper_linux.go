@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/verity/veritysize"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // AwaitDevice returns the virtio disk whose serial begins with prefix. The serial is only the host's hint
@@ -34,13 +34,13 @@ func AwaitDevice(prefix string, limit time.Duration) (string, error) {
 // From then on, a wrong or unreadable block stops the kernel. If it only failed a read, the host could choose
 // which files of the pack a program sees.
 func MapLayers(layers []Layer, base string, limit time.Duration) error {
-	trees, err := AwaitDevice(guest.TreesSerial, limit)
+	trees, err := AwaitDevice(guestwire.TreesSerial, limit)
 	if err != nil {
 		return err
 	}
 	var lowers []string
 	for i, l := range layers {
-		raw, err := AwaitDevice(guest.LayerSerial(i), limit)
+		raw, err := AwaitDevice(guestwire.LayerSerial(i), limit)
 		if err != nil {
 			return err
 		}
@@ -95,7 +95,7 @@ func loadTable(serial, target, table string, size int64, flags uint32, first ...
 	}
 	for _, request := range append(first, unix.DM_TABLE_LOAD, unix.DM_DEV_SUSPEND) { // the last one resumes
 		message.DmIoctl = unix.DmIoctl{Version: [3]uint32{unix.DM_VERSION_MAJOR}, Data_size: uint32(unsafe.Sizeof(message)), Data_start: unix.SizeofDmIoctl}
-		copy(message.Name[:], guest.MappedPrefix+serial)
+		copy(message.Name[:], guestwire.MappedPrefix+serial)
 		if request == unix.DM_TABLE_LOAD {
 			message.Target_count, message.Flags, message.target.Length = 1, unix.DM_SECURE_DATA_FLAG|flags, uint64(size/512)
 			copy(message.target.Target_type[:], target)

@@ -14,7 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Modules are the kernel modules that Install needs.
@@ -63,7 +63,7 @@ func Install(r Rules, private Names, log *slog.Logger) error {
 func askHost(q *dns.Msg, network string) (*dns.Msg, error) {
 	const timeout = 10 * time.Second
 	client := dns.Client{Net: network, Timeout: timeout, Dialer: &net.Dialer{Timeout: timeout, Control: markSocket}}
-	r, _, err := client.Exchange(q, guest.Gateway+":53")
+	r, _, err := client.Exchange(q, guestwire.Gateway+":53")
 	return r, err
 }
 

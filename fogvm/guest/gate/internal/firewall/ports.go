@@ -5,12 +5,12 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // PortsOf returns the ports for Rules: the app's, and those that an ingress connects to. The site's own port
 // is not public, because the host could send and read plain HTTP there.
-func PortsOf(spec *crdt.Spec, app []guest.Port) []guest.Port {
+func PortsOf(spec *crdt.Spec, app []guestwire.Port) []guestwire.Port {
 	site, hasSite := policy.SitePort(spec)
 	all := slices.Clone(app)
 	for i, p := range all {
@@ -19,7 +19,7 @@ func PortsOf(spec *crdt.Spec, app []guest.Port) []guest.Port {
 		}
 	}
 	for _, p := range policy.IngressPorts(spec) {
-		if open := (guest.Port{Port: p.Number, Proto: p.Proto, Public: true}); !slices.Contains(all, open) {
+		if open := (guestwire.Port{Port: p.Number, Proto: p.Proto, Public: true}); !slices.Contains(all, open) {
 			all = append(all, open)
 		}
 	}

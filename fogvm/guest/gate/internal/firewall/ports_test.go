@@ -5,12 +5,12 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestTheHostReachesTheTLSPortInPlaceOfTheSite(t *testing.T) {
 	spec := &crdt.Spec{Grant: &crdt.Grant{}, Expose: []string{"80/udp public", "80/tcp public", "81/tcp public", "82/tcp"}}
-	app := []guest.Port{{Port: 80, Proto: "udp", Public: true}, {Port: 80, Proto: "tcp", Public: true}, {Port: 81, Proto: "tcp"}, {Port: 82, Proto: "tcp"}}
+	app := []guestwire.Port{{Port: 80, Proto: "udp", Public: true}, {Port: 80, Proto: "tcp", Public: true}, {Port: 81, Proto: "tcp"}, {Port: 82, Proto: "tcp"}}
 	var open []string
 	for _, p := range PortsOf(spec, app) {
 		if p.Public {

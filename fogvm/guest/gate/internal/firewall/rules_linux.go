@@ -12,13 +12,13 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Rules describe a guest's filter.
 type Rules struct {
 	Mesh   netip.Prefix
-	Ports  []guest.Port
+	Ports  []guestwire.Port
 	Locked bool // peers on the mesh reach only Ports
 }
 
@@ -41,8 +41,8 @@ func (r Rules) install() (err error) {
 			}
 		}
 	}
-	own, gateway := netip.MustParsePrefix(guest.Address+"/32"), netip.MustParsePrefix(guest.Gateway+"/32")
-	private := []netip.Prefix{r.Mesh, guest.ServiceRange(r.Mesh)}
+	own, gateway := netip.MustParsePrefix(guestwire.Address+"/32"), netip.MustParsePrefix(guestwire.Gateway+"/32")
+	private := []netip.Prefix{r.Mesh, guestwire.ServiceRange(r.Mesh)}
 	notIPv4, isIPv4 := matchMeta(expr.MetaKeyNFPROTO, expr.CmpOpNeq, unix.NFPROTO_IPV4), matchMeta(expr.MetaKeyNFPROTO, expr.CmpOpEq, unix.NFPROTO_IPV4)
 	unmarked := matchMeta(expr.MetaKeyMARK, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, forwarderMark)...)
 
@@ -57,7 +57,7 @@ func (r Rules) install() (err error) {
 	const redirect = 5
 	incoming(fromCard, matchProtocol(unix.IPPROTO_ICMP), matchTransport(0, redirect), drop)
 	incoming(fromCard, matchAnswer, accept)
-	incoming(fromCard, matchPort(guest.Port{Port: guest.MeshPort, Proto: "udp"}), accept)
+	incoming(fromCard, matchPort(guestwire.Port{Port: guestwire.MeshPort, Proto: "udp"}), accept)
 	for _, p := range r.Ports {
 		if p.Public {
 			incoming(fromCard, matchPort(p), accept)
@@ -65,7 +65,7 @@ func (r Rules) install() (err error) {
 	}
 	incoming(fromCard, drop)
 	if r.Locked {
-		fromMesh := matchMeta(expr.MetaKeyIIFNAME, expr.CmpOpEq, []byte(guest.MeshInterface+"\x00")...)
+		fromMesh := matchMeta(expr.MetaKeyIIFNAME, expr.CmpOpEq, []byte(guestwire.MeshInterface+"\x00")...)
 		incoming(fromMesh, matchAnswer, accept)
 		for _, p := range r.Ports {
 			incoming(fromMesh, matchPort(p), accept)
@@ -83,7 +83,7 @@ func (r Rules) install() (err error) {
 	}
 	queries := addChain("queries", nftables.ChainTypeNAT, nftables.ChainHookOutput, -110)
 	for _, proto := range []string{"udp", "tcp"} {
-		query := slices.Concat(isIPv4, matchAddress(destination, expr.CmpOpEq, gateway), matchPort(guest.Port{Port: 53, Proto: proto}), unmarked)
+		query := slices.Concat(isIPv4, matchAddress(destination, expr.CmpOpEq, gateway), matchPort(guestwire.Port{Port: 53, Proto: proto}), unmarked)
 		queries(query, toForwarder)
 		outgoing(toCard, query, drop) // from a service or a container, which the hook above does not see
 	}
@@ -162,7 +162,7 @@ func matchTransport(offset uint32, data ...byte) match {
 }
 
 // matchPort matches a destination port.
-func matchPort(p guest.Port) match {
+func matchPort(p guestwire.Port) match {
 	protocol := byte(unix.IPPROTO_TCP)
 	if p.Proto == "udp" {
 		protocol = unix.IPPROTO_UDP

@@ -1,0 +1,136 @@
+// Package applog keeps the output of a guest's programs until the host reads it, and summarizes it for a
+// status. Its memory is bounded: a slow reader loses the oldest output, and never blocks a program.
+package applog
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"sync"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
+)
+
+// Buffer buffers the entrypoint's output for the host. Writes never block: if the reader is
+// slow, the oldest bytes are dropped.
+type Buffer struct {
+	mu      sync.Mutex
+	buf     []byte
+	max     int
+	dropped int64
+	wake    chan struct{}
+	tail    []byte // the last bytes ever written, for failure reasons
+	sent    []byte // the last bytes that CopyTo took; see rewind
+	rewinds int
+}
+
+// resentBytes is how much output a new host gets again, because the old host may not have read it.
+const resentBytes = 64 << 10
+
+// TailBytes is enough for the last messages of a failing program, including a stack trace.
+const TailBytes = 4 << 10
+
+// NewBuffer returns a Buffer that keeps at most max unread bytes.
+func NewBuffer(max int) *Buffer {
+	return &Buffer{max: max, wake: make(chan struct{}, 1)}
+}
+
+func (r *Buffer) Write(p []byte) (int, error) {
+	r.mu.Lock()
+	r.buf = append(r.buf, p...)
+	if over := len(r.buf) - r.max; over > 0 {
+		r.dropped += int64(over)
+		r.buf = append(r.buf[:0], r.buf[over:]...)
+	}
+	r.tail = append(r.tail, p...)
+	if over := len(r.tail) - TailBytes; over > 0 {
+		r.tail = append(r.tail[:0], r.tail[over:]...)
+	}
+	r.mu.Unlock()
+	wakeup.Send(r.wake)
+	return len(p), nil
+}
+
+// CopyTo moves all buffered and future output to w, until ctx ends or w fails.
+func (r *Buffer) CopyTo(ctx context.Context, w io.Writer) error {
+	r.mu.Lock()
+	rewinds := r.rewinds
+	r.mu.Unlock()
+	for {
+		r.mu.Lock()
+		if r.rewinds != rewinds { // the output belongs to the next reader
+			r.mu.Unlock()
+			return nil
+		}
+		chunk, dropped := r.buf, r.dropped
+		r.buf, r.dropped = nil, 0
+		if r.sent = append(r.sent, lastLines(chunk, resentBytes)...); len(r.sent) > 2*resentBytes {
+			r.sent = append(r.sent[:0], lastLines(r.sent, resentBytes)...)
+		}
+		r.mu.Unlock()
+		if dropped > 0 {
+			chunk = append(fmt.Appendf(nil, "[%d bytes of output dropped]\n", dropped), chunk...)
+		}
+		for len(chunk) > 0 {
+			n := min(len(chunk), guestwire.MaxFrame)
+			if _, err := w.Write(chunk[:n]); err != nil {
+				return err
+			}
+			chunk = chunk[n:]
+		}
+		r.mu.Lock()
+		empty := len(r.buf) == 0
+		r.mu.Unlock()
+		if !empty {
+			continue
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-r.wake:
+		}
+	}
+}
+
+// Rewind ends the present reader, and makes the next one begin with the last output that was sent.
+func (r *Buffer) Rewind() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.buf, r.sent = append(lastLines(r.sent, resentBytes), r.buf...), nil
+	r.rewinds++
+}
+
+// lastLines returns at most the last n bytes of text, from the start of a line if they contain one.
+func lastLines(text []byte, n int) []byte {
+	if len(text) <= n {
+		return text
+	}
+	text = text[len(text)-n:]
+	return text[bytes.IndexByte(text[:n-1], '\n')+1:]
+}
+
+// TakeTail returns at most the last TailBytes that were written since the previous call.
+func (r *Buffer) TakeTail() string {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s := string(r.tail)
+	r.tail = nil
+	return s
+}
+
+// Peek returns a copy of the buffered output, and how many bytes were dropped before it.
+func (r *Buffer) Peek() (text []byte, dropped int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return bytes.Clone(r.buf), r.dropped
+}
+
+// Discard drops the buffered output.
+func (r *Buffer) Discard() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.dropped += int64(len(r.buf))
+	r.buf, r.tail = nil, nil
+}

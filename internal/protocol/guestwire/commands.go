@@ -1,0 +1,81 @@
+package guestwire
+
+import (
+	_ "embed"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+//go:embed freeze.sh
+var freezeScript string
+
+//go:embed changes.sh
+var changesScript string
+
+//go:embed restore.sh
+var restoreScript string
+
+//go:embed accept.sh
+var acceptScript string
+
+// ExitChangesBusy is the exit code of ReadChangesCommand if the copy outlasts the freeze of the programs.
+const ExitChangesBusy = 75
+
+// ReadChangesCommand returns the command that prints the VM's changes to its root file system, as a tar
+// stream with overlayfs whiteouts. If still is set, the VM's programs are frozen during the copy,
+// for at most a minute. A database is then copied as a power cut would leave it.
+func ReadChangesCommand(still bool) []string {
+	argv := []string{"/bin/sh", "-c", freezeScript + changesScript, "reading"}
+	if still {
+		argv = append(argv, "60")
+	}
+	return argv
+}
+
+// WithdrawEnv in ExecRequest.Env makes the guest report that it is not ready while the command runs,
+// so that clients use other replicas. Older agents ignore it.
+const WithdrawEnv = "FORMATION_WITHDRAW=1"
+
+// SyncVolumesCommand returns the command that prepares a copy. The agent recognizes this command, and
+// flushes and trims both disks. An older agent only flushes the volume disk.
+func SyncVolumesCommand() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
+
+// GrowDiskName is the name of GrowDiskCommand's command, which is built into the agent.
+const GrowDiskName = "@fill-disk"
+
+// GrowDiskCommand returns the command that enlarges the file system on the disk with the given serial. The
+// command waits until the guest sees that the disk has size bytes.
+func GrowDiskCommand(serial string, size uint64) []string {
+	return []string{GrowDiskName, serial, strconv.FormatUint(size, 10)}
+}
+
+// WriteVolumesCommand returns the command that unpacks a tar stream with one folder per volume, named by
+// run.Volume.Folder. The data is not used until AcceptVolumesCommand has run.
+func WriteVolumesCommand() []string { return []string{"/bin/sh", "-c", restoreScript} }
+
+// AcceptVolumesCommand returns the command that makes the data from WriteVolumesCommand replace the volumes at
+// the VM's next start. Their old content is kept beside them until the next restore.
+func AcceptVolumesCommand() []string { return []string{"/bin/sh", "-c", acceptScript} }
+
+// IsWrittenByAgent reports whether the agent writes the named file at each boot. Such a file describes
+// this VM, and is not a change by the user.
+func IsWrittenByAgent(name string) bool {
+	if slices.Contains([]string{
+		"/etc/hostname", "/etc/hosts", "/etc/machine-id", "/etc/resolv.conf", "/etc/environment",
+		"/etc/profile.d/00-formation.sh", "/etc/ssh/sshd_config.d/00-formation.conf",
+	}, name) {
+		return true
+	}
+	return path.Dir(name) == "/etc/sudoers.d" && strings.HasPrefix(path.Base(name), "formation-")
+}
+
+// ConflictsFile is where the agent writes the lines for ReadConflictsCommand.
+const ConflictsFile = "/run/formation/conflicts"
+
+// ReadConflictsCommand prints a line for each file of a writable mount that both the app and the
+// owner had changed when the VM started. Run it with MaintenanceEnv.
+func ReadConflictsCommand() []string {
+	return []string{"sh", "-c", "[ ! -e " + ConflictsFile + " ] || cat " + ConflictsFile}
+}

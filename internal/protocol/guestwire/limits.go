@@ -1,0 +1,71 @@
+package guestwire
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"time"
+)
+
+// Limits of the host↔guest protocol. Both ends enforce them.
+const (
+	// Version of the protocol spoken after the preamble.
+	Version = 1
+	// PortName is the virtio-serial port of the control channel.
+	PortName = "org.formation.agent"
+	// MaxConfigBytes bounds one encoded Config and any control message.
+	MaxConfigBytes = 1 << 20
+	// MaxFrame bounds the payload of one exec or log frame.
+	MaxFrame = 32 << 10
+	// MaxLowers is the number of squashfs layers a guest can stack.
+	MaxLowers = 64
+	// LogBufferBytes of entrypoint output are kept in the guest for the host.
+	LogBufferBytes = 256 << 10
+	// StatusInterval is the longest silence of a live agent.
+	StatusInterval = 10 * time.Second
+	// ModuleList is a file in the base's modules cpio: one .ko path per line, in load order.
+	ModuleList = "/lib/modules/load"
+)
+
+// Addresses of the user-mode network. All guests use the same, as each shim has its own network.
+const (
+	Address = "192.168.127.2"
+	Gateway = "192.168.127.1"
+	Subnet  = "192.168.127.0/24"
+)
+
+// MTU is that of the user-mode network. A socket NIC has no offloads, and large frames save the same
+// work. No such frame leaves the host, whose own sockets carry the payload.
+//
+// A frame and its length fill at most 32 KiB, which Linux writes to a unix socket whole or not at all.
+// If a VM pauses after half a frame, QEMU drops the rest, and then garbles the stream or aborts.
+const MTU = 32<<10 - 18
+
+// DiskSerial is the virtio-blk serial of the writable disk.
+const DiskSerial = "disk"
+
+// TreesSerial is the virtio-blk serial of a confidential guest's disk with the dm-verity trees of all its layers.
+const TreesSerial = "trees"
+
+// VolumesSerial is the virtio-blk serial of the volume disk.
+const VolumesSerial = "volumes"
+
+// LayerSerialPrefix begins the serial of each layer.
+const LayerSerialPrefix = "layer"
+
+// LayerSerial returns the virtio-blk serial of layer i, where 0 is the topmost. See LayerSerialOf.
+func LayerSerial(i int) string { return fmt.Sprintf(LayerSerialPrefix+"%02d", i) }
+
+// LayerSerialOf returns LayerSerial(i) followed by a hash of the layer's file name, so that a guest
+// notices when it boots from new layers. The result has 20 characters, the limit of virtio-blk.
+func LayerSerialOf(i int, name string) string {
+	sum := sha256.Sum256([]byte(name))
+	return LayerSerial(i) + "." + hex.EncodeToString(sum[:6])
+}
+
+// DiskHome is the mount point of the writable disk. Its folder "upper" has the changes to the root.
+const DiskHome = "/run/formation/disk"
+
+// InitVariable is a kernel parameter that process 1 receives as an environment variable. The value
+// InitSystemd makes systemd process 1.
+const InitVariable = "FORMATION_INIT"
