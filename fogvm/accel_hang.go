@@ -11,7 +11,7 @@ import (
 )
 
 // These files, beside the run directories, contain the ID of the host boot in which KVM hung a
-// guest's kernel, or booted one. Some nested hosts can run tryKVM's tiny VM but no real one.
+// guest's kernel, or booted one. Some nested hosts can run launch.TryKVM's tiny VM but no real one.
 const (
 	hangFile   = ".kvm-hangs"
 	bootedFile = ".kvm-boots"

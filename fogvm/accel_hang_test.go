@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // The fallback lasts until the host reboots, and does not apply if the operator requires KVM.
@@ -42,7 +44,7 @@ func TestSlowGuestDoesNotCountAgainstAKVMThatBootsOthers(t *testing.T) {
 	vms := t.TempDir()
 	q := &qemuHypervisor{cfg: Config{Dir: vms}, log: slog.New(slog.DiscardHandler), accelName: "kvm"}
 	newKeeper := func(id string) *keeper {
-		return &keeper{dir: filepath.Join(vms, id), log: q.log, spec: shimSpec{Accel: "kvm", MayEmulate: true}}
+		return &keeper{dir: filepath.Join(vms, id), log: q.log, spec: vmspec.Spec{Accel: "kvm", MayEmulate: true}}
 	}
 	early, good, late := newKeeper("early"), newKeeper("good"), newKeeper("late")
 	early.fallBackToEmulation()

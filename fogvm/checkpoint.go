@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 )
 
 // diskHost answers the questions of the Manager's disks.Store.
@@ -67,12 +68,12 @@ type volumeCopier struct {
 
 // CopyVolumes must be called by the worker's run loop if r.Stop is true.
 func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (disks.Copy, error) {
-	ask := shimRequest{Op: opCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room, DiskName: r.DiskName, DiskSince: r.DiskSince}
+	ask := shimwire.Request{Op: shimwire.OpCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room, DiskName: r.DiskName, DiskSince: r.DiskSince}
 	if r.Background {
 		ask.Speed = backgroundSpeed
 	}
 	if r.Stop {
-		ask.Op = opStop
+		ask.Op = shimwire.OpStop
 		c.w.beginStop(ctx)
 	}
 	reply, err := copyVolumes(ctx, c.inst, ask)
@@ -87,7 +88,7 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 
 // copyVolumes asks a shim for a copy and waits until the copy is complete. Older versions of form
 // match on the phrase "it ended meanwhile".
-func copyVolumes(ctx context.Context, inst runningVM, ask shimRequest) (done shimReply, err error) {
+func copyVolumes(ctx context.Context, inst runningVM, ask shimwire.Request) (done shimwire.Reply, err error) {
 	conn, err := inst.open(ctx, ask)
 	if err != nil {
 		return done, err
@@ -95,12 +96,12 @@ func copyVolumes(ctx context.Context, inst runningVM, ask shimRequest) (done shi
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	c, ok := conn.(*lineConn)
+	c, ok := conn.(*shimwire.Conn)
 	if !ok {
-		c = newLineConn(conn)
+		c = shimwire.NewConn(conn)
 	}
-	if err := c.readLine(&done); err != nil {
+	if err := c.ReadLine(&done); err != nil {
 		return done, errors.Join(ctx.Err(), codes.VMEnded.Wrap(fmt.Errorf("it ended meanwhile: %w", err)))
 	}
-	return done, done.err()
+	return done, done.Err()
 }

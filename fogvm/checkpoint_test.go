@@ -16,6 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
 )
 
 func names(t *testing.T, m *Manager, id string) (out []string) {
@@ -145,11 +148,11 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	if err := disk.Truncate(64 << 20); err != nil {
 		t.Fatal(err)
 	}
-	mine, theirs, err := socketPair()
+	mine, theirs, err := filecall.SocketPair()
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), binary, "-nodefaults", "-no-user-config", "-machine", "none", "-S", "-display", "none", "-sandbox", sandbox,
+	cmd := exec.CommandContext(t.Context(), binary, "-nodefaults", "-no-user-config", "-machine", "none", "-S", "-display", "none", "-sandbox", launch.Sandbox,
 		"-chardev", "socket,id=qmp,fd=3", "-mon", "chardev=qmp,mode=control",
 		"-add-fd", "fd=4,set=1", "-blockdev", "driver=raw,node-name=volumes,discard=unmap,file.driver=file,file.filename=/dev/fdset/1")
 	cmd.ExtraFiles = []*os.File{theirs, disk}
@@ -169,11 +172,11 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	}
 	defer errors.Join(mine.Close())
 	m := &qemuProcess{jobs: map[string]chan error{}}
-	m.qmp = newQMP(conn, m.onEvent)
-	go m.qmp.run()
+	m.qmp = qmp.New(conn, m.onEvent)
+	go m.qmp.Run()
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
-	if err := m.qmp.execute(ctx, "qmp_capabilities"); err != nil {
+	if err := m.qmp.Execute(ctx, "qmp_capabilities"); err != nil {
 		t.Fatalf("%v: %s", err, said.String())
 	}
 	var files []string // of the steps, the newest first
@@ -217,7 +220,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	// guest writes through QEMU, as a guest does.
 	guest := func(command string) {
 		t.Helper()
-		if err := m.qmp.executeWith(ctx, "human-monitor-command", map[string]any{"command-line": "qemu-io volumes \"" + command + "\""}, nil); err != nil {
+		if err := m.qmp.ExecuteWith(ctx, "human-monitor-command", map[string]any{"command-line": "qemu-io volumes \"" + command + "\""}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}

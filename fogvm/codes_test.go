@@ -5,8 +5,6 @@ import (
 	"log/slog"
 	"testing"
 
-	"gvisor.dev/gvisor/pkg/tcpip"
-
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
@@ -26,24 +24,6 @@ func TestEndsOfAVMHaveCodes(t *testing.T) {
 		err := exitReason(&qemuProcess{shutdown: c.shutdown}, nil, c.console)
 		if implied := codes.FromText(err.Error()).Code; codes.Of(err) != c.want || implied != c.want {
 			t.Errorf("%q has the code %q and implies %q, want %q", err, codes.Of(err), implied, c.want)
-		}
-	}
-}
-
-func TestErrorsOfShimsHaveCodes(t *testing.T) {
-	var sent shimReply
-	sent.setError(errQMPGone)
-	sent.Error = "reworded"
-	reworded, err := json.Marshal(sent)
-	must(t, err)
-	for line, want := range map[string]codes.Code{
-		`{}`: "", string(reworded): codes.VMEnded,
-		`{"error": "` + errQMPGone.Error() + `"}`:                                      codes.VMEnded, // older shims
-		`{"error": "guest port 80: ` + (&tcpip.ErrConnectionRefused{}).String() + `"}`: codes.PortClosed,
-	} {
-		var reply shimReply
-		if must(t, json.Unmarshal([]byte(line), &reply)); codes.Of(reply.err()) != want {
-			t.Errorf("%s has the code %q, want %q", line, codes.Of(reply.err()), want)
 		}
 	}
 }

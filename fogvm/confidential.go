@@ -3,7 +3,6 @@ package fogvm
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"path/filepath"
@@ -12,47 +11,13 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
-	"github.com/formthefog/formation/internal/confidential/attest"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/confidential/custody"
 )
 
-// Confidential makes a VM a confidential guest, which boots from measured files and takes no orders from its host.
-// Such a VM has no template, bridge, console or Next. It never moves live, and restarts to get larger disks. Of
-// VM.Guest it receives only Mesh, and of VM.Secrets nothing.
-//
-// A key keeper is a confidential VM without Lowers, disks and network card.
-type Confidential struct {
-	// Simulated launches an ordinary VM with the same firmware. Its host can read all of it.
-	Simulated bool `json:"simulated,omitempty"`
-	// CBit and ReducedBits describe this host's processor; see package hardware.
-	CBit        int `json:"cbit,omitempty"`
-	ReducedBits int `json:"reduced_bits,omitempty"`
-	// Firmware is a path on this host. VM.Initrd is the whole initramfs.
-	Firmware string        `json:"firmware"`
-	Boot     attest.Boot   `json:"boot"`
-	Start    custody.Start `json:"start"`
-}
-
 // KeyKeepersDir, in a Manager's Dir, is the Dir of the Manager of key keepers. StopAll stops them too.
 const KeyKeepersDir = ".key-keepers"
-
-func (v *VM) isKeyKeeper() bool {
-	return v.Confidential != nil && v.Confidential.Start.Launch.IsKeeper()
-}
-
-func (v *VM) validateConfidential() error {
-	switch c := v.Confidential; {
-	case c == nil:
-		return nil
-	case c.Firmware == "" || c.Boot.CPUs != v.VCPU:
-		return errors.New("a confidential VM needs firmware, and the number of processors that it is measured with")
-	case v.Next != nil:
-		return errors.New("a confidential VM cannot start beside another")
-	case v.isKeyKeeper() && (v.DiskBytes+v.VolumeBytes > 0 || len(v.Lowers) > 0 || v.Copied):
-		return errors.New("a key keeper has no disks")
-	}
-	return nil
-}
 
 // ConfidentialGuest is one boot of a confidential VM whose guest has answered.
 type ConfidentialGuest struct {
@@ -88,7 +53,7 @@ func (m *Manager) CallGuest(ctx context.Context, id string, agentAt time.Time, c
 	if inst == nil || !isSameBoot {
 		return reply, fmt.Errorf("%s: %w", id, ErrNotRunning)
 	}
-	c, err := inst.open(ctx, shimRequest{Op: opCustody})
+	c, err := inst.open(ctx, shimwire.Request{Op: shimwire.OpCustody})
 	if err != nil {
 		return reply, err
 	}
@@ -105,7 +70,7 @@ func (m *Manager) CallGuest(ctx context.Context, id string, agentAt time.Time, c
 
 // OpenOwner opens a stream to a confidential guest, for the bytes of package ownerstream.
 func (m *Manager) OpenOwner(ctx context.Context, id string) (net.Conn, error) {
-	return m.openStream(ctx, id, shimRequest{Op: opOwner})
+	return m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpOwner})
 }
 
 // isLockedOut reports whether a confidential guest waits for its key, or for a disk that it may use.
@@ -129,3 +94,6 @@ func (w *worker) hasMarkedDisk() bool {
 	return w.have.VM.VolumeBytes > 0 && disks.IsWritten(filepath.Join(disks.VolumeDir(w.dir), diskFile)) ||
 		w.have.VM.Copied && disks.IsWritten(filepath.Join(w.dir, diskFile))
 }
+
+// CheckSEVAccess returns an error unless QEMU may open the security processor.
+func CheckSEVAccess() error { return launch.CheckSEVAccess() }

@@ -10,7 +10,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/disklog"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -94,7 +96,7 @@ func (m *Manager) CopyFiles(id, owner string, toFollow bool) (files disklog.File
 const copyFilesTimeout = time.Minute
 
 func (m *Manager) keepLogsIfAny(id string) {
-	if run := filepath.Join(m.cfg.Dir, id); isFile(filepath.Join(run, specFile)) {
+	if run := filepath.Join(m.cfg.Dir, id); durable.CanStat(filepath.Join(run, specFile)) {
 		m.keepLogs(id, run)
 	}
 }
@@ -165,7 +167,9 @@ func (m *Manager) RunningLog(_ context.Context, id string) (disklog.Control, err
 }
 
 func remoteLog(inst runningVM) logged.Remote {
-	return func(ctx context.Context) (net.Conn, error) { return inst.open(ctx, shimRequest{Op: opLog}) }
+	return func(ctx context.Context) (net.Conn, error) {
+		return inst.open(ctx, shimwire.Request{Op: shimwire.OpLog})
+	}
 }
 
 // KillVM ends a VM without asking its guest, also one that is just starting or stopping. It returns

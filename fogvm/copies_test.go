@@ -325,7 +325,7 @@ func TestRemovedCopyLeavesWhatOnlyThisNodeHas(t *testing.T) {
 	a.leave()
 	must(t, errors.Join(a.SaveCopy(t.Context(), vm.ID, "test"), a.RemoveCopy(vm.ID, false)))
 	left := names(t, a.Manager, vm.ID)
-	if len(left) != 1 || left[0] == "mirrored" || isFile(filepath.Join(a.disks.VolumesOf(vm.ID), diskFile)) {
+	if len(left) != 1 || left[0] == "mirrored" || durable.CanStat(filepath.Join(a.disks.VolumesOf(vm.ID), diskFile)) {
 		t.Fatalf("the volumes are left, or the checkpoints %q", left)
 	}
 	disk := filepath.Join(t.TempDir(), "disk")
@@ -371,7 +371,7 @@ func TestCopiesOfADeletedInstance(t *testing.T) {
 		n.SetDeletedFunc(func(id, owner string) bool { return id == vm.ID && owner == "olga" })
 		n.setRule(nil, false)
 		testwait.Until(t, n.r.patience, "the root disk is deleted", func() bool {
-			return !isFile(filepath.Join(n.r.cfg.Dir, ".copies", vm.ID)) && len(n.AsideDisks()) == 0
+			return !durable.CanStat(filepath.Join(n.r.cfg.Dir, ".copies", vm.ID)) && len(n.AsideDisks()) == 0
 		})
 		if left := n.UnusedVolumes(); len(left) != 1 || !left[0].Gone || left[0].Standby != isStandby || left[0].Name != "web" || left[0].Pack != "first" {
 			t.Errorf("left: %+v", left)

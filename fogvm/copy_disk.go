@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -71,7 +72,7 @@ func (m *qemuProcess) copyDisks(ctx context.Context, copies []*diskCopy, next st
 func (m *qemuProcess) copyCommand(name string, arguments map[string]any, file *os.File) error {
 	ctx, cancel := context.WithTimeout(context.Background(), qmpTimeout)
 	defer cancel()
-	return m.qmp.executeWith(ctx, name, arguments, file)
+	return m.qmp.ExecuteWith(ctx, name, arguments, file)
 }
 
 // addCopyTarget has QEMU create and open the image of c. It appends to undo what reverses each step.
@@ -229,20 +230,20 @@ func (m *qemuProcess) onJobStatusChange(data map[string]any) {
 }
 
 // copyVolumes asks the guest to flush and trim its disks, then copies those that r names to new files.
-func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (shimReply, error) {
+func (s *shim) copyVolumes(ctx context.Context, r shimwire.Request) (shimwire.Reply, error) {
 	s.mu.Lock()
 	m := s.qemu
 	s.mu.Unlock()
 	if m == nil {
-		return shimReply{}, ErrNotRunning
+		return shimwire.Reply{}, ErrNotRunning
 	}
 	select {
 	case <-m.monitorReady: // QEMU does not own its disks until it has loaded its template
 	case <-ctx.Done():
-		return shimReply{}, ctx.Err()
+		return shimwire.Reply{}, ctx.Err()
 	}
 	if err := m.checkNotFrozen(); err != nil {
-		return shimReply{}, err
+		return shimwire.Reply{}, err
 	}
 	if reason := m.pauseReason(); reason != "" || s.isStalled() {
 		reason = cmp.Or(reason, stalledReason)
@@ -254,7 +255,7 @@ func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (shimReply, error
 }
 
 // writeCopy is copyVolumes without the flush.
-func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (reply shimReply, err error) {
+func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimwire.Request) (reply shimwire.Reply, err error) {
 	if s.spec.VM.VolumeBytes == 0 && (r.Name != "" || r.DiskName == "") {
 		return reply, errors.New("the VM has no volumes")
 	}
@@ -281,7 +282,7 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (re
 	if ask.Op = askRemoveCopies; err != nil {
 		err = errors.Join(err, s.keeper.tell(ask))
 	}
-	return shimReply{Whole: volumes.whole, DiskWhole: disk.whole}, err
+	return shimwire.Reply{Whole: volumes.whole, DiskWhole: disk.whole}, err
 }
 
 func (s *shim) syncVolumes(ctx context.Context) error {

@@ -33,7 +33,7 @@ func (m *qemuProcess) paceCopy(ctx context.Context, job string, to *os.File, spe
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), qmpTimeout)
 		defer cancel()
 		// QEMU refuses only if the job has ended, and copyDisk reports how.
-		_ = m.qmp.executeWith(ctx, command, map[string]any{"id": job}, nil)
+		_ = m.qmp.ExecuteWith(ctx, command, map[string]any{"id": job}, nil)
 		paused = pause
 	}
 	var pacing sync.WaitGroup

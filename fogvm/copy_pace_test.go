@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/qmp"
 )
 
 func TestCopyIsPausedWhileItIsAheadOfItsSpeed(t *testing.T) {
@@ -17,8 +19,8 @@ func TestCopyIsPausedWhileItIsAheadOfItsSpeed(t *testing.T) {
 	defer to.Close()
 	ours, monitor := net.Pipe()
 	defer ours.Close()
-	m := &qemuProcess{qmp: newQMP(ours, func(qmpEvent) {})}
-	go m.qmp.run()
+	m := &qemuProcess{qmp: qmp.New(ours, func(qmp.Event) {})}
+	go m.qmp.Run()
 	must(t, monitor.SetDeadline(time.Now().Add(time.Minute)))
 	commands := json.NewDecoder(monitor)
 	expect := func(want string) {

@@ -2,13 +2,7 @@ package fogvm
 
 import (
 	"cmp"
-	"errors"
-	"fmt"
-	"os/exec"
-	"syscall"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
 )
@@ -70,8 +64,6 @@ var Causes = []Cause{CauseAsked, CauseSignal, CauseQEMU, CausePanic, CausePowerO
 
 // Prefixes of the reason that a shim gives when its VM ends. Older versions match on them.
 const (
-	endedBySignal = "QEMU ended by "
-	endedQEMU     = "QEMU ended"
 	endedPanic    = "the guest's kernel panicked"
 	endedPowerOff = "the guest powered itself off"
 	endedReset    = "the guest reset before its agent was up"
@@ -85,17 +77,6 @@ func causeOf(code codes.Code) Cause {
 		codes.VMKilled: CauseSignal, codes.QEMUEnded: CauseQEMU, codes.KernelPanic: CausePanic,
 		codes.PoweredOff: CausePowerOff, codes.BootFailed: CauseBoot,
 	}[code], CauseOther)
-}
-
-// describeExit explains the error with which QEMU's process ended.
-func describeExit(exit error) error {
-	var e *exec.ExitError
-	if errors.As(exit, &e) {
-		if s, ok := e.Sys().(syscall.WaitStatus); ok && s.Signaled() {
-			return codes.VMKilled.Wrap(errors.New(endedBySignal + unix.SignalName(s.Signal())))
-		}
-	}
-	return codes.QEMUEnded.Wrap(fmt.Errorf("%s: %w", endedQEMU, exit))
 }
 
 func (m *Manager) emitEvent(e Event) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -20,8 +21,8 @@ func TestShimReasonsMapToCauses(t *testing.T) {
 	killed := exec.Command("sh", "-c", "kill -9 $$").Run()
 	failed := exec.Command("sh", "-c", "exit 3").Run()
 	for reason, want := range map[string]Cause{
-		describeExit(killed).Error():                  CauseSignal,
-		describeExit(failed).Error():                  CauseQEMU,
+		launch.DescribeExit(killed).Error():           CauseSignal,
+		launch.DescribeExit(failed).Error():           CauseQEMU,
 		"QEMU ended: signal: killed":                  CauseSignal,
 		"QEMU ended":                                  CauseQEMU,
 		"the guest's kernel panicked: Kernel panic":   CausePanic,
@@ -33,10 +34,10 @@ func TestShimReasonsMapToCauses(t *testing.T) {
 			t.Errorf("%q: cause %s, want %s", reason, got, want)
 		}
 	}
-	if codes.Of(describeExit(killed)) != codes.VMKilled || codes.Of(describeExit(failed)) != codes.QEMUEnded {
-		t.Errorf("the codes are %q and %q", codes.Of(describeExit(killed)), codes.Of(describeExit(failed)))
+	if codes.Of(launch.DescribeExit(killed)) != codes.VMKilled || codes.Of(launch.DescribeExit(failed)) != codes.QEMUEnded {
+		t.Errorf("the codes are %q and %q", codes.Of(launch.DescribeExit(killed)), codes.Of(launch.DescribeExit(failed)))
 	}
-	if got := describeExit(killed).Error(); got != "QEMU ended by SIGKILL" {
+	if got := launch.DescribeExit(killed).Error(); got != "QEMU ended by SIGKILL" {
 		t.Errorf("killed: %q", got)
 	}
 }

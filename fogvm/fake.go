@@ -21,7 +21,9 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/guest/jobtable"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
@@ -165,7 +167,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyr
 		output = "" // only the owner gets it
 	}
 	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(), writeFakeLog(dir, vm, output),
-		durable.WriteJSON(filepath.Join(dir, specFile), shimSpec{VM: vm, Rule: rule})); err != nil {
+		durable.WriteJSON(filepath.Join(dir, specFile), vmspec.Spec{VM: vm, Rule: rule})); err != nil {
 		return nil, err
 	}
 	durable.CrashPoint("defined")
@@ -392,29 +394,29 @@ func (v *fakeVM) stop(ctx context.Context, force bool) error {
 	return nil
 }
 
-func (v *fakeVM) call(_ context.Context, req shimRequest) error {
+func (v *fakeVM) call(_ context.Context, req shimwire.Request) error {
 	if err := v.f.faultOf(req.Op, v.vm.ID); err != nil {
 		return err
 	}
-	if req.Op == opGrow {
+	if req.Op == shimwire.OpGrow {
 		return v.growDisks(req.Grow)
 	}
-	if req.Op == opHold {
+	if req.Op == shimwire.OpHold {
 		v.setLease(req.Until)
 		return nil
 	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	switch req.Op {
-	case opAuthorize:
+	case shimwire.OpAuthorize:
 		v.vm.Guest.SSHKeys = req.Keys
-	case opSecrets:
+	case shimwire.OpSecrets:
 		v.secrets = req.Secrets
 	}
 	return nil
 }
 
-func (v *fakeVM) growDisks(to growth) error {
+func (v *fakeVM) growDisks(to shimwire.Growth) error {
 	err := v.growDisk(logged.Root, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
 		err = v.growDisk(logged.Volumes, to.VolumeBytes)
@@ -425,13 +427,13 @@ func (v *fakeVM) growDisks(to growth) error {
 	return err
 }
 
-func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
+func (v *fakeVM) open(_ context.Context, req shimwire.Request) (net.Conn, error) {
 	select {
 	case <-v.ended:
 		return nil, ErrNotRunning
 	default:
 	}
-	if req.Op == opDial && req.Port == FakeClosedPort && v.f.Serve == nil {
+	if req.Op == shimwire.OpDial && req.Port == FakeClosedPort && v.f.Serve == nil {
 		return nil, ErrPortClosed
 	}
 	ours, theirs := net.Pipe()
@@ -439,25 +441,25 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 		defer theirs.Close()
 		switch {
 		case v.gate != nil && v.gate.serve(req, theirs):
-		case req.Op == opCopy:
-			_ = newLineConn(theirs).writeLine(v.copyVolumes(req)) // the client may be gone
-		case req.Op == opStop:
+		case req.Op == shimwire.OpCopy:
+			_ = shimwire.NewConn(theirs).WriteLine(v.copyVolumes(req)) // the client may be gone
+		case req.Op == shimwire.OpStop:
 			if v.stop(context.Background(), req.Force) == nil && v.f.faultOf("last-copy", v.vm.ID) == nil {
-				_ = newLineConn(theirs).writeLine(v.copyVolumes(req))
+				_ = shimwire.NewConn(theirs).WriteLine(v.copyVolumes(req))
 			}
-		case req.Op == opUsage:
-			_ = newLineConn(theirs).writeLine(v.meter.Reading()) // the client may be gone
-		case req.Op == opLog:
+		case req.Op == shimwire.OpUsage:
+			_ = shimwire.NewConn(theirs).WriteLine(v.meter.Reading()) // the client may be gone
+		case req.Op == shimwire.OpLog:
 			if v.disks != nil {
 				v.disks.ServeControl(context.Background(), theirs) // it ends with the log
 			}
-		case req.Op == opMove && v.moves != nil:
+		case req.Op == shimwire.OpMove && v.moves != nil:
 			v.moves.serve(context.Background(), req.Move, theirs)
-		case req.Op == opExec:
+		case req.Op == shimwire.OpExec:
 			v.runCommand(*req.Exec, theirs)
-		case req.Op == opMesh:
+		case req.Op == shimwire.OpMesh:
 			v.mesh(NewMeshPort(theirs))
-		case req.Op == opMeshNews:
+		case req.Op == shimwire.OpMeshNews:
 			v.serveNews(theirs)
 		default:
 			v.servePort(req.Port, theirs)
@@ -466,8 +468,8 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 	return ours, nil
 }
 
-func (v *fakeVM) copyVolumes(req shimRequest) shimReply {
-	dir, reply := disks.VolumeDir(v.dir), shimReply{Whole: true, Raw: true, Disk: req.DiskName != "", DiskWhole: true}
+func (v *fakeVM) copyVolumes(req shimwire.Request) shimwire.Reply {
+	dir, reply := disks.VolumeDir(v.dir), shimwire.Reply{Whole: true, Raw: true, Disk: req.DiskName != "", DiskWhole: true}
 	from := map[string]string{req.Name: filepath.Join(dir, diskFile), req.DiskName: filepath.Join(v.dir, diskFile)}
 	delete(from, "")
 	err := disks.CheckCopiesFit(slices.Collect(maps.Values(from)), req.Room)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
@@ -53,7 +54,7 @@ func (v *fakeVM) addGate() {
 		end()
 	}()
 	v.gate = &fakeGate{fakeVM: v, custody: custody.NewGuest(custody.GuestConfig{}), running: running, meshKey: v.status.MeshKey, headers: map[custody.DiskRole]*fakeHeader{}}
-	if v.status.SSHHostKey, v.status.MeshKey = "", ""; !v.vm.isKeyKeeper() {
+	if v.status.SSHHostKey, v.status.MeshKey = "", ""; !v.vm.IsKeyKeeper() {
 		v.status.setReason(codes.AwaitsKey, "waits for its key")
 	}
 }
@@ -72,7 +73,7 @@ func (g *fakeGate) report(change func(*Status)) {
 
 // follow boots the guest once it may, and then keeps its secrets current, until the VM ends.
 func (g *fakeGate) follow() {
-	if g.vm.isKeyKeeper() {
+	if g.vm.IsKeyKeeper() {
 		g.becomeReady()
 	}
 	for {
@@ -182,18 +183,18 @@ func (g *fakeGate) bootedWith() *custody.Unlocked {
 }
 
 // serve handles the streams that a confidential guest treats differently, and reports whether req is one.
-func (g *fakeGate) serve(req shimRequest, c net.Conn) bool {
+func (g *fakeGate) serve(req shimwire.Request, c net.Conn) bool {
 	switch u := g.bootedWith(); {
-	case req.Op == opCustody:
+	case req.Op == shimwire.OpCustody:
 		var call custody.Call
 		if custody.ReadMessage(c, custody.MaxMessage, &call) == nil {
 			_ = custody.WriteMessage(c, g.custody.Handle(call)) // the host may be gone
 		}
-	case req.Op == opOwner && u != nil:
+	case req.Op == shimwire.OpOwner && u != nil:
 		server := ownerstream.Server{Identity: u.Key.Identity(), Instance: u.Launch.Instance, Slot: u.Launch.Slot, Locked: u.IsLocked(), View: g.custody.View, Open: g.openForOwner}
 		_ = server.Serve(g.running, c) // the client has been told
-	case req.Op == opOwner: // without the key, it cannot prove who it is
-	case req.Op == opExec:
+	case req.Op == shimwire.OpOwner: // without the key, it cannot prove who it is
+	case req.Op == shimwire.OpExec:
 		_ = guestwire.WriteFrame(c, guestwire.FrameError, []byte("a confidential guest runs no command for its host"))
 	default:
 		return false

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/livemove"
 )
@@ -37,7 +38,7 @@ func (v *fakeVM) runningMemory() (string, error) {
 	return v.memory, nil
 }
 
-func (h *fakeHypervisor) receive(_ context.Context, _ string, vm VM, from arrivalSpec) (runningVM, error) {
+func (h *fakeHypervisor) receive(_ context.Context, _ string, vm VM, from vmspec.Arrival) (runningVM, error) {
 	v, err := h.newVM(from.RunDir, vm, FakeRun{})
 	if err != nil {
 		return nil, err
@@ -59,13 +60,13 @@ func (a fakeArrival) stop(ctx context.Context, force bool) error {
 	return a.fakeVM.stop(ctx, force)
 }
 
-func (v *fakeVM) describeMachine(context.Context) (machine, error) {
+func (v *fakeVM) describeMachine(context.Context) (vmspec.Machine, error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !v.isMoving && !v.status.Ready {
-		return machine{}, livemove.Impossible.Because("its VM is not ready")
+		return vmspec.Machine{}, livemove.Impossible.Because("its VM is not ready")
 	}
-	return machine{Type: "pc-q35-fake", Accel: "fake", Processor: v.f.Processor}, nil
+	return vmspec.Machine{Type: "pc-q35-fake", Accel: "fake", Processor: v.f.Processor}, nil
 }
 
 func (v *fakeVM) saveMemory(_ context.Context, to *livemove.Stream) error {
@@ -97,7 +98,7 @@ func (v *fakeVM) adoptRunDir(rule copyrules.Rule) error {
 		return err
 	}
 	v.f.register(v.dir, v)
-	return errors.Join(writeFakeLog(v.dir, v.vm, ""), durable.WriteJSON(filepath.Join(v.dir, specFile), shimSpec{VM: v.vm, Rule: &rule}))
+	return errors.Join(writeFakeLog(v.dir, v.vm, ""), durable.WriteJSON(filepath.Join(v.dir, specFile), vmspec.Spec{VM: v.vm, Rule: &rule}))
 }
 
 func (v *fakeVM) resume(guest json.RawMessage) (err error) {

@@ -8,99 +8,35 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // VM is the desired state of one virtual machine. Sync of an unchanged VM does nothing.
-type VM struct {
-	// ID names the VM and its run directory, and is unique on this host: "<instance>-<slot>". It
-	// has 1 to 128 characters of [A-Za-z0-9._-], does not start with a dot, and does not end in ".next".
-	ID string `json:"id"`
-	// Incarnation names the VM's disk. When it changes, the old disk is set aside. The VM then gets
-	// the set-aside disk with the new name, or an empty disk.
-	Incarnation string `json:"incarnation"`
-	// OwnerKey identifies the VM's owner. It is stored with the disk; see Manager.Discard.
-	OwnerKey string `json:"owner_key,omitempty"`
-	// Pack is the CID of the pack that Lowers belong to; "": unknown. It is stored with the disk,
-	// which works only with that pack's files.
-	Pack string `json:"pack,omitempty"`
-	// Run false stops the VM and keeps its disk.
-	Run bool `json:"run"`
-	// StopTimeout is how long the guest may take to shut down; its programs get Guest.StopTimeout,
-	// or else half of it. Zero means Config.StopTimeout. A change applies from the next start.
-	StopTimeout time.Duration `json:"stop_timeout,omitempty"`
-	// Restart triggers a restart when it changes. The VM keeps its disk, and starts with the
-	// current values of the other fields: other layers, more memory, a larger disk.
-	Restart uint64 `json:"restart"`
-	// Settings is like Restart, but does not change with the pack or the disk sizes. While it is
-	// unchanged, the disks of a ready VM grow without a restart. 0: unknown.
-	Settings uint64 `json:"settings,omitempty"`
+type VM = vmspec.VM
 
-	// Kernel is a bzImage. Initrd is the base's cpio archive of kernel modules, with their load
-	// list (guestwire.ModuleList). Both are paths on this host, and are only read.
-	Kernel string `json:"kernel"`
-	Initrd string `json:"initrd"`
-	// Lowers are 1 to guestwire.MaxLowers squashfs images, topmost first, the root file system last.
-	Lowers []string `json:"lowers"`
-	// Toolbox is the number of trailing Lowers that are not part of the root. They are the base
-	// from which the guest of a container image borrows kernel modules and tools.
-	Toolbox int `json:"toolbox,omitempty"`
+// Bounds of a VM.
+const (
+	MaxVCPU     = vmspec.MaxVCPU
+	MinMemory   = vmspec.MinMemory
+	MaxMemory   = vmspec.MaxMemory
+	MinDisk     = vmspec.MinDisk
+	MaxLogBytes = vmlog.MaxFileBytes // per log file; one predecessor of the same size is kept
+)
 
-	// VCPU is 1 to 128. MemoryBytes is 128 MiB to 256000 MiB, in whole MiB. DiskBytes is the size
-	// of the guest's writable disk, a sparse file: at least 64 MiB, and a multiple of 4 KiB. An
-	// existing disk grows to that size at the next Restart, and never shrinks.
-	VCPU        int    `json:"vcpu"`
-	MemoryBytes uint64 `json:"memory_bytes"`
-	DiskBytes   uint64 `json:"disk_bytes"`
-	// VolumeBytes is the size of the disk for Guest's volumes, with the rules of DiskBytes; 0: no
-	// volumes. That disk belongs to the VM's ID, regardless of Incarnation.
-	VolumeBytes uint64 `json:"volume_bytes,omitempty"`
+// Confidential makes a VM a confidential guest, which boots from measured files and takes no orders from its host.
+type Confidential = vmspec.Confidential
 
-	// Restore is the ID of a restore that the volumes must have; "": none. Once its data has arrived
-	// (see Manager.ReceiveRestore), the VM restarts with that data. Until then, a VM whose volumes
-	// have no data does not start.
-	Restore string `json:"restore,omitempty"`
-	// PrecedesRestore says that this definition may be of an earlier release than the one that Restore was
-	// ordered with. A checkpoint (see Manager.BindCheckpoint) is then not restored yet.
-	PrecedesRestore bool `json:"precedes_restore,omitempty"`
-	// NeedsRestore says that any data on this host is outdated, so that the VM starts only with that of Restore.
-	NeedsRestore bool `json:"needs_restore,omitempty"`
-	// RestoreIsRequired says that the release of this definition runs only with the data of Restore.
-	RestoreIsRequired bool `json:"restore_is_required,omitempty"`
+// Template is the kind of template that a VM started from. It is empty for a VM that booted.
+type Template = vmspec.Template
 
-	// Copied says that other nodes keep copies of the VM's disks. The VM starts only with a rule from
-	// Config.Copies, and never beside another: Next is ignored. A VM that runs restarts when this becomes true.
-	Copied bool `json:"copied,omitempty"`
-
-	// IsFallback says that the VM runs because a later release has failed. That release's disk is set aside with WhyUndone.
-	IsFallback bool `json:"-"`
-
-	// MayPowerOff keeps the VM off after its guest has shut down in order, until Incarnation or
-	// Restart changes, or Run has been false. Other VMs start again.
-	MayPowerOff bool `json:"may_power_off,omitempty"`
-
-	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
-	Fenced bool `json:"fenced,omitempty"`
-
-	// Next, if not nil, is a second VM with the same ID, another Incarnation and no volumes. It runs
-	// beside this one, and gets no connections. If a later Sync lists it in place of this one, it
-	// gets them at once, and keeps running while this one stops.
-	Next *VM `json:"-"`
-
-	Guest guestwire.Config `json:"guest"`
-
-	// Confidential is nil for an ordinary VM.
-	Confidential *Confidential `json:"confidential,omitempty"`
-
-	// AwaitSecrets delays the guest's configuration until it has received its secrets.
-	AwaitSecrets bool `json:"await_secrets,omitempty"`
-	// Secrets appear in guestwire.SecretsDir before the entrypoint starts, and are updated when they
-	// change. Manager and shim keep them in memory only. nil means unknown: a running guest keeps
-	// the secrets that it has.
-	Secrets []guestwire.Secret `json:"-"`
-	// MissingSecrets names the secrets that the app needs beyond Secrets. See UnusedVolumes.Secrets.
-	MissingSecrets []string `json:"missing_secrets,omitempty"`
-}
+// The two kinds of templates.
+const (
+	BaseTemplate = vmspec.BaseTemplate
+	PackTemplate = vmspec.PackTemplate
+)
 
 // Phase is the stage of a VM's life on this host.
 type Phase string
@@ -287,5 +223,7 @@ var (
 	// ErrNotFound means that this host has no VM with the given ID.
 	ErrNotFound = errors.New("no such VM on this host")
 	// ErrNotRunning means that the VM exists but is not up.
-	ErrNotRunning = errors.New("VM is not running")
+	ErrNotRunning = shimwire.ErrNotRunning
+	// ErrPortClosed means that the guest refused the connection.
+	ErrPortClosed = shimwire.ErrPortClosed
 )

@@ -6,23 +6,11 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
-
-// Disks and volumes grow while the guest runs. Each step is idempotent. If one fails, the VM is
-// restarted, which also enlarges them.
-
-const growTimeout = 2 * time.Minute
-
-// growth is the argument of opGrow. Its fields are those of the desired VM.
-type growth struct {
-	DiskBytes   uint64 `json:"disk_bytes"`
-	VolumeBytes uint64 `json:"volume_bytes"`
-	Restart     uint64 `json:"restart"`
-}
 
 func onlyGrows(have, want VM) bool {
 	if want.Settings == 0 || want.Confidential != nil || want.DiskBytes <= have.DiskBytes && want.VolumeBytes <= have.VolumeBytes {
@@ -60,7 +48,7 @@ func (w *worker) growOnline(ctx context.Context, want VM) bool {
 
 func (w *worker) growDisks(ctx context.Context, want VM) error {
 	want.DiskBytes, want.VolumeBytes = max(want.DiskBytes, w.have.VM.DiskBytes), max(want.VolumeBytes, w.have.VM.VolumeBytes)
-	if err := w.currentVM().call(ctx, shimRequest{Op: opGrow, Grow: growth{want.DiskBytes, want.VolumeBytes, want.Restart}}); err != nil {
+	if err := w.currentVM().call(ctx, shimwire.Request{Op: shimwire.OpGrow, Grow: shimwire.Growth{want.DiskBytes, want.VolumeBytes, want.Restart}}); err != nil {
 		return err
 	}
 	if want.VolumeBytes > 0 {
@@ -76,8 +64,8 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 }
 
 // growDisks makes QEMU enlarge the disks, and the guest enlarge its file systems.
-func (s *shim) growDisks(ctx context.Context, to growth) error {
-	ctx, cancel := context.WithTimeout(ctx, growTimeout)
+func (s *shim) growDisks(ctx context.Context, to shimwire.Growth) error {
+	ctx, cancel := context.WithTimeout(ctx, shimwire.GrowTimeout)
 	defer cancel()
 	err := s.growDisk(ctx, logged.Root, guestwire.DiskSerial, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
@@ -111,7 +99,7 @@ func (s *shim) growDisk(ctx context.Context, number int, serial string, size uin
 	if err != nil {
 		return err
 	}
-	if err := m.qmp.executeWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
+	if err := m.qmp.ExecuteWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
 		return err
 	}
 	if err := s.runInGuest(ctx, guestwire.GrowDiskCommand(serial, size)); err != nil {

@@ -2,15 +2,12 @@ package fogvm
 
 import (
 	"context"
-	"errors"
 	"net"
 
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
-
-// ErrPortClosed means that the guest refused the connection.
-var ErrPortClosed = codes.PortClosed.Wrap(errors.New("nothing listens on that port"))
 
 // hypervisor starts VMs that outlive the caller. dir is the VM's existing run directory. A
 // hypervisor stores only caches outside it.
@@ -19,7 +16,7 @@ type hypervisor interface {
 	// disks through a log.
 	start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error)
 	// receive launches a paused VM without disks in dir, for the memory of a live move.
-	receive(ctx context.Context, dir string, vm VM, from arrivalSpec) (runningVM, error)
+	receive(ctx context.Context, dir string, vm VM, from vmspec.Arrival) (runningVM, error)
 	// adopt finds the VM that runs in dir. ErrNotRunning means that there is none, and that only
 	// files in dir remain of an earlier one.
 	adopt(ctx context.Context, dir string) (runningVM, error)
@@ -33,9 +30,9 @@ type runningVM interface {
 	// the VM has ended, after a last status with the Reason.
 	watch(ctx context.Context) <-chan Status
 	// open starts a dial or exec stream.
-	open(ctx context.Context, req shimRequest) (net.Conn, error)
+	open(ctx context.Context, req shimwire.Request) (net.Conn, error)
 	// call sends a request whose reply is only success or an error: authorize, secrets, hold, grow.
-	call(ctx context.Context, req shimRequest) error
+	call(ctx context.Context, req shimwire.Request) error
 	// stop shuts the VM down, or kills it if force is set, and waits for its processes to end.
 	stop(ctx context.Context, force bool) error
 }

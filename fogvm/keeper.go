@@ -25,8 +25,12 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -34,7 +38,7 @@ import (
 const (
 	// readyFD takes one line for the Manager: "ok", or an error. The keeper passes it on to the shim.
 	readyFD = 3
-	// The template, if shimSpec.Template is true.
+	// The template, if vmspec.Spec.Template is true.
 	keeperMemoryFD  = 4
 	keeperDevicesFD = 5
 )
@@ -47,7 +51,7 @@ type keeper struct {
 	dir       string
 	pinnedDir string // leads to its directory also after a rename; "": dir
 	pinnedFD  int    // behind pinnedDir
-	spec      shimSpec
+	spec      vmspec.Spec
 	lock      int // the descriptor of lockFile
 	log       *slog.Logger
 	logFiles  logged.Source
@@ -166,7 +170,7 @@ func openKeeper(dir string) (k *keeper, err error) {
 		}
 	}
 	if k.spec.Template {
-		k.vm.from = inheritedTemplate(k.spec.TemplateOf, keeperMemoryFD, keeperDevicesFD)
+		k.vm.from = templates.Inherit(k.spec.TemplateOf, keeperMemoryFD, keeperDevicesFD)
 	}
 	k.log = slog.New(slog.NewTextHandler(sharedLog(logfile.LogAt(k.pathOf(shimLog))), nil))
 	k.logFiles = logged.SourceOf(k.dir)
@@ -233,7 +237,7 @@ func (k *keeper) startShim(ready *os.File) (calls *net.UnixConn, shim *os.Proces
 	if err != nil {
 		return nil, nil, nil, err
 	}
-	listener, err := listenIn(k.ownDir(), shimSocket)
+	listener, err := shimwire.ListenIn(k.ownDir(), shimwire.Socket)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -250,17 +254,17 @@ func (k *keeper) startShim(ready *os.File) (calls *net.UnixConn, shim *os.Proces
 		Stdin: bytes.NewReader(definition), Stdout: os.Stdout, Stderr: os.Stderr,
 		ExtraFiles: append([]*os.File{ready}, files...), SysProcAttr: &syscall.SysProcAttr{}}
 	if k.vm.from != nil {
-		cmd.ExtraFiles = append(cmd.ExtraFiles, k.vm.from.devices)
+		cmd.ExtraFiles = append(cmd.ExtraFiles, k.vm.from.Devices)
 	}
-	if exited, err = startChild(cmd, k.spec.UID != 0, nil); err != nil {
+	if exited, err = launch.StartChild(cmd, k.spec.UID != 0, nil); err != nil {
 		return nil, nil, nil, fmt.Errorf("start the shim: %w", err)
 	}
 	k.shimPID = cmd.Process.Pid
 	k.makeCgroup()
-	if err := k.vm.group.addProcess(k.shimPID); err != nil {
+	if err := k.vm.group.AddProcess(k.shimPID); err != nil {
 		k.log.Warn("the shim runs outside the VM's cgroup", "err", err)
 	}
-	if err := k.saveStatus(k.spec.firstStatus(k.shimPID)); err != nil {
+	if err := k.saveStatus(firstStatus(k.spec, k.shimPID)); err != nil {
 		k.log.Error("cannot save the state", "err", err)
 	}
 	return calls, cmd.Process, exited, nil
@@ -289,7 +293,7 @@ func (k *keeper) close() error {
 			k.log.Error("cannot save the state", "err", err)
 		}
 	}
-	if failure := os.Remove(k.pathOf(shimSocket)); !errors.Is(failure, os.ErrNotExist) {
+	if failure := os.Remove(k.pathOf(shimwire.Socket)); !errors.Is(failure, os.ErrNotExist) {
 		err = errors.Join(err, failure)
 	}
 	return err

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
@@ -132,7 +133,7 @@ func (k *keeper) answer(r keeperRequest) (reply keeperReply, files []*os.File, e
 	case askOpenHostFile:
 		giveFile(guestnet.OpenHostFile(r.Name))
 	case askUseLogFiles:
-		if err = errRefused(r); k.spec.hasLog() && k.ownsDisks() {
+		if err = errRefused(r); k.spec.HasLog() && k.ownsDisks() {
 			reply.Log, files, err = k.logFiles(r.Log)
 		}
 	case askGrowDisk:
@@ -201,7 +202,7 @@ func (k *keeper) diskPath(number int) string {
 // growDisk never shrinks a disk, which an interrupted attempt may have left larger.
 func (k *keeper) growDisk(r keeperRequest) (sizes logged.Sizes, err error) {
 	path := k.diskPath(r.Disk)
-	if path == "" || k.spec.hasLog() {
+	if path == "" || k.spec.HasLog() {
 		return sizes, errRefused(r)
 	}
 	info, err := os.Stat(path)
@@ -289,7 +290,7 @@ func (k *keeper) adoptRunDir(r keeperRequest) error {
 	if !isShimGone(k.dir) {
 		return fmt.Errorf("another shim runs %s", k.dir)
 	}
-	for _, name := range append([]string{lockFile, stateFile, shimSocket, shimOutput}, shimLogs...) {
+	for _, name := range append([]string{lockFile, stateFile, shimwire.Socket, shimOutput}, shimLogs...) {
 		if failure := os.Rename(k.pathOf(name), filepath.Join(k.dir, name)); !errors.Is(failure, fs.ErrNotExist) {
 			err = errors.Join(err, failure)
 		}

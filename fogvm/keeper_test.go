@@ -15,10 +15,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -36,7 +38,7 @@ func TestKeeperGivesAShimOnlyWhatItsVMNeeds(t *testing.T) {
 	}
 	plain, copied, arriving := testKeeper(t, dir), testKeeper(t, dir), testKeeper(t, dir)
 	copied.spec.Rule = new(copyrules.Rule)
-	arriving.spec.Arrival, arriving.arrives = new(arrivalSpec), true
+	arriving.spec.Arrival, arriving.arrives = new(vmspec.Arrival), true
 	useLog := func(op, path string) keeperRequest {
 		return keeperRequest{Op: askUseLogFiles, Log: logged.SourceRequest{Op: op, Path: path}}
 	}
@@ -117,7 +119,7 @@ func descriptorsOf(t *testing.T, pid int) (targets []string) {
 func checkConfinement(t *testing.T, dir string) {
 	t.Helper()
 	var state savedState
-	var spec shimSpec
+	var spec vmspec.Spec
 	must(t, errors.Join(durable.ReadJSON(filepath.Join(dir, stateFile), &state), durable.ReadJSON(filepath.Join(dir, specFile), &spec)))
 	uid := os.Geteuid()
 	if uid == 0 {
@@ -134,7 +136,7 @@ func checkConfinement(t *testing.T, dir string) {
 		}
 		want := []string{"Uid:" + strings.Repeat("\t"+strconv.Itoa(uid), 4) + "\n", "CapPrm" + none, "CapEff" + none, "CapAmb" + none, "NoNewPrivs:\t1\n", "Seccomp:\t2\n"}
 		if log, err := os.ReadFile(filepath.Join(dir, shimLog)); err == nil && !strings.Contains(string(log), "cgroup") { // cgroups are best effort
-			want = append(want, "/"+cgroupPrefix+spec.cgroupName(dir)+"\n")
+			want = append(want, "/formation-"+cgroup.NameOf(spec, dir)+"\n")
 		}
 		for _, thread := range threads {
 			status, err := os.ReadFile(filepath.Join(thread, "status"))

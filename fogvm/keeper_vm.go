@@ -9,7 +9,10 @@ import (
 	"sync/atomic"
 	"syscall"
 
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -17,8 +20,8 @@ import (
 // of its own.
 type keptVM struct {
 	mu       sync.Mutex
-	from     *template // the template to resume; nil: boot
-	group    *cgroup
+	from     *templates.Template // the template to resume; nil: boot
+	group    *cgroup.Group
 	fellBack bool // KVM hung the guest, which is now emulated
 	launched bool // at least once
 	isClosed bool
@@ -28,7 +31,7 @@ type keptVM struct {
 }
 
 type qemuRun struct {
-	qemuChild
+	launch.Child
 	ended chan struct{} // closed when exit is set, and the bridge is clean
 	exit  error
 }
@@ -40,7 +43,7 @@ func (k *keeper) makeCgroup() {
 		vm.MemoryBytes *= 2 // it is also charged for the template's holes that it fills
 	}
 	var err error
-	if k.vm.group, err = newCgroup(cgroupRoot, k.spec.cgroupName(k.dir), vm); err != nil {
+	if k.vm.group, err = cgroup.New(cgroup.Root, cgroup.NameOf(k.spec, k.dir), vm); err != nil {
 		k.log.Warn("cannot set all cgroup limits of the VM", "err", err)
 	}
 }
@@ -53,7 +56,7 @@ func (k *keeper) accelerator() string {
 	return k.spec.Accel
 }
 
-// launchVM gives the sockets of a qemuChild. For a guest on the bridge, that of its DHCP packets follows.
+// launchVM gives the sockets of a launch.Child. For a guest on the bridge, that of its DHCP packets follows.
 func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File, err error) {
 	v := &k.vm
 	v.mu.Lock()
@@ -62,7 +65,7 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 		return reply, nil, errRefused(r)
 	}
 	if !r.FromTemplate && v.from != nil {
-		if err := v.from.close(); err != nil {
+		if err := v.from.Close(); err != nil {
 			k.log.Warn("cannot close the template", "err", err)
 		}
 		v.from = nil
@@ -76,20 +79,20 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 	if spec.Accel = k.accelerator(); v.launched {
 		spec.Arrival = nil
 	}
-	child, err := launchQEMU(k.ownDir(), spec, v.bridge, v.from, k.spec.hasLog())
+	child, err := launch.QEMU(k.ownDir(), spec, v.bridge, v.from, k.spec.HasLog())
 	if err != nil {
 		dhcp.Close() // it may be nil
 		k.closeBridge()
 		return reply, nil, err
 	}
-	if err := v.group.addProcess(child.pid); err != nil {
+	if err := v.group.AddProcess(child.PID); err != nil {
 		k.log.Warn("VM runs outside its cgroup", "err", err)
 	}
-	run := &qemuRun{qemuChild: child, ended: make(chan struct{})}
-	v.launched, reply.PID, files = true, child.pid, child.sockets
+	run := &qemuRun{Child: child, ended: make(chan struct{})}
+	v.launched, reply.PID, files = true, child.PID, child.Sockets
 	v.last.Store(run)
 	go func() {
-		run.exit = <-child.exited
+		run.exit = <-child.Exited
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		k.closeBridge()
@@ -107,7 +110,7 @@ func (k *keeper) qemuPID() int {
 	if run == nil || wakeup.IsClosed(run.ended) {
 		return 0
 	}
-	return run.pid
+	return run.PID
 }
 
 func (k *keeper) awaitVM(r keeperRequest) error {
@@ -125,16 +128,16 @@ func (k *keeper) signalVM(kill bool) error {
 		return nil
 	}
 	if kill {
-		return run.signal(syscall.SIGKILL)
+		return run.Signal(syscall.SIGKILL)
 	}
-	return run.signal(syscall.SIGINT)
+	return run.Signal(syscall.SIGINT)
 }
 
 // endVM kills a QEMU that has outlived the shim, and removes the cgroup.
 func (k *keeper) endVM() error {
 	k.vm.mu.Lock()
 	k.vm.isClosed = true
-	group := cmp.Or(k.vm.group, new(cgroup))
+	group := cmp.Or(k.vm.group, new(cgroup.Group))
 	k.vm.mu.Unlock()
 	if err := k.signalVM(true); err != nil {
 		return err
@@ -142,7 +145,7 @@ func (k *keeper) endVM() error {
 	if run := k.vm.last.Load(); run != nil {
 		<-run.ended
 	}
-	if err := group.remove(); err != nil {
+	if err := group.Remove(); err != nil {
 		k.log.Warn("cannot remove the cgroup", "err", err)
 	}
 	return nil

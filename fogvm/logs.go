@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // keptLogsDir, in a Manager's Dir, has the logs of run directories that are gone.
@@ -103,7 +104,7 @@ func (m *Manager) listLogFiles(id string) ([]vmlog.File, error) {
 }
 
 func logFilesIn(runDir string) (files []vmlog.File, owner string) {
-	var spec shimSpec
+	var spec vmspec.Spec
 	_ = durable.ReadJSON(filepath.Join(runDir, specFile), &spec) // a log is readable without a definition
 	return vmlog.FilesAt(filepath.Join(runDir, appLog), logStartOf(spec.VM)), spec.VM.OwnerKey
 }

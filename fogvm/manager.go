@@ -19,6 +19,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -125,7 +127,7 @@ func (m *Manager) adoptRunDirs() error {
 			inUse[w.have.Initramfs] = true
 		}
 	}
-	if err := cleanCache(filepath.Join(m.cfg.Dir, cacheDir), inUse); err != nil {
+	if err := launch.CleanCache(filepath.Join(m.cfg.Dir, cacheDir), inUse); err != nil {
 		m.log.Warn("cannot clean the initramfs cache", "err", err)
 	}
 	return nil
@@ -211,7 +213,7 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 		if vm.Copied {
 			vm.Next = nil
 		}
-		if err := vm.validateDesired(); err != nil {
+		if err := validateDesired(vm); err != nil {
 			invalid[vm.ID] = Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Failed, Reason: err.Error()}
 			continue
 		}
@@ -259,7 +261,7 @@ func (m *Manager) Hold() {
 }
 
 // validateDesired is Validate, except that a VM that is not to run needs only a valid ID.
-func (v *VM) validateDesired() error {
+func validateDesired(v VM) error {
 	if !v.Run && disks.IDPattern.MatchString(v.ID) {
 		return nil
 	}
@@ -369,7 +371,7 @@ func (m *Manager) findRunning(id string) (runningVM, error) {
 }
 
 // openStream sends a request to the VM that serves a replica. The mesh reaches each of its VMs.
-func (m *Manager) openStream(ctx context.Context, id string, req shimRequest) (net.Conn, error) {
+func (m *Manager) openStream(ctx context.Context, id string, req shimwire.Request) (net.Conn, error) {
 	id, isNext := strings.CutSuffix(id, disks.NextSuffix)
 	w, err := m.findWorker(id)
 	if err != nil {
@@ -380,7 +382,7 @@ func (m *Manager) openStream(ctx context.Context, id string, req shimRequest) (n
 	to := w
 	if isNext {
 		to = m.nextWorkers[id]
-	} else if req.Op != opMesh && req.Op != opMeshNews {
+	} else if req.Op != shimwire.OpMesh && req.Op != shimwire.OpMeshNews {
 		to = cmp.Or(m.heirLocked(id), w)
 	}
 	m.mu.Unlock()
@@ -398,7 +400,7 @@ func (m *Manager) openStream(ctx context.Context, id string, req shimRequest) (n
 // Dial opens a TCP connection to a port of the guest, EXPOSEd or not. The
 // connection supports CloseWrite.
 func (m *Manager) Dial(ctx context.Context, id string, port int) (net.Conn, error) {
-	return m.openStream(ctx, id, shimRequest{Op: opDial, Port: port, Marks: true})
+	return m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpDial, Port: port, Marks: true})
 }
 
 // Exec runs a command in the guest and relays its frames (guestwire.RunExec) over conn until either
@@ -424,7 +426,7 @@ func (m *Manager) OpenExec(ctx context.Context, id string, req guestwire.ExecReq
 	if err := req.Validate(); err != nil {
 		return nil, err
 	}
-	return m.openStream(ctx, id, shimRequest{Op: opExec, Exec: &req})
+	return m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpExec, Exec: &req})
 }
 
 // RunUntil lets a started, fenced VM run until the given time since boot (package boottime), and
@@ -435,7 +437,7 @@ func (m *Manager) RunUntil(ctx context.Context, id string, until time.Duration) 
 	if err != nil {
 		return err
 	}
-	if err := inst.call(ctx, shimRequest{Op: opHold, Until: until}); err != nil {
+	if err := inst.call(ctx, shimwire.Request{Op: shimwire.OpHold, Until: until}); err != nil {
 		return fmt.Errorf("let %s run: %w", id, err)
 	}
 	return nil
@@ -448,7 +450,7 @@ func (m *Manager) Pause(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	if err := inst.call(ctx, shimRequest{Op: opHold, Until: endLease}); err != nil {
+	if err := inst.call(ctx, shimwire.Request{Op: shimwire.OpHold, Until: endLease}); err != nil {
 		return fmt.Errorf("pause %s: %w", id, err)
 	}
 	return nil

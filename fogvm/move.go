@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/livemove"
 )
 
@@ -24,7 +25,7 @@ const arrivalsDir = ".arrivals"
 // movePatience limits the wait for a shim at each step of a move.
 const movePatience = 15 * time.Second
 
-func offerOf(vm VM, m machine) offer {
+func offerOf(vm VM, m vmspec.Machine) offer {
 	o := offer{Machine: m, Incarnation: vm.Incarnation, Restart: vm.Restart, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes}
 	for _, path := range vm.Lowers {
 		o.Lowers = append(o.Lowers, filepath.Base(path))
@@ -80,7 +81,7 @@ func (m *Manager) BeginDeparture(ctx context.Context, id string) (_ livemove.Dep
 		d.unlock()
 		return nil, err
 	}
-	var own machine
+	var own vmspec.Machine
 	if err = d.shim.Receive(&own); err == nil {
 		d.offer, err = json.Marshal(offerOf(have, own))
 	}
@@ -175,10 +176,10 @@ func (m *Manager) BeginArrival(ctx context.Context, id string, offered json.RawM
 		return nil, err
 	}
 	want.DiskBytes, want.VolumeBytes = uint64(o.Machine.Disks[logged.Root]), uint64(o.Machine.Disks[logged.Volumes])
-	if a.inst, err = m.hyp.receive(ctx, a.dir, want, arrivalSpec{Machine: o.Machine, RunDir: w.dir, Name: filepath.Base(a.dir)}); err != nil {
+	if a.inst, err = m.hyp.receive(ctx, a.dir, want, vmspec.Arrival{Machine: o.Machine, RunDir: w.dir, Name: filepath.Base(a.dir)}); err != nil {
 		return nil, fmt.Errorf("the other node cannot start a VM: %w", err)
 	}
-	var own machine
+	var own vmspec.Machine
 	if a.shim, err = openMove(ctx, a.inst, moveReceive); err == nil {
 		err = a.shim.Receive(&own)
 	}
@@ -186,7 +187,7 @@ func (m *Manager) BeginArrival(ctx context.Context, id string, offered json.RawM
 		m.log.Warn("the VM for a live move did not start", "instance", id, "err", err, "status", m.lastStatus(id, a.dir).Reason)
 		return nil, errOtherQEMU
 	}
-	if err = errors.Join(err, o.Machine.checkFits(own)); err != nil {
+	if err = errors.Join(err, o.Machine.CheckFits(own)); err != nil {
 		return nil, err
 	}
 	return a, nil

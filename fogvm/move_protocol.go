@@ -12,11 +12,13 @@ import (
 	"sync/atomic"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/livemove"
 )
 
-// The values of shimRequest.Move. After the reply to opMove, the connection is a livemove.Stream. A shim
+// The values of shimwire.Request.Move. After the reply to shimwire.OpMove, the connection is a livemove.Stream. A shim
 // outlives an upgrade of formd, so these never change.
 const (
 	// moveSend: the shim sends its machine. After a message it sends the memory. After another one it
@@ -33,33 +35,8 @@ const (
 	moveState = "state"
 )
 
-// machine is what must be equal at both ends of a live move, besides the VM's definition.
-type machine struct {
-	Type       string       `json:"type"`                // QEMU's, with its version
-	QEMU       string       `json:"qemu"`                // major and minor version
-	NamedRAM   bool         `json:"named_ram,omitempty"` // the memory has an ID, as after a start from a template
-	Accel      string       `json:"accel"`
-	Processor  string       `json:"processor"` // a hash of the model and features that the guest sees
-	CounterKHz uint64       `json:"counter_khz,omitempty"`
-	Disks      logged.Sizes `json:"disks"`
-}
-
 // machinePattern keeps another node from adding options to QEMU's command line.
 var machinePattern = regexp.MustCompile(`^pc-q35-[a-z0-9.-]{1,20}$`)
-
-// checkFits returns why a guest of m cannot go on in other.
-func (m machine) checkFits(other machine) error {
-	const tolerance = 1000 // the guest's clock may be wrong by one part in so many
-	switch low, high := min(m.CounterKHz, other.CounterKHz), max(m.CounterKHz, other.CounterKHz); {
-	case m.QEMU != other.QEMU:
-		return livemove.Impossible.Because("the two nodes have different versions of QEMU")
-	case m.Processor != other.Processor:
-		return livemove.Impossible.Because("the two nodes give their guests different processors")
-	case high-low > high/tolerance:
-		return livemove.Impossible.Because("the processors of the two nodes count time at different rates")
-	}
-	return nil
-}
 
 // thaw lets a frozen VM, or one that has arrived, run.
 type thaw struct {
@@ -70,7 +47,7 @@ type thaw struct {
 // movingVM is a VM as its shim, or the fake driver, moves it.
 type movingVM interface {
 	// describeMachine fails if the VM cannot move.
-	describeMachine(context.Context) (machine, error)
+	describeMachine(context.Context) (vmspec.Machine, error)
 	// saveMemory leaves the VM paused.
 	saveMemory(context.Context, *livemove.Stream) error
 	loadMemory(context.Context, *livemove.Stream) error
@@ -84,7 +61,7 @@ type movingVM interface {
 	abandon(why string)
 }
 
-// moveServer is the shim's end of opMove. The VM runs only while its disks have a log.
+// moveServer is the shim's end of shimwire.OpMove. The VM runs only while its disks have a log.
 type moveServer struct {
 	vm    movingVM
 	disks *logged.Disks
@@ -228,7 +205,7 @@ func (s *moveServer) thaw(c *livemove.Stream) error {
 
 // openMove begins one step of a move. The stream closes when ctx ends.
 func openMove(ctx context.Context, inst runningVM, step string) (*livemove.Stream, error) {
-	conn, err := inst.open(ctx, shimRequest{Op: opMove, Move: step})
+	conn, err := inst.open(ctx, shimwire.Request{Op: shimwire.OpMove, Move: step})
 	if err != nil {
 		return nil, err
 	}
@@ -262,12 +239,12 @@ func callMove(ctx context.Context, inst runningVM, step string, message, result 
 
 // offer is livemove.Departure.Offer. The target takes the rest of the VM from its own definition.
 type offer struct {
-	Machine     machine  `json:"machine"`
-	Incarnation string   `json:"incarnation"`
-	Restart     uint64   `json:"restart"`
-	VCPU        int      `json:"vcpu"`
-	MemoryBytes uint64   `json:"memory_bytes"`
-	Lowers      []string `json:"lowers"` // without their folders
+	Machine     vmspec.Machine `json:"machine"`
+	Incarnation string         `json:"incarnation"`
+	Restart     uint64         `json:"restart"`
+	VCPU        int            `json:"vcpu"`
+	MemoryBytes uint64         `json:"memory_bytes"`
+	Lowers      []string       `json:"lowers"` // without their folders
 }
 
 // parseOffer returns an offer that fits want, or why it does not.

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copies"
 	"github.com/formthefog/formation/internal/replication/livemove"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -192,24 +193,10 @@ func TestTargetBootsIfTheVMCannotResume(t *testing.T) {
 	f.check(f.b)
 }
 
-func TestOnlyEqualMachinesFit(t *testing.T) {
-	source := machine{QEMU: "7.2", Processor: "p", CounterKHz: 3_000_000}
-	for target, fits := range map[machine]bool{
-		{QEMU: "7.2", Processor: "p", CounterKHz: 3_000_500}:  true,
-		{QEMU: "7.2", Processor: "p", CounterKHz: 2_900_000}:  false,
-		{QEMU: "7.2", Processor: "q", CounterKHz: 3_000_000}:  false,
-		{QEMU: "10.0", Processor: "p", CounterKHz: 3_000_000}: false,
-	} {
-		if err := source.checkFits(target); (err == nil) != fits || !fits && livemove.KindOf(err) != livemove.Impossible {
-			t.Errorf("%+v: %v", target, err)
-		}
-	}
-}
-
 func FuzzOffer(f *testing.F) {
 	vm := VM{Incarnation: "1", VCPU: 1, MemoryBytes: 512 << 20, Lowers: []string{"/store/l"}}
 	for _, kind := range []string{"pc-q35-7.2", "pc-q35-7.2,firmware=/etc/shadow"} {
-		data, err := json.Marshal(offerOf(vm, machine{Type: kind, Accel: "tcg", Disks: logged.Sizes{MinDisk}}))
+		data, err := json.Marshal(offerOf(vm, vmspec.Machine{Type: kind, Accel: "tcg", Disks: logged.Sizes{MinDisk}}))
 		must(f, err)
 		f.Add(data)
 	}

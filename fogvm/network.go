@@ -6,6 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 )
 
 type (
@@ -31,12 +32,12 @@ func NewMeshPort(c net.Conn) *MeshPort { return guestnet.NewMeshPort(c) }
 // two-byte big-endian length prefix. DialUDP cannot tell whether anything listens on the port. The
 // flow ends after five minutes without a datagram to the guest.
 func (m *Manager) DialUDP(ctx context.Context, id string, port int) (net.Conn, error) {
-	return m.openStream(ctx, id, shimRequest{Op: opDialUDP, Port: port})
+	return m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpDialUDP, Port: port})
 }
 
 // Mesh opens the port of a guest's WireGuard, and closes the previous one.
 func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
-	c, err := m.openStream(ctx, id, shimRequest{Op: opMesh})
+	c, err := m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpMesh})
 	if err != nil {
 		return nil, err
 	}
@@ -45,5 +46,5 @@ func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
 
 // MeshNews opens the stream that sends statements to a guest. It ends when the guest reboots.
 func (m *Manager) MeshNews(ctx context.Context, id string) (net.Conn, error) {
-	return m.openStream(ctx, id, shimRequest{Op: opMeshNews})
+	return m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpMeshNews})
 }

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -12,17 +14,17 @@ import (
 func TestPanicInAShimEndsOnlyOneRequest(t *testing.T) {
 	before := panics.Counts()[panics.Stream]
 	dir := t.TempDir()
-	l, err := listenIn(dir, shimSocket)
+	l, err := shimwire.ListenIn(dir, shimwire.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	// A network without a stack panics on a dial.
 	stop := serveShim(t, l, &guestnet.Network{})
-	inst := quickShims(t, 5*time.Second).newHandle(dir, shimSpec{})
-	if c, err := inst.open(t.Context(), shimRequest{Op: opDial, Port: 80}); err == nil || c != nil {
+	inst := quickShims(t, 5*time.Second).newHandle(dir, vmspec.Spec{})
+	if c, err := inst.open(t.Context(), shimwire.Request{Op: shimwire.OpDial, Port: 80}); err == nil || c != nil {
 		t.Errorf("connection %v, error %v", c, err)
 	}
-	c, err := inst.open(t.Context(), shimRequest{Op: opStatus})
+	c, err := inst.open(t.Context(), shimwire.Request{Op: shimwire.OpStatus})
 	if err != nil {
 		t.Fatalf("the request after the panic failed: %v", err)
 	}

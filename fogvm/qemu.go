@@ -10,7 +10,11 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // qemuProcess is one run of QEMU, which is one boot of the guest.
@@ -19,18 +23,18 @@ type qemuProcess struct {
 	agent   net.Conn // the host's end of the control channel
 	nic     net.Conn
 	console net.Conn
-	qmp     *qmpClient
+	qmp     *qmp.Client
 	exited  <-chan error // delivers QEMU's exit once
 	signal  func(os.Signal) error
 	stderr  *tailWriter
 
-	pauses       chan struct{} // buffered: a value after each STOP event
-	monitorReady chan struct{} // closed when the monitor accepts commands, or has failed
-	checkMayRun  func() error  // returns nil while the VM may run
-	from         *template     // the template that it resumes; nil: it boots
-	namedRAM     bool          // see machine.NamedRAM
-	resumed      chan struct{} // closed when a VM from a template first runs; nil: it boots
-	migrated     chan string   // buffered: the result of QEMU's last migration
+	pauses       chan struct{}       // buffered: a value after each STOP event
+	monitorReady chan struct{}       // closed when the monitor accepts commands, or has failed
+	checkMayRun  func() error        // returns nil while the VM may run
+	from         *templates.Template // the template that it resumes; nil: it boots
+	namedRAM     bool                // see machine.NamedRAM
+	resumed      chan struct{}       // closed when a VM from a template first runs; nil: it boots
+	migrated     chan string         // buffered: the result of QEMU's last migration
 
 	disks   *logged.Disks  // nil: QEMU uses the files of the disks
 	serving sync.WaitGroup // of the connections to disks
@@ -57,35 +61,35 @@ type qemuProcess struct {
 
 // attachQEMU takes the child's sockets over, and kills the child if that fails. log, if not nil, serves
 // the writable disks.
-func attachQEMU(child qemuChild, spec shimSpec, from *template, log *logged.Disks, stderr io.Writer) (*qemuProcess, error) {
-	defer filecall.CloseFiles(child.sockets)
+func attachQEMU(child launch.Child, spec vmspec.Spec, from *templates.Template, log *logged.Disks, stderr io.Writer) (*qemuProcess, error) {
+	defer filecall.CloseFiles(child.Sockets)
 	var conns []net.Conn
-	for _, f := range child.sockets {
+	for _, f := range child.Sockets {
 		conn, err := net.FileConn(f)
 		if err != nil {
 			for _, c := range conns {
 				c.Close()
 			}
-			return nil, errors.Join(err, child.signal(os.Kill))
+			return nil, errors.Join(err, child.Signal(os.Kill))
 		}
 		conns = append(conns, conn)
 	}
 	exited := make(chan error, 1)
 	m := &qemuProcess{
-		pid: child.pid, signal: child.signal, exited: exited,
+		pid: child.PID, signal: child.Signal, exited: exited,
 		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
 		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
 		disks: log, nbdNodes: map[string]string{}, namedRAM: from != nil || spec.Arrival != nil && spec.Arrival.Machine.NamedRAM,
 	}
-	if from != nil && !spec.makesTemplate() {
+	if from != nil && !spec.MakesTemplate() {
 		m.from, m.resumed = from, make(chan struct{})
 	}
-	m.qmp = newQMP(conns[1], m.onEvent)
+	m.qmp = qmp.New(conns[1], m.onEvent)
 	m.console, m.agent, m.nic = conns[2], conns[3], conns[4]
 	go func() {
 		defer conns[0].Close()
 		_, _ = io.Copy(m.stderr, conns[0]) // ends with QEMU, whose last words may explain its exit
-		exited <- <-child.exited
+		exited <- <-child.Exited
 	}()
 	log.RefuseWaits(qemuEnds, false)
 	for number, c := range conns[5:] { // logged.Root, then logged.Volumes
@@ -98,11 +102,11 @@ func attachQEMU(child qemuChild, spec shimSpec, from *template, log *logged.Disk
 // initMonitor enables QMP commands, and loads the template if there is one.
 func (m *qemuProcess) initMonitor() {
 	defer close(m.monitorReady)
-	go m.qmp.run()
+	go m.qmp.Run()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	// A failure recurs at the first command that matters.
-	_ = m.qmp.execute(ctx, "qmp_capabilities")
+	_ = m.qmp.Execute(ctx, "qmp_capabilities")
 	if m.from == nil {
 		return
 	}
@@ -123,7 +127,7 @@ func (m *qemuProcess) close() {
 	for _, c := range []net.Conn{m.agent, m.nic, m.console} {
 		c.Close()
 	}
-	m.qmp.conn.Close()
+	m.qmp.Close()
 	m.disks.RefuseWaits(qemuEnds, true)
 	m.serving.Wait()
 }

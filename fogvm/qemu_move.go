@@ -14,6 +14,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/livemove"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -26,11 +30,11 @@ const (
 )
 
 // describeMachine leaves the sizes of the disks and the counter's rate to the caller.
-func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (machine, error) {
+func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (vmspec.Machine, error) {
 	select {
 	case <-m.monitorReady:
 	case <-ctx.Done():
-		return machine{}, ctx.Err()
+		return vmspec.Machine{}, ctx.Err()
 	}
 	model := map[string]string{"kvm": "host", "tcg": "max"}[accel]
 	var kind string
@@ -41,17 +45,17 @@ func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (machin
 		} `json:"model"`
 	}
 	if err := errors.Join(
-		m.qmp.query(ctx, "query-version", nil, &version),
-		m.qmp.query(ctx, "qom-get", map[string]any{"path": "/machine", "property": "type"}, &kind),
-		m.qmp.query(ctx, "query-cpu-model-expansion", map[string]any{"type": "static", "model": map[string]any{"name": model}}, &cpu),
+		m.qmp.Query(ctx, "query-version", nil, &version),
+		m.qmp.Query(ctx, "qom-get", map[string]any{"path": "/machine", "property": "type"}, &kind),
+		m.qmp.Query(ctx, "query-cpu-model-expansion", map[string]any{"type": "static", "model": map[string]any{"name": model}}, &cpu),
 	); err != nil {
-		return machine{}, err
+		return vmspec.Machine{}, err
 	}
 	sum := sha256.New()
 	for _, name := range slices.Sorted(maps.Keys(cpu.Model.Props)) {
 		fmt.Fprintln(sum, name, cpu.Model.Props[name])
 	}
-	return machine{Type: strings.TrimSuffix(kind, "-machine"), QEMU: fmt.Sprintf("%d.%d", version.QEMU.Major, version.QEMU.Minor),
+	return vmspec.Machine{Type: strings.TrimSuffix(kind, "-machine"), QEMU: fmt.Sprintf("%d.%d", version.QEMU.Major, version.QEMU.Minor),
 		NamedRAM: m.namedRAM, Accel: accel, Processor: hex.EncodeToString(sum.Sum(nil))}, nil
 }
 
@@ -65,7 +69,7 @@ func (m *qemuProcess) beginMigration(ctx context.Context, name string) (net.Conn
 	case <-m.migrated: // the result of an earlier one
 	default:
 	}
-	mine, theirs, err := socketPair()
+	mine, theirs, err := filecall.SocketPair()
 	if err != nil {
 		return nil, err
 	}
@@ -88,7 +92,7 @@ func (m *qemuProcess) beginMigration(ctx context.Context, name string) (net.Conn
 		{"getfd", object{"fdname": "memory"}, theirs},
 		{name, object{"uri": "fd:memory"}, nil},
 	} {
-		if err := m.qmp.executeWith(ctx, step.command, step.arguments, step.file); err != nil {
+		if err := m.qmp.ExecuteWith(ctx, step.command, step.arguments, step.file); err != nil {
 			return nil, errors.Join(err, conn.Close())
 		}
 	}
@@ -100,7 +104,7 @@ func (m *qemuProcess) awaitMigration(ctx context.Context) error {
 	select {
 	case how := <-m.migrated:
 		if how != "completed" {
-			return fmt.Errorf("QEMU's migration has %s: %s", how, lastLine(m.stderr.String(), ""))
+			return fmt.Errorf("QEMU's migration has %s: %s", how, vmlog.LastLine(m.stderr.String(), ""))
 		}
 		return nil
 	case <-ctx.Done():
@@ -132,7 +136,7 @@ func (m *qemuProcess) saveMemory(ctx context.Context, to *livemove.Stream, memor
 }
 
 func (m *qemuProcess) cancelMigration(ctx context.Context) error {
-	if err := m.qmp.execute(ctx, "migrate_cancel"); err != nil {
+	if err := m.qmp.Execute(ctx, "migrate_cancel"); err != nil {
 		return err
 	}
 	_ = m.awaitMigration(ctx) // any end will do
@@ -164,7 +168,7 @@ func (m *qemuProcess) resumeAfterMove() error {
 	// QEMU reports the end of a migration a moment before it can resume the VM.
 	for {
 		err := m.tryResume(ctx, movePatience)
-		if err == nil || errors.Is(err, errQMPGone) || !wakeup.Sleep(ctx, 5*time.Millisecond) {
+		if err == nil || errors.Is(err, qmp.ErrGone) || !wakeup.Sleep(ctx, 5*time.Millisecond) {
 			return err
 		}
 	}

@@ -13,8 +13,12 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -23,7 +27,7 @@ import (
 // asks its keeper for whatever needs a path or a privilege.
 type shim struct {
 	keeper       keeperClient
-	spec         shimSpec
+	spec         vmspec.Spec
 	log          *slog.Logger
 	console      *logfile.RotatingFile
 	app          io.WriteCloser
@@ -44,7 +48,7 @@ type shim struct {
 	lastReport guestwire.Status  // of this run's guest
 	finalCopy  *finalCopy        // the copy of the volumes to make after the shutdown; nil: none
 
-	from *template // the template to resume; nil: boot
+	from *templates.Template // the template to resume; nil: boot
 
 	sessionEnded chan struct{} // of this run; gets a value when a session with an agent has ended
 
@@ -72,7 +76,7 @@ func (s *shim) run(ctx context.Context) error {
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
 				Phase: Launching, StartedAt: time.Now(), StartedBeside: s.spec.Beside != ""}
 			if s.from != nil {
-				st.Template = s.from.of
+				st.Template = s.from.Of
 			}
 			s.showFence(st)
 		})
@@ -165,7 +169,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 			why = fmt.Errorf("%s within %v", endedNoBoot, templateWakeTimeout)
 		}
 		s.log.Warn("the VM did not start from its template; booting it", "reason", why)
-		if err := s.from.devices.Close(); err != nil {
+		if err := s.from.Devices.Close(); err != nil {
 			s.log.Warn("cannot close the template", "err", err)
 		}
 		s.from, s.waited = nil, 0
@@ -185,7 +189,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 		return reason == nil, reason
 	case rebooted, m.shutdownReason() == "guest-reset" && agentSeen && !showsKernelPanic(consoleTail.String()):
 		return true, nil
-	case s.spec.VM.MayPowerOff && wasReady && m.shutdownReason() == "guest-shutdown" && m.killReason() == "" && lastLine(consoleTail.String(), "level=ERROR") == "":
+	case s.spec.VM.MayPowerOff && wasReady && m.shutdownReason() == "guest-shutdown" && m.killReason() == "" && vmlog.LastLine(consoleTail.String(), "level=ERROR") == "":
 		return false, errSwitchedOff(s.spec.VM) // an agent that gives up logs an error first
 	}
 	return false, exitReason(m, exit, consoleTail.String())
@@ -274,33 +278,22 @@ func exitReason(m *qemuProcess, exit error, console string) error {
 	case m.killReason() != "":
 		return errors.New(m.killReason())
 	case showsKernelPanic(console):
-		return codes.KernelPanic.Wrap(errors.New(endedPanic + ": " + lastLine(console, "Kernel panic")))
+		return codes.KernelPanic.Wrap(errors.New(endedPanic + ": " + vmlog.LastLine(console, "Kernel panic")))
 	case shutdown == "guest-shutdown":
-		if line := lastLine(console, "level=ERROR"); line != "" {
+		if line := vmlog.LastLine(console, "level=ERROR"); line != "" {
 			return codes.PoweredOff.Wrap(errors.New(endedPowerOff + ": " + line))
 		}
 		return codes.PoweredOff.Wrap(errors.New(endedPowerOff))
 	case shutdown == "guest-reset":
-		return codes.PoweredOff.Wrap(errors.New(endedReset + ": " + lastLine(console, "")))
+		return codes.PoweredOff.Wrap(errors.New(endedReset + ": " + vmlog.LastLine(console, "")))
 	case exit == nil:
-		return codes.QEMUEnded.Wrap(errors.New(endedQEMU))
+		return codes.QEMUEnded.Wrap(errors.New(launch.EndedQEMU))
 	default:
-		if line := lastLine(m.stderr.String(), ""); line != "" {
+		if line := vmlog.LastLine(m.stderr.String(), ""); line != "" {
 			return fmt.Errorf("%w: %s", exit, line)
 		}
 		return exit
 	}
-}
-
-// lastLine returns the last non-empty line of s that contains want.
-func lastLine(s, want string) string {
-	all := strings.Split(s, "\n")
-	for i := len(all) - 1; i >= 0; i-- {
-		if line := strings.TrimSpace(all[i]); line != "" && strings.Contains(line, want) {
-			return line
-		}
-	}
-	return ""
 }
 
 type logLines struct {

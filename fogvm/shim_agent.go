@@ -200,7 +200,7 @@ func (s *shim) syncClock(ctx context.Context, conn *guestwire.Conn) {
 
 func (s *shim) applyGuestStatus(g guestwire.Status) {
 	if g.Overdue {
-		grace, _ := s.spec.stopTimes()
+		grace, _ := s.spec.StopTimes()
 		s.noteOverdue(grace)
 	}
 	s.updateStatus(func(st *Status) {

@@ -23,11 +23,17 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/limits"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/tsc"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -38,7 +44,7 @@ type qemuHypervisor struct {
 	log        *slog.Logger
 	accelName  string
 	warning    string
-	templates  *templatePool
+	templates  *templates.Pool
 	counterKHz uint64         // of this host
 	sharer     *limits.Sharer // nil without Config.Strangers
 }
@@ -54,11 +60,11 @@ func newQEMU(cfg Config) (hypervisor, error) {
 	if cfg.StopTimeout <= 0 {
 		cfg.StopTimeout = 20 * time.Second
 	}
-	if err := sweepCgroups(cgroupRoot, time.Now()); err != nil {
+	if err := cgroup.Sweep(cgroup.Root, time.Now()); err != nil {
 		cfg.Logger.Warn("cannot remove stale cgroups", "err", err)
 	}
 	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger, counterKHz: tsc.KHz(), sharer: newSharer(cfg)}
-	q.templates = newTemplatePool(cfg.Logger, q)
+	q.templates = templates.NewPool(cfg.Logger, q)
 	if cfg.Bridge != nil {
 		if err := cfg.Bridge.Check(); err != nil {
 			return nil, err
@@ -68,7 +74,7 @@ func newQEMU(cfg Config) (hypervisor, error) {
 	if err != nil {
 		return nil, err
 	}
-	if q.accelName, q.warning, err = detectAccel(cfg.Accel, func() error { return tryKVM(cfg.QEMU, uid, gid) }); err != nil {
+	if q.accelName, q.warning, err = launch.DetectAccel(cfg.Accel, func() error { return launch.TryKVM(cfg.QEMU, uid, gid) }); err != nil {
 		return nil, err
 	}
 	return q, nil
@@ -83,7 +89,7 @@ func (q *qemuHypervisor) accelerator() (name, warning string) {
 		q.log.Warn("cannot check whether KVM has hung a guest", "err", err)
 	}
 	if hung {
-		return "tcg", "slow: TCG (" + kvmDevice + " runs a test VM, but hung a guest's kernel)"
+		return "tcg", "slow: TCG (" + launch.KVMDevice + " runs a test VM, but hung a guest's kernel)"
 	}
 	return q.accelName, q.warning
 }
@@ -91,13 +97,13 @@ func (q *qemuHypervisor) accelerator() (name, warning string) {
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 
 func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
-	var spec shimSpec
+	var spec vmspec.Spec
 	prepare, prepareCtx := errgroup.WithContext(ctx)
 	makeDisk := disks.MakeDisk
 	if vm.Confidential != nil {
 		makeDisk = disks.MakeBlankDisk
 	}
-	if !vm.isKeyKeeper() {
+	if !vm.IsKeyKeeper() {
 		prepare.Go(func() error { return makeDisk(prepareCtx, filepath.Join(dir, diskFile), vm.DiskBytes) })
 	}
 	if vm.VolumeBytes > 0 {
@@ -120,9 +126,9 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 		q.log.Warn("cannot look up the VM's template; booting it", "instance", vm.ID, "err", err)
 	}
 	if from != nil {
-		defer from.close()
-		spec.Template, spec.TemplateID, spec.TemplateOf = true, from.id, from.of
-		q.log.Info("VM starts from a template", "instance", vm.ID, "of", from.of)
+		defer from.Close()
+		spec.Template, spec.TemplateID, spec.TemplateOf = true, from.ID, from.Of
+		q.log.Info("VM starts from a template", "instance", vm.ID, "of", from.Of)
 	}
 	if err := durable.SaveJSON(filepath.Join(dir, specFile), spec); err != nil {
 		return nil, err
@@ -134,16 +140,16 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 }
 
 // define returns the definition of a VM in the run directory dir.
-func (q *qemuHypervisor) define(dir string, vm VM) (spec shimSpec, err error) {
-	spec = shimSpec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz,
+func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error) {
+	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz,
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return spec, fmt.Errorf("%w (hint: install qemu-system-x86)", err)
 	}
 	if spec.Accel, _ = q.accelerator(); vm.Confidential != nil {
-		err = defineConfidential(dir, &spec)
+		err = launch.DefineConfidential(dir, &spec)
 	} else {
-		spec.Initramfs, err = ensureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
+		spec.Initramfs, err = launch.EnsureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
 	}
 	if err != nil {
 		return spec, err
@@ -153,7 +159,7 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec shimSpec, err error) {
 	return spec, err
 }
 
-func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm VM, from arrivalSpec) (runningVM, error) {
+func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm VM, from vmspec.Arrival) (runningVM, error) {
 	spec, err := q.define(from.RunDir, vm)
 	if spec.Arrival = &from; err == nil {
 		err = durable.SaveJSON(filepath.Join(dir, specFile), spec)
@@ -168,7 +174,7 @@ func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm VM, from ar
 }
 
 // launchShim starts a keeper in its own session and waits until its shim listens. from may be nil.
-func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *template) error {
+func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templates.Template) error {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("launch shim: %w", err)
@@ -186,7 +192,7 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 	cmd.Dir = "/"
 	cmd.ExtraFiles = []*os.File{w} // readyFD
 	if from != nil {
-		cmd.ExtraFiles = append(cmd.ExtraFiles, from.memory, from.devices) // keeperMemoryFD, keeperDevicesFD
+		cmd.ExtraFiles = append(cmd.ExtraFiles, from.Memory, from.Devices) // keeperMemoryFD, keeperDevicesFD
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	err = cmd.Start()
@@ -214,17 +220,17 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 	text := strings.TrimSpace(string(line))
 	if text == "" {
 		output, readErr := os.ReadFile(out.Name())
-		text = lastLine(string(bytes.TrimSpace(output)), "")
+		text = vmlog.LastLine(string(bytes.TrimSpace(output)), "")
 		err = errors.Join(err, readErr)
 	}
 	return errors.Join(fmt.Errorf("launch shim: it did not start: %s", text), err, killErr)
 }
 
 func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, error) {
-	c, err := openShimWithRetry(ctx, dir, shimRequest{Op: opStatus})
+	c, err := openShimWithRetry(ctx, dir, shimwire.Request{Op: shimwire.OpStatus})
 	if err == nil {
 		c.Close()
-		var spec shimSpec
+		var spec vmspec.Spec
 		if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
 			q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
 		}
@@ -241,9 +247,9 @@ func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, erro
 
 // openShimWithRetry retries while the shim is alive, because it may be starting or short of CPU. It
 // gives up after 1.5 times the request's timeout, which allows two attempts that time out.
-func openShimWithRetry(ctx context.Context, dir string, req shimRequest) (*lineConn, error) {
-	for last := time.Now().Add(req.replyTimeout() * 3 / 2); ; {
-		c, err := openShim(ctx, dir, req)
+func openShimWithRetry(ctx context.Context, dir string, req shimwire.Request) (*shimwire.Conn, error) {
+	for last := time.Now().Add(req.ReplyTimeout() * 3 / 2); ; {
+		c, err := shimwire.Open(ctx, dir, req)
 		if err == nil || time.Now().After(last) || isShimGone(dir) {
 			return c, err
 		}
@@ -283,7 +289,7 @@ func killShim(ctx context.Context, dir string) error {
 		return err
 	}
 	firstDirs := []string{dir, NextID(dir)}
-	if spec := new(shimSpec); durable.ReadJSON(filepath.Join(dir, specFile), spec) == nil && spec.Arrival != nil {
+	if spec := new(vmspec.Spec); durable.ReadJSON(filepath.Join(dir, specFile), spec) == nil && spec.Arrival != nil {
 		firstDirs = append(firstDirs, filepath.Join(filepath.Dir(dir), arrivalsDir, spec.Arrival.Name))
 	}
 	pids := slices.DeleteFunc([]int{last.ShimPID, last.KeeperPID}, func(pid int) bool {
@@ -344,16 +350,14 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 		}
 		errs = append(errs, killStrayQEMU(last.PID, last.ID))
 	}
-	if err := os.Remove(filepath.Join(dir, shimSocket)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(filepath.Join(dir, shimwire.Socket)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		errs = append(errs, err)
 	}
-	var spec shimSpec
+	var spec vmspec.Spec
 	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
 		// Creating the cgroup again under the same name gives us a handle to remove it.
-		group, err := newCgroup(cgroupRoot, spec.cgroupName(dir), spec.VM)
-		if err == nil || len(group.folders) > 0 {
-			errs = append(errs, group.remove())
-		}
+		group, _ := cgroup.New(cgroup.Root, cgroup.NameOf(spec, dir), spec.VM) // its limits do not matter
+		errs = append(errs, group.Remove())
 		if spec.Bridge != nil {
 			errs = append(errs, spec.Bridge.RemoveRules())
 		}
@@ -398,7 +402,7 @@ func (q *qemuHypervisor) qemuCredentials(dir string) (uid, gid uint32, err error
 	}
 	if q.cfg.User == "" {
 		// Each run directory gets its own UID, so a guest that escapes cannot touch other VMs.
-		sum, err := strconv.ParseUint(cgroupName(dir)[:7], 16, 32)
+		sum, err := strconv.ParseUint(cgroup.Name(dir)[:7], 16, 32)
 		if err != nil {
 			return 0, 0, err
 		}
@@ -428,7 +432,7 @@ type shimHandle struct {
 // stopSlack is the time for the shim's later stop steps, after the guest's timeout.
 const stopSlack = 15 * time.Second
 
-func (q *qemuHypervisor) newHandle(dir string, spec shimSpec) *shimHandle {
+func (q *qemuHypervisor) newHandle(dir string, spec vmspec.Spec) *shimHandle {
 	return &shimHandle{q: q, dir: dir, vm: spec.VM, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
 }
 
@@ -438,7 +442,7 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 		defer close(out)
 		// Only the lock proves that a shim is gone: connections to a live shim can fail too.
 		for !isShimGone(i.dir) {
-			if c, err := openShim(ctx, i.dir, shimRequest{Op: opStatus}); err == nil {
+			if c, err := shimwire.Open(ctx, i.dir, shimwire.Request{Op: shimwire.OpStatus}); err == nil {
 				stop := context.AfterFunc(ctx, func() { c.Close() })
 				i.relayStatus(ctx, c, out)
 				stop()
@@ -468,10 +472,10 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 	return out
 }
 
-func (i *shimHandle) relayStatus(ctx context.Context, c *lineConn, out chan<- Status) {
+func (i *shimHandle) relayStatus(ctx context.Context, c *shimwire.Conn, out chan<- Status) {
 	for {
 		var s Status
-		if err := c.readLine(&s); err != nil {
+		if err := c.ReadLine(&s); err != nil {
 			return
 		}
 		if s.ShimPID == 0 {
@@ -479,7 +483,7 @@ func (i *shimHandle) relayStatus(ctx context.Context, c *lineConn, out chan<- St
 		}
 		s.Reason, s.Next = guestwire.ClipReason(s.Reason), nil // a guest may have taken its shim over
 		if i.template != "" && s.Template == "" && !s.AgentAt.IsZero() {
-			i.q.templates.dropBroken(i.template)
+			i.q.templates.DropBroken(i.template)
 		}
 		select {
 		case out <- s:
@@ -489,16 +493,16 @@ func (i *shimHandle) relayStatus(ctx context.Context, c *lineConn, out chan<- St
 	}
 }
 
-func (i *shimHandle) open(ctx context.Context, req shimRequest) (net.Conn, error) {
-	c, err := openShim(ctx, i.dir, req)
+func (i *shimHandle) open(ctx context.Context, req shimwire.Request) (net.Conn, error) {
+	c, err := shimwire.Open(ctx, i.dir, req)
 	if err != nil {
 		return nil, err // returning c would give a non-nil net.Conn
 	}
 	return c, nil
 }
 
-func (i *shimHandle) call(ctx context.Context, req shimRequest) error {
-	c, err := openShim(ctx, i.dir, req)
+func (i *shimHandle) call(ctx context.Context, req shimwire.Request) error {
+	c, err := shimwire.Open(ctx, i.dir, req)
 	if err != nil {
 		return err
 	}
@@ -517,7 +521,7 @@ func (i *shimHandle) stop(ctx context.Context, force bool) error {
 }
 
 func (i *shimHandle) askToStop(ctx context.Context, force bool) error {
-	c, err := openShimWithRetry(ctx, i.dir, shimRequest{Op: opStop, Force: force})
+	c, err := openShimWithRetry(ctx, i.dir, shimwire.Request{Op: shimwire.OpStop, Force: force})
 	if err != nil {
 		return err
 	}

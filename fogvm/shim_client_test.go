@@ -21,6 +21,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // badShimVerb makes this test binary a broken shim: "mute" accepts no connection, and "stubborn"
@@ -53,7 +55,7 @@ func holdFolder(dir string) (net.Listener, error) {
 	if err := unix.Flock(fd, unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return nil, err
 	}
-	return listenIn(dir, shimSocket)
+	return shimwire.ListenIn(dir, shimwire.Socket)
 }
 
 // answerAll acknowledges every request and does nothing.
@@ -63,10 +65,10 @@ func answerAll(l net.Listener) {
 		if err != nil {
 			return
 		}
-		lc := newLineConn(c)
-		var req shimRequest
-		if err := lc.readLine(&req); err == nil {
-			_ = lc.writeLine(shimReply{})
+		lc := shimwire.NewConn(c)
+		var req shimwire.Request
+		if err := lc.ReadLine(&req); err == nil {
+			_ = lc.WriteLine(shimwire.Reply{})
 		}
 	}
 }
@@ -89,9 +91,9 @@ func startBadShim(t *testing.T, kind string) (dir string, exited <-chan error) {
 }
 
 func quickShims(t *testing.T, d time.Duration) *qemuHypervisor {
-	before := shimTimeout
-	shimTimeout = d
-	t.Cleanup(func() { shimTimeout = before })
+	before := shimwire.Timeout
+	shimwire.Timeout = d
+	t.Cleanup(func() { shimwire.Timeout = before })
 	return &qemuHypervisor{log: slog.New(slog.DiscardHandler)}
 }
 
@@ -105,7 +107,7 @@ func killed(t *testing.T, dir string, exited <-chan error) {
 	case <-time.After(5 * time.Second):
 		t.Fatal("the shim was not killed within 5 s")
 	}
-	if _, err := os.Stat(filepath.Join(dir, shimSocket)); !os.IsNotExist(err) {
+	if _, err := os.Stat(filepath.Join(dir, shimwire.Socket)); !os.IsNotExist(err) {
 		t.Errorf("stale socket: %v", err)
 	}
 }
@@ -124,14 +126,14 @@ func TestMuteShimIsKilled(t *testing.T) {
 		if _, err := q.adopt(t.Context(), dir); !errors.Is(err, ErrNotRunning) {
 			t.Errorf("got %v", err)
 		}
-		if d := time.Since(start); d < 2*shimTimeout {
+		if d := time.Since(start); d < 2*shimwire.Timeout {
 			t.Errorf("adopt gave up after %s, before two attempts could time out", d)
 		}
 		killed(t, dir, exited)
 	})
 	t.Run("stop", func(t *testing.T) {
 		dir, exited := startBadShim(t, "mute")
-		if err := q.newHandle(dir, shimSpec{}).stop(t.Context(), false); err != nil {
+		if err := q.newHandle(dir, vmspec.Spec{}).stop(t.Context(), false); err != nil {
 			t.Error(err)
 		}
 		killed(t, dir, exited)
@@ -168,10 +170,10 @@ func TestLateShimIsAdopted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	must(t, errors.Join(l.Close(), os.Remove(filepath.Join(dir, shimSocket))))
+	must(t, errors.Join(l.Close(), os.Remove(filepath.Join(dir, shimwire.Socket))))
 	late := make(chan net.Listener, 1)
 	time.AfterFunc(200*time.Millisecond, func() {
-		l, err := listenIn(dir, shimSocket)
+		l, err := shimwire.ListenIn(dir, shimwire.Socket)
 		if err != nil {
 			t.Error(err)
 			return
@@ -217,14 +219,14 @@ func (l *failingListener) Accept() (net.Conn, error) {
 
 func TestShimServesAfterAcceptFailed(t *testing.T) {
 	dir := t.TempDir()
-	inner, err := listenIn(dir, shimSocket)
+	inner, err := shimwire.ListenIn(dir, shimwire.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	l := &failingListener{Listener: inner}
 	l.left.Store(3)
 	stop := serveShim(t, l, nil)
-	c, err := openShim(t.Context(), dir, shimRequest{Op: opStatus})
+	c, err := shimwire.Open(t.Context(), dir, shimwire.Request{Op: shimwire.OpStatus})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -235,20 +237,20 @@ func TestShimServesAfterAcceptFailed(t *testing.T) {
 // Callers close any non-nil connection. A nil pointer inside the interface would crash formd.
 func TestRefusedStreamReturnsNilConn(t *testing.T) {
 	dir := t.TempDir()
-	l, err := listenIn(dir, shimSocket)
+	l, err := shimwire.ListenIn(dir, shimwire.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	// Without a running VM, a shim refuses every stream into the guest.
 	stop := serveShim(t, l, nil)
-	inst := quickShims(t, 5*time.Second).newHandle(dir, shimSpec{})
-	for _, req := range []shimRequest{{Op: opDial, Port: 9}, {Op: opDialUDP, Port: 9}, {Op: opExec}, {Op: opMeshNews}} {
+	inst := quickShims(t, 5*time.Second).newHandle(dir, vmspec.Spec{})
+	for _, req := range []shimwire.Request{{Op: shimwire.OpDial, Port: 9}, {Op: shimwire.OpDialUDP, Port: 9}, {Op: shimwire.OpExec}, {Op: shimwire.OpMeshNews}} {
 		if c, err := inst.open(t.Context(), req); err == nil || c != nil {
 			t.Errorf("%s: connection %#v, error %v", req.Op, c, err)
 		}
 	}
 	stop()
-	if c, err := inst.open(t.Context(), shimRequest{Op: opDial, Port: 9}); !errors.Is(err, ErrNotRunning) || c != nil {
+	if c, err := inst.open(t.Context(), shimwire.Request{Op: shimwire.OpDial, Port: 9}); !errors.Is(err, ErrNotRunning) || c != nil {
 		t.Errorf("without a shim: connection %#v, error %v", c, err)
 	}
 }

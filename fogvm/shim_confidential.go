@@ -8,10 +8,11 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-// openConfidentialStream opens the stream of opCustody or opOwner.
+// openConfidentialStream opens the stream of shimwire.OpCustody or shimwire.OpOwner.
 func (s *shim) openConfidentialStream(op string) (net.Conn, error) {
 	agent, err := s.connectedAgent()
 	switch {
@@ -19,7 +20,7 @@ func (s *shim) openConfidentialStream(op string) (net.Conn, error) {
 		return nil, errors.New("the VM is not confidential")
 	case err != nil:
 		return nil, err
-	case op == opOwner:
+	case op == shimwire.OpOwner:
 		return s.shape(agent.Owner())
 	}
 	return agent.Custody()

@@ -8,6 +8,9 @@ import (
 	"net"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -57,7 +60,7 @@ func (s *shim) closeDisks() error {
 	return s.disks.Close()
 }
 
-func (s *shim) serveLog(ctx context.Context, c *lineConn) {
+func (s *shim) serveLog(ctx context.Context, c *shimwire.Conn) {
 	if s.disks == nil {
 		s.sendReply(c, errors.New("the VM's disks have no log"))
 	} else if s.sendReply(c, nil) {
@@ -90,7 +93,7 @@ func (m *qemuProcess) growServedDisk(ctx context.Context, number int, serial str
 	if err := m.disks.Grow(number, size); err != nil {
 		return err
 	}
-	mine, theirs, err := socketPair()
+	mine, theirs, err := filecall.SocketPair()
 	if err != nil {
 		return err
 	}
@@ -101,20 +104,20 @@ func (m *qemuProcess) growServedDisk(ctx context.Context, number int, serial str
 	}
 	m.serveDisk(conn, number)
 	node := "nbd-" + rand.Text()[:16]
-	if err := m.qmp.executeWith(ctx, "getfd", map[string]any{"fdname": node}, theirs); err != nil {
+	if err := m.qmp.ExecuteWith(ctx, "getfd", map[string]any{"fdname": node}, theirs); err != nil {
 		return err
 	}
 	add := map[string]any{"driver": "nbd", "node-name": node, "discard": "unmap", "server": map[string]any{"type": "fd", "str": node}}
-	if err := m.qmp.executeWith(ctx, "blockdev-add", add, nil); err != nil {
+	if err := m.qmp.ExecuteWith(ctx, "blockdev-add", add, nil); err != nil {
 		return err
 	}
 	disk := map[string]any{"driver": "raw", "node-name": serial, "discard": "unmap", "file": node}
-	if err := m.qmp.executeWith(ctx, "blockdev-reopen", map[string]any{"options": []any{disk}}, nil); err != nil {
+	if err := m.qmp.ExecuteWith(ctx, "blockdev-reopen", map[string]any{"options": []any{disk}}, nil); err != nil {
 		return err
 	}
 	m.mu.Lock()
-	former := cmp.Or(m.nbdNodes[serial], firstNBDNode(serial))
+	former := cmp.Or(m.nbdNodes[serial], launch.FirstNBDNode(serial))
 	m.nbdNodes[serial] = node
 	m.mu.Unlock()
-	return m.qmp.executeWith(ctx, "blockdev-del", map[string]any{"node-name": former}, nil)
+	return m.qmp.ExecuteWith(ctx, "blockdev-del", map[string]any{"node-name": former}, nil)
 }

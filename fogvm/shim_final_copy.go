@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -16,18 +17,18 @@ import (
 // blocks.
 
 type finalCopy struct {
-	ask  shimRequest
-	done chan shimReply // buffered
+	ask  shimwire.Request
+	done chan shimwire.Reply // buffered
 }
 
 func (l *finalCopy) replyError(err error) {
-	l.done <- shimReply{Error: err.Error(), Code: codes.Of(err)}
+	l.done <- shimwire.Reply{Error: err.Error(), Code: codes.Of(err)}
 }
 
 // requestFinalCopy makes the next stop take a final copy. The channel delivers the result. It
 // delivers nothing if a stop is already under way, or if the VM exits on its own.
-func (s *shim) requestFinalCopy(r shimRequest) <-chan shimReply {
-	last := &finalCopy{ask: r, done: make(chan shimReply, 1)}
+func (s *shim) requestFinalCopy(r shimwire.Request) <-chan shimwire.Reply {
+	last := &finalCopy{ask: r, done: make(chan shimwire.Reply, 1)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.finalCopy = last
@@ -42,7 +43,7 @@ func (m *qemuProcess) pauseOnShutdown() (halted <-chan struct{}, err error) {
 	m.mu.Unlock()
 	ctx, cancel := context.WithTimeout(context.Background(), pauseTimeout)
 	defer cancel()
-	return there, m.qmp.executeWith(ctx, "set-action", map[string]any{"shutdown": "pause"}, nil)
+	return there, m.qmp.ExecuteWith(ctx, "set-action", map[string]any{"shutdown": "pause"}, nil)
 }
 
 var errFrozen = errors.New("the VM is about to end")
@@ -68,17 +69,17 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 		m.frozen = true
 		m.mu.Unlock()
 		m.disks.RefuseWaits(qemuEnds, true)
-		err := m.qmp.execute(ctx, "stop")
+		err := m.qmp.Execute(ctx, "stop")
 		if err == nil && !m.tracksChangesSince(guestwire.VolumesSerial, last.ask.Since) {
 			err = errors.New("QEMU has no record of the changes since the previous copy")
 		}
-		var reply shimReply
+		var reply shimwire.Reply
 		if err == nil {
 			reply, err = s.writeCopy(ctx, m, last.ask)
 		}
 		if err != nil {
 			err = fmt.Errorf("the last copy of the volumes: %w", err)
-			reply.setError(err)
+			reply.SetError(err)
 		}
 		last.done <- reply
 		return err

@@ -10,6 +10,10 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // The shim pauses the guest before QEMU ends, whether or not the guest shuts down. A QEMU that
@@ -36,8 +40,8 @@ func TestStopWithAFinalCopy(t *testing.T) {
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
 			m := &qemuProcess{signal: cmd.Process.Signal, exited: exited, pauses: make(chan struct{}, 1), bitmapMarks: map[string]string{"volumes": "first"}}
-			m.qmp = newQMP(ours, m.onEvent)
-			go m.qmp.run()
+			m.qmp = qmp.New(ours, m.onEvent)
+			go m.qmp.Run()
 			var sent []string
 			done := make(chan struct{})
 			go func() {
@@ -63,8 +67,8 @@ func TestStopWithAFinalCopy(t *testing.T) {
 					}
 				}
 			}()
-			s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t), spec: shimSpec{StopTimeout: 400 * time.Millisecond}}
-			copied := s.requestFinalCopy(shimRequest{Op: opStop, Name: "copy", Since: "first", Mark: "last"})
+			s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t), spec: vmspec.Spec{StopTimeout: 400 * time.Millisecond}}
+			copied := s.requestFinalCopy(shimwire.Request{Op: shimwire.OpStop, Name: "copy", Since: "first", Mark: "last"})
 			if err := s.stopQEMU(m, false); err == nil || !strings.Contains(err.Error(), "interrupt") {
 				t.Errorf("QEMU exited with %v, want an interrupt", err)
 			}

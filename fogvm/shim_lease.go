@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -114,19 +115,19 @@ func (s *shim) enforceLease(run context.Context, m *qemuProcess) {
 		if !m.waitsOnlyForLease() {
 			return
 		}
-		if err := m.qmp.executeIf(ctx, "cont", m.checkMayRun); err != nil {
+		if err := m.qmp.ExecuteIf(ctx, "cont", m.checkMayRun); err != nil {
 			s.log.Warn("cannot resume the VM", "err", err)
 			return
 		}
 		s.showPause("")
 		return
 	}
-	err := m.qmp.execute(ctx, "stop")
+	err := m.qmp.Execute(ctx, "stop")
 	if err == nil {
 		s.showPause(pausedReason)
 		return
 	}
-	if errors.Is(err, errQMPGone) || run.Err() != nil {
+	if errors.Is(err, qmp.ErrGone) || run.Err() != nil {
 		return // QEMU has exited, or is being stopped
 	}
 	s.log.Error("the VM cannot be paused", "err", err)

@@ -14,6 +14,9 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -29,9 +32,9 @@ func runRenewer(dir string) error {
 	if err := q.launchShim(ctx, dir, nil); err != nil {
 		return err
 	}
-	inst := q.newHandle(dir, shimSpec{})
+	inst := q.newHandle(dir, vmspec.Spec{})
 	for tick := time.Tick(shortLease / 3); ; <-tick {
-		if err := inst.call(ctx, shimRequest{Op: opHold, Until: boottime.Now() + shortLease}); err != nil {
+		if err := inst.call(ctx, shimwire.Request{Op: shimwire.OpHold, Until: boottime.Now() + shortLease}); err != nil {
 			return err
 		}
 	}
@@ -82,9 +85,9 @@ exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display n
 `)
 	vm := VM{ID: "web-0", Incarnation: "1", Run: true, Fenced: true, Kernel: rom, Lowers: []string{rom}, VCPU: 1, MemoryBytes: MinMemory, DiskBytes: MinDisk}
 	file(diskFile, "")
-	must(t, durable.SaveJSON(filepath.Join(dir, specFile), shimSpec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
+	must(t, durable.SaveJSON(filepath.Join(dir, specFile), vmspec.Spec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
 	q := &qemuHypervisor{cfg: Config{ShimCommand: []string{os.Args[0], shimVerb}}, log: testLogger(t)}
-	k := &ticker{t: t, dir: dir, inst: q.newHandle(dir, shimSpec{})}
+	k := &ticker{t: t, dir: dir, inst: q.newHandle(dir, vmspec.Spec{})}
 	t.Cleanup(func() {
 		if t.Failed() {
 			log, _ := os.ReadFile(filepath.Join(dir, shimLog)) // may not be there
@@ -155,7 +158,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 	hold := func(d time.Duration) time.Duration {
 		t.Helper()
 		until := boottime.Now() + d
-		if err := k.inst.call(ctx, shimRequest{Op: opHold, Until: until}); err != nil {
+		if err := k.inst.call(ctx, shimwire.Request{Op: shimwire.OpHold, Until: until}); err != nil {
 			t.Fatal(err)
 		}
 		return until
@@ -216,7 +219,7 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 	}
 	_ = daemon.Wait() // killed on purpose
 	k.endsBy(k.status().HeldUntil)
-	if err := k.inst.call(context.Background(), shimRequest{Op: opHold, Until: boottime.Now() + 10*time.Second}); err != nil {
+	if err := k.inst.call(context.Background(), shimwire.Request{Op: shimwire.OpHold, Until: boottime.Now() + 10*time.Second}); err != nil {
 		t.Fatal(err)
 	}
 	k.goesOn()
@@ -231,7 +234,7 @@ func TestVMThatCannotPauseIsKilled(t *testing.T) {
 	s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
 	s.fence.changed = make(chan struct{}, 1)
 	m := &qemuProcess{signal: cmd.Process.Signal, monitorReady: make(chan struct{}), checkMayRun: s.fence.checkLease}
-	m.qmp = newQMP(ours, m.onEvent)
+	m.qmp = qmp.New(ours, m.onEvent)
 	close(m.monitorReady)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})

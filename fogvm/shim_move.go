@@ -8,20 +8,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/livemove"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// arrivalSpec defines a VM that gets its memory from another node. Its shim starts in a folder of
-// arrivalsDir. After a reboot of the guest, it is an ordinary VM.
-type arrivalSpec struct {
-	Machine machine `json:"machine"`
-	RunDir  string  `json:"run_dir"`
-	Name    string  `json:"name"` // of its first folder, and for its cgroup
-}
-
-// shimArrival is the state of a shim until the first QEMU of an arrivalSpec ends.
+// shimArrival is the state of a shim until the first QEMU of an vmspec.Arrival ends.
 type shimArrival struct {
 	started chan struct{} // closed when QEMU has started
 	resumed chan struct{} // closed when guest is set, and the VM runs
@@ -41,7 +35,7 @@ func (s *shim) prepareArrival() {
 func (s *shim) awaitsArrival() bool { return s.arrival != nil && !wakeup.IsClosed(s.arrival.resumed) }
 
 // bootSpec returns the definition for the next QEMU.
-func (s *shim) bootSpec() shimSpec {
+func (s *shim) bootSpec() vmspec.Spec {
 	spec := s.spec
 	if !s.awaitsArrival() {
 		spec.Arrival = nil
@@ -59,7 +53,7 @@ func (s *shim) followArrivedGuest(ctx context.Context, m *qemuProcess) {
 	}
 }
 
-func (s *shim) serveMove(ctx context.Context, c *lineConn, step string) {
+func (s *shim) serveMove(ctx context.Context, c *shimwire.Conn, step string) {
 	if s.moves == nil {
 		s.sendReply(c, errors.New("the VM's disks have no log"))
 	} else if s.sendReply(c, nil) {
@@ -73,25 +67,25 @@ type movingShim struct {
 	m *qemuProcess // of the last describeMachine
 }
 
-func (s *movingShim) describeMachine(ctx context.Context) (machine, error) {
+func (s *movingShim) describeMachine(ctx context.Context) (vmspec.Machine, error) {
 	if s.awaitsArrival() {
 		s.arrival.onAsked()
 		select {
 		case <-s.arrival.started:
 		case <-ctx.Done():
-			return machine{}, ctx.Err()
+			return vmspec.Machine{}, ctx.Err()
 		}
 	} else if st := s.currentStatus(); !st.Ready {
-		return machine{}, livemove.Impossible.Because("its VM is not ready")
+		return vmspec.Machine{}, livemove.Impossible.Because("its VM is not ready")
 	} else if !st.CanChangeShims {
-		return machine{}, livemove.Impossible.Because("its guest was started by an older version of formd")
+		return vmspec.Machine{}, livemove.Impossible.Because("its guest was started by an older version of formd")
 	}
 	s.mu.Lock()
 	s.m = s.qemu
 	accel := s.status.Accel
 	s.mu.Unlock()
 	if s.m == nil {
-		return machine{}, ErrNotRunning
+		return vmspec.Machine{}, ErrNotRunning
 	}
 	m, err := s.m.describeMachine(ctx, accel)
 	m.CounterKHz = s.spec.CounterKHz

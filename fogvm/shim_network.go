@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -35,7 +36,7 @@ func (s *shim) watchBridgeAddress(ctx context.Context, dhcp *os.File) {
 	}
 }
 
-func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
+func (s *shim) serveMesh(ctx context.Context, c *shimwire.Conn) {
 	s.mesh.Serve(ctx, c, func() bool { return s.sendReply(c, nil) }, s.sendLocations)
 }
 

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -14,7 +15,7 @@ import (
 
 const resumeInterval = 5 * time.Second
 
-func (m *qemuProcess) onEvent(e qmpEvent) {
+func (m *qemuProcess) onEvent(e qmp.Event) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch e.Event {
@@ -114,7 +115,7 @@ func (m *qemuProcess) keepRunning(ctx context.Context, every time.Duration, repo
 func (m *qemuProcess) tryResume(ctx context.Context, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return m.qmp.executeIf(ctx, "cont", m.checkMayRun)
+	return m.qmp.ExecuteIf(ctx, "cont", m.checkMayRun)
 }
 
 // showPause puts the reason for a pause in the status. After a resume, the agent's next report

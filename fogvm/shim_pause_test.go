@@ -15,6 +15,8 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -30,8 +32,8 @@ func TestPausedVMIsResumed(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
 	m := &qemuProcess{pauses: make(chan struct{}, 1), checkMayRun: func() error { return nil }}
-	m.qmp = newQMP(ours, m.onEvent)
-	go m.qmp.run()
+	m.qmp = qmp.New(ours, m.onEvent)
+	go m.qmp.Run()
 	say := func(line string) {
 		if _, err := fmt.Fprintln(theirs, line); err != nil {
 			t.Error(err)
@@ -134,7 +136,7 @@ func TestVMOnAFullHost(t *testing.T) {
 		}
 	}()
 	// The folder must belong to this VM, or the Manager would delete the mount point.
-	must(t, durable.SaveJSON(filepath.Join(small, specFile), shimSpec{VM: r.vm}))
+	must(t, durable.SaveJSON(filepath.Join(small, specFile), vmspec.Spec{VM: r.vm}))
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	before := m.await(t, r, "web-0", "ready", ready)

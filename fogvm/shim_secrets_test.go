@@ -15,6 +15,8 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -98,7 +100,7 @@ const hunter = "aHVudGVyMg==" // "hunter2", as it would be in a file of JSON
 func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	dir := t.TempDir()
 	s := &shim{keeper: testKeeper(t, dir).answer, log: testLogger(t), secretsArrived: make(chan struct{})}
-	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guestwire.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
+	s.spec = vmspec.Spec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guestwire.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
 	must(t, durable.SaveJSON(filepath.Join(dir, specFile), s.spec))
 	told := toldGuest(t, s)
 	testwait.Until(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
@@ -186,7 +188,7 @@ func TestSecretsReachTheVM(t *testing.T) {
 	wish(nil, "b")
 	wish(one("a"), "a")
 	m.end(t)
-	r.cfg.Fake.fault = failing(opSecrets, 3)
+	r.cfg.Fake.fault = failing(shimwire.OpSecrets, 3)
 	m = r.manage(t)
 	wish(one("c"), "c")
 	wish([]guestwire.Secret{}, "")

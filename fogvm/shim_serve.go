@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"sync"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
@@ -41,63 +43,63 @@ func (s *shim) serve(ctx context.Context, l net.Listener) {
 		conns.Go(func() {
 			defer panics.Contain(panics.Stream, nil)
 			defer c.Close()
-			line := newLineConn(c)
-			stop := context.AfterFunc(ctx, func() { abortConn(line) })
+			line := shimwire.NewConn(c)
+			stop := context.AfterFunc(ctx, func() { shimwire.AbortConn(line) })
 			defer stop()
 			s.handleRequest(ctx, line)
 		})
 	}
 }
 
-func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
-	var req shimRequest
-	if err := c.readLine(&req); err != nil {
+func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
+	var req shimwire.Request
+	if err := c.ReadLine(&req); err != nil {
 		return
 	}
 	switch req.Op {
-	case opStatus:
+	case shimwire.OpStatus:
 		s.serveStatus(ctx, c)
-	case opDial:
+	case shimwire.OpDial:
 		s.serveRelay(c, func() (net.Conn, error) { return s.dialTCP(ctx, req.Port) }, func(client, guest net.Conn) {
-			c.marks.Store(req.Marks)
-			relay(client, guest)
+			c.Marks.Store(req.Marks)
+			shimwire.Relay(client, guest)
 		})
-	case opDialUDP:
+	case shimwire.OpDialUDP:
 		s.serveRelay(c, func() (net.Conn, error) { return s.dialUDP(req.Port) }, guestnet.RelayDatagrams)
-	case opExec:
+	case shimwire.OpExec:
 		s.serveRelay(c, func() (net.Conn, error) { return s.shape(s.openExec(req.Exec)) }, relayExec)
-	case opStop:
+	case shimwire.OpStop:
 		s.serveStop(ctx, c, req)
-	case opReboot:
+	case shimwire.OpReboot:
 		s.sendReply(c, s.rebootGuest())
-	case opAuthorize:
+	case shimwire.OpAuthorize:
 		s.sendReply(c, s.setSSHKeys(req.Keys))
-	case opSecrets:
+	case shimwire.OpSecrets:
 		s.sendReply(c, s.setSecrets(req.Secrets))
-	case opMesh:
+	case shimwire.OpMesh:
 		s.serveMesh(ctx, c)
-	case opMeshNews:
-		s.serveRelay(c, s.openStatementStream, relay)
-	case opCustody, opOwner:
-		s.serveRelay(c, func() (net.Conn, error) { return s.openConfidentialStream(req.Op) }, relay)
-	case opCopy:
+	case shimwire.OpMeshNews:
+		s.serveRelay(c, s.openStatementStream, shimwire.Relay)
+	case shimwire.OpCustody, shimwire.OpOwner:
+		s.serveRelay(c, func() (net.Conn, error) { return s.openConfidentialStream(req.Op) }, shimwire.Relay)
+	case shimwire.OpCopy:
 		if s.sendReply(c, nil) {
 			reply, err := s.copyVolumes(ctx, req)
 			reply.Disk = req.DiskName != ""
-			reply.setError(err)
-			_ = c.writeLine(reply) // the client may be gone
+			reply.SetError(err)
+			_ = c.WriteLine(reply) // the client may be gone
 		}
-	case opGrow:
+	case shimwire.OpGrow:
 		s.sendReply(c, s.growDisks(ctx, req.Grow))
-	case opLog:
+	case shimwire.OpLog:
 		s.serveLog(ctx, c)
-	case opMove:
+	case shimwire.OpMove:
 		s.serveMove(ctx, c, req.Move)
-	case opUsage:
+	case shimwire.OpUsage:
 		s.serveUsage(ctx, c)
-	case opLimits:
+	case shimwire.OpLimits:
 		s.serveLimits(ctx, c)
-	case opHold:
+	case shimwire.OpHold:
 		s.setLease(req.Until)
 		s.sendReply(c, nil)
 	default:
@@ -106,13 +108,13 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 }
 
 // sendReply answers a request, and reports whether the connection stays in use.
-func (s *shim) sendReply(c *lineConn, err error) bool {
-	var r shimReply
-	r.setError(err)
-	return c.writeLine(r) == nil && err == nil
+func (s *shim) sendReply(c *shimwire.Conn, err error) bool {
+	var r shimwire.Reply
+	r.SetError(err)
+	return c.WriteLine(r) == nil && err == nil
 }
 
-func (s *shim) serveRelay(c *lineConn, open func() (net.Conn, error), relay func(a, b net.Conn)) {
+func (s *shim) serveRelay(c *shimwire.Conn, open func() (net.Conn, error), relay func(a, b net.Conn)) {
 	to, err := open()
 	if !s.sendReply(c, err) {
 		if to != nil {
@@ -197,13 +199,13 @@ func (s *shim) rebootGuest() error {
 	s.mu.Lock()
 	s.rebooted = true
 	s.mu.Unlock()
-	grace, _ := s.spec.stopTimes()
+	grace, _ := s.spec.StopTimes()
 	return agent.Power(guestwire.Power{Reboot: true, GraceSeconds: int(grace.Seconds())})
 }
 
 // serveStop requests a stop, and keeps the connection open until the VM has ended.
-func (s *shim) serveStop(ctx context.Context, c *lineConn, req shimRequest) {
-	var copied <-chan shimReply
+func (s *shim) serveStop(ctx context.Context, c *shimwire.Conn, req shimwire.Request) {
+	var copied <-chan shimwire.Reply
 	if req.Mark != "" {
 		copied = s.requestFinalCopy(req)
 	}
@@ -215,7 +217,7 @@ func (s *shim) serveStop(ctx context.Context, c *lineConn, req shimRequest) {
 	}
 	select {
 	case reply := <-copied:
-		_ = c.writeLine(reply) // the Manager may be gone
+		_ = c.WriteLine(reply) // the Manager may be gone
 	case <-s.ended:
 		return
 	case <-ctx.Done():
@@ -228,7 +230,7 @@ func (s *shim) serveStop(ctx context.Context, c *lineConn, req shimRequest) {
 }
 
 // serveStatus sends the current status and each change. A slow reader skips to the latest status.
-func (s *shim) serveStatus(ctx context.Context, c *lineConn) {
+func (s *shim) serveStatus(ctx context.Context, c *shimwire.Conn) {
 	wake := make(chan struct{}, 1)
 	s.mu.Lock()
 	s.watchers[wake] = struct{}{}
@@ -242,17 +244,23 @@ func (s *shim) serveStatus(ctx context.Context, c *lineConn) {
 		return
 	}
 	for {
-		if err := c.writeLine(s.currentStatus()); err != nil {
+		if err := c.WriteLine(s.currentStatus()); err != nil {
 			return
 		}
 		select {
 		case <-wake:
 		case <-s.ended:
 			// The final status was set before ended was closed.
-			_ = c.writeLine(s.currentStatus())
+			_ = c.WriteLine(s.currentStatus())
 			return
 		case <-ctx.Done():
 			return
 		}
 	}
+}
+
+// relayOne moves bytes one way until either end is done; the caller closes.
+func relayOne(to io.Writer, from io.Reader) {
+	// Which side ended does not matter to an exec stream: both are closed.
+	_, _ = io.Copy(to, from)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -33,7 +34,7 @@ func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 	if err := k.inst.q.launchShim(t.Context(), k.dir, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := k.inst.call(t.Context(), shimRequest{Op: opHold, Until: boottime.Now() + time.Hour}); err != nil {
+	if err := k.inst.call(t.Context(), shimwire.Request{Op: shimwire.OpHold, Until: boottime.Now() + time.Hour}); err != nil {
 		t.Fatal(err)
 	}
 	k.goesOn()

@@ -15,13 +15,17 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/confine"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// shimVariable is set in the environment of a shim, whose standard input has the shimSpec.
+// shimVariable is set in the environment of a shim, whose standard input has the vmspec.Spec.
 const shimVariable = "FORMATION_SHIM"
 
 // shimProcess is the name that ps shows.
@@ -30,9 +34,9 @@ const shimProcess = "formd-shim"
 // The descriptors that a shim inherits from its keeper, after readyFD.
 const (
 	shimCallsFD   = readyFD + 1 + iota
-	shimSocketFD  // listens at shimSocket
+	shimSocketFD  // listens at shimwire.Socket
 	_             // lockFile, which the shim only keeps open
-	shimDevicesFD // of the template, if shimSpec.Template is true
+	shimDevicesFD // of the template, if vmspec.Spec.Template is true
 )
 
 // runConfinedShim gives up its privileges before it opens anything of the VM.
@@ -88,7 +92,7 @@ func (s *shim) confine() (net.Listener, error) {
 	}
 	_ = os.WriteFile("/proc/self/comm", []byte(shimProcess), 0) // the name is only for people
 	_ = time.Local.String()                                     // loads the time zone
-	if _, err := anyFile(); err != nil {
+	if _, err := shimwire.AnyFile(); err != nil {
 		return nil, err
 	}
 	if err := confine.Process(s.spec.UID, s.spec.GID); err != nil {
@@ -99,7 +103,7 @@ func (s *shim) confine() (net.Listener, error) {
 		return nil, err
 	}
 	s.keeper = keeperClient(call)
-	socket := os.NewFile(shimSocketFD, shimSocket)
+	socket := os.NewFile(shimSocketFD, shimwire.Socket)
 	defer socket.Close()
 	return net.FileListener(socket)
 }
@@ -119,19 +123,19 @@ func (s *shim) openLogs() (closeAll func(), err error) {
 	}, nil
 }
 
-func (s shimSpec) firstStatus(shimPID int) Status {
+func firstStatus(s vmspec.Spec, shimPID int) Status {
 	return Status{ID: s.VM.ID, Incarnation: s.VM.Incarnation, Restart: s.VM.Restart, Phase: Launching, Accel: s.Accel, ShimPID: shimPID}
 }
 
 // prepare sets the state that the definition asks for, and opens the log of the disks.
 func (s *shim) prepare() (err error) {
-	s.status, s.keys = s.spec.firstStatus(os.Getpid()), s.spec.VM.Guest.SSHKeys
+	s.status, s.keys = firstStatus(s.spec, os.Getpid()), s.spec.VM.Guest.SSHKeys
 	s.fence.on, s.fence.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
 	if s.spec.VM.AwaitSecrets {
 		s.secretsArrived = make(chan struct{})
 	}
 	if s.spec.Template {
-		s.from = &template{of: s.spec.TemplateOf, devices: os.NewFile(shimDevicesFD, "devices")} // only QEMU gets the memory
+		s.from = &templates.Template{Of: s.spec.TemplateOf, Devices: os.NewFile(shimDevicesFD, "devices")} // only QEMU gets the memory
 	}
 	switch {
 	case s.spec.Arrival != nil:
@@ -160,7 +164,7 @@ func (s *shim) startQEMU() (m *qemuProcess, dhcp *os.File, err error) {
 	}
 	exited := make(chan error, 1)
 	go func() { exited <- s.keeper.tell(keeperRequest{Op: askAwaitVM}) }()
-	child := qemuChild{pid: reply.PID, sockets: sockets, exited: exited, signal: func(sig os.Signal) error {
+	child := launch.Child{PID: reply.PID, Sockets: sockets, Exited: exited, Signal: func(sig os.Signal) error {
 		return s.keeper.tell(keeperRequest{Op: askSignalVM, Kill: sig == os.Kill})
 	}}
 	m, err = attachQEMU(child, s.bootSpec(), s.from, s.disks, &logLines{log: s.log, source: "qemu"})

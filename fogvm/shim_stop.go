@@ -8,8 +8,6 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -35,17 +33,6 @@ func (s *shim) requestStop(force bool) {
 	case s.stop <- force:
 	default:
 	}
-}
-
-// blockShutdownSignals blocks SIGTERM and SIGHUP in the calling thread and the processes that it
-// starts. Otherwise QEMU would exit at once when the host shuts down, which for the guest is a
-// power cut. The shim ends QEMU with SIGINT and SIGKILL.
-func blockShutdownSignals() error {
-	var set unix.Sigset_t
-	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
-		set.Val[0] |= 1 << (uint(sig) - 1)
-	}
-	return unix.PthreadSigmask(unix.SIG_BLOCK, &set, nil)
 }
 
 type stopStep struct {
@@ -81,7 +68,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 		}
 	}
 	if !force && agent != nil {
-		grace, shutdown := s.spec.stopTimes()
+		grace, shutdown := s.spec.StopTimes()
 		ask := guestwire.Power{GraceSeconds: int(grace.Seconds())}
 		steps = append(steps, stopStep{"agent", func() error { return agent.Power(ask) }, shutdown, halted},
 			stopStep{"timeout", func() error { s.noteOverdue(shutdown); return nil }, 0, halted})
@@ -90,7 +77,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 		press := func() error {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 			defer cancel()
-			return m.qmp.execute(ctx, "system_powerdown")
+			return m.qmp.Execute(ctx, "system_powerdown")
 		}
 		// A guest without an agent has not booted far enough to lose data.
 		steps = append(steps, stopStep{"power button", press, min(limit/4, 2*time.Second), halted})

@@ -10,6 +10,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -94,7 +96,7 @@ func (s *shim) readDiskStats(ctx context.Context) {
 				Written uint64 `json:"wr_bytes"`
 			} `json:"stats"`
 		}
-		if err := m.qmp.query(context.Background(), "query-blockstats", nil, &devices); err != nil { // it ends with QEMU
+		if err := m.qmp.Query(context.Background(), "query-blockstats", nil, &devices); err != nil { // it ends with QEMU
 			return nil, err
 		}
 		var sum meter.Counters
@@ -110,7 +112,7 @@ func (s *shim) readDiskStats(ctx context.Context) {
 	})
 	select {
 	case r := <-done:
-		if r.Err != nil && !errors.Is(r.Err, errQMPGone) {
+		if r.Err != nil && !errors.Is(r.Err, qmp.ErrGone) {
 			s.log.Debug("cannot read the counters of the disks", "err", r.Err)
 		}
 	case <-time.After(diskStatsTimeout):
@@ -140,9 +142,9 @@ func (s *shim) reportUsage(change func()) VMUsage {
 	return reply.Usage
 }
 
-func (s *shim) serveUsage(ctx context.Context, c *lineConn) {
+func (s *shim) serveUsage(ctx context.Context, c *shimwire.Conn) {
 	if s.sendReply(c, nil) {
 		s.readDiskStats(ctx)
-		_ = c.writeLine(s.reportUsage(nil)) // the Manager may be gone
+		_ = c.WriteLine(s.reportUsage(nil)) // the Manager may be gone
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // StopAll gracefully shuts down every VM in dir, a Manager's Config.Dir, and returns the IDs of
@@ -66,7 +67,7 @@ func (q *qemuHypervisor) stopFolder(ctx context.Context, dir string) (ran bool, 
 	if alive, err := isShimAlive(dir); err != nil || !alive {
 		return false, err
 	}
-	var spec shimSpec
+	var spec vmspec.Spec
 	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
 		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
 	}

@@ -10,16 +10,6 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// stopTimes divides the VM's StopTimeout. The entrypoint is killed after grace, and the guest must
-// have powered off after shutdown. The rest is for the shim's later steps.
-func (s shimSpec) stopTimes() (grace, shutdown time.Duration) {
-	shutdown = s.StopTimeout - min(s.StopTimeout/4, 30*time.Second)
-	if own := time.Duration(s.VM.Guest.StopTimeout) * time.Second; own > 0 && own < shutdown {
-		return own, shutdown
-	}
-	return max(time.Second, s.StopTimeout/2), shutdown
-}
-
 // noteOverdue records that a program was still running after limit, and was killed.
 func (s *shim) noteOverdue(limit time.Duration) {
 	s.updateStatus(func(st *Status) {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/limits"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
@@ -82,7 +83,7 @@ func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) 
 	defer panics.Contain(panics.Stream, nil)
 	guest := flowlog.Guest{VM: i.vm.ID, Name: i.vm.Guest.Hostname, Owner: i.vm.OwnerKey}
 	for {
-		c, err := i.open(ctx, shimRequest{Op: opLimits})
+		c, err := i.open(ctx, shimwire.Request{Op: shimwire.OpLimits})
 		switch {
 		case err == nil:
 			if err = i.q.sharer.Follow(ctx, c, guest); err == nil {
@@ -116,7 +117,7 @@ func (s *shim) guard() *limits.Guard {
 func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
 	select {
 	case <-m.monitorReady:
-		s.guard().Enforce(ctx, network, m.qmp.query, s.log)
+		s.guard().Enforce(ctx, network, m.qmp.Query, s.log)
 	case <-ctx.Done():
 	}
 }
@@ -132,7 +133,7 @@ func (s *shim) shape(stream net.Conn, err error) (net.Conn, error) {
 	return s.net.Shape(stream), nil
 }
 
-func (s *shim) serveLimits(ctx context.Context, c *lineConn) {
+func (s *shim) serveLimits(ctx context.Context, c *shimwire.Conn) {
 	if s.sendReply(c, nil) {
 		s.guard().Serve(ctx, c)
 	}

@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -14,7 +16,7 @@ func TestShimOfAReleaseIsAGapInTheLog(t *testing.T) {
 	t.Parallel()
 	r, events := fakeRig(t).limited(t, generous), make(chan Event, 1)
 	r.cfg.OnEvent = func(e Event) { events <- e }
-	l, err := listenIn(r.cfg.Dir, shimSocket)
+	l, err := shimwire.ListenIn(r.cfg.Dir, shimwire.Socket)
 	must(t, err)
 	var parts sync.WaitGroup
 	defer parts.Wait()
@@ -22,8 +24,8 @@ func TestShimOfAReleaseIsAGapInTheLog(t *testing.T) {
 	parts.Go(func() {
 		if c, err := l.Accept(); err == nil {
 			defer c.Close()
-			if line := newLineConn(c); line.readLine(new(shimRequest)) == nil {
-				_ = line.writeLine(shimReply{Error: `unknown operation "limits"`}) // without it, no event comes
+			if line := shimwire.NewConn(c); line.ReadLine(new(shimwire.Request)) == nil {
+				_ = line.WriteLine(shimwire.Reply{Error: `unknown operation "limits"`}) // without it, no event comes
 			}
 		}
 	})
@@ -31,7 +33,7 @@ func TestShimOfAReleaseIsAGapInTheLog(t *testing.T) {
 	w := &worker{m: &Manager{cfg: r.cfg}, id: r.vm.ID, status: Status{StartedAt: time.Now().Add(-time.Hour)}}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	parts.Go(func() { q.newHandle(r.cfg.Dir, shimSpec{VM: r.vm}).followLimits(ctx, ctx, w) })
+	parts.Go(func() { q.newHandle(r.cfg.Dir, vmspec.Spec{VM: r.vm}).followLimits(ctx, ctx, w) })
 	testwait.Until(t, r.patience, "the log names the guest", func() bool {
 		found, err := r.cfg.Strangers.Flows.Find(ctx, flowlog.Query{Port: 1, At: time.Now().Add(-30 * time.Minute)})
 		must(t, err)

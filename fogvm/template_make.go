@@ -4,25 +4,28 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/memfile"
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 const (
 	templateTimeout = 10 * time.Minute
 	// templateNice gives the template's VM a tenth of a guest's CPU time while it reads a pack.
 	templateNice = 10
-	// templateProcess is its process name, so that it is not mistaken for a replica's QEMU.
-	templateProcess = "form-template"
 )
 
-// makeTemplate boots a VM without a writable disk until it waits, and saves it.
-func (q *qemuHypervisor) makeTemplate(ctx context.Context, r templateRecipe) (*template, error) {
+// MakeTemplate boots a VM without a writable disk until it waits, and saves it.
+func (q *qemuHypervisor) MakeTemplate(ctx context.Context, r templates.Recipe) (*templates.Template, error) {
 	ctx, cancel := context.WithTimeout(ctx, templateTimeout)
 	defer cancel()
 	memory, err := sealableFile()
@@ -33,68 +36,53 @@ func (q *qemuHypervisor) makeTemplate(ctx context.Context, r templateRecipe) (*t
 	if err != nil {
 		return nil, errors.Join(err, memory.Close())
 	}
-	t := &template{id: rand.Text(), of: r.of, memory: memory, devices: devices}
-	if err = memory.Truncate(int64(r.vm.MemoryBytes)); err == nil {
+	t := &templates.Template{ID: rand.Text(), Of: r.Of, Memory: memory, Devices: devices}
+	if err = memory.Truncate(int64(r.VM.MemoryBytes)); err == nil {
 		err = q.fillTemplate(ctx, r, t)
 	}
 	if err == nil {
-		err = errors.Join(sealFile(memory), sealFile(devices))
+		err = errors.Join(memfile.Seal(memory), memfile.Seal(devices))
 	}
 	if err != nil {
-		return nil, errors.Join(err, t.close())
+		return nil, errors.Join(err, t.Close())
 	}
 	return t, nil
 }
 
-func sealableFile() (*os.File, error) { return newMemoryFile("template", unix.MFD_ALLOW_SEALING) }
-
-func newMemoryFile(name string, flags int) (*os.File, error) {
-	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|flags)
-	if err != nil {
-		return nil, fmt.Errorf("memfd: %w", err)
-	}
-	return os.NewFile(uintptr(fd), name), nil
-}
-
-func sealFile(f *os.File) error {
-	if _, err := unix.FcntlInt(f.Fd(), unix.F_ADD_SEALS, unix.F_SEAL_WRITE|unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL); err != nil {
-		return fmt.Errorf("seal a template: %w", err)
-	}
-	return nil
-}
+func sealableFile() (*os.File, error) { return memfile.New("template", unix.MFD_ALLOW_SEALING) }
 
 // fillTemplate runs a VM with t as its memory. The VM mounts an owner's layers, so it is confined
 // like a guest, with its own user and cgroup. It has no network.
-func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templateRecipe, t *template) (err error) {
-	spec, cache := shimSpec{VM: r.vm, Accel: r.accel, CounterKHz: q.counterKHz}, filepath.Join(q.cfg.Dir, cacheDir)
+func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templates.Recipe, t *templates.Template) (err error) {
+	spec, cache := vmspec.Spec{VM: r.VM, Accel: r.Accel, CounterKHz: q.counterKHz}, filepath.Join(q.cfg.Dir, cacheDir)
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return err
 	}
-	if spec.Initramfs, err = ensureInitramfs(cache, q.cfg.GuestBinary, r.vm.Initrd); err != nil {
+	if spec.Initramfs, err = launch.EnsureInitramfs(cache, q.cfg.GuestBinary, r.VM.Initrd); err != nil {
 		return err
 	}
-	name := filepath.Join(cache, t.id)
+	name := filepath.Join(cache, t.ID)
 	if spec.UID, spec.GID, err = q.qemuCredentials(name); err != nil {
 		return err
 	}
-	group, unconfined := newCgroup(cgroupRoot, cgroupName(name), r.vm)
-	defer func() { err = errors.Join(err, group.remove()) }()
-	qemu, err := launchQEMU("", spec, nil, t, false)
+	group, unconfined := cgroup.New(cgroup.Root, cgroup.Name(name), r.VM)
+	defer func() { err = errors.Join(err, group.Remove()) }()
+	qemu, err := launch.QEMU("", spec, nil, t, false)
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(unconfined, group.addProcess(qemu.pid)); err != nil {
+	if err := errors.Join(unconfined, group.AddProcess(qemu.PID)); err != nil {
 		q.log.Debug("a template is made outside its cgroup", "err", err) // each keeper warns about the same problem
 	}
 	// The VM boots at normal priority, because a kernel that is short of CPU miscalibrates its timers.
-	err = q.superviseTemplateShim(ctx, name, templateTask{Spec: spec, Load: r.load}, qemu, t, group, func() {
-		if err := errors.Join(group.lowerCPUWeight(), unix.Setpriority(unix.PRIO_PGRP, qemu.pid, templateNice)); err != nil {
+	err = q.superviseTemplateShim(ctx, name, templateTask{Spec: spec, Load: r.Load}, qemu, t, group, func() {
+		if err := errors.Join(group.LowerCPUWeight(), unix.Setpriority(unix.PRIO_PGRP, qemu.PID, templateNice)); err != nil {
 			q.log.Debug("a template is made at the usual priority", "err", err)
 		}
 	})
-	if killErr := qemu.signal(os.Kill); killErr != nil {
+	if killErr := qemu.Signal(os.Kill); killErr != nil {
 		return errors.Join(err, killErr)
 	}
-	<-qemu.exited
+	<-qemu.Exited
 	return err
 }

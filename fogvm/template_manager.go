@@ -7,17 +7,19 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/prometheus/procfs"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
-
-const templateInterval = 5 * time.Second
 
 // SetStandbyVMs sets the list of VMs that do not run here but may have to start at short notice. The
 // Manager makes templates for them in the background, as it does for the VMs of Sync.
@@ -38,16 +40,16 @@ func (m *Manager) TemplateFor(vm VM) (Template, error) {
 	if t == nil {
 		return "", err
 	}
-	return t.of, t.close()
+	return t.Of, t.Close()
 }
 
 // openTemplate opens the best template for a VM, or returns nil. The caller closes it.
-func (q *qemuHypervisor) openTemplate(vm VM, accel string) (*template, error) {
+func (q *qemuHypervisor) openTemplate(vm VM, accel string) (*templates.Template, error) {
 	recipes, err := q.templateRecipes(vm, accel)
 	if err != nil {
 		return nil, err
 	}
-	return q.templates.openFirst(recipes)
+	return q.templates.OpenFirst(recipes)
 }
 
 // maintainTemplates makes and drops templates until ctx ends, and then drops them all.
@@ -56,20 +58,20 @@ func (m *Manager) maintainTemplates(ctx context.Context) {
 	if !isQEMU {
 		return
 	}
-	defer q.templates.close()
+	defer q.templates.Close()
 	isWanted := func(kind string) bool {
 		vms, _ := m.startableVMs()
 		wanted, _ := q.recipesOfAll(vms) // the next round reports the error
-		return slices.ContainsFunc(wanted, func(r templateRecipe) bool { return r.key == kind })
+		return slices.ContainsFunc(wanted, func(r templates.Recipe) bool { return r.Key == kind })
 	}
 	lastLogged := ""
-	for range wakeup.Every(ctx, templateInterval) {
+	for range wakeup.Every(ctx, templates.UpdateInterval) {
 		vms, known := m.startableVMs()
 		if !known {
 			continue
 		}
 		wanted, err := q.recipesOfAll(vms)
-		if err = errors.Join(err, q.templates.updateTemplates(ctx, wanted, isWanted)); err != nil && err.Error() != lastLogged {
+		if err = errors.Join(err, q.templates.UpdateTemplates(ctx, wanted, isWanted)); err != nil && err.Error() != lastLogged {
 			lastLogged = err.Error()
 			m.log.Warn("some VMs will start without a template", "err", err)
 		}
@@ -89,9 +91,9 @@ func (m *Manager) startableVMs() (vms []VM, known bool) {
 
 // recipesOfAll lists the templates for these VMs. Base templates come first, because they serve
 // more VMs. The error lists the VMs that were skipped.
-func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]templateRecipe, error) {
+func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]templates.Recipe, error) {
 	accel, _ := q.accelerator()
-	by := map[Template][]templateRecipe{}
+	by := map[Template][]templates.Recipe{}
 	var errs []error
 	for _, vm := range vms {
 		recipes, err := q.templateRecipes(vm, accel)
@@ -99,13 +101,13 @@ func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]templateRecipe, error) {
 			errs = append(errs, fmt.Errorf("%s: %w", vm.ID, err))
 		}
 		for _, r := range recipes {
-			by[r.of] = append(by[r.of], r)
+			by[r.Of] = append(by[r.Of], r)
 		}
 	}
 	return append(by[BaseTemplate], by[PackTemplate]...), errors.Join(errs...)
 }
 
-func (*qemuHypervisor) hostMemory() (total, available uint64, err error) {
+func (*qemuHypervisor) HostMemory() (total, available uint64, err error) {
 	proc, err := procfs.NewDefaultFS()
 	if err != nil {
 		return 0, 0, err
@@ -120,8 +122,8 @@ func (*qemuHypervisor) hostMemory() (total, available uint64, err error) {
 	return *info.MemTotalBytes, *info.MemAvailableBytes, nil
 }
 
-// templatesInUse finds shims by their sockets, because testing a lock can break a shim's start.
-func (q *qemuHypervisor) templatesInUse() (map[string]uint64, error) {
+// TemplatesInUse finds shims by their sockets, because testing a lock can break a shim's start.
+func (q *qemuHypervisor) TemplatesInUse() (map[string]uint64, error) {
 	entries, err := os.ReadDir(q.cfg.Dir)
 	if err != nil {
 		return nil, err
@@ -129,10 +131,10 @@ func (q *qemuHypervisor) templatesInUse() (map[string]uint64, error) {
 	used := map[string]uint64{}
 	for _, e := range entries {
 		dir := filepath.Join(q.cfg.Dir, e.Name())
-		if !isFile(filepath.Join(dir, shimSocket)) {
+		if !durable.CanStat(filepath.Join(dir, shimwire.Socket)) {
 			continue
 		}
-		var spec shimSpec
+		var spec vmspec.Spec
 		if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, fmt.Errorf("%s: %w", e.Name(), err)
 		}
@@ -141,4 +143,31 @@ func (q *qemuHypervisor) templatesInUse() (map[string]uint64, error) {
 		}
 	}
 	return used, nil
+}
+
+// templateRecipes lists the templates that a VM can start from, fastest first.
+func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templates.Recipe, error) {
+	if vm.Confidential != nil || q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
+		return nil, nil
+	}
+	qemu, err := exec.LookPath(q.cfg.QEMU)
+	if err != nil {
+		return nil, err
+	}
+	base := templates.Recipe{Of: BaseTemplate, Accel: accel,
+		VM: VM{ID: "template", VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, Kernel: vm.Kernel, Initrd: vm.Initrd}}
+	// Guests of one template share pages and kernel addresses, so owners never share a template.
+	base.Key, err = vmspec.CacheKey([]string{qemu, q.cfg.GuestBinary, vm.Kernel, vm.Initrd}, accel, vm.VCPU, vm.MemoryBytes, vm.OwnerKey)
+	if err != nil {
+		return nil, err
+	}
+	pack := base
+	load := guestwire.PreloadFor(vm.Guest, vm.MemoryBytes)
+	pack.Of, pack.VM.Lowers, pack.VM.Pack, pack.Load = PackTemplate, vm.Lowers, vm.Pack, &load
+	pack.VM.VolumeBytes = min(vm.VolumeBytes, MinDisk) // only the presence of a placeholder disk matters
+	pack.VM.Toolbox = vm.Toolbox
+	if pack.Key, err = vmspec.CacheKey(vm.Lowers, base.Key, load, pack.VM.VolumeBytes, vm.Toolbox); err != nil {
+		return nil, err
+	}
+	return []templates.Recipe{pack, base}, nil
 }

@@ -16,8 +16,14 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/confine"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/memfile"
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -27,7 +33,7 @@ import (
 // templateRole is the value of shimVariable for such a shim.
 const templateRole = "template"
 
-// The descriptors of a template's shim. The sockets of a qemuChild follow.
+// The descriptors of a template's shim. The sockets of a launch.Child follow.
 const (
 	templateReportFD = 3 + iota // takes bootedReport, then any error
 	templateDevicesFD
@@ -38,15 +44,15 @@ const bootedReport = "booted\n"
 
 // templateTask is the standard input of a template's shim.
 type templateTask struct {
-	Spec    shimSpec           `json:"spec"`
+	Spec    vmspec.Spec        `json:"spec"`
 	Load    *guestwire.Preload `json:"load,omitempty"`
 	Sockets int                `json:"sockets"`
 }
 
 // superviseTemplateShim returns when a shim has saved the devices of qemu into t, or has failed. It calls
 // onBoot when the guest's agent has answered. name identifies the shim in its arguments.
-func (q *qemuHypervisor) superviseTemplateShim(ctx context.Context, name string, task templateTask, qemu qemuChild, t *template, group *cgroup, onBoot func()) error {
-	task.Sockets = len(qemu.sockets)
+func (q *qemuHypervisor) superviseTemplateShim(ctx context.Context, name string, task templateTask, qemu launch.Child, t *templates.Template, group *cgroup.Group, onBoot func()) error {
+	task.Sockets = len(qemu.Sockets)
 	input, err := json.Marshal(task)
 	if err != nil {
 		return err
@@ -56,19 +62,19 @@ func (q *qemuHypervisor) superviseTemplateShim(ctx context.Context, name string,
 		return fmt.Errorf("start the template's shim: %w", err)
 	}
 	defer report.Close()
-	state, err := reopenFile(t.devices, os.O_RDWR)
+	state, err := memfile.Reopen(t.Devices, os.O_RDWR)
 	argv := append(slices.Clone(q.cfg.ShimCommand), name)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Dir, cmd.Env, cmd.Stdin = "/", shimEnvironment(templateRole, task.Spec.VM), bytes.NewReader(input)
-	cmd.ExtraFiles, cmd.SysProcAttr = append([]*os.File{theirReport, state}, qemu.sockets...), &syscall.SysProcAttr{}
+	cmd.ExtraFiles, cmd.SysProcAttr = append([]*os.File{theirReport, state}, qemu.Sockets...), &syscall.SysProcAttr{}
 	var exited <-chan error
 	if err == nil {
-		exited, err = startChild(cmd, task.Spec.UID != 0, nil)
+		exited, err = launch.StartChild(cmd, task.Spec.UID != 0, nil)
 	}
 	if filecall.CloseFiles(cmd.ExtraFiles); err != nil {
 		return fmt.Errorf("start the template's shim: %w", err)
 	}
-	if err := group.addProcess(cmd.Process.Pid); err != nil {
+	if err := group.AddProcess(cmd.Process.Pid); err != nil {
 		q.log.Debug("a template's shim runs outside its cgroup", "err", err)
 	}
 	lines := bufio.NewReader(io.LimitReader(report, 4<<10))
@@ -103,9 +109,9 @@ func runTemplateShim(ctx context.Context) (err error) {
 	}
 	unknown := make(chan error)
 	close(unknown)
-	child := qemuChild{exited: unknown, signal: func(os.Signal) error { return errors.ErrUnsupported }}
+	child := launch.Child{Exited: unknown, Signal: func(os.Signal) error { return errors.ErrUnsupported }}
 	for i := range task.Sockets {
-		child.sockets = append(child.sockets, os.NewFile(uintptr(templateSocketsFD+i), "QEMU"))
+		child.Sockets = append(child.Sockets, os.NewFile(uintptr(templateSocketsFD+i), "QEMU"))
 	}
 	m, err := attachQEMU(child, task.Spec, nil, nil, io.Discard)
 	if err != nil {
@@ -120,7 +126,7 @@ func runTemplateShim(ctx context.Context) (err error) {
 	case <-m.exited: // its last words have arrived
 	case <-time.After(time.Second):
 	}
-	return fmt.Errorf("%w; the VM printed %q", err, cmp.Or(lastLine(console.String(), "level=ERROR"), lastLine(m.stderr.String(), "")))
+	return fmt.Errorf("%w; the VM printed %q", err, cmp.Or(vmlog.LastLine(console.String(), "level=ERROR"), vmlog.LastLine(m.stderr.String(), "")))
 }
 
 // makeTemplate waits for the guest, has it read load unless that is nil, and saves its devices.
@@ -142,7 +148,7 @@ func (m *qemuProcess) makeTemplate(ctx context.Context, load *guestwire.Preload,
 		return err
 	}
 	<-m.monitorReady
-	if err := m.qmp.execute(ctx, "stop"); err != nil {
+	if err := m.qmp.Execute(ctx, "stop"); err != nil {
 		return err
 	}
 	return m.saveDevices(ctx, devices)

@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,13 +13,15 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store/run"
 )
 
 // makeTemplateNow gives the Manager a template for a VM without the pool's delay.
-func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *poolEntry {
+func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *templates.Template {
 	t.Helper()
 	q := x.hyp.(*qemuHypervisor)
 	accel, _ := q.accelerator()
@@ -26,14 +29,11 @@ func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *poolEntry {
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := &poolEntry{templateRecipe: recipes[slices.IndexFunc(recipes, func(r templateRecipe) bool { return r.of == of })]}
-	if k.made, err = q.makeTemplate(t.Context(), k.templateRecipe); err != nil {
-		t.Fatal(err)
-	}
-	q.templates.mu.Lock()
-	defer q.templates.mu.Unlock()
-	k.wanted, q.templates.entries[k.key] = time.Now(), k
-	return k
+	recipe := recipes[slices.IndexFunc(recipes, func(r templates.Recipe) bool { return r.Of == of })]
+	made, err := q.MakeTemplate(t.Context(), recipe)
+	must(t, err)
+	q.templates.Put(recipe, made)
+	return made
 }
 
 func TestVMsStartFromATemplate(t *testing.T) {
@@ -91,7 +91,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		}
 		inst, err := m.findRunning("a-0")
 		if err == nil {
-			err = inst.call(t.Context(), shimRequest{Op: opReboot})
+			err = inst.call(t.Context(), shimwire.Request{Op: shimwire.OpReboot})
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -103,7 +103,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		if id := m.shellIn(t, "a-0", "cat /proc/sys/kernel/random/boot_id"); seen[id] != "" {
 			t.Errorf("the rebooted VM reuses a boot ID of %s", seen[id])
 		}
-		if used, err := m.hyp.(*qemuHypervisor).templatesInUse(); err != nil || len(used) != 1 {
+		if used, err := m.hyp.(*qemuHypervisor).TemplatesInUse(); err != nil || len(used) != 1 {
 			t.Errorf("in use: %v, %v", used, err)
 		}
 	})
@@ -137,8 +137,8 @@ func TestAGuestFromATemplateUsesAllItsMemory(t *testing.T) {
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU, r.vm.MemoryBytes, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, 1<<30, nil, nil
 	m := r.manage(t)
-	k := m.makeTemplateNow(t, r.vm, BaseTemplate)
-	if _, err := k.made.memory.WriteAt([]byte{1}, 0); err == nil {
+	made := m.makeTemplateNow(t, r.vm, BaseTemplate)
+	if _, err := made.Memory.WriteAt([]byte{1}, 0); err == nil {
 		t.Error("the template's memory file is writable")
 	}
 	m.sync(t, r.vm)
@@ -153,13 +153,13 @@ func TestVMBootsWhenItsTemplateFails(t *testing.T) {
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, nil, nil
 	m := r.manage(t)
-	k := m.makeTemplateNow(t, r.vm, BaseTemplate)
+	made := m.makeTemplateNow(t, r.vm, BaseTemplate)
 	nonsense, err := os.Open(r.vm.Initrd)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer k.made.devices.Close()
-	k.made.devices = nonsense
+	defer made.Devices.Close()
+	made.Devices = nonsense
 	m.sync(t, r.vm)
 	s := m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) || s.Phase == Failed })
 	if !ready(s) || s.Template != "" || s.Launches != 1 {
@@ -181,7 +181,56 @@ func TestAFailedTemplateLeavesNoMemoryBehind(t *testing.T) {
 		return count
 	}
 	before := open()
-	if _, err := q.makeTemplate(t.Context(), templateRecipe{}); err == nil || open() > before {
+	if _, err := q.MakeTemplate(t.Context(), templates.Recipe{}); err == nil || open() > before {
 		t.Errorf("makeTemplate returned %v, want an error; %d template files are open, %d were before", err, open(), before)
+	}
+}
+
+func TestWhichVMsShareATemplate(t *testing.T) {
+	dir := t.TempDir()
+	file := func(name, text string) string {
+		path := filepath.Join(dir, name)
+		must(t, os.WriteFile(path, []byte(text), 0o700))
+		return path
+	}
+	q := &qemuHypervisor{cfg: Config{QEMU: file("qemu", ""), GuestBinary: file("agent", "")}}
+	first := VM{ID: "a-0", OwnerKey: "ann", VCPU: 1, MemoryBytes: 512 << 20, Kernel: file("kernel", ""), Initrd: file("initrd", ""), Lowers: []string{file("root", "")}}
+	for _, c := range []struct {
+		other  string
+		change func(*VM)
+		shared string
+	}{
+		{"replica", func(vm *VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
+		{"disk", func(vm *VM) { vm.DiskBytes = 1 << 30 }, "[pack base]"},
+		{"number of disks", func(vm *VM) { vm.VolumeBytes = 1 << 30 }, "[base]"},
+		{"environment", func(vm *VM) { vm.Guest.Env = []guestwire.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
+		{"layer", func(vm *VM) { vm.Lowers = []string{file("app", ""), vm.Lowers[0]} }, "[base]"},
+		{"content of a layer", func(*VM) { file("root", "repaired") }, "[base]"},
+		{"owner", func(vm *VM) { vm.OwnerKey = "bo" }, "[]"},
+		{"memory", func(vm *VM) { vm.MemoryBytes *= 2 }, "[]"},
+		{"number of processors", func(vm *VM) { vm.VCPU++ }, "[]"},
+		{"kernel", func(vm *VM) { vm.Kernel = file("kernel2", "") }, "[]"},
+		{"QEMU", func(*VM) { file("qemu", "upgraded") }, "[]"},
+		{"agent", func(*VM) { file("agent", "upgraded") }, "[]"},
+	} {
+		second := first
+		before, err1 := q.templateRecipes(first, "tcg")
+		c.change(&second)
+		after, err2 := q.templateRecipes(second, "tcg")
+		var shared []Template
+		for i := range after {
+			if before[i].Key == after[i].Key {
+				shared = append(shared, after[i].Of)
+			}
+		}
+		if err := errors.Join(err1, err2); err != nil || fmt.Sprint(shared) != c.shared {
+			t.Errorf("VMs that differ in %s share the templates %v, want %s; %v", c.other, shared, c.shared, err)
+		}
+	}
+	for setting, want := range map[[2]string]int{{"auto", "tcg"}: 2, {"auto", "kvm"}: 0, {"on", "kvm"}: 2, {"off", "tcg"}: 0} {
+		q.cfg.Templates = setting[0]
+		if got, err := q.templateRecipes(first, setting[1]); err != nil || len(got) != want {
+			t.Errorf("%v: %d templates, want %d; %v", setting, len(got), want, err)
+		}
 	}
 }

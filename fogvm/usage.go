@@ -17,6 +17,8 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 type (
@@ -93,7 +95,7 @@ func (w *worker) readUsage(ctx context.Context) (r VMUsage, err error) {
 	if inst == nil {
 		return r, nil
 	}
-	c, err := inst.open(ctx, shimRequest{Op: opUsage})
+	c, err := inst.open(ctx, shimwire.Request{Op: shimwire.OpUsage})
 	if errors.Is(err, ErrNotRunning) || ctx.Err() != nil && err != nil {
 		return r, nil
 	}
@@ -102,7 +104,7 @@ func (w *worker) readUsage(ctx context.Context) (r VMUsage, err error) {
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	if newLineConn(c).readLine(&r) != nil {
+	if shimwire.NewConn(c).ReadLine(&r) != nil {
 		return VMUsage{}, nil
 	}
 	return r, nil
@@ -131,7 +133,7 @@ func (o *outsideMeter) readUsage(dir string, st Status) (VMUsage, error) {
 		return VMUsage{}, nil
 	}
 	if err == nil && o.pid != st.PID {
-		var spec shimSpec
+		var spec vmspec.Spec
 		if err = durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
 			o.meter, o.pid, o.firstCPU = newMeter(spec.VM, meter.Partial), st.PID, cpu
 		}

@@ -10,6 +10,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/meter"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -46,16 +48,16 @@ func TestARunIsCountedAcrossManagersAndAfterItsVMIsGone(t *testing.T) {
 	m.readUsage(t, 0)
 }
 
-// releasedShim refuses every request, as the shims of released versions do with opUsage.
+// releasedShim refuses every request, as the shims of released versions do with shimwire.OpUsage.
 type releasedShim struct{ runningVM }
 
-func (releasedShim) open(context.Context, shimRequest) (net.Conn, error) {
+func (releasedShim) open(context.Context, shimwire.Request) (net.Conn, error) {
 	return nil, errors.New(`usage: unknown operation "usage"`)
 }
 
 func TestTheVMOfAnOlderShimIsMeasuredInPart(t *testing.T) {
 	w := &worker{dir: t.TempDir(), inst: releasedShim{}, status: Status{PID: os.Getpid(), Ready: true}}
-	must(t, durable.WriteJSON(filepath.Join(w.dir, specFile), shimSpec{VM: VM{ID: "web-0", VCPU: 2}}))
+	must(t, durable.WriteJSON(filepath.Join(w.dir, specFile), vmspec.Spec{VM: VM{ID: "web-0", VCPU: 2}}))
 	first, err := w.readUsage(t.Context())
 	if err != nil || first.Source != meter.Partial || first.VCPU != 2 || first.CPU != 0 || first.ResidentBytes == 0 {
 		t.Fatalf("the first reading is %+v (%v)", first, err)
@@ -68,15 +70,15 @@ func TestTheVMOfAnOlderShimIsMeasuredInPart(t *testing.T) {
 	})
 }
 
-// lyingShim answers opUsage with whatever it likes.
+// lyingShim answers shimwire.OpUsage with whatever it likes.
 type lyingShim struct {
 	runningVM
 	answer VMUsage
 }
 
-func (s lyingShim) open(context.Context, shimRequest) (net.Conn, error) {
+func (s lyingShim) open(context.Context, shimwire.Request) (net.Conn, error) {
 	ours, theirs := net.Pipe()
-	go newLineConn(theirs).writeLine(s.answer)
+	go shimwire.NewConn(theirs).WriteLine(s.answer)
 	return ours, nil
 }
 

@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -190,7 +191,7 @@ func TestBridgeRulesAreSwept(t *testing.T) {
 	}))
 	dir := t.TempDir()
 	must(t, os.Mkdir(filepath.Join(dir, "web-0"), 0o700))
-	must(t, durable.WriteJSON(filepath.Join(dir, "web-0", specFile), shimSpec{VM: VM{ID: "web-0"}, Bridge: card}))
+	must(t, durable.WriteJSON(filepath.Join(dir, "web-0", specFile), vmspec.Spec{VM: VM{ID: "web-0"}, Bridge: card}))
 	if rules := x.host.Run("nft", "list", "ruleset"); !strings.Contains(rules, card.Number) {
 		t.Fatalf("the setup created no nftables rules for the guest: %q", rules)
 	}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -31,7 +33,7 @@ type lentShim struct {
 	leave func() // ends the shim without a word to the guest
 }
 
-func lendVM(t *testing.T, spec shimSpec, m *qemuProcess, secret string, from *guestHandover) lentShim {
+func lendVM(t *testing.T, spec vmspec.Spec, m *qemuProcess, secret string, from *guestHandover) lentShim {
 	dir := t.TempDir()
 	s := &shim{keeper: testKeeper(t, dir).answer, spec: spec, log: testLogger(t), status: Status{Phase: Launching}}
 	s.secrets = []guestwire.Secret{{Name: "DB", Value: []byte(secret)}}
@@ -103,9 +105,9 @@ func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 			manager.sync(t, r.vm)
 			manager.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed })
 			manager.end(t)
-			dir, spec := filepath.Join(r.cfg.Dir, "web-0"), shimSpec{}
+			dir, spec := filepath.Join(r.cfg.Dir, "web-0"), vmspec.Spec{}
 			must(t, durable.ReadJSON(filepath.Join(dir, specFile), &spec))
-			child, err := launchQEMU(dir, spec, nil, nil, false)
+			child, err := launch.QEMU(dir, spec, nil, nil, false)
 			must(t, err)
 			m, err := attachQEMU(child, spec, nil, nil, io.Discard)
 			must(t, err)

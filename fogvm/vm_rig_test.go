@@ -7,8 +7,9 @@ import (
 	"slices"
 	"sync"
 	"testing"
-	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -35,19 +36,19 @@ func lendTemplate(t testing.TB, m *Manager, vm VM) {
 	accel, _ := q.accelerator()
 	recipes, err := q.templateRecipes(vm, accel)
 	must(t, err)
-	base := recipes[slices.IndexFunc(recipes, func(r templateRecipe) bool { return r.of == BaseTemplate })]
-	get, _ := sharedTemplates.LoadOrStore(base.key, sync.OnceValues(func() (*template, error) { return q.makeTemplate(t.Context(), base) }))
-	shared, err := get.(func() (*template, error))()
+	base := recipes[slices.IndexFunc(recipes, func(r templates.Recipe) bool { return r.Of == BaseTemplate })]
+	get, _ := sharedTemplates.LoadOrStore(base.Key, sync.OnceValues(func() (*templates.Template, error) { return q.MakeTemplate(t.Context(), base) }))
+	shared, err := get.(func() (*templates.Template, error))()
 	must(t, err)
-	own, err := shared.duplicate()
+	own, err := shared.Duplicate()
 	must(t, err)
-	q.templates.host = noNewTemplates{q}
-	q.templates.entries[base.key] = &poolEntry{templateRecipe: base, made: own, wanted: time.Now()}
+	q.templates = templates.NewPool(q.log, noNewTemplates{q})
+	q.templates.Put(base, own)
 }
 
-type noNewTemplates struct{ templateHost }
+type noNewTemplates struct{ templates.Host }
 
-func (noNewTemplates) makeTemplate(context.Context, templateRecipe) (*template, error) {
+func (noNewTemplates) MakeTemplate(context.Context, templates.Recipe) (*templates.Template, error) {
 	return nil, errors.New("this test makes no templates")
 }
 
@@ -58,7 +59,7 @@ func killVMs(t testing.TB, dir string) {
 	q := &qemuHypervisor{log: testLogger(t)}
 	for _, lock := range locks {
 		if run := filepath.Dir(lock); !isShimGone(run) {
-			must(t, q.newHandle(run, shimSpec{}).stop(context.Background(), true))
+			must(t, q.newHandle(run, vmspec.Spec{}).stop(context.Background(), true))
 		}
 	}
 }

@@ -19,6 +19,8 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -297,7 +299,7 @@ func TestKill9(t *testing.T) {
 		if s, _ := again.status("web-0"); s.Phase != Stopped || s.PID != 0 {
 			t.Errorf("stale status: %+v", s)
 		}
-		if _, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", shimSocket)); !os.IsNotExist(err) {
+		if _, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0", shimwire.Socket)); !os.IsNotExist(err) {
 			t.Errorf("stale socket: %v", err)
 		}
 		again.sync(t, r.vm)
@@ -311,7 +313,7 @@ func TestKill9(t *testing.T) {
 		must(t, os.RemoveAll(filepath.Join(r.cfg.Dir, "web-0")))
 		testwait.Until(t, time.Minute, "no process left", func() bool { return len(processesNaming(t, r.cfg.Dir)) == 0 })
 	})
-	if left, _ := filepath.Glob("/sys/fs/cgroup/*/formation-" + cgroupName(filepath.Join(r.cfg.Dir, "web-0"))); len(left) > 0 {
+	if left, _ := filepath.Glob("/sys/fs/cgroup/*/formation-" + cgroup.Name(filepath.Join(r.cfg.Dir, "web-0"))); len(left) > 0 {
 		t.Errorf("cgroups left: %v", left)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/meter"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -55,7 +56,7 @@ func checkCountersOfAKnownLoad(t *testing.T, m *managed, r rig) {
 	}{
 		{"written", after.Written - before.Written, 24, 32}, {"read", after.Read - before.Read, 12, 20},
 		{"received", after.Received - before.Received, 4, 5}, {"sent", after.Sent - before.Sent, 2, 3},
-		{"resident", after.ResidentBytes, 200, float64(memoryLimit(r.vm) >> 20)},
+		{"resident", after.ResidentBytes, 200, float64(cgroup.MemoryLimit(r.vm) >> 20)},
 	} {
 		got := float64(c.bytes) / (1 << 20)
 		if t.Logf("%s: %.2f MiB for a load of %.0f", c.what, got, c.load); got < c.load || got > c.highest {

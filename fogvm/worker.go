@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -36,7 +37,7 @@ type worker struct {
 	olderShim outsideMeter
 
 	// Only the run loop touches these.
-	have      *shimSpec           // the definition that dir was last prepared for; nil: none
+	have      *vmspec.Spec        // the definition that dir was last prepared for; nil: none
 	owner     string              // the last known VM.OwnerKey
 	unsure    bool                // have and inst may be out of date; see inspectRunDir
 	keys      *[]string           // the SSH keys in the running guest; nil: unknown
@@ -123,7 +124,7 @@ func (w *worker) inspectRunDir(ctx context.Context) error {
 	if !w.unsure {
 		return nil
 	}
-	spec := new(shimSpec)
+	spec := new(vmspec.Spec)
 	readErr := durable.ReadJSON(filepath.Join(w.dir, specFile), spec)
 	switch {
 	case readErr == nil:
@@ -187,7 +188,7 @@ func sizeOf(vm VM) Size {
 }
 
 // setDefinition records the definition that dir is prepared for; nil: none.
-func (w *worker) setDefinition(spec *shimSpec) {
+func (w *worker) setDefinition(spec *vmspec.Spec) {
 	w.have = spec
 	var size Size
 	pack, incarnation, settings := "", "", uint64(0)
@@ -288,7 +289,7 @@ func (w *worker) notePack(pack string) error {
 }
 
 func (w *worker) updateDefinition(change func(*VM)) error {
-	file, spec := filepath.Join(w.dir, specFile), new(shimSpec)
+	file, spec := filepath.Join(w.dir, specFile), new(vmspec.Spec)
 	err := durable.ReadJSON(file, spec)
 	if err == nil {
 		change(&spec.VM)
@@ -491,7 +492,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 		w.setMayRun(true)
 		return fmt.Errorf("start VM: %w", err)
 	}
-	w.setDefinition(&shimSpec{VM: want, Rule: w.loan.rule})
+	w.setDefinition(&vmspec.Spec{VM: want, Rule: w.loan.rule})
 	w.setCurrentVM(inst)
 	w.keys = &want.Guest.SSHKeys
 	w.m.emitEvent(Event{ID: w.id, Kind: Started})
@@ -509,7 +510,7 @@ func (w *worker) findDisk(ctx context.Context, want VM) error {
 		return err
 	}
 	found, since, err := w.m.disks.BringBack(w.name, want.Incarnation)
-	back := new(shimSpec)
+	back := new(vmspec.Spec)
 	if found {
 		err = durable.ReadJSON(filepath.Join(w.dir, specFile), back)
 	}

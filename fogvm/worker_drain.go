@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -73,11 +74,11 @@ func (c countedConn) Close() error {
 func (c countedConn) CloseWrite() error { return guestnet.CloseWrite(c.Conn) }
 
 // openStream sends a request to the worker's VM, and counts a connection for beginStop.
-func (w *worker) openStream(ctx context.Context, req shimRequest) (net.Conn, error) {
+func (w *worker) openStream(ctx context.Context, req shimwire.Request) (net.Conn, error) {
 	w.mu.Lock()
 	inst, conns := w.inst, w.conns
 	w.mu.Unlock()
-	counts := req.Op == opDial && req.Port != sshPort
+	counts := req.Op == shimwire.OpDial && req.Port != sshPort
 	if inst == nil || counts && !conns.tryAdd() {
 		return nil, fmt.Errorf("%s: %w", w.id, ErrNotRunning)
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -136,7 +137,7 @@ func TestReleaseRefusesNewConnectionsWhileOpenOnesFinish(t *testing.T) {
 	}()
 	w := &worker{inst: &fakeVM{f: &Fake{}}, conns: conns}
 	testwait.Until(t, time.Minute, "a refusal", func() bool {
-		c, err := w.openStream(t.Context(), shimRequest{Op: opDial, Port: 80})
+		c, err := w.openStream(t.Context(), shimwire.Request{Op: shimwire.OpDial, Port: 80})
 		if err == nil {
 			must(t, c.Close())
 		}

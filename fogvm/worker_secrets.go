@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
@@ -16,7 +17,7 @@ func (w *worker) syncSSHKeys(ctx context.Context, keys []string) error {
 	if w.keys != nil && slices.Equal(*w.keys, keys) || w.have.VM.Confidential != nil {
 		return nil
 	}
-	if err := w.currentVM().call(ctx, shimRequest{Op: opAuthorize, Keys: keys}); err != nil {
+	if err := w.currentVM().call(ctx, shimwire.Request{Op: shimwire.OpAuthorize, Keys: keys}); err != nil {
 		return fmt.Errorf("authorize keys: %w", err)
 	}
 	w.keys = &keys
@@ -47,7 +48,7 @@ func (w *worker) syncSecrets(ctx context.Context, want VM) error {
 		return nil
 	}
 	if want.Confidential == nil {
-		if err := w.currentVM().call(ctx, shimRequest{Op: opSecrets, Secrets: secrets}); err != nil {
+		if err := w.currentVM().call(ctx, shimwire.Request{Op: shimwire.OpSecrets, Secrets: secrets}); err != nil {
 			return fmt.Errorf("send secrets: %w", err)
 		}
 	}

@@ -1,4 +1,4 @@
-package fogvm
+package templates
 
 import (
 	"context"
@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -25,57 +26,60 @@ const (
 
 // templateLinger is how long a template is kept after it was last needed. It covers the time
 // between a node's claim and the replica's start, when the VM is neither expected nor desired.
-var templateLinger = map[Template]time.Duration{BaseTemplate: time.Hour, PackTemplate: 2 * time.Minute}
+var templateLinger = map[vmspec.Template]time.Duration{vmspec.BaseTemplate: time.Hour, vmspec.PackTemplate: 2 * time.Minute}
 
-type templateHost interface {
-	makeTemplate(ctx context.Context, r templateRecipe) (*template, error)
-	// hostMemory is in bytes.
-	hostMemory() (total, available uint64, err error)
-	// templatesInUse returns the size of each template that a running VM uses, by ID. It includes
+// Host is the machine on which a Pool keeps templates.
+type Host interface {
+	MakeTemplate(ctx context.Context, r Recipe) (*Template, error)
+	// HostMemory is in bytes.
+	HostMemory() (total, available uint64, err error)
+	// TemplatesInUse returns the size of each template that a running VM uses, by ID. It includes
 	// templates that the pool has dropped, and those of an earlier pool.
-	templatesInUse() (map[string]uint64, error)
+	TemplatesInUse() (map[string]uint64, error)
 }
 
-// templatePool decides which templates a host keeps. They end with formd, because the next formd
+// Pool decides which templates a host keeps. They end with formd, because the next formd
 // may run on another CPU, and QEMU does not detect all such differences.
-type templatePool struct {
+type Pool struct {
 	log  *slog.Logger
-	host templateHost
+	host Host
 
 	mu      sync.Mutex
 	entries map[string]*poolEntry
 }
 
 type poolEntry struct {
-	templateRecipe
-	made     *template // nil: there is none
+	Recipe
+	made     *Template // nil: there is none
 	due      time.Time // the earliest time to make it
 	wanted   time.Time // when a VM last needed it
 	failures int
 	refused  bool // the lack of memory has been logged
 }
 
-func newTemplatePool(log *slog.Logger, host templateHost) *templatePool {
-	return &templatePool{log: log, host: host, entries: map[string]*poolEntry{}}
+// NewPool returns an empty Pool.
+func NewPool(log *slog.Logger, host Host) *Pool {
+	return &Pool{log: log, host: host, entries: map[string]*poolEntry{}}
 }
 
-// openFirst opens the first of these templates that exists, or returns nil. The caller closes it.
-func (p *templatePool) openFirst(recipes []templateRecipe) (*template, error) {
+// OpenFirst opens the first of these templates that exists, or returns nil. The caller closes it.
+func (p *Pool) OpenFirst(recipes []Recipe) (*Template, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, r := range recipes {
-		if k := p.entries[r.key]; k != nil && k.made != nil {
-			return k.made.duplicate()
+		if k := p.entries[r.Key]; k != nil && k.made != nil {
+			return k.made.Duplicate()
 		}
 	}
 	return nil, nil
 }
 
-func (p *templatePool) dropBroken(id string) {
+// DropBroken drops a template from which a VM has failed to start, and delays its replacement.
+func (p *Pool) DropBroken(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, k := range p.entries {
-		if k.made != nil && k.made.id == id {
+		if k.made != nil && k.made.ID == id {
 			p.dropTemplate(k, "a VM failed to start from it, and booted instead")
 			k.recordFailure()
 		}
@@ -88,26 +92,19 @@ func (k *poolEntry) recordFailure() {
 }
 
 // dropTemplate needs mu. VMs that started from the template keep their own handles on it.
-func (p *templatePool) dropTemplate(k *poolEntry, reason string) {
+func (p *Pool) dropTemplate(k *poolEntry, reason string) {
 	if k.made == nil {
 		return
 	}
 	p.log.Info("template dropped", append(k.logAttrs(), "reason", reason)...)
-	if err := k.made.close(); err != nil {
+	if err := k.made.Close(); err != nil {
 		p.log.Warn("cannot close a template", "err", err)
 	}
 	k.made = nil
 }
 
-func (r templateRecipe) logAttrs() []any {
-	out := []any{"of", r.of, "vcpu", r.vm.VCPU, "memory", r.vm.MemoryBytes}
-	if r.vm.Pack != "" {
-		out = append(out, "pack", r.vm.Pack)
-	}
-	return out
-}
-
-func (p *templatePool) close() {
+// Close drops all templates.
+func (p *Pool) Close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, k := range p.entries {
@@ -115,9 +112,9 @@ func (p *templatePool) close() {
 	}
 }
 
-// updateTemplates drops unneeded templates, and makes the first wanted one that is due and fits. It
+// UpdateTemplates drops unneeded templates, and makes the first wanted one that is due and fits. It
 // abandons that one when isWanted returns false. Only one goroutine may call it.
-func (p *templatePool) updateTemplates(ctx context.Context, wanted []templateRecipe, isWanted func(kind string) bool) error {
+func (p *Pool) UpdateTemplates(ctx context.Context, wanted []Recipe, isWanted func(kind string) bool) error {
 	k, err := p.nextToMake(wanted)
 	if k == nil {
 		return err
@@ -126,40 +123,52 @@ func (p *templatePool) updateTemplates(ctx context.Context, wanted []templateRec
 	defer cancel()
 	go func() {
 		defer cancel()
-		for isWanted(k.key) {
+		for isWanted(k.Key) {
 			if !wakeup.Sleep(ctx, time.Second) {
 				return
 			}
 		}
 	}()
 	begin := time.Now()
-	made, err := p.host.makeTemplate(ctx, k.templateRecipe)
-	p.mu.Lock()
-	defer p.mu.Unlock()
+	made, err := p.host.MakeTemplate(ctx, k.Recipe)
 	switch {
 	case err == nil:
-		k.made, k.refused = made, false
+		p.Put(k.Recipe, made)
 		p.log.Info("template made", append(k.logAttrs(), "took", time.Since(begin).Round(time.Millisecond))...)
 	case ctx.Err() == nil:
+		p.mu.Lock()
 		k.recordFailure()
+		p.mu.Unlock()
 		p.log.Warn("cannot make a template; VMs start without it", append(k.logAttrs(), "err", err)...)
 	}
 	return nil
 }
 
+// Put takes ownership of the template for a recipe that has none.
+func (p *Pool) Put(r Recipe, made *Template) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	k := p.entries[r.Key]
+	if k == nil {
+		k = &poolEntry{Recipe: r, wanted: time.Now()}
+		p.entries[r.Key] = k
+	}
+	k.made, k.refused = made, false
+}
+
 // nextToMake returns the entry whose template should be made now, or nil.
-func (p *templatePool) nextToMake(wanted []templateRecipe) (*poolEntry, error) {
+func (p *Pool) nextToMake(wanted []Recipe) (*poolEntry, error) {
 	p.mu.Lock()
 	idle := len(wanted) == 0 && len(p.entries) == 0
 	p.mu.Unlock()
 	if idle {
 		return nil, nil
 	}
-	total, available, err := p.host.hostMemory()
+	total, available, err := p.host.HostMemory()
 	if err != nil {
 		return nil, err
 	}
-	used, err := p.host.templatesInUse()
+	used, err := p.host.TemplatesInUse()
 	if err != nil {
 		return nil, err
 	}
@@ -171,7 +180,7 @@ func (p *templatePool) nextToMake(wanted []templateRecipe) (*poolEntry, error) {
 		p.dropUnused(used, "the host is short of memory", func(*poolEntry) bool { return true })
 	}
 	for _, r := range wanted {
-		k, size, limit := p.entries[r.key], r.vm.MemoryBytes, total/templateShare
+		k, size, limit := p.entries[r.Key], r.VM.MemoryBytes, total/templateShare
 		if k.made != nil || now.Before(k.due) {
 			continue
 		}
@@ -190,15 +199,15 @@ func (p *templatePool) nextToMake(wanted []templateRecipe) (*poolEntry, error) {
 }
 
 // setWanted records the wanted recipes, and forgets others after templateLinger. It needs mu.
-func (p *templatePool) setWanted(wanted []templateRecipe, now time.Time) {
+func (p *Pool) setWanted(wanted []Recipe, now time.Time) {
 	for _, r := range wanted {
-		if p.entries[r.key] == nil {
-			p.entries[r.key] = &poolEntry{templateRecipe: r, due: now.Add(templateDelay)}
+		if p.entries[r.Key] == nil {
+			p.entries[r.Key] = &poolEntry{Recipe: r, due: now.Add(templateDelay)}
 		}
-		p.entries[r.key].wanted = now
+		p.entries[r.Key].wanted = now
 	}
 	for name, k := range p.entries {
-		lingers := k.made != nil && now.Sub(k.wanted) < templateLinger[k.of]
+		lingers := k.made != nil && now.Sub(k.wanted) < templateLinger[k.Of]
 		if k.wanted.Before(now) && !lingers {
 			p.dropTemplate(k, "no VM here needs it")
 			delete(p.entries, name)
@@ -207,23 +216,26 @@ func (p *templatePool) setWanted(wanted []templateRecipe, now time.Time) {
 }
 
 // dropUnused drops the chosen templates that no VM uses. It needs mu.
-func (p *templatePool) dropUnused(used map[string]uint64, reason string, chosen func(*poolEntry) bool) {
+func (p *Pool) dropUnused(used map[string]uint64, reason string, chosen func(*poolEntry) bool) {
 	for _, k := range p.entries {
-		if k.made != nil && used[k.made.id] == 0 && chosen(k) {
+		if k.made != nil && used[k.made.ID] == 0 && chosen(k) {
 			p.dropTemplate(k, reason)
 		}
 	}
 }
 
 // reservedBytes returns the size to which all templates on the host can grow. It needs mu.
-func (p *templatePool) reservedBytes(used map[string]uint64) (sum uint64) {
+func (p *Pool) reservedBytes(used map[string]uint64) (sum uint64) {
 	for _, size := range used {
 		sum += size
 	}
 	for _, k := range p.entries {
-		if k.made != nil && used[k.made.id] == 0 {
-			sum += k.vm.MemoryBytes
+		if k.made != nil && used[k.made.ID] == 0 {
+			sum += k.VM.MemoryBytes
 		}
 	}
 	return sum
 }
+
+// UpdateInterval is the time between two calls of UpdateTemplates.
+const UpdateInterval = 5 * time.Second

@@ -1,4 +1,4 @@
-package fogvm
+package shimwire
 
 import (
 	"errors"
@@ -22,12 +22,12 @@ import (
 // markTimeout limits the wait for a client that does not read.
 const markTimeout = time.Second
 
-// anyFile provides the descriptor for the mark.
-var anyFile = sync.OnceValues(func() (*os.File, error) { return os.Open(os.DevNull) })
+// AnyFile provides the descriptor for the mark. A shim calls it while it can still open files.
+var AnyFile = sync.OnceValues(func() (*os.File, error) { return os.Open(os.DevNull) })
 
 // markBroken sends the mark. If that fails, the client sees a normal end of stream.
 func markBroken(c *net.UnixConn) {
-	file, err := anyFile()
+	file, err := AnyFile()
 	if err != nil || c.SetWriteDeadline(time.Now().Add(markTimeout)) != nil {
 		return
 	}
@@ -67,9 +67,9 @@ func (c *markedConn) Read(p []byte) (int, error) {
 	return max(n, 0), syscall.ECONNRESET
 }
 
-// abortConn closes a connection, and marks it as broken if the other side understands the mark.
-func abortConn(c net.Conn) {
-	if l, ok := c.(*lineConn); ok && l.marks.CompareAndSwap(true, false) {
+// AbortConn closes a connection, and marks it as broken if the other side understands the mark.
+func AbortConn(c net.Conn) {
+	if l, ok := c.(*Conn); ok && l.Marks.CompareAndSwap(true, false) {
 		if u, ok := l.Conn.(*net.UnixConn); ok {
 			markBroken(u)
 		}
@@ -77,5 +77,5 @@ func abortConn(c net.Conn) {
 	c.Close()
 }
 
-// relay is guestnet.Relay for a connection that may understand the mark.
-func relay(a, b net.Conn) { guestnet.Relay(a, b, abortConn) }
+// Relay is guestnet.Relay for a connection that may understand the mark.
+func Relay(a, b net.Conn) { guestnet.Relay(a, b, AbortConn) }

@@ -1,4 +1,4 @@
-package fogvm
+package cgroup
 
 import (
 	"maps"
@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // fakeCgroups makes a cgroup v2 hierarchy from the delegated controllers of each path. A "busy"
@@ -68,10 +70,10 @@ func TestUnifiedParent(t *testing.T) {
 }
 
 func TestCgroupLimitsAreWrittenOrReported(t *testing.T) {
-	vm := VM{VCPU: 2, MemoryBytes: 1 << 30}
+	vm := vmspec.VM{VCPU: 2, MemoryBytes: 1 << 30}
 	want := map[string]string{"memory.max": "1904214016", "cpu.max": "300000 100000", "pids.max": "1024"}
 	folder := filepath.Join(t.TempDir(), "formation-x")
-	c := &cgroup{}
+	c := &Group{}
 	err := c.addFolder(folder, cgroupLimits(vm)[""])
 	for name := range want {
 		if err == nil || !strings.Contains(err.Error(), name) {
@@ -101,15 +103,22 @@ func TestCgroupParentsBesideV1(t *testing.T) {
 }
 
 func TestAllowanceCoversThePageTablesOfTheLargestVM(t *testing.T) {
-	vm := VM{VCPU: 128, MemoryBytes: 250 << 30}
-	if spare, tables := memoryLimit(vm)-vm.MemoryBytes, 3*8*vm.MemoryBytes/4096; spare < tables+qemuOverhead {
+	vm := vmspec.VM{VCPU: 128, MemoryBytes: 250 << 30}
+	if spare, tables := MemoryLimit(vm)-vm.MemoryBytes, 3*8*vm.MemoryBytes/4096; spare < tables+qemuOverhead {
 		t.Errorf("QEMU may use %d MiB, and page tables take %d", spare>>20, tables>>20)
 	}
 }
 
 func TestTranslationBufferFitsTheOverhead(t *testing.T) {
-	argv := strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: VM{}}, descriptors{}), " ")
-	if !strings.Contains(argv, "tb-size=256") || translationBuffer > qemuOverhead/2 {
-		t.Errorf("buffer %d, overhead %d: %s", translationBuffer, qemuOverhead, argv)
+	if TranslationBuffer > qemuOverhead/2 {
+		t.Errorf("buffer %d, overhead %d", TranslationBuffer, qemuOverhead)
+	}
+}
+
+// must ends the test if a step of its set-up has failed.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -1,4 +1,4 @@
-package fogvm
+package shimwire
 
 import (
 	"errors"
@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/filecall"
 )
 
 // A client reads all of the guest's data, and then sees either EOF or a reset. A client of an older
@@ -50,7 +52,7 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 				t.Fatal(err)
 			}
 			var ends [2]*net.UnixConn
-			mine, theirs, err := socketPair()
+			mine, theirs, err := filecall.SocketPair()
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -59,12 +61,12 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 				must(t, errors.Join(err, f.Close()))
 				ends[i] = conn.(*net.UnixConn)
 			}
-			shim := newLineConn(ends[0])
-			shim.marks.Store(!c.old)
-			go relay(shim, guest)
-			client := newLineConn(ends[1])
+			shim := NewConn(ends[0])
+			shim.Marks.Store(!c.old)
+			go Relay(shim, guest)
+			client := NewConn(ends[1])
 			if !c.old {
-				client = newLineConn(&markedConn{UnixConn: ends[1]})
+				client = NewConn(&markedConn{UnixConn: ends[1]})
 			}
 			defer client.Close()
 			got := make([]byte, len(said))
@@ -83,7 +85,7 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 
 // bufio panics at a negative count.
 func TestInterruptedReadCountsNoBytes(t *testing.T) {
-	ours, theirs, err := socketPair()
+	ours, theirs, err := filecall.SocketPair()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,5 +101,13 @@ func TestInterruptedReadCountsNoBytes(t *testing.T) {
 	}
 	if n, err := (&markedConn{UnixConn: c.(*net.UnixConn)}).Read(make([]byte, 8)); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("%d bytes, %v", n, err)
+	}
+}
+
+// must ends the test if a step of its set-up has failed.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -1,4 +1,4 @@
-package fogvm
+package qmp
 
 import (
 	"bufio"
@@ -16,9 +16,9 @@ import (
 func TestQMP(t *testing.T) {
 	ours, theirs := net.Pipe()
 	heard := make(chan string, 4)
-	q := newQMP(ours, func(e qmpEvent) { heard <- fmt.Sprint(e.Event, " ", e.Data["reason"]) })
+	q := New(ours, func(e Event) { heard <- fmt.Sprint(e.Event, " ", e.Data["reason"]) })
 	ran := make(chan error, 1)
-	go func() { ran <- q.run() }()
+	go func() { ran <- q.Run() }()
 	commands := make(chan string)
 	go func() {
 		defer close(commands)
@@ -35,7 +35,7 @@ func TestQMP(t *testing.T) {
 		}
 	}
 	result := make(chan error, 1)
-	ask := func(ctx context.Context, name string) { go func() { result <- q.execute(ctx, name) }() }
+	ask := func(ctx context.Context, name string) { go func() { result <- q.Execute(ctx, name) }() }
 
 	ask(t.Context(), "qmp_capabilities")
 	if got := <-commands; got != `{"execute":"qmp_capabilities","id":1}` {
@@ -67,11 +67,11 @@ func TestQMP(t *testing.T) {
 	ask(t.Context(), "last")
 	<-commands
 	theirs.Close()
-	if err := <-result; !errors.Is(err, errQMPGone) {
+	if err := <-result; !errors.Is(err, ErrGone) {
 		t.Errorf("QEMU gone: %v", err)
 	}
 	<-ran
-	if err := q.execute(t.Context(), "after"); !errors.Is(err, errQMPGone) {
+	if err := q.Execute(t.Context(), "after"); !errors.Is(err, ErrGone) {
 		t.Errorf("command after QEMU exited: got %v, want errQMPGone", err)
 	}
 }
@@ -91,10 +91,10 @@ func FuzzQMP(f *testing.F) {
 	f.Add([]byte("[[[["))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		heard := 0
-		q := newQMP(said{r: bytes.NewReader(b)}, func(qmpEvent) { heard++ })
+		q := New(said{r: bytes.NewReader(b)}, func(Event) { heard++ })
 		waits := make(chan qmpReply, 1)
 		q.waiting[1] = waits
-		_ = q.run() // any error is fine
+		_ = q.Run() // any error is fine
 		<-waits     // an answer, or the end
 		if len(waits) != 0 {
 			t.Fatal("a command is answered twice")

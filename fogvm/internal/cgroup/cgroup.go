@@ -1,6 +1,9 @@
-package fogvm
+// Package cgroup limits the memory, CPU time and processes of a VM on its host, with cgroup v1 or v2. It is
+// best effort: it reports each limit that it cannot set, and sets the others.
+package cgroup
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"hash/fnv"
@@ -14,15 +17,19 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
-// cgroup confines one VM's QEMU and shim. It is best effort: see newCgroup.
-type cgroup struct {
+// Group confines one VM's QEMU and shim. It is best effort: see New.
+type Group struct {
 	// folders has one entry for cgroup v2, and one per controller for v1.
 	folders []string
 }
 
-const cgroupRoot = "/sys/fs/cgroup"
+// Root is where Linux mounts the cgroups.
+const Root = "/sys/fs/cgroup"
 
 // qemuOverhead is the fixed part of the memory that QEMU may use beyond the guest's.
 const qemuOverhead = 512 << 20
@@ -32,10 +39,10 @@ const qemuOverhead = 512 << 20
 // the kernel reclaims it.
 const shimOverhead = 256 << 20
 
-// memoryLimit is the memory above which the kernel reclaims, and then kills QEMU. With small pages,
+// MemoryLimit is the memory above which the kernel reclaims, and then kills QEMU. With small pages,
 // the host has an 8-byte entry for each 4 KiB of the guest in three tables: QEMU's page table, KVM's,
 // and KVM's reverse map. The limit allows four, and a thread with its buffers for each vCPU.
-func memoryLimit(vm VM) uint64 {
+func MemoryLimit(vm vmspec.VM) uint64 {
 	const perVCPU = 8 << 20
 	return vm.MemoryBytes + qemuOverhead + shimOverhead + vm.MemoryBytes/128 + uint64(vm.VCPU)*perVCPU
 }
@@ -47,13 +54,13 @@ const ioWeight = "50"
 // ioWeightFiles exist only with cgroup v2 and the io controller. Their absence is not an error.
 var ioWeightFiles = []string{"io.weight", "io.bfq.weight"}
 
-// translationBuffer is the part of qemuOverhead for translated code. QEMU's default is up to 1 GiB.
-const translationBuffer = 256 << 20
+// TranslationBuffer is the part of qemuOverhead for translated code. QEMU's default is up to 1 GiB.
+const TranslationBuffer = 256 << 20
 
 var requiredControllers = []string{"memory", "cpu", "pids"}
 
-// cgroupName is stable for a run directory, and differs between the nodes on one host.
-func cgroupName(dir string) string {
+// Name is stable for a run directory, and differs between the nodes on one host.
+func Name(dir string) string {
 	h := fnv.New64a()
 	h.Write([]byte(dir))
 	return fmt.Sprintf("%016x", h.Sum64())
@@ -61,11 +68,11 @@ func cgroupName(dir string) string {
 
 const cgroupPrefix = "formation-"
 
-// newCgroup creates a VM's cgroup. The error lists the limits that could not be set; the returned
+// New creates a VM's cgroup. The error lists the limits that could not be set; the returned
 // cgroup is usable anyway.
-func newCgroup(root, name string, vm VM) (*cgroup, error) {
+func New(root, name string, vm vmspec.VM) (*Group, error) {
 	limits := cgroupLimits(vm)
-	c := &cgroup{}
+	c := &Group{}
 	parents, err := cgroupParents(root)
 	errs := []error{err}
 	for controller, parent := range parents {
@@ -103,7 +110,7 @@ func unifiedParent(own string) string {
 
 // cgroupAncestors returns own and the cgroups above it, nearest first.
 func cgroupAncestors(own string) (dirs []string) {
-	for dir := own; isFile(filepath.Join(dir, "cgroup.procs")); dir = filepath.Dir(dir) {
+	for dir := own; durable.CanStat(filepath.Join(dir, "cgroup.procs")); dir = filepath.Dir(dir) {
 		dirs = append(dirs, dir)
 	}
 	return dirs
@@ -141,7 +148,7 @@ func cgroupParents(root string) (map[string]string, error) {
 }
 
 func parentsOf(root, self string) map[string]string {
-	known := cgroupLimits(VM{})
+	known := cgroupLimits(vmspec.VM{})
 	parents := map[string]string{}
 	for line := range strings.SplitSeq(strings.TrimSpace(self), "\n") {
 		parts := strings.SplitN(line, ":", 3)
@@ -150,11 +157,11 @@ func parentsOf(root, self string) map[string]string {
 		}
 		for controller := range strings.SplitSeq(parts[1], ",") {
 			base := filepath.Join(root, controller, parts[2])
-			if controller == "" && !isFile(filepath.Join(base, "cgroup.procs")) {
+			if controller == "" && !durable.CanStat(filepath.Join(base, "cgroup.procs")) {
 				// On a v1 host, v2 is mounted as "unified".
 				base = filepath.Join(root, "unified", parts[2])
 			}
-			if _, ok := known[controller]; ok && isFile(filepath.Join(base, "cgroup.procs")) {
+			if _, ok := known[controller]; ok && durable.CanStat(filepath.Join(base, "cgroup.procs")) {
 				parents[controller] = base
 			}
 		}
@@ -165,10 +172,10 @@ func parentsOf(root, self string) map[string]string {
 	return parents
 }
 
-// sweepCgroups removes the empty cgroups of VMs that were killed without any cleanup and whose run
+// Sweep removes the empty cgroups of VMs that were killed without any cleanup and whose run
 // directories are gone. The kernel refuses to remove a cgroup in use. New cgroups are skipped,
 // because they may still be waiting for their QEMU.
-func sweepCgroups(root string, now time.Time) error {
+func Sweep(root string, now time.Time) error {
 	parents, err := cgroupParents(root)
 	errs := []error{err}
 	for controller, parent := range parents {
@@ -200,9 +207,9 @@ func sweepCgroup(folder string, now time.Time) error {
 
 // cgroupLimits returns the files to write, keyed by v1 controller or "" for v2. CPU time is limited
 // to the vCPUs plus one for the shim and QEMU's own threads.
-func cgroupLimits(vm VM) map[string]map[string]string {
+func cgroupLimits(vm vmspec.VM) map[string]map[string]string {
 	const period = 100000 // µs
-	memory := strconv.FormatUint(memoryLimit(vm), 10)
+	memory := strconv.FormatUint(MemoryLimit(vm), 10)
 	quota := strconv.Itoa((vm.VCPU + 1) * period)
 	return map[string]map[string]string{
 		"":       {"memory.max": memory, "cpu.max": quota + " " + strconv.Itoa(period), "pids.max": "1024"},
@@ -212,7 +219,7 @@ func cgroupLimits(vm VM) map[string]map[string]string {
 	}
 }
 
-func (c *cgroup) addFolder(folder string, files map[string]string) error {
+func (c *Group) addFolder(folder string, files map[string]string) error {
 	if err := os.Mkdir(folder, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("cgroup: %w", err)
 	}
@@ -220,7 +227,7 @@ func (c *cgroup) addFolder(folder string, files map[string]string) error {
 	var errs []error
 	for name, value := range files {
 		path := filepath.Join(folder, name)
-		if !isFile(path) {
+		if !durable.CanStat(path) {
 			errs = append(errs, fmt.Errorf("cgroup limit: no %s: the controller is not delegated to %s", name, filepath.Dir(folder)))
 			continue
 		}
@@ -229,19 +236,19 @@ func (c *cgroup) addFolder(folder string, files map[string]string) error {
 		}
 	}
 	for _, name := range ioWeightFiles {
-		if path := filepath.Join(folder, name); isFile(path) {
+		if path := filepath.Join(folder, name); durable.CanStat(path) {
 			errs = append(errs, os.WriteFile(path, []byte(ioWeight), 0o644))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// lowerCPUWeight gives the cgroup a tenth of the usual CPU share.
-func (c *cgroup) lowerCPUWeight() error {
+// LowerCPUWeight gives the cgroup a tenth of the usual CPU share.
+func (c *Group) LowerCPUWeight() error {
 	var errs []error
 	for _, f := range c.folders {
 		for name, value := range map[string]string{"cpu.weight": "10", "cpu.shares": "102"} { // v2, v1
-			if path := filepath.Join(f, name); isFile(path) {
+			if path := filepath.Join(f, name); durable.CanStat(path) {
 				errs = append(errs, os.WriteFile(path, []byte(value), 0o644))
 			}
 		}
@@ -249,7 +256,8 @@ func (c *cgroup) lowerCPUWeight() error {
 	return errors.Join(errs...)
 }
 
-func (c *cgroup) addProcess(pid int) error {
+// AddProcess moves a process into the cgroup.
+func (c *Group) AddProcess(pid int) error {
 	var errs []error
 	for _, f := range c.folders {
 		errs = append(errs, os.WriteFile(filepath.Join(f, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0o644))
@@ -257,8 +265,8 @@ func (c *cgroup) addProcess(pid int) error {
 	return errors.Join(errs...)
 }
 
-// remove deletes the cgroup. It retries, because an exiting process keeps the cgroup busy briefly.
-func (c *cgroup) remove() error {
+// Remove deletes the cgroup. It retries, because an exiting process keeps the cgroup busy briefly.
+func (c *Group) Remove() error {
 	var errs []error
 	for _, f := range c.folders {
 		deadline := time.Now().Add(2 * time.Second)
@@ -278,7 +286,10 @@ func (c *cgroup) remove() error {
 	return errors.Join(errs...)
 }
 
-func isFile(path string) bool {
-	_, err := os.Stat(path)
-	return err == nil
+// NameOf is Name for the VM in the run directory dir. It stays the same if that directory is renamed later.
+func NameOf(s vmspec.Spec, dir string) string {
+	if s.Arrival != nil {
+		return Name(s.Arrival.Name)
+	}
+	return Name(cmp.Or(s.Beside, dir))
 }

@@ -1,4 +1,4 @@
-package fogvm
+package launch
 
 import (
 	"fmt"
@@ -8,7 +8,9 @@ import (
 
 	"github.com/containers/podman/v5/pkg/machine/qemu/command"
 
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
@@ -53,9 +55,9 @@ func kernelCommandLine(init string) string {
 	return kernelArgs
 }
 
-// sandbox is QEMU's seccomp policy. elevateprivileges=deny rules out -runas, so we drop credentials
+// Sandbox is QEMU's seccomp policy. elevateprivileges=deny rules out -runas, so we drop credentials
 // before QEMU starts.
-const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
+const Sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 
 // noNesting keeps guests from running VMs of their own, for which the host's kernel would emulate
 // much more of the processor.
@@ -68,7 +70,7 @@ const machineType = "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump
 // memorySize gives an emulated guest 8 KiB less than its VM has. QEMU before 9.0 loses writes of such a
 // guest during a live move if the size is a multiple of 256 KiB. It then clears its bitmap of changed
 // pages by a shortcut, which leaves those pages writable in the emulator's TLB.
-func memorySize(vm VM, accel string) string {
+func memorySize(vm vmspec.VM, accel string) string {
 	if accel == "tcg" && vm.Confidential == nil {
 		return fmt.Sprintf("%dK", vm.MemoryBytes>>10-8)
 	}
@@ -76,13 +78,13 @@ func memorySize(vm VM, accel string) string {
 }
 
 // qemuArgv returns QEMU's command line. It is a pure function.
-func qemuArgv(spec shimSpec, fd descriptors) []string {
+func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 	qemu, accel, vm := spec.QEMU, spec.Accel, spec.VM
 	cpu, acceleration := "host", "kvm"
 	if accel == "tcg" {
 		// With erms a guest copies memory byte by byte, and la57 adds a level to each page walk.
 		// QEMU has fsrm from version 8 on, and Linux hangs in its boot with fsrm and no erms.
-		cpu, acceleration = "max,erms=off,fsrm=off,la57=off", "tcg,thread=multi,tb-size="+strconv.Itoa(translationBuffer>>20)
+		cpu, acceleration = "max,erms=off,fsrm=off,la57=off", "tcg,thread=multi,tb-size="+strconv.Itoa(cgroup.TranslationBuffer>>20)
 	}
 	machine, kernelLine := machineType, kernelCommandLine(vm.Guest.Init)
 	if fd.ram != 0 {
@@ -117,7 +119,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		"-cpu", cpu,
 		"-m", memory,
 		"-rtc", "base=utc",
-		"-sandbox", sandbox,
+		"-sandbox", Sandbox,
 		"-kernel", fmt.Sprintf("/proc/self/fd/%d", fd.kernel),
 		"-initrd", fmt.Sprintf("/proc/self/fd/%d", fd.initrd),
 		"-append", kernelLine,
@@ -156,7 +158,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	if vm.Confidential == nil {
 		add("-device", "virtio-rng-pci")
 	}
-	if !vm.isKeyKeeper() {
+	if !vm.IsKeyKeeper() {
 		add("-netdev", "socket", "id=nic", fmt.Sprintf("fd=%d", fd.nic))
 		add("-device", "virtio-net-pci", "netdev=nic", "mac="+guestnet.GuestMAC, "romfile=")
 	}
@@ -214,7 +216,7 @@ func driveArgs(serial string, fd, set int, readonly, byNBD bool, address string)
 	}
 	args, file := []string{"-add-fd", fmt.Sprintf("fd=%d,set=%d", fd, set)}, fmt.Sprintf("file.driver=file,file.filename=/dev/fdset/%d", set)
 	if byNBD { // a node of its own, because QEMU 7.2 aborts if growServedDisk replaces an implicit one
-		node := firstNBDNode(serial)
+		node := FirstNBDNode(serial)
 		args, file = []string{"-blockdev", fmt.Sprintf("driver=nbd,node-name=%s,%s,server.type=fd,server.str=%d", node, options, fd)}, "file="+node
 	}
 	return append(args,
@@ -223,4 +225,5 @@ func driveArgs(serial string, fd, set int, readonly, byNBD bool, address string)
 	)
 }
 
-func firstNBDNode(serial string) string { return "nbd-" + serial }
+// FirstNBDNode is the name of the block node through which QEMU uses a served disk at its start.
+func FirstNBDNode(serial string) string { return "nbd-" + serial }

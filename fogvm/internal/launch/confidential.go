@@ -1,4 +1,4 @@
-package fogvm
+package launch
 
 import (
 	"encoding/base64"
@@ -12,12 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/memfile"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/confidential/verity"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-// defineConfidential completes the definition of a confidential VM in the run directory dir.
-func defineConfidential(dir string, spec *shimSpec) (err error) {
+// DefineConfidential completes the definition of a confidential VM in the run directory dir.
+func DefineConfidential(dir string, spec *vmspec.Spec) (err error) {
 	vm := spec.VM
 	spec.Initramfs, spec.Bridge = vm.Initrd, nil
 	if vm.Confidential.Simulated {
@@ -25,7 +27,7 @@ func defineConfidential(dir string, spec *shimSpec) (err error) {
 	} else if spec.MayEmulate = false; spec.Accel != "kvm" {
 		err = errors.New("SEV-SNP needs KVM, and this node emulates its VMs")
 	}
-	if err == nil && !vm.isKeyKeeper() {
+	if err == nil && !vm.IsKeyKeeper() {
 		spec.Trees, err = ensureTrees(dir, vm.Lowers)
 	}
 	return err
@@ -50,7 +52,7 @@ const treesPrefix = "trees-"
 // ensureTrees returns the name of the file in dir that has the dm-verity trees of the layers. The file serves every
 // start with these layers, and goes with the run directory.
 func ensureTrees(dir string, lowers []string) (name string, err error) {
-	key, err := recipeKey(lowers)
+	key, err := vmspec.CacheKey(lowers)
 	if err != nil {
 		return "", err
 	}
@@ -61,7 +63,7 @@ func ensureTrees(dir string, lowers []string) (name string, err error) {
 			err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
 		}
 	}
-	if path := filepath.Join(dir, name); err == nil && !isFile(path) {
+	if path := filepath.Join(dir, name); err == nil && !durable.CanStat(path) {
 		err = writeTrees(path, lowers)
 	}
 	if err != nil {
@@ -85,8 +87,8 @@ func writeTrees(path string, lowers []string) error {
 }
 
 // newHashTable returns the table of hashes that the processor would put into the guest's memory.
-func newHashTable(c *Confidential) (*os.File, error) {
-	f, err := newMemoryFile("hashes", 0)
+func newHashTable(c *vmspec.Confidential) (*os.File, error) {
+	f, err := memfile.New("hashes", 0)
 	if err != nil {
 		return nil, err
 	}
@@ -100,7 +102,7 @@ func newHashTable(c *Confidential) (*os.File, error) {
 const snpPolicy = 0x30000
 
 // confidentialArgv is the part of qemuArgv that loads the firmware, and has the launch measured.
-func confidentialArgv(spec shimSpec, fd descriptors) []string {
+func confidentialArgv(spec vmspec.Spec, fd descriptors) []string {
 	c := spec.VM.Confidential
 	args := []string{"-bios", fmt.Sprintf("/proc/self/fd/%d", fd.firmware)}
 	if c.Simulated {
@@ -141,5 +143,5 @@ func CheckSEVAccess() error {
 	if err == nil && (os.Geteuid() != 0 || st.Mode&0o006 == 0o006 || st.Mode&0o060 == 0o060 && len(groups) > 0 && groups[0] == st.Gid) {
 		return nil
 	}
-	return fmt.Errorf(`QEMU may not open %s; give it to the group of %s, with the udev rule KERNEL=="sev", GROUP="kvm", MODE="0660"`, sevDevice, kvmDevice)
+	return fmt.Errorf(`QEMU may not open %s; give it to the group of %s, with the udev rule KERNEL=="sev", GROUP="kvm", MODE="0660"`, sevDevice, KVMDevice)
 }

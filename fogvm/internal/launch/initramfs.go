@@ -1,4 +1,4 @@
-package fogvm
+package launch
 
 import (
 	"crypto/sha256"
@@ -15,11 +15,11 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 )
 
-// ensureInitramfs returns the path of the guest's initramfs in cacheDir, and builds it if
+// EnsureInitramfs returns the path of the guest's initramfs in cacheDir, and builds it if
 // necessary. The file is a newc archive with guestBinary as /init, followed by the base's modules
 // archive; the kernel unpacks both. Its name is the hash of its parts, so a changed part never
 // overwrites a file that a VM may boot from.
-func ensureInitramfs(cacheDir, guestBinary, modules string) (string, error) {
+func EnsureInitramfs(cacheDir, guestBinary, modules string) (string, error) {
 	key := sha256.New()
 	for _, part := range []string{guestBinary, modules} {
 		f, err := os.Open(part)
@@ -52,7 +52,7 @@ func ensureInitramfs(cacheDir, guestBinary, modules string) (string, error) {
 		return "", fmt.Errorf("initramfs: %w", err)
 	}
 	// The file is world-readable, because QEMU opens it as another user. It is not synced: after a
-	// host crash no VM runs, so cleanCache empties the cache.
+	// host crash no VM runs, so CleanCache empties the cache.
 	if err := errors.Join(tmp.Chmod(0o444), os.Rename(tmp.Name(), path)); err != nil {
 		return "", fmt.Errorf("initramfs: %w", err)
 	}
@@ -91,9 +91,9 @@ func writeInitramfs(w io.Writer, guestBinary, modules string) error {
 	return err
 }
 
-// cleanCache removes the initramfs files that are not in keep. Keep only files that a running VM
+// CleanCache removes the initramfs files that are not in keep. Keep only files that a running VM
 // uses: only that proves that the host has not crashed since they were written.
-func cleanCache(cacheDir string, keep map[string]bool) error {
+func CleanCache(cacheDir string, keep map[string]bool) error {
 	entries, err := durable.ReadDirIfExists(cacheDir)
 	if err != nil {
 		return err

@@ -1,4 +1,4 @@
-package fogvm
+package vmspec
 
 import (
 	"errors"
@@ -6,17 +6,15 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
-	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Bounds of a VM.
 const (
-	MaxVCPU     = 128
-	MinMemory   = 128 << 20
-	MaxMemory   = 256000 << 20
-	MinDisk     = 64 << 20
-	MaxLogBytes = vmlog.MaxFileBytes // per log file; one predecessor of the same size is kept
+	MaxVCPU   = 128
+	MinMemory = 128 << 20
+	MaxMemory = 256000 << 20
+	MinDisk   = 64 << 20
 )
 
 // Validate checks the bounds stated at VM's fields.
@@ -35,7 +33,7 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d bytes of memory: want whole MiB from 128 MiB to 256000 MiB", v.MemoryBytes)
 	case v.Kernel == "" || v.Initrd == "":
 		return errors.New("no kernel or no modules archive")
-	case v.isKeyKeeper():
+	case v.IsKeyKeeper():
 		return nil
 	case v.DiskBytes < MinDisk || v.DiskBytes%4096 != 0 || v.DiskBytes > 1<<47:
 		return fmt.Errorf("%d bytes of disk: want a multiple of 4096, at least 64 MiB", v.DiskBytes)
@@ -55,4 +53,18 @@ func (v *VM) Validate() error {
 		return errors.New("the next VM needs the same ID and another disk, and can have no volumes and no lease")
 	}
 	return v.Next.Validate()
+}
+
+func (v *VM) validateConfidential() error {
+	switch c := v.Confidential; {
+	case c == nil:
+		return nil
+	case c.Firmware == "" || c.Boot.CPUs != v.VCPU:
+		return errors.New("a confidential VM needs firmware, and the number of processors that it is measured with")
+	case v.Next != nil:
+		return errors.New("a confidential VM cannot start beside another")
+	case v.IsKeyKeeper() && (v.DiskBytes+v.VolumeBytes > 0 || len(v.Lowers) > 0 || v.Copied):
+		return errors.New("a key keeper has no disks")
+	}
+	return nil
 }

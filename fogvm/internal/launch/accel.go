@@ -1,4 +1,4 @@
-package fogvm
+package launch
 
 import (
 	"context"
@@ -12,15 +12,19 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/memfile"
+	"github.com/formthefog/formation/fogvm/internal/vmlog"
 )
 
-const kvmDevice = "/dev/kvm"
+// KVMDevice is the path by which QEMU opens KVM.
+const KVMDevice = "/dev/kvm"
 
 var errKVMDenied = errors.New("QEMU's user may not open it")
 
-// detectAccel resolves "auto" (or ""), "kvm" or "tcg". It calls try to test KVM. The warning, if
+// DetectAccel resolves "auto" (or ""), "kvm" or "tcg". It calls try to test KVM. The warning, if
 // any, is for the operator.
-func detectAccel(want string, try func() error) (accel, warning string, err error) {
+func DetectAccel(want string, try func() error) (accel, warning string, err error) {
 	switch want {
 	case "tcg":
 		return "tcg", "", nil
@@ -35,11 +39,11 @@ func detectAccel(want string, try func() error) (accel, warning string, err erro
 	case want == "kvm":
 		return "", "", fmt.Errorf("cannot use --accel kvm: %w", err)
 	case errors.Is(err, fs.ErrNotExist):
-		return "tcg", "slow: TCG (no " + kvmDevice + " on this machine)", nil
+		return "tcg", "slow: TCG (no " + KVMDevice + " on this machine)", nil
 	case errors.Is(err, fs.ErrPermission):
-		return "tcg", "slow: TCG (" + kvmDevice + " is not readable; sudo usermod -aG kvm \"$USER\", then log in again)", nil
+		return "tcg", "slow: TCG (" + KVMDevice + " is not readable; sudo usermod -aG kvm \"$USER\", then log in again)", nil
 	case errors.Is(err, errKVMDenied):
-		return "tcg", "slow: TCG (" + kvmDevice + " is not open to QEMU's user; sudo chgrp kvm " + kvmDevice + " && sudo chmod 660 " + kvmDevice + ")", nil
+		return "tcg", "slow: TCG (" + KVMDevice + " is not open to QEMU's user; sudo chgrp kvm " + KVMDevice + " && sudo chmod 660 " + KVMDevice + ")", nil
 	}
 	return "tcg", fmt.Sprintf("slow: TCG (%v)", err), nil
 }
@@ -68,10 +72,10 @@ func probeROM() []byte {
 	return rom
 }
 
-// tryKVM runs a tiny VM on KVM, with the CPU model and the user that real VMs get. Opening the
+// TryKVM runs a tiny VM on KVM, with the CPU model and the user that real VMs get. Opening the
 // device is not enough: nested KVM may lack features, or the device may be for root only.
-func tryKVM(qemu string, uid, gid uint32) error {
-	f, err := os.OpenFile(kvmDevice, os.O_RDWR, 0)
+func TryKVM(qemu string, uid, gid uint32) error {
+	f, err := os.OpenFile(KVMDevice, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -82,7 +86,7 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	if err != nil {
 		return nil // launching a VM reports the missing QEMU
 	}
-	rom, err := newMemoryFile("probe", 0)
+	rom, err := memfile.New("probe", 0)
 	if err != nil {
 		return err
 	}
@@ -102,11 +106,11 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	case cmd.ProcessState != nil && cmd.ProcessState.ExitCode() == kvmProbeDone:
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("%s cannot run a VM: no answer in %v", kvmDevice, kvmProbeTimeout)
+		return fmt.Errorf("%s cannot run a VM: no answer in %v", KVMDevice, kvmProbeTimeout)
 	case strings.Contains(string(out), "Permission denied"):
 		return errKVMDenied
 	}
-	return fmt.Errorf("%s cannot run a VM: %s", kvmDevice, lastLine(strings.TrimSpace(string(out)), fmt.Sprint(err)))
+	return fmt.Errorf("%s cannot run a VM: %s", KVMDevice, vmlog.LastLine(strings.TrimSpace(string(out)), fmt.Sprint(err)))
 }
 
 // qemuUser returns the attributes that run QEMU as uid and gid; uid 0 keeps our credentials.
@@ -125,7 +129,7 @@ func kvmGroups(accel string) []uint32 {
 		return nil
 	}
 	var st unix.Stat_t
-	if err := unix.Stat(kvmDevice, &st); err != nil || st.Gid == 0 {
+	if err := unix.Stat(KVMDevice, &st); err != nil || st.Gid == 0 {
 		return nil
 	}
 	return []uint32{st.Gid}

@@ -1,22 +1,21 @@
-package fogvm
+package templates
 
 import (
 	"context"
 	"errors"
-	"fmt"
-	"os"
-	"path/filepath"
+	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/internal/memfile"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // poolRig is a pool on a host with room for three templates of 1 GiB.
 type poolRig struct {
-	*templatePool
+	*Pool
 	t         *testing.T
 	available uint64
 	used      map[string]uint64
@@ -25,7 +24,7 @@ type poolRig struct {
 	endless   bool // making a template never finishes
 }
 
-func (r *poolRig) makeTemplate(ctx context.Context, of templateRecipe) (*template, error) {
+func (r *poolRig) MakeTemplate(ctx context.Context, of Recipe) (*Template, error) {
 	if r.endless {
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -33,23 +32,23 @@ func (r *poolRig) makeTemplate(ctx context.Context, of templateRecipe) (*templat
 	if r.tries++; r.failure != nil {
 		return nil, r.failure
 	}
-	memory, err1 := sealableFile()
-	devices, err2 := sealableFile()
-	return &template{id: of.key, of: of.of, memory: memory, devices: devices}, errors.Join(err1, err2)
+	memory, err1 := memfile.New("template", 0)
+	devices, err2 := memfile.New("template", 0)
+	return &Template{ID: of.Key, Of: of.Of, Memory: memory, Devices: devices}, errors.Join(err1, err2)
 }
 
-func (r *poolRig) hostMemory() (total, available uint64, err error) {
+func (r *poolRig) HostMemory() (total, available uint64, err error) {
 	return 3 * templateShare << 30, r.available, nil
 }
 
-func (r *poolRig) templatesInUse() (map[string]uint64, error) { return r.used, nil }
+func (r *poolRig) TemplatesInUse() (map[string]uint64, error) { return r.used, nil }
 
 // recipesNamed makes a recipe for each word: a base template for "base", else a pack template.
-func recipesNamed(kinds string) (out []templateRecipe) {
+func recipesNamed(kinds string) (out []Recipe) {
 	for _, kind := range strings.Fields(kinds) {
-		r := templateRecipe{key: kind, of: PackTemplate, vm: VM{MemoryBytes: 1 << 30}}
+		r := Recipe{Key: kind, Of: vmspec.PackTemplate, VM: vmspec.VM{MemoryBytes: 1 << 30}}
 		if kind == "base" {
-			r.of = BaseTemplate
+			r.Of = vmspec.BaseTemplate
 		}
 		out = append(out, r)
 	}
@@ -59,8 +58,8 @@ func recipesNamed(kinds string) (out []templateRecipe) {
 // after requests the wanted templates for d, and then checks which exist.
 func (r *poolRig) after(d time.Duration, wanted, want string) {
 	r.t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(templateInterval) {
-		if err := r.updateTemplates(r.t.Context(), recipesNamed(wanted), func(string) bool { return time.Now().Before(end) }); err != nil {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(UpdateInterval) {
+		if err := r.UpdateTemplates(r.t.Context(), recipesNamed(wanted), func(string) bool { return time.Now().Before(end) }); err != nil {
 			r.t.Fatal(err)
 		}
 	}
@@ -91,7 +90,7 @@ func TestTemplatePool(t *testing.T) {
 			r.endless = true
 			r.after(time.Minute, "a", "")
 			r.endless = false
-			r.after(templateInterval, "a", "a")
+			r.after(UpdateInterval, "a", "a")
 		},
 		"wanted templates do not evict each other": func(t *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a b c", "base a b")
@@ -128,14 +127,14 @@ func TestTemplatePool(t *testing.T) {
 		},
 		"a broken template is rebuilt, and open handles stay valid": func(t *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a", "base a")
-			taken, err := r.openFirst(recipesNamed("b a base"))
-			if err != nil || taken.id != "a" {
+			taken, err := r.OpenFirst(recipesNamed("b a base"))
+			if err != nil || taken.ID != "a" {
 				t.Fatalf("took %+v, %v", taken, err)
 			}
-			r.dropBroken("a")
+			r.DropBroken("a")
 			r.after(templateRetry/2, "base a", "base")
 			r.after(templateRetry, "base a", "base a")
-			if err := taken.close(); err != nil {
+			if err := taken.Close(); err != nil {
 				t.Error(err)
 			}
 		},
@@ -143,59 +142,10 @@ func TestTemplatePool(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				r := &poolRig{t: t, available: 8 << 30}
-				r.templatePool = newTemplatePool(testLogger(t), r)
-				defer r.close()
+				r.Pool = NewPool(slog.New(slog.DiscardHandler), r)
+				defer r.Close()
 				test(t, r)
 			})
 		})
-	}
-}
-
-func TestWhichVMsShareATemplate(t *testing.T) {
-	dir := t.TempDir()
-	file := func(name, text string) string {
-		path := filepath.Join(dir, name)
-		must(t, os.WriteFile(path, []byte(text), 0o700))
-		return path
-	}
-	q := &qemuHypervisor{cfg: Config{QEMU: file("qemu", ""), GuestBinary: file("agent", "")}}
-	first := VM{ID: "a-0", OwnerKey: "ann", VCPU: 1, MemoryBytes: 512 << 20, Kernel: file("kernel", ""), Initrd: file("initrd", ""), Lowers: []string{file("root", "")}}
-	for _, c := range []struct {
-		other  string
-		change func(*VM)
-		shared string
-	}{
-		{"replica", func(vm *VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
-		{"disk", func(vm *VM) { vm.DiskBytes = 1 << 30 }, "[pack base]"},
-		{"number of disks", func(vm *VM) { vm.VolumeBytes = 1 << 30 }, "[base]"},
-		{"environment", func(vm *VM) { vm.Guest.Env = []guestwire.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
-		{"layer", func(vm *VM) { vm.Lowers = []string{file("app", ""), vm.Lowers[0]} }, "[base]"},
-		{"content of a layer", func(*VM) { file("root", "repaired") }, "[base]"},
-		{"owner", func(vm *VM) { vm.OwnerKey = "bo" }, "[]"},
-		{"memory", func(vm *VM) { vm.MemoryBytes *= 2 }, "[]"},
-		{"number of processors", func(vm *VM) { vm.VCPU++ }, "[]"},
-		{"kernel", func(vm *VM) { vm.Kernel = file("kernel2", "") }, "[]"},
-		{"QEMU", func(*VM) { file("qemu", "upgraded") }, "[]"},
-		{"agent", func(*VM) { file("agent", "upgraded") }, "[]"},
-	} {
-		second := first
-		before, err1 := q.templateRecipes(first, "tcg")
-		c.change(&second)
-		after, err2 := q.templateRecipes(second, "tcg")
-		var shared []Template
-		for i := range after {
-			if before[i].key == after[i].key {
-				shared = append(shared, after[i].of)
-			}
-		}
-		if err := errors.Join(err1, err2); err != nil || fmt.Sprint(shared) != c.shared {
-			t.Errorf("VMs that differ in %s share the templates %v, want %s; %v", c.other, shared, c.shared, err)
-		}
-	}
-	for setting, want := range map[[2]string]int{{"auto", "tcg"}: 2, {"auto", "kvm"}: 0, {"on", "kvm"}: 2, {"off", "tcg"}: 0} {
-		q.cfg.Templates = setting[0]
-		if got, err := q.templateRecipes(first, setting[1]); err != nil || len(got) != want {
-			t.Errorf("%v: %d templates, want %d; %v", setting, len(got), want, err)
-		}
 	}
 }

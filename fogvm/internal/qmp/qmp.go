@@ -1,4 +1,6 @@
-package fogvm
+// Package qmp is a client for QEMU's monitor. It bounds each message, and fails every waiting command when
+// QEMU is gone. A command whose context ends may still run.
+package qmp
 
 import (
 	"bufio"
@@ -16,17 +18,18 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-type qmpEvent struct {
+// Event is a message that QEMU sends by itself.
+type Event struct {
 	Event string         `json:"event"`
 	Data  map[string]any `json:"data"`
 }
 
-// qmpClient speaks QMP over an inherited socket. go-qemu's SocketMonitor does not fit: it needs a
+// Client speaks QMP over an inherited socket. go-qemu's SocketMonitor does not fit: it needs a
 // socket path, which has a length limit and which others could connect to. It also waits for
 // replies without a context, and stops reading replies while an event is unread.
-type qmpClient struct {
+type Client struct {
 	conn   net.Conn
-	events func(qmpEvent) // called from the reading goroutine; must not block
+	events func(Event) // called from the reading goroutine; must not block
 
 	mu      sync.Mutex
 	lastID  int
@@ -45,8 +48,8 @@ type qmpReply struct {
 // maxQMPLine limits one message. The replies that we need are far smaller.
 const maxQMPLine = 1 << 20
 
-// run reads messages until the connection ends: QEMU is gone.
-func (q *qmpClient) run() (err error) {
+// Run reads messages until the connection ends: QEMU is gone.
+func (q *Client) Run() (err error) {
 	defer panics.Contain(panics.Guest, func(e error) { err = e })
 	defer q.failPending()
 	scanner := bufio.NewScanner(q.conn)
@@ -63,7 +66,7 @@ func (q *qmpClient) run() (err error) {
 		switch {
 		case m.QMP != nil: // the greeting
 		case m.Event != "":
-			var e qmpEvent
+			var e Event
 			if err := json.Unmarshal(scanner.Bytes(), &e); err != nil {
 				return fmt.Errorf("qmp: %w", err)
 			}
@@ -75,12 +78,16 @@ func (q *qmpClient) run() (err error) {
 	return scanner.Err()
 }
 
-func newQMP(conn net.Conn, events func(qmpEvent)) *qmpClient {
-	return &qmpClient{conn: conn, events: events, waiting: map[int]chan qmpReply{}}
+// New returns a Client, which gets replies only during Run. events must not block.
+func New(conn net.Conn, events func(Event)) *Client {
+	return &Client{conn: conn, events: events, waiting: map[int]chan qmpReply{}}
 }
 
+// Close ends the connection, and so Run.
+func (q *Client) Close() error { return q.conn.Close() }
+
 // deliverReply passes a reply to its command, or drops it if the command no longer waits.
-func (q *qmpClient) deliverReply(r qmpReply) {
+func (q *Client) deliverReply(r qmpReply) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if ch, ok := q.waiting[r.ID]; ok {
@@ -89,7 +96,7 @@ func (q *qmpClient) deliverReply(r qmpReply) {
 	}
 }
 
-func (q *qmpClient) failPending() {
+func (q *Client) failPending() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, ch := range q.waiting {
@@ -98,29 +105,31 @@ func (q *qmpClient) failPending() {
 	q.waiting = nil
 }
 
-// errQMPGone means that QEMU closed the monitor. Older versions of form match on its text.
-var errQMPGone = codes.VMEnded.Wrap(errors.New("qmp: QEMU is gone"))
+// ErrGone means that QEMU closed the monitor. Older versions of form match on its text.
+var ErrGone = codes.VMEnded.Wrap(errors.New("qmp: QEMU is gone"))
 
-func (q *qmpClient) execute(ctx context.Context, name string) error {
-	return q.executeIf(ctx, name, func() error { return nil })
+// Execute runs a command without arguments.
+func (q *Client) Execute(ctx context.Context, name string) error {
+	return q.ExecuteIf(ctx, name, func() error { return nil })
 }
 
-// executeIf runs a command unless check returns an error. It calls check at the moment of sending,
+// ExecuteIf runs a command unless check returns an error. It calls check at the moment of sending,
 // and QEMU executes commands in the order in which they are sent.
-func (q *qmpClient) executeIf(ctx context.Context, name string, check func() error) error {
+func (q *Client) ExecuteIf(ctx context.Context, name string, check func() error) error {
 	return q.sendCommand(ctx, name, nil, nil, check, nil)
 }
 
-func (q *qmpClient) executeWith(ctx context.Context, name string, arguments map[string]any, file *os.File) error {
+// ExecuteWith runs a command, and passes file to QEMU unless it is nil.
+func (q *Client) ExecuteWith(ctx context.Context, name string, arguments map[string]any, file *os.File) error {
 	return q.sendCommand(ctx, name, arguments, file, func() error { return nil }, nil)
 }
 
-// query runs a command, and decodes what it returns into result.
-func (q *qmpClient) query(ctx context.Context, name string, arguments map[string]any, result any) error {
+// Query runs a command, and decodes what it returns into result.
+func (q *Client) Query(ctx context.Context, name string, arguments map[string]any, result any) error {
 	return q.sendCommand(ctx, name, arguments, nil, func() error { return nil }, result)
 }
 
-func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[string]any, file *os.File, check func() error, result any) error {
+func (q *Client) sendCommand(ctx context.Context, name string, arguments map[string]any, file *os.File, check func() error, result any) error {
 	q.mu.Lock()
 	if err := check(); err != nil {
 		q.mu.Unlock()
@@ -128,7 +137,7 @@ func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[
 	}
 	if q.waiting == nil {
 		q.mu.Unlock()
-		return errQMPGone
+		return ErrGone
 	}
 	q.lastID++
 	id, reply := q.lastID, make(chan qmpReply, 1)
@@ -153,7 +162,7 @@ func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[
 	select {
 	case r, ok := <-reply:
 		if !ok {
-			return errQMPGone
+			return ErrGone
 		}
 		if r.Error != nil {
 			return fmt.Errorf("qmp %s: %s: %s", name, r.Error.Class, r.Error.Desc)

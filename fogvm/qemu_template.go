@@ -8,46 +8,9 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/templates"
 )
-
-// A template is a VM that has booted as far as it can without a writable disk. It consists of two
-// sealed in-memory files: the VM's memory and its device state. A guest that escapes from QEMU
-// therefore cannot alter the start of later VMs. VMs share the pages that they do not write to.
-//
-// The memory file is sparse. When a VM first touches a hole, Linux fills it with zeros and charges
-// that VM's cgroup. A template can therefore grow to the VM's full memory size.
-type template struct {
-	id              string
-	of              Template
-	memory, devices *os.File
-}
-
-// duplicate returns a second handle on the template, which stays valid after t is closed.
-func (t *template) duplicate() (*template, error) {
-	memory, err := t.openMemory()
-	if err != nil {
-		return nil, err
-	}
-	devices, err := reopenFile(t.devices, os.O_RDONLY)
-	if err != nil {
-		return nil, errors.Join(err, memory.Close())
-	}
-	return &template{id: t.id, of: t.of, memory: memory, devices: devices}, nil
-}
-
-// openMemory reopens the memory file, because each QEMU needs its own descriptor.
-func (t *template) openMemory() (*os.File, error) { return reopenFile(t.memory, os.O_RDWR) }
-
-// reopenFile opens f again, with its own offset.
-func reopenFile(f *os.File, flag int) (*os.File, error) {
-	return os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", f.Fd()), flag, 0)
-}
-
-func (t *template) close() error { return errors.Join(t.memory.Close(), t.devices.Close()) }
-
-func inheritedTemplate(of Template, memory, devices int) *template {
-	return &template{of: of, memory: os.NewFile(uintptr(memory), "memory"), devices: os.NewFile(uintptr(devices), "devices")}
-}
 
 // maxDeviceState limits what QEMU may store in this process's memory. It needs a few MiB.
 const maxDeviceState = 128 << 20
@@ -117,7 +80,7 @@ func (m *qemuProcess) migrateDevices(ctx context.Context, name string, state *os
 		{name, map[string]any{"uri": "fd:state"}, nil},
 	}
 	for _, s := range steps {
-		if err := m.qmp.executeWith(ctx, s.command, s.arguments, s.file); err != nil {
+		if err := m.qmp.ExecuteWith(ctx, s.command, s.arguments, s.file); err != nil {
 			return err
 		}
 	}
@@ -133,8 +96,8 @@ func (m *qemuProcess) migrateDevices(ctx context.Context, name string, state *os
 }
 
 // resumeTemplate loads a template and starts the VM. A fenced VM stays paused until it has a lease.
-func (m *qemuProcess) resumeTemplate(ctx context.Context, t *template) error {
-	if err := m.loadDevices(ctx, io.NewSectionReader(t.devices, 0, maxDeviceState)); err != nil {
+func (m *qemuProcess) resumeTemplate(ctx context.Context, t *templates.Template) error {
+	if err := m.loadDevices(ctx, io.NewSectionReader(t.Devices, 0, maxDeviceState)); err != nil {
 		return err
 	}
 	m.mu.Lock()
@@ -143,5 +106,5 @@ func (m *qemuProcess) resumeTemplate(ctx context.Context, t *template) error {
 	if held {
 		return nil
 	}
-	return m.qmp.execute(ctx, "cont")
+	return m.qmp.Execute(ctx, "cont")
 }

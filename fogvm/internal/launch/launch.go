@@ -1,9 +1,11 @@
-package fogvm
+// Package launch starts QEMU for a VM: it chooses the accelerator, prepares the boot files, and builds the
+// command line. QEMU gets the VM's files as descriptors, cannot gain privileges, and dies with the calling
+// process. The package reads nothing from a VM's QEMU; the shim does.
+package launch
 
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,36 +14,40 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/confine"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/memfile"
+	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
-// qemuChild is a QEMU that has started, and from which nothing has been read.
-type qemuChild struct {
-	pid    int
-	exited <-chan error          // delivers QEMU's exit once, as describeExit explains it
-	signal func(os.Signal) error // succeeds if QEMU is gone
-	// sockets are our ends of its output, monitor, console, agent channel and network card. Those of
+// Child is a QEMU that has started, and from which nothing has been read.
+type Child struct {
+	PID    int
+	Exited <-chan error          // delivers QEMU's exit once, as DescribeExit explains it
+	Signal func(os.Signal) error // succeeds if QEMU is gone
+	// Sockets are our ends of its output, monitor, console, agent channel and network card. Those of
 	// the writable disks follow, if it gets them by NBD.
-	sockets []*os.File
+	Sockets []*os.File
 }
 
-// launchQEMU starts QEMU, which gets SIGKILL when the calling process ends. It takes ownership of
+// QEMU starts QEMU, which gets SIGKILL when the calling process ends. It takes ownership of
 // the tap file of bridge, which may be nil. The VM resumes the template from, or boots if from is
 // nil. If spec has no disk, the VM boots in order to fill that template.
-func launchQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *template, byNBD bool) (child qemuChild, err error) {
-	ours, output, err := socketPair()
+func QEMU(dir string, spec vmspec.Spec, bridge *guestnet.OpenCard, from *templates.Template, byNBD bool) (child Child, err error) {
+	ours, output, err := filecall.SocketPair()
 	if err != nil {
 		return child, err
 	}
 	defer output.Close()
-	child.sockets = []*os.File{ours}
+	child.Sockets = []*os.File{ours}
 	var inherited []*os.File
 	defer func() {
 		if filecall.CloseFiles(inherited); err != nil {
-			filecall.CloseFiles(child.sockets)
+			filecall.CloseFiles(child.Sockets)
 		}
 	}()
 	// QEMU's descriptors are 3, 4, … in the order of inherit.
@@ -50,16 +56,16 @@ func launchQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *temp
 		return 2 + len(inherited)
 	}
 	connect := func(into *int) error {
-		mine, theirs, err := socketPair()
+		mine, theirs, err := filecall.SocketPair()
 		if err == nil {
-			child.sockets, *into = append(child.sockets, mine), inherit(theirs)
+			child.Sockets, *into = append(child.Sockets, mine), inherit(theirs)
 		}
 		return err
 	}
 	open := func(into *int, path string, flag int, readable bool) error {
 		f, err := os.OpenFile(path, flag, 0)
 		if err == nil && readable && spec.UID != 0 {
-			f, err = readableByAll(f)
+			f, err = memfile.ReadableByAll(f)
 		}
 		if err != nil {
 			return fmt.Errorf("open for QEMU: %w", err)
@@ -71,7 +77,7 @@ func launchQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *temp
 		if byNBD {
 			return connect(into)
 		}
-		return open(into, filepath.Join(dir, diskFile), os.O_RDWR, false)
+		return open(into, filepath.Join(dir, disks.DiskFile), os.O_RDWR, false)
 	}
 	fd := descriptors{byNBD: byNBD, lowers: make([]int, len(spec.VM.Lowers))}
 	if bridge != nil {
@@ -82,12 +88,12 @@ func launchQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *temp
 		open(&fd.kernel, spec.VM.Kernel, os.O_RDONLY, true),
 		open(&fd.initrd, spec.Initramfs, os.O_RDONLY, true),
 	)
-	if fd.template = spec.makesTemplate(); !fd.template && !spec.VM.isKeyKeeper() {
+	if fd.template = spec.MakesTemplate(); !fd.template && !spec.VM.IsKeyKeeper() {
 		err = errors.Join(err, openDisk(&fd.disk, dir))
 	}
 	if from != nil && err == nil {
 		var ram *os.File
-		if ram, err = from.openMemory(); err == nil {
+		if ram, err = from.OpenMemory(); err == nil {
 			fd.ram = inherit(ram)
 		}
 	}
@@ -115,9 +121,9 @@ func launchQEMU(dir string, spec shimSpec, bridge *guestnet.OpenCard, from *temp
 	return child, err
 }
 
-func (c *qemuChild) start(argv []string, files []*os.File, output *os.File, spec shimSpec) error {
+func (c *Child) start(argv []string, files []*os.File, output *os.File, spec vmspec.Spec) error {
 	cmd := exec.Command(argv[0], argv[1:]...)
-	if spec.makesTemplate() {
+	if spec.MakesTemplate() {
 		cmd.Args[0] = templateProcess
 	}
 	cmd.Dir = "/"
@@ -125,7 +131,7 @@ func (c *qemuChild) start(argv []string, files []*os.File, output *os.File, spec
 	cmd.ExtraFiles = files
 	cmd.Stdout, cmd.Stderr = output, output
 	cmd.SysProcAttr = qemuUser(spec.UID, spec.GID, spec.Accel)
-	waited, err := startChild(cmd, spec.UID != 0, blockShutdownSignals)
+	waited, err := StartChild(cmd, spec.UID != 0, blockShutdownSignals)
 	if err != nil {
 		return fmt.Errorf("start QEMU: %w", err)
 	}
@@ -133,12 +139,12 @@ func (c *qemuChild) start(argv []string, files []*os.File, output *os.File, spec
 	go func() {
 		exit := <-waited
 		if exit != nil {
-			exit = describeExit(exit)
+			exit = DescribeExit(exit)
 		}
 		exited <- exit
 	}()
-	c.pid, c.exited = cmd.Process.Pid, exited
-	c.signal = func(sig os.Signal) error {
+	c.PID, c.Exited = cmd.Process.Pid, exited
+	c.Signal = func(sig os.Signal) error {
 		if err := cmd.Process.Signal(sig); !errors.Is(err, os.ErrProcessDone) {
 			return err
 		}
@@ -147,9 +153,9 @@ func (c *qemuChild) start(argv []string, files []*os.File, output *os.File, spec
 	return nil
 }
 
-// startChild starts a process that dies with this one, and cannot gain privileges; see
+// StartChild starts a process that dies with this one, and cannot gain privileges; see
 // confine.Children. prepareThread, if not nil, runs first on the thread that forks.
-func startChild(cmd *exec.Cmd, changesUser bool, prepareThread func() error) (<-chan error, error) {
+func StartChild(cmd *exec.Cmd, changesUser bool, prepareThread func() error) (<-chan error, error) {
 	cmd.SysProcAttr.Pdeathsig, cmd.SysProcAttr.Setpgid = syscall.SIGKILL, true
 	started, exited := make(chan error, 1), make(chan error, 1)
 	go func() {
@@ -170,31 +176,33 @@ func startChild(cmd *exec.Cmd, changesUser bool, prepareThread func() error) (<-
 	return exited, <-started
 }
 
-func socketPair() (mine, theirs *os.File, err error) {
-	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return nil, nil, fmt.Errorf("socketpair: %w", err)
+// Prefixes of the errors from DescribeExit. Older versions match on them.
+const (
+	endedBySignal = "QEMU ended by "
+	EndedQEMU     = "QEMU ended"
+)
+
+// DescribeExit explains the error with which QEMU's process ended.
+func DescribeExit(exit error) error {
+	var e *exec.ExitError
+	if errors.As(exit, &e) {
+		if s, ok := e.Sys().(syscall.WaitStatus); ok && s.Signaled() {
+			return codes.VMKilled.Wrap(errors.New(endedBySignal + unix.SignalName(s.Signal())))
+		}
 	}
-	return os.NewFile(uintptr(fds[0]), "shim"), os.NewFile(uintptr(fds[1]), "qemu"), nil
+	return codes.QEMUEnded.Wrap(fmt.Errorf("%s: %w", EndedQEMU, exit))
 }
 
-// readableByAll returns f, or an in-memory copy if other users may not read f. QEMU reopens the
-// kernel and the initramfs through /proc, as its own user. readableByAll takes ownership of f.
-func readableByAll(f *os.File) (*os.File, error) {
-	info, err := f.Stat()
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
+// blockShutdownSignals blocks SIGTERM and SIGHUP in the calling thread and the processes that it
+// starts. Otherwise QEMU would exit at once when the host shuts down, which for the guest is a
+// power cut. The shim ends QEMU with SIGINT and SIGKILL.
+func blockShutdownSignals() error {
+	var set unix.Sigset_t
+	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
+		set.Val[0] |= 1 << (uint(sig) - 1)
 	}
-	if info.Mode()&0o004 != 0 {
-		return f, nil
-	}
-	defer f.Close()
-	out, err := newMemoryFile("boot", 0)
-	if err != nil {
-		return nil, err
-	}
-	if _, err := io.Copy(out, f); err != nil {
-		return nil, errors.Join(err, out.Close())
-	}
-	return out, nil
+	return unix.PthreadSigmask(unix.SIG_BLOCK, &set, nil)
 }
+
+// templateProcess is the process name of a template's VM, so that it is not mistaken for a replica's QEMU.
+const templateProcess = "form-template"
