@@ -11,10 +11,10 @@ import (
 	"golang.org/x/term"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -99,13 +99,13 @@ func (a *app) makeCommand(argv []string, o execOptions) (c guests.Command, err e
 	if argv[0] == "--" && len(argv) > 1 {
 		argv = argv[1:]
 	}
-	c.ExecRequest = guest.ExecRequest{Argv: argv, Env: o.env, User: o.user, Workdir: o.workdir, TTY: o.tty}
+	c.ExecRequest = guestwire.ExecRequest{Argv: argv, Env: o.env, User: o.user, Workdir: o.workdir, TTY: o.tty}
 	for _, kv := range o.env {
 		if k, _, ok := strings.Cut(kv, "="); !ok || k == "" {
 			return c, usererr.Errorf(api.ExitUsage, "--env %q is not K=V", kv)
 		}
 	}
-	c.IO = guest.ExecIO{Stdout: a.stdout, Stderr: a.stderr}
+	c.IO = guestwire.ExecIO{Stdout: a.stdout, Stderr: a.stderr}
 	if o.stdin || o.tty {
 		c.IO.Stdin = a.stdin
 	}
@@ -117,9 +117,9 @@ func (a *app) makeCommand(argv []string, o execOptions) (c guests.Command, err e
 		return c, usererr.Errorf(api.ExitUsage, "--tty: standard input is not a terminal")
 	}
 	if w, ht, err := term.GetSize(int(terminal.Fd())); err == nil {
-		c.Size = guest.WindowSize{Rows: uint16(ht), Cols: uint16(w)}
+		c.Size = guestwire.WindowSize{Rows: uint16(ht), Cols: uint16(w)}
 	}
-	c.Attach = func(stdio *guest.ExecIO) (func(), error) {
+	c.Attach = func(stdio *guestwire.ExecIO) (func(), error) {
 		restore, err := rawTerminal(terminal)
 		if err != nil {
 			return nil, err

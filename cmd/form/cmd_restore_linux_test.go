@@ -10,8 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -58,7 +58,7 @@ func (h *dataHome) rerun(command string) {
 // checkCreates checks a command that creates an instance. Its app must never run without its rows.
 func checkCreates(command, name string) func(*dataHome) {
 	return func(h *dataHome) {
-		unfinished := func() bool { return h.named(name).ID == "" || h.named(name).Env[guest.VolumesVariable] != "" }
+		unfinished := func() bool { return h.named(name).ID == "" || h.named(name).Env[guestwire.VolumesVariable] != "" }
 		if unfinished() {
 			h.rerun(command)
 		}

@@ -14,9 +14,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -64,8 +64,8 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	// The node runs the instance, and the user's machine loses power before the last step.
 	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
 		claim := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Generation: s.Generation, SpecGeneration: s.Generation, Pack: s.Pack}
-		if s.Env[guest.VolumesVariable] != "" {
-			claim.Ready, claim.Reason = false, guest.ReasonRestoringVolumes
+		if s.Env[guestwire.VolumesVariable] != "" {
+			claim.Ready, claim.Reason = false, guestwire.ReasonRestoringVolumes
 		}
 		if err := h.daemon.SetClaims(ctx, []crdt.Claim{claim}); err != nil {
 			t.Error(err)
@@ -78,7 +78,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 		t.Fatalf("interrupted: %d %s", code, talk)
 	}
 	spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
-	if got := spec.Env[guest.VolumesCommand]; got != "form restore --deleted db" {
+	if got := spec.Env[guestwire.VolumesCommand]; got != "form restore --deleted db" {
 		t.Errorf("the spec records the resume command %q, want form restore --deleted db", got)
 	}
 

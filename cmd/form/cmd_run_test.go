@@ -17,10 +17,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -37,7 +37,7 @@ type taskHome struct {
 
 // ranTask is a command that reached a guest, and the state at that moment.
 type ranTask struct {
-	guest.ExecRequest
+	guestwire.ExecRequest
 	spec    crdt.Spec
 	secrets []crdt.Secret
 }
@@ -92,7 +92,7 @@ func (h *taskHome) serveExec(_ context.Context, _ peer.ID, c net.Conn) {
 		exit = 0
 	}
 	if task.Argv[0] != "hang" {
-		if err := errors.Join(guest.WriteFrame(c, guest.FrameStdout, []byte(task.Argv[0])), guest.WriteFrame(c, guest.FrameExit, []byte{0, 0, 0, exit})); err != nil {
+		if err := errors.Join(guestwire.WriteFrame(c, guestwire.FrameStdout, []byte(task.Argv[0])), guestwire.WriteFrame(c, guestwire.FrameExit, []byte{0, 0, 0, exit})); err != nil {
 			h.t.Error(err)
 		}
 	}
@@ -206,11 +206,11 @@ func TestManyTasksReuseAnInstance(t *testing.T) {
 func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
 	h := newTaskHome(t)
 	leave := func(name, source, reason string, age time.Duration, phase crdt.Phase, replicas int) {
-		task := guest.Task{ID: name, Source: source, Created: time.Now().Add(-age).Unix()}
+		task := guestwire.Task{ID: name, Source: source, Created: time.Now().Add(-age).Unix()}
 		h.addInstance(crdt.Spec{Name: name, Replicas: replicas, Phase: phase, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
-			Env: map[string]string{guest.TaskVariable: task.String(), "REASON": reason}})
+			Env: map[string]string{guestwire.TaskVariable: task.String(), "REASON": reason}})
 	}
-	leave("killed", h.web, guest.ReasonTaskAbandoned, 0, crdt.PhaseRunning, 1)
+	leave("killed", h.web, guestwire.ReasonTaskAbandoned, 0, crdt.PhaseRunning, 1)
 	leave("never-started", h.web, "", 2*time.Hour, crdt.PhaseStopped, 1)
 	leave("orphan", "deleted", "", 0, crdt.PhaseRunning, 0)
 	leave("long", h.web, "", 48*time.Hour, crdt.PhaseRunning, 1)

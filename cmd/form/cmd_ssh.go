@@ -18,13 +18,13 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -236,7 +236,7 @@ func describeReplicaPack(ctx context.Context, c *client.Client, i api.Instance, 
 func findSSHPort(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
 	for n, s := range appinfo.ServicesOf(i) {
 		if s.Name == i.Service {
-			return strconv.Itoa(guest.ServiceSSHPort(n)), nil
+			return strconv.Itoa(guestwire.ServiceSSHPort(n)), nil
 		}
 	}
 	if !slices.ContainsFunc(i.Spec.Expose, func(word string) bool {
@@ -252,7 +252,7 @@ func findSSHPort(ctx context.Context, c *client.Client, i api.Instance, r api.Re
 	if pack.Image == "" {
 		return sshPort, nil
 	}
-	return strconv.Itoa(guest.SpareSSHPort), nil
+	return strconv.Itoa(guestwire.SpareSSHPort), nil
 }
 
 type sshCall struct {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -39,7 +39,7 @@ func TestUpLetsServicesJoinAndLeaveAVM(t *testing.T) {
 	h.expect("commit shop-a", 2, "", "shares its VM")
 
 	h.expect("manage stop shop-a", 0, "a stopping")
-	if s := h.service("web"); s.Phase != crdt.PhaseRunning || s.Env[guest.StoppedVariable] != "a" {
+	if s := h.service("web"); s.Phase != crdt.PhaseRunning || s.Env[guestwire.StoppedVariable] != "a" {
 		t.Errorf("after a has stopped: %+v", s)
 	}
 	h.expect("manage stop shop-web", 0, "web stopping")

@@ -20,12 +20,12 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/confidential/attest/simulated"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/rootnode"
@@ -399,7 +399,7 @@ func (h *teeHome) serveOwner(ctx context.Context, _ peer.ID, c net.Conn) {
 		return func(s *tls.Conn) {
 			switch out := json.NewEncoder(s); {
 			case request.Status:
-				_ = out.Encode(guest.Status{Reason: "private words"})
+				_ = out.Encode(guestwire.Status{Reason: "private words"})
 			case request.Logs != nil:
 				if out.Encode(ownerstream.LogLine{Text: []byte("a private line")}) == nil && !cutsLogs {
 					_ = out.Encode(ownerstream.LogLine{End: true})
@@ -414,7 +414,7 @@ func (h *teeHome) serveOwner(ctx context.Context, _ peer.ID, c net.Conn) {
 				for _, secret := range secrets {
 					text += " " + string(secret.Frame.Value())
 				}
-				if err == nil && guest.WriteFrame(s, guest.FrameStdout, []byte(text+"\n")) == nil && guest.WriteFrame(s, guest.FrameExit, make([]byte, 4)) == nil {
+				if err == nil && guestwire.WriteFrame(s, guestwire.FrameStdout, []byte(text+"\n")) == nil && guestwire.WriteFrame(s, guestwire.FrameExit, make([]byte, 4)) == nil {
 					_, _ = io.Copy(io.Discard, s) // until form hangs up
 				}
 			default:

@@ -23,8 +23,8 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 	settings "github.com/formthefog/formation/store/run"
@@ -146,7 +146,7 @@ func (h *dataHome) reconcile() error {
 			want = append(want, vm)
 			claim := crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1}
 			if len(s.HeldFor) > 0 { // as an older node reports it
-				claim.Ready, claim.Reason, claim.SpecGeneration = false, guest.ReasonRestoringVolumes, s.Generation
+				claim.Ready, claim.Reason, claim.SpecGeneration = false, guestwire.ReasonRestoringVolumes, s.Generation
 			}
 			claims = append(claims, claim)
 		}
@@ -236,7 +236,7 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 	}
 	send := func(err error) bool {
 		for err == nil && b.Len() > 0 {
-			err = guest.WriteFrame(c, guest.FrameStdout, b.Next(16<<10))
+			err = guestwire.WriteFrame(c, guestwire.FrameStdout, b.Next(16<<10))
 		}
 		return errors.Join(err, h.step()) == nil
 	}
@@ -252,7 +252,7 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 	if !send(files.Close()) {
 		return
 	}
-	if guest.WriteFrame(c, guest.FrameExit, make([]byte, 4)) == nil {
+	if guestwire.WriteFrame(c, guestwire.FrameExit, make([]byte, 4)) == nil {
 		_, _ = io.Copy(io.Discard, c) // until form hangs up
 	}
 }

@@ -9,14 +9,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // inputPatience is how long input may be silent before form says so. The input stays open: a pipe
 // that a script has inherited looks like one whose writer is slow.
 const inputPatience = 10 * time.Second
 
-// pipedInput is standard input that form offers to a command; see guest.Peeker.
+// pipedInput is standard input that form offers to a command; see guestwire.Peeker.
 type pipedInput struct {
 	*os.File
 	mode     os.FileMode
@@ -47,10 +47,10 @@ func findPipedInput(stdin io.Reader, onSilent func()) *pipedInput {
 	return &pipedInput{File: f, mode: info.Mode(), patience: inputPatience, onSilent: onSilent}
 }
 
-// Invite implements guest.Peeker.
+// Invite implements guestwire.Peeker.
 func (p *pipedInput) Invite() { p.invited.Store(true) }
 
-// Peek implements guest.Peeker.
+// Peek implements guestwire.Peeker.
 func (p *pipedInput) Peek(done <-chan struct{}) []byte {
 	noteSilence := sync.OnceFunc(p.onSilent)
 	for end := time.Now().Add(p.patience); !p.isReadable(100 * time.Millisecond); {
@@ -84,7 +84,7 @@ func (p *pipedInput) isReadable(timeout time.Duration) bool {
 }
 
 func (p *pipedInput) peekNow() ([]byte, error) {
-	buf := make([]byte, guest.MaxOffer)
+	buf := make([]byte, guestwire.MaxOffer)
 	var n int
 	var err error
 	switch {

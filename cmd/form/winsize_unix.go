@@ -9,14 +9,14 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // windowSizes sends a terminal's size after each change, until the returned function is called.
-func windowSizes(f *os.File) (<-chan guest.WindowSize, func()) {
+func windowSizes(f *os.File) (<-chan guestwire.WindowSize, func()) {
 	changed := make(chan os.Signal, 1)
 	signal.Notify(changed, syscall.SIGWINCH)
-	sizes, done := make(chan guest.WindowSize), make(chan struct{})
+	sizes, done := make(chan guestwire.WindowSize), make(chan struct{})
 	go func() {
 		for {
 			select {
@@ -29,7 +29,7 @@ func windowSizes(f *os.File) (<-chan guest.WindowSize, func()) {
 				continue
 			}
 			select {
-			case sizes <- guest.WindowSize{Rows: uint16(h), Cols: uint16(w)}:
+			case sizes <- guestwire.WindowSize{Rows: uint16(h), Cols: uint16(w)}:
 			case <-done:
 				return
 			}

@@ -19,11 +19,11 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -102,10 +102,10 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 		must(err)
 		var reply api.StreamReply
 		must(errors.Join(api.WriteHeader(s, api.OwnerRequest{Instance: id}), api.ReadHeader(s, &reply), reply.Err()))
-		stream, err := ownerstream.Open(ctx, s, c.owner, instancekey.Derive(c.owner, id).Public(), ownerstream.Request{Exec: &guest.ExecRequest{Argv: append([]string{fogvm.FakeDiskCommand}, args...)}})
+		stream, err := ownerstream.Open(ctx, s, c.owner, instancekey.Derive(c.owner, id).Public(), ownerstream.Request{Exec: &guestwire.ExecRequest{Argv: append([]string{fogvm.FakeDiskCommand}, args...)}})
 		must(err)
 		var out bytes.Buffer
-		exit, err := guest.RunExec(ctx, stream, guest.ExecIO{Stdout: &out, Stderr: io.Discard})
+		exit, err := guestwire.RunExec(ctx, stream, guestwire.ExecIO{Stdout: &out, Stderr: io.Discard})
 		return fmt.Sprintf("%s %d %v", &out, exit, err)
 	}
 	onDisk("write", "volumes", "0", "a row")

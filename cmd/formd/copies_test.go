@@ -15,7 +15,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
@@ -24,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -73,8 +73,8 @@ func (r *copiesRig) runInVM(args ...string) string {
 	r.t.Helper()
 	var out, complaint bytes.Buffer
 	exit, err := guests.RunCommand(r.ctx, r.c, r.instance("db"), verbs.Ref{Name: "db", Slot: -1}, guests.Command{
-		ExecRequest: guest.ExecRequest{Argv: args},
-		IO:          guest.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &complaint},
+		ExecRequest: guestwire.ExecRequest{Argv: args},
+		IO:          guestwire.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &complaint},
 	})
 	if err != nil || exit != 0 {
 		r.t.Fatalf("%q exits with %d: %v %s", args, exit, err, &complaint)

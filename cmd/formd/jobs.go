@@ -14,10 +14,10 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/jobs/runner"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/history"
 )
 
@@ -29,7 +29,7 @@ func (d *formd) openJobs() (err error) {
 		Dial: func(ctx context.Context, node stmt.Key) (net.Conn, error) {
 			return d.streams.Open(ctx, reconcile.PeerOf(node), api.ProtoJobs)
 		},
-		Exec: func(ctx context.Context, instance string, slot int, req guest.ExecRequest) (net.Conn, error) {
+		Exec: func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error) {
 			c, err := d.vms.OpenExec(ctx, plan.VMID(instance, slot), req)
 			if errors.Is(err, fogvm.ErrNotRunning) || errors.Is(err, fogvm.ErrNotFound) {
 				return nil, runner.ErrNoVM

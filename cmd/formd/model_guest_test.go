@@ -14,9 +14,9 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/guest/seed"
 	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
 
@@ -69,7 +69,7 @@ func (s *swarm) writeRow(row int) error {
 }
 
 func (g fakeGuest) describe(f facts) error {
-	variables, err := guest.BundledVariables(g.Secrets)
+	variables, err := guestwire.BundledVariables(g.Secrets)
 	if err != nil {
 		return err
 	}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
@@ -20,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/progress"
 )
@@ -29,8 +29,8 @@ func (r *dataRig) runOnVolumes(slot int, verb, arg string) string {
 	r.t.Helper()
 	var out bytes.Buffer
 	exit, err := guests.RunCommand(r.ctx, r.c, r.instance("db"), verbs.Ref{Name: "db", Slot: slot}, guests.Command{
-		ExecRequest: guest.ExecRequest{Argv: []string{fogvm.FakeDiskCommand, verb, "volumes", "0", arg}},
-		IO:          guest.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out},
+		ExecRequest: guestwire.ExecRequest{Argv: []string{fogvm.FakeDiskCommand, verb, "volumes", "0", arg}},
+		IO:          guestwire.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out},
 	})
 	if err != nil || exit != 0 {
 		r.t.Fatalf("%s on db/%d exits with %d: %v %s", verb, slot, exit, err, &out)

@@ -19,8 +19,8 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/carrier"
 )
@@ -244,12 +244,12 @@ type guestLink struct {
 
 // statementBundle is the ordered statements for the guests of one owner, and their hash.
 type statementBundle struct {
-	statements []guest.HashedStatement
+	statements []guestwire.HashedStatement
 	sum        [sha256.Size]byte
 }
 
 func newStatementBundle(raws [][]byte) statementBundle {
-	t := statementBundle{statements: guest.HashStatements(raws)}
+	t := statementBundle{statements: guestwire.HashStatements(raws)}
 	h := sha256.New()
 	for _, s := range t.statements {
 		h.Write(s.Name[:])
@@ -307,7 +307,7 @@ func (l *guestLink) currentLocations() []fogvm.MeshLocation {
 	return out
 }
 
-func (l *guestLink) currentStatements() []guest.HashedStatement {
+func (l *guestLink) currentStatements() []guestwire.HashedStatement {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.bundle.statements

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -90,7 +90,7 @@ func (l *guestLink) sendStatements(ctx context.Context, stream net.Conn) error {
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	defer stream.Close()
-	var teller guest.StatementSender
+	var teller guestwire.StatementSender
 	for problem := ""; ; {
 		report, err := teller.Round(stream, l.currentStatements())
 		if err != nil {

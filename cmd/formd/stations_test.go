@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/carrier"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -126,7 +126,7 @@ func (h *hosted) claim(slots ...int) {
 	var claims []crdt.Claim
 	for _, slot := range slots {
 		vms = append(vms, fogvm.VM{ID: plan.VMID(h.id, slot), Incarnation: "1", Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
-			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Guest: guest.Config{Mesh: &guest.MeshConfig{}}})
+			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30, Guest: guestwire.Config{Mesh: &guestwire.MeshConfig{}}})
 		claims = append(claims, crdt.Claim{Instance: h.id, Owner: stmt.KeyOf(seedKey(9)), Slot: slot, Phase: crdt.ClaimRunning, MeshKey: "x"})
 	}
 	if err := errors.Join(h.vms.Sync(context.Background(), vms), h.state.SetClaims(context.Background(), claims)); err != nil {

@@ -16,8 +16,8 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -25,7 +25,7 @@ import (
 // guestVMs is the part of *fogvm.Manager that reaches guests.
 type guestVMs interface {
 	Dial(ctx context.Context, id string, port int) (net.Conn, error)
-	Exec(ctx context.Context, id string, req guest.ExecRequest, conn net.Conn) error
+	Exec(ctx context.Context, id string, req guestwire.ExecRequest, conn net.Conn) error
 	SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error
 	ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) error
 	ReceiveRestore(ctx context.Context, id, restore string, r io.Reader) error
@@ -85,7 +85,7 @@ func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn
 		}
 		caller = g.caller(from)
 		use := api.Use{Caller: caller, Slot: req.Slot, Kind: api.UsePort, Action: fmt.Sprintf("connect to port %d of", req.Port)}
-		if guest.IsSSHPort(req.Port) {
+		if guestwire.IsSSHPort(req.Port) {
 			use.Kind, use.Action = api.UseTerminal, "connect to the SSH server of"
 		}
 		id, err := g.authoriseVM(api.ProtoProxy, req.Instance, use)
@@ -131,7 +131,7 @@ func (g *guestStreams) dialProblem(req api.ProxyRequest, vm string, err error) e
 func (g *guestStreams) handleExec(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	var req api.ExecRequest
-	var cmd guest.ExecRequest
+	var cmd guestwire.ExecRequest
 	var id string
 	ok := g.acceptStream(from, c, &req, func() (err error) {
 		if err := json.Unmarshal(req.Exec, &cmd); err != nil {
@@ -155,7 +155,7 @@ func (g *guestStreams) handleExec(ctx context.Context, from peer.ID, c net.Conn)
 	if err := g.vms.Exec(ctx, id, cmd, c); err != nil && ctx.Err() == nil {
 		text := err.Error()
 		// The write fails if the client is gone.
-		_ = guest.WriteFrame(c, guest.FrameError, []byte(text[:min(len(text), 4<<10)]))
+		_ = guestwire.WriteFrame(c, guestwire.FrameError, []byte(text[:min(len(text), 4<<10)]))
 	}
 }
 

@@ -18,8 +18,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -138,7 +138,7 @@ func (k *keyring) protocols() (names []string) {
 func TestHostChecksTheKeyThatSigned(t *testing.T) {
 	t.Parallel()
 	k := newKeyring(t)
-	exec := func(r guest.ExecRequest) api.ExecRequest {
+	exec := func(r guestwire.ExecRequest) api.ExecRequest {
 		body, err := json.Marshal(r)
 		if err != nil {
 			t.Fatal(err)
@@ -155,10 +155,10 @@ func TestHostChecksTheKeyThatSigned(t *testing.T) {
 		kind    string
 		text    string
 	}{
-		{api.ProtoExec, exec(guest.ExecRequest{Argv: []string{"/bin/psql", secret}, Env: []string{"P=" + secret}}), "owner", "exec", "run psql in web/0"},
-		{api.ProtoExec, exec(guest.ExecRequest{Argv: []string{"psql " + secret}}), "owner", "exec", "run a command in web/0"},
-		{api.ProtoExec, exec(guest.ExecRequest{Argv: guest.ReadChangesCommand(false), Env: []string{guest.MaintenanceEnv}}), "owner", "exec", "run sh in web/0"},
-		{api.ProtoExec, exec(guest.ExecRequest{Argv: []string{"bash"}, TTY: true}), "owner", "terminal", "open a terminal with bash in web/0"},
+		{api.ProtoExec, exec(guestwire.ExecRequest{Argv: []string{"/bin/psql", secret}, Env: []string{"P=" + secret}}), "owner", "exec", "run psql in web/0"},
+		{api.ProtoExec, exec(guestwire.ExecRequest{Argv: []string{"psql " + secret}}), "owner", "exec", "run a command in web/0"},
+		{api.ProtoExec, exec(guestwire.ExecRequest{Argv: guestwire.ReadChangesCommand(false), Env: []string{guestwire.MaintenanceEnv}}), "owner", "exec", "run sh in web/0"},
+		{api.ProtoExec, exec(guestwire.ExecRequest{Argv: []string{"bash"}, TTY: true}), "owner", "terminal", "open a terminal with bash in web/0"},
 		{api.ProtoVolumes, api.VolumesRequest{Instance: k.id, Checkpoint: "a"}, "owner", "volumes", `download the checkpoint "a" of web/0`},
 		{api.ProtoVolumes, api.VolumesRequest{Instance: k.id, Checkpoint: "a", Receive: true}, "owner", "volumes", `upload the checkpoint "a" to web/0`},
 		{"", api.CheckpointRequest{Verb: api.CheckpointDrop, Name: "a"}, "owner", "volumes", `delete the checkpoint "a" of web/0`},

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	storerun "github.com/formthefog/formation/store/run"
@@ -48,7 +48,7 @@ func Describe(s crdt.Spec, slot int) Manifest {
 func withoutMarks(s crdt.Spec) (labels, env map[string]string) {
 	labels, env = maps.Clone(s.Labels), maps.Clone(s.Env)
 	maps.DeleteFunc(labels, func(k, _ string) bool { return strings.HasPrefix(k, nodelabel.Reserved) })
-	for _, k := range []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource} {
+	for _, k := range []string{guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource} {
 		delete(env, k)
 	}
 	return labels, env

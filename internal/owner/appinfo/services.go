@@ -6,8 +6,8 @@ import (
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // ServiceVariable names the compose service of an instance, in its environment.
@@ -41,12 +41,12 @@ func ListServiceInstances(i api.Instance) (all []string) {
 
 // ListStoppedServices returns the services of a shared VM that the owner has stopped.
 func ListStoppedServices(env map[string]string) []string {
-	return strings.FieldsFunc(env[guest.StoppedVariable], func(r rune) bool { return r == ',' })
+	return strings.FieldsFunc(env[guestwire.StoppedVariable], func(r rune) bool { return r == ',' })
 }
 
 // TaskOf reads the task from an instance's variables and labels. It returns false for other
 // instances.
-func TaskOf(env, labels map[string]string) (guest.Task, bool) {
-	t, ok := guest.ParseTask(env)
+func TaskOf(env, labels map[string]string) (guestwire.Task, bool) {
+	t, ok := guestwire.ParseTask(env)
 	return t, ok && labels[plan.TasksLabel] == plan.TasksRun
 }

@@ -5,19 +5,19 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // SpecHasVolumes reports whether a spec asks its hosts to keep volumes.
 func SpecHasVolumes(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == plan.VolumesKept }
 
 // VolumesVariables make a guest on an older node wait for restored volumes.
-var VolumesVariables = []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource}
+var VolumesVariables = []string{guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource}
 
 // WaitsByVariables reports whether VolumesVariables keep an instance waiting for its data.
 func WaitsByVariables(s crdt.Spec) bool {
-	return s.Env[guest.VolumesVariable] == guest.VolumesAwaited && s.Env[guest.VolumesCommand] != ""
+	return s.Env[guestwire.VolumesVariable] == guestwire.VolumesAwaited && s.Env[guestwire.VolumesCommand] != ""
 }
 
 // HasVolumes reports whether an instance has volumes. The volume of a task does not count, because it is a

@@ -13,13 +13,13 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -80,8 +80,8 @@ const secretRetry = 500 * time.Millisecond
 func compareSecret(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name string, value []byte) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	stdio := guest.ExecIO{Stdin: bytes.NewReader(value), Stdout: io.Discard, Stderr: io.Discard}
-	return guests.RunMaintenance(ctx, c, i, r, []string{"/usr/bin/cmp", "-s", "-", path.Join(guest.SecretsDir, name)}, stdio)
+	stdio := guestwire.ExecIO{Stdin: bytes.NewReader(value), Stdout: io.Discard, Stderr: io.Discard}
+	return guests.RunMaintenance(ctx, c, i, r, []string{"/usr/bin/cmp", "-s", "-", path.Join(guestwire.SecretsDir, name)}, stdio)
 }
 
 // hasStoppedAlone reports whether all replicas of a shared VM run without a service.

@@ -14,9 +14,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -32,7 +32,7 @@ func (c *Client) Exec(ctx context.Context, node stmt.Key, r api.ExecRequest) (ne
 	} else if !spec.IsConfidential() {
 		return c.Conn.Exec(ctx, node, r)
 	}
-	var command guest.ExecRequest
+	var command guestwire.ExecRequest
 	if err := json.Unmarshal(r.Exec, &command); err != nil {
 		return nil, fmt.Errorf("exec: %w", err)
 	}
@@ -136,7 +136,7 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec crdt.S
 }
 
 // GuestStatus asks a confidential guest for its status, with the texts that its host never gets.
-func (c *Client) GuestStatus(ctx context.Context, spec crdt.Spec, r api.Replica) (status guest.Status, err error) {
+func (c *Client) GuestStatus(ctx context.Context, spec crdt.Spec, r api.Replica) (status guestwire.Status, err error) {
 	conn, err := c.openOwnerStream(ctx, r.Node, spec, ownerstream.Request{Slot: r.Slot, Status: true})
 	if err != nil {
 		return status, err

@@ -15,7 +15,6 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/build"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -27,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -196,7 +196,7 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 		return cid.Undef, err
 	}
 	const baseLayers = 2 // the modules and the root file system
-	if len(root.Layers) >= guest.MaxLowers-baseLayers {
+	if len(root.Layers) >= guestwire.MaxLowers-baseLayers {
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
 			Hint("add the changes to its Formfile and ship that instead")
 	}
@@ -245,9 +245,9 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 // readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
 // paused.
 func readChanges(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, pause bool, use func(io.Reader) error) error {
-	req := guest.ExecRequest{Argv: guest.ReadChangesCommand(pause)}
+	req := guestwire.ExecRequest{Argv: guestwire.ReadChangesCommand(pause)}
 	if pause && appinfo.CountReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
-		req.Env = []string{guest.WithdrawEnv}
+		req.Env = []string{guestwire.WithdrawEnv}
 	}
 	err := guests.Read(ctx, c, i, h, req, use)
 	if errors.Is(err, guests.ErrPauseExpired) {

@@ -16,12 +16,13 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/build"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/guest/hostsfile"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -49,7 +50,7 @@ func newCommitFilter(c *client.Client, r Request) (*commitFilter, error) {
 }
 
 func (f *commitFilter) changes(root *store.Root) build.Changes {
-	c := build.Changes{IsGuestFile: guest.IsWrittenByAgent, Private: &f.private, OnGuestFile: func(name string, content []byte) { f.own[name] = string(content) }}
+	c := build.Changes{IsGuestFile: guestwire.IsWrittenByAgent, Private: &f.private, OnGuestFile: func(name string, content []byte) { f.own[name] = string(content) }}
 	for _, u := range root.Run.Users {
 		c.Logins = append(c.Logins, u.Name)
 	}
@@ -78,7 +79,7 @@ func (f *commitFilter) keepNames(s *storerun.Settings) {
 		keep(hostname)
 	}
 	if text, edited := f.own[hosts]; edited {
-		added, invalid := guest.AddedHosts(text, s.Image != "", f.instance, before, s.OwnHostname)
+		added, invalid := hostsfile.AddedHosts(text, s.Image != "", f.instance, before, s.OwnHostname)
 		if len(added) > storerun.MaxHosts {
 			f.warnings = append(f.warnings, fmt.Sprintf("%s keeps only its first %d added names, up to %s", hosts, storerun.MaxHosts, added[storerun.MaxHosts-1].Name))
 			added = added[:storerun.MaxHosts]

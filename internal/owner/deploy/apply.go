@@ -10,7 +10,6 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
@@ -18,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/projectbackup"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -258,7 +258,7 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 	case s.old.Phase == crdt.PhaseStopped:
 		s.done = Started
 	case err != nil || i.Generation != s.old.Generation:
-	case restart || (s.Restart == guest.RestartNever || s.SharedVM() != nil) && i.Status == api.StatusFailure:
+	case restart || (s.Restart == guestwire.RestartNever || s.SharedVM() != nil) && i.Status == api.StatusFailure:
 		s.done = Restarted
 		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Restart++ })
 	default:

@@ -12,7 +12,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -25,6 +24,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -413,7 +413,7 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, 
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
 		w.Replicate = d.request.Replicate
 	}
-	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guest.StoppedVariable}}
+	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guestwire.StoppedVariable}}
 	if err := cmp.Or(d.setGrant(s, &w), w.Check()); err != nil {
 		return w, err
 	}

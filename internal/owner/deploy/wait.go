@@ -9,7 +9,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -18,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/owner/sites"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -124,7 +124,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 			e.Hints = append(e.Hints, keyholder.Hints(ctx, d.client, i)...)
 			await.ReviveDomainsForOlderNodes(ctx, d.client, i, s.plan.Shipped())
 			return false, await.ExplainUndo(e, i, s.plan.Shipped())
-		case p.crash != "" && s.Restart == guest.RestartNever:
+		case p.crash != "" && s.Restart == guestwire.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:
 			if firstCrash != "" {

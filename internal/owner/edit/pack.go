@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/store"
 )
@@ -28,7 +28,7 @@ func setSpecServices(s *crdt.Spec, root *store.Root) {
 		value := names.FormatServices(strings.TrimPrefix(root.Name, root.Run.Project+"-"), list)
 		s.Env = client.Edits{Set: map[string]string{names.ServicesVariable: value}}.ApplyTo(s.Env)
 	} else if s.Env[names.ServicesVariable] != "" {
-		s.Env = client.Edits{Drop: []string{names.ServicesVariable, guest.StoppedVariable}}.ApplyTo(s.Env)
+		s.Env = client.Edits{Drop: []string{names.ServicesVariable, guestwire.StoppedVariable}}.ApplyTo(s.Env)
 	}
 	if delete(s.Labels, plan.ServicesLabel); root.Run.NeedsServices() {
 		s.Labels = client.Edits{Set: map[string]string{plan.ServicesLabel: plan.ServicesRun}}.ApplyTo(s.Labels)

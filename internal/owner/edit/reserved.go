@@ -6,9 +6,9 @@ import (
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
@@ -56,11 +56,11 @@ func RefuseReservedVariable(flag, name string) error {
 	switch name {
 	case appinfo.ProjectVariable, appinfo.ServiceVariable, release.KeepDiskVariable, RenamedVariable, names.ServicesVariable:
 		command = "form up"
-	case guest.StoppedVariable:
+	case guestwire.StoppedVariable:
 		command = "form manage stop"
-	case guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource:
+	case guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource:
 		command = "form restore"
-	case guest.TaskVariable:
+	case guestwire.TaskVariable:
 		command = "form run"
 	default:
 		return nil

@@ -9,10 +9,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -76,11 +76,11 @@ func KeepServiceSecrets(ctx context.Context, c *client.Client, i api.Instance, a
 	}); err != nil {
 		return nil, err
 	}
-	var opened []guest.Secret
+	var opened []guestwire.Secret
 	for _, s := range all {
-		opened = append(opened, guest.Secret{Name: s.Name, Value: s.Value, Env: s.Env})
+		opened = append(opened, guestwire.Secret{Name: s.Name, Value: s.Value, Env: s.Env})
 	}
-	own, err := guest.SecretsOfService(opened, i.Service, false, files)
+	own, err := guestwire.SecretsOfService(opened, i.Service, false, files)
 	for _, s := range own {
 		out = append(out, Secret{Name: s.Name, Value: s.Value, Env: s.Env})
 	}

@@ -19,8 +19,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -42,7 +42,7 @@ const exitChanged = 75
 type Guest struct {
 	Name string // for messages
 	// Run runs a command as root, and returns its exit code.
-	Run func(ctx context.Context, argv []string, stdio guest.ExecIO) (int, error)
+	Run func(ctx context.Context, argv []string, stdio guestwire.ExecIO) (int, error)
 }
 
 // Request describes one copy.
@@ -149,8 +149,8 @@ func Download(ctx context.Context, g Guest, r Request) (_ Result, err error) {
 
 func (g Guest) runScript(ctx context.Context, script string, stdin io.Reader, stdout io.Writer, args ...string) error {
 	var stderr firstBytes
-	code, err := g.Run(ctx, append([]string{"/bin/bash", "-c", script, "cp"}, args...), guest.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: &stderr})
-	text := guest.ClipReason(strings.ReplaceAll(strings.TrimSpace(string(stderr)), "\n", "; "))
+	code, err := g.Run(ctx, append([]string{"/bin/bash", "-c", script, "cp"}, args...), guestwire.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: &stderr})
+	text := guestwire.ClipReason(strings.ReplaceAll(strings.TrimSpace(string(stderr)), "\n", "; "))
 	switch {
 	case err != nil:
 		return err
@@ -169,6 +169,6 @@ func (g Guest) runScript(ctx context.Context, script string, stdin io.Reader, st
 type firstBytes []byte
 
 func (b *firstBytes) Write(p []byte) (int, error) {
-	*b = append(*b, p[:min(len(p), guest.MaxReason-len(*b))]...)
+	*b = append(*b, p[:min(len(p), guestwire.MaxReason-len(*b))]...)
 	return len(p), nil
 }

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -30,7 +30,7 @@ func must(t testing.TB, err error) {
 }
 
 // thisMachine runs the guest's scripts here.
-var thisMachine = Guest{Name: "web", Run: func(ctx context.Context, argv []string, stdio guest.ExecIO) (int, error) {
+var thisMachine = Guest{Name: "web", Run: func(ctx context.Context, argv []string, stdio guestwire.ExecIO) (int, error) {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdio.Stdin, stdio.Stdout, stdio.Stderr
 	err := cmd.Run()
@@ -187,7 +187,7 @@ func TestAnInterruptedUploadLeavesNothing(t *testing.T) {
 	// The agent sends all three in this order. On a slow machine, the script has no time between them.
 	for _, signals := range [][]syscall.Signal{{syscall.SIGHUP, syscall.SIGTERM}, {syscall.SIGKILL}} {
 		dst := makeTree(t, "f=old")
-		interrupted := Guest{Name: "web", Run: func(_ context.Context, argv []string, stdio guest.ExecIO) (int, error) {
+		interrupted := Guest{Name: "web", Run: func(_ context.Context, argv []string, stdio guestwire.ExecIO) (int, error) {
 			cmd := exec.Command(argv[0], argv[1:]...)
 			cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 			in, err := cmd.StdinPipe()
@@ -237,7 +237,7 @@ func archiveOf(t testing.TB, words string) []byte {
 }
 
 func guestThatSends(archive []byte, code int) Guest {
-	return Guest{Name: "web", Run: func(_ context.Context, _ []string, stdio guest.ExecIO) (int, error) {
+	return Guest{Name: "web", Run: func(_ context.Context, _ []string, stdio guestwire.ExecIO) (int, error) {
 		_, err := stdio.Stdout.Write(archive)
 		return code, err
 	}}

@@ -12,10 +12,10 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // reasonTimeout limits the wait for the guests' reasons, which are only a part of a command's output.
@@ -38,7 +38,7 @@ func WithReasons(ctx context.Context, c *client.Client, i api.Instance) api.Inst
 		if !r.Ready && r.Live != "dead" && r.Code != codes.AwaitsKey && r.Code != codes.Held && appinfo.ReplicaRank(r) < appinfo.NotRunning {
 			asking.Go(func() {
 				status, err := c.GuestStatus(ctx, spec, r)
-				if reasons[n] = guest.ClipReason(status.Reason); err != nil {
+				if reasons[n] = guestwire.ClipReason(status.Reason); err != nil {
 					c.Logger().Debug("a guest gives no reason", "slot", r.Slot, "err", err)
 				}
 			})
@@ -87,7 +87,7 @@ func askForCrash(ctx context.Context, c *client.Client, i api.Instance) string {
 	ctx, cancel := context.WithTimeout(ctx, reasonTimeout)
 	defer cancel()
 	spec, err := c.VerifiedSpec(ctx, i.ID)
-	var status guest.Status
+	var status guestwire.Status
 	if err == nil {
 		status, err = c.GuestStatus(ctx, spec, i.Replicas[n])
 	}
@@ -95,7 +95,7 @@ func askForCrash(ctx context.Context, c *client.Client, i api.Instance) string {
 		c.Logger().Debug("a guest reports no crash", "slot", i.Replicas[n].Slot, "err", err)
 		return ""
 	}
-	return fmt.Sprintf("replica %d reported: %s", i.Replicas[n].Slot, guest.ClipReason(status.Reason))
+	return fmt.Sprintf("replica %d reported: %s", i.Replicas[n].Slot, guestwire.ClipReason(status.Reason))
 }
 
 // WithHostKeys gives the replicas of a confidential instance their true SSH host keys, in place of those in the
@@ -114,7 +114,7 @@ func WithHostKeys(ctx context.Context, c *client.Client, i api.Instance) (api.In
 	for n, r := range i.Replicas {
 		i.Replicas[n].SSHHostKey = nil
 		if stmt.KeyOf(key) == spec.Owner {
-			i.Replicas[n].SSHHostKey = new(guest.HostKeySeed(instancekey.Derive(key, spec.ID).HostKeySeed(r.Slot)).Public())
+			i.Replicas[n].SSHHostKey = new(guestwire.HostKeySeed(instancekey.Derive(key, spec.ID).HostKeySeed(r.Slot)).Public())
 		} else if r.Live != "dead" && appinfo.ReplicaRank(r) < appinfo.NotRunning {
 			status, err := c.GuestStatus(ctx, spec, r)
 			if failure = cmp.Or(failure, err); err == nil {

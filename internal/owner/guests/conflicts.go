@@ -6,9 +6,9 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // maxConflictsBytes bounds a guest's answer.
@@ -21,7 +21,7 @@ func ReadConflicts(ctx context.Context, c *client.Client, id, service string, sl
 	if err != nil {
 		return nil, err
 	}
-	err = Read(ctx, c, appinfo.AsService(i, service), client.Ref{Text: i.Name, Name: i.Name, Slot: slot}, guest.ExecRequest{Argv: guest.ReadConflictsCommand()}, func(r io.Reader) error {
+	err = Read(ctx, c, appinfo.AsService(i, service), client.Ref{Text: i.Name, Name: i.Name, Slot: slot}, guestwire.ExecRequest{Argv: guestwire.ReadConflictsCommand()}, func(r io.Reader) error {
 		text, err := io.ReadAll(io.LimitReader(r, maxConflictsBytes))
 		for line := range strings.Lines(string(text)) {
 			lines = append(lines, strings.Join(strings.FieldsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }), " "))

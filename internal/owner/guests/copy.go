@@ -4,11 +4,11 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/filecopy"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -44,14 +44,14 @@ func copyGuest(c *client.Client, i api.Instance, h client.Ref, r filecopy.Reques
 		return g, err
 	}
 	g.Name = fmt.Sprintf("%s/%d", i.Name, list[0].Slot)
-	g.Run = func(ctx context.Context, argv []string, stdio guest.ExecIO) (int, error) {
+	g.Run = func(ctx context.Context, argv []string, stdio guestwire.ExecIO) (int, error) {
 		return RunMaintenance(ctx, c, i, list[0], argv, stdio)
 	}
 	return g, nil
 }
 
 // RunMaintenance runs a tool of the base as root in exactly this replica.
-func RunMaintenance(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, argv []string, stdio guest.ExecIO) (int, error) {
+func RunMaintenance(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, argv []string, stdio guestwire.ExecIO) (int, error) {
 	i.Replicas = []api.Replica{r}
-	return TryCommand(ctx, c, i, client.Ref{Slot: r.Slot}, Command{ExecRequest: guest.ExecRequest{Argv: argv, Env: []string{guest.MaintenanceEnv}}, IO: stdio})
+	return TryCommand(ctx, c, i, client.Ref{Slot: r.Slot}, Command{ExecRequest: guestwire.ExecRequest{Argv: argv, Env: []string{guestwire.MaintenanceEnv}}, IO: stdio})
 }

@@ -13,9 +13,9 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -23,8 +23,8 @@ import (
 var ErrPauseExpired = errors.New("reading takes longer than the one minute for which the app may be paused")
 
 // Run runs a maintenance command from package guest in a replica.
-func Run(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
-	req.Env, req.Service = append([]string{guest.MaintenanceEnv}, req.Env...), i.Service
+func Run(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, req guestwire.ExecRequest, stdin io.Reader, stdout io.Writer) error {
+	req.Env, req.Service = append([]string{guestwire.MaintenanceEnv}, req.Env...), i.Service
 	body, err := json.Marshal(req)
 	if err != nil {
 		return err
@@ -35,11 +35,11 @@ func Run(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, re
 			return err
 		}
 		var stderr strings.Builder
-		code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: &stderr})
+		code, err := guestwire.RunExec(ctx, conn, guestwire.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: &stderr})
 		switch {
 		case err != nil:
 			return err
-		case code == guest.ExitChangesBusy:
+		case code == guestwire.ExitChangesBusy:
 			return ErrPauseExpired
 		case code != 0:
 			return fmt.Errorf("in %s/%d: exit code %d: %s", i.Name, rep.Slot, code, strings.TrimSpace(stderr.String()))
@@ -49,7 +49,7 @@ func Run(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, re
 }
 
 // Read calls use with the output of such a command. On error, the output was incomplete.
-func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, req guest.ExecRequest, use func(io.Reader) error) error {
+func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, req guestwire.ExecRequest, use func(io.Reader) error) error {
 	r, w := io.Pipe()
 	ended := make(chan error, 1)
 	go func() {
@@ -68,11 +68,11 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, r
 
 // Command is a program to run in a guest, with its input and output.
 type Command struct {
-	guest.ExecRequest
-	IO guest.ExecIO
+	guestwire.ExecRequest
+	IO guestwire.ExecIO
 	// Attach may be nil. It is called once the guest is reached, for example to put a terminal into
 	// raw mode. The function that it returns is called when the command has ended.
-	Attach func(*guest.ExecIO) (detach func(), err error)
+	Attach func(*guestwire.ExecIO) (detach func(), err error)
 }
 
 // ExitNoProgram is a shell's exit code for an unknown program.
@@ -111,7 +111,7 @@ func TryCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 			}
 			defer detach()
 		}
-		exit, err = guest.RunExec(ctx, conn, cmd.IO)
+		exit, err = guestwire.RunExec(ctx, conn, cmd.IO)
 		return err
 	})
 	return exit, err

@@ -14,10 +14,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -30,7 +30,7 @@ func RestartService(ctx context.Context, c *client.Client, i api.Instance) (bool
 		return false, nil
 	}
 	for _, r := range replicas {
-		if err := Run(ctx, c, i, client.Ref{Slot: r.Slot}, guest.ExecRequest{Argv: guest.RestartServiceCommand()}, nil, io.Discard); err != nil {
+		if err := Run(ctx, c, i, client.Ref{Slot: r.Slot}, guestwire.ExecRequest{Argv: guestwire.RestartServiceCommand()}, nil, io.Discard); err != nil {
 			return true, usererr.Errorf(client.ExitCode(err), "%s was not restarted: %w", i.Name, err).Hint("to restart its whole VM: form manage restart %s", i.ID)
 		}
 	}
@@ -41,7 +41,7 @@ func RestartService(ctx context.Context, c *client.Client, i api.Instance) (bool
 type boundedBuffer struct{ data bytes.Buffer }
 
 func (b *boundedBuffer) Write(p []byte) (int, error) {
-	if b.data.Len()+len(p) > guest.MaxFrame {
+	if b.data.Len()+len(p) > guestwire.MaxFrame {
 		return 0, errors.New("the guest's answer is too long")
 	}
 	return b.data.Write(p)
@@ -49,7 +49,7 @@ func (b *boundedBuffer) Write(p []byte) (int, error) {
 
 // AskServices returns the states of the services in an instance's best replica. It returns nil if
 // the instance's own status tells enough, or the guest cannot be asked.
-func AskServices(ctx context.Context, c *client.Client, i api.Instance, always bool) (all []guest.ServiceStatus) {
+func AskServices(ctx context.Context, c *client.Client, i api.Instance, always bool) (all []guestwire.ServiceStatus) {
 	current := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Generation >= i.Generation && r.Live != "dead" })
 	fine := i.Status == api.StatusSuccess && i.Reason == "" && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Reason != "" })
 	if fine && !always || !current || c.RequireOwner(i) != nil || c.Config().KeyNeedsPrompt != nil && c.Config().KeyNeedsPrompt() {
@@ -58,7 +58,7 @@ func AskServices(ctx context.Context, c *client.Client, i api.Instance, always b
 	ctx, cancel := context.WithTimeout(ctx, 2*client.BriefSurveyTimeout)
 	defer cancel()
 	var out boundedBuffer
-	err := Run(ctx, c, i, client.Ref{Slot: -1}, guest.ExecRequest{Argv: guest.ServiceStatusCommand()}, nil, &out)
+	err := Run(ctx, c, i, client.Ref{Slot: -1}, guestwire.ExecRequest{Argv: guestwire.ServiceStatusCommand()}, nil, &out)
 	if err == nil {
 		err = json.Unmarshal(out.data.Bytes(), &all)
 	}
@@ -70,8 +70,8 @@ func AskServices(ctx context.Context, c *client.Client, i api.Instance, always b
 }
 
 // WithServiceStatus replaces the status of a VM with that of the service that i names.
-func WithServiceStatus(i api.Instance, all []guest.ServiceStatus) api.Instance {
-	at := slices.IndexFunc(all, func(s guest.ServiceStatus) bool { return s.Name == i.Service })
+func WithServiceStatus(i api.Instance, all []guestwire.ServiceStatus) api.Instance {
+	at := slices.IndexFunc(all, func(s guestwire.ServiceStatus) bool { return s.Name == i.Service })
 	ready := false
 	switch {
 	case slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), i.Service):
@@ -80,12 +80,12 @@ func WithServiceStatus(i api.Instance, all []guest.ServiceStatus) api.Instance {
 		return i
 	default:
 		s := all[at]
-		ready = s.Phase == guest.PhaseReady
-		i.Status, i.Reason = api.StatusFailure, guest.ClipReason(s.Reason)
-		i.Code = cmp.Or(codes.Code(guest.ClipReason(string(s.Why.Or(i.Reason).Code))), codes.Ready)
+		ready = s.Phase == guestwire.PhaseReady
+		i.Status, i.Reason = api.StatusFailure, guestwire.ClipReason(s.Reason)
+		i.Code = cmp.Or(codes.Code(guestwire.ClipReason(string(s.Why.Or(i.Reason).Code))), codes.Ready)
 		if ready {
 			i.Status = api.StatusSuccess
-		} else if s.Phase == guest.PhaseStarting {
+		} else if s.Phase == guestwire.PhaseStarting {
 			i.Status = api.StatusPending
 		}
 	}
@@ -126,21 +126,21 @@ func ListServices(ctx context.Context, c *client.Client, list []api.Instance) (o
 func DialService(ctx context.Context, i api.Instance, port int, dial func(port int) (net.Conn, error)) (net.Conn, error) {
 	index := slices.IndexFunc(appinfo.ServicesOf(i), func(s names.Service) bool { return s.Name == i.Service })
 	switch {
-	case index < 0, port == 22 && slices.Contains(i.Spec.Expose, "22/tcp"), port != 22 && port != guest.SpareSSHPort && guest.IsSSHPort(port):
+	case index < 0, port == 22 && slices.Contains(i.Spec.Expose, "22/tcp"), port != 22 && port != guestwire.SpareSSHPort && guestwire.IsSSHPort(port):
 		return dial(port)
-	case guest.IsSSHPort(port):
-		return dial(guest.ServiceSSHPort(index))
+	case guestwire.IsSSHPort(port):
+		return dial(guestwire.ServiceSSHPort(index))
 	}
-	conn, err := dial(guest.GatePort)
+	conn, err := dial(guestwire.GatePort)
 	if err != nil {
 		return nil, err
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	var answer [1]byte
-	if _, err = conn.Write(guest.GateRequest(i.Service, port)); err == nil {
+	if _, err = conn.Write(guestwire.GateRequest(i.Service, port)); err == nil {
 		_, err = io.ReadFull(conn, answer[:])
 	}
-	if answer[0] == guest.GateOpen {
+	if answer[0] == guestwire.GateOpen {
 		return conn, nil
 	}
 	conn.Close()

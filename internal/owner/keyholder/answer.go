@@ -19,7 +19,6 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -27,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -168,7 +168,7 @@ func Answer(ctx context.Context, c *client.Client, i api.Instance) (round Round,
 			if errors.Is(err, custody.ErrNotGranted) { // a guest of an earlier release, which its node will replace
 				continue
 			}
-			refusal := &keyRefusal{fmt.Sprintf("%s on %s does not get its key: %s", guestName(i.Name, r.Evidence.Launch), c.NodeName(ctx, node), guest.ClipReason(err.Error())), !r.Evidence.Launch.IsKeeper(), time.Now()}
+			refusal := &keyRefusal{fmt.Sprintf("%s on %s does not get its key: %s", guestName(i.Name, r.Evidence.Launch), c.NodeName(ctx, node), guestwire.ClipReason(err.Error())), !r.Evidence.Launch.IsKeeper(), time.Now()}
 			if old := h.refusals[r.Evidence.GuestKey]; old != nil && old.text == refusal.text {
 				refusal = old
 			} else {

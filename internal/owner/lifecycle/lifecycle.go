@@ -14,13 +14,13 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
@@ -126,9 +126,9 @@ func setRunning(ctx context.Context, s *crdt.Spec, i api.Instance, running bool)
 		}
 		return
 	case len(stopped) == 0:
-		s.Env = client.Edits{Drop: []string{guest.StoppedVariable}}.ApplyTo(s.Env)
+		s.Env = client.Edits{Drop: []string{guestwire.StoppedVariable}}.ApplyTo(s.Env)
 	default:
-		s.Env = client.Edits{Set: map[string]string{guest.StoppedVariable: strings.Join(stopped, ",")}}.ApplyTo(s.Env)
+		s.Env = client.Edits{Set: map[string]string{guestwire.StoppedVariable: strings.Join(stopped, ",")}}.ApplyTo(s.Env)
 	}
 	if s.Phase == crdt.PhaseRunning && i.Service != "" {
 		progress.Note(ctx, client.KindSharedVM, "the services that share the VM of %s restart", i.Name)

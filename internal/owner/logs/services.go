@@ -5,9 +5,9 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // FilterService returns a line of a VM's log as the service that i names has written it. ok is
@@ -17,10 +17,10 @@ func FilterService(i api.Instance, l api.LogLine) (_ api.LogLine, ok bool) {
 	if i.Service == "" {
 		return l, true
 	}
-	if l.Text, ok = strings.CutPrefix(l.Text, guest.LogPrefix(i.Service)); ok {
+	if l.Text, ok = strings.CutPrefix(l.Text, guestwire.LogPrefix(i.Service)); ok {
 		return l, true
 	}
-	return l, i.Name == i.RunsIn && !slices.ContainsFunc(appinfo.ServicesOf(i), func(s names.Service) bool { return strings.HasPrefix(l.Text, guest.LogPrefix(s.Name)) })
+	return l, i.Name == i.RunsIn && !slices.ContainsFunc(appinfo.ServicesOf(i), func(s names.Service) bool { return strings.HasPrefix(l.Text, guestwire.LogPrefix(s.Name)) })
 }
 
 func keepServiceLines(i api.Instance, past []pastLog) (kept []pastLog) {

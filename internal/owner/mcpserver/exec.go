@@ -10,11 +10,11 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -83,8 +83,8 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 	}
 	var stdout, stderr tailBuffer
 	command := guests.Command{
-		ExecRequest: guest.ExecRequest{Argv: in.Command, User: in.User, Workdir: in.Workdir},
-		IO:          guest.ExecIO{Stdout: &stdout, Stderr: &stderr},
+		ExecRequest: guestwire.ExecRequest{Argv: in.Command, User: in.User, Workdir: in.Workdir},
+		IO:          guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
 	}
 	if in.Stdin != "" {
 		command.IO.Stdin = strings.NewReader(in.Stdin)
@@ -111,7 +111,7 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 }
 
 // printSecrets prints each secret file with a zero byte after it, and then the environment.
-const printSecrets = `for f in ` + guest.SecretsDir + `/* ` + guest.SecretsDir + `/.[!.]*; do if [ -f "$f" ]; then cat "$f" || exit; printf '\0'; fi; done
+const printSecrets = `for f in ` + guestwire.SecretsDir + `/* ` + guestwire.SecretsDir + `/.[!.]*; do if [ -f "$f" ]; then cat "$f" || exit; printf '\0'; fi; done
 printf %s '` + environmentMark + `'; cat /proc/self/environ`
 
 const environmentMark = "-- environment --"
@@ -128,8 +128,8 @@ func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client
 	}
 	var stdout, stderr tailBuffer
 	code, err := guests.RunCommand(ctx, c, i, h, guests.Command{
-		ExecRequest: guest.ExecRequest{Argv: []string{"sh", "-c", printSecrets}, User: "root", Workdir: "/"},
-		IO:          guest.ExecIO{Stdout: &stdout, Stderr: &stderr},
+		ExecRequest: guestwire.ExecRequest{Argv: []string{"sh", "-c", printSecrets}, User: "root", Workdir: "/"},
+		IO:          guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
 	})
 	if err != nil {
 		return nil, err

@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
@@ -24,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -35,7 +35,7 @@ import (
 // pendingRestore returns the restore that a spec names for a slot, in either form, or the zero value.
 func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
 	if appinfo.WaitsByVariables(s) {
-		return crdt.Restore{ID: s.Env[guest.VolumesSource], Command: s.Env[guest.VolumesCommand]}
+		return crdt.Restore{ID: s.Env[guestwire.VolumesSource], Command: s.Env[guestwire.VolumesCommand]}
 	}
 	return s.Restores[slot]
 }
@@ -71,7 +71,7 @@ func (j *restoreJob) prepareInstance(ctx context.Context) error {
 	}
 	inSpec = inSpec || p.from != nil // every node that runs confidential guests can
 	mark := func(s *crdt.Spec) {
-		if inSpec && p.files == nil && s.Env[guest.VolumesVariable] == "" {
+		if inSpec && p.files == nil && s.Env[guestwire.VolumesVariable] == "" {
 			j.nameRestore(s)
 			s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
 		} else {

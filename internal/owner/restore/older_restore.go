@@ -10,12 +10,12 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -24,9 +24,9 @@ import (
 // its environment, which every version of formd obeys.
 
 func (j *restoreJob) waitingVariables() client.Edits {
-	e := client.Edits{Set: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: j.entry.Command}, Drop: appinfo.VolumesVariables}
+	e := client.Edits{Set: map[string]string{guestwire.VolumesVariable: guestwire.VolumesAwaited, guestwire.VolumesCommand: j.entry.Command}, Drop: appinfo.VolumesVariables}
 	if j.plan.deleted != nil {
-		e.Set[guest.VolumesSource] = j.entry.ID
+		e.Set[guestwire.VolumesSource] = j.entry.ID
 	}
 	return e
 }
@@ -127,7 +127,7 @@ func (j *restoreJob) sendFiles(ctx context.Context) error {
 		sent <- err
 	}()
 	h := client.Ref{Text: j.inst.Name, Name: j.inst.Name, Slot: j.plan.Slot}
-	err := guests.Run(ctx, j.Client, j.inst, h, guest.ExecRequest{Argv: guest.WriteVolumesCommand()}, in, io.Discard)
+	err := guests.Run(ctx, j.Client, j.inst, h, guestwire.ExecRequest{Argv: guestwire.WriteVolumesCommand()}, in, io.Discard)
 	in.CloseWithError(errors.New("the guest has stopped reading"))
 	if err := cmp.Or(err, <-sent); err != nil { // the latter if the backup is damaged
 		return err
@@ -136,7 +136,7 @@ func (j *restoreJob) sendFiles(ctx context.Context) error {
 	if err := checkpoints.Request(ctx, j.Client, j.inst, j.host, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "saved before form restore"}); err != nil {
 		return err
 	}
-	return guests.Run(ctx, j.Client, j.inst, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
+	return guests.Run(ctx, j.Client, j.inst, h, guestwire.ExecRequest{Argv: guestwire.AcceptVolumesCommand()}, nil, io.Discard)
 }
 
 // olderHostsError tells how older nodes come to accept the backup of a replica whose data is lost.

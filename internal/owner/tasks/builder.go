@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -26,6 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/nodebuild"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -35,7 +35,7 @@ import (
 // A builder is a task on one node, with a volume for its cache (decision 0069). Between builds it is
 // stopped. Each build gives it a new task ID and an empty disk, and so a new VM.
 const (
-	builderSource = "builder" // its guest.Task.Source
+	builderSource = "builder" // its guestwire.Task.Source
 	builderCache  = "/cache"
 )
 
@@ -46,7 +46,7 @@ func isBuilder(env, labels map[string]string) bool {
 
 // isIdleBuilder reports whether a builder is stopped, or was left behind by a killed form.
 func isIdleBuilder(s crdt.Spec, instances []api.Instance) bool {
-	t, _ := guest.ParseTask(s.Env)
+	t, _ := guestwire.ParseTask(s.Env)
 	return s.Phase == crdt.PhaseStopped || slices.ContainsFunc(instances, func(i api.Instance) bool {
 		return i.ID == s.ID && i.Generation == s.Generation && isAbandoned(i, time.Since(time.Unix(t.Created, 0)))
 	})
@@ -146,7 +146,7 @@ func attemptBuilder(ctx context.Context, c *client.Client, s *store.Store, site 
 		return nil, err
 	}
 	run := func(ctx context.Context, argv []string, stdin io.Reader, stdout, stderr io.Writer) error {
-		cmd := guests.Command{ExecRequest: guest.ExecRequest{Argv: argv, Task: t.ID}, IO: guest.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: stderr}}
+		cmd := guests.Command{ExecRequest: guestwire.ExecRequest{Argv: argv, Task: t.ID}, IO: guestwire.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: stderr}}
 		exit, err := guests.TryCommand(ctx, c, i, client.Ref{Slot: -1}, cmd)
 		if err == nil && exit != 0 {
 			err = fmt.Errorf("exit code %d in %s", exit, t.spec.Name)
@@ -159,7 +159,7 @@ func attemptBuilder(ctx context.Context, c *client.Client, s *store.Store, site 
 // signBuilder signs the builder's pack, sends it to the node, and signs the instance.
 func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt.Author, where builderPlace, base cid.Cid) (t signedTask, err error) {
 	pack, err := packs.NewPacker(c, s).Sign(ctx, store.Root{Name: "formation-builder", Base: base, Run: store.RunConfig{
-		VCPU: 1, MemoryBytes: minBuilderMemory, DiskBytes: builderDisk, Workdir: "/", Init: guest.InitAgent,
+		VCPU: 1, MemoryBytes: minBuilderMemory, DiskBytes: builderDisk, Workdir: "/", Init: guestwire.InitAgent,
 		Settings: storerun.Settings{Volumes: []storerun.Volume{{Path: builderCache, Bytes: where.size.Disk}}},
 	}})
 	if err != nil {
@@ -169,10 +169,10 @@ func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt
 	if err != nil {
 		return t, err
 	}
-	t.Task = guest.Task{ID: strings.ToLower(rand.Text()), Source: builderSource, Created: time.Now().Unix()}
+	t.Task = guestwire.Task{ID: strings.ToLower(rand.Text()), Source: builderSource, Created: time.Now().Unix()}
 	spec := crdt.Spec{
 		Name: "builder-" + t.ID[:6], Replicas: 1, Phase: crdt.PhaseRunning,
-		Env: map[string]string{guest.TaskVariable: t.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+		Env: map[string]string{guestwire.TaskVariable: t.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 	}
 	edit.SetSpecPack(&spec, pack, root)
 	spec.VCPU, spec.MemoryBytes = where.size.CPUs, where.size.Memory

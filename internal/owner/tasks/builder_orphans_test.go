@@ -7,9 +7,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestARetryGetsTheCacheOfAKilledBuild(t *testing.T) {
@@ -20,10 +20,10 @@ func TestARetryGetsTheCacheOfAKilledBuild(t *testing.T) {
 	start := func(name string) {
 		au, err := c.LoadAuthorFor(ctx)
 		must(t, err)
-		task := guest.Task{ID: name, Source: builderSource, Created: time.Now().Unix()}
+		task := guestwire.Task{ID: name, Source: builderSource, Created: time.Now().Unix()}
 		_, raws, err := au.Create(crdt.Spec{
 			Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: crdt.PhaseRunning, DiskBytes: builderDisk + minBuilderCache, Operators: []stmt.Key{node.Key},
-			Env: map[string]string{guest.TaskVariable: task.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+			Env: map[string]string{guestwire.TaskVariable: task.String()}, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 		})
 		must(t, err)
 		_, err = c.API().Submit(ctx, raws)

@@ -16,13 +16,13 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -42,7 +42,7 @@ const (
 )
 
 type signedTask struct {
-	guest.Task
+	guestwire.Task
 	spec       crdt.Spec
 	statements [][]byte
 	reused     bool
@@ -60,7 +60,7 @@ func listIdleTasks(au *crdt.Author, source string) (idle []crdt.Spec) {
 
 // makeTaskSpec derives a task's instance from its source. The task may run only where the source
 // may, because it has the same secrets.
-func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
+func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 	suffix := "-run-" + t.ID[:6]
 	s := crdt.Spec{
 		Name: source.Name[:min(len(source.Name), crdt.MaxWord-len(suffix))] + suffix,
@@ -68,7 +68,7 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
 		Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
 	}
-	s.Env = client.Edits{Set: map[string]string{guest.TaskVariable: t.String()}, Drop: appinfo.VolumesVariables}.ApplyTo(source.Env)
+	s.Env = client.Edits{Set: map[string]string{guestwire.TaskVariable: t.String()}, Drop: appinfo.VolumesVariables}.ApplyTo(source.Env)
 	if r.Instance.Service != "" { // the node runs only that service of the pack
 		s.Name = r.Instance.Name[:min(len(r.Instance.Name), crdt.MaxWord-len(suffix))] + suffix
 		s.Env = client.Edits{Set: map[string]string{appinfo.ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
@@ -118,7 +118,7 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 	if err != nil {
 		return t, err
 	}
-	t.Task = guest.Task{ID: strings.ToLower(rand.Text()), Source: source.ID, Created: time.Now().Unix(), Secrets: len(copies)}
+	t.Task = guestwire.Task{ID: strings.ToLower(rand.Text()), Source: source.ID, Created: time.Now().Unix(), Secrets: len(copies)}
 	spec, id := makeTaskSpec(source, t.Task, r), ""
 	if idle := listIdleTasks(au, source.ID); reuse && len(idle) > 0 {
 		// At random, so that tasks that start together seldom choose the same one.

@@ -4,10 +4,10 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func TestTaskOfAnUndoneInstanceRunsTheReleaseThatServes(t *testing.T) {
@@ -28,7 +28,7 @@ func TestATaskHasNoCopies(t *testing.T) {
 	n.Join("b", clienttest.Key(10), false)
 	c := n.Dial()
 	shiptest.Apply(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, "db", "sync copies=2")})
-	task := makeTaskSpec(n.Instances()[0], guest.Task{ID: "abcdefgh"}, taskRequest{})
+	task := makeTaskSpec(n.Instances()[0], guestwire.Task{ID: "abcdefgh"}, taskRequest{})
 	if task.Replicate != "" || task.Copies != 0 || task.Labels[plan.CopiesLabel] != "" {
 		t.Errorf("the task has copies: %+v", task)
 	}

@@ -13,7 +13,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
@@ -23,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -62,7 +62,7 @@ func Run(ctx context.Context, c *client.Client, request Request) (exit int, err 
 	if err := c.RequireOwner(i); err != nil {
 		return 0, err
 	}
-	if task, ok := guest.ParseTask(i.Spec.Env); ok {
+	if task, ok := guestwire.ParseTask(i.Spec.Env); ok {
 		return 0, usererr.Errorf(api.ExitUsage, "%s is a task, not an app's instance", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
 	}
 	if r.Pack == nil {
@@ -214,7 +214,7 @@ func awaitTask(ctx context.Context, c *client.Client, t signedTask) (i api.Insta
 	}
 	var ready api.Replica
 	i, err = await.Until(ctx, c, t.spec.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
-		if now, _ := guest.ParseTask(i.Spec.Env); t.reused && (now.ID != t.ID || i.Generation != t.spec.Generation) {
+		if now, _ := guestwire.ParseTask(i.Spec.Env); t.reused && (now.ID != t.ID || i.Generation != t.spec.Generation) {
 			return false, errTaskContested
 		}
 		if _, err := keeper.Update(ctx, i); err != nil {

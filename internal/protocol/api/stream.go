@@ -34,7 +34,7 @@ type PublicRequest struct {
 
 // ExecRequest opens a ProtoExec stream on the replica's host. After a
 // StreamReply with OK set the bytes are the framed standard streams of package
-// fogvm/guest.
+// internal/protocol/guestwire.
 type ExecRequest struct {
 	Instance string          `json:"instance"`
 	Slot     int             `json:"slot"`

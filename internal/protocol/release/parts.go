@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
@@ -45,7 +45,7 @@ var fields = map[Part][]string{
 
 func partOfVariable(name, _ string) Part {
 	switch name {
-	case guest.StoppedVariable, guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource:
+	case guestwire.StoppedVariable, guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource:
 		return Order
 	}
 	return Release

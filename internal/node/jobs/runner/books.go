@@ -15,9 +15,9 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -104,7 +104,7 @@ func (r *Runner) writeFile(instance, name string, text []byte) error {
 	return whole.Write(filepath.Join(dir, name), text, 0o600)
 }
 
-func (r *Runner) saveOutput(instance, run string, a guest.JobAnswer) error {
+func (r *Runner) saveOutput(instance, run string, a guestwire.JobAnswer) error {
 	text, err := json.Marshal(api.JobOutput{Output: a.Output, Dropped: max(a.Dropped, 0)})
 	if err != nil {
 		return err

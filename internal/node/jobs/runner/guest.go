@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // ErrNoVM means that a replica's VM does not run, or is stopping.
@@ -23,7 +23,7 @@ const callTimeout = 30 * time.Second
 // greetGuest returns the name of the boot of the leader's guest.
 func (w *worker) greetGuest(ctx context.Context, i Instance) (boot string, err error) {
 	r := ledger.Run{Slot: i.Roles.Leader.Slot, Service: i.Jobs[w.job].Service, Boot: newID()}
-	answer, err := w.callGuest(ctx, r, guest.JobCall{Verb: guest.JobHello})
+	answer, err := w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobHello})
 	switch {
 	case codes.Of(err) == codes.NoProgram:
 		return "", fmt.Errorf("an older formd has started its VM; restart it once: form manage restart %s", i.Spec.Name)
@@ -33,9 +33,9 @@ func (w *worker) greetGuest(ctx context.Context, i Instance) (boot string, err e
 	return answer.Boot, err
 }
 
-func (w *worker) callGuest(ctx context.Context, r ledger.Run, call guest.JobCall) (answer guest.JobAnswer, err error) {
+func (w *worker) callGuest(ctx context.Context, r ledger.Run, call guestwire.JobCall) (answer guestwire.JobAnswer, err error) {
 	limit := callTimeout
-	if call.Verb == guest.JobWait {
+	if call.Verb == guestwire.JobWait {
 		limit = refresh // the next step waits again
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
@@ -45,25 +45,25 @@ func (w *worker) callGuest(ctx context.Context, r ledger.Run, call guest.JobCall
 	if err != nil {
 		return answer, err
 	}
-	conn, err := w.cfg.Exec(ctx, w.instance, r.Slot, guest.ExecRequest{Argv: []string{guest.JobCommand, string(text)}, Service: r.Service, Codes: true})
+	conn, err := w.cfg.Exec(ctx, w.instance, r.Slot, guestwire.ExecRequest{Argv: []string{guestwire.JobCommand, string(text)}, Service: r.Service, Codes: true})
 	if err != nil {
 		return answer, err
 	}
 	var out answerBuffer
-	if _, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: &out, Stderr: io.Discard}); err != nil {
-		return answer, codes.Of(err).Wrap(fmt.Errorf("ask the guest: %s", guest.ClipReason(err.Error())))
+	if _, err := guestwire.RunExec(ctx, conn, guestwire.ExecIO{Stdout: &out, Stderr: io.Discard}); err != nil {
+		return answer, codes.Of(err).Wrap(fmt.Errorf("ask the guest: %s", guestwire.ClipReason(err.Error())))
 	}
-	if err := json.Unmarshal(out.text.Bytes(), &answer); err != nil || len(answer.Output) > guest.MaxJobOutput {
-		return guest.JobAnswer{}, errors.New("its guest gives an invalid answer")
+	if err := json.Unmarshal(out.text.Bytes(), &answer); err != nil || len(answer.Output) > guestwire.MaxJobOutput {
+		return guestwire.JobAnswer{}, errors.New("its guest gives an invalid answer")
 	}
 	return answer, nil
 }
 
-// answerBuffer has room for one guest.JobAnswer.
+// answerBuffer has room for one guestwire.JobAnswer.
 type answerBuffer struct{ text bytes.Buffer }
 
 func (b *answerBuffer) Write(p []byte) (int, error) {
-	if b.text.Len()+len(p) > 2*guest.MaxJobOutput {
+	if b.text.Len()+len(p) > 2*guestwire.MaxJobOutput {
 		return 0, errors.New("the answer is too long")
 	}
 	return b.text.Write(p)

@@ -8,9 +8,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -148,7 +148,7 @@ func (r *Runner) Output(ctx context.Context, instance, id string) (api.JobOutput
 		// To ask about a run that has yet to start would cancel it.
 		if w := r.findWorker(instance, job); w.starting.Load() == run.ID {
 			return api.JobOutput{}, nil
-		} else if answer, err := w.callGuest(ctx, run, guest.JobCall{Verb: guest.JobPeek}); err == nil && answer.State != guest.JobOtherBoot {
+		} else if answer, err := w.callGuest(ctx, run, guestwire.JobCall{Verb: guestwire.JobPeek}); err == nil && answer.State != guestwire.JobOtherBoot {
 			return api.JobOutput{Output: answer.Output, Dropped: max(answer.Dropped, 0)}, nil
 		}
 	}

@@ -22,8 +22,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/schedule"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
@@ -58,7 +58,7 @@ type Config struct {
 	// Dial opens a stream to another node's Serve.
 	Dial func(ctx context.Context, node stmt.Key) (net.Conn, error)
 	// Exec starts a command in a local replica. It wraps ErrNoVM if it has certainly sent nothing.
-	Exec    func(ctx context.Context, instance string, slot int, req guest.ExecRequest) (net.Conn, error)
+	Exec    func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error)
 	OnEvent func(i Instance, slot int, kind, text string)
 	Now     func() time.Time // the time of day, which may jump
 	Logger  *slog.Logger
@@ -172,7 +172,7 @@ type Instance struct {
 
 // HasJobs reports whether an instance, or the release that it may return to, has jobs that nodes run.
 func HasJobs(s *crdt.Spec) bool {
-	_, isTask := guest.ParseTask(s.Env)
+	_, isTask := guestwire.ParseTask(s.Env)
 	return len(s.Jobs)+len(s.Fallback.Jobs) > 0 && !isTask && !s.IsConfidential()
 }
 
@@ -236,7 +236,7 @@ func (i Instance) whyUnready() string {
 	switch {
 	case !i.Roles.Leader.Ready:
 		return "no replica is ready"
-	case i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited: // under any other restore, a ready replica has data
+	case i.Spec.Env[guestwire.VolumesVariable] == guestwire.VolumesAwaited: // under any other restore, a ready replica has data
 		return "a restore has not finished"
 	}
 	return ""

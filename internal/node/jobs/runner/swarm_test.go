@@ -19,7 +19,8 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/guest/jobtable"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // swarm is three nodes with real runners, and guests with real tables of runs, in virtual time. It has one
@@ -50,7 +51,7 @@ type node struct {
 }
 
 type vm struct {
-	table   guest.JobTable
+	table   jobtable.Table
 	isOld   bool
 	streams []net.Conn
 	stopped chan struct{}
@@ -152,7 +153,7 @@ func (s *swarm) startFormd(at int) {
 			return now
 		},
 		Dial: func(ctx context.Context, to stmt.Key) (net.Conn, error) { return s.dial(ctx, n, s.nodes[to[0]-1]) },
-		Exec: func(_ context.Context, _ string, slot int, req guest.ExecRequest) (net.Conn, error) {
+		Exec: func(_ context.Context, _ string, slot int, req guestwire.ExecRequest) (net.Conn, error) {
 			return s.exec(n, slot, req)
 		},
 		OnEvent: func(_ Instance, _ int, kind, _ string) {
@@ -191,7 +192,7 @@ func (s *swarm) dial(ctx context.Context, from, to *node) (net.Conn, error) {
 	return ours, nil
 }
 
-func (s *swarm) exec(n *node, slot int, req guest.ExecRequest) (net.Conn, error) {
+func (s *swarm) exec(n *node, slot int, req guestwire.ExecRequest) (net.Conn, error) {
 	time.Sleep(hop)
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -205,7 +206,7 @@ func (s *swarm) exec(n *node, slot int, req guest.ExecRequest) (net.Conn, error)
 	v.streams = append(v.streams, theirs)
 	s.tasks.Go(func() {
 		defer theirs.Close()
-		v.table.Serve(context.Background(), req, theirs, func(call guest.JobCall, out io.Writer, end func(guest.JobAnswer)) bool {
+		v.table.Serve(context.Background(), req, theirs, func(call guestwire.JobCall, out io.Writer, end func(guestwire.JobAnswer)) bool {
 			s.change(func() { s.started = append(s.started, fmt.Sprintf("%s/%d", s.now().Format("15:04"), slot)) })
 			s.tasks.Go(func() { end(v.runCommand(call, out)) })
 			return true
@@ -214,16 +215,16 @@ func (s *swarm) exec(n *node, slot int, req guest.ExecRequest) (net.Conn, error)
 	return ours, nil
 }
 
-func (v *vm) runCommand(call guest.JobCall, out io.Writer) guest.JobAnswer {
+func (v *vm) runCommand(call guestwire.JobCall, out io.Writer) guestwire.JobAnswer {
 	fmt.Fprint(out, "output of ", call.Run)
 	took, _ := time.ParseDuration(call.Argv[0])
 	select {
 	case <-time.After(took):
-		return guest.JobAnswer{State: guest.JobExited, Exit: int(call.Argv[1][0] - '0')}
+		return guestwire.JobAnswer{State: guestwire.JobExited, Exit: int(call.Argv[1][0] - '0')}
 	case <-time.After(time.Duration(call.Seconds) * time.Second):
-		return guest.JobAnswer{State: guest.JobTimedOut, Exit: 143}
+		return guestwire.JobAnswer{State: guestwire.JobTimedOut, Exit: 143}
 	case <-v.stopped:
-		return guest.JobAnswer{State: guest.JobInterrupted}
+		return guestwire.JobAnswer{State: guestwire.JobInterrupted}
 	}
 }
 

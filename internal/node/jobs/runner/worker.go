@@ -14,8 +14,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/store/run"
@@ -145,9 +145,9 @@ func (w *worker) startRun(ctx context.Context, i Instance, r ledger.Run) (ledger
 		}
 	}
 	if err == nil {
-		var answer guest.JobAnswer
-		answer, err = w.callGuest(ctx, r, guest.JobCall{Verb: guest.JobStart, Argv: job.Command, Seconds: limitOf(job)})
-		if answer.State == guest.JobRefused || answer.State == guest.JobOtherBoot {
+		var answer guestwire.JobAnswer
+		answer, err = w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobStart, Argv: job.Command, Seconds: limitOf(job)})
+		if answer.State == guestwire.JobRefused || answer.State == guestwire.JobOtherBoot {
 			err = ErrNoVM
 		} else if !errors.Is(err, ErrNoVM) { // only the guest can tell, and followRun asks it
 			w.reportMissed(i, r)
@@ -180,11 +180,11 @@ func (w *worker) followRun(ctx context.Context, i Instance, r ledger.Run) bool {
 	if !slices.Contains(i.Slots, r.Slot) {
 		return false
 	}
-	answer, err := w.callGuest(ctx, r, guest.JobCall{Verb: guest.JobPeek})
+	answer, err := w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobPeek})
 	if err != nil {
 		return false
 	}
-	if answer.State == guest.JobOtherBoot {
+	if answer.State == guestwire.JobOtherBoot {
 		if r.Node == w.cfg.Self && r.State == ledger.Running {
 			w.recordLost(ctx, i, r, "its VM has stopped")
 		}
@@ -194,8 +194,8 @@ func (w *worker) followRun(ctx context.Context, i Instance, r ledger.Run) bool {
 		r.Node, r.State, r.Reason, r.Rev = w.cfg.Self, ledger.Running, "", r.Rev+2 // ahead of a node that gives the run up
 		w.record(ctx, i, r)
 	}
-	if answer.State == guest.JobRunning {
-		if answer, err = w.callGuest(ctx, r, guest.JobCall{Verb: guest.JobWait}); err != nil {
+	if answer.State == guestwire.JobRunning {
+		if answer, err = w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobWait}); err != nil {
 			w.cfg.Logger.Debug("cannot follow a run", "instance", w.instance, "job", w.job, "err", err)
 			return true // the next step looks for it again
 		}
@@ -213,22 +213,22 @@ func (w *worker) followRun(ctx context.Context, i Instance, r ledger.Run) bool {
 }
 
 // withResult returns a run with the end that its guest reports.
-func withResult(r ledger.Run, a guest.JobAnswer) ledger.Run {
+func withResult(r ledger.Run, a guestwire.JobAnswer) ledger.Run {
 	r.Exit, r.Millis = a.Exit&0xff, min(max(a.Millis, 0), 2*run.MaxJobTimeout*1000)
 	switch a.State {
-	case guest.JobRunning:
-	case guest.JobRefused:
+	case guestwire.JobRunning:
+	case guestwire.JobRefused:
 		r.State = ledger.Withdrawn
-	case guest.JobTimedOut:
+	case guestwire.JobTimedOut:
 		r.State = ledger.TimedOut
-	case guest.JobInterrupted:
+	case guestwire.JobInterrupted:
 		r.State = ledger.Interrupted
-	case guest.JobExited:
+	case guestwire.JobExited:
 		if r.State = ledger.Failed; r.Exit == 0 {
 			r.State = ledger.Succeeded
 		}
 	default:
-		reason := guest.ClipReason(a.Reason)
+		reason := guestwire.ClipReason(a.Reason)
 		r.State, r.Reason = ledger.Failed, cmp.Or(clip.KeepStart(reason, ledger.MaxReason), "it could not start")
 	}
 	return r

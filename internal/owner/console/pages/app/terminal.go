@@ -4,10 +4,10 @@ import (
 	"context"
 	"math"
 
-	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // TerminalRequest is form manage exec -it.
@@ -33,7 +33,7 @@ func runTerminal(ctx context.Context, c *client.Client, r TerminalRequest, scree
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	sizes := make(chan guest.WindowSize)
+	sizes := make(chan guestwire.WindowSize)
 	go func() {
 		for {
 			select {
@@ -48,12 +48,12 @@ func runTerminal(ctx context.Context, c *client.Client, r TerminalRequest, scree
 		}
 	}()
 	code, err := guests.RunCommand(ctx, c, i, replicaOf(i, &r.Slot), guests.Command{
-		ExecRequest: guest.ExecRequest{Argv: r.Argv, TTY: true, Size: windowSize(r.Size)},
-		IO:          guest.ExecIO{Stdin: screen, Stdout: screen, Stderr: screen, Resize: sizes},
+		ExecRequest: guestwire.ExecRequest{Argv: r.Argv, TTY: true, Size: windowSize(r.Size)},
+		IO:          guestwire.ExecIO{Stdin: screen, Stdout: screen, Stderr: screen, Resize: sizes},
 	})
 	return Exit{code}, err
 }
 
-func windowSize(s route.Size) guest.WindowSize {
-	return guest.WindowSize{Rows: uint16(min(max(s.Rows, 1), math.MaxUint16)), Cols: uint16(min(max(s.Cols, 1), math.MaxUint16))}
+func windowSize(s route.Size) guestwire.WindowSize {
+	return guestwire.WindowSize{Rows: uint16(min(max(s.Rows, 1), math.MaxUint16)), Cols: uint16(min(max(s.Cols, 1), math.MaxUint16))}
 }
