@@ -25,7 +25,7 @@ var operations = []struct{ name, steps string }{
 	{"a ship that the nodes undo", "desktop ship-broken web 20"},
 	{"`form rollback`", "desktop rollback web 20"},
 	{"`form rollback --volumes`", "desktop rollback-volumes web 20"},
-	{"`form manage rollback`", "desktop manage-rollback web 20"},
+	{"`form disk rollback`", "desktop manage-rollback web 20"},
 	{"`form checkpoint restore`", "desktop checkpoint-restore web 20"},
 	{"`form restore` into the same instance", "desktop restore web 20"},
 	{"`form rm`, `form restore FILE`", "laptop delete web 20; desktop restore web 21"},
@@ -59,7 +59,7 @@ func TestManualSaysWhatEachOperationKeeps(t *testing.T) {
 		}
 		table += " |\n"
 	}
-	const page = "../../docs/how-to/back-up-and-restore.md"
+	const page = "../../docs/explanation/data.md"
 	text, err := os.ReadFile(page)
 	old := regexp.MustCompile(`(?m)^\| operation \|.*\n(\|.*\n)*`)
 	if err != nil || !old.Match(text) {

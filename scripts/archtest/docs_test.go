@@ -98,3 +98,23 @@ func TestDocumentsNameOnlyTestsThatExist(t *testing.T) {
 		}
 	}
 }
+
+func TestTheManualsIndexListsEveryPage(t *testing.T) {
+	docs := os.DirFS("../../docs")
+	index, err := fs.ReadFile(docs, "README.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	err = fs.WalkDir(docs, ".", func(page string, _ fs.DirEntry, err error) error {
+		if page == "decisions" { // they have an index of their own
+			return fs.SkipDir
+		}
+		if filepath.Ext(page) == ".md" && page != "README.md" && !strings.Contains(string(index), "]("+page+")") {
+			t.Errorf("docs/README.md does not link to %s", page)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}

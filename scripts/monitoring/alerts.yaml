@@ -80,7 +80,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "{{ $value }} replicas that are within their owners' quotas are not ready"
-          action: "find the instance with: form ls --all. For the reason, run: form manage explain INSTANCE"
+          action: "find the instance with: form ls --all. For the reason, run: form explain INSTANCE"
 
       - alert: FormationCopiesMissing
         expr: ceil(quantile by (job) (0.5, formd_replicas_missing_copies unless on (instance) formd_synchronised == 0)) > 0
@@ -88,7 +88,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "{{ $value }} replicas have too few copies in step, so the death of a node may lose data or need the owner"
-          action: "find the instance with: form ls --all. To list its standbys, run: form manage inspect INSTANCE"
+          action: "find the instance with: form ls --all. To list its standbys, run: form inspect INSTANCE"
 
       - alert: FormationCapacityLow
         expr: sum by (job) (formd_memory_free_bytes) / sum by (job) (formd_memory_offered_bytes) < 0.1 or sum by (job) (formd_disk_free_bytes) / sum by (job) (formd_disk_offered_bytes) < 0.1
@@ -118,7 +118,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} VMs on {{ $labels.instance }} are paused, because a majority of their voters does not grant the lease"
-          action: "run: form manage explain INSTANCE. Check that the voters are up with: form node ls"
+          action: "run: form explain INSTANCE. Check that the voters are up with: form node ls"
 
       - alert: FormationKeyUsedTwice
         expr: max by (job) (formd_key_used_twice) > 0 or sum by (job) (increase(formd_equivocations_total{kind!="spec"}[15m])) > 0

@@ -42,18 +42,20 @@ func TestUsedMetricsExist(t *testing.T) {
 	}
 }
 
-func TestEveryAlertHasAnIncidentAndIsDocumented(t *testing.T) {
-	incidents, page := read(t, "incidents.yaml"), read(t, "../../docs/how-to/monitor-nodes.md")
-	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, "alerts.yaml"), -1)
-	if len(alerts) == 0 {
+func TestEveryAlertHasAnIncidentAndExplainsItself(t *testing.T) {
+	incidents, rules := read(t, "incidents.yaml"), strings.Split(read(t, "alerts.yaml"), "- alert: ")[1:]
+	if len(rules) == 0 {
 		t.Fatal("alerts.yaml defines no alerts")
 	}
-	for _, m := range alerts {
-		if !strings.Contains(incidents, `ALERTS{alertname="`+m[1]+`",alertstate="firing"}'`) {
-			t.Errorf("incidents.yaml has no incident that raises %s", m[1])
+	for _, rule := range rules {
+		name, _, _ := strings.Cut(rule, "\n")
+		if !strings.Contains(incidents, `ALERTS{alertname="`+name+`",alertstate="firing"}'`) {
+			t.Errorf("incidents.yaml has no incident that raises %s", name)
 		}
-		if !strings.Contains(page, "| `"+m[1]+"` |") {
-			t.Errorf("docs/how-to/monitor-nodes.md has no row for %s", m[1])
+		for _, field := range []string{"severity", "summary", "action"} {
+			if !strings.Contains(rule, field+": ") {
+				t.Errorf("the alert %s has no %s", name, field)
+			}
 		}
 	}
 }
