@@ -1,59 +1,39 @@
 package main
 
 import (
+	"context"
 	"time"
-
-	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/p2p"
 )
 
 // hostInfo implements api.Host.
 type hostInfo struct {
-	cfg            config.Config
-	id             *identity
-	accept         *acceptance
-	node           *p2p.Node
-	mesh           *mesh
-	rec            *reconcile.Reconciler
-	prober         *reconcile.Prober
-	state          *crdt.Replica
-	membership     *ownMembership
-	published      *publishedTicket
-	owner          func(peer.ID) stmt.Key
-	record         crdt.Node // the node record, without the fields that change at run time
-	warnings       []string
-	web            string
-	metrics        string
-	gateway        func() string
-	teeCheck       func() api.Check
-	started        time.Time
-	now            func() time.Time    // the host's wall clock
-	sites          func() *publicSites // returns nil unless this node is an ingress
-	voteWriteError func() string       // why lease votes cannot be written; empty if they can
+	*formd
+	webAddress, metricsAddress string // host:port, or off
+	startWarnings              []string
 }
+
+// Doctor checks the node for common problems.
+func (h *hostInfo) Doctor(ctx context.Context) []api.Check { return h.doctor.Check(ctx) }
 
 // Self describes this node. Once the node record is published, the handler replaces Node with it.
 func (h *hostInfo) Self(api.Caller) api.Self {
 	record := h.record
 	record.Addrs, record.Labels, record.Operators = h.node.Addrs(), nil, nil // the last two apply only once published
-	node := api.NodeFromRecord(record, h.id.networkID())
+	node := api.NodeFromRecord(record, h.id.Network())
 	node.Live, node.Self = "alive", true
 	return api.Self{
 		Node: node,
 		Network: api.Network{
-			Name: h.id.Name, ID: h.id.networkID().String(), Short: h.id.networkID().Short(), Root: h.id.Root, Open: h.id.isOpenNetwork(),
+			Name: h.id.Name, ID: h.id.Network().String(), Short: h.id.Network().Short(), Root: h.id.Root, Open: h.id.IsOpenNetwork(),
 			Public: h.state.View().Public(), AnyOwner: h.state.View().AnyOwner(), Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
 		},
-		HasRoot: h.id.RootKey != nil, Accept: h.accept.policy.String(), API: h.cfg.API, Web: h.web,
-		Metrics: h.metrics, Gateway: h.gateway(), DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.warnings,
-		Alone: connectivityOf(h.membership, h.node).describeAlone(),
+		HasRoot: h.id.RootKey != nil, Accept: h.terms.Policy.String(), API: h.cfg.API, Web: h.webAddress,
+		Metrics: h.metricsAddress, Gateway: h.gateway, DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.startWarnings,
+		Alone: h.doctor.DescribeAlone(),
 	}
 }
 
@@ -67,7 +47,7 @@ func (h *hostInfo) Peers() []api.Peer {
 		}
 		if p.Client {
 			w.Role = "client"
-			if k := h.owner(p.ID); !k.IsZero() {
+			if k := h.admission.SessionOwner(p.ID); !k.IsZero() {
 				w.Owner = k.String()
 			}
 		}
@@ -79,10 +59,10 @@ func (h *hostInfo) Peers() []api.Peer {
 // Capacity returns what this node offers and how much of it is free.
 func (h *hostInfo) Capacity() api.Capacity {
 	t := h.record.Total
-	if published, ok := h.state.View().Node(h.id.nodeKey()); ok {
+	if published, ok := h.state.View().Node(h.id.NodeKey()); ok {
 		t = published.Total
 	}
-	free := plan.World(h.rec.World()).Free(crdt.Node{Key: h.id.nodeKey(), Total: t})
+	free := plan.World(h.rec.World()).Free(crdt.Node{Key: h.id.NodeKey(), Total: t})
 	return api.Capacity{
 		CPUs: t.CPUs, Memory: t.Memory, Disk: t.Disk, FreeCPUs: min(t.CPUs, free.CPUs), FreeMemory: free.Memory, FreeDisk: free.Disk,
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -30,7 +31,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	if _, err := home.local.AdmitMember(ctx, key, api.AdmitRequest{Quota: api.Quota{Replicas: 3}}); err != nil {
 		t.Fatal(err)
 	}
-	au := newAuthor(t, c.owner, c.net)
+	au := nodetest.NewAuthor(t, c.owner, c.net)
 	pack := c.pack("")
 	if err := c.to(home).FetchPack(ctx, pack.String(), api.FetchRequest{From: []string{c.node.ID().String()}}, nil); err != nil {
 		t.Fatal(err)
@@ -132,10 +133,10 @@ func TestRevokedTicket(t *testing.T) {
 	home := newProc(t).start()
 	ctx := t.Context()
 	inv := home.createInvite(api.InviteRequest{Roles: []string{"owner"}})
-	ticket := parseTicket(t, inv.Ticket)
+	ticket := nodetest.ParseTicket(t, inv.Ticket)
 	join := func() (stmt.Key, error) {
-		k := stmt.KeyOf(newKey(t))
-		raw := signJoin(t, ticket, k, stmt.RoleOwner, time.Now())
+		k := stmt.KeyOf(nodetest.NewKey(t))
+		raw := nodetest.SignJoin(t, ticket, k, stmt.RoleOwner, time.Now())
 		_, err := home.local.Submit(ctx, [][]byte{raw})
 		return k, err
 	}

@@ -7,7 +7,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/turns"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
@@ -17,7 +16,7 @@ const protoTurn = "turn/1"
 // openTurns answers other nodes' requests for a turn, and returns the function for api.Config.AwaitTurn.
 func (d *formd) openTurns(place api.Placement) func(ctx context.Context, instance string) {
 	queue := &turns.Queue{
-		Self: d.id.nodeKey(),
+		Self: d.id.NodeKey(),
 		Find: func(instance string) (stmt.Key, string, bool) {
 			v := d.state.View()
 			spec, _ := v.Instance(instance)
@@ -28,9 +27,7 @@ func (d *formd) openTurns(place api.Placement) func(ctx context.Context, instanc
 			}
 			return stmt.Key{}, "", false
 		},
-		Dial: func(ctx context.Context, node stmt.Key) (net.Conn, error) {
-			return d.streams.Open(ctx, reconcile.PeerOf(node), protoTurn)
-		},
+		Dial: d.streams.Dialer(protoTurn),
 	}
 	d.streams.Handle(protoTurn, func(_ context.Context, from peer.ID, c net.Conn) {
 		defer c.Close()

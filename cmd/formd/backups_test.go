@@ -16,12 +16,12 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/s3test"
 	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/internal/node/backupjobs"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -49,7 +49,7 @@ func (r *dataRig) newNetwork(args ...string) {
 
 // newBackupRig runs the instance db, with five rows and a secret, on one node.
 func newBackupRig(t *testing.T, args ...string) *dataRig {
-	r := &dataRig{t: t, ctx: t.Context(), key: newKey(t)}
+	r := &dataRig{t: t, ctx: t.Context(), key: nodetest.NewKey(t)}
 	r.cfg.Key = func() (ed25519.PrivateKey, error) { return r.key, nil }
 	r.newNetwork(args...)
 	r.pack = r.packWith("/data")
@@ -331,22 +331,4 @@ func TestOnlyTheOwnersKeyReachesBackups(t *testing.T) {
 		}
 		return err
 	})
-}
-
-func TestABackupWaitsOnlyForTheFirstStartOfARestoredVM(t *testing.T) {
-	for name, tt := range map[string]struct {
-		vm    fogvm.Status
-		waits bool
-	}{
-		"starting":          {fogvm.Status{Restored: "r1", Phase: fogvm.Launching, Launches: 1}, true},
-		"its agent answers": {fogvm.Status{Restored: "r1", Phase: fogvm.Launching, Launches: 1, AgentAt: time.Now()}, false},
-		"crashing":          {fogvm.Status{Restored: "r1", Phase: fogvm.Launching, Launches: 2}, false},
-		"stopped":           {fogvm.Status{Restored: "r1", Phase: fogvm.Stopped}, false},
-		"not restored":      {fogvm.Status{Phase: fogvm.Launching, Launches: 1}, false},
-	} {
-		tt.vm.HasVolumes = true
-		if why := whyBackupWaits(crdt.Spec{Replicas: 1}, crdt.Claim{}, tt.vm, false); (why != "") != tt.waits {
-			t.Errorf("%s: the reason to wait is %q", name, why)
-		}
-	}
 }

@@ -5,7 +5,6 @@ import (
 	"io/fs"
 	"net/netip"
 	"os"
-	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
@@ -19,14 +18,8 @@ func (d *formd) bridgeConfig(mesh netip.Prefix) *fogvm.Bridge {
 	}
 	return &fogvm.Bridge{Name: d.cfg.Bridge, Mesh: mesh, Serves: func(owner string) bool {
 		k, err := stmt.ParseKey(owner)
-		return err == nil && d.isOperator(k)
+		return err == nil && d.terms.IsOperator(k)
 	}}
-}
-
-// isOperator reports whether the configuration, a statement on the unix socket, or the root key has
-// made owner an operator of this node.
-func (d *formd) isOperator(owner stmt.Key) bool {
-	return slices.Contains(d.accept.currentOperators(), owner) || d.state.View().OperatorOf(d.id.nodeKey()) == owner
 }
 
 // checkBridge refuses an unusable bridge before anything is created. The mesh prefix of an existing

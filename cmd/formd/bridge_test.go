@@ -1,27 +1,31 @@
 package main
 
 import (
-	"path/filepath"
 	"testing"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/identity"
+	"github.com/formthefog/formation/internal/node/nodetest"
+	"github.com/formthefog/formation/internal/node/terms"
+	"github.com/formthefog/formation/internal/protocol/rootkey"
 )
 
 func TestOnlyOperatorsGuestsJoinTheBridge(t *testing.T) {
-	id := &identity{Key: newKey(t), RootKey: newKey(t)}
-	id.Name, id.Root = privateName, stmt.KeyOf(id.RootKey)
-	configured, met, named, stranger := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))
-	d := &formd{id: id, cfg: config.Config{VMNet: "bridge", VMDriver: "qemu", Bridge: "br0", Accept: []string{"any"}, Operator: []string{configured.String()}}}
+	id := &identity.Identity{Key: nodetest.NewKey(t), RootKey: nodetest.NewKey(t)}
+	id.Name, id.Root = rootkey.NetworkName, stmt.KeyOf(id.RootKey)
+	configured, met, named, stranger := stmt.KeyOf(nodetest.NewKey(t)), stmt.KeyOf(nodetest.NewKey(t)), stmt.KeyOf(nodetest.NewKey(t)), stmt.KeyOf(nodetest.NewKey(t))
+	d := &formd{id: id, cfg: config.Config{Data: t.TempDir(), VMNet: "bridge", VMDriver: "qemu", Bridge: "br0", Accept: []string{"any"}, Operator: []string{configured.String()}}}
 	var err error
-	if d.accept, err = newAcceptance(d.cfg, true, filepath.Join(t.TempDir(), "operators.json")); err != nil {
+	if d.terms, err = terms.New(terms.Config{Settings: d.cfg, Identity: id, View: func() *crdt.View { return d.state.View() }, OnChange: func() {}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.accept.addOperator(met); err != nil {
+	if err := d.terms.AddOperator(met); err != nil {
 		t.Fatal(err)
 	}
-	d.state = openTestState(t, id)
-	if err := d.state.NameOperator(t.Context(), id.nodeKey(), named); err != nil {
+	d.state = nodetest.OpenState(t, id)
+	if err := d.state.NameOperator(t.Context(), id.NodeKey(), named); err != nil {
 		t.Fatal(err)
 	}
 	b := d.bridgeConfig(id.Full().Prefix4)

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -62,7 +63,7 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 	}
 	must(nodes[hosts[0]].FetchPack(ctx, pack.String(), api.FetchRequest{}, nil))
 	slices.SortFunc(hosts, stmt.Key.Compare)
-	id, raws, err := newAuthor(t, c.owner, network).Create(crdt.Spec{
+	id, raws, err := nodetest.NewAuthor(t, c.owner, network).Create(crdt.Spec{
 		Name: "db", Pack: pack.String(), Replicas: 1, Operators: hosts, Voters: hosts, Replicate: crdt.ReplicateSync, Grant: custody.NewGrant(time.Now().Unix(), true),
 		Labels: map[string]string{plan.ConfidentialLabel: plan.ConfidentialRun},
 	})

@@ -9,8 +9,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/replication/copies"
 )
 
@@ -18,10 +16,8 @@ import (
 // The service uses d.rec only once the node runs.
 func (d *formd) openCopies() (err error) {
 	d.copies, err = copies.New(copies.Config{
-		Self: d.id.nodeKey(), Dir: d.dataPath("copies"), Host: d.vms, VMs: d.vms, Speed: int64(d.cfg.CatchUpSpeed), OnEvent: d.recorder.recordCopyEvent, Logger: d.log.With("part", "copies"),
-		Dial: func(ctx context.Context, to stmt.Key) (net.Conn, error) {
-			return d.streams.Open(ctx, reconcile.PeerOf(to), copies.Proto)
-		},
+		Self: d.id.NodeKey(), Dir: d.dataPath("copies"), Host: d.vms, VMs: d.vms, Speed: int64(d.cfg.CatchUpSpeed), OnEvent: d.recorder.RecordCopyEvent, Logger: d.log.With("part", "copies"),
+		Dial: d.streams.Dialer(copies.Proto),
 		IsDead: func(node stmt.Key) bool {
 			_, dead := d.prober.Dead()[node]
 			_, known := d.state.View().Node(node)
@@ -61,22 +57,5 @@ func (d *formd) releaseGuests(ctx context.Context, withHost bool) error {
 	if !stopsVMs {
 		return nil
 	}
-	return wrapPartError("stop VMs", d.keys.shutDown(ctx))
-}
-
-// safelyRestoredVMs reports a restore only once a takeover would find its data.
-type safelyRestoredVMs struct {
-	sharedVMs
-	isUnsafe func(id string) bool
-}
-
-// List is like Manager.List.
-func (v safelyRestoredVMs) List() []fogvm.Status {
-	list := v.Manager.List()
-	for i, s := range list {
-		if s.Restored != "" && v.isUnsafe(s.ID) {
-			list[i].Restored = ""
-		}
-	}
-	return list
+	return wrapPartError("stop VMs", d.keys.ShutDown(ctx))
 }

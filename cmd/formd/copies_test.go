@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
@@ -41,7 +42,7 @@ func newCopiesRig(t *testing.T, args ...string) *copiesRig {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
-	r := &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: swarm(t, 2, args...), key: newKey(t)}}
+	r := &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: swarm(t, 2, args...), key: nodetest.NewKey(t)}}
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.pack = r.packWith("/data")
 	r.use(r.procs[0])

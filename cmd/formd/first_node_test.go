@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -14,7 +15,7 @@ func TestSocketAcceptsPacksOfItsOwner(t *testing.T) {
 	p := newProc(t).start()
 	ctx := t.Context()
 	c := newClient(t, p.describe().Network.NetworkID())
-	owner, device := stmt.KeyOf(c.owner), newKey(t)
+	owner, device := stmt.KeyOf(c.owner), nodetest.NewKey(t)
 	present := func(s stmt.SessionBody) error {
 		t.Helper()
 		key := c.owner
@@ -48,21 +49,5 @@ func TestSocketAcceptsPacksOfItsOwner(t *testing.T) {
 	}
 	if _, err := p.local.Pack(ctx, pack.String()); err != nil {
 		t.Error(err)
-	}
-}
-
-// A node stores its operators' packs even if it runs only other owners' instances.
-func TestOperatorsPacksAreAccepted(t *testing.T) {
-	mine, other, stranger := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))
-	a := &acceptance{operators: []stmt.Key{mine}}
-	a.policy.Owners = []stmt.Key{other}
-	for _, tt := range []struct {
-		name          string
-		owner         stmt.Key
-		runs, isTaken bool
-	}{{"operator", mine, false, true}, {"accepted owner", other, true, true}, {"stranger", stranger, false, false}} {
-		if a.acceptsInstancesOf(tt.owner) != tt.runs || a.acceptsPacksOf(tt.owner) != tt.isTaken {
-			t.Errorf("%s: runs %v, takes %v", tt.name, a.acceptsInstancesOf(tt.owner), a.acceptsPacksOf(tt.owner))
-		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -34,7 +35,7 @@ func TestShipKillReturn(t *testing.T) {
 	if err := target.FetchPack(ctx, packID.String(), api.FetchRequest{}, nil); err != nil {
 		t.Fatalf("fetch: %v", err)
 	}
-	author := newAuthor(t, c.owner, c.net)
+	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{
 		Name: "web", Pack: packID.String(), Replicas: 2, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})

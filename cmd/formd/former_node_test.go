@@ -11,6 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/identity"
+	"github.com/formthefog/formation/internal/node/nodetest"
 )
 
 func TestTicketReplacesOnlyAnUnusedNetwork(t *testing.T) {
@@ -29,17 +31,17 @@ func TestTicketReplacesOnlyAnUnusedNetwork(t *testing.T) {
 		"a node that has joined":   {first: ticketOfNewNetwork(t, stmt.RoleNode, time.Hour), ticket: valid},
 	} {
 		d := &formd{cfg: config.Config{Data: t.TempDir(), Join: c.first}, log: slog.New(slog.DiscardHandler), stderr: io.Discard, now: time.Now}
-		id, err := loadIdentity(d.cfg, time.Now())
+		id, err := identity.Load(d.cfg, time.Now())
 		if err != nil {
 			t.Fatal(err)
 		}
-		state, err := crdt.Open(crdt.ReplicaConfig{Dir: d.dataPath("state"), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
+		state, err := crdt.Open(crdt.ReplicaConfig{Dir: d.dataPath("state"), Key: id.Key, Network: id.Network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
 		if err != nil {
 			t.Fatal(err)
 		}
 		if c.hasPeer {
-			peer := newKey(t)
-			record, err := crdt.NewRegisters(peer, id.networkID(), 0).Node(crdt.NewState(id.networkID(), id.Root, crdt.NewModel()), crdt.Node{})
+			peer := nodetest.NewKey(t)
+			record, err := crdt.NewRegisters(peer, id.Network(), 0).Node(crdt.NewState(id.Network(), id.Root, crdt.NewModel()), crdt.Node{})
 			if err != nil || state.AdmitMember(t.Context(), stmt.KeyOf(peer), stmt.RoleNode) != nil {
 				t.Fatal("cannot admit a peer:", err)
 			}
@@ -54,7 +56,7 @@ func TestTicketReplacesOnlyAnUnusedNetwork(t *testing.T) {
 			if err := os.MkdirAll(filepath.Dir(d.dataPath(c.file)), 0o700); err != nil {
 				t.Fatal(err)
 			}
-			writeFile(t, d.dataPath(c.file), []byte("x"), 0o600)
+			nodetest.WriteFile(t, d.dataPath(c.file), []byte("x"), 0o600)
 		}
 		d.cfg.Join = c.ticket
 		if err := d.setFormerNodeAside(); err != nil {

@@ -4,30 +4,26 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/published"
+	"github.com/formthefog/formation/internal/node/serving"
 	"github.com/formthefog/formation/store"
 )
 
 func (d *formd) openCatalogue() {
 	d.catalogue = published.NewCatalogue(published.Config{
-		Store: d.store, View: d.state.View, Accepts: d.accept.acceptsPacksOf, Offer: d.disk.bytes.Load,
-		IsLimited: func(owner stmt.Key) bool {
-			return d.accept.isPublicMember(owner) && !slices.Contains(d.accept.currentOperators(), owner)
-		},
-		Logger: d.log.With("part", "gateway"),
+		Store: d.store, View: d.state.View, Accepts: d.terms.AcceptsPacksOf, Offer: d.disk.Bytes,
+		IsLimited: d.terms.IsLimited, Logger: d.log.With("part", "gateway"),
 	})
 }
 
 // openGateway fails only for an address that the operator chose. A node runs well without a gateway.
 func (d *formd) openGateway() error {
 	d.gateway = config.Off
-	l, moved, err := listenWeb(d.cfg.Gateway, config.DefaultGateway)
+	l, moved, err := serving.ListenWeb(d.cfg.Gateway, config.DefaultGateway)
 	switch {
 	case err != nil && d.cfg.Gateway == "":
 		d.warnAtStart(fmt.Sprintf("this node has no gateway for published packs: %v; use --gateway to choose an address", err))

@@ -17,6 +17,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/node/published"
 	verbs "github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -80,7 +81,7 @@ func TestAPrivatePackIsPublishedAndWithdrawn(t *testing.T) {
 	r.dial()
 
 	limited := &dataRig{t: t, ctx: r.ctx, cfg: r.cfg}
-	key := newKey(t)
+	key := nodetest.NewKey(t)
 	limited.cfg.ActsFor, limited.cfg.Key = stmt.KeyOf(r.key), func() (ed25519.PrivateKey, error) { return key, nil }
 	limited.dial()
 	if _, err := limited.publish(r.pack); verbs.ExitCode(err) != api.ExitNotAllowed {
@@ -154,7 +155,7 @@ func TestGarbageCollectionKeepsAPackWhileItIsPublished(t *testing.T) {
 	s, err := store.Open(store.Config{Dir: filepath.Join(t.TempDir(), "store")})
 	check(err)
 	defer s.Close()
-	ctx, key, state := context.Background(), newKey(t), crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel())
+	ctx, key, state := context.Background(), nodetest.NewKey(t), crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel())
 	pack := (&client{t: t, owner: key, store: s}).pack("kept")
 	check(s.Unpin(ctx, pack))
 	block, err := s.Blocks().Get(ctx, pack)

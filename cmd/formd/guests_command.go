@@ -14,11 +14,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/nodelog"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
-
-// vmFolder contains the VMs' folders, below the data directory.
-const vmFolder = "vms"
 
 func newGuestsCommand(stdout, stderr io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
@@ -39,7 +37,7 @@ formd guests shutdown. formd-guests.service runs this last when the host is shut
 			if err != nil {
 				return usageProblem(err)
 			}
-			return stopGuests(cmd.Context(), c.Data, stdout, newLogger(c, stderr))
+			return stopGuests(cmd.Context(), c.Data, stdout, nodelog.New(c, stderr))
 		},
 	}
 	c := config.Default(config.HostEnv())
@@ -71,7 +69,7 @@ func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Lo
 
 // stopUnmanagedGuests needs the lock of the data directory.
 func stopUnmanagedGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Logger) error {
-	stopped, err := fogvm.StopAll(ctx, filepath.Join(data, vmFolder), log)
+	stopped, err := fogvm.StopAll(ctx, filepath.Join(data, config.VMFolder), log)
 	for _, id := range stopped {
 		fmt.Fprintf(stdout, "stopped %s\n", id)
 	}

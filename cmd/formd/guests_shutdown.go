@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/nodelog"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -45,7 +46,7 @@ formd-handover.service runs it when the host is shut down or rebooted.`,
 			if limit < 0 || limit > maxMoveTimeout {
 				return api.Problemf(api.ExitUsage, "--move-timeout %s is out of range", limit).WithHint("choose between 0 and 12h, such as 3m")
 			}
-			return shutDownNode(cmd.Context(), c, limit, stdout, newLogger(c, stderr))
+			return shutDownNode(cmd.Context(), c, limit, stdout, nodelog.New(c, stderr))
 		},
 	}
 	c := config.Default(config.HostEnv())

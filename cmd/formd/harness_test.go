@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -23,8 +22,8 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -233,7 +232,7 @@ type client struct {
 
 func newClient(t *testing.T, network stmt.NetworkID) *client {
 	t.Helper()
-	c := &client{t: t, owner: newKey(t), key: newKey(t), net: network}
+	c := &client{t: t, owner: nodetest.NewKey(t), key: nodetest.NewKey(t), net: network}
 	var err error
 	if c.store, err = store.Open(store.Config{Dir: t.TempDir()}); err != nil {
 		t.Fatal(err)
@@ -256,15 +255,6 @@ func newClient(t *testing.T, network stmt.NetworkID) *client {
 	})
 	<-c.node.Ready()
 	return c
-}
-
-func newKey(t *testing.T) ed25519.PrivateKey {
-	t.Helper()
-	_, k, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return k
 }
 
 // Hello presents the owner's session.
@@ -386,62 +376,6 @@ func (p *proc) describe() api.Self {
 	return self
 }
 
-func newAuthor(t *testing.T, owner ed25519.PrivateKey, network stmt.NetworkID) *crdt.Author {
-	t.Helper()
-	author, err := crdt.NewAuthor(owner, network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return author
-}
-
-func parseTicket(t *testing.T, text string) stmt.Ticket {
-	t.Helper()
-	ticket, err := stmt.ParseTicket(text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return ticket
-}
-
-func encodeHello(t *testing.T, h stmt.Hello) []byte {
-	t.Helper()
-	raw, err := stmt.EncodeHello(h)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return raw
-}
-
-func openTestState(t *testing.T, id *identity) *crdt.Replica {
-	t.Helper()
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = r.Close() })
-	return r
-}
-
-func signJoin(t *testing.T, ticket stmt.Ticket, key stmt.Key, role stmt.Role, now time.Time) []byte {
-	t.Helper()
-	raw, err := ticket.Join(key, role, now)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return raw
-}
-
-func occupyPort(t *testing.T) net.Listener {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { l.Close() })
-	return l
-}
-
 func (p *proc) createInvite(r api.InviteRequest) api.Invite {
 	p.t.Helper()
 	invite, err := p.local.Invite(p.t.Context(), r)
@@ -449,13 +383,6 @@ func (p *proc) createInvite(r api.InviteRequest) api.Invite {
 		p.t.Fatal(err)
 	}
 	return invite
-}
-
-func writeFile(t *testing.T, path string, data []byte, mode os.FileMode) {
-	t.Helper()
-	if err := os.WriteFile(path, data, mode); err != nil {
-		t.Fatal(err)
-	}
 }
 
 // waitForNodes waits until p knows exactly n nodes.
@@ -467,11 +394,4 @@ func (p *proc) waitForNodes(limit time.Duration, n int) {
 		}
 		return nil
 	})
-}
-
-// newSeed returns random bytes for an invite key.
-func newSeed() []byte {
-	seed := make([]byte, ed25519.SeedSize)
-	rand.Read(seed) // never fails (crypto/rand)
-	return seed
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -45,7 +46,7 @@ func newHonest(t *testing.T, procs []*proc, network stmt.NetworkID) *honest {
 	if err := first.FetchPack(ctx, pack, api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	a := newAuthor(t, h.owner, h.net)
+	a := nodetest.NewAuthor(t, h.owner, h.net)
 	id, raws, err := a.Create(crdt.Spec{
 		Name: "honest", Pack: pack, Replicas: h.replicas, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Operators: operators,
 	})

@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
+	"github.com/formthefog/formation/internal/node/serving"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -103,9 +105,9 @@ func TestHostilePeers(t *testing.T) {
 	ctx := context.Background()
 	self := procs[0].describe()
 	// A member that the root revokes before the attack.
-	revoked := newKey(t)
-	ticket := parseTicket(t, procs[0].ticket())
-	member := signJoin(t, ticket, stmt.KeyOf(revoked), stmt.RoleNode, time.Now())
+	revoked := nodetest.NewKey(t)
+	ticket := nodetest.ParseTicket(t, procs[0].ticket())
+	member := nodetest.SignJoin(t, ticket, stmt.KeyOf(revoked), stmt.RoleNode, time.Now())
 	if _, err := procs[0].local.Submit(ctx, [][]byte{member}); err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +220,7 @@ func TestHostilePeers(t *testing.T) {
 		if grown(equivocations("spec")) == 0 {
 			t.Errorf("%s: no equivocation of a spec is counted", p.key)
 		}
-		for _, reason := range []string{refusedAuthority, refusedSize, refusedShape, refusedTime, refusedRate} {
+		for _, reason := range []string{serving.RefusedAuthority, serving.RefusedSize, serving.RefusedShape, serving.RefusedTime, serving.RefusedRate} {
 			if name := fmt.Sprintf("formd_requests_refused_total{reason=%q}", reason); grown(name) == 0 {
 				t.Errorf("%s: no request is counted as refused for %s", p.key, reason)
 			}

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/backups"
@@ -54,9 +55,9 @@ func hostsOf(procs ...*proc) (hosts verbs.Hosts) {
 
 // newMember returns the rig of another owner, who has a ticket and connects to entry.
 func (r *dataRig) newMember(entry *proc) *dataRig {
-	m := &dataRig{t: r.t, ctx: r.ctx, procs: r.procs, key: newKey(r.t)}
+	m := &dataRig{t: r.t, ctx: r.ctx, procs: r.procs, key: nodetest.NewKey(r.t)}
 	m.cfg = verbs.Config{
-		Route: route.Route{Peers: entry.addrs, Ticket: new(parseTicket(r.t, r.procs[0].ticket()))}, Store: &verbs.Store{Dir: r.t.TempDir()},
+		Route: route.Route{Peers: entry.addrs, Ticket: new(nodetest.ParseTicket(r.t, r.procs[0].ticket()))}, Store: &verbs.Store{Dir: r.t.TempDir()},
 		Key: func() (ed25519.PrivateKey, error) { return m.key, nil },
 	}
 	m.pack = m.packWith("/data")
@@ -273,7 +274,7 @@ func TestAStandbyTakesOverFromAHolderThatHasLostItsVouch(t *testing.T) {
 	r.hasRows("db", 5)
 	testwait.Until(t, time.Minute, "the event", func() (found bool) {
 		r.must(standby.local.History(r.ctx, api.HistoryOptions{Instance: i.ID}, func(e history.PastEvent) error {
-			found = found || e.Kind == kindVouchWithdrawn
+			found = found || e.Kind == "vouch-withdrawn"
 			return nil
 		}))
 		return found
@@ -382,7 +383,7 @@ func TestTheOwnerStillReachesWhatAFormerHostKeeps(t *testing.T) {
 
 	hasStart := func(nodes ...string) (found bool) {
 		r.must(logs.Events(r.ctx, r.c, logs.EventsRequest{Instance: "db", Nodes: nodes}, func(e history.PastEvent) error {
-			found = found || e.Kind == kindVMStarted && e.Node == former.key
+			found = found || e.Kind == "vm-started" && e.Node == former.key
 			return nil
 		}))
 		return found

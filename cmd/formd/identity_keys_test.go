@@ -4,17 +4,14 @@ import (
 	"bytes"
 	"errors"
 	"io"
-	"log/slog"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
 	"testing"
-	"time"
 
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
 )
@@ -76,14 +73,14 @@ func TestAPasswordEncryptsTheKeysOfAnExistingNode(t *testing.T) {
 	p.startFails(api.ExitNotAllowed, "the password in the variable PASSWORD does not open")
 
 	first, second := filepath.Join(p.dir, "first"), filepath.Join(p.dir, "formd.password")
-	writeFile(t, first, []byte("first-password\n"), 0o600)
-	writeFile(t, second, []byte("second-password"), 0o600)
+	nodetest.WriteFile(t, first, []byte("first-password\n"), 0o600)
+	nodetest.WriteFile(t, second, []byte("second-password"), 0o600)
 	root, err := os.ReadFile(filepath.Join(data, "root.key"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	key(api.ExitOK, "encrypt", "--password-file", first, "--new-password-file", second)
-	writeFile(t, filepath.Join(data, "root.key"), root, 0o600) // as if the command had crashed between the files
+	nodetest.WriteFile(t, filepath.Join(data, "root.key"), root, 0o600) // as if the command had crashed between the files
 	key(api.ExitNotAllowed, "decrypt", "--password-file", second)
 	key(api.ExitOK, "encrypt", "--password-file", first, "--new-password-file", second)
 	restart("CREDENTIALS_DIRECTORY="+p.dir, "PASSWORD=for-form")
@@ -100,11 +97,8 @@ func TestChildrenDoNotInheritThePassword(t *testing.T) {
 	for _, name := range []string{"PASSWORD", "FORM_PASSWORD", "FORMD_PASSWORD"} {
 		t.Setenv(name, password)
 	}
-	d := &formd{
-		cfg: config.Config{Data: t.TempDir(), Network: "lan"}, mesh: &mesh{}, log: slog.New(slog.DiscardHandler), stderr: io.Discard, now: time.Now,
-		names: &atomic.Pointer[func(stmt.Key) string]{},
-	}
-	if err := errors.Join(d.openData(), d.close()); err != nil || !d.id.keys.password.IsSet() {
+	d := newNode(config.Config{Data: t.TempDir(), Network: "lan"}, io.Discard, io.Discard)
+	if err := errors.Join(d.openData(), d.close()); err != nil || !d.id.Password().IsSet() {
 		t.Fatal(err)
 	}
 	if env, err := exec.Command("env").Output(); err != nil || bytes.Contains(env, []byte(password)) {

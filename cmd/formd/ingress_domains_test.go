@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/await"
 	verbs "github.com/formthefog/formation/internal/owner/client"
@@ -35,7 +36,6 @@ import (
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
-	"github.com/formthefog/formation/wg/ingress"
 )
 
 // domainRig is an ingress with fake VMs, Pebble, and a DNS server.
@@ -64,7 +64,7 @@ func (r *domainRig) newOwner(key ed25519.PrivateKey, isOperator bool) *dataRig {
 	o := &dataRig{t: r.t, ctx: r.t.Context(), procs: []*proc{r.node}, key: key}
 	o.cfg = verbs.Config{Route: route.Route{Socket: r.node.socket()}, Store: &verbs.Store{Dir: r.t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return key, nil }}
 	if !isOperator {
-		o.cfg.Route = route.Route{Peers: r.node.addrs, Ticket: new(parseTicket(r.t, r.node.ticket()))}
+		o.cfg.Route = route.Route{Peers: r.node.addrs, Ticket: new(nodetest.ParseTicket(r.t, r.node.ticket()))}
 	}
 	o.dial()
 	return o
@@ -136,7 +136,7 @@ func wantSaid(t *testing.T, said string, wants ...string) {
 
 func TestOwnDomainOnOnesOwnIngressNeedsOneRecord(t *testing.T) {
 	r := newDomainRig(t, time.Hour)
-	o := r.newOwner(newKey(t), true)
+	o := r.newOwner(nodetest.NewKey(t), true)
 	id, said := shipSite(o, "web", false, domain.Rule{Host: "shop.test"})
 	if wantSaid(t, said, "shop.test. A 127.0.0.1", "reads the site's traffic"); strings.Contains(said, "TXT") {
 		t.Errorf("an operator is asked for a proof:\n%s", said)
@@ -175,7 +175,7 @@ func TestOwnDomainOnOnesOwnIngressNeedsOneRecord(t *testing.T) {
 
 func TestEveryDomainNeedsThePasswordOfItsInstance(t *testing.T) {
 	r := newDomainRig(t, time.Hour)
-	o := r.newOwner(newKey(t), true)
+	o := r.newOwner(nodetest.NewKey(t), true)
 	id, _ := shipSite(o, "web", false, domain.Rule{Host: "shop.test"}, domain.Rule{Host: "blog.test", Path: "/admin", Port: 9000})
 	other, _ := shipSite(o, "blog", false, domain.Rule{Host: "blog.test"})
 	r.awaitAnswer("http://blog.test/admin", "200 hello from "+id)
@@ -205,7 +205,7 @@ func TestEveryDomainNeedsThePasswordOfItsInstance(t *testing.T) {
 
 func TestALimitedKeyShipsWithTheSameDomainsOnly(t *testing.T) {
 	r := newDomainRig(t, time.Hour)
-	o, job := r.newOwner(newKey(t), true), r.newOwner(newKey(t), false)
+	o, job := r.newOwner(nodetest.NewKey(t), true), r.newOwner(nodetest.NewKey(t), false)
 	shop := domain.Rule{Host: "shop.test"}
 	id, _ := shipSite(o, "web", false, shop)
 	o.must(admin.SetDevice(o.ctx, o.c, crdt.Device{Key: stmt.KeyOf(job.key), May: "deploy:web"}))
@@ -223,7 +223,7 @@ func TestALimitedKeyShipsWithTheSameDomainsOnly(t *testing.T) {
 
 func TestOnlyTheOwnerThatDNSNamesIsServed(t *testing.T) {
 	r := newDomainRig(t, time.Hour)
-	lowKey, highKey := newKey(t), newKey(t)
+	lowKey, highKey := nodetest.NewKey(t), nodetest.NewKey(t)
 	if stmt.KeyOf(lowKey).Compare(stmt.KeyOf(highKey)) > 0 {
 		lowKey, highKey = highKey, lowKey
 	}
@@ -261,32 +261,10 @@ func TestOnlyTheOwnerThatDNSNamesIsServed(t *testing.T) {
 func TestCertificatesAreRenewedOnAFastClock(t *testing.T) {
 	r := newDomainRig(t, 12*time.Second)
 	r.dns.Set("shop.test. A 127.0.0.1")
-	id, _ := shipSite(r.newOwner(newKey(t), true), "web", false, domain.Rule{Host: "shop.test"})
+	id, _ := shipSite(r.newOwner(nodetest.NewKey(t), true), "web", false, domain.Rule{Host: "shop.test"})
 	serials := map[string]bool{}
 	testwait.Until(t, 3*time.Minute, "two renewals", func() bool {
 		serials[r.awaitAnswer("https://shop.test/", "200 hello from "+id).TLS.PeerCertificates[0].SerialNumber.String()] = true
 		return len(serials) == 3
 	})
-}
-
-// loopbackDialer reaches every replica on this machine.
-type loopbackDialer struct{}
-
-func (loopbackDialer) Dial(ctx context.Context, _, network string, port int) (net.Conn, error) {
-	return new(net.Dialer).DialContext(ctx, network, fmt.Sprint("127.0.0.1:", port))
-}
-
-func TestAnIngressNoticesThatNothingAnswersOnADomainsPort(t *testing.T) {
-	t.Parallel()
-	port := freePublicPort(t)
-	s := ingress.Service{Port: port, Replicas: []ingress.Replica{{ID: "r"}}}
-	wantSaid(t, findPortProblem(t.Context(), loopbackDialer{}, s), fmt.Sprint("nothing answers on port ", port))
-	l, err := net.Listen("tcp", fmt.Sprint("127.0.0.1:", port))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	if problem := findPortProblem(t.Context(), loopbackDialer{}, s); problem != "" {
-		t.Errorf("with a listener: %s", problem)
-	}
 }

@@ -20,6 +20,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
+	"github.com/formthefog/formation/internal/node/publicports"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -52,7 +54,7 @@ func shipExposed(t *testing.T, c *client, p *proc, replicas int, expose ...strin
 	if err := target.FetchPack(t.Context(), pack.String(), api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	author := newAuthor(t, c.owner, c.net)
+	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{
 		Name: "web", Pack: pack.String(), Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose,
 	})
@@ -283,7 +285,7 @@ func (c *client) openPublic(p *proc, r api.PublicRequest) error {
 		return err
 	}
 	defer s.Close()
-	return requestPublicPort(ctx, s, r)
+	return publicports.Request(ctx, s, r)
 }
 
 func TestNodesReachOnlyPublicPorts(t *testing.T) {

@@ -8,13 +8,12 @@ import (
 	"slices"
 
 	"github.com/libp2p/go-libp2p/core/peer"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/node/guests"
 	"github.com/formthefog/formation/internal/node/jobs/runner"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -25,10 +24,8 @@ import (
 func (d *formd) openJobs() (err error) {
 	log := d.log.With("part", "jobs")
 	d.jobs, err = runner.New(runner.Config{
-		Self: d.id.nodeKey(), Dir: d.dataPath("jobs"), List: d.listJobInstances, Find: d.findJobInstance, Now: d.now, Logger: log,
-		Dial: func(ctx context.Context, node stmt.Key) (net.Conn, error) {
-			return d.streams.Open(ctx, reconcile.PeerOf(node), api.ProtoJobs)
-		},
+		Self: d.id.NodeKey(), Dir: d.dataPath("jobs"), List: d.listJobInstances, Find: d.findJobInstance, Now: d.now, Logger: log,
+		Dial: d.streams.Dialer(api.ProtoJobs),
 		Exec: func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error) {
 			c, err := d.vms.OpenExec(ctx, plan.VMID(instance, slot), req)
 			if errors.Is(err, fogvm.ErrNotRunning) || errors.Is(err, fogvm.ErrNotFound) {
@@ -37,7 +34,7 @@ func (d *formd) openJobs() (err error) {
 			return c, err
 		},
 		OnEvent: func(i runner.Instance, slot int, kind, text string) {
-			d.recorder.record(history.PastEvent{Kind: kind, Text: text, Instance: i.Spec.ID, Name: i.Spec.Name, Owner: i.Spec.Owner, Slot: slot})
+			d.recorder.Record(history.PastEvent{Kind: kind, Text: text, Instance: i.Spec.ID, Name: i.Spec.Name, Owner: i.Spec.Owner, Slot: slot})
 		},
 	})
 	if err != nil {
@@ -62,7 +59,7 @@ func (d *formd) listJobInstances() (list []runner.Instance, known bool) {
 	}
 	v := d.state.View()
 	var specs []crdt.Spec
-	for _, c := range v.ClaimsBy(d.id.nodeKey()) {
+	for _, c := range v.ClaimsBy(d.id.NodeKey()) {
 		if s, ok := v.Instance(c.Instance); ok && runner.HasJobs(&s) && !slices.ContainsFunc(specs, func(o crdt.Spec) bool { return o.ID == s.ID }) {
 			specs = append(specs, s)
 		}
@@ -88,37 +85,11 @@ func (d *formd) describeJobInstances(v *crdt.View, specs ...crdt.Spec) (list []r
 	for _, s := range specs {
 		var slots []int
 		for _, vm := range vms {
-			if slot, ok := slotOf(vm.ID, s.ID); ok && (vm.ShimPID != 0 || vm.Next != nil) {
+			if slot, ok := guests.SlotOf(vm.ID, s.ID); ok && (vm.ShimPID != 0 || vm.Next != nil) {
 				slots = append(slots, slot)
 			}
 		}
 		list = append(list, runner.Describe(world, s, slots))
 	}
 	return list
-}
-
-// jobCollector counts the scheduled jobs that this node leads.
-type jobCollector struct {
-	stats func() runner.Stats
-	metricDescs
-}
-
-func newJobCollector(stats func() runner.Stats) *jobCollector {
-	return &jobCollector{stats, newMetricDescs("formd_jobs_", map[string]metricHelp{
-		"scheduled":         {"Scheduled jobs whose runs this node starts.", nil},
-		"failing":           {"Jobs of this node whose last run has failed, or follows missed ones.", nil},
-		"late":              {"Jobs of this node that have been due for 5 minutes or more, and cannot start.", nil},
-		"failed_runs_total": {"Runs that have failed, have timed out, were interrupted or were lost.", nil},
-		"missed_runs_total": {"Due times that have had no run.", nil},
-	})}
-}
-
-// Collect implements prometheus.Collector.
-func (c *jobCollector) Collect(ch chan<- prometheus.Metric) {
-	s, gauge, counter := c.stats(), c.sender(ch, prometheus.GaugeValue), c.sender(ch, prometheus.CounterValue)
-	gauge("scheduled", float64(s.Jobs))
-	gauge("failing", float64(s.Failing))
-	gauge("late", float64(s.Late))
-	counter("failed_runs_total", float64(s.FailedRuns))
-	counter("missed_runs_total", float64(s.MissedRuns))
 }

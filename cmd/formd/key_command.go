@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"io"
@@ -15,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/identity"
 	"github.com/formthefog/formation/internal/node/nodekeys"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
@@ -65,7 +67,7 @@ func (k *keyCommand) run(encrypt bool) error {
 	if k.passwordFile != "" {
 		c.PasswordFile = k.passwordFile
 	}
-	old, err := findPassword(c.PasswordFile)
+	old, err := identity.FindPassword(c.PasswordFile)
 	if err != nil {
 		return err
 	}
@@ -94,9 +96,14 @@ func (k *keyCommand) run(encrypt bool) error {
 	return nil
 }
 
+type openKey struct {
+	path string
+	key  ed25519.PrivateKey
+}
+
 // openKeys reads all keys of a data folder. Each may have either password, so that the command can
 // finish a change that was interrupted.
-func (k *keyCommand) openKeys(data string, old, next nodekeys.Password) (keys []plainKey, err error) {
+func (k *keyCommand) openKeys(data string, old, next nodekeys.Password) (keys []openKey, err error) {
 	for _, name := range []string{nodekeys.Node, nodekeys.Root} {
 		path := filepath.Join(data, name)
 		key, _, err := nodekeys.Load(path, old)
@@ -113,9 +120,9 @@ func (k *keyCommand) openKeys(data string, old, next nodekeys.Password) (keys []
 			}
 		}
 		if err == nil {
-			keys = append(keys, plainKey{path, key})
+			keys = append(keys, openKey{path, key})
 		} else if !errors.Is(err, fs.ErrNotExist) {
-			return nil, keyProblem(path, old, err)
+			return nil, identity.KeyProblem(path, old, err)
 		}
 	}
 	if len(keys) == 0 {

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -41,7 +42,7 @@ func TestCommandLine(t *testing.T) {
 	for path, text := range map[string]string{
 		good: "region = \"x\"\n", bad: "colour = 1\n", refused: "vm-net = \"tap\"\nbootstrap = [\"/ip4/192.0.2.1/tcp/1\"]\n",
 	} {
-		writeFile(t, path, []byte(text), 0o600)
+		nodetest.WriteFile(t, path, []byte(text), 0o600)
 	}
 	for _, tc := range []struct {
 		args           []string
@@ -119,7 +120,7 @@ func TestPathsAndPortsInUseAreRefused(t *testing.T) {
 	with := func(extra ...string) []string { return append(slices.Clone(other), extra...) }
 	_, tcp, _ := strings.Cut(p.addrs[slices.IndexFunc(p.addrs, func(a string) bool { return strings.Contains(a, "/tcp/") })], "/tcp/")
 	tcp, _, _ = strings.Cut(tcp, "/")
-	web := occupyPort(t)
+	web := nodetest.OccupyPort(t)
 	for name, tc := range map[string]struct {
 		args []string
 		code int
@@ -189,7 +190,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 	if _, err := c.node.Connect(ctx, p.addrs[0]); !errors.As(err, &refused) || !strings.Contains(refused.Reason, "not a member") {
 		t.Fatalf("a stranger connects: %v", err)
 	}
-	author := newAuthor(t, c.owner, c.net)
+	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{Name: "web", Pack: c.pack("").String(), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	if err != nil {
 		t.Fatal(err)
@@ -287,7 +288,7 @@ func TestShortDrainIsInTheHistoryOnce(t *testing.T) {
 	testwait.UntilNil(t, 20*time.Second, "both events", func() error {
 		got := ""
 		err := p.local.History(t.Context(), api.HistoryOptions{}, func(e history.PastEvent) error {
-			if e.Kind == kindDraining || e.Kind == kindNotDraining {
+			if e.Kind == history.KindDraining || e.Kind == history.KindNotDraining {
 				got += e.Text + "\n"
 			}
 			return nil
@@ -352,30 +353,6 @@ func TestWebIsReadOnly(t *testing.T) {
 		if allow := header.Get("Allow"); (status == 405) != (allow != "") {
 			t.Errorf("%s %s as %q: %d, Allow %q", tc.method, tc.path, tc.host, status, allow)
 		}
-	}
-}
-
-func TestBusyDefaultWebPortMovesToTheNext(t *testing.T) {
-	taken := occupyPort(t)
-	l, moved, err := listenWeb("", taken.Addr().String())
-	if err != nil || !moved || l.Addr().String() == taken.Addr().String() {
-		t.Fatalf("%v, moved %v, %v", l, moved, err)
-	}
-	l.Close()
-	if l, _, err := listenWeb(taken.Addr().String(), config.DefaultWeb); err == nil {
-		l.Close()
-		t.Error("listenWeb succeeded although the explicitly configured port is busy")
-	}
-	if l, moved, err := listenWeb("", "localhost:3003"); err != nil || !moved || l.Addr().(*net.TCPAddr).Port == gatewayPort {
-		t.Errorf("listenWeb should skip the gateway's port: %v, moved %v, %v", l, moved, err)
-	} else {
-		l.Close()
-	}
-	if c := config.Default(config.HostEnv()); c.Web != "" || c.Gateway != "" || c.Listen != nil {
-		t.Errorf("the default config sets ports, which then count as explicit: %q, %q", c.Web, c.Listen)
-	}
-	if l, _, err := listenWeb(config.Off, config.DefaultWeb); l != nil || err != nil {
-		t.Errorf("off: %v, %v", l, err)
 	}
 }
 

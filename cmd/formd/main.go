@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/identity"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/tools"
 )
@@ -61,7 +62,7 @@ func hintFor(err error) string {
 	case errors.Is(err, fs.ErrPermission):
 		return "check the owner and mode of that path, or run formd as another user"
 	case errors.Is(err, stmt.ErrTicket):
-		return "copy the whole ticket, or print a new one on a node that has the root key: form net invite --role node"
+		return identity.InvalidTicketHint
 	case errors.Is(err, syscall.EROFS):
 		return "choose a writable folder; under systemd, allow that one with ReadWritePaths= in: systemctl edit formd"
 	case errors.Is(err, syscall.ENOSPC):
@@ -86,7 +87,7 @@ func usageProblem(err error) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return api.Problemf(api.ExitNotFound, "%v", err).WithHint("check the path, or create a configuration file: form kit operator config")
 	case errors.Is(err, stmt.ErrTicket):
-		return invalidTicketProblem(config.Config{}, err)
+		return identity.InvalidTicketProblem(config.Config{}, err)
 	}
 	return api.Problemf(api.ExitUsage, "%v", err)
 }
@@ -140,7 +141,7 @@ $SECRET_PATH, /etc/formd/formd.toml and $XDG_CONFIG_HOME/formd/formd.toml.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, file, err := config.Resolve(cmd.Flags(), file, config.HostEnv())
 			if errors.Is(err, stmt.ErrTicket) {
-				return invalidTicketProblem(c, err)
+				return identity.InvalidTicketProblem(c, err)
 			}
 			if err != nil {
 				return usageProblem(err)

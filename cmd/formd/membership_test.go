@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -122,7 +123,7 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 				return inv.Ticket
 			}
 			text := invite()
-			ticket := parseTicket(t, text)
+			ticket := nodetest.ParseTicket(t, text)
 			if _, err := first.local.RevokeInvite(t.Context(), stmt.KeyOf(ed25519.NewKeyFromSeed(ticket.InviteSeed)), members); err != nil {
 				t.Fatal(err)
 			}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
@@ -120,8 +121,8 @@ func waitForgotten(t *testing.T, since time.Time, addresses []string, known func
 func TestNamesForgetDeadReplicas(t *testing.T) {
 	t.Parallel()
 	lan := newLAN(t, 4)
-	owner := newKey(t)
-	asker := newProcIn(t, lan[0], "--accept", "owner:"+stmt.KeyOf(newKey(t)).String()).start() // runs nothing
+	owner := nodetest.NewKey(t)
+	asker := newProcIn(t, lan[0], "--accept", "owner:"+stmt.KeyOf(nodetest.NewKey(t)).String()).start() // runs nothing
 	var hosts []*proc
 	var pack string
 	for _, ns := range lan[1:] {
@@ -130,7 +131,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 		hosts = append(hosts, h.start())
 	}
 	network := asker.describe().Network.NetworkID()
-	author := newAuthor(t, owner, network)
+	author := nodetest.NewAuthor(t, owner, network)
 	submit := func(raws [][]byte, err error) {
 		t.Helper()
 		if err != nil {

@@ -84,7 +84,7 @@ func TestNodesOnTheMeshOfTheKernel(t *testing.T) {
 		nodesOnTheMesh(t, "kernel", "wireguard")
 		return
 	}
-	if !isKernelUnsupported(err) {
+	if !errors.Is(err, kernel.ErrUnsupported) && !errors.Is(err, kernel.ErrNoFilter) {
 		t.Fatal(err)
 	}
 	p := newProcIn(t, ns, "--mesh", "kernel")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/keystore"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -34,7 +35,7 @@ func newUser(t *testing.T, ns *wgtest.Namespace) *user {
 	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", u.form, "github.com/formthefog/formation/cmd/form").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	key := newKey(t)
+	key := nodetest.NewKey(t)
 	u.owner = stmt.KeyOf(key)
 	file := filepath.Join(dir, "owner.pem")
 	if err := keystore.Save(file, key, nil); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/offer"
 	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
@@ -23,7 +24,7 @@ import (
 // Values that change at run time, such as addresses and stored packs, are filled in by publishNode
 // in fogvm/reconcile/node_record.go.
 func (d *formd) buildNodeRecord() (crdt.Node, error) {
-	n := crdt.Node{Key: d.id.nodeKey(), Name: resolveNodeName(d.cfg.Name), Region: d.cfg.Region, Version: versionText()}
+	n := crdt.Node{Key: d.id.NodeKey(), Name: resolveNodeName(d.cfg.Name), Region: d.cfg.Region, Version: versionText()}
 	n.Accel, _ = d.vms.Accel()
 	var err error
 	if n.Labels, err = nodelabel.Parse(d.cfg.Label); err != nil {
@@ -35,19 +36,19 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	if form := d.cfg.AccessLogForm(); form != "" {
 		n.Labels[accesslog.Label] = form
 	}
-	maps.Copy(n.Labels, d.keys.tee.Labels())
-	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, nodeArch(d.cfg, runtime.GOARCH)
+	maps.Copy(n.Labels, d.keys.Labels())
+	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, offer.Arch(d.cfg, runtime.GOARCH)
 	n.Labels[plan.JobsLabel] = plan.JobsRun
 	if d.id.RootKey != nil {
 		n.Labels[plan.RootKeyLabel] = plan.RootKeyKept
 	}
-	if n.Total, err = resourceOffer(d.cfg); err != nil {
+	if n.Total, err = offer.Measure(d.cfg); err != nil {
 		return n, err
 	}
 	if asked := uint64(d.cfg.Memory); n.Total.Memory > 0 && n.Total.Memory < asked {
 		d.warnAtStart(fmt.Sprintf("this node offers %s of memory instead of %s, because its host has no more; set memory to at most that", phrase.Bytes(n.Total.Memory), phrase.Bytes(asked)))
 	}
-	n.Operators, err = d.id.signOperators(d.cfg.Operator)
+	n.Operators, err = d.id.SignOperators(d.cfg.Operator)
 	return n, err
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/admin"
 	verbs "github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -57,7 +58,7 @@ func newOverviewRig(t *testing.T) *overviewRig {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
 	procs := recordingSwarm(t)
-	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: procs, key: newKey(t)}}}
+	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: ctx, procs: procs, key: nodetest.NewKey(t)}}}
 	r.witness, r.victim, r.other = r.procs[0], r.procs[1], r.procs[2]
 	r.cfg = verbs.Config{
 		Route: route.Route{Socket: r.witness.socket()}, Store: &verbs.Store{Dir: t.TempDir()},
@@ -256,7 +257,7 @@ func (r *overviewRig) checkDiskOfCopies() {
 func TestHistoryOfANodeThatWasDown(t *testing.T) {
 	t.Parallel()
 	procs := recordingSwarm(t)
-	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: t.Context(), procs: procs, key: newKey(t)}}, victim: procs[1]}
+	r := &overviewRig{copiesRig: &copiesRig{dataRig: &dataRig{t: t, ctx: t.Context(), procs: procs, key: nodetest.NewKey(t)}}, victim: procs[1]}
 	r.cfg = verbs.Config{Store: &verbs.Store{Dir: t.TempDir()}, Key: func() (ed25519.PrivateKey, error) { return r.key, nil }}
 	r.use(r.victim)
 	r.setDraining(true, procs[0], procs[2])

@@ -1,12 +1,8 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
@@ -63,15 +59,5 @@ func TestClosedPorts(t *testing.T) {
 		if strings.HasPrefix(name, "formd_panics_total") {
 			t.Errorf("%s %v", name, n)
 		}
-	}
-}
-
-func TestPanicInAHandlerBecomesAProblem(t *testing.T) {
-	s := httpServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("broken") }),
-		func(context.Context) api.Caller { return api.Caller{} }, slog.New(slog.DiscardHandler))
-	w := httptest.NewRecorder()
-	s.Handler.ServeHTTP(w, httptest.NewRequest("GET", "/v1/status", nil))
-	if w.Code != http.StatusInternalServerError || !strings.Contains(w.Body.String(), "internal error in the server") || strings.Contains(w.Body.String(), "broken") {
-		t.Errorf("%d %s", w.Code, w.Body)
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -25,7 +26,7 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 	if err := to.FetchPack(t.Context(), pack.String(), api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	author := newAuthor(t, c.owner, c.net)
+	author := nodetest.NewAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{
 		Name: "web", Pack: pack.String(), Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 		Operators: []stmt.Key{host.key},

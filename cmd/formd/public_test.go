@@ -20,6 +20,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/identity"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
 	"github.com/formthefog/formation/internal/protocol/wellknown"
@@ -39,7 +41,7 @@ func newWebServer(t *testing.T, ticket string) *webServer {
 	s.Server = httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { wellknown.Serve(w, s.ticket.Load().(string)) }))
 	t.Cleanup(s.Close)
 	file := filepath.Join(t.TempDir(), "web.pem")
-	writeFile(t, file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), 0o600)
+	nodetest.WriteFile(t, file, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.Certificate().Raw}), 0o600)
 	s.trust = "SSL_CERT_FILE=" + file
 	return s
 }
@@ -72,7 +74,7 @@ func TestANewcomerOffersAMachine(t *testing.T) {
 	if !network.Public || network.ID != founder.describe().Network.ID {
 		t.Fatalf("the newcomer is in %+v", network)
 	}
-	if next := parseTicket(t, founder.createInvite(api.InviteRequest{Public: true}).Ticket); strings.Contains(fmt.Sprint(next.Bootstrap), p.key.String()) {
+	if next := nodetest.ParseTicket(t, founder.createInvite(api.InviteRequest{Public: true}).Ticket); strings.Contains(fmt.Sprint(next.Bootstrap), p.key.String()) {
 		t.Errorf("a ticket leads newcomers to a stranger: %v", next.Bootstrap)
 	}
 
@@ -87,8 +89,8 @@ func TestANewcomerOffersAMachine(t *testing.T) {
 		t.Fatalf("without the web server: %+v", self)
 	}
 
-	owner := newKey(t)
-	author := newAuthor(t, owner, network.NetworkID())
+	owner := nodetest.NewKey(t)
+	author := nodetest.NewAuthor(t, owner, network.NetworkID())
 	submit := func(raws [][]byte, err error) error {
 		if err == nil {
 			_, err = p.local.Submit(ctx, raws)
@@ -144,14 +146,14 @@ func TestANewcomerLearnsWhyItCannotJoin(t *testing.T) {
 	late.startFails(api.ExitNotAllowed, "expired at", "clock is wrong")
 	late.env = []string{web.trust}
 	late.launch()
-	late.waitForStderr("which is the limit; " + renewPublicHint)
+	late.waitForStderr("which is the limit; " + identity.RenewPublicHint)
 	if alone := late.describe().Alone; !strings.Contains(alone, "which is the limit") {
 		t.Errorf("the status says %q", alone)
 	}
 	if checks, err := founder.local.Doctor(ctx); err != nil || !strings.Contains(fmt.Sprint(checks), "it is used up") {
 		t.Errorf("the founder's doctor says %v, %v", checks, err)
 	}
-	body, _ := rootkey.BodyOf(parseTicket(t, first).Invite)
+	body, _ := rootkey.BodyOf(nodetest.ParseTicket(t, first).Invite)
 	if _, err := founder.local.RevokeInvite(ctx, body.Invite, true); err != nil {
 		t.Fatal(err)
 	}
@@ -215,10 +217,10 @@ func TestPublicMembersUseOnlyNodesThatWelcomeThem(t *testing.T) {
 	ctx, founder := t.Context(), newProc(t, "--accept", "members").start()
 	willing := newProc(t, "--join", founder.ticket(), "--accept", "public").start()
 	founder.waitForNodes(30*time.Second, 2)
-	ticket := parseTicket(t, founder.createInvite(api.InviteRequest{Public: true}).Ticket)
+	ticket := nodetest.ParseTicket(t, founder.createInvite(api.InviteRequest{Public: true}).Ticket)
 	c := newClient(t, ticket.Network())
 	for _, p := range []*proc{founder, willing} {
-		if _, err := p.local.Submit(ctx, [][]byte{signJoin(t, ticket, stmt.KeyOf(c.owner), stmt.RoleOwner, time.Now())}); err != nil {
+		if _, err := p.local.Submit(ctx, [][]byte{nodetest.SignJoin(t, ticket, stmt.KeyOf(c.owner), stmt.RoleOwner, time.Now())}); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -70,7 +70,7 @@ func (d *formd) announceReady(ctx context.Context) error {
 		return nil
 	}
 	if d.id.Fresh {
-		t, err := d.id.signInvite(d.ticketAddrs(), stmt.InviteBody{
+		t, err := d.id.SignInvite(d.membership.TicketAddrs(), stmt.InviteBody{
 			Roles: []stmt.Role{stmt.RoleNode, stmt.RoleOwner}, Expires: d.now().Add(firstInviteTTL).Unix(),
 		})
 		if err != nil {
@@ -91,11 +91,11 @@ func (d *formd) announceReady(ctx context.Context) error {
 	if found == 0 {
 		d.reportAlone()
 	}
-	if d.id.First && d.id.hasPublicTicket() && len(d.cfg.Operator) == 0 {
-		fmt.Fprintf(d.stderr, "formd: this node has joined a public network; to become its operator, run on this machine: form kit init, then form node operator %s\n", d.id.nodeKey())
+	if d.id.First && d.id.HasPublicTicket() && len(d.cfg.Operator) == 0 {
+		fmt.Fprintf(d.stderr, "formd: this node has joined a public network; to become its operator, run on this machine: form kit init, then form node operator %s\n", d.id.NodeKey())
 	}
 	if _, err := fmt.Fprintf(d.stdout, "ready peer=%s api=%s listen=%s members=%d\n",
-		d.id.nodeKey(), d.cfg.Socket(), strings.Join(d.node.Addrs(), ","), found); err != nil {
+		d.id.NodeKey(), d.cfg.Socket(), strings.Join(d.node.Addrs(), ","), found); err != nil {
 		return fmt.Errorf("ready line: %w", err)
 	}
 	d.notifySystemd(daemon.SdNotifyReady)
@@ -126,3 +126,6 @@ func (d *formd) notifySystemd(state string) {
 		d.log.Warn("cannot notify systemd", "err", err)
 	}
 }
+
+// firstInviteTTL is the lifetime of a new network's first ticket.
+const firstInviteTTL = 30 * 24 * time.Hour

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/await"
 	verbs "github.com/formthefog/formation/internal/owner/client"
@@ -117,7 +118,7 @@ func TestARevocationThatFormSignsRecordsTheCopies(t *testing.T) {
 			r := newDataRigOn(t, func(r *dataRig) []*proc {
 				root, err := rootkey.Derive(r.key)
 				if r.must(err); !isFounder {
-					root = newKey(t)
+					root = nodetest.NewKey(t)
 				}
 				network := stmt.Ticket{Name: rootkey.NetworkName, Root: stmt.KeyOf(root)}
 				ticket, err := rootkey.WithInvite(network, root, rootkey.NewInviteBody(api.InviteRequest{}, nil, time.Now()))

@@ -17,6 +17,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	verbs "github.com/formthefog/formation/internal/owner/client"
@@ -224,7 +225,7 @@ func TestEraseDeletedVolumes(t *testing.T) {
 	r.remove("db")
 	r.shipWithRows(ship.Settings{})
 
-	cfg, key := r.cfg, newKey(t)
+	cfg, key := r.cfg, nodetest.NewKey(t)
 	cfg.Key = func() (ed25519.PrivateKey, error) { return key, nil }
 	stranger, err := verbs.Dial(r.ctx, cfg)
 	r.must(err)

@@ -52,7 +52,7 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 	})
 	r.removeAsOlderForm("db")
 	testwait.Until(t, time.Minute, "the event of the deletion", func() bool {
-		return slices.ContainsFunc(logs.RecentEvents(r.ctx, r.c, ofRestored), func(e history.PastEvent) bool { return e.Kind == kindDeleted })
+		return slices.ContainsFunc(logs.RecentEvents(r.ctx, r.c, ofRestored), func(e history.PastEvent) bool { return e.Kind == "instance-deleted" })
 	})
 	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
 	wantRefusal(err, "if they are right, run the command with --on ")

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/backups"
 	verbs "github.com/formthefog/formation/internal/owner/client"
@@ -53,7 +54,7 @@ func newDataRigOn(t *testing.T, startNodes func(*dataRig) []*proc) *dataRig {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	t.Cleanup(cancel)
-	r := &dataRig{t: t, ctx: ctx, key: newKey(t)}
+	r := &dataRig{t: t, ctx: ctx, key: nodetest.NewKey(t)}
 	r.procs = startNodes(r)
 	r.cfg = verbs.Config{
 		Route: route.Route{Socket: r.procs[0].socket()}, Store: &verbs.Store{Dir: t.TempDir()},

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/backups"
@@ -48,7 +49,7 @@ func TestClientAloneShipsBacksUpAndRestores(t *testing.T) {
 	}
 	var starts int
 	r.must(r.procOf(done.Node).local.History(r.ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
-		if e.Instance == done.Instance.ID && e.Kind == kindVMStarted {
+		if e.Instance == done.Instance.ID && e.Kind == "vm-started" {
 			starts++
 		}
 		return nil
@@ -83,7 +84,7 @@ func TestCopiesStartAsTheOriginalWas(t *testing.T) {
 	r.must(err)
 	const friend = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIBVbxQ4PjMGYqKGGgPuTmn0Q0sPz6S1xkUVvWJ0Bd4Zs friend"
 	r.shipWithRows(ship.Settings{Env: verbs.Edits{Set: map[string]string{"MODE": "live"}}, SSHKeys: []string{friend}}, append(bundle, password)...)
-	r.must(admin.Delegate(r.ctx, r.c, r.instance("db"), stmt.KeyOf(newKey(t)), true))
+	r.must(admin.Delegate(r.ctx, r.c, r.instance("db"), stmt.KeyOf(nodetest.NewKey(t)), true))
 	original, file := r.instance("db").Spec, r.backUp(false)
 
 	_, err = restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "test", Env: verbs.Edits{Set: map[string]string{"QUEUE": "test"}}}, false)
@@ -394,7 +395,7 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 				r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: r.pack.String(), All: true}))
 				near = hostOf(1)
 			}
-			far, id, helper := hostOf(0), r.instance("db").ID, stmt.KeyOf(newKey(t))
+			far, id, helper := hostOf(0), r.instance("db").ID, stmt.KeyOf(nodetest.NewKey(t))
 			r.cfg.Route.Socket = near.socket()
 			r.dial()
 			testwait.Until(t, time.Minute, "the history to have the instance", func() (has bool) {

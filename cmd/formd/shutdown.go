@@ -50,3 +50,17 @@ func (d *formd) shutDown(ctx context.Context, r api.ShutdownRequest) (api.Shutdo
 	d.stop(errHostShutdown) // running requests still get their answers
 	return out, nil
 }
+
+// describeStop names the signal or the error that ends formd, or returns "".
+func describeStop(cause, err error) string {
+	var s *signalError
+	switch {
+	case err != nil:
+		return err.Error()
+	case errors.As(cause, &s):
+		return "it received " + s.signalName()
+	case errors.Is(cause, errHostShutdown):
+		return cause.Error()
+	}
+	return ""
+}

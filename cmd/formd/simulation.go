@@ -3,10 +3,12 @@ package main
 import (
 	"net"
 	"net/netip"
+	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/serving"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/wg/carrier"
 )
@@ -38,5 +40,8 @@ func (s simulation) listenSocket(path string) (net.Listener, error) {
 	if s.socket != nil {
 		return s.socket, nil
 	}
-	return listenSocket(path)
+	return serving.ListenSocket(path)
 }
+
+// wallClock reads the host's clock. Tests replace it to simulate a wrong clock.
+var wallClock = time.Now

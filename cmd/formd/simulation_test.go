@@ -4,15 +4,11 @@ import (
 	"context"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
-	"sync/atomic"
-	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/p2p"
@@ -20,11 +16,8 @@ import (
 
 // StartSimulated runs a node for the model test until ctx ends: without signals, and without the host's sockets.
 func StartSimulated(ctx context.Context, c config.Config, tcp p2p.TCP, socket net.Listener, vms *fogvm.Fake, stdout, stderr io.Writer) (_ *crdt.Replica, ended chan error) {
-	d := &formd{
-		cfg: c, mesh: &mesh{}, names: &atomic.Pointer[func(stmt.Key) string]{}, stdout: stdout, stderr: stderr, now: time.Now, started: time.Now(),
-		sim: simulation{tcp: tcp, udp: silentUDP{}, socket: socket, vms: vms},
-	}
-	d.log = slog.New(instanceNamer{Handler: nodeNamer{newLogger(c, stderr).Handler(), d.names}, lookup: d.loggedInstance})
+	d := newNode(c, stdout, stderr)
+	d.sim = simulation{tcp: tcp, udp: silentUDP{}, socket: socket, vms: vms}
 	ctx, d.stop = context.WithCancelCause(ctx)
 	ended = make(chan error, 1)
 	if err := d.open(); err != nil {

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/ship"
@@ -15,7 +16,7 @@ import (
 func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {
 	r := newDataRig(t)
 	r.shipWithRows(ship.Settings{})
-	owner, limited, revoked, colleague := stmt.KeyOf(r.key), newKey(t), newKey(t), newKey(t)
+	owner, limited, revoked, colleague := stmt.KeyOf(r.key), nodetest.NewKey(t), nodetest.NewKey(t), nodetest.NewKey(t)
 	author, err := r.c.LoadAuthor(r.ctx)
 	r.must(err)
 	submit := func(raws [][]byte, err error) {
@@ -42,7 +43,7 @@ func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {
 		{"no key", nil, stmt.Key{}, api.ExitOK},
 		{"no key, with an owner", nil, owner, api.ExitOK},
 		{"the owner, who names itself", r.key, owner, api.ExitOK},
-		{"a new owner", newKey(t), stmt.Key{}, api.ExitOK},
+		{"a new owner", nodetest.NewKey(t), stmt.Key{}, api.ExitOK},
 		{"an owner whom another lists as a device", colleague, stmt.Key{}, api.ExitOK},
 		{"that owner as the device", colleague, owner, api.ExitNotAllowed},
 		{"a limited key", limited, owner, api.ExitNotAllowed},

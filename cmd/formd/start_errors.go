@@ -12,10 +12,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -105,42 +103,4 @@ func userName(uid int) string {
 		return u.Username
 	}
 	return id
-}
-
-// nodeTicketHint is the next step after a ticket has failed to admit this node.
-const nodeTicketHint = "to get a ticket for a node, run this on a node that has the root key: form net invite --role node"
-
-// ticketName names the ticket in a message, with its file if it came from one.
-func ticketName(c config.Config) string {
-	if c.JoinFile != "" {
-		return "the ticket in " + c.JoinFile
-	}
-	return "the ticket"
-}
-
-// invalidTicketProblem explains an error that wraps one of stmt.ParseTicket. It keeps the other
-// errors of a configuration, which err may list too.
-func invalidTicketProblem(c config.Config, err error) error {
-	text := err.Error()
-	if c.JoinFile != "" {
-		text = strings.Replace(text, "join: "+stmt.ErrTicket.Error(), stmt.ErrTicket.Error(), 1)
-	}
-	text = strings.Replace(text, stmt.ErrTicket.Error(), ticketName(c)+" is invalid", 1)
-	return api.Problemf(api.ExitUsage, "%s", phrase.Cause(text)).WithHint(hintFor(stmt.ErrTicket))
-}
-
-// joinProblem explains why a well-formed ticket does not admit this node. err is from Ticket.Join.
-func joinProblem(c config.Config, err error, public bool) error {
-	why := phrase.Cause(err.Error())
-	if errors.Is(err, stmt.ErrAuthority) { // ParseTicket has checked everything but the role
-		why = "it is only for owners or operators"
-	}
-	hint := nodeTicketHint
-	if public {
-		hint = renewPublicHint
-	}
-	if errors.Is(err, stmt.ErrExpired) {
-		hint += "; if this machine's clock is wrong, set it instead: timedatectl set-ntp true"
-	}
-	return api.Problemf(api.ExitNotAllowed, "%s does not admit a node: %s", ticketName(c), why).WithHint(hint)
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -15,39 +16,45 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/eventlog"
+	"github.com/formthefog/formation/internal/node/events"
+	"github.com/formthefog/formation/internal/node/identity"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/testing/testwait"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // ticketOfNewNetwork creates a network and returns a ticket for role that is valid for ttl.
 func ticketOfNewNetwork(t *testing.T, role stmt.Role, ttl time.Duration) string {
 	t.Helper()
-	id, err := loadIdentity(config.Config{Data: t.TempDir()}, time.Now())
+	id, err := identity.Load(config.Config{Data: t.TempDir()}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}
-	id.InviteSeed = newSeed()
-	id.Invite, err = stmt.NewInvite(id.RootKey, id.networkID(), id.InviteSeed, stmt.InviteBody{Roles: []stmt.Role{role}, Expires: time.Now().Add(ttl).Unix()})
+	id.InviteSeed = nodetest.NewSeed()
+	id.Invite, err = stmt.NewInvite(id.RootKey, id.Network(), id.InviteSeed, stmt.InviteBody{Roles: []stmt.Role{role}, Expires: time.Now().Add(ttl).Unix()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return id.buildTicket(nil).String()
+	return id.BuildTicket(nil).String()
 }
 
 // Only a node that created its own network is told when a ticket replaces that network.
 func TestTicketOfAnotherNetwork(t *testing.T) {
 	for _, first := range []config.Config{{}, {Network: "fog"}, {Join: ticketOfNewNetwork(t, stmt.RoleNode, time.Hour)}} {
 		first.Data = t.TempDir()
-		before, err := loadIdentity(first, time.Now())
+		before, err := identity.Load(first, time.Now())
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = loadIdentity(config.Config{Data: first.Data, Join: ticketOfNewNetwork(t, stmt.RoleNode, time.Hour)}, time.Now())
+		_, err = identity.Load(config.Config{Data: first.Data, Join: ticketOfNewNetwork(t, stmt.RoleNode, time.Hour)}, time.Now())
 		hint := hintFor(err)
 		if api.ExitCode(err) != api.ExitUsage || !strings.Contains(hint, "another --data") || strings.Contains(hint, "a ticket replaces that network") != before.Fresh {
 			t.Errorf("the node created its own network = %t: %v; hint: %s", before.Fresh, err, hint)
 		}
-		if after, err := loadIdentity(first, time.Now()); err != nil || after.networkID() != before.networkID() {
+		if after, err := identity.Load(first, time.Now()); err != nil || after.Network() != before.Network() {
 			t.Errorf("the node has lost its network: %v", err)
 		}
 	}
@@ -64,27 +71,12 @@ func TestUnusableTicketIsExplained(t *testing.T) {
 		{"hello", api.ExitUsage, " is invalid: it does not begin with "},
 	} {
 		file := filepath.Join(t.TempDir(), "ticket")
-		writeFile(t, file, []byte(c.ticket), 0o600)
+		nodetest.WriteFile(t, file, []byte(c.ticket), 0o600)
 		for name, args := range map[string][]string{"the ticket": {"--join", c.ticket}, "formd: the ticket in " + file: {"--join-file", file}} {
 			code, _, stderr := command(slices.Concat([]string{"run", "--data", t.TempDir()}, quietArgs, args)...)
 			if code != c.code || !strings.Contains(stderr, name+c.want) || !strings.Contains(stderr, "form net invite --role node") || strings.Contains(stderr, "stmt: ") {
 				t.Errorf("%s: exit %d, %q; want %q", args[0], code, stderr, name+c.want)
 			}
-		}
-	}
-}
-
-func TestExplainRefusal(t *testing.T) {
-	const chain = "membership: admit: member statement c9ee8d84: "
-	for reason, want := range map[string]string{
-		chain + "stmt: expired: the invite of 12D3Koo was revoked":        "the ticket was revoked",
-		chain + "crdt: author is over its quota: 9 members by one invite": "9 members have joined with the ticket, which is the limit",
-		chain + "stmt: bad signature":                                     "bad signature",
-		chain + "stmt: expired: the invite of 12D3Koo":                    "the ticket has expired",
-		"12D3Koo " + notMemberPhrase:                                      "12D3Koo " + notMemberPhrase,
-	} {
-		if got := phrase.Refusal(reason); got != want {
-			t.Errorf("%q: %q, want %q", reason, got, want)
 		}
 	}
 }
@@ -141,5 +133,45 @@ func TestDeniedPathNamesItsOwner(t *testing.T) {
 	const other = 54321
 	if os.Chown(data, other, -1) == nil {
 		check(denied(data+"/lock"), "belongs to "+userName(other), "run formd as "+userName(other)+", or use --data")
+	}
+}
+
+func TestDamagedIdentityHasAHint(t *testing.T) {
+	for file, want := range map[string]string{"node.key": "as a new node", "root.key": "without the root key", "network.json": "--join"} {
+		c := config.Config{Data: t.TempDir()}
+		if _, err := identity.Load(c, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Truncate(filepath.Join(c.Data, file), 0); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := identity.Load(c, time.Now()); err == nil || !strings.Contains(hintFor(err), want) {
+			t.Errorf("empty %s: %v; hint: %s", file, err, hintFor(err))
+		}
+	}
+	if got := hintFor(usageProblem(config.Config{Join: "form1cut"}.Validate())); !strings.Contains(got, "copy the whole ticket") {
+		t.Errorf("the hint for a truncated ticket is: %s", got)
+	}
+}
+
+// A failed start is recorded with its cause, and the next start does not call it a crash.
+func TestFailedStartIsRecorded(t *testing.T) {
+	taken := nodetest.OccupyPort(t)
+	p := newProc(t, "--metrics", taken.Addr().String())
+	p.launch()
+	testwait.UntilNil(t, time.Minute, "formd ends", func() error {
+		if !wakeup.IsClosed(p.exited) {
+			return errors.New("formd is still running")
+		}
+		return nil
+	})
+	log := slog.New(slog.DiscardHandler)
+	past := eventlog.Open(filepath.Join(p.dir, "data", "history"), history.DefaultLimits, log)
+	defer past.Close()
+	next := events.New(events.Config{History: past, ShowNode: stmt.Key.Short, Now: time.Now, Logger: log})
+	next.RecordStart("v1", config.Config{}, filepath.Join(p.dir, "settings"))
+	found, _, _ := past.Select(0, func(*history.PastEvent) bool { return true })
+	if got := fmt.Sprint(found); !strings.Contains(got, "could not start formd: ") || !strings.Contains(got, taken.Addr().String()) || strings.Contains(got, "crashed") {
+		t.Error(got)
 	}
 }

@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"time"
@@ -17,9 +15,9 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/identity"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -64,30 +62,6 @@ and the result of replaying it (held, waits, superseded, refused or bad).`,
 	return cmd
 }
 
-func auditState(data string, each func(crdt.Found) error) (crdt.Audit, error) {
-	path := filepath.Join(data, "network.json")
-	b, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return crdt.Audit{}, api.Problemf(api.ExitNotFound, "%s is not a node's data directory: it has no network.json", data).
-			WithHint("give the right directory with --data DIR")
-	}
-	if err != nil {
-		return crdt.Audit{}, err
-	}
-	var m networkFile
-	if err := json.Unmarshal(b, &m); err != nil {
-		return crdt.Audit{}, fmt.Errorf("%s: %w", path, err)
-	}
-	a, err := crdt.AuditLog(filepath.Join(data, "state"), m.networkID(), m.Root, automerge.New(), each)
-	if errors.Is(err, fs.ErrNotExist) {
-		return a, api.Problemf(api.ExitNotFound, "%s has no state log", data).WithHint("start formd: it creates a log, and peers restore the state")
-	}
-	if errors.Is(err, crdt.ErrInUse) {
-		return a, api.Problemf(api.ExitFailed, "formd is running with %s", data).WithHint("stop it first, or use form doctor to check a running node")
-	}
-	return a, err
-}
-
 // stateReport is the output of formd state verify.
 type stateReport struct {
 	Log        string         `json:"log"`
@@ -122,7 +96,7 @@ const maxBad = 20
 
 func verifyState(data string, asJSON bool, stdout io.Writer) error {
 	r := stateReport{Log: filepath.Join(data, "state", "state.log"), Kinds: map[string]int{}, Fates: map[string]int{}, Bad: []badFrame{}}
-	a, err := auditState(data, func(f crdt.Found) error {
+	a, err := identity.AuditState(data, func(f crdt.Found) error {
 		kind := "unreadable"
 		if f.Statement != nil {
 			kind = string(f.Statement.Kind)
@@ -227,7 +201,7 @@ func dumpState(data string, f dumpFilter, stdout io.Writer) error {
 		}
 	}
 	out := json.NewEncoder(stdout)
-	_, err := auditState(data, func(found crdt.Found) error {
+	_, err := identity.AuditState(data, func(found crdt.Found) error {
 		d := newDumpLine(found)
 		if f.kind != "" && string(d.Kind) != f.kind || f.author != "" && (d.Author == nil || d.Author.String() != f.author) ||
 			f.instance != "" && !slices.Contains(d.Instances, f.instance) {

@@ -53,7 +53,7 @@ func logOf(raws ...[]byte) []byte {
 func stateDir(t *testing.T, root stmt.Key, log []byte) string {
 	t.Helper()
 	dir := t.TempDir()
-	m, err := json.Marshal(networkFile{Name: "test", Root: root})
+	m, err := json.Marshal(map[string]any{"name": "test", "root": root})
 	if err == nil {
 		err = os.WriteFile(filepath.Join(dir, "network.json"), m, 0o600)
 	}

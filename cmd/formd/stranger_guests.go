@@ -30,7 +30,7 @@ func (d *formd) openStrangerPolicy() (*fogvm.StrangerPolicy, error) {
 	}
 	return &fogvm.StrangerPolicy{Limits: fogvm.Limits{Rates: rates, ClosedPorts: closed}, Flows: d.flows, IsStranger: func(owner string) bool {
 		k, err := stmt.ParseKey(owner)
-		return err != nil || !d.isOperator(k)
+		return err != nil || !d.terms.IsOperator(k)
 	}}, nil
 }
 

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,6 +17,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/node/mesh"
+	"github.com/formthefog/formation/internal/node/nodetest"
+	"github.com/formthefog/formation/internal/node/publicsites"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/history"
@@ -35,7 +38,7 @@ type keyring struct {
 func newKeyring(t *testing.T) *keyring {
 	p := newProc(t, "--accept", "any").start()
 	owner := newClient(t, p.describe().Network.NetworkID())
-	k := &keyring{honest: &honest{client: owner, procs: []*proc{p}, replicas: 1}, host: p, author: newAuthor(t, owner.owner, owner.net)}
+	k := &keyring{honest: &honest{client: owner, procs: []*proc{p}, replicas: 1}, host: p, author: nodetest.NewAuthor(t, owner.owner, owner.net)}
 	k.clients = map[string]*client{"owner": owner, "stranger": newClient(t, owner.net)}
 	pack := owner.pack("").String()
 	if err := owner.to(p).FetchPack(t.Context(), pack, api.FetchRequest{}, nil); err != nil {
@@ -73,7 +76,7 @@ func (k *keyring) submit(raws [][]byte, err error) {
 // open opens a stream as one of the clients. With a request, it also returns the reply's error.
 func (k *keyring) open(name, proto string, request any) (net.Conn, error) {
 	k.t.Helper()
-	s, err := k.clients[name].node.Open(k.t.Context(), peerOf(k.host.key), proto)
+	s, err := k.clients[name].node.Open(k.t.Context(), reconcile.PeerOf(k.host.key), proto)
 	if err != nil {
 		k.t.Fatal(err)
 	}
@@ -146,8 +149,8 @@ func TestHostChecksTheKeyThatSigned(t *testing.T) {
 		return api.ExecRequest{Instance: k.id, Exec: body}
 	}
 	const secret = "hunter2"
-	tried := map[string]bool{api.Proto: true, protoMesh: true} // every admitted peer may open these
-	tried[api.ProtoBackups] = true                             // in TestOnlyTheOwnersKeyReachesBackups
+	tried := map[string]bool{api.Proto: true, mesh.Proto: true} // every admitted peer may open these
+	tried[api.ProtoBackups] = true                              // in TestOnlyTheOwnersKeyReachesBackups
 	for _, c := range []struct {
 		proto   string // empty for the checkpoints route
 		request any
@@ -216,8 +219,8 @@ func TestHostChecksTheKeyThatSigned(t *testing.T) {
 		t.Fatalf("the node offers only %q", protocols)
 	}
 	node := api.Caller{Peer: "p", Node: true}
-	if err := api.CheckStream(protoProof, node, nil, nil); err != nil { // only an ingress with ACME offers it
-		t.Errorf("%s, as a node: %v", protoProof, err)
+	if err := api.CheckStream(publicsites.ProtoProof, node, nil, nil); err != nil { // only an ingress with ACME offers it
+		t.Errorf("%s, as a node: %v", publicsites.ProtoProof, err)
 	}
 	const refusals = `formd_requests_refused_total{reason="authority"}`
 	for _, proto := range slices.DeleteFunc(protocols, func(p string) bool { return tried[p] }) {
@@ -311,32 +314,5 @@ func TestOpenStreamsEndWithTheKeysRight(t *testing.T) {
 		}
 		k.submit(c.revoke())
 		awaitEnd(t, s, "the stream of a key that was "+c.what)
-	}
-}
-
-// A second connection cannot replace the session that the open streams of a peer depend on.
-func TestAPeerKeepsTheSignerOfItsSession(t *testing.T) {
-	now := time.Unix(1_750_000_000, 0)
-	ticket := testTicket(t, newKey(t), now.Add(time.Hour))
-	id, _, a := testNode(t, ticket, now)
-	first, second, client := newKey(t), newKey(t), stmt.KeyOf(newKey(t))
-	admit := func(key []byte) error {
-		session, err := stmt.SignSession(key, id.networkID(), stmt.SessionBody{Client: client, Server: id.nodeKey(), Expires: now.Add(time.Hour).Unix()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		hello := stmt.Hello{Member: signJoin(t, ticket, stmt.KeyOf(key), stmt.RoleOwner, now), Session: session}
-		_, err = a.Admit(context.Background(), peerOf(client), encodeHello(t, hello))
-		return err
-	}
-	if err := errors.Join(admit(first), admit(first)); err != nil {
-		t.Fatal(err)
-	}
-	if err := admit(second); !errors.Is(err, stmt.ErrAuthority) || a.callerOf(peerOf(client)).Signer() != stmt.KeyOf(first) {
-		t.Errorf("a session of another key: %v; the caller is %+v", err, a.callerOf(peerOf(client)))
-	}
-	a.Gone(peerOf(client))
-	if err := admit(second); err != nil {
-		t.Errorf("after the peer has gone: %v", err)
 	}
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -11,14 +10,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/libp2p/go-libp2p/core/peer"
-
-	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
-	"github.com/formthefog/formation/p2p"
 )
 
 // A copy of a host's --data starts beside it. The copy leaves without deciding anything, and doctor
@@ -57,9 +51,9 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 				who         *proc
 				says, event string
 			}{
-				{copied, "this host has left the network and makes no decisions", kindGaveWay},
-				{host, "this host keeps running", kindKeyTwice},
-				{other, "…" + host.key.String()[44:] + ": the one at ", kindKeyTwice}, // all nodes of this test have the same name
+				{copied, "this host has left the network and makes no decisions", "gave-way"},
+				{host, "this host keeps running", "key-used-twice"},
+				{other, "…" + host.key.String()[44:] + ": the one at ", "key-used-twice"}, // all nodes of this test have the same name
 			} {
 				testwait.UntilNil(t, 40*time.Second, "doctor and the history say: "+c.says, func() error {
 					checks, err := c.who.local.Doctor(t.Context())
@@ -105,7 +99,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 				}
 				return nil
 			})
-			if kinds := kindsSince(t, cleaned, began); slices.Contains(kinds, kindKeyTwice) {
+			if kinds := kindsSince(t, cleaned, began); slices.Contains(kinds, "key-used-twice") {
 				t.Errorf("the copy with a new key has a twin warning in its history: %q", kinds)
 			}
 		})
@@ -134,55 +128,4 @@ func kindsSince(t *testing.T, p *proc, since time.Time) (out []string) {
 		t.Fatal(err)
 	}
 	return out
-}
-
-// Once the copy has joined with an empty --data, doctor must not advise emptying it again.
-func TestCopyThatGotItsOwnKey(t *testing.T) {
-	original, joined, at := stmt.Key{1}, stmt.Key{2}, "/ip4/10.0.0.7/tcp/51820"
-	nodes := []crdt.Node{{Key: original, Twin: at + "/p2p/a"}, {Key: joined, Addrs: []string{"/ip4/10.0.0.7/udp/51820/quic-v1/p2p/b", at + "/p2p/b"}}}
-	for name, c := range map[string]struct {
-		nodes []crdt.Node
-		at    string
-		dead  map[stmt.Key]time.Duration
-		want  bool
-	}{
-		"it joined":                        {nodes, at, nil, true},
-		"no other node has that address":   {nodes[:1], at, nil, false},
-		"the node at that address is dead": {nodes, at, map[stmt.Key]time.Duration{joined: time.Hour}, false},
-		"another port, as behind one NAT":  {nodes, "/ip4/10.0.0.7/tcp/40001", nil, false},
-		"the copy's address is unknown":    {nodes, "", nil, false},
-	} {
-		alive := func(k stmt.Key) bool { _, dead := c.dead[k]; return !dead }
-		if got := hasOwnKey(c.nodes, original, c.at, alive); got != c.want {
-			t.Errorf("%s: %v", name, got)
-		}
-	}
-}
-
-// oneConnection is a node with one peer, and an empty view.
-type oneConnection struct {
-	memberState
-	dropped bool
-}
-
-func (*oneConnection) View() *crdt.View             { return &crdt.View{} }
-func (*oneConnection) PeerInfo() []p2p.PeerInfo     { return []p2p.PeerInfo{{ID: "peer"}} }
-func (c *oneConnection) Drop(peer.ID, string) error { c.dropped = true; return nil }
-
-// A copy that yielded keeps its connections until it has sent its last reply.
-func TestCopyAnswersBeforeItDropsPeers(t *testing.T) {
-	yieldedToTwin := make(chan struct{})
-	close(yieldedToTwin)
-	for _, answered := range []bool{false, true} {
-		node := &oneConnection{}
-		a := &admission{yieldedToTwin: yieldedToTwin, state: node}
-		a.answeredTwin.Store(answered)
-		views := make(chan *crdt.View, 1)
-		views <- node.View()
-		close(views)
-		a.dropRevokedPeers(t.Context(), views, node, slog.New(slog.DiscardHandler))
-		if node.dropped != answered {
-			t.Errorf("answered %v: dropped %v", answered, node.dropped)
-		}
-	}
 }

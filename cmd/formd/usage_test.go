@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/nodetest"
 	verbs "github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/usage"
@@ -63,7 +64,7 @@ func TestOwnersAndOperatorsSeeTheirUsageAndNobodyElseDoes(t *testing.T) {
 	}
 
 	// Another owner sees nothing, unless it is the operator and uses the socket.
-	strangerKey, cfg := newKey(t), r.cfg
+	strangerKey, cfg := nodetest.NewKey(t), r.cfg
 	cfg.Key = func() (ed25519.PrivateKey, error) { return strangerKey, nil }
 	stranger, err := verbs.Dial(r.ctx, cfg)
 	r.must(err)

@@ -23,7 +23,7 @@ var textSearches = map[string]string{
 	"internal/owner/compose":                   "the compose library reports positions only in texts",
 	"sim/scenario explainYAMLError":            "the YAML library reports positions only in texts",
 	"internal/testing/doctest Resolve":         "pflag has no type for the error",
-	"cmd/formd hasText":                        "libp2p keeps only the texts of some transports' errors",
+	"internal/node/doctor hasText":             "libp2p keeps only the texts of some transports' errors",
 	"p2p IsClockError":                         "libp2p's TLS has no type for the error",
 	"internal/protocol/wellknown unreachable":  "a Reason of crypto/x509 is a number, not a text",
 	"p2p warnIfClockSkew":                      "it quotes the dates from an error of TLS",

@@ -477,3 +477,6 @@ func (c Config) meshPrefix() netip.Prefix {
 
 // Socket returns the path of the API socket.
 func (c Config) Socket() string { return strings.TrimPrefix(c.API, "unix://") }
+
+// VMFolder contains the VMs' folders, below the data directory.
+const VMFolder = "vms"

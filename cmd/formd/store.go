@@ -1,0 +1,67 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/ipfs/go-cid"
+	"github.com/libp2p/go-libp2p/core/peer"
+	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/node/packguard"
+	"github.com/formthefog/formation/internal/protocol/release"
+	"github.com/formthefog/formation/p2p"
+	"github.com/formthefog/formation/store"
+)
+
+// guardedStore is a reconcile.Content that runs a private pack only for its owners.
+type guardedStore struct {
+	*store.Store
+	*packguard.Guard
+}
+
+var _ reconcile.PackGuard = guardedStore{}
+
+// MayBePrivate implements store.Privacy. The store opens before the guard.
+func (d *formd) MayBePrivate(pack cid.Cid) bool { return d.guard.MayBePrivate(pack) }
+
+// mayGetBlock implements p2p.Config.MayGet.
+func (d *formd) mayGetBlock(p peer.ID, block cid.Cid) bool {
+	if !d.guard.MayBePrivate(block) {
+		return true
+	}
+	c := d.admission.CallerOf(p)
+	asker := packguard.Asker{Owner: c.Owner, Device: c.Device}
+	if c.Node {
+		asker.Node, _ = reconcile.KeyOf(p) // a member's ID has a key
+	}
+	return d.guard.MayGet(context.Background(), asker, block)
+}
+
+// earlierPacks lists the packs that owners may go back to: those of checkpoints, and those of recorded releases
+// while a fifth of the host's disk is free.
+func (d *formd) earlierPacks() ([]string, error) {
+	packs, err := d.vms.CheckpointPacks()
+	var fs unix.Statfs_t
+	statErr := unix.Statfs(d.cfg.Data, &fs)
+	if fs.Bavail >= (fs.Blocks-fs.Bfree+fs.Bavail)/5 { // also after an error
+		packs = append(packs, release.PacksToKeep(d.state.View(), d.id.NodeKey(), time.Now())...)
+	}
+	return packs, errors.Join(err, statErr)
+}
+
+// fetcher connects the store to the network. It embeds the node, because the store also looks for
+// optional methods that store.Fetcher does not list.
+type fetcher struct{ *p2p.Node }
+
+// Without ID, a node cannot distinguish its own share of a fetch from the shares of other nodes.
+var _ interface {
+	store.Fetcher
+	ID() peer.ID
+	Peers() []peer.ID
+} = fetcher{}
+
+// Broke reports a peer that sent other blocks than it was asked for.
+func (f fetcher) Broke(p peer.ID, err error) { f.Node.Broke(p, p2p.Blocks, err) }

@@ -1,0 +1,132 @@
+package doctor
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
+)
+
+// For startupGrace, doctor only advises waiting while a node finds its peers and synchronises.
+const startupGrace = 45 * time.Second
+
+// connectivity summarises a node's contact with its network.
+type connectivity struct {
+	peers              int      // connected nodes
+	others             int      // other nodes in the state
+	bootstrap          []string // addresses from the ticket and --bootstrap
+	refusedAsNonMember bool     // peers claim, without proof, that this node was removed
+	joining            bool     // the node has a ticket, but no peer has admitted it yet
+	problem            string   // why the node is not a member
+	fix                string   // the remedy for problem
+	open               bool     // the network has no root key
+	refusals           []string // of peers, in their words
+	renew              string   // how to get another ticket
+	dialErrors         []error
+	uptime             time.Duration
+}
+
+// isRefusedAsNonMember reports whether any peer refuses this node as not a member.
+func (d *Doctor) isRefusedAsNonMember() bool {
+	return d.cfg.Identity.Admission != nil && d.cfg.Node.IsRefusedWith(codes.NodeNotMember)
+}
+
+func (d *Doctor) currentConnectivity() connectivity {
+	r := d.readConnectivity()
+	r.refusedAsNonMember, r.uptime = d.isRefusedAsNonMember(), time.Since(d.cfg.Started)
+	return r
+}
+
+func peersCheck(r connectivity) api.Check {
+	c := api.Check{Name: "peers", State: "ok"}
+	switch {
+	case r.problem != "":
+		c.State, c.Detail, c.Fix = "fail", r.problem, r.fix
+	case r.refusedAsNonMember && r.peers == 0:
+		c.State, c.Detail = "fail", "peers claim that this node was removed from its network, but send no proof, so the node keeps running"
+		c.Fix = "to join again, start formd with an empty --data and a new ticket: formd run --data DIR --join TICKET"
+	case r.peers > 0:
+		c.Detail = "connected to " + phrase.Count(r.peers, "node")
+	case !r.expectsPeers():
+		c.Detail, c.Fix = "this node is alone in its network", "to invite another node: form net invite"
+	case r.uptime < startupGrace && len(r.dialErrors) == 0 && (r.others > 0 || len(r.bootstrap) > 0):
+		c.State, c.Detail = "warn", fmt.Sprintf("no other node has answered yet, after %s", r.uptime.Round(time.Second))
+		c.Fix = "wait a few seconds and run form doctor again"
+	default:
+		c.Detail, c.Fix = r.explainAlone()
+		c.State = "warn" // it may be the first or the last node of its network
+		if r.uptime >= startupGrace && (r.joining || r.others > 0) {
+			c.State = "fail"
+		}
+	}
+	return c
+}
+
+// stateCheck reports whether the node makes decisions, and whether its log was damaged. waiting is
+// how long it has made none, or 0. lost means that only a peer can restore missing state.
+func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration, peers int) api.Check {
+	c := api.Check{Name: "state", State: "ok", Detail: "synchronised"}
+	switch {
+	case waiting == 0 && peers == 0:
+		c.Detail = "no peer is connected: this node makes decisions from its own state"
+	case waiting == 0:
+	case waiting < startupGrace:
+		c.State, c.Detail = "warn", fmt.Sprintf("synchronising for %s", waiting.Round(time.Second))
+		c.Fix = "wait a few seconds and run form doctor again"
+	case lost:
+		c.State, c.Detail = "warn", fmt.Sprintf("not synchronised for %s: this node makes no decisions, and its VMs keep running", waiting.Round(time.Second))
+		c.Fix = "a peer will restore what the state log lost; if this network has no other node left, remove state/resync below --data and restart formd"
+	default:
+		c.State, c.Detail = "warn", fmt.Sprintf("not synchronised for %s: this node makes no decisions, and its VMs keep running", waiting.Round(time.Second))
+		c.Fix = "the node needs one peer that answers: see form peers; with --log-level debug, formd logs why comparisons fail"
+	}
+	if how == crdt.LogCut {
+		c.State, c.Detail = "warn", c.Detail+"; the state log was damaged at startup and was truncated"
+		c.Fix = cmp.Or(c.Fix, "check the disk under --data; peers have restored what was lost")
+	}
+	return c
+}
+
+// From clockFailSkew on the check fails, because sessions and invites expire too early or late.
+const clockFailSkew = 5 * time.Minute
+
+// clockCheck compares wall clocks. If most peers differ, it blames this node.
+func clockCheck(seen []peerReport, now time.Time, show func(stmt.Key) string) api.Check {
+	c := api.Check{Name: "clock", State: "ok", Detail: "no peer to compare with"}
+	var off []peerReport
+	for _, w := range seen {
+		if w.skew.Abs() > maxClockSkew {
+			off = append(off, w)
+		}
+	}
+	if len(seen) > 0 {
+		c.Detail = fmt.Sprintf("within %s of %s", maxClockSkew, phrase.Count(len(seen), "peer"))
+	}
+	if len(off) == 0 {
+		return c
+	}
+	worst := slices.MaxFunc(off, func(a, b peerReport) int { return cmp.Compare(a.skew.Abs(), b.skew.Abs()) })
+	here, there := clockTexts(now, worst.skew)
+	c.State = "warn"
+	c.Detail = fmt.Sprintf("this host's clock shows %s, and the clock of %s shows %s", here, show(worst.peer), there)
+	c.Fix = "set the clock of that host: timedatectl set-ntp true"
+	if 2*len(off) <= len(seen) {
+		return c
+	}
+	if worst.skew.Abs() > clockFailSkew {
+		c.State = "fail"
+	}
+	if len(seen) == 1 {
+		c.Fix = "set the clock that is wrong: timedatectl set-ntp true"
+		return c
+	}
+	c.Detail += fmt.Sprintf("; %d of %d peers differ, so this host's clock is wrong", len(off), len(seen))
+	c.Fix = "set the clock of this host: timedatectl set-ntp true"
+	return c
+}

@@ -1,0 +1,204 @@
+// Package guests serves owners' requests for the VMs of one node: logs, disks, checkpoints, commands and ports.
+//
+// Guarantees: a stream reaches a guest only if its caller has the right, and ends when the caller loses it. Package api
+// checks the callers of Service.
+package guests
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// Service implements api.Guests with the VM manager.
+type Service struct{ vms safelyRestoredVMs }
+
+// Config has the dependencies of a Service.
+type Config struct {
+	VMs             SharedVMs
+	IsRestoreUnsafe func(vm string) bool // whether a takeover would miss the restored data
+}
+
+// New returns the Service for a node's VMs.
+func New(c Config) Service { return Service{safelyRestoredVMs{c.VMs, c.IsRestoreUnsafe}} }
+
+// Count returns the number of VMs.
+func (g Service) Count() int { return len(g.vms.List()) }
+
+// volumesName is the Name of a volumes disk, which needs none: a replica has only one.
+const volumesName = "-"
+
+// Disks lists the data that this node stores for an instance.
+func (g Service) Disks(instance string) []api.Disk {
+	var out []api.Disk
+	var slots []int // that may have checkpoints
+	for _, s := range g.vms.List() {
+		slot, ok := SlotOf(s.ID, instance)
+		if ok {
+			slots = append(slots, slot)
+		}
+		if ok && s.Size.DiskBytes > 0 {
+			out = append(out, api.Disk{
+				Slot: slot, Name: s.Incarnation, State: api.DiskInUse, Bytes: s.Size.DiskBytes, Used: s.Disk.Used, HasData: s.HasData, Pack: s.Pack, Restored: s.Restored,
+			})
+		}
+		if ok && (s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 && (s.HasVolumes || s.Restored != "")) { // a restore may precede the first start
+			out = append(out, api.Disk{
+				Slot: slot, Name: volumesName, State: api.DiskVolumes, Bytes: s.Size.VolumeBytes, Used: s.Volumes.Used, HasData: s.HasVolumes, Restored: s.Restored,
+			})
+		}
+	}
+	for _, v := range g.vms.UnusedVolumes() {
+		slot, ok := SlotOf(v.VM, instance)
+		if ok && !slices.Contains(slots, slot) {
+			slots = append(slots, slot)
+		}
+		if ok && !v.OnlyCheckpoints {
+			d := api.Disk{Slot: slot, Name: volumesName, State: api.DiskVolumesLeft, Bytes: v.Bytes, Used: v.Used, HasData: true, Reason: "its replica left this node"}
+			if v.Here {
+				d.Reason = "its pack has no VOLUME"
+			}
+			if since := v.Since.UTC(); !v.Since.IsZero() {
+				d.Since = &since
+			}
+			if until := v.Until.UTC(); !v.Until.IsZero() {
+				d.Until = &until
+			}
+			out = append(out, d)
+		}
+	}
+	for _, slot := range slots {
+		list, err := g.vms.Checkpoints(plan.VMID(instance, slot))
+		if err != nil { // an empty list would say that there are none
+			out = append(out, api.Disk{Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form manage move", err)})
+		}
+		for _, c := range list {
+			made := c.Made.UTC()
+			out = append(out, api.Disk{
+				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack,
+				BeforeRelease: c.Auto == fogvm.AutoRelease, ReplacedBy: c.ReplacedBy,
+			})
+		}
+	}
+	for _, d := range g.vms.AsideDisks() {
+		if slot, ok := SlotOf(d.VM, instance); ok {
+			since, until := d.Since.UTC(), d.Until.UTC()
+			out = append(out, api.Disk{
+				Slot: slot, Name: d.Incarnation, State: api.DiskAside, Bytes: d.Bytes, Used: d.Used, HasData: true,
+				Since: &since, Until: &until, Reason: d.Why, Pack: d.Pack, Undone: d.Why == fogvm.WhyUndone,
+			})
+		}
+	}
+	return out
+}
+
+// SlotOf parses a VM ID that plan.VMID produced for instance.
+func SlotOf(vm, instance string) (slot int, ok bool) {
+	text, ok := strings.CutPrefix(vm, instance+"-")
+	slot, err := strconv.Atoi(text)
+	return slot, ok && err == nil
+}
+
+// Checkpoint applies r to the volumes of a replica on this node.
+func (g Service) Checkpoint(ctx context.Context, owner stmt.Key, instance string, r api.CheckpointRequest) error {
+	vm, err := plan.VMID(instance, r.Slot), error(nil)
+	switch r.Verb {
+	case api.CheckpointTake:
+		take := g.vms.TakeCheckpoint
+		if r.WithDisk {
+			take = g.vms.TakeCheckpointWithDisk
+		}
+		err = take(ctx, vm, r.Name, r.Why)
+	case api.CheckpointReturn:
+		err = g.vms.RequestRestoreWithDisk(vm, r.Name, diskTarget(r.Disk))
+	case api.CheckpointBind:
+		err = g.vms.BindCheckpoint(ctx, vm, r.Restore, r.Name, diskTarget(r.Disk))
+	case api.CheckpointDrop:
+		err = g.vms.DropCheckpoint(vm, r.Name)
+	case api.CheckpointInherit:
+		err = g.vms.TransferVolumes(r.Name, vm, owner.String())
+	default:
+		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointBind, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
+	}
+	return checkpointProblem(err)
+}
+
+func diskTarget(to api.DiskTarget) fogvm.DiskTarget {
+	return fogvm.DiskTarget{Incarnation: to.Name, Pack: to.Pack, Leaves: to.Leaves}
+}
+
+// checkpointProblem converts an error to a Problem with the matching exit code.
+func checkpointProblem(err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, fogvm.ErrNoCheckpoint), errors.Is(err, fogvm.ErrNoVolumes), errors.Is(err, fogvm.ErrNotFound):
+		return api.Problemf(api.ExitNotFound, "%v", err)
+	case errors.Is(err, fogvm.ErrCheckpointName):
+		return api.Problemf(api.ExitUsage, "%v", err)
+	}
+	return api.Problemf(api.ExitFailed, "%v", err)
+}
+
+// LeftVolumes lists the volumes that an owner's deleted instances left on this node.
+func (g Service) LeftVolumes(owner stmt.Key) []api.LeftVolumes {
+	return leftVolumes(owner, g.vms.UnusedVolumes())
+}
+
+// DeletedVolumes is LeftVolumes, with the volumes of VMs that are still shutting down.
+func (g Service) DeletedVolumes(owner stmt.Key) ([]api.LeftVolumes, error) {
+	list, err := g.vms.DeletedVolumes(owner.String())
+	return leftVolumes(owner, list), err
+}
+
+// EraseVolumes deletes one of the DeletedVolumes.
+func (g Service) EraseVolumes(ctx context.Context, owner stmt.Key, id string) error {
+	return checkpointProblem(g.vms.EraseVolumes(ctx, id, owner.String()))
+}
+
+func leftVolumes(owner stmt.Key, all []fogvm.UnusedVolumes) (out []api.LeftVolumes) {
+	for _, v := range all {
+		instance := v.VM[:max(0, strings.LastIndexByte(v.VM, '-'))]
+		slot, ok := SlotOf(v.VM, instance)
+		if !ok || v.Owner != owner.String() || !v.Gone || v.OnlyCheckpoints {
+			continue
+		}
+		since := cmp.Or(v.Since, time.Now()).UTC() // its VM may not have left yet
+		until := since.Add(fogvm.AsideRetention)
+		if !v.Until.IsZero() {
+			until = v.Until.UTC()
+		}
+		out = append(out, api.LeftVolumes{
+			ID: v.VM, Name: cmp.Or(v.Name, instance), Slot: slot, Pack: v.Pack, Bytes: v.Bytes, Used: v.Used, Since: &since, Until: &until, Secrets: strings.Fields(v.Secrets),
+			Standby: v.Standby, Origin: v.LastWrite.Origin, Epoch: v.LastWrite.Epoch, Write: v.LastWrite.Seq,
+		})
+	}
+	return out
+}
+
+// safelyRestoredVMs reports a restore only once a takeover would find its data.
+type safelyRestoredVMs struct {
+	SharedVMs
+	isUnsafe func(id string) bool
+}
+
+// List is like Manager.List.
+func (v safelyRestoredVMs) List() []fogvm.Status {
+	list := v.Manager.List()
+	for i, s := range list {
+		if s.Restored != "" && v.isUnsafe(s.ID) {
+			list[i].Restored = ""
+		}
+	}
+	return list
+}

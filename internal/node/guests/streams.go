@@ -1,0 +1,177 @@
+package guests
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"path"
+	"regexp"
+	"slices"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/serving"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+)
+
+// StreamVMs is the part of *fogvm.Manager that reaches guests.
+type StreamVMs interface {
+	Dial(ctx context.Context, id string, port int) (net.Conn, error)
+	Exec(ctx context.Context, id string, req guestwire.ExecRequest, conn net.Conn) error
+	OpenOwner(ctx context.Context, id string) (net.Conn, error)
+	SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error
+	ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) error
+	ReceiveRestore(ctx context.Context, id, restore string, r io.Reader) error
+	SendCheckpointWithDisk(ctx context.Context, id, name string, w io.Writer, sizes func(disk, volumes int64) error) error
+	ReceiveRestoreWithDisk(ctx context.Context, id, restore string, to fogvm.DiskTarget, withVolumes bool, r io.Reader) error
+	List() []fogvm.Status
+}
+
+// StreamsConfig has the dependencies of Streams.
+type StreamsConfig struct {
+	VMs    StreamVMs
+	State  api.State
+	Peers  serving.Streams
+	OnUse  func(api.Use)
+	Logger *slog.Logger
+}
+
+// Streams serves proxy, exec, owner and volumes streams.
+type Streams struct{ cfg StreamsConfig }
+
+// NewStreams registers no handler; the caller does.
+func NewStreams(c StreamsConfig) *Streams { return &Streams{c} }
+
+// HandleProxy serves api.ProtoProxy.
+func (g *Streams) HandleProxy(ctx context.Context, from peer.ID, c net.Conn) {
+	defer c.Close()
+	var req api.ProxyRequest
+	var inner net.Conn
+	var caller api.Caller
+	ok := g.cfg.Peers.AcceptRequest(from, c, &req, func() error {
+		if req.Port < 1 || req.Port > 65535 {
+			return api.Problemf(api.ExitUsage, "%d is not a TCP port", req.Port)
+		}
+		caller = g.cfg.Peers.Caller(from)
+		use := api.Use{Caller: caller, Slot: req.Slot, Kind: api.UsePort, Action: fmt.Sprintf("connect to port %d of", req.Port)}
+		if guestwire.IsSSHPort(req.Port) {
+			use.Kind, use.Action = api.UseTerminal, "connect to the SSH server of"
+		}
+		id, err := g.authoriseVM(api.ProtoProxy, req.Instance, use)
+		if err != nil {
+			return err
+		}
+		dial, cancel := context.WithTimeout(ctx, serving.HeaderTimeout)
+		defer cancel()
+		if inner, err = g.cfg.VMs.Dial(dial, id, req.Port); err != nil {
+			return g.dialProblem(req, id, err)
+		}
+		return nil
+	})
+	if inner != nil {
+		defer inner.Close()
+	}
+	if ok {
+		ctx, cancel := api.WhileAllowed(ctx, api.ProtoProxy, caller, g.cfg.State, req.Instance)
+		defer cancel()
+		serving.Splice(ctx, c, inner)
+	}
+}
+
+// dialProblem explains why a guest's port is unreachable, and what to do.
+func (g *Streams) dialProblem(req api.ProxyRequest, vm string, err error) error {
+	name := req.Instance
+	if spec, ok := g.cfg.State.View().Instance(req.Instance); ok {
+		name = spec.Name
+	}
+	port := fmt.Sprintf("port %d of %s/%d", req.Port, name, req.Slot)
+	starting := slices.ContainsFunc(g.cfg.VMs.List(), func(s fogvm.Status) bool { return s.ID == vm && s.Phase == fogvm.Launching })
+	closed := errors.Is(err, fogvm.ErrPortClosed)
+	switch {
+	case starting && (closed || errors.Is(err, fogvm.ErrNotRunning) || errors.Is(err, context.DeadlineExceeded)):
+		return api.Problemf(api.ExitUnreachable, "%s is not open yet: the guest is starting; try again when \"form status %s\" prints SUCCESS", port, name)
+	case closed:
+		return api.Problemf(api.ExitUnreachable, "%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or choose another port", port, req.Port).WithCode(codes.PortClosed)
+	}
+	return api.Problemf(api.ExitUnreachable, "%s: %v", port, err)
+}
+
+// HandleExec serves api.ProtoExec.
+func (g *Streams) HandleExec(ctx context.Context, from peer.ID, c net.Conn) {
+	defer c.Close()
+	var req api.ExecRequest
+	var cmd guestwire.ExecRequest
+	var id string
+	ok := g.cfg.Peers.AcceptRequest(from, c, &req, func() (err error) {
+		if err := json.Unmarshal(req.Exec, &cmd); err != nil {
+			return api.Problemf(api.ExitUsage, "exec: %v", err)
+		}
+		if len(cmd.Argv) == 0 {
+			return api.Problemf(api.ExitUsage, "exec: no command")
+		}
+		use := api.Use{Caller: g.cfg.Peers.Caller(from), Slot: req.Slot, Kind: api.UseExec, Action: "run " + programName(cmd.Argv[0]) + " in"}
+		if cmd.TTY {
+			use.Kind, use.Action = api.UseTerminal, "open a terminal with "+programName(cmd.Argv[0])+" in"
+		}
+		id, err = g.authoriseVM(api.ProtoExec, req.Instance, use)
+		return err
+	})
+	if !ok {
+		return
+	}
+	ctx, cancel := api.WhileAllowed(ctx, api.ProtoExec, g.cfg.Peers.Caller(from), g.cfg.State, req.Instance)
+	defer cancel()
+	if err := g.cfg.VMs.Exec(ctx, id, cmd, c); err != nil && ctx.Err() == nil {
+		text := err.Error()
+		// The write fails if the client is gone.
+		_ = guestwire.WriteFrame(c, guestwire.FrameError, []byte(text[:min(len(text), 4<<10)]))
+	}
+}
+
+var plainProgram = regexp.MustCompile(`^[\w./+-]{1,100}$`)
+
+// programName names a command's program for an event. Arguments may contain secrets, and so may a
+// whole command line that was passed as the program.
+func programName(program string) string {
+	if !plainProgram.MatchString(program) {
+		return "a command"
+	}
+	return path.Base(program)
+}
+
+// authoriseVM returns the ID of a replica's VM if use.Caller may open a stream of proto to it. It
+// records the use, but an ordinary connection to a port only if it is refused. Errors are Problems.
+func (g *Streams) authoriseVM(proto, instance string, use api.Use) (string, error) {
+	v := g.cfg.State.View()
+	spec, ok := v.Instance(instance)
+	if !ok {
+		return "", api.Problemf(api.ExitNotFound, "no instance %s", instance)
+	}
+	use.Instance = spec
+	if err := api.CheckStream(proto, use.Caller, v, &spec); err != nil {
+		use.Refused = true
+		g.cfg.OnUse(use)
+		return "", err
+	}
+	if err := api.CheckPlainAccess(&spec); err != nil && (proto == api.ProtoProxy || proto == api.ProtoExec) {
+		return "", err
+	} else if err == nil && proto == api.ProtoOwner {
+		return "", api.Problemf(api.ExitUsage, "%s is not confidential", spec.Name)
+	}
+	id := plan.VMID(instance, use.Slot)
+	if !slices.ContainsFunc(g.cfg.VMs.List(), func(s fogvm.Status) bool { return s.ID == id }) {
+		return "", api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", use.Slot, spec.Name)
+	}
+	if use.Kind != api.UsePort {
+		g.cfg.OnUse(use)
+	}
+	return id, nil
+}

@@ -1,0 +1,122 @@
+package nodelog
+
+import (
+	"context"
+	"log/slog"
+	"strings"
+	"sync/atomic"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// nodeNamer adds node names to log records: peer_name=web1 follows peer=ID. The ID stays, because
+// only the ID identifies a node reliably.
+type nodeNamer struct {
+	slog.Handler
+	show func(stmt.Key) string
+}
+
+// Names has the names of nodes and instances. The log cannot query the state, because the state logs while it holds
+// its lock. The zero value knows no name.
+type Names struct{ view atomic.Pointer[crdt.View] }
+
+// Update replaces the names with those in v.
+func (n *Names) Update(v *crdt.View) { n.view.Store(v) }
+
+// AddTo returns a log whose records have the names.
+func (n *Names) AddTo(log *slog.Logger) *slog.Logger {
+	return slog.New(instanceNamer{Handler: nodeNamer{log.Handler(), n.ShowNode}, lookup: n.findInstance})
+}
+
+// ShowNode returns a node's name, or else its short key.
+func (n *Names) ShowNode(k stmt.Key) string {
+	if v := n.view.Load(); v != nil {
+		return v.ShowNode(k)
+	}
+	return k.Short()
+}
+
+func (n *Names) findInstance(id string) (crdt.Spec, bool) {
+	if v := n.view.Load(); v != nil {
+		return v.Instance(id)
+	}
+	return crdt.Spec{}, false
+}
+
+// Handle adds names to a record.
+func (h nodeNamer) Handle(ctx context.Context, r slog.Record) error {
+	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+	r.Attrs(func(a slog.Attr) bool {
+		out.AddAttrs(a)
+		if k, ok := loggedNode(a.Value.Any()); ok {
+			if name := h.show(k); name != k.Short() {
+				out.AddAttrs(slog.String(a.Key+"_name", name))
+			}
+		}
+		return true
+	})
+	return h.Handler.Handle(ctx, out)
+}
+
+func (h nodeNamer) WithAttrs(a []slog.Attr) slog.Handler {
+	return nodeNamer{h.Handler.WithAttrs(a), h.show}
+}
+
+func (h nodeNamer) WithGroup(name string) slog.Handler {
+	return nodeNamer{h.Handler.WithGroup(name), h.show}
+}
+
+func loggedNode(v any) (stmt.Key, bool) {
+	switch v := v.(type) {
+	case stmt.Key:
+		return v, !v.IsZero()
+	case peer.ID:
+		k, err := stmt.KeyOfPeerID(string(v))
+		return k, err == nil
+	}
+	return stmt.Key{}, false
+}
+
+// instanceNamer adds instance_name=web to records with instance=ID, for an instance or a VM ID.
+type instanceNamer struct {
+	slog.Handler
+	lookup   func(id string) (crdt.Spec, bool)
+	instance string // from WithAttrs
+}
+
+// Handle adds the name to a record that has none.
+func (h instanceNamer) Handle(ctx context.Context, r slog.Record) error {
+	id, named := h.instance, false
+	r.Attrs(func(a slog.Attr) bool {
+		if a.Key == "instance" {
+			id = a.Value.String()
+		}
+		named = a.Key == "instance_name"
+		return !named
+	})
+	if id, _, _ = strings.Cut(id, "-"); id != "" && !named {
+		if spec, ok := h.lookup(id); ok {
+			r = r.Clone()
+			r.AddAttrs(slog.String("instance_name", spec.Name))
+		}
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
+	for _, a := range attrs {
+		if a.Key == "instance" {
+			h.instance = a.Value.String()
+		}
+	}
+	h.Handler = h.Handler.WithAttrs(attrs)
+	return h
+}
+
+func (h instanceNamer) WithGroup(name string) slog.Handler {
+	h.Handler = h.Handler.WithGroup(name)
+	return h
+}

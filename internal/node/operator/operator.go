@@ -1,0 +1,95 @@
+// Package operator carries out the requests of a node's operator: tickets, members, bases, drains and refusals. It does
+// not check who asks; package api does.
+package operator
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/node/events"
+	"github.com/formthefog/formation/internal/node/identity"
+	"github.com/formthefog/formation/internal/node/refusals"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/rootkey"
+	"github.com/formthefog/formation/store"
+)
+
+// Reconciler is the part of *reconcile.Reconciler that an operator steers.
+type Reconciler interface {
+	Draining() bool
+	SetDraining(bool) error
+	Rescan(context.Context)
+	Kick()
+	ReplicaOf(vm string) reconcile.Replica
+}
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Identity   *identity.Identity
+	Ticket     *identity.PublishedTicket
+	State      *crdt.Replica
+	Store      *store.Store
+	Refusals   *refusals.List
+	Reconciler Reconciler
+	Events     *events.Recorder
+	VMs        func() []fogvm.Status
+	Addrs      func() []string // for tickets
+	ShutDown   func(context.Context, api.ShutdownRequest) (api.Shutdown, error)
+	Now        func() time.Time
+	Logger     *slog.Logger
+}
+
+// Service implements api.Operator, api.Root, api.Admissions and api.Refusals.
+type Service struct{ cfg Config }
+
+// New returns the Service of one node.
+func New(c Config) *Service { return &Service{c} }
+
+// ShutDown prepares this node for the shutdown of its host.
+func (o *Service) ShutDown(ctx context.Context, r api.ShutdownRequest) (api.Shutdown, error) {
+	return o.cfg.ShutDown(ctx, r)
+}
+
+// Drain starts or ends a drain of this node.
+func (o *Service) Drain(_ context.Context, draining bool) error {
+	before := o.cfg.Reconciler.Draining()
+	err := o.cfg.Reconciler.SetDraining(draining)
+	if err == nil && draining != before {
+		o.cfg.Events.RecordDrain(draining)
+	}
+	return err
+}
+
+func (o *Service) rootRules() rootkey.Rules {
+	return rootkey.Rules{State: o.cfg.State, HasKey: o.cfg.Identity.RootKey != nil, Network: o.cfg.Identity.Name, Node: o.cfg.Identity.NodeKey(), Usage: o.cfg.State.Usage}
+}
+
+// NameOperator assigns a node to an operator with the root key.
+func (o *Service) NameOperator(ctx context.Context, node, owner stmt.Key) error {
+	return o.rootRules().NameOperator(ctx, node, owner)
+}
+
+// Forget permanently revokes a node with the root key.
+func (o *Service) Forget(ctx context.Context, node stmt.Key, dropBases bool) error {
+	return o.rootRules().Forget(ctx, node, dropBases)
+}
+
+// AdmitOwner admits an owner with the root key, or changes its quota.
+func (o *Service) AdmitOwner(ctx context.Context, owner stmt.Key, r api.AdmitRequest) error {
+	return o.rootRules().AdmitOwner(ctx, owner, r)
+}
+
+// RemoveMember removes a key with the root key.
+func (o *Service) RemoveMember(ctx context.Context, key stmt.Key) error {
+	return o.rootRules().RemoveMember(ctx, key)
+}
+
+// RevokeInvite revokes a ticket with the root key.
+func (o *Service) RevokeInvite(ctx context.Context, invite stmt.Key, members bool) error {
+	return o.rootRules().RevokeInvite(ctx, invite, members)
+}

@@ -1,0 +1,175 @@
+// Package publicports connects an ingress to the public ports of guests, on its own node and on others.
+//
+// Guarantees: the guest's host checks that the port is public, and asks for a site's password. It does not trust the ingress.
+package publicports
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/refusals"
+	"github.com/formthefog/formation/internal/node/routes"
+	"github.com/formthefog/formation/internal/node/serving"
+	"github.com/formthefog/formation/internal/node/sitegate"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/p2p/fair"
+)
+
+// Limits on concurrent streams to public ports.
+const (
+	maxPublicStreamsPerNode = 1024
+	maxPublicStreams        = 4096
+)
+
+var errTooManyPublicStreams = errors.New("too many streams to public ports")
+
+// VMs is the part of *fogvm.Manager that reaches the ports of guests.
+type VMs interface {
+	Dial(ctx context.Context, id string, port int) (net.Conn, error)
+	DialUDP(ctx context.Context, id string, port int) (net.Conn, error)
+	List() []fogvm.Status
+}
+
+// Config has the dependencies of Ports.
+type Config struct {
+	Self     stmt.Key
+	VMs      VMs
+	View     func() *crdt.View
+	Refusals *refusals.List
+	Peers    serving.Streams
+	Secret   func(instance, name string) []byte // the present value, if this node has it
+	Logger   *slog.Logger
+}
+
+// Ports has both ends of api.ProtoPublic.
+type Ports struct {
+	cfg   Config
+	slots *fair.Semaphore
+	gate  *sitegate.Gate
+}
+
+// New returns Ports. Sites with a password answer only while Run runs.
+func New(c Config) *Ports {
+	p := &Ports{cfg: c, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
+	p.gate = sitegate.New(p.passwordRuleOf, c.Logger)
+	return p
+}
+
+// dialPort connects to a guest's port only if its instance makes it public. Errors are Problems.
+func (p *Ports) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, error) {
+	view := p.cfg.View()
+	spec, ok := view.Instance(r.Instance)
+	if !ok {
+		return nil, api.Problemf(api.ExitNotFound, "no instance %s", r.Instance)
+	}
+	if _, refused := p.cfg.Refusals.Refuses(spec.Owner, spec.ID); refused {
+		return nil, api.Problemf(api.ExitNotAllowed, "this node's operator refuses %s", spec.Name)
+	}
+	served, port := policy.AsServed(view, spec), policy.Port{Number: r.Port, Proto: r.Proto, Public: true}
+	if !slices.Contains(policy.IngressPorts(&spec), port) && !slices.Contains(policy.IngressPorts(&served), port) {
+		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)
+	}
+	id := plan.VMID(r.Instance, r.Slot)
+	if !slices.ContainsFunc(p.cfg.VMs.List(), func(s fogvm.Status) bool { return s.ID == id }) {
+		return nil, api.Problemf(api.ExitNotFound, "replica %d of %s does not run on this node", r.Slot, spec.Name)
+	}
+	c, err := p.connect(ctx, id, r)
+	if err != nil {
+		return nil, api.Problemf(api.ExitUnreachable, "port %d/%s: %v", r.Port, r.Proto, err)
+	}
+	return c, nil
+}
+
+// connect leads every TCP connection through the gate, which asks for a site's password.
+func (p *Ports) connect(ctx context.Context, vm string, r api.PublicRequest) (net.Conn, error) {
+	dial := func(ctx context.Context) (net.Conn, error) {
+		ctx, cancel := context.WithTimeout(ctx, serving.HeaderTimeout)
+		defer cancel()
+		if r.Proto == "udp" {
+			return p.cfg.VMs.DialUDP(ctx, vm, r.Port)
+		}
+		return p.cfg.VMs.Dial(ctx, vm, r.Port)
+	}
+	if r.Proto == "udp" {
+		return dial(ctx)
+	}
+	return p.gate.Connect(ctx, r.Instance, r.Port, dial)
+}
+
+// HandleStream serves api.ProtoPublic to nodes of the network.
+func (p *Ports) HandleStream(ctx context.Context, from peer.ID, c net.Conn) {
+	defer c.Close()
+	slot := p.slots.Acquire(from, func() { c.Close() })
+	if slot == nil {
+		p.cfg.Peers.Refusals.Record(from, serving.RefusedRate, errTooManyPublicStreams)
+		return
+	}
+	defer p.slots.Release(slot)
+	var req api.PublicRequest
+	var inner net.Conn
+	ok := p.cfg.Peers.AcceptRequest(from, c, &req, func() (err error) {
+		if err := api.CheckStream(api.ProtoPublic, p.cfg.Peers.Caller(from), p.cfg.View(), nil); err != nil {
+			return err
+		}
+		inner, err = p.dialPort(ctx, req)
+		return err
+	})
+	if inner != nil {
+		defer inner.Close()
+	}
+	if ok {
+		serving.Splice(ctx, c, inner)
+	}
+}
+
+// Dial implements ingress.Dialer. replica comes from routes.ReplicaID.
+func (p *Ports) Dial(ctx context.Context, replica, network string, port int) (net.Conn, error) {
+	instance, at, err := routes.ParseReplicaID(replica)
+	if err != nil {
+		return nil, err
+	}
+	req := api.PublicRequest{Instance: instance, Slot: at.Slot, Port: port, Proto: network}
+	if at.Node == p.cfg.Self {
+		return p.dialPort(ctx, req)
+	}
+	c, err := p.cfg.Peers.Open(ctx, peer.ID(at.Node.PeerID()), api.ProtoPublic)
+	if err != nil {
+		return nil, err
+	}
+	if err := Request(ctx, c, req); err != nil {
+		return nil, fmt.Errorf("public port: %w", errors.Join(err, c.Close()))
+	}
+	return c, nil
+}
+
+// Request asks for a port on a new stream of api.ProtoPublic, and waits for the host's answer.
+func Request(ctx context.Context, c net.Conn, req api.PublicRequest) error {
+	ends := time.Now().Add(serving.HeaderTimeout)
+	if t, ok := ctx.Deadline(); ok && t.Before(ends) {
+		ends = t
+	}
+	var reply api.StreamReply
+	err := c.SetDeadline(ends)
+	if err == nil {
+		err = api.WriteHeader(c, req)
+	}
+	if err == nil {
+		err = api.ReadHeader(c, &reply)
+	}
+	if err == nil {
+		err = reply.Err()
+	}
+	return errors.Join(err, c.SetDeadline(time.Time{}))
+}

@@ -1,0 +1,154 @@
+package publicsites
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	ma "github.com/multiformats/go-multiaddr"
+
+	"github.com/formthefog/formation/internal/protocol/siteurls"
+	"github.com/formthefog/formation/wg/ingress"
+)
+
+// How long a lookup is cached if the name resolves to this node, and if not; the size of the cache.
+const (
+	ownNameTTL     = 5 * time.Minute
+	foreignNameTTL = time.Second
+	maxCachedNames = 4096
+)
+
+// siteResolver resolves the names of sites and caches the results.
+type siteResolver struct {
+	lookup  func(ctx context.Context, name string) ([]netip.Addr, error)
+	own     func() []netip.Addr // addresses of this node
+	domains []string            // the operator's domains, which are meant to resolve to this node
+	// isOwnDomain reports whether an owner's domain is served here. It may be nil.
+	isOwnDomain func(name string) bool
+
+	mu    sync.Mutex
+	cache map[string]cachedLookup
+}
+
+type cachedLookup struct {
+	at    []netip.Addr
+	err   error
+	until time.Time
+}
+
+func (n *siteResolver) resolveName(ctx context.Context, name string) ([]netip.Addr, error) {
+	n.mu.Lock()
+	entry, ok := n.cache[name]
+	n.mu.Unlock()
+	if ok && time.Now().Before(entry.until) {
+		return entry.at, entry.err
+	}
+	entry = cachedLookup{until: time.Now().Add(foreignNameTTL)}
+	entry.at, entry.err = n.lookup(ctx, name)
+	for i, a := range entry.at {
+		entry.at[i] = a.Unmap().WithZone("")
+	}
+	if n.includesOwnAddress(entry.at) {
+		entry.until = time.Now().Add(ownNameTTL)
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.cache == nil || len(n.cache) >= maxCachedNames {
+		n.cache = map[string]cachedLookup{}
+	}
+	n.cache[name] = entry
+	return entry.at, entry.err
+}
+
+func (n *siteResolver) includesOwnAddress(at []netip.Addr) bool {
+	own := n.own()
+	return slices.ContainsFunc(at, func(a netip.Addr) bool { return slices.Contains(own, a) })
+}
+
+// checkResolvesHere implements ingress.CertConfig.Leads.
+func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error {
+	at, err := n.resolveName(ctx, name)
+	own := n.own()
+	switch {
+	case err != nil:
+		return fmt.Errorf("%w: %w", ingress.ErrResolvesElsewhere, err)
+	case n.includesOwnAddress(at):
+		return nil
+	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && (n.isInOperatorDomain(name) || n.isOwnDomain != nil && n.isOwnDomain(name)):
+		// A node behind a NAT may not know its public address.
+		return nil
+	}
+	return fmt.Errorf("%w: it resolves to %s, and this node is at %s", ingress.ErrResolvesElsewhere, formatAddrs(at), cmp.Or(formatAddrs(own), "no address"))
+}
+
+func (n *siteResolver) isInOperatorDomain(name string) bool {
+	return slices.ContainsFunc(n.domains, func(d string) bool { return name == d || strings.HasSuffix(name, "."+d) })
+}
+
+func formatAddrs(at []netip.Addr) string {
+	const most = 4
+	var words []string
+	for _, a := range at[:min(len(at), most)] {
+		words = append(words, a.String())
+	}
+	if len(at) > most {
+		words = append(words, "…")
+	}
+	return strings.Join(words, ", ")
+}
+
+var carrierNATPrefix = netip.MustParsePrefix("100.64.0.0/10")
+
+func isPublic(a netip.Addr) bool {
+	return a.IsGlobalUnicast() && !a.IsPrivate() && !carrierNATPrefix.Contains(a)
+}
+
+// ownAddresses returns the addresses that the operator gave, that peers see, and that the host's
+// interfaces have. Public addresses come first.
+func ownAddresses(given []string, seen func() []string) []netip.Addr {
+	var out []netip.Addr
+	add := func(ip net.IP) {
+		if a, ok := netip.AddrFromSlice(ip); ok && !slices.Contains(out, a.Unmap()) {
+			out = append(out, a.Unmap())
+		}
+	}
+	for _, g := range given {
+		add(net.ParseIP(g))
+	}
+	for _, s := range seen() {
+		m, err := ma.NewMultiaddr(s)
+		if err != nil {
+			continue
+		}
+		if a, ok := siteurls.DirectIP(m); ok {
+			add(a.AsSlice())
+		}
+	}
+	// After an error the other sources still apply.
+	interfaces, _ := net.InterfaceAddrs()
+	for _, i := range interfaces {
+		if n, ok := i.(*net.IPNet); ok {
+			add(n.IP)
+		}
+	}
+	slices.SortStableFunc(out, func(a, b netip.Addr) int {
+		return cmp.Compare(rankAddress(a), rankAddress(b))
+	})
+	return out
+}
+
+func rankAddress(a netip.Addr) int {
+	switch {
+	case isPublic(a):
+		return 0
+	case a.IsLoopback() || a.IsLinkLocalUnicast():
+		return 2
+	}
+	return 1
+}
