@@ -18,6 +18,7 @@ import (
 var textSearches = map[string]string{
 	"cmd/formd listenProblem":                  "libp2p keeps only the text of the system's error",
 	"internal/owner/client explainUnreachable": "api.Client keeps only the text of the system's error",
+	"internal/owner/ship/shiptest WantError":   "tests check the texts that users read",
 	"internal/owner/agent isRefused":           "gVisor keeps only the text of its error",
 	"fogvm/internal/guestnet DialTCP":          "gVisor keeps only the text of its error",
 	"internal/owner/compose":                   "the compose library reports positions only in texts",
