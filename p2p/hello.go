@@ -9,7 +9,6 @@ import (
 	"io"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -17,6 +16,7 @@ import (
 	msmux "github.com/multiformats/go-multistream"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 // The hello exchange. Each side opens one stream per connection and sends
@@ -146,12 +146,7 @@ func readVerdict(r io.Reader) (reason string, refused bool, err error) {
 
 // cleanReason makes text safe for terminals and logs, and truncates it to MaxReason.
 func cleanReason(s string) string {
-	s = strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return ' '
-	}, strings.ToValidUTF8(s, "?"))
+	s = clip.Printable(strings.ToValidUTF8(s, "?"))
 	if len(s) > MaxReason {
 		s = strings.ToValidUTF8(s[:MaxReason], "")
 	}

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -293,7 +294,7 @@ func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) er
 		set.entries = append(set.entries, e)
 		return nil
 	}
-	head := &headWriter{}
+	head := &bounded.Head{Max: 1 << 10}
 	h := sha256.New()
 	n, err := c.copyContent(from, io.MultiWriter(h, head))
 	if err != nil {
@@ -302,8 +303,8 @@ func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) er
 	e.Size = n
 	h.Sum(e.Sum[:0])
 	set.entries = append(set.entries, e)
-	c.warnIfSavedLink(from, n, head.buf.String())
-	if looksLikeCredential(from, head.buf.Bytes()) {
+	c.warnIfSavedLink(from, n, string(head.Bytes))
+	if looksLikeCredential(from, head.Bytes) {
 		c.warnCredential(from)
 	}
 	return nil
@@ -339,16 +340,6 @@ func (c *buildContext) addWarning(format string, args ...any) {
 		c.warned[s] = true
 		c.warnings = append(c.warnings, s)
 	}
-}
-
-// A headWriter keeps the first KiB.
-type headWriter struct{ buf bytes.Buffer }
-
-func (h *headWriter) Write(p []byte) (int, error) {
-	if room := 1024 - h.buf.Len(); room > 0 {
-		h.buf.Write(p[:min(room, len(p))])
-	}
-	return len(p), nil
 }
 
 var (

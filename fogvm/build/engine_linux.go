@@ -14,9 +14,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // Execute runs the steps of opts.File and writes their layers to opts.Store. It needs no key. Callers can
@@ -167,11 +167,7 @@ func (b *builder) openBase(ctx context.Context, base *store.Base) error {
 	}
 	b.base = baseInfo{*rep.Accounts, rep.HasCA, rep.Systemd}
 	b.users = assignUIDs(b.File.Users, b.base.Accounts)
-	text, err := json.Marshal(b.base)
-	if err != nil {
-		return err
-	}
-	return whole.Write(infoFile, text, 0o600)
+	return jsonfile.Write(infoFile, b.base)
 }
 
 // openImage is openBase for a Formfile that builds on a container image.

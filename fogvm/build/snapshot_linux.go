@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -99,13 +100,13 @@ func (c *buildContext) hashEntry(name string, shipped bool, firstNames map[fileI
 				firstNames[id] = name
 			}
 		}
-		head, sum := &headWriter{}, sha256.New()
+		head, sum := &bounded.Head{Max: 1 << 10}, sha256.New()
 		e.Size, err = c.copyContent(name, io.MultiWriter(sum, head))
 		sum.Sum(e.Sum[:0])
-		if shipped && looksLikeCredential(name, head.buf.Bytes()) {
+		if shipped && looksLikeCredential(name, head.Bytes) {
 			c.warnCredential(name)
 		}
-		if first, _, _ := strings.Cut(head.buf.String(), "\n"); shipped && strings.HasPrefix(first, "#!") && strings.HasSuffix(first, "sh\r") {
+		if first, _, _ := strings.Cut(string(head.Bytes), "\n"); shipped && strings.HasPrefix(first, "#!") && strings.HasSuffix(first, "sh\r") {
 			c.addWarning("%s has Windows line endings, so its interpreter is not found: save it with LF line endings", name)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store"
 )
@@ -250,12 +251,8 @@ func (w *workspace) lookupStep(key string, st Store) (*cachedStep, bool) {
 
 func readStep(dir string, st Store) (*cachedStep, bool) {
 	meta := filepath.Join(dir, "meta.json")
-	b, err := os.ReadFile(meta)
-	if err != nil {
-		return nil, false
-	}
 	c := cachedStep{dir: dir}
-	if err := json.Unmarshal(b, &c); err != nil {
+	if err := jsonfile.Read(meta, &c); err != nil {
 		return nil, false
 	}
 	if c.Entry != nil {

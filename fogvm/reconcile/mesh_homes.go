@@ -2,16 +2,14 @@ package reconcile
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // slotHomes tells a new claim which mesh addresses its slot has. They are in the slot's other
@@ -27,10 +25,7 @@ type slotHomes struct {
 // loadSlotHomes returns a usable slotHomes even with an error.
 func loadSlotHomes(path string) (*slotHomes, error) {
 	h := &slotHomes{path: path}
-	b, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(b, &h.vacated)
-	}
+	err := jsonfile.Read(path, &h.vacated)
 	if err != nil || h.vacated == nil {
 		h.vacated = map[string]map[int]crdt.Home{}
 	}
@@ -79,11 +74,7 @@ func (h *slotHomes) save(w plan.World) error {
 	if !h.isDirty {
 		return nil
 	}
-	b, err := json.Marshal(h.vacated)
-	if err == nil {
-		err = whole.Write(h.path, b, 0o600)
-	}
-	if err != nil {
+	if err := jsonfile.Write(h.path, h.vacated); err != nil {
 		return fmt.Errorf("save the mesh addresses of vacant slots: %w", err)
 	}
 	h.isDirty = false

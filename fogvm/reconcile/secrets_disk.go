@@ -1,7 +1,6 @@
 package reconcile
 
 import (
-	"encoding/json"
 	"errors"
 	"io/fs"
 	"os"
@@ -12,8 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // The SecretStore saves the secrets that it received from other nodes, in one file per instance,
@@ -34,11 +33,7 @@ func (v *SecretStore) savedBoxes(id string) boxes {
 		return have
 	}
 	out := boxes{}
-	b, err := os.ReadFile(filepath.Join(v.cfg.Dir, id))
-	if err == nil {
-		err = json.Unmarshal(b, &out)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(filepath.Join(v.cfg.Dir, id), &out); err != nil {
 		v.cfg.Logger.Warn("cannot read saved secrets; asking other nodes for them", "instance", id, "err", err)
 	}
 	v.boxes[id] = out
@@ -99,14 +94,10 @@ func (v *SecretStore) writeFile(id string, frames map[string]seal.Frame) error {
 		}
 		out[name] = box
 	}
-	b, err := json.Marshal(out)
-	if err != nil {
-		return err
-	}
 	if err := os.MkdirAll(v.cfg.Dir, 0o700); err != nil {
 		return err
 	}
-	return whole.Write(path, b, 0o600)
+	return jsonfile.Write(path, out)
 }
 
 // removeUnusedFiles schedules the removal of earlier runs' files that this run has not needed. The

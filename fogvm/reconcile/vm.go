@@ -22,9 +22,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // vmStatus returns the status of this host's VMs, for plan. A VM that could not be defined counts
@@ -306,11 +306,7 @@ func loadDefinitions(path string) (map[string]vmDefinition, error) {
 
 // saveDefinitions replaces the file atomically. It contains password hashes and SSH host keys.
 func saveDefinitions(path string, vms map[string]vmDefinition) error {
-	b, err := json.Marshal(vms)
-	if err != nil {
-		return fmt.Errorf("save VM definitions: %w", err)
-	}
-	if err := whole.Write(path, b, 0o600); err != nil {
+	if err := jsonfile.Write(path, vms); err != nil {
 		return fmt.Errorf("save VM definitions: %w", err)
 	}
 	return nil

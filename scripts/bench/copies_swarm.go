@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // swarm is some daemons with real VMs, and their owner, who talks to the first.
@@ -156,11 +157,7 @@ func (h *vmHost) crash() error {
 	states, globErr := filepath.Glob(filepath.Join(h.dir, "vms", "*", "state.json"))
 	for _, path := range states {
 		var s fogvm.Status
-		text, readErr := os.ReadFile(path)
-		if readErr == nil {
-			readErr = json.Unmarshal(text, &s)
-		}
-		err = errors.Join(err, readErr)
+		err = errors.Join(err, jsonfile.Read(path, &s))
 		// The shim may have ended, and another process may have its number.
 		if line, gone := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", s.ShimPID)); gone == nil && bytes.Contains(line, []byte(h.dir+"/")) {
 			err = errors.Join(err, syscall.Kill(s.ShimPID, syscall.SIGKILL))

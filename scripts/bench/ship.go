@@ -2,10 +2,8 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -14,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 func init() {
@@ -190,12 +189,6 @@ func (h *vmHost) awaitReady(ctx context.Context, instance string, from fogvm.Tem
 
 // vmStatus returns what the shim reports of the instance's first replica. It is zero without a shim.
 func (h *vmHost) vmStatus(instance string) (s fogvm.Status, err error) {
-	text, err := os.ReadFile(filepath.Join(h.dir, "vms", instance+"-0", "state.json"))
-	if errors.Is(err, fs.ErrNotExist) {
-		return s, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(text, &s)
-	}
+	err = jsonfile.ReadIfExists(filepath.Join(h.dir, "vms", instance+"-0", "state.json"), &s)
 	return s, err
 }

@@ -1,15 +1,11 @@
 package ingress
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"time"
 
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // A certificate authority limits the new names per domain and week, across all accounts; Let's
@@ -30,14 +26,7 @@ type nameBudget map[string]map[string]time.Time
 // openBudget loads the budget from dir. A missing file means an empty budget.
 func openBudget(dir string) (nameBudget, error) {
 	b := nameBudget{}
-	text, err := os.ReadFile(filepath.Join(dir, budgetFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return b, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(text, &b)
-	}
-	if err != nil {
+	if err := jsonfile.ReadIfExists(filepath.Join(dir, budgetFile), &b); err != nil {
 		return nil, fmt.Errorf("read %s: %w", filepath.Join(dir, budgetFile), err)
 	}
 	return b, nil
@@ -86,11 +75,7 @@ func (c *Certificates) recordName(owner, name string) error {
 	if !c.budget.trySpend(owner, name, time.Now()) {
 		return fmt.Errorf("%w: %d are allowed", ErrTooManyNames, MaxNamesPerOwner)
 	}
-	text, err := json.Marshal(c.budget)
-	if err == nil {
-		err = whole.Write(filepath.Join(c.cfg.Dir, budgetFile), text, 0o600)
-	}
-	if err != nil {
+	if err := jsonfile.Write(filepath.Join(c.cfg.Dir, budgetFile), c.budget); err != nil {
 		return fmt.Errorf("record the certificate order: %w", err)
 	}
 	return nil

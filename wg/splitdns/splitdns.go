@@ -32,7 +32,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // Config contains the paths that a [Resolver] uses.
@@ -179,12 +179,7 @@ type stateRecord struct {
 const maxStateSize = 4096
 
 func (r *Resolver) writeState(rec stateRecord) error {
-	b, err := json.Marshal(rec)
-	if err != nil {
-		return err
-	}
-	err = whole.Write(r.cfg.State, b, 0o600)
-	if err != nil {
+	if err := jsonfile.Write(r.cfg.State, rec); err != nil {
 		return fmt.Errorf("write the state file: %w", err)
 	}
 	return nil

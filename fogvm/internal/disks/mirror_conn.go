@@ -8,12 +8,11 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
-	"unicode"
 
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 const (
@@ -76,19 +75,10 @@ func (c *mirrorConn) Receive() ([]byte, error) {
 		}
 	}
 	if word&failureBit != 0 {
-		return nil, fmt.Errorf("the other node reports: %.500s", printableText(string(c.message)))
+		return nil, fmt.Errorf("the other node reports: %.500s", clip.Printable(string(c.message)))
 	}
 	c.listens = true
 	return c.message, nil
-}
-
-func printableText(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return ' '
-	}, text)
 }
 
 func (c *mirrorConn) sendJSON(v any) error {

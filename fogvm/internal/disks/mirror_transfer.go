@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 // A node sends a checkpoint as an offer and the changes of each part; the receiver answers each of these
@@ -30,7 +31,7 @@ type offer struct {
 
 func (o offer) check() error {
 	if !checkpointName.MatchString(o.Name) || !slices.Contains([]string{"", AutoPeriodic, AutoRelease}, o.Auto) ||
-		len(o.ReplacedBy) > 63 || len(o.Pack) > 256 || printableText(o.Pack) != o.Pack || o.Sizes == [partCount]uint64{} || slices.Max(o.Sizes[:]) > maxMirroredBytes {
+		len(o.ReplacedBy) > 63 || len(o.Pack) > 256 || clip.Printable(o.Pack) != o.Pack || o.Sizes == [partCount]uint64{} || slices.Max(o.Sizes[:]) > maxMirroredBytes {
 		return errBadMirror
 	}
 	return nil
@@ -158,7 +159,7 @@ func (m mirror) receiveMissing(theirs inventory) error {
 		if err := o.check(); err != nil {
 			return err
 		}
-		o.VM, o.Why = m.id, fmt.Sprintf("%.1000s", printableText(o.Why))
+		o.VM, o.Why = m.id, fmt.Sprintf("%.1000s", clip.Printable(o.Why))
 		if err := m.receiveOne(o); err != nil {
 			return fmt.Errorf("checkpoint %s: %w", o.Name, err)
 		}

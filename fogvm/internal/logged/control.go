@@ -2,7 +2,6 @@ package logged
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/formthefog/formation/internal/protocol/framing"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/disklog"
 )
@@ -55,27 +55,12 @@ func (e remoteError) Is(target error) bool {
 const maxMessageBytes = 1 << 20
 
 func writeMessage(w io.Writer, v any) error {
-	data, err := json.Marshal(v)
-	if err == nil {
-		_, err = w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(data))), data...))
-	}
-	return err
+	return framing.Write(w, maxMessageBytes, json.Marshal, v)
 }
 
 // readMessage reads nothing beyond the message.
 func readMessage(r io.Reader, v any) error {
-	var size uint32
-	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
-		return err
-	}
-	if size > maxMessageBytes {
-		return fmt.Errorf("a message has %d bytes; the limit is %d", size, maxMessageBytes)
-	}
-	data := make([]byte, size)
-	if _, err := io.ReadFull(r, data); err != nil {
-		return err
-	}
-	return json.Unmarshal(data, v)
+	return framing.Read(r, maxMessageBytes, json.Unmarshal, v)
 }
 
 type feed struct {

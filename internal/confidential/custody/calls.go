@@ -1,11 +1,10 @@
 package custody
 
 import (
-	"encoding/binary"
-	"fmt"
 	"io"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/framing"
 )
 
 // Call is one message from a node to its confidential guest. The guest handles the fields that are set, in
@@ -52,33 +51,10 @@ const MaxMessage = 16 << 20
 
 // WriteMessage writes a value as canonical CBOR, after its length in four big-endian bytes.
 func WriteMessage(w io.Writer, v any) error {
-	body, err := stmt.Marshal(v)
-	if err != nil {
-		return err
-	}
-	if len(body) > MaxMessage {
-		return fmt.Errorf("a message of %d bytes; at most %d are allowed", len(body), MaxMessage)
-	}
-	_, err = w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...))
-	return err
+	return framing.Write(w, MaxMessage, stmt.Marshal, v)
 }
 
 // ReadMessage reads what WriteMessage wrote, if it has at most limit bytes. It allocates only for bytes that arrive.
 func ReadMessage(r io.Reader, limit int, v any) error {
-	var head [4]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return err
-	}
-	size := int64(binary.BigEndian.Uint32(head[:]))
-	if size > int64(limit) {
-		return fmt.Errorf("a message of %d bytes; at most %d are allowed", size, limit)
-	}
-	body, err := io.ReadAll(io.LimitReader(r, size))
-	if err != nil {
-		return err
-	}
-	if int64(len(body)) < size {
-		return io.ErrUnexpectedEOF
-	}
-	return stmt.Unmarshal(body, v)
+	return framing.Read(r, limit, stmt.Unmarshal, v)
 }

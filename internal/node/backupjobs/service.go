@@ -13,13 +13,9 @@ import (
 	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -27,10 +23,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // Replica is a replica on this node whose instance has a schedule.
@@ -122,11 +118,7 @@ func New(cfg Config) *Service {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	s := &Service{cfg: cfg, wake: make(chan struct{}, 1), jobs: map[string]*job{}}
 	var records map[string]record
-	text, err := os.ReadFile(cfg.File)
-	if err == nil {
-		err = json.Unmarshal(text, &records)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) { // the places tell what the file would
+	if err := jsonfile.ReadIfExists(cfg.File, &records); err != nil { // the places tell what the file would
 		cfg.Logger.Warn("cannot read the statuses of backups", "file", cfg.File, "err", err)
 	}
 	for vm, r := range records {
@@ -354,11 +346,7 @@ func (s *Service) saveRecords() {
 	if !unsaved {
 		return
 	}
-	text, err := json.Marshal(records)
-	if err == nil {
-		err = whole.Write(s.cfg.File, text, 0o600)
-	}
-	if err != nil { // after a restart, the places tell what the file would
+	if err := jsonfile.Write(s.cfg.File, records); err != nil { // after a restart, the places tell what the file would
 		s.cfg.Logger.Warn("cannot save the statuses of backups", "file", s.cfg.File, "err", err)
 	}
 }

@@ -10,10 +10,7 @@ import (
 // it accepts loopback and IPv6, because the node itself connects.
 func ParseBackupNetworks(words []string) (out []netip.Prefix, err error) {
 	for _, w := range words {
-		p, err := netip.ParsePrefix(w)
-		if a, aerr := netip.ParseAddr(w); aerr == nil && a.Zone() == "" {
-			p, err = netip.PrefixFrom(a, a.BitLen()), nil
-		}
+		p, err := parseNetwork(w)
 		if err != nil || p != p.Masked() {
 			return nil, fmt.Errorf("%q is neither an address nor a network such as 10.1.0.0/16", w)
 		}

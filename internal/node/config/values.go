@@ -110,10 +110,7 @@ func ParseNetworks(words []string) ([]netip.Prefix, error) {
 	}
 	var out []netip.Prefix
 	for _, w := range words {
-		p, err := netip.ParsePrefix(w)
-		if a, aerr := netip.ParseAddr(w); aerr == nil && a.Zone() == "" {
-			p, err = netip.PrefixFrom(a, a.BitLen()), nil
-		}
+		p, err := parseNetwork(w)
 		switch {
 		case err != nil:
 			return nil, fmt.Errorf("%q is not a network such as 10.1.0.0/16", w)
@@ -156,4 +153,12 @@ func isListenAddr(s string) bool {
 	}
 	ip := codes[0] == ma.P_IP4 || codes[0] == ma.P_IP6
 	return ip && (slices.Equal(codes[1:], []int{ma.P_TCP}) || slices.Equal(codes[1:], []int{ma.P_UDP, ma.P_QUIC_V1}))
+}
+
+// parseNetwork parses ADDRESS/BITS, or a single address.
+func parseNetwork(word string) (netip.Prefix, error) {
+	if a, err := netip.ParseAddr(word); err == nil && a.Zone() == "" {
+		return netip.PrefixFrom(a, a.BitLen()), nil
+	}
+	return netip.ParsePrefix(word)
 }

@@ -17,10 +17,7 @@ func ParseProxies(words []string) (out []netip.Prefix, err error) {
 		return nil, fmt.Errorf("%d networks; at most %d are allowed", len(words), maxProxies)
 	}
 	for _, w := range words {
-		p, err := netip.ParsePrefix(w)
-		if a, aerr := netip.ParseAddr(w); aerr == nil && a.Zone() == "" {
-			p, err = netip.PrefixFrom(a, a.BitLen()), nil
-		}
+		p, err := parseNetwork(w)
 		switch {
 		case err != nil || p.Addr().Is4In6():
 			return nil, fmt.Errorf("%q is not an address or a network such as 10.1.0.0/16", w)

@@ -21,7 +21,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/clip"
@@ -145,12 +144,7 @@ func (l *Log) Add(e history.PastEvent) {
 
 // sanitizeText returns s as one printable line. Parts of s come from guests and other nodes.
 func sanitizeText(s string) string {
-	s = strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return ' '
-		}
-		return r
-	}, strings.ToValidUTF8(s, "?"))
+	s = clip.Printable(strings.ToValidUTF8(s, "?"))
 	return clip.KeepStart(s, maxText)
 }
 

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/node/fairshare"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/whole"
@@ -169,10 +170,7 @@ func (l *Log) saveState() error {
 	if !l.dirty {
 		return nil
 	}
-	text, err := json.Marshal(l.state)
-	if err == nil {
-		err = whole.Write(filepath.Join(l.dir, stateFile), text, 0o600)
-	}
+	err := jsonfile.Write(filepath.Join(l.dir, stateFile), l.state)
 	l.dirty = err != nil
 	return err
 }

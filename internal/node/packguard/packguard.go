@@ -8,13 +8,10 @@ package packguard
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"maps"
-	"os"
 	"slices"
 	"sync"
 	"time"
@@ -23,10 +20,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // ErrPrivate means that an owner is not entitled to a private pack.
@@ -55,11 +52,7 @@ type Guard struct {
 // Open loads the marks that earlier runs have saved at path.
 func Open(path string, s *store.Store, view func() *crdt.View) (*Guard, error) {
 	g := &Guard{store: s, view: view, path: path, pushes: map[string]int{}}
-	b, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(b, &g.marks)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(path, &g.marks); err != nil {
 		return nil, fmt.Errorf("%s: %w; repair the file, or delete it and let all members fetch the packs of earlier releases", path, err)
 	}
 	return g, nil
@@ -249,11 +242,7 @@ func (g *Guard) update(edit func(marks map[string][]mark)) error {
 	if maps.EqualFunc(next, g.marks, slices.Equal) {
 		return nil
 	}
-	b, err := json.Marshal(next)
-	if err == nil {
-		err = whole.Write(g.path, append(b, '\n'), 0o600)
-	}
-	if err != nil {
+	if err := jsonfile.Write(g.path, next); err != nil {
 		return fmt.Errorf("save the list of private packs: %w", err)
 	}
 	g.marks = next

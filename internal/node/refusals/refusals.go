@@ -3,10 +3,7 @@ package refusals
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -14,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -54,11 +52,7 @@ type List struct {
 // Open loads a list. A missing file is an empty one.
 func Open(path string) (*List, error) {
 	var entries []Entry
-	b, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(b, &entries)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(path, &entries); err != nil {
 		return nil, fmt.Errorf("%s: %w; repair the file, or delete it to undo all refusals", path, err)
 	}
 	l := &List{path: path}

@@ -1,15 +1,12 @@
 package routes
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // Holder is the instance that an ingress has served under a name or a port.
@@ -23,11 +20,7 @@ type Holders map[string]Holder
 
 // LoadHolders returns none if the file does not exist.
 func LoadHolders(path string) (h Holders, err error) {
-	text, err := os.ReadFile(path)
-	if err == nil {
-		err = json.Unmarshal(text, &h)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(path, &h); err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
 	return h, nil
@@ -35,9 +28,8 @@ func LoadHolders(path string) (h Holders, err error) {
 
 // Save replaces the file.
 func (h Holders) Save(path string) error {
-	text, err := json.Marshal(h)
-	if err := errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700)); err != nil {
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	return whole.Write(path, text, 0o600)
+	return jsonfile.Write(path, h)
 }

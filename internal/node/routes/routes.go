@@ -93,12 +93,6 @@ type Table struct {
 	Names map[string][]api.Site
 }
 
-// Build returns the Desired and the Problems of BuildTable.
-func Build(s Swarm, c Config) (ingress.Desired, []string) {
-	t := BuildTable(s, c)
-	return t.Desired, t.Problems
-}
-
 // BuildTable decides which instance gets each name and port.
 func BuildTable(s Swarm, c Config) Table {
 	b := builder{c: c, s: s, names: map[string][]claim{}, ports: map[ingress.Port][]claim{}, out: Table{

@@ -42,7 +42,7 @@ func TestAConfidentialSiteIsOnlyPassedThrough(t *testing.T) {
 	w := &world{}
 	w.add("i", "web", 1, "80/tcp public, 81/tcp public", 1)
 	w.specs[0].Grant = &crdt.Grant{}
-	d, _ := Build(w, Config{Domains: []string{"example"}, Low: 1, High: 65535})
+	d := BuildTable(w, Config{Domains: []string{"example"}, Low: 1, High: 65535}).Desired
 	if site := d.Sites["web.example"]; !site.PassThrough || site.Port != policy.SiteTLSPort || len(d.Ports) != 1 || d.Ports[ingress.Port{Network: "tcp", Number: 81}].Port != 81 {
 		t.Errorf("%+v", d)
 	}
@@ -132,9 +132,10 @@ func TestRoutes(t *testing.T) {
 		w, c := &world{}, Config{Zones: []string{"zone"}}
 		w.add("a", "web", 1, "22/tcp, 80/tcp public", 1, 2)
 		tt.change(w, &c)
-		got, problems := Build(w, c)
+		table := BuildTable(w, c)
+		got, problems := table.Desired, table.Problems
 		slices.Reverse(w.specs) // the order must not matter
-		again, _ := Build(w, c)
+		again := BuildTable(w, c).Desired
 		if text(got) != tt.want || strings.Join(problems, "; ") != tt.problems {
 			t.Errorf("%s: got\n%s\n%v\nwant\n%s", tt.name, text(got), problems, tt.want)
 		}
@@ -164,7 +165,7 @@ func TestStickySite(t *testing.T) {
 	port := policy.Port{Number: 80, Proto: "tcp", Public: true}
 	w.add("a", "web", 1, port.String()+", "+policy.StickyEntry(port), 1, 2)
 	w.add("b", "plain", 1, port.String(), 1)
-	got, _ := Build(w, Config{Zones: []string{"zone"}})
+	got := BuildTable(w, Config{Zones: []string{"zone"}}).Desired
 	of := func(name string) ingress.Service { return got.Sites[name+"."+names.Label(key('o', 1))+".zone"] }
 	web := of("web")
 	if !web.Sticky || of("plain").Sticky {
@@ -185,7 +186,8 @@ func TestPortIsServedUnderAnotherNumber(t *testing.T) {
 	w := &world{}
 	w.add("a", "game", 1, "9000/udp public, "+policy.ServedAsEntry(policy.Port{Number: 9000, Proto: "udp"}, 7001), 1)
 	w.add("b", "other", 2, "7001/udp public", 2)
-	d, problems := Build(w, Config{Low: 7000, High: 7009})
+	table := BuildTable(w, Config{Low: 7000, High: 7009})
+	d, problems := table.Desired, table.Problems
 	if got := text(d); got != "udp/7001:9000 a/0@1" || len(problems) != 1 {
 		t.Errorf("routes %q, problems %q", got, problems)
 	}

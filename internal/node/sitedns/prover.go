@@ -12,10 +12,8 @@ package sitedns
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
 	"net"
 	"os"
@@ -29,9 +27,9 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/store/whole"
 )
 
 const (
@@ -91,11 +89,7 @@ type Prover struct {
 func NewProver(c Config) *Prover {
 	p := &Prover{cfg: c, limiter: rate.NewLimiter(lookupsPerSecond, lookupsPerSecond), wake: make(chan struct{}, 1), hosts: map[string]*hostState{}}
 	var stored map[string]proof
-	text, err := os.ReadFile(c.File)
-	if err == nil {
-		err = json.Unmarshal(text, &stored)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(c.File, &stored); err != nil {
 		c.Logger.Warn("cannot read the proofs of own domains; asking DNS again", "file", c.File, "err", err)
 	}
 	for host, known := range stored {
@@ -313,9 +307,8 @@ func (p *Prover) saveProofs() error {
 			proofs[host] = h.proof
 		}
 	}
-	text, err := json.Marshal(proofs)
-	if err := errors.Join(err, os.MkdirAll(filepath.Dir(p.cfg.File), 0o700)); err != nil {
+	if err := os.MkdirAll(filepath.Dir(p.cfg.File), 0o700); err != nil {
 		return err
 	}
-	return whole.Write(p.cfg.File, text, 0o600)
+	return jsonfile.Write(p.cfg.File, proofs)
 }

@@ -10,10 +10,10 @@ import (
 	"path/filepath"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // The removal of an owner replaces the statement with its quota. So the caller's kit remembers the quota.
@@ -33,14 +33,10 @@ func writeQuota(ctx context.Context, c *client.Client, owner stmt.Key, q api.Quo
 	if err != nil {
 		return err
 	}
-	text, err := json.Marshal(q)
-	if err != nil {
-		return err
-	}
 	if err := os.MkdirAll(c.Config().QuotasDir, 0o700); err != nil {
 		return err
 	}
-	return whole.Write(file, text, 0o600)
+	return jsonfile.Write(file, q)
 }
 
 // RecallQuota returns the limits that an owner had when the caller last set them or removed the owner.

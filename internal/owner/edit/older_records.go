@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -136,11 +136,7 @@ func readOlderSecrets(c *client.Client, id string) (values []crdt.Secret, err er
 		return nil, nil
 	}
 	var kept []struct{ Sum, Box []byte }
-	data, err := os.ReadFile(olderSecretsFile(c, id))
-	if err == nil {
-		err = json.Unmarshal(data, &kept)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(olderSecretsFile(c, id), &kept); err != nil {
 		return nil, fmt.Errorf("read the secrets of the previous release: %w; to go on without them, delete %s", err, olderSecretsFile(c, id))
 	}
 	for _, k := range kept {

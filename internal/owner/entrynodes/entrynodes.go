@@ -15,15 +15,14 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"os"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/agent"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -65,11 +64,7 @@ func New(cfg Config) *Swarm {
 	cfg.Conn.Logger = cmp.Or(cfg.Conn.Logger, slog.New(slog.DiscardHandler))
 	s := &Swarm{cfg: cfg}
 	s.Device = swarm.NewDevice(cfg.Conn.Owner, s.dial)
-	b, err := os.ReadFile(cfg.File)
-	if err == nil {
-		err = json.Unmarshal(b, &s.known)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(cfg.File, &s.known); err != nil {
 		cfg.Conn.Logger.Warn("cannot read the remembered addresses of nodes", "file", cfg.File, "err", err)
 	}
 	return s

@@ -19,6 +19,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -148,9 +149,9 @@ func Download(ctx context.Context, g Guest, r Request) (_ Result, err error) {
 }
 
 func (g Guest) runScript(ctx context.Context, script string, stdin io.Reader, stdout io.Writer, args ...string) error {
-	var stderr firstBytes
+	stderr := bounded.Head{Max: guestwire.MaxReason}
 	code, err := g.Run(ctx, append([]string{"/bin/bash", "-c", script, "cp"}, args...), guestwire.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: &stderr})
-	text := guestwire.ClipReason(strings.ReplaceAll(strings.TrimSpace(string(stderr)), "\n", "; "))
+	text := guestwire.ClipReason(strings.ReplaceAll(strings.TrimSpace(string(stderr.Bytes)), "\n", "; "))
 	switch {
 	case err != nil:
 		return err
@@ -163,12 +164,4 @@ func (g Guest) runScript(ctx context.Context, script string, stdin io.Reader, st
 		text, code = cmp.Or(text, fmt.Sprintf("the copy ended with exit code %d", code)), api.ExitFailed
 	}
 	return usererr.Errorf(code, "in %s: %s", g.Name, text).Hint("to look at its files: form manage exec %s -- ls -l /", g.Name)
-}
-
-// firstBytes keeps the start of what is written to it.
-type firstBytes []byte
-
-func (b *firstBytes) Write(p []byte) (int, error) {
-	*b = append(*b, p[:min(len(p), guestwire.MaxReason-len(*b))]...)
-	return len(p), nil
 }

@@ -1,7 +1,6 @@
 package guests
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -14,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -37,16 +37,6 @@ func RestartService(ctx context.Context, c *client.Client, i api.Instance) (bool
 	return true, nil
 }
 
-// boundedBuffer is a buffer for the output of a guest, which is not trusted.
-type boundedBuffer struct{ data bytes.Buffer }
-
-func (b *boundedBuffer) Write(p []byte) (int, error) {
-	if b.data.Len()+len(p) > guestwire.MaxFrame {
-		return 0, errors.New("the guest's answer is too long")
-	}
-	return b.data.Write(p)
-}
-
 // AskServices returns the states of the services in an instance's best replica. It returns nil if
 // the instance's own status tells enough, or the guest cannot be asked.
 func AskServices(ctx context.Context, c *client.Client, i api.Instance, always bool) (all []guestwire.ServiceStatus) {
@@ -57,10 +47,10 @@ func AskServices(ctx context.Context, c *client.Client, i api.Instance, always b
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*client.BriefSurveyTimeout)
 	defer cancel()
-	var out boundedBuffer
+	out := bounded.Buffer{Max: guestwire.MaxFrame}
 	err := Run(ctx, c, i, client.Ref{Slot: -1}, guestwire.ExecRequest{Argv: guestwire.ServiceStatusCommand()}, nil, &out)
 	if err == nil {
-		err = json.Unmarshal(out.data.Bytes(), &all)
+		err = json.Unmarshal(out.Bytes, &all)
 	}
 	if err != nil {
 		c.Logger().Debug("showing the status of the VM for its services", "instance", i.ID, "err", err)

@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"sync"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/secrets"
@@ -25,7 +25,7 @@ const (
 	// A result has the last maxOutput bytes of each stream. The server keeps more, so that it finds a
 	// secret that crosses the cut.
 	maxOutput  = 12 << 10
-	keptOutput = 512 << 10
+	keptOutput = 1 << 20
 	// minSecret is the length of the shortest text that is hidden. Shorter ones occur in any output.
 	minSecret    = 6
 	hiddenSecret = "[secret]"
@@ -81,7 +81,7 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 	if err != nil {
 		return out, err
 	}
-	var stdout, stderr tailBuffer
+	stdout, stderr := bounded.Tail{Max: keptOutput}, bounded.Tail{Max: keptOutput}
 	command := guests.Command{
 		ExecRequest: guestwire.ExecRequest{Argv: in.Command, User: in.User, Workdir: in.Workdir},
 		IO:          guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
@@ -90,7 +90,7 @@ func runCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 		command.IO.Stdin = strings.NewReader(in.Stdin)
 	}
 	code, err := guests.RunCommand(ctx, c, i, h, command)
-	show := func(b *tailBuffer) string {
+	show := func(b *bounded.Tail) string {
 		text := hideSecrets(plainText(b.String()), secrets)
 		if len(text) > maxOutput {
 			out.cut = "Only the end of the output is shown; to see more, filter it in the command, as with grep or head."
@@ -126,7 +126,7 @@ func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client
 	if err != nil || len(list) == 0 {
 		return nil, err
 	}
-	var stdout, stderr tailBuffer
+	stdout, stderr := bounded.Tail{Max: keptOutput}, bounded.Tail{Max: keptOutput}
 	code, err := guests.RunCommand(ctx, c, i, h, guests.Command{
 		ExecRequest: guestwire.ExecRequest{Argv: []string{"sh", "-c", printSecrets}, User: "root", Workdir: "/"},
 		IO:          guestwire.ExecIO{Stdout: &stdout, Stderr: &stderr},
@@ -166,25 +166,4 @@ func hideSecrets(text string, secrets []string) string {
 		pairs = append(pairs, line, hiddenSecret)
 	}
 	return strings.NewReplacer(pairs...).Replace(text)
-}
-
-// tailBuffer keeps at least the last keptOutput bytes that are written to it.
-type tailBuffer struct {
-	mu   sync.Mutex
-	data []byte
-}
-
-func (b *tailBuffer) Write(p []byte) (int, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.data = append(b.data, p...); len(b.data) > 2*keptOutput {
-		b.data = slices.Delete(b.data, 0, len(b.data)-keptOutput)
-	}
-	return len(p), nil
-}
-
-func (b *tailBuffer) String() string {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return string(b.data)
 }

@@ -130,7 +130,7 @@ func (pl *planner) planDisk(ctx context.Context) (err error) {
 	if pl.disk, err = chooseDisk(ctx, pl.c, pl.store, pl.inUse, p.Pack, p.Root, r); err != nil {
 		return err
 	}
-	p.Pack, p.ReplacesDisk, p.MixesFiles, p.dropsEmptyDisk = pl.disk.pack, pl.disk.replaces, pl.disk.mixesFiles, pl.disk.dropsEmpty
+	p.Pack, p.ReplacesDisk, p.dropsEmptyDisk = pl.disk.pack, pl.disk.replaces, pl.disk.dropsEmpty
 	p.LeftVolumes, p.CoveredFolders, p.keptSize = pl.disk.leftVolumes, pl.disk.newVolumes, pl.disk.size
 	return nil
 }

@@ -127,7 +127,6 @@ type Plan struct {
 	Pack          cid.Cid
 	Root          *store.Root
 	ReplacesDisk  bool     // replicas that have data start with empty disks; the old ones are set aside
-	MixesFiles    bool     // a disk with data is kept under different files
 	Secrets       []string // the names of those that are set to a new value or removed
 	// LeftVolumes are folders that are no longer volumes. CoveredFolders become volumes, over a kept disk that has
 	// data, in an instance that has had volumes. If such a folder was a volume before, its earlier data hides the disk's.

@@ -11,12 +11,12 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/usage/report"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/receipt"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // A node's key can sign any history. Only a reader that remembers a receipt notices when the node later
@@ -144,9 +144,8 @@ func (m memory) save(key chainKey, r remembered) error {
 	if m.dir == "" {
 		return nil
 	}
-	data, err := json.Marshal(r)
-	if err = errors.Join(err, os.MkdirAll(m.dir, 0o700)); err != nil {
+	if err := os.MkdirAll(m.dir, 0o700); err != nil {
 		return err
 	}
-	return whole.Write(filepath.Join(m.dir, key.node.String()+"-"+key.owner.String()+memorySuffix), data, 0o600)
+	return jsonfile.Write(filepath.Join(m.dir, key.node.String()+"-"+key.owner.String()+memorySuffix), r)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/klauspost/compress/zstd"
 
 	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
@@ -75,11 +76,11 @@ func startBuilder(ctx context.Context, m *Machine, program string) (_ *link, err
 	l.cancel = func() { cancel(); fromBuilder.Close() }
 	go func() {
 		defer close(l.ended)
-		var said lastBytes
+		said := bounded.Tail{Max: 2048}
 		argv := []string{"/bin/sh", "-c", startScript, "builder", m.Dir, fmt.Sprintf("%x", []byte(id.SHA256)), fmt.Sprint(m.ThrowAway)}
 		err := cmp.Or(m.Run(runCtx, argv, stdin, stdout, &said), io.ErrUnexpectedEOF)
 		// Not wrapped: nobody may take it for the end of a file.
-		err = errors.New(strings.TrimSpace(fmt.Sprintf("the builder has stopped: %v\n%s", err, printable(string(said)))))
+		err = errors.New(strings.TrimSpace(fmt.Sprintf("the builder has stopped: %v\n%s", err, printable(said.String()))))
 		stdout.CloseWithError(err)
 		stdin.CloseWithError(err)
 	}()
@@ -246,13 +247,4 @@ func (l *link) fetchBlob(ctx context.Context, w io.Writer, b blob) error {
 		return fmt.Errorf("fetch a layer from the builder: %w", err)
 	}
 	return nil
-}
-
-// lastBytes keeps the end of what is written to it.
-type lastBytes []byte
-
-func (t *lastBytes) Write(p []byte) (int, error) {
-	*t = append(*t, p...)
-	*t = (*t)[max(0, len(*t)-2048):]
-	return len(p), nil
 }

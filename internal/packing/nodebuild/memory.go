@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // memory has the results of earlier jobs, and the entries of their images. A record that cannot be read,
@@ -136,16 +136,14 @@ func (m memory) lacks(e store.Entry) bool {
 }
 
 func (m memory) read(name string, into any) bool {
-	text, err := os.ReadFile(filepath.Join(m.dir, name))
-	return err == nil && json.Unmarshal(text, into) == nil
+	return jsonfile.Read(filepath.Join(m.dir, name), into) == nil
 }
 
 func (m memory) write(name string, value any) error {
-	text, err := json.Marshal(value)
-	if err = errors.Join(err, os.MkdirAll(m.dir, 0o700)); err != nil {
+	if err := os.MkdirAll(m.dir, 0o700); err != nil {
 		return err
 	}
-	return whole.Write(filepath.Join(m.dir, name), text, 0o600)
+	return jsonfile.Write(filepath.Join(m.dir, name), value)
 }
 
 // Prune removes the files below dir that were last written before the given time.

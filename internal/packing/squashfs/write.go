@@ -19,6 +19,8 @@ import (
 	"strings"
 	"syscall"
 	"unicode"
+
+	"github.com/formthefog/formation/internal/bounded"
 )
 
 // ErrNoTool means that mksquashfs cannot be started.
@@ -64,7 +66,7 @@ func Write(image *os.File, latest int64, write func(io.Writer) error) error {
 	}
 	defer r.Close()
 	defer w.Close()
-	var out outputTail
+	out := bounded.Tail{Max: 4096}
 	var cmd *exec.Cmd
 	for _, attr := range listProcessAttrs() {
 		cmd = newCommand(image, latest)
@@ -92,7 +94,8 @@ func Write(image *os.File, latest int64, write func(io.Writer) error) error {
 	}
 	w.Close()
 	if toolErr := <-ended; toolErr != nil && !brokeOff {
-		return fmt.Errorf("mksquashfs: %w: %s", toolErr, out.lastLine())
+		text := strings.TrimSpace(out.String())
+		return fmt.Errorf("mksquashfs: %w: %s", toolErr, text[strings.LastIndexByte(text, '\n')+1:])
 	}
 	return writeErr
 }
@@ -117,17 +120,4 @@ func (onlyZeros) Write(p []byte) (int, error) {
 		return 0, errors.New("it ended before the last file")
 	}
 	return len(p), nil
-}
-
-type outputTail struct{ text []byte }
-
-func (t *outputTail) Write(p []byte) (int, error) {
-	t.text = append(t.text, p...)
-	t.text = t.text[max(0, len(t.text)-4096):]
-	return len(p), nil
-}
-
-func (t *outputTail) lastLine() string {
-	text := strings.TrimSpace(string(t.text))
-	return text[strings.LastIndexByte(text, '\n')+1:]
 }

@@ -1,7 +1,6 @@
 package guestwire
 
 import (
-	"bytes"
 	"context"
 	"crypto/ed25519"
 	"encoding/pem"
@@ -12,6 +11,8 @@ import (
 	"strings"
 
 	"golang.org/x/crypto/ssh"
+
+	"github.com/formthefog/formation/internal/bounded"
 )
 
 // HostKeySeed is the private part of an ed25519 SSH host key. Printing it does not reveal it.
@@ -73,7 +74,7 @@ func ReadHostKey(ctx context.Context, openExec func(ExecRequest) (net.Conn, erro
 	if err != nil {
 		return nil, err
 	}
-	var file hostKeyBuffer
+	file := bounded.Buffer{Max: maxHostKeyFile}
 	code, err := RunExec(ctx, conn, ExecIO{Stdin: strings.NewReader(""), Stdout: &file, Stderr: io.Discard})
 	if err != nil {
 		return nil, err
@@ -81,17 +82,7 @@ func ReadHostKey(ctx context.Context, openExec func(ExecRequest) (net.Conn, erro
 	if code != 0 {
 		return nil, fmt.Errorf("cat %s exited with code %d", HostKeyPath, code)
 	}
-	return ParseHostKey(file.content.Bytes())
-}
-
-// hostKeyBuffer refuses more than maxHostKeyFile bytes.
-type hostKeyBuffer struct{ content bytes.Buffer }
-
-func (b *hostKeyBuffer) Write(p []byte) (int, error) {
-	if b.content.Len()+len(p) > maxHostKeyFile {
-		return 0, errors.New("the host key's file is too large")
-	}
-	return b.content.Write(p)
+	return ParseHostKey(file.Bytes)
 }
 
 // HostKeyPath is on the writable disk but outside the root file system. So an image cannot supply

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"unicode"
 
 	"golang.org/x/crypto/ssh"
 
@@ -68,11 +67,6 @@ func validateMeshKey(text string) (string, error) {
 // bytes. It keeps the end of the text.
 func ClipReason(s string) string {
 	// Clip first because the text may be long, and again because a replacement may add bytes.
-	s = strings.Map(func(r rune) rune {
-		if !unicode.IsPrint(r) {
-			return ' '
-		}
-		return r
-	}, strings.ToValidUTF8(clip.KeepEnd(s, 2*MaxReason), "?"))
+	s = clip.Printable(strings.ToValidUTF8(clip.KeepEnd(s, 2*MaxReason), "?"))
 	return clip.KeepEnd(s, MaxReason)
 }

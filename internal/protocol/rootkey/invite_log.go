@@ -1,17 +1,13 @@
 package rootkey
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // maxStoredInvites is how many of its latest invites a log remembers.
@@ -41,22 +37,11 @@ func (m *InviteLog) Add(raw []byte) error {
 		return err != nil || b.Expires < old
 	})
 	all = append(all, raw)
-	b, err := json.Marshal(all[max(0, len(all)-maxStoredInvites):])
-	if err != nil {
-		return fmt.Errorf("invites: %w", err)
-	}
-	return whole.Write(m.Path, append(b, '\n'), 0o600)
+	return jsonfile.Write(m.Path, all[max(0, len(all)-maxStoredInvites):])
 }
 
 func (m *InviteLog) load() (all [][]byte, err error) {
-	b, err := os.ReadFile(m.Path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &all)
-	}
-	if err != nil {
+	if err := jsonfile.ReadIfExists(m.Path, &all); err != nil {
 		return nil, fmt.Errorf("invites: %s: %w", m.Path, err)
 	}
 	return all, nil

@@ -6,10 +6,10 @@
 package sitelink
 
 import (
-	"encoding/binary"
 	"encoding/json"
-	"fmt"
 	"io"
+
+	"github.com/formthefog/formation/internal/protocol/framing"
 )
 
 // The kinds of a Hello.
@@ -69,33 +69,10 @@ const MaxMessage = 64 << 10
 
 // WriteMessage writes a value as JSON, after its length in four big-endian bytes.
 func WriteMessage(w io.Writer, v any) error {
-	body, err := json.Marshal(v)
-	if err != nil {
-		return err
-	}
-	if len(body) > MaxMessage {
-		return fmt.Errorf("a message of %d bytes; at most %d are allowed", len(body), MaxMessage)
-	}
-	_, err = w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(body))), body...))
-	return err
+	return framing.Write(w, MaxMessage, json.Marshal, v)
 }
 
 // ReadMessage reads exactly what WriteMessage wrote. The start of an HTTP request or of TLS is too large a length.
 func ReadMessage(r io.Reader, v any) error {
-	var head [4]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return err
-	}
-	size := binary.BigEndian.Uint32(head[:])
-	if size > MaxMessage {
-		return fmt.Errorf("a message of %d bytes; at most %d are allowed", size, MaxMessage)
-	}
-	body, err := io.ReadAll(io.LimitReader(r, int64(size)))
-	if err != nil {
-		return err
-	}
-	if len(body) < int(size) {
-		return io.ErrUnexpectedEOF
-	}
-	return json.Unmarshal(body, v)
+	return framing.Read(r, MaxMessage, json.Unmarshal, v)
 }

@@ -2,19 +2,17 @@ package copies
 
 import (
 	"context"
-	"encoding/binary"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"slices"
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/framing"
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/text/clip"
 )
@@ -85,27 +83,11 @@ const (
 )
 
 func writeMessage(w io.Writer, v any) error {
-	data, err := json.Marshal(v)
-	if err == nil {
-		_, err = w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(data))), data...))
-	}
-	return err
+	return framing.Write(w, maxMessage, json.Marshal, v)
 }
 
 func readMessage(r io.Reader, into any) error {
-	var head [4]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return err
-	}
-	n := binary.BigEndian.Uint32(head[:])
-	if n > maxMessage {
-		return fmt.Errorf("a message of %d bytes; the limit is %d", n, maxMessage)
-	}
-	data := make([]byte, n)
-	if _, err := io.ReadFull(r, data); err != nil {
-		return err
-	}
-	return json.Unmarshal(data, into)
+	return framing.Read(r, maxMessage, json.Unmarshal, into)
 }
 
 func readRequest(r io.Reader, from stmt.Key) (q request, err error) {
@@ -129,12 +111,7 @@ func readAnswer(r io.Reader, from stmt.Key) (a answer, err error) {
 	if err := readMessage(r, &a); err != nil {
 		return a, err
 	}
-	a.Refusal = strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return ' '
-	}, strings.ToValidUTF8(clip.KeepStart(a.Refusal, maxRefusal), ""))
+	a.Refusal = clip.Printable(strings.ToValidUTF8(clip.KeepStart(a.Refusal, maxRefusal), ""))
 	switch {
 	case a.Member != rules.Member{} && a.Member.Node != from:
 		return a, errors.New("the answer is another node's")

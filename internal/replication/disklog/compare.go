@@ -9,6 +9,7 @@ import (
 	"time"
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // While feeds run, the Log compares the copies in the background, to find damage by a device. All copies
@@ -64,27 +65,18 @@ func (l *Log) Compare(ctx context.Context) error {
 	return err
 }
 
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // compareInBackground runs until ctx ends. Each pass begins at a random extent, so that a Log that
 // restarts often still reaches all of them.
 func (l *Log) compareInBackground(ctx context.Context) {
 	c := &l.comparison
-	if !sleep(ctx, compareAfter) || !c.pacing.takeWithin(ctx) {
+	if !wakeup.Sleep(ctx, compareAfter) || !c.pacing.takeWithin(ctx) {
 		return
 	}
 	defer c.pacing.release()
-	for pause := time.Duration(0); sleep(ctx, pause); {
+	for pause := time.Duration(0); wakeup.Sleep(ctx, pause); {
 		pause = compareAfter // after an error, or if nothing is allocated
 		if len(c.todo) == 0 {
-			if !sleep(ctx, time.Until(c.nextPass)) {
+			if !wakeup.Sleep(ctx, time.Until(c.nextPass)) {
 				return
 			}
 			list, err := l.listAllocated(ctx)

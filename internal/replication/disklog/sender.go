@@ -6,12 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"sync/atomic"
 	"time"
-	"unicode"
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/text/clip"
 )
 
 // hashWindow is the number of extents that the follower may hash ahead of the sender.
@@ -91,7 +90,7 @@ func (s *sender) receive(onAck func(rules.Position) error) error {
 				return context.Cause(s.ctx)
 			}
 		case kindRefusal:
-			r := refusal{text: strings.Map(printable, string(f.payload[:min(len(f.payload), 500)]))}
+			r := refusal{text: clip.Printable(string(f.payload[:min(len(f.payload), 500)]))}
 			if f.a > 0 && f.a <= uint64(len(refusals)) {
 				r.known = refusals[f.a-1]
 			}
@@ -100,13 +99,6 @@ func (s *sender) receive(onAck func(rules.Position) error) error {
 			return errMalformed
 		}
 	}
-}
-
-func printable(r rune) rune {
-	if unicode.IsPrint(r) {
-		return r
-	}
-	return ' '
 }
 
 // Write writes to the connection. After an error it lets the follower's reason arrive first.

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
-	"unicode"
 
 	"github.com/formthefog/formation/internal/text/clip"
 )
@@ -90,12 +89,7 @@ func (s *Stream) readFrame(want byte) ([]byte, error) {
 	if err := json.Unmarshal(frame[headerSize:], failure); err != nil {
 		return nil, err
 	}
-	failure.Text = strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return ' '
-	}, strings.ToValidUTF8(clip.KeepStart(failure.Text, maxText), ""))
+	failure.Text = clip.Printable(strings.ToValidUTF8(clip.KeepStart(failure.Text, maxText), ""))
 	return nil, failure
 }
 

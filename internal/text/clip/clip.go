@@ -1,10 +1,13 @@
-// Package clip shortens a text that people read.
+// Package clip shortens a text that people read, and makes it printable.
 //
 // Guarantees: a result has at most the given number of bytes, and a text that fits is unchanged. An ellipsis
 // marks the cut, which splits no character. The cut splits a word only if no space is near, as in a long URL.
 package clip
 
-import "strings"
+import (
+	"strings"
+	"unicode"
+)
 
 const (
 	mark = "…"
@@ -38,4 +41,14 @@ func KeepEnd(s string, n int) string {
 		start += skip
 	}
 	return mark + strings.ToValidUTF8(s[start:], "")
+}
+
+// Printable replaces line ends, and every character that could control a terminal, by a space.
+func Printable(s string) string {
+	return strings.Map(func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return ' '
+	}, s)
 }

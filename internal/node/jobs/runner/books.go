@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/time/rate"
 
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -56,11 +57,8 @@ func (r *Runner) loadBooks() error {
 	for _, folder := range folders {
 		var ledgers map[string]ledger.Ledger
 		b := r.findBook(folder.Name())
-		text, err := os.ReadFile(filepath.Join(r.cfg.Dir, folder.Name(), bookFile))
-		if err == nil {
-			err = json.Unmarshal(text, &ledgers)
-		}
-		if err != nil { // the witnesses have them too, and a job without any ledger counts as new
+		if err := jsonfile.Read(filepath.Join(r.cfg.Dir, folder.Name(), bookFile), &ledgers); err != nil {
+			// the witnesses have them too, and a job without any ledger counts as new
 			r.cfg.Logger.Warn("cannot read the runs of an instance's jobs", "instance", folder.Name(), "err", err)
 			continue
 		}
@@ -113,10 +111,7 @@ func (r *Runner) saveOutput(instance, run string, a guestwire.JobAnswer) error {
 }
 
 func (r *Runner) loadOutput(instance, run string) (out api.JobOutput, err error) {
-	text, err := os.ReadFile(filepath.Join(r.cfg.Dir, instance, run+outputSuffix))
-	if err == nil {
-		err = json.Unmarshal(text, &out)
-	}
+	err = jsonfile.Read(filepath.Join(r.cfg.Dir, instance, run+outputSuffix), &out)
 	return out, err
 }
 

@@ -1,7 +1,6 @@
 package runner
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
@@ -49,22 +49,12 @@ func (w *worker) callGuest(ctx context.Context, r ledger.Run, call guestwire.Job
 	if err != nil {
 		return answer, err
 	}
-	var out answerBuffer
+	out := bounded.Buffer{Max: 2 * guestwire.MaxJobOutput} // room for one answer
 	if _, err := guestwire.RunExec(ctx, conn, guestwire.ExecIO{Stdout: &out, Stderr: io.Discard}); err != nil {
 		return answer, codes.Of(err).Wrap(fmt.Errorf("ask the guest: %s", guestwire.ClipReason(err.Error())))
 	}
-	if err := json.Unmarshal(out.text.Bytes(), &answer); err != nil || len(answer.Output) > guestwire.MaxJobOutput {
+	if err := json.Unmarshal(out.Bytes, &answer); err != nil || len(answer.Output) > guestwire.MaxJobOutput {
 		return guestwire.JobAnswer{}, errors.New("its guest gives an invalid answer")
 	}
 	return answer, nil
-}
-
-// answerBuffer has room for one guestwire.JobAnswer.
-type answerBuffer struct{ text bytes.Buffer }
-
-func (b *answerBuffer) Write(p []byte) (int, error) {
-	if b.text.Len()+len(p) > 2*guestwire.MaxJobOutput {
-		return 0, errors.New("the answer is too long")
-	}
-	return b.text.Write(p)
 }
