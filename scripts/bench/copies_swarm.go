@@ -110,9 +110,9 @@ func (h *vmHost) awaitCopies(ctx context.Context, id string, inStep int) error {
 }
 
 // get asks the node's API, which disturbs a measurement less than a run of form.
-func (h *vmHost) get(ctx context.Context, path string) ([]byte, error) {
+func (d *formd) get(ctx context.Context, path string) ([]byte, error) {
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "unix", h.socket)
+		return new(net.Dialer).DialContext(ctx, "unix", d.socket)
 	}}}
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost"+path, nil)
 	if err != nil {
@@ -134,11 +134,11 @@ func (h *vmHost) get(ctx context.Context, path string) ([]byte, error) {
 const trafficLag = 2 * time.Second
 
 // traffic returns the bytes that the node has "sent" or "received" on all its streams until now.
-func (h *vmHost) traffic(ctx context.Context, direction string) (float64, error) {
+func (d *formd) traffic(ctx context.Context, direction string) (float64, error) {
 	if err := sleepContext(ctx, trafficLag); err != nil {
 		return 0, err
 	}
-	text, err := h.get(ctx, "/metrics")
+	text, err := d.get(ctx, "/metrics")
 	if err != nil {
 		return 0, err
 	}

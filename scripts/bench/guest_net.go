@@ -187,7 +187,7 @@ func (s guestStack) measure(ctx context.Context, e *env) (send, receive float64,
 		if rate == &receive {
 			from, to = to, from
 		}
-		if *rate, err = streamRate(from, to); err != nil {
+		if *rate, err = streamRate(from, to, guestNetWarmUp, guestNetWindow); err != nil {
 			return 0, 0, err
 		}
 	}
@@ -293,7 +293,7 @@ func carryToGuest(tap io.Writer, nic io.Reader) {
 }
 
 // streamRate returns the bytes per second that arrive after a warm-up. It closes both connections.
-func streamRate(from, to net.Conn) (float64, error) {
+func streamRate(from, to net.Conn, warmUp, window time.Duration) (float64, error) {
 	defer from.Close()
 	defer to.Close()
 	go func() {
@@ -302,7 +302,7 @@ func streamRate(from, to net.Conn) (float64, error) {
 		}
 	}()
 	buf, total := make([]byte, 128<<10), 0
-	for _, phase := range []time.Duration{guestNetWarmUp, guestNetWindow} {
+	for _, phase := range []time.Duration{warmUp, window} {
 		err := to.SetReadDeadline(time.Now().Add(phase))
 		for total = 0; err == nil; {
 			var n int
@@ -316,5 +316,5 @@ func streamRate(from, to net.Conn) (float64, error) {
 	if total == 0 {
 		return 0, errors.New("nothing arrived")
 	}
-	return float64(total) / guestNetWindow.Seconds(), nil
+	return float64(total) / window.Seconds(), nil
 }

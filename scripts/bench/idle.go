@@ -14,6 +14,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 func init() {
@@ -140,30 +142,14 @@ func (d *formd) terminate() error {
 	return errors.Join(err, d.log.Close())
 }
 
-// clockTicks is USER_HZ, the unit of /proc/PID/stat. It is 100 on every Linux that Go supports.
-const clockTicks = 100
-
 // cpuTime returns a process's user and system time so far.
 func cpuTime(pid int) (time.Duration, error) {
-	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	p, err := procfs.NewProc(pid)
 	if err != nil {
 		return 0, err
 	}
-	// The name in parentheses may contain spaces, so count the fields after it.
-	_, rest, _ := strings.Cut(string(data), ") ")
-	fields := strings.Fields(rest)
-	if len(fields) < 13 {
-		return 0, fmt.Errorf("/proc/%d/stat has %d fields", pid, len(fields))
-	}
-	var ticks int64
-	for _, f := range fields[11:13] { // utime, stime: proc(5)
-		n, err := strconv.ParseInt(f, 10, 64)
-		if err != nil {
-			return 0, err
-		}
-		ticks += n
-	}
-	return time.Duration(ticks) * (time.Second / clockTicks), nil
+	stat, err := p.Stat()
+	return time.Duration(stat.CPUTime() * float64(time.Second)), err
 }
 
 // statusMiB returns a memory field of /proc/PID/status, such as VmRSS, in MiB.

@@ -100,11 +100,7 @@ func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err e
 	if err != nil {
 		return nil, err
 	}
-	metrics, err := freePort()
-	if err != nil {
-		return nil, err
-	}
-	node, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"), "--vm-driver", "fake", "--metrics", metrics, "--accept", "any", "--cpus", "8", "--disk", "40G")
+	node, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"), "--vm-driver", "fake", "--accept", "any", "--cpus", "8", "--disk", "40G")
 	if err != nil {
 		return nil, err
 	}
@@ -130,7 +126,7 @@ func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err e
 		if _, err := o.runForm(ctx, "ship", ref, "--replicas", "1", "--wait"); err != nil {
 			return nil, err
 		}
-		if total[i], err = receivedBytes(ctx, metrics); err != nil {
+		if total[i], err = node.traffic(ctx, "received"); err != nil {
 			return nil, err
 		}
 	}

@@ -238,15 +238,7 @@ func transferRate(ctx context.Context, a, b *meshEnd) (float64, error) {
 		return 0, err
 	}
 	defer l.Close()
-	counted := make(chan float64, 1)
-	go func() {
-		c, err := l.Accept()
-		if err != nil {
-			return
-		}
-		defer c.Close()
-		counted <- countBits(c)
-	}()
+	defer time.AfterFunc(30*time.Second, func() { l.Close() }).Stop()
 	var c net.Conn
 	if err := a.ns.Do(func() (err error) {
 		c, err = (&net.Dialer{Timeout: 20 * time.Second}).DialContext(ctx, "tcp", l.Addr().String())
@@ -254,42 +246,10 @@ func transferRate(ctx context.Context, a, b *meshEnd) (float64, error) {
 	}); err != nil {
 		return 0, err
 	}
-	buf := make([]byte, 128<<10)
-	for end := time.Now().Add(meshWarmUp + meshWindow + meshWarmUp); time.Now().Before(end); {
-		if _, err := c.Write(buf); err != nil {
-			break // the receiver has finished measuring
-		}
+	accepted, err := l.Accept()
+	if err != nil {
+		return 0, errors.Join(err, c.Close())
 	}
-	c.Close()
-	select {
-	case r := <-counted:
-		return r, nil
-	case <-ctx.Done():
-		return 0, ctx.Err()
-	case <-time.After(10 * time.Second):
-		return 0, errors.New("nothing arrived")
-	}
-}
-
-// countBits reads for meshWindow after the warm-up, and returns bits per second.
-func countBits(c net.Conn) float64 {
-	buf := make([]byte, 128<<10)
-	first := time.Now()
-	var start time.Time
-	total := 0
-	for {
-		n, err := c.Read(buf)
-		now := time.Now()
-		if start.IsZero() && now.Sub(first) > meshWarmUp {
-			start = now
-		} else if !start.IsZero() {
-			total += n
-		}
-		if err != nil || !start.IsZero() && now.Sub(start) > meshWindow {
-			if start.IsZero() {
-				return 0
-			}
-			return float64(total) * 8 / now.Sub(start).Seconds()
-		}
-	}
+	rate, err := streamRate(c, accepted, meshWarmUp, meshWindow)
+	return 8 * rate, err
 }

@@ -1,17 +1,12 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net"
-	"net/http"
 	"os"
 	"path/filepath"
-	"strconv"
-	"strings"
 	"time"
 )
 
@@ -27,11 +22,7 @@ func init() {
 func benchPackage(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	metrics, err := freePort()
-	if err != nil {
-		return nil, err
-	}
-	d, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"), "--vm-driver", "fake", "--metrics", metrics, "--accept", "any")
+	d, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"), "--vm-driver", "fake", "--accept", "any")
 	if err != nil {
 		return nil, err
 	}
@@ -64,7 +55,7 @@ func benchPackage(ctx context.Context, e *env) (_ map[string]float64, err error)
 	if _, err := ship("tree"); err != nil {
 		return nil, err
 	}
-	before, err := receivedBytes(ctx, metrics)
+	before, err := d.traffic(ctx, "received")
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +63,7 @@ func benchPackage(ctx context.Context, e *env) (_ map[string]float64, err error)
 	if err != nil {
 		return nil, err
 	}
-	after, err := receivedBytes(ctx, metrics)
+	after, err := d.traffic(ctx, "received")
 	if err != nil {
 		return nil, err
 	}
@@ -93,35 +84,4 @@ func benchPackage(ctx context.Context, e *env) (_ map[string]float64, err error)
 	}
 	e.logf("package: %.0f bytes received for a layer of %.0f", after-before, pack.Layers[0].Size)
 	return map[string]float64{"package-moved-ratio": (after - before) / pack.Layers[0].Size}, nil
-}
-
-// receivedBytes returns the bytes that a formd has received from peers.
-func receivedBytes(ctx context.Context, metrics string) (float64, error) {
-	if err := sleepContext(ctx, 3*time.Second); err != nil { // the metric is updated once a second
-		return 0, err
-	}
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+metrics+"/metrics", nil)
-	if err != nil {
-		return 0, err
-	}
-	res, err := http.DefaultClient.Do(req)
-	if err != nil {
-		return 0, err
-	}
-	defer res.Body.Close()
-	lines := bufio.NewScanner(res.Body)
-	for lines.Scan() {
-		if value, ok := strings.CutPrefix(lines.Text(), "formd_network_received_bytes_total "); ok {
-			return strconv.ParseFloat(value, 64)
-		}
-	}
-	return 0, errors.Join(lines.Err(), errors.New("formd has no metric formd_network_received_bytes_total"))
-}
-
-func freePort() (string, error) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return "", err
-	}
-	return l.Addr().String(), l.Close()
 }
