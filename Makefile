@@ -5,15 +5,15 @@ PATH := $(PATH):/usr/local/go/bin
 export PATH NODES KEEP SEED
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
-# A first build compiles 900 packages. Omitting DWARF, which only debuggers read, saves an eighth of
+# A first build compiles 1,500 packages. Omitting DWARF, which only debuggers read, saves an eighth of
 # the compile time and half of the link time. GOGC saves a little more. DEBUG=1 keeps DWARF and the
-# symbol table.
-GOBUILD := GOGC=400 go build -trimpath -buildvcs=false -gcflags=all=$(if $(DEBUG),,-dwarf=false) -ldflags "$(if $(DEBUG),,-s -w )-X main.version=$(VERSION)"
+# symbol table. The tag grpcnotrace lets the linker drop unused methods (decision 82).
+GOBUILD := GOGC=400 go build -trimpath -buildvcs=false -tags grpcnotrace -gcflags=all=$(if $(DEBUG),,-dwarf=false) -ldflags "$(if $(DEBUG),,-s -w )-X main.version=$(VERSION)"
 ifdef QUICK
 # QUICK=1 shortens a first build: it optimises only the runtime and cryptography, and gives each
 # compiler one thread. Without cgo in net and os/user, form-guest shares its compiled packages with
 # the other programs.
-GOBUILD := GOMAXPROCS=1 $(GOBUILD) -p $(shell nproc) -tags netgo,osusergo '-gcflags=all=-dwarf=false -N -l' \
+GOBUILD := GOMAXPROCS=1 $(GOBUILD) -p $(shell nproc) -tags grpcnotrace,netgo,osusergo '-gcflags=all=-dwarf=false -N -l' \
 	$(foreach p,runtime/... internal/... crypto/internal/... encoding/binary math/bits golang.org/x/crypto/scrypt,-gcflags=$(p)=-dwarf=false) \
 	-ldflags "-s -w -X main.version=$(VERSION)"
 endif

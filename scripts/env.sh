@@ -19,7 +19,7 @@ done
 export PATH
 # -buildvcs=false lets a checkout that another user owns build too; the Makefile passes the version.
 # The other flags must match the Makefile, or everything is compiled twice.
-export GOFLAGS="${GOFLAGS:-} -buildvcs=false -trimpath -gcflags=all=-dwarf=false"
+export GOFLAGS="${GOFLAGS:-} -buildvcs=false -trimpath -tags=grpcnotrace -gcflags=all=-dwarf=false"
 
 say() { printf '%s\n' "$*" >&2; }
 die() {

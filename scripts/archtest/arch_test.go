@@ -58,6 +58,8 @@ func readRules(t *testing.T) (rules []rule) {
 // heavy lists third-party modules that a package must not depend on, directly or indirectly.
 var heavy = []struct{ pkg, module, reason string }{
 	{"cmd/form", "github.com/automerge/", "form must build with CGO_ENABLED=0"},
+	{"cmd/form", "html/template", "with a template, the linker keeps every exported method (decision 82)"},
+	{"cmd/form", "github.com/caddyserver/", "only an ingress orders certificates"},
 	{"cmd/form-guest", "github.com/libp2p/go-libp2p/p2p", "the guest's binary must stay small: of libp2p it has the words alone that package crdt uses"},
 	{"cmd/form-guest", "github.com/ipfs/boxo", "the guest's binary must stay small"},
 	{"cmd/form-guest", "github.com/automerge/", "the guest's binary is static"},
@@ -79,7 +81,7 @@ type listed struct {
 }
 
 // packages lists every package of the module, on Linux with cgo, without tests.
-var packages = sync.OnceValues(func() ([]listed, error) { return goList("-e", "./...") })
+var packages = sync.OnceValues(func() ([]listed, error) { return goList("-e", "-tags=grpcnotrace", "./...") })
 
 func goList(args ...string) ([]listed, error) {
 	cmd := exec.Command("go", append([]string{"list", "-json=ImportPath,Name,Doc,Dir,Export,Standard,GoFiles,CgoFiles,Imports,Deps,Error"}, args...)...)

@@ -27,7 +27,7 @@ scripts/setup.sh
 . scripts/package/version.sh
 
 # The caller's settings for Go must not reach the programs.
-export GOFLAGS="-buildvcs=false -trimpath -gcflags=all=-dwarf=false" GOWORK=off GOAMD64=v1 GOARM64=v8.0 GOGC=400
+export GOFLAGS="-buildvcs=false -trimpath -tags=grpcnotrace -gcflags=all=-dwarf=false" GOWORK=off GOAMD64=v1 GOARM64=v8.0 GOGC=400
 GOTOOLCHAIN=go$(awk '$1 == "go" { print $2 }' go.mod)
 export GOTOOLCHAIN
 unset GOOS GOARCH GOEXPERIMENT GOFIPS140 CC "${!CGO_@}"
