@@ -64,7 +64,7 @@ say "demo: instance $instance"
 # replicas prints "SLOT NODE PHASE READY_AT" for each replica. It relies on form printing one JSON
 # field per line.
 replicas() {
-	"$form" --json manage inspect "$instance" | awk -F'"' '
+	"$form" --json inspect "$instance" | awk -F'"' '
 		/"replicas": \[/ { inside = 1 }
 		!inside { next }
 		/^ *"copies": \[$/ { in_copies = 1 } # these name nodes too
@@ -107,8 +107,8 @@ done
 peer=FORM_PEER_$victim
 dead=${!peer##*/}
 slot=$(replicas | awk -v dead="$dead" '$2 == dead { print $1 }')
-in_replica() { "$form" manage exec -u root "hello-server/$slot" -- sh -c "$1" </dev/null; }
-copies_in_step() { [ "$("$form" --json manage inspect "$instance" | grep -c '"state": "behind"\|"state": "catching-up"')" = 0 ]; }
+in_replica() { "$form" exec -u root "hello-server/$slot" -- sh -c "$1" </dev/null; }
+copies_in_step() { [ "$("$form" --json inspect "$instance" | grep -c '"state": "behind"\|"state": "catching-up"')" = 0 ]; }
 poll 60 copies_in_step || die "the copies are not in step: $("$form" status hello-server 2>&1)"
 note="written on node $victim at $(date +%T)"
 in_replica "echo '$note' >/etc/note && sync"

@@ -111,7 +111,7 @@ func (a *app) findTicket(c kit.Config) (*stmt.Ticket, error) {
 	t, err := stmt.ParseTicket(text)
 	if err != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "ticket from %s: %w", from, err).
-			Hint("to get a ticket, run this on a node that has the root key: form net invite")
+			Hint("to get a ticket, run this on a node that has the root key: form member invite")
 	}
 	return &t, nil
 }

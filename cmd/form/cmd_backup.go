@@ -39,8 +39,8 @@ The app keeps running. The file captures one moment: a database looks as it woul
 a power cut, and recovers when it starts. You can also back up a stopped instance.
 
 If the instance has one replica, the file also has its disk: the changes to all other files.`,
-		Example: `  form backup db -o db.backup
-  form backup db -o - | ssh nas 'cat >db.backup'`,
+		Example: `  form backups create db -o db.backup
+  form backups create db -o - | ssh nas 'cat >db.backup'`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runBackup(cmd.Context(), args[0], o) },
 	}
@@ -62,11 +62,11 @@ func addObsoletePauseFlag(c *cobra.Command) {
 
 func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error {
 	if o.out == "" {
-		return usererr.Errorf(api.ExitUsage, "%s needs an output file", a.command).Hint("form backup %s -o %s.backup", arg, strings.ReplaceAll(arg, "/", "-")).
+		return usererr.Errorf(api.ExitUsage, "%s needs an output file", a.command).Hint("form backups create %s -o %s.backup", arg, strings.ReplaceAll(arg, "/", "-")).
 			Hint("to make a scheduled backup now: form backups now %s", arg)
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
-		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backup %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
+		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backups create %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
 	}
 	if o.out == "-" && cli.IsTerminal(a.stdout) {
 		return usererr.Errorf(api.ExitUsage, "a backup is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")

@@ -31,15 +31,15 @@ func newBackupsSetCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "set INSTANCE|--project NAME --to DIR|s3://BUCKET/PATH", Short: "set or change the schedule of backups",
 		Long: `From now on, the node that runs a replica backs it up, also while you are offline. A backup has
-all that form backup writes, stores only what has changed, and only your key can read it.
+all that form backups create writes, stores only what has changed, and only your key can read it.
 
 The command fails unless the node can write to the place. DIR is a folder of the node, within its
 backup-dir. Flags that you omit keep their values; another place needs its credentials again.
 
 --project schedules all services of a compose project, also those without data, and those that a
 later form up adds.`,
-		Example: `  form manage backups set db --to s3://backups/db --s3-endpoint https://s3.example.com --s3-credentials s3.env
-  form manage backups set db --every 1h --keep last=24,daily=7,weekly=4,monthly=12
+		Example: `  form backups set db --to s3://backups/db --s3-endpoint https://s3.example.com --s3-credentials s3.env
+  form backups set db --every 1h --keep last=24,daily=7,weekly=4,monthly=12
   form backups set --project blog --to nightly`,
 		Args: project.checkArgs(0, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
@@ -164,7 +164,7 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)
 		}
 		if s.Damaged > 0 {
-			a.p.Warn("%s has %s; to see why: form manage backups ls %s", name, phrase.Count(s.Damaged, "damaged backup"), i.Name)
+			a.p.Warn("%s has %s; to see why: form backups ls %s", name, phrase.Count(s.Damaged, "damaged backup"), i.Name)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func (a *app) askBackupStatuses(ctx context.Context, c *client.Client, list []ap
 		case backups.MayAskNodes(c, i):
 			all[i.ID] = backups.Statuses(ctx, c, i)
 		default:
-			a.p.Note("hint: the state of the backups of %s needs its owner's key: form manage backups ls %[1]s", i.Name)
+			a.p.Note("hint: the state of the backups of %s needs its owner's key: form backups ls %[1]s", i.Name)
 		}
 	}
 	return all
@@ -276,11 +276,11 @@ func newBackupsRmCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "rm INSTANCE[/N]|PLACE BACKUP... | --all", Short: "delete scheduled backups for good", Args: argsBetween(1, -1, "an INSTANCE or a PLACE"),
 		Long: `Deletes the named backups, or all of one instance. The other backups stay complete. The schedule
-goes on; form manage backups off ends it.` + backupsSourceHelp,
+goes on; form backups off ends it.` + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if all == (len(args) > 1) {
 				return usererr.Errorf(api.ExitUsage, "name the backups to delete, or add --all, but not both").
-					Hint("to list them: form manage backups ls %s", phrase.CommandLine(args[0])).Hint("to end a schedule and keep its backups, use form manage backups off")
+					Hint("to list them: form backups ls %s", phrase.CommandLine(args[0])).Hint("to end a schedule and keep its backups, use form backups off")
 			}
 			return a.withBackups(cmd.Context(), args[0], from, false, func(l *backups.List) error {
 				return a.removeBackups(cmd.Context(), l, args[1:], yes)
@@ -318,7 +318,7 @@ func (a *app) removeBackups(ctx context.Context, l *backups.List, ids []string, 
 		return err
 	}
 	if left == 0 && first.Name != "" {
-		defer a.p.Note("hint: if %s still has a schedule, its next backup comes when it is due; to make one at once: form manage backups now %[1]s", first.Name)
+		defer a.p.Note("hint: if %s still has a schedule, its next backup comes when it is due; to make one at once: form backups now %[1]s", first.Name)
 	}
 	defer a.p.Note("deleted %s, and left %s", what, phrase.Count(left, "other"))
 	return a.printBackups(list, "deleted")

@@ -52,7 +52,7 @@ func TestImpossibleSchedulesAreRefused(t *testing.T) {
 	h.answers("backups ls --project blog", api.ExitNotFound, "no instance of a project")
 	h.answers("restore --project blog", api.ExitUsage, "PLACE")
 	h.answers("restore . --project blog --name db", api.ExitUsage, "applies to one instance")
-	h.answers("secret rm db "+crdt.BackupsSecret, api.ExitUsage, "form manage backups off db")
+	h.answers("secret rm db "+crdt.BackupsSecret, api.ExitUsage, "form backups off db")
 
 	// The daemon of this test cannot write backups.
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}))

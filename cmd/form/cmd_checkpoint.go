@@ -32,7 +32,7 @@ instance has one replica, its disk is saved too. The app keeps running: a databa
 as it would after a power cut, and recovers when the checkpoint is restored. A checkpoint
 needs only the space of the changes since the previous one.
 
-A checkpoint is lost if its node's disk is lost. To get a file, use form backup.`,
+A checkpoint is lost if its node's disk is lost. To get a file, use form backups create.`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))

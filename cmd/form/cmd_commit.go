@@ -41,20 +41,20 @@ disk. If the disk is more than half full, the pause also covers the transfer. --
 keeps the app running; in that case, stop any database by hand first.
 
 The replicas start with new disks. Anything that they wrote after the commit stays on the
-old disks, which are kept for a week; form manage disk ls lists them.
+old disks, which are kept for a week; form disk ls lists them.
 
 A later release discards the commits, and says how to get them back. form up keeps them while
 the service's image and files are unchanged.
 
-If two commits run at once, one wins. The other fails but keeps its pack: form manage
-history lists both, and form manage update switches between them.`,
+If two commits run at once, one wins. The other fails but keeps its pack: form pack
+history lists both, and form update switches between them.`,
 		Example: `  form ssh web/0                    # apt-get install …, edit files
   form commit 10.128.0.54 --dry-run
   form commit web/0 -m "nginx with brotli"`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runCommit(cmd.Context(), args[0], r, dryRun) },
 	}
-	c.Flags().StringVarP(&r.Message, "message", "m", "", "description of the change, shown by form manage history")
+	c.Flags().StringVarP(&r.Message, "message", "m", "", "description of the change, shown by form pack history")
 	c.Flags().BoolVar(&dryRun, "dry-run", false, "only list the files that the pack would include")
 	c.Flags().StringArrayVar(&r.Include, "include", nil, "put this file or folder into the pack even if it looks like a credential (repeatable)")
 	c.Flags().BoolVar(&r.Reveal, "reveal", false, "commit a confidential instance, although its hosts can read the pack")

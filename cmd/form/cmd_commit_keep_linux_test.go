@@ -58,7 +58,7 @@ func TestCommitKeepsCredentialsAndNamesBesideThePack(t *testing.T) {
 	}
 	says(api.ExitFailed, "commit web", "nothing has changed", "/etc/resolv.conf")
 	says(api.ExitOK, "ship "+committed+" --name other", "other runs without the keys")
-	says(api.ExitOK, "manage update web "+h.pack, `discards 1 commit of web ("hotfix")`, "form manage update web "+committed)
+	says(api.ExitOK, "manage update web "+h.pack, `discards 1 commit of web ("hotfix")`, "form update web "+committed)
 	if _, _, talk := h.form("manage", "update", "web", committed); strings.Contains(talk, "discards") || strings.Contains(talk, "without the keys") {
 		t.Errorf("the way back warns: %s", talk)
 	}
@@ -84,5 +84,5 @@ func TestUpKeepsACommitWhileTheFilesAreTheSame(t *testing.T) {
 		t.Errorf("the new settings do not apply: %+v", resized)
 	}
 	h.setServices("x: {image: app:2, mem_limit: 300m}")
-	h.expect("up -d", api.ExitOK, "x updated", `discards 1 commit of shop-x ("hotfix")`, "form manage update shop-x "+resized.Pack)
+	h.expect("up -d", api.ExitOK, "x updated", `discards 1 commit of shop-x ("hotfix")`, "form update shop-x "+resized.Pack)
 }

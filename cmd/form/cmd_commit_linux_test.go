@@ -59,7 +59,7 @@ func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
 			}
 			code, out, talk := h.form("commit", "web/1", "--timeout", "1m")
 			mine := strings.TrimSpace(out)
-			pick := "manage update web " + mine
+			pick := "update web " + mine
 			if code != api.ExitFailed || !strings.Contains(talk, "another commit") || !strings.Contains(talk, pick) {
 				t.Fatalf("exit %d: %s%s", code, out, talk)
 			}
@@ -84,7 +84,7 @@ func TestCommitOfAReplacedReplicaNamesItsDisk(t *testing.T) {
 		h.change(h.named("web").ID, func(s *crdt.Spec) { s.Pack = other })
 		h.cut(1)
 	}
-	if code, _, talk := h.form("commit", "web"); code == api.ExitOK || !strings.Contains(talk, "form manage disk restore web") || h.named("web").Pack != other {
+	if code, _, talk := h.form("commit", "web"); code == api.ExitOK || !strings.Contains(talk, "form disk restore web") || h.named("web").Pack != other {
 		t.Errorf("exit %d: %s", code, talk)
 	}
 }

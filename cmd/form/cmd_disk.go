@@ -24,7 +24,7 @@ func newDiskLsCommand(a *app) *cobra.Command {
 		Use: "ls INSTANCE", Short: "list the disks of an instance, in use or set aside",
 		Long: `Lists the disks of an instance's replicas on all nodes. A disk is set aside when the owner
 replaces it or its replica leaves the node. The node deletes it after a week, or earlier if
-it needs the space. PACK is the last pack that ran on the disk; form manage disk restore
+it needs the space. PACK is the last pack that ran on the disk; form disk restore
 restores that pack too. A disk gets a name that starts with old- once another node has run
 its replica, and is then used only if you restore it.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
@@ -65,8 +65,8 @@ settings. The current disk is set aside in turn, so nothing is lost.
 --keep-pack restores only the disk, under the current pack. Files that the replicas changed
 then come from the disk, and all others from the pack. If the pack contains a database's
 initial data, the database may end up with a mix of both.`,
-		Example: `  form manage disk restore web
-  form manage disk restore web k2x7qm4dpa --wait`,
+		Example: `  form disk restore web
+  form disk restore web k2x7qm4dpa --wait`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one DISK"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := wait.check(); err != nil {

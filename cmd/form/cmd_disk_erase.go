@@ -23,7 +23,7 @@ exists is never touched, even if it has the same name.
 
 The nodes delete the files, and do not overwrite them.`,
 		Example: `  form rm db
-  form manage disk erase db`,
+  form disk erase db`,
 		Args: argsBetween(1, 1, "one deleted INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			h, err := client.ParseRef(args[0])

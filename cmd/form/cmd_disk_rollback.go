@@ -21,20 +21,20 @@ their earlier disks back, with the last pack that ran on them. The current disks
 for a week, so a second rollback undoes the first. Rolling back a commit uses empty disks,
 because the old disks contain the committed changes.
 
-form manage history shows where each N leads. Variables and secrets go back only from a release
+form pack history shows where each N leads. Variables and secrets go back only from a release
 that is undone or not yet ready. To return to a whole release, use form rollback.
 
 Volumes do not change, unless you add --volumes. They then return to their content at the end
 of that release, if the node still has it. Their current content becomes a checkpoint.`,
-		Example: `  form manage rollback web --wait
-  form manage rollback web 2
-  form manage rollback db --volumes`,
+		Example: `  form disk rollback web --wait
+  form disk rollback web 2
+  form disk rollback db --volumes`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one N"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				n, err := strconv.Atoi(args[1])
 				if err != nil || n < 1 {
-					return usererr.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: form manage rollback %s", args[0])
+					return usererr.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: form disk rollback %s", args[0])
 				}
 				r.Back = n
 			}

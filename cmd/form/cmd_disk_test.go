@@ -103,12 +103,12 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		}, empty: true},
 		{name: "a smaller disk with --new-disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
-		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to undo this release and get the old disk back: form manage disk restore web\n"},
+		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to undo this release and get the old disk back: form disk restore web\n"},
 		{name: "the same files from a recorded source", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Source = &store.SourceRecord{Digest: make(store.Digest, 32)} })
 		}, keeps: true},
 		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
-			says: "web has different files, so its disk is replaced by an empty one; to undo this release and get the old disk back: form manage disk restore web; to keep it next time: --keep-disk\n"},
+			says: "web has different files, so its disk is replaced by an empty one; to undo this release and get the old disk back: form disk restore web; to keep it next time: --keep-disk\n"},
 		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true},
 		{name: "other files, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk", keeps: true,
 			says: "warning: files that web has changed stay on its disk, and all others come from the new pack; if the pack contains a database's initial data, the database may end up mixed\nhint: to be safe, export the data, ship with --new-disk, and import the data again\n"},
@@ -227,15 +227,15 @@ func TestDiskRestore(t *testing.T) {
 		warn bool
 	}{
 		{"", api.ExitOK, "latest", one, []string{
-			"web returns to the pack that disk latest ran with; to run the current pack on this disk later: form manage update web " + two + " --keep-disk\n",
-			"to go back to it: form manage disk restore web now\n",
+			"web returns to the pack that disk latest ran with; to run the current pack on this disk later: form update web " + two + " --keep-disk\n",
+			"to go back to it: form disk restore web now\n",
 		}, false},
 		{"latest --keep-pack", api.ExitOK, "latest", two, []string{"omit --keep-pack"}, true},
 		{"older", api.ExitOK, "older", two, nil, false},
 		{"twin --keep-pack", api.ExitOK, "twin", two, nil, false},
 		{"local", api.ExitOK, "local", local, []string{"returns to the pack"}, false},
-		{"lost", api.ExitNotFound, "", "", []string{"disk lost ran with pack " + somePack + ", which no reachable node has", "form manage disk restore web lost --keep-pack"}, false},
-		{"unknown", api.ExitFailed, "", "", []string{"is unknown", "run form ship in the pack's folder", "form manage disk restore web unknown --keep-pack"}, false},
+		{"lost", api.ExitNotFound, "", "", []string{"disk lost ran with pack " + somePack + ", which no reachable node has", "form disk restore web lost --keep-pack"}, false},
+		{"unknown", api.ExitFailed, "", "", []string{"is unknown", "run form ship in the pack's folder", "form disk restore web unknown --keep-pack"}, false},
 		{"unknown --keep-pack", api.ExitOK, "unknown", two, []string{"first ship that pack to web"}, true},
 		{"now", api.ExitUsage, "", "", []string{"web already uses disk now"}, false},
 		{"none", api.ExitNotFound, "", "", []string{`no disk "none" of web is set aside; these are: latest, older`}, false},
@@ -287,7 +287,7 @@ func TestDiskRestore(t *testing.T) {
 		t.Errorf("exit %d, %d replicas, %s", code, h.spec(id).Replicas, talk)
 	}
 	code, out, talk := h.form("manage", "inspect", "web")
-	if code != api.ExitOK || !strings.Contains(out, "form manage disk restore web\n") || !strings.Contains(out, "latest") || !strings.Contains(out, "2001-09-16T01:46:41Z") {
+	if code != api.ExitOK || !strings.Contains(out, "form disk restore web\n") || !strings.Contains(out, "latest") || !strings.Contains(out, "2001-09-16T01:46:41Z") {
 		t.Errorf("inspect: exit %d, %s%s", code, out, talk)
 	}
 	var got struct {

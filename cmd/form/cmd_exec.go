@@ -41,9 +41,9 @@ with docker exec. Common tools that the image lacks, such as sh and ls, are prov
 Piped input goes to the command if the command reads it, however late the input starts.
 So a command that reads nothing leaves a shell loop's input alone. -i and -T always pass the
 input on, and -i=false never does.`,
-		Example: `  form manage exec hello-server -- uname -a
-  form manage exec -it hello-server/1 -- bash
-  form manage exec -T db -- psql <dump.sql`,
+		Example: `  form exec hello-server -- uname -a
+  form exec -it hello-server/1 -- bash
+  form exec -T db -- psql <dump.sql`,
 		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND", "for a shell: form exec -it INSTANCE -- sh"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if noTTY && o.tty {

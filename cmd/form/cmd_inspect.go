@@ -131,6 +131,6 @@ func (a *app) writeSetAsideDisks(w io.Writer, i inspectedInstance) {
 	if len(aside) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "\ndisks that are set aside; to restore the latest with its pack: form manage disk restore %s\n", i.Name)
+	fmt.Fprintf(w, "\ndisks that are set aside; to restore the latest with its pack: form disk restore %s\n", i.Name)
 	a.writeDisks(w, aside)
 }

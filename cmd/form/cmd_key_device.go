@@ -45,7 +45,7 @@ the key may do, and replaces its earlier scopes:
 Only your own key creates or deletes instances, sets secrets and names hosts.
 
 A new key without --may reads like one with read. It can change the instances that you delegate
-to it with form manage delegate. With --mesh, it reaches every port of your instances.`,
+to it with form key delegate. With --mesh, it reaches every port of your instances.`,
 		Example: `  form key device add 12D3Koo... --name ci --may deploy:web
   form key device add 12D3Koo... --name oncall --may read --may shell:db`,
 		Args: argsBetween(1, 1, "one KEY"),

@@ -48,8 +48,8 @@ func TestDevices(t *testing.T) {
 	if n := h.spec(web).Replicas; n != 3 {
 		t.Fatalf("%d replicas", n)
 	}
-	run("manage scale other 3", api.ExitNotAllowed, "not a delegate", "hint: the owner can allow it: form manage delegate other KEY")
-	run("--config "+h.dir+" manage scale other 3", api.ExitNotAllowed, "hint: the owner can allow it: form manage delegate other KEY")
+	run("manage scale other 3", api.ExitNotAllowed, "not a delegate", "hint: the owner can allow it: form key delegate other KEY")
+	run("--config "+h.dir+" manage scale other 3", api.ExitNotAllowed, "hint: the owner can allow it: form key delegate other KEY")
 	run("manage delete --yes web", api.ExitNotAllowed, "needs the owner's key")
 	if code, _, talk := h.formWithStdin("value", "secret", "set", "web", "DB"); code != api.ExitNotAllowed || !strings.Contains(talk, "unset FORM_OWNER") {
 		t.Errorf("a limited key sets a secret: exit %d, %s", code, talk)

@@ -175,7 +175,7 @@ func checkTicket(s string) error {
 		return nil
 	}
 	if _, err := stmt.ParseTicket(s); err != nil {
-		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get a ticket, run this on a node that has the root key: form net invite")
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get a ticket, run this on a node that has the root key: form member invite")
 	}
 	return nil
 }
@@ -233,7 +233,7 @@ func (a *app) askKit(ctx context.Context, o *kitOptions, haveKey bool) error {
 	}
 	host := strings.Join(o.hosts, " ")
 	swarm := huh.NewGroup(
-		huh.NewInput().Title("Ticket of the swarm").Description("form1… from form net invite, or the domain of a public network. Leave empty for the local formd or an open network.").
+		huh.NewInput().Title("Ticket of the swarm").Description("form1… from form member invite, or the domain of a public network. Leave empty for the local formd or an open network.").
 			Value(&o.ticket).Validate(checkTicket),
 		huh.NewInput().Title("Peer to use when no formd runs on this machine").Description("A multiaddr that ends in /p2p/12D3Koo…. Leave empty to use the ticket's peers.").
 			Value(&host).Validate(func(s string) error {
@@ -325,7 +325,7 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		case err != nil && t.Public():
 			a.p.Warn("%s", strings.Join(publicRefusalHints(t), "; "))
 		case err != nil:
-			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: form net invite --role owner", err, t.Name)
+			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: form member invite --role owner", err, t.Name)
 		case !ends.IsZero():
 			a.p.Note("network %s admits your key at your first command, such as form ls; run one before the ticket expires at %s", v.Network, ends.UTC().Format(time.RFC3339))
 		}
@@ -340,7 +340,7 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		a.p.Note("to check the connection: form ls. An open network needs nothing more; a private one must also admit your key, with a ticket or with form member add")
 	default:
 		a.p.Note("to make a server your first node, or to get back the network that this key has founded: form node add USER@HOST")
-		a.p.Note("to ship to another network from a machine that is not a node, you also need a ticket: run form net invite --role owner on a node that has the root key, and pass the result to form kit init --ticket")
+		a.p.Note("to ship to another network from a machine that is not a node, you also need a ticket: run form member invite --role owner on a node that has the root key, and pass the result to form kit init --ticket")
 	}
 	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"kit", v.Config}, [2]string{"key file", v.KeyFile}, [2]string{"peer ID", v.PeerID},

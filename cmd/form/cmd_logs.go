@@ -63,7 +63,7 @@ former node keeps its part for seven days.`,
 	c.Flags().IntVarP(&o.Tail, "tail", "n", 0, "print only this many lines from the end (0: all)")
 	c.Flags().BoolVarP(&timestamps, "timestamps", "t", false, "print the time of each line, in UTC")
 	c.Flags().StringVar(&since, "since", "", "print only lines since a duration ago (90s, 1h, 2d) or a time (local, unless it has a zone)")
-	c.Flags().StringVar(&o.Pack, "pack", "", "print only the latest start of the release with this CID; form manage history lists them")
+	c.Flags().StringVar(&o.Pack, "pack", "", "print only the latest start of the release with this CID; form pack history lists them")
 	c.MarkFlagsMutuallyExclusive("pack", "follow")
 	return c
 }

@@ -137,7 +137,7 @@ func TestInvitesAreRevoked(t *testing.T) {
 		{"rm " + invite.String()[40:], api.ExitOK, invite.String(), []revoked{{invite, false}}},
 		{"rm --members --yes " + invite.String(), api.ExitOK, invite.String(), []revoked{{invite, true}}},
 		{"rm " + invite.String(), api.ExitOK, invite.String() + "\nthe ticket is revoked", []revoked{{invite, false}}},
-		{"rm nonsense", api.ExitNotFound, "form net invite ls", nil},
+		{"rm nonsense", api.ExitNotFound, "form member invite ls", nil},
 		{"rm " + ticket, api.ExitUsage, "its network is open", nil},
 		{"rm form1x", api.ExitUsage, "", nil},
 	} {

@@ -22,7 +22,7 @@ then moves with its memory, and pauses only for a moment. If that is impossible,
 processors, the VM stops, and starts there with every write; --wait tells why.
 
 Volumes without copies cannot move. A replica with neither starts with an empty disk, as in a drain.`,
-		Example: "  form manage move db --to node2 --wait",
+		Example: "  form move db --to node2 --wait",
 		Args:    argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := refuseEmptyFlags(cmd); err != nil {
@@ -64,7 +64,7 @@ strict, unless you add --accept-loss.
 
 The command returns when the replica is ready. If it fails or is interrupted, it withdraws its
 order. It needs the owner's own key.`,
-		Example: "  form manage takeover db",
+		Example: "  form takeover db",
 		Args:    argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()

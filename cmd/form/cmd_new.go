@@ -41,8 +41,8 @@ func newNewCommand(a *app) *cobra.Command {
 returns when the server is ready. NAME defaults to server, then server-2, and so on.
 
 Log in with form ssh and set the server up by hand. /home and /root are volumes: they outlive
-releases. form commit turns your changes elsewhere into a pack. form backup, form checkpoint
-and form clone cover the whole server. After poweroff, the server stays off until form manage start.`,
+releases. form commit turns your changes elsewhere into a pack. form backups create, form checkpoint
+and form clone cover the whole server. After poweroff, the server stays off until form start.`,
 		Example: `  form new
   form new build --memory 2G --cpus 2 --install git,build-essential
   form ssh build`,
@@ -109,7 +109,7 @@ func (a *app) noteServerCopies(ctx context.Context, name string) error {
 		if i.HasCopies() {
 			a.p.Note("other nodes keep copies of its files, as far as the network has any; to check: form status %s", name)
 		} else {
-			a.p.Note("its files exist on one node only; to copy them all: form backup %s -o %[1]s.backup", name)
+			a.p.Note("its files exist on one node only; to copy them all: form backups create %s -o %[1]s.backup", name)
 		}
 		return nil
 	})

@@ -23,7 +23,7 @@ A pack has a parent if form commit made it from another pack.
 Other commits on these packs appear as "kept" above their parent. They are listed if they
 were made on this machine, or if a replica ran them within the last week.
 
-Below the table, the command names the packs that form manage rollback can return to: those
+Below the table, the command names the packs that form disk rollback can return to: those
 whose disks a later release replaced. form releases lists all releases.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -54,13 +54,13 @@ func (a *app) runHistory(ctx context.Context, c *client.Client, i api.Instance) 
 	err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
 	for _, s := range h.Steps {
 		if s.RanUntil != nil {
-			a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", phrase.ShortCID(s.Pack), phrase.Time(s.RanUntil), i.Name, s.Back)
+			a.p.Note("to go back to %s, which ran until %s: form disk rollback %s %d", phrase.ShortCID(s.Pack), phrase.Time(s.RanUntil), i.Name, s.Back)
 		} else if s.IsFallback {
-			a.p.Note("to give up the latest release, and stay with %s: form manage rollback %s", phrase.ShortCID(s.Pack), i.Name)
+			a.p.Note("to give up the latest release, and stay with %s: form disk rollback %s", phrase.ShortCID(s.Pack), i.Name)
 		}
 	}
 	if n := slices.IndexFunc(steps, func(st rollback.HistoryEntry) bool { return len(st.Others) > 0 }); n >= 0 {
-		a.p.Note("to run a kept commit instead: form manage update %s %s", i.Name, steps[n].Others[0].Pack)
+		a.p.Note("to run a kept commit instead: form update %s %s", i.Name, steps[n].Others[0].Pack)
 	}
 	return err
 }

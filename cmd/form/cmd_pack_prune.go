@@ -94,7 +94,7 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 }
 
 // surplusPacks lists all but the newest keep packs of each name. The parent of a commit gets no
-// special treatment, because only form manage history needs it.
+// special treatment, because only form pack history needs it.
 func surplusPacks(list []store.Info, keep int) []store.Info {
 	packs := slices.DeleteFunc(slices.Clone(list), func(i store.Info) bool { return i.Kind != "pack" })
 	packer.SortNewestFirst(packs)

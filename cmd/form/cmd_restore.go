@@ -106,7 +106,7 @@ func newRestoreCommand(a *app) *cobra.Command {
 	var o restoreOptions
 	c := &cobra.Command{
 		Use: "restore FILE | PLACE | --instance INSTANCE | --deleted INSTANCE", Short: "restore a backup or a deleted instance",
-		Long: `Restores a file that form backup wrote; - reads standard input. If you have no instance of that
+		Long: `Restores a file that form backups create wrote; - reads standard input. If you have no instance of that
 name, the command creates it with the backup's pack, settings and secrets. Its app starts only once
 it has its data. If the backup lacks secrets, the app also waits until you have set them.
 
@@ -120,7 +120,7 @@ other hosts. Under its own name, it also adds its domains, jobs and schedule of 
 A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
 release with other files, only the volumes return, unless you add --with-pack.
 
-A PLACE, which is s3://BUCKET/PATH or a folder, has the backups of form manage backups set. The
+A PLACE, which is s3://BUCKET/PATH or a folder, has the backups of form backups set. The
 command restores the newest one, unless you name another with --backup. --instance without a PLACE
 uses the place in that instance's schedule. --project restores all services of a compose project
 from a PLACE, in the order of their dependencies.

@@ -20,7 +20,7 @@ func newRmCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "rm INSTANCE...", Short: "delete instances and their disks",
 		Long: `Deletes instances and their disks. Nodes keep the volumes for seven days, and
-form restore --deleted brings them back. form manage disk erase erases them at once.`,
+form restore --deleted brings them back. form disk erase erases them at once.`,
 		Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, o) },
 	}

@@ -41,7 +41,7 @@ the VM. form exits with the command's exit code.
 
 The command gets the instance's variables, secrets, user and working folder, and reaches other
 instances by the same names. It gets none of the instance's traffic, and does not see its
-volumes: use form manage exec for that data. The instance may be stopped.
+volumes: use form exec for that data. The instance may be stopped.
 
 The command runs at most once, and ends when form ends.`,
 		Example: `  form run web -- rails console

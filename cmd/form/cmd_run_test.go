@@ -113,7 +113,7 @@ func (h *taskHome) runOnce(flags ...string) ranTask {
 	if code != 7 || out != "migrate" || len(ran) != 1 || strings.Contains(talk, "warning") {
 		h.t.Fatalf("exit %d, %q, %d commands: %s", code, out, len(ran), talk)
 	}
-	if !strings.Contains(talk, "does not see the volumes of web") || !strings.Contains(talk, "form manage exec web -- migrate -e") {
+	if !strings.Contains(talk, "does not see the volumes of web") || !strings.Contains(talk, "form exec web -- migrate -e") {
 		h.t.Errorf("no word about the volumes: %s", talk)
 	}
 	return ran[0]

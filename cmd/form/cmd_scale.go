@@ -26,7 +26,7 @@ func newScaleCommand(a *app) *cobra.Command {
 					return e.Hint("the name comes first: %s %s %s", cmd.CommandPath(), args[1], args[0])
 				}
 				if err == nil && n == 0 {
-					return e.Hint("to run no replicas: form manage stop %s", args[0])
+					return e.Hint("to run no replicas: form stop %s", args[0])
 				}
 				return e.Hint("for example: %s %s 3", cmd.CommandPath(), args[0])
 			}

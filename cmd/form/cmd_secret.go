@@ -66,7 +66,7 @@ trailing line break is removed from standard input; a file is used byte for byte
 have at most 4096 bytes.
 
 Running replicas get the new file within moments; --wait waits for that. A variable (--env) changes only when the entrypoint
-next starts, for example after form manage restart.`,
+next starts, for example after form restart.`,
 		Example: `  pwgen 32 1 | form secret set web DB_PASSWORD
   form secret set web tls.key --from-file tls.key`,
 		Args: argsBetween(2, 2, "an INSTANCE and a KEY; the value comes on standard input"),
@@ -237,7 +237,7 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 			return err
 		}
 		if o.wait && o.env && len(i.Spec.HeldFor) == 0 {
-			a.p.Note("the variable changes when the entrypoint next starts: form manage restart %s --wait", i.Name)
+			a.p.Note("the variable changes when the entrypoint next starts: form restart %s --wait", i.Name)
 		}
 		if o.wait {
 			err = await.Secret(ctx, c, i.ID, key, value)
@@ -274,7 +274,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	for n, s := range list {
 		out = append(out, listed{s, parties, i.Simulated})
 		if n < signed && secrets.AwaitsRestart(i, s) && !a.p.JSON {
-			defer a.p.Note("the variable %s was signed after the app started; to apply it: form manage restart %s --wait", s.Name, i.Name)
+			defer a.p.Note("the variable %s was signed after the app started; to apply it: form restart %s --wait", s.Name, i.Name)
 		}
 	}
 	// Scripts count the lines of the table, so the readers follow on standard error.

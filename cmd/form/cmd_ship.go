@@ -109,7 +109,7 @@ original ports and health check, unless --expose or --public names such a port.
 
 An update keeps the replicas' disks if the pack's files are the same. Settings such as MEM, DISK,
 ENV, EXPOSE, USER and ENTRYPOINT may change. If the files differ, the replicas start with empty
-disks. For a week, form manage disk restore can bring back the old disks with their pack.
+disks. For a week, form disk restore can bring back the old disks with their pack.
 
 --keep-disk runs the new pack on the old disks. Files that the replicas changed stay, and all
 others come from the new pack. That suits an app that created its own data. If the pack contains

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/google/go-containerregistry/pkg/v1"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/empty"
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 	"github.com/ipfs/go-cid"
@@ -191,7 +191,7 @@ func TestUpdatesKeepEarlierFlags(t *testing.T) {
 	u.expectSettings(id, "1 512M 5G [] [80/tcp] [/start serve] health=true")
 	plain := u.spec(id).Pack
 	u.expect(0, "", "ship "+flagged.Pack)
-	u.expect(0, "to set them again: form manage update db --command debug --cpus 4", "ship "+plain)
+	u.expect(0, "to set them again: form update db --command debug --cpus 4", "ship "+plain)
 	if got := u.spec(id).Pack; got != plain {
 		t.Errorf("shipping a CID without flags gave pack %s, want the same CID", got)
 	}
@@ -211,7 +211,7 @@ func TestWorkerDoesNotWaitForTheServersPorts(t *testing.T) {
 	w.close()
 	u.expectSettings(u.expect(0, "", "ship --name job --command work "+pack), "3 256M 5G [] [] [work] health=false")
 	u.expect(0, "", "ship "+pack)
-	u.expect(0, "form manage update web --cpus 3", "ship acme/web:1")
+	u.expect(0, "form update web --cpus 3", "ship acme/web:1")
 }
 
 func TestImagePacksAreShownAndPruned(t *testing.T) {

@@ -48,7 +48,7 @@ exit code, which is normally the command's.
 A container image needs neither an SSH server nor a shell; the guest provides both.
 
 A limited key with the scope shell needs no SSH key: unless the instance has one for it, form
-opens the session as form manage exec does.`,
+opens the session as form exec does.`,
 		Example: `  form ssh bigdog@hello-server
   form ssh bigdog@hello-server/1 -- id
   form ssh hello-server -o ForwardAgent=yes`,
@@ -206,7 +206,7 @@ func firstWithHostKey(i api.Instance, list []api.Replica) (api.Replica, string, 
 	}
 	return api.Replica{}, "", usererr.Errorf(api.ExitFailed, "%s has not published an SSH host key: it is still booting, or its base has no sshd", i.Name).
 		Hint("to wait until it is ready: form status --watch %s", i.Name).
-		Hint("to get a shell without SSH: form manage exec -it %s -- bash", i.Name)
+		Hint("to get a shell without SSH: form exec -it %s -- bash", i.Name)
 }
 
 // firstUser returns the pack's first USER, or else root. It asks the replica's node, because this

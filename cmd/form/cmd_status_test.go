@@ -28,7 +28,7 @@ func TestStatusSaysTheReason(t *testing.T) {
 			talk = "web: " + tc.reason + "\n"
 		}
 		if tc.word == api.StatusFailure {
-			talk += "hint: to see why: form manage explain web\n"
+			talk += "hint: to see why: form explain web\n"
 		}
 		if code, out, got := h.form("status", "web"); code != api.ExitOK || out != tc.out || got != talk {
 			t.Errorf("%s: exit %d, stdout %q, stderr %q", tc.word, code, out, got)
@@ -110,7 +110,7 @@ func TestFailureHints(t *testing.T) {
 			}
 			for _, command := range []string{"status web", "manage restart web --wait"} {
 				_, _, talk := h.form(strings.Fields(command)...)
-				if strings.Contains(talk, "form logs web") != tc.log || !tc.log && !strings.Contains(talk, "form manage explain web") {
+				if strings.Contains(talk, "form logs web") != tc.log || !tc.log && !strings.Contains(talk, "form explain web") {
 					t.Errorf("%s: %s", command, talk)
 				}
 			}
@@ -123,7 +123,16 @@ func TestTimeoutOfWaitAll(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 3})
 	h.daemon.word = api.StatusSuccess
-	if talk := h.wantMessage("manage restart web --wait=all --timeout 2s", api.ExitTimeout, "form manage inspect "+id); strings.Contains(talk, "--watch") {
+	if talk := h.wantMessage("manage restart web --wait=all --timeout 2s", api.ExitTimeout, "form inspect "+id); strings.Contains(talk, "--watch") {
 		t.Error(talk)
+	}
+}
+
+func TestWatchedStatusTellsItsReasonOnce(t *testing.T) {
+	h := newHome(t)
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 5})
+	h.daemon.word, h.daemon.reason = api.StatusSuccess, "2 of 5 replicas ready: no other node is eligible"
+	if _, out, talk := h.form("status", "web", "--watch"); strings.Count(out+talk, "no other node") != 1 {
+		t.Error(out, talk)
 	}
 }

@@ -42,8 +42,8 @@ func TestALimitedKeyDeploysAWholeProjectOrNothing(t *testing.T) {
 		{"web: {image: app:1, environment: {A: other}}", "", "once with the owner's key"},
 		{"web: {image: app:1}", "", "once with the owner's key"},
 		{web + "\n  x: {image: app:1}", "", "use the owner's key"},
-		{web + "\n  old: {image: app:2}", "", "form manage delegate shop-old"},
-		{web + "\n  old: {image: app:1, scale: 0}", "", "form manage delegate shop-old"},
+		{web + "\n  old: {image: app:2}", "", "form key delegate shop-old"},
+		{web + "\n  old: {image: app:1, scale: 0}", "", "form key delegate shop-old"},
 		{web, "--remove-orphans", "take down shop-old"},
 	} {
 		h.setServices("api: {image: app:2}", refused.services)

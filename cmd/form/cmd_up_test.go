@@ -468,7 +468,7 @@ func TestUpGivesTheRemedyForTheQuota(t *testing.T) {
 	h.setServices(dbService)
 	h.states.Store("shop-db", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "replica 0 is over its owner's quota: 1 CPU allowed"})
 	code, _, talk := h.form("up", "-d", "--timeout", "1m")
-	if code != api.ExitFailed || !strings.Contains(talk, edit.QuotaRemedy.String()) || strings.Contains(talk, "manage stop") {
+	if code != api.ExitFailed || !strings.Contains(talk, edit.QuotaRemedy.String()) || strings.Contains(talk, "form stop") {
 		t.Errorf("exit %d: %s", code, talk)
 	}
 }

@@ -29,7 +29,7 @@ With only flags, changes those settings and keeps the disks.
 With --on, the replicas and their data move to the new hosts, and the command waits for that.
 
 With neither a pack nor flags, recreates the replicas from their current pack with empty disks.
-For a week, form manage disk restore can bring the old disks back.
+For a week, form disk restore can bring the old disks back.
 
 The instance always keeps its ID.`,
 		Example: `  form update web --env MODE=live --memory 1G --wait
@@ -59,7 +59,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "platform", "reset"} {
 		if inPlace && o.given(f) && (f != "new-disk" || !inPack) {
 			return usererr.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
-				Hint("to ship the current folder: form manage update %s .", instance)
+				Hint("to ship the current folder: form update %s .", instance)
 		}
 	}
 	r, err := a.readShipRequest(o)

@@ -152,7 +152,7 @@ func (a *app) publishChain(ctx context.Context, v verify.Verifier, target string
 		shows = "the pack's settings, " + shows + "\n" + rootEntitles
 	}
 	if public {
-		a.p.Note("the site of %s now shows anybody %s\nhint: a visitor checks it with form verify and the site's URL: form manage get urls %[1]s", target, shows)
+		a.p.Note("the site of %s now shows anybody %s\nhint: a visitor checks it with form verify and the site's URL: form urls %[1]s", target, shows)
 	} else {
 		a.p.Note("the site of %s no longer serves its chain", target)
 	}

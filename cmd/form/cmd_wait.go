@@ -22,7 +22,7 @@ func newWaitCommand(a *app) *cobra.Command {
 		Long: `Waits until every replica of the current release is ready, and exits with 0. It exits with 1 if
 the instance fails, is stopped or gets another release, with 3 if it does not exist, and with 6
 after --timeout.`,
-		Example: "  form wait web --timeout 5m\n  form manage stop web && form wait web --for stopped",
+		Example: "  form wait web --timeout 5m\n  form stop web && form wait web --for stopped",
 		Args:    argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !slices.Contains([]string{waitAll, waitReady, "stopped"}, goal) {

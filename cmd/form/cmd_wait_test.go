@@ -62,7 +62,7 @@ func TestWaitTellsTheOutcomeByItsExitCode(t *testing.T) {
 		{"wait half --for ready", api.ExitOK, "1/2 ready"},
 		{"wait half --timeout 300ms", api.ExitTimeout, "timed out"},
 		{"wait broken", api.ExitFailed, "no disk"},
-		{"wait off", api.ExitFailed, "form manage start off"},
+		{"wait off", api.ExitFailed, "form start off"},
 		{"wait off --for stopped", api.ExitOK, "off: stopped"},
 		{"wait web --for stopped --timeout 300ms", api.ExitTimeout, "timed out"},
 		{"wait nothing", api.ExitNotFound, "nothing"},

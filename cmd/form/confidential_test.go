@@ -67,7 +67,7 @@ func TestAGrantThatShutsOutItsHostIsRefused(t *testing.T) {
 	h := newTEEHome(t)
 	id, chip := h.ship(), strings.Repeat("ab", 64)
 	before := h.spec(id).Generation
-	h.expect(api.ExitFailed, "manage update db --chip "+chip, "is not among the allowed ones", "nothing was changed", "form manage stop db")
+	h.expect(api.ExitFailed, "manage update db --chip "+chip, "is not among the allowed ones", "nothing was changed", "form stop db")
 	h.expect(api.ExitFailed, "ship "+h.pack+" --min-firmware genoa=255.255.255.255", "firmware", "nothing was changed")
 	h.expect(api.ExitFailed, "manage update db --min-firmware milan=1.1.1.1 --min-firmware genoa-", "Genoa are not allowed")
 	if now := h.spec(id).Generation; now != before {
@@ -179,7 +179,7 @@ func TestAConfidentialRestoreChecksWhatItCan(t *testing.T) {
 	if h.expect(api.ExitUsage, "restore "+bad, "are unchanged", "their header is damaged"); h.spec(id).Generation != before {
 		t.Error("the restore of a damaged disk was signed")
 	}
-	h.expect(0, "restore "+good, "no guest has opened the restored disks", "form manage start db")
+	h.expect(0, "restore "+good, "no guest has opened the restored disks", "form start db")
 	h.expect(0, "manage start db")
 	h.expect(0, "manage exec db -- x", "first")
 }
@@ -218,7 +218,7 @@ func TestEveryCommandKnowsOfALock(t *testing.T) {
 	h.expect(0, "status db --json", `"locked": true`)
 	h.expect(0, "manage inspect db", "no exec, SSH", "but not while it is locked")
 	for _, line := range []string{"run db -- x", "forward 0:80 db", "run db --pack " + locked + " -- x"} {
-		h.omit(api.ExitNotAllowed, line, "form manage exec", "locked")
+		h.omit(api.ExitNotAllowed, line, "form exec", "locked")
 	}
 	if len(h.replicas) > 1 {
 		t.Error("a task was created")

@@ -14,7 +14,7 @@ func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {
 	h := newHome(t)
 	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept}
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Labels: labels})
-	const command = "manage update db --replicate sync"
+	const command = "update db --replicate sync"
 	if _, _, talk := h.form("status", "db"); !strings.Contains(talk, "form "+command+"\n") {
 		t.Fatalf("form status says %q", talk)
 	}

@@ -239,7 +239,7 @@ func (d deployTest) explainFailure(t *testing.T) {
 	b.Fill("Node labels", "disk=none")
 	b.Press("Show the plan")
 	b.Press("Deploy huge")
-	b.See("The deployment of huge has failed", "form manage explain huge")
+	b.See("The deployment of huge has failed", "form explain huge")
 	b.See(d.me.instance("huge").Reason)
 	b.review("deploy-failed")
 	b.visit("apps")

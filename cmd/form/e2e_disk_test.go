@@ -111,7 +111,7 @@ func TestE2EDiskIsKept(t *testing.T) {
 	t.Run("another file", func(t *testing.T) {
 		write("app.sh", "touch /run/up; exec sleep infinity # release 2\n")
 		talk := ship(t)
-		if n := strings.Count(talk, "form manage disk restore keeps"); n != 1 {
+		if n := strings.Count(talk, "form disk restore keeps"); n != 1 {
 			t.Errorf("ship printed the restore command %d times, want once:\n%s", n, talk)
 		}
 		if got := in(t, "ls /srv; tail -c 2 /app/app.sh"); got != "2" {

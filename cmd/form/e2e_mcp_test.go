@@ -147,7 +147,7 @@ func TestE2EMCP(t *testing.T) {
 		if now := me.instance("web"); now.Pack != before.Pack {
 			t.Fatal("web was shipped without consent")
 		}
-		a.callAndAnswer(true, "ship", update, "", "SUCCESS", "form manage disk restore web")
+		a.callAndAnswer(true, "ship", update, "", "SUCCESS", "form disk restore web")
 		if now := me.instance("web"); now.Pack == before.Pack || a.progress.Load() == 0 {
 			t.Fatalf("after a ship with %d notifications of progress: %+v", a.progress.Load(), now)
 		}
@@ -290,7 +290,7 @@ func TestE2EMCP(t *testing.T) {
 		if out, talk, code := a.form("ship", v1, "--name", "extra", "--env", "A=b", "--wait"); code == 0 || !strings.Contains(talk, "quota") {
 			t.Errorf("plain form over the quota: exit %d: %s%s", code, out, talk)
 		}
-		a.call("logs", mcpArgs{"instance": "toy/7"}, codes.NotFound, "form --config "+a.kit+" manage inspect toy")
+		a.call("logs", mcpArgs{"instance": "toy/7"}, codes.NotFound, "form --config "+a.kit+" inspect toy")
 		a.expectAsked(a.callAndAnswer(false, "delete", mcpArgs{"instance": "extra"}, codes.NotAllowed), "in its sandbox")
 		a.callAndAnswer(true, "delete", mcpArgs{"instance": "extra"}, "", "deleted")
 

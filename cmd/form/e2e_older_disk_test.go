@@ -43,7 +43,7 @@ func TestE2EConfidentialOlderDisk(t *testing.T) {
 
 	u.run("manage", "start", "vault")
 	f.eventually(bootTime, "the guest to refuse its disk, and the status to offer a move", func() error {
-		if out, talk, _ := u.run("status", "vault"); !u.instance("vault").HasCode(codes.OlderDisk) || !strings.Contains(talk, "form manage move vault") {
+		if out, talk, _ := u.run("status", "vault"); !u.instance("vault").HasCode(codes.OlderDisk) || !strings.Contains(talk, "form move vault") {
 			return errors.New(out + talk)
 		}
 		return nil

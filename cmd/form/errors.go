@@ -107,7 +107,7 @@ func (a *app) refusedHints(r *p2p.RefusedError) []string {
 			}
 		}
 	}
-	hints := []string{wanted, "to get a ticket, run this on a node that has the root key: form net invite --role owner"}
+	hints := []string{wanted, "to get a ticket, run this on a node that has the root key: form member invite --role owner"}
 	if kitErr == nil && c.Owner != "" && r.Code == codes.OwnerUnknown {
 		hints = append(hints, "or add your key on that node, without a ticket: form member add "+c.Owner)
 	}

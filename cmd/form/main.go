@@ -2,7 +2,7 @@
 // the instances there.
 //
 // Exit codes: 0 done, 1 failed, 2 usage or invalid input, 3 not found, 4 daemon or peer
-// unreachable, 5 not allowed, 6 timed out. `form ssh`, `form run` and `form manage exec` exit with
+// unreachable, 5 not allowed, 6 timed out. `form ssh`, `form run` and `form exec` exit with
 // the code of the command that they ran.
 //
 // Each command is in a file named cmd_VERB.go. Files without that prefix hold shared code.

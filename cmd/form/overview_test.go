@@ -41,7 +41,7 @@ func TestAttentionAndWhatIf(t *testing.T) {
 	if out := h.wantOutput("ls --attention"); !strings.HasPrefix(out, "critical app-0001 crashes at every start") || strings.Contains(out, "\x1b") {
 		t.Errorf("the list is:\n%s", out)
 	}
-	h.wantOutput("--config "+h.dir+" ls --attention", "form --config "+h.dir+" manage explain app-0001", "for its owner: to see its output: form logs app-0001")
+	h.wantOutput("--config "+h.dir+" ls --attention", "form --config "+h.dir+" explain app-0001", "for its owner: to see its output: form logs app-0001")
 	var list []overview.Concern
 	must(t, json.Unmarshal([]byte(h.wantOutput("ls --attention --json")), &list))
 	if len(list) != 2 {

@@ -128,5 +128,5 @@ func publicRefusalHints(t *stmt.Ticket) (hints []string) {
 	if _, err := inviteExpiry(t); err != nil {
 		hints = append(hints, fmt.Sprintf("the network's ticket is no longer valid (%v)", err))
 	}
-	return append(hints, "ask the network's founder to renew the ticket: form net invite --public")
+	return append(hints, "ask the network's founder to renew the ticket: form member invite --public")
 }

@@ -33,7 +33,7 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 		}
 	}
 	_, err := r.restore(r.ctx, file, restore.Target{On: hostsOf(r.procs[1])})
-	wantRefusal(err, "form manage update db --on "+r.procs[1].key.String())
+	wantRefusal(err, "form update db --on "+r.procs[1].key.String())
 	_, err = r.restore(r.ctx, file, restore.Target{On: hostsOf(r.procs...)})
 	r.must(err)
 

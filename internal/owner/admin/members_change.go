@@ -265,7 +265,7 @@ func ApplyRevocation(ctx context.Context, c *client.Client, p RevocationPlan) (a
 	if joined := phrase.Count(len(p.invite.Members), "member"); p.Removes > 0 {
 		progress.Note(ctx, client.KindMembers, "removed %s that joined with it", joined)
 	} else if len(p.invite.Members) > 0 {
-		progress.Note(ctx, client.KindMembers, "%s joined with it and will stay; to remove them too: form net invite rm --members %s", joined, p.invite.Invite)
+		progress.Note(ctx, client.KindMembers, "%s joined with it and will stay; to remove them too: form member invite rm --members %s", joined, p.invite.Invite)
 	}
 	return done, nil
 }

@@ -66,7 +66,7 @@ func ReadinessText(i api.Instance) string {
 	return s
 }
 
-// StatusText is the exact output of `form manage get status`. Scripts depend on it.
+// StatusText is the exact output of `form status`. Scripts depend on it.
 func StatusText(i api.Instance) string {
 	if i.Status == api.StatusFailure {
 		return fmt.Sprintf("FAILURE { reason: %s }", i.Reason)

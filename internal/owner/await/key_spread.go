@@ -150,7 +150,7 @@ func SyncKey(ctx context.Context, c *client.Client, i api.Instance) (Keys, error
 		return Keys{}, err
 	}
 	if i.Desired.Phase == string(crdt.PhaseStopped) || i.Desired.Replicas == 0 {
-		return Keys{}, usererr.Errorf(api.ExitFailed, "%s is stopped, so no guest needs its key", i.Name).Hint("form manage start %s", i.Name)
+		return Keys{}, usererr.Errorf(api.ExitFailed, "%s is stopped, so no guest needs its key", i.Name).Hint("form start %s", i.Name)
 	}
 	limit := DefaultHold
 	if deadline, has := ctx.Deadline(); has {

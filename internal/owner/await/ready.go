@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -72,8 +73,8 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 	defer report.Done()
 	seen, deadline := false, readyDeadline{limit: want.Within}
 	crash := ""
-	i, err := Until(ctx, c, inst, func(w *client.Waiting, i api.Instance) (bool, error) {
-		report.Report(ctx, i)
+	i, err := Until(ctx, c, inst, func(w *client.Waiting, i api.Instance) (done bool, _ error) {
+		defer func() { report.reportCheck(ctx, i, done) }()
 		if i.Pack != want.Pack {
 			// The node that received the release knows it, but shortly afterwards another peer may
 			// still report the previous one.
@@ -113,11 +114,11 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		follow := "to follow it: form status --watch"
 		if want.All { // --watch would not wait for every replica
-			follow = "to check each replica: form manage inspect"
+			follow = "to check each replica: form inspect"
 		}
 		return usererr.Errorf(api.ExitTimeout, "timed out: %s", report.line).
 			Hint("the rollout continues without form; %s %s", follow, inst).
-			Hint("to see why: form manage explain %s", inst)
+			Hint("to see why: form explain %s", inst)
 	}
 	if err != nil {
 		return err
@@ -145,7 +146,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		} else if i.Code == codes.Undone {
 			return ExplainUndo(e, i, want.Shipped).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
 		}
-		return e.Hint("to see why: form manage explain %s", i.Name)
+		return e.Hint("to see why: form explain %s", i.Name)
 	}
 	if edit.KeepsFormerSecrets(c, i.ID) {
 		if isSigned, err := edit.WithdrawFormerSecrets(ctx, c, i); err != nil {
@@ -166,10 +167,16 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 // measurement matches figures that differ with each health check.
 var measurement = regexp.MustCompile(`\d+(\.\d+)? ?(ms|s|MiB|GiB)\b`)
 
+func countLine(i api.Instance) string {
+	return fmt.Sprintf("%s: %s, %s ready", i.Name, i.Status, appinfo.ReadinessText(i))
+}
+
 func progressLine(ctx context.Context, c *client.Client, i api.Instance) string {
-	line := fmt.Sprintf("%s: %s, %s ready", i.Name, i.Status, appinfo.ReadinessText(i))
+	line := countLine(i)
 	if i.Reason != "" {
-		return line + " (" + i.Reason + ")" // the reason names the first replica that is not ready
+		ready, wanted := appinfo.Readiness(i)
+		sameCount := fmt.Sprintf("%d of %d replicas ready: ", ready, wanted)
+		return line + " (" + strings.TrimPrefix(i.Reason, sameCount) + ")" // the reason names the first replica that is not ready
 	}
 	for _, r := range i.Replicas {
 		if !r.Ready && r.Phase != "stopped" {
@@ -228,6 +235,15 @@ func (r *Reporter) Report(ctx context.Context, i api.Instance) {
 		r.State(r.line)
 	} else {
 		r.Title(r.line)
+	}
+}
+
+// reportCheck is Report for a wait whose caller tells the reason itself once the wait is done.
+func (r *Reporter) reportCheck(ctx context.Context, i api.Instance, done bool) {
+	if done && i.Reason != "" {
+		r.State(countLine(i))
+	} else {
+		r.Report(ctx, i)
 	}
 }
 

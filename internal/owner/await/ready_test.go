@@ -31,7 +31,7 @@ func TestProgressLineNamesReplicas(t *testing.T) {
 		t.Errorf("%q, want %q", got, want)
 	}
 	i.Reason = "0 of 2 replicas ready: replica 0 is launching"
-	if got, want := progressLine(t.Context(), c, i), "web: PENDING, 0/2 ready ("+i.Reason+")"; got != want {
+	if got, want := progressLine(t.Context(), c, i), "web: PENDING, 0/2 ready (replica 0 is launching)"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

@@ -69,13 +69,13 @@ func Secret(ctx context.Context, c *client.Client, id, name string, value []byte
 			return true, nil
 		}
 		if w.Passed(time.Now(), secretRetry); w.HasFailed(i) {
-			return false, usererr.Errorf(api.ExitFailed, "%v: %s", problem, appinfo.StatusText(i)).Hint("to see why: form manage explain %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%v: %s", problem, appinfo.StatusText(i)).Hint("to see why: form explain %s", i.Name)
 		}
 		step.Title(problem.Error())
 		return false, nil
 	})
 	if err != nil && missing != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return usererr.Errorf(api.ExitTimeout, "timed out: %v", missing).Hint("to check each replica: form manage inspect %s", i.Name)
+		return usererr.Errorf(api.ExitTimeout, "timed out: %v", missing).Hint("to check each replica: form inspect %s", i.Name)
 	}
 	return err
 }

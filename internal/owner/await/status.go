@@ -27,7 +27,7 @@ func Status(ctx context.Context, c *client.Client, arg string, list []api.Instan
 		decided := true
 		for _, i := range list {
 			decided = decided && i.Status != api.StatusPending && !w.MayBeMended(i)
-			report.Report(ctx, i)
+			report.reportCheck(ctx, i, decided && len(list) == 1)
 		}
 		return decided, nil
 	})

@@ -59,7 +59,7 @@ func ServeUntilStored(ctx context.Context, c *client.Client, id cid.Cid, inst st
 	case h.Wanted == 0 && err == nil:
 		progress.Note(ctx, client.KindHold, "no peer needs the pack, so there is nothing to wait for")
 	case h.Wanted == 0:
-		progress.Warn(ctx, client.KindHold, "no node has claimed a replica yet\nhint: to see why: form manage explain %s", inst)
+		progress.Warn(ctx, client.KindHold, "no node has claimed a replica yet\nhint: to see why: form explain %s", inst)
 	default:
 		progress.Warn(ctx, client.KindHold, "%s the pack, but the target is %d; if all copies are lost, no new replica can start\nhint: ship again when more nodes are up, or wait longer with --hold 30m", peersHoldText(len(h.Nodes)), h.Wanted)
 	}

@@ -79,7 +79,7 @@ func LoadSchedule(ctx context.Context, c *client.Client, i api.Instance) (backup
 }
 
 func noScheduleError(i api.Instance) *usererr.Error {
-	return usererr.Errorf(api.ExitNotFound, "%s has no schedule of backups", i.Name).Hint("to set one: form manage backups set %s --to s3://BUCKET/PATH", i.Name)
+	return usererr.Errorf(api.ExitNotFound, "%s has no schedule of backups", i.Name).Hint("to set one: form backups set %s --to s3://BUCKET/PATH", i.Name)
 }
 
 // SetSchedule makes the nodes back an instance up. It changes nothing unless each node that runs the
@@ -221,7 +221,7 @@ func backupsAPI(ctx context.Context, c *client.Client, node stmt.Key) (*api.Clie
 	n, err := c.APIWith(ctx, node, plan.FeatureBackups)
 	if errors.Is(err, client.ErrOutdated) {
 		return nil, usererr.Errorf(api.ExitFailed, "node %s cannot make scheduled backups: %w", c.NodeName(ctx, node), err).
-			Hint("upgrade formd on that node; until then, use form backup")
+			Hint("upgrade formd on that node; until then, use form backups create")
 	}
 	return n, err
 }

@@ -74,7 +74,7 @@ func CheckLatestDisks(ctx context.Context, c *client.Client, i api.Instance, cho
 }
 
 func hintDiskAnyway(e *usererr.Error, i api.Instance, d client.NodeDisk) *usererr.Error {
-	return e.Hint("to use the disk of %s anyway: form manage disk restore %s %s", phrase.Time(d.Since), i.Name, d.Name)
+	return e.Hint("to use the disk of %s anyway: form disk restore %s %s", phrase.Time(d.Since), i.Name, d.Name)
 }
 
 // CheckSilentHolders fails if a node that does not answer may have a later disk than the chosen ones. Its

@@ -79,7 +79,7 @@ func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, check
 	case o.id == "":
 		o.warnNotesExpire(ctx)
 	default:
-		progress.Note(ctx, client.KindDisk, "%s is stopped, so its volumes go back when it starts: form manage start %[1]s", i.Name)
+		progress.Note(ctx, client.KindDisk, "%s is stopped, so its volumes go back when it starts: form start %[1]s", i.Name)
 	}
 	return nil
 }
@@ -273,7 +273,7 @@ const ConfirmPause = 500 * time.Millisecond
 func CheckVolumeRollback(i api.Instance, to map[int]client.NodeDisk, silent ...stmt.Key) error {
 	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move away from the earlier disk before its next start
 		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
-			Hint("start it, and run the command again: form manage start %s", i.Name)
+			Hint("start it, and run the command again: form start %s", i.Name)
 	}
 	for _, r := range i.Replicas {
 		if r.Live == "dead" && appinfo.HasHolder(i, r.Slot) { // a standby has taken over

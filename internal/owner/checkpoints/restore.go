@@ -126,7 +126,7 @@ func Restore(ctx context.Context, c *client.Client, p *RestorePlan) (restored bo
 	}
 	p.disks[o.returns[0].replica.Slot].Report(ctx, i.Name)
 	if p.Starts {
-		progress.Note(ctx, client.KindRestore, "%s was stopped, and starts with the checkpoint's data; to stop it again: form manage stop %[1]s", i.Name)
+		progress.Note(ctx, client.KindRestore, "%s was stopped, and starts with the checkpoint's data; to stop it again: form stop %[1]s", i.Name)
 	}
 	if err := o.confirm(ctx); err != nil {
 		return false, err

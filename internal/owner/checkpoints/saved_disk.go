@@ -69,7 +69,7 @@ func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, 
 		return saved, noDisk, err
 	}
 	if saved, err = findCheckpoint(ctx, c, i, r, name); saved.DiskBytes == 0 {
-		noDisk = "an older version of formd started its VM\nhint: to include the disk from now on: form manage restart " + i.Name
+		noDisk = "an older version of formd started its VM\nhint: to include the disk from now on: form restart " + i.Name
 	}
 	return saved, noDisk, err
 }
@@ -166,7 +166,7 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 			d, err = leaveOut("they were made on another release", "to return to that release with its disk, run the command again with --with-pack")
 		case spec.Phase == crdt.PhaseStopped:
 			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.What).
-				Hint("start it, and run the command again: form manage start %s", i.Name).Hint("or keep its disk and pack: add --volumes-only")
+				Hint("start it, and run the command again: form start %s", i.Name).Hint("or keep its disk and pack: add --volumes-only")
 		default:
 			if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err != nil {
 				return err

@@ -59,7 +59,7 @@ func Explain(err error) (text string, hints []string, code int) {
 	case errors.As(err, &refused):
 		return text, nil, api.ExitNotAllowed
 	case errors.Is(err, swarm.ErrNetwork):
-		return text, []string{"pass the swarm's ticket with --ticket; form net invite prints one"}, api.ExitNotAllowed
+		return text, []string{"pass the swarm's ticket with --ticket; form member invite prints one"}, api.ExitNotAllowed
 	case errors.Is(err, p2p.ErrNoNetwork):
 		return text, []string{"use the address of a formd: its \"ready\" line and form node status show it"}, api.ExitUnreachable
 	case errors.As(err, &listen):
@@ -77,7 +77,7 @@ func Explain(err error) (text string, hints []string, code int) {
 	case errors.Is(err, store.ErrNotFound):
 		return text, []string{"to list the packs and bases on this machine: form pack ls, form base ls"}, api.ExitNotFound
 	case errors.Is(err, store.ErrNoPeer):
-		return text, []string{"no reachable peer has it; to check the connections: form peers, form node ls"}, api.ExitNotFound
+		return text, []string{"no reachable peer has it; to check the connections: form net peers, form node ls"}, api.ExitNotFound
 	case errors.Is(err, crdt.ErrNotOwner):
 		return text, []string{UseOwnersKey}, api.ExitNotAllowed
 	case errors.Is(err, stmt.ErrAuthority), errors.Is(err, stmt.ErrExpired):
@@ -124,7 +124,7 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []string,
 		if len(u.Peers) > 0 && !u.IsOneNode {
 			hints = append(hints, "if your network now has other servers, get a new ticket for it, and run: form kit init --ticket TICKET")
 		} else {
-			hints = append(hints, "to see which nodes are reachable: form peers, form node ls")
+			hints = append(hints, "to see which nodes are reachable: form net peers, form node ls")
 		}
 		return text, hints, api.ExitUnreachable
 	}
@@ -140,7 +140,7 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []string,
 		text += ": this user may not open it"
 		return text, []string{ // formd gives its socket mode 0600, so no group has access
 			"only root and the user that runs formd may open the socket; run this command with sudo",
-			"or connect with your own key and a ticket: pass --peer TICKET; sudo form net invite --role owner prints one",
+			"or connect with your own key and a ticket: pass --peer TICKET; sudo form member invite --role owner prints one",
 		}, api.ExitNotAllowed
 	case err != nil:
 		text += ": " + err.Error()

@@ -119,7 +119,7 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec crdt.S
 		return nil, ctx.Err()
 	case errors.Is(err, ownerstream.ErrImpostor):
 		return nil, api.Problemf(api.ExitNotAllowed, "node %s has connected you to something that is no guest of %s; nothing was sent", c.NodeName(ctx, node), spec.Name).
-			WithHint("distrust that node, and name other hosts: form manage update " + spec.Name + " --on NODE,…")
+			WithHint("distrust that node, and name other hosts: form update " + spec.Name + " --on NODE,…")
 	case codes.Of(err) == codes.NotAllowed && stmt.KeyOf(key) != spec.Owner:
 		scope := crdt.ScopeRead
 		if r.Exec != nil || r.Port != 0 {

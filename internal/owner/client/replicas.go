@@ -55,20 +55,20 @@ func ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
 	}
 	if h.Slot >= 0 && !slots[h.Slot] && h.Slot >= i.Desired.Replicas {
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no replica %d; its number of replicas is %d", i.Name, h.Slot, i.Desired.Replicas).
-			Hint("form manage inspect %s", i.Name)
+			Hint("form inspect %s", i.Name)
 	}
 	what := i.Name
 	if h.Slot >= 0 {
 		what = fmt.Sprintf("%s/%d", i.Name, h.Slot)
 	}
 	if i.Desired.Phase == "stopped" {
-		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("form manage start %s", i.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("form start %s", i.Name)
 	}
 	if i.HasCode(codes.SwitchedOff) {
-		return nil, usererr.Errorf(api.ExitFailed, "%s was powered off from inside", what).Hint("form manage start %s", i.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "%s was powered off from inside", what).Hint("form start %s", i.Name)
 	}
 	return nil, usererr.Errorf(api.ExitFailed, "%s is not running: %s", what, appinfo.StatusText(i)).
-		Hint("to see why: form manage explain %s", i.Name)
+		Hint("to see why: form explain %s", i.Name)
 }
 
 // TryReplicas calls f for each replica that may answer, until one is reachable.

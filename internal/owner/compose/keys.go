@@ -79,7 +79,7 @@ var keyRules = func() map[string]keyRule {
 		"the swarm assigns addresses; use the service's name")
 	warn(s, "dns dns_opt dns_search domainname external_links build.extra_hosts", "only the names of your instances and public names resolve")
 	warn(s, "umask group_add", "set it in the image or in its entrypoint")
-	warn(s, "deploy.placement", "choose nodes with form manage update --label")
+	warn(s, "deploy.placement", "choose nodes with form update --label")
 	warn(s, "build.no_cache_filter", "use form up --no-cache")
 	warn(s, "pre_stop", "the program only gets its stop signal")
 

@@ -376,7 +376,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	if err == nil && s.plan.ReplacesDisk && s.old.Env[keepDiskVariable] == writesCopies {
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "volumes",
-			"the files that the service wrote to its former mounts are set aside; to get them back within seven days: form manage disk restore "+s.Instance))
+			"the files that the service wrote to its former mounts are set aside; to get them back within seven days: form disk restore "+s.Instance))
 	}
 	return r.Findings, err
 }

@@ -17,7 +17,7 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// The settings that flags and form manage update have given a service follow it to its next instance.
+// The settings that flags and form update have given a service follow it to its next instance.
 
 // keepPublic lets an earlier --public follow. The release of s must then be made again.
 func (d *Plan) keepPublic(ctx context.Context, s *service, o origin) error {
@@ -46,7 +46,7 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 	}
 	refuse := func(what, flag string) error {
 		return usererr.Errorf(api.ExitUsage, "%s would run in the VM of %s, which does not have the same %s; nothing was changed", o.member.Name, s.Instance, what).
-			Hint("give both the same with form manage update, or drop it: form manage update %s %s", from.Name, flag)
+			Hint("give both the same with form update, or drop it: form update %s %s", from.Name, flag)
 	}
 	var added []string
 	for _, name := range slices.Sorted(maps.Keys(from.Env)) {
@@ -90,7 +90,7 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 func (d *Plan) warnLeftDelegates(ctx context.Context, s *service, o origin) {
 	for _, k := range d.author.Devices() {
 		if slices.Contains(o.from.Delegates, k.Key) && !slices.Contains(s.old.Delegates, k.Key) && (k.May == "" || !k.MayDeploy(s.Instance)) {
-			command := "form manage delegate " + s.Instance + " " + k.Key.String()
+			command := "form key delegate " + s.Instance + " " + k.Key.String()
 			if k.May != "" {
 				command = "form key device add " + k.Key.String() + " --may " + strings.Join(append(k.May.Words(), "deploy:"+s.Instance), ",")
 			}

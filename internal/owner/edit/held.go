@@ -105,7 +105,7 @@ func WarnHeld(ctx context.Context, i api.Instance, missing []string) {
 	case slices.Contains(missing, crdt.UnknownSecrets):
 		progress.Warn(ctx, client.KindHeld, "the app of %s is held, because its backup is too old to name the secrets that it needs\n"+
 			"hint: for a compose service: form up\nhint: otherwise set each secret (add --env for a variable): form secret set %[1]s KEY\n"+
-			"hint: once all are set, or if it needs none: form manage start %[1]s", name)
+			"hint: once all are set, or if it needs none: form start %[1]s", name)
 	case len(missing) > 0:
 		first := strings.TrimPrefix(missing[0], "$")
 		set, remove := "form secret set "+name+" "+first, "form secret rm "+name+" "+first

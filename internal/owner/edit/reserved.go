@@ -42,7 +42,7 @@ func RefuseReservedLabels(dropped []string, instance string) error {
 		case plan.BackupsLabel:
 			return refuse("the schedule of backups").Hint("to end it: form backups off %s", instance)
 		}
-		return refuse("form, which derives it from the instance's pack and settings").Hint("to see why a node does not run the instance: form manage explain %s", instance)
+		return refuse("form, which derives it from the instance's pack and settings").Hint("to see why a node does not run the instance: form explain %s", instance)
 	}
 	return nil
 }
@@ -57,7 +57,7 @@ func RefuseReservedVariable(flag, name string) error {
 	case appinfo.ProjectVariable, appinfo.ServiceVariable, release.KeepDiskVariable, RenamedVariable, names.ServicesVariable:
 		command = "form up"
 	case guestwire.StoppedVariable:
-		command = "form manage stop"
+		command = "form stop"
 	case guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource:
 		command = "form restore"
 	case guestwire.TaskVariable:

@@ -31,7 +31,7 @@ func RestartService(ctx context.Context, c *client.Client, i api.Instance) (bool
 	}
 	for _, r := range replicas {
 		if err := Run(ctx, c, i, client.Ref{Slot: r.Slot}, guestwire.ExecRequest{Argv: guestwire.RestartServiceCommand()}, nil, io.Discard); err != nil {
-			return true, usererr.Errorf(client.ExitCode(err), "%s was not restarted: %w", i.Name, err).Hint("to restart its whole VM: form manage restart %s", i.ID)
+			return true, usererr.Errorf(client.ExitCode(err), "%s was not restarted: %w", i.Name, err).Hint("to restart its whole VM: form restart %s", i.ID)
 		}
 	}
 	return true, nil

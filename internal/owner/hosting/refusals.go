@@ -44,14 +44,14 @@ func keptByRefusers(i api.Instance) []api.Replica {
 
 // RefusalRemedies returns what the owner can do about an instance that its hosts refuse.
 func RefusalRemedies(i api.Instance) []client.Remedy {
-	move := client.Remedy{Text: fmt.Sprintf("to run it on other nodes: form manage update %s --on NODE", i.Name)}
+	move := client.Remedy{Text: fmt.Sprintf("to run it on other nodes: form update %s --on NODE", i.Name)}
 	if len(keptByRefusers(i)) == 0 {
 		return []client.Remedy{move}
 	}
 	if !i.HasCopies() {
 		move.Text += " --replicate sync"
 	}
-	return []client.Remedy{move, {Text: "to save its data", Command: "form backup " + i.Name}}
+	return []client.Remedy{move, {Text: "to save its data", Command: "form backups create " + i.Name}}
 }
 
 // hostsSpec returns a spec with the fields that decide which nodes may host an instance.

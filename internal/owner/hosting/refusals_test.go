@@ -18,7 +18,7 @@ func TestRefusedAppNamesTheOperatorAndTheWaysOut(t *testing.T) {
 	c, shop, berlin := n.Dial(), n.AddInstance("shop"), stmt.KeyOf(clienttest.NodeKey)
 	terms := plan.Terms{Contact: "abuse@example.org", Refusals: []plan.Refusal{{Owner: shop.Owner}}}
 	must(t, n.State.SetNode(t.Context(), crdt.Node{Name: "berlin", Labels: terms.Labels()}))
-	const contact, move = "to reach the operator of berlin: abuse@example.org", "to run it on other nodes: form manage update shop --on NODE"
+	const contact, move = "to reach the operator of berlin: abuse@example.org", "to run it on other nodes: form update shop --on NODE"
 	for _, tt := range []struct {
 		name     string
 		code     codes.Code
@@ -30,7 +30,7 @@ func TestRefusedAppNamesTheOperatorAndTheWaysOut(t *testing.T) {
 		{"no node has its data", codes.Refused, nil, nil, []string{contact, move}},
 		{"the node is not a host", codes.Refused, nil, []stmt.Key{shop.Owner}, []string{move}},
 		{"the node keeps its data", codes.Refused, []api.Replica{{Node: berlin, Phase: "stopped", Code: codes.Refused}}, nil,
-			[]string{contact, move + " --replicate sync", "to save its data: form backup shop"}},
+			[]string{contact, move + " --replicate sync", "to save its data: form backups create shop"}},
 	} {
 		shop.Code, shop.Replicas, shop.Spec.Operators = tt.code, tt.replicas, tt.hosts
 		if got, err := RefusalHints(t.Context(), c, shop); err != nil || !slices.Equal(got, tt.want) {

@@ -155,9 +155,9 @@ func warnVoters(ctx context.Context, c *client.Client, hosts List, picked []stmt
 	progress.Note(ctx, client.KindVoters, "voters: %s", strings.Join(names, " "))
 	if len(picked) < defaultVoters && len(hosts.Spec.Operators) > 0 {
 		progress.Warn(ctx, client.KindVoters, "only hosts vote, and %s has %s among its %s; while that voter is down, the instance does not run\n"+
-			"hint: name three or more hosts: form manage update %[1]s --on NODE,… --voters auto", name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.Allowed()), "host"))
+			"hint: name three or more hosts: form update %[1]s --on NODE,… --voters auto", name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.Allowed()), "host"))
 	} else if len(picked) < defaultVoters {
-		progress.Warn(ctx, client.KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes), name)
+		progress.Warn(ctx, client.KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: form update %s --voters auto", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
 		if slices.Contains(picked, n.Key) && plan.Unwritable(n.Labels) {

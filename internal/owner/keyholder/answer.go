@@ -336,7 +336,7 @@ func Hints(ctx context.Context, c *client.Client, i api.Instance) (hints []strin
 		hints = append(hints, KeyRemedy(i).String())
 	}
 	if spec.Grant != nil && spec.PublicChain && appinfo.WhyUndone(i) != "" {
-		hints = append(hints, "visitors cannot verify its site while the release is undone; ship again, or run: form manage rollback "+i.Name)
+		hints = append(hints, "visitors cannot verify its site while the release is undone; ship again, or run: form disk rollback "+i.Name)
 	}
 	return append(hints, client.HintsOf(OlderDiskRemedies(i))...)
 }
@@ -345,7 +345,7 @@ func Hints(ctx context.Context, c *client.Client, i api.Instance) (hints []strin
 func OlderDiskRemedies(i api.Instance) (out []client.Remedy) {
 	if at := slices.IndexFunc(i.Replicas, refusesDisk); at >= 0 {
 		if len(i.Replicas[at].Copies) > 0 {
-			out = append(out, client.Remedy{Text: "a standby may have the latest data", Command: fmt.Sprintf("form manage move %s/%d", i.Name, i.Replicas[at].Slot)})
+			out = append(out, client.Remedy{Text: "a standby may have the latest data", Command: fmt.Sprintf("form move %s/%d", i.Name, i.Replicas[at].Slot)})
 		}
 		out = append(out, client.Remedy{Text: "start the node that has its latest data, or load a backup with form restore"},
 			client.Remedy{Text: "to give up the later data, and go on with this disk", Command: fmt.Sprintf("form secret sync %s --accept-disk --replica %d", i.Name, i.Replicas[at].Slot)})

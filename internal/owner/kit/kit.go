@@ -104,7 +104,7 @@ type Config struct {
 const configHeader = `# form's configuration, written by "form kit init". Every key may be left out.
 #   api              unix:///path of a local formd
 #   hosts            multiaddrs (ending in /p2p/...) to ask when no formd runs here
-#   ticket           the swarm's ticket, from "form net invite"; keep it secret. Or the
+#   ticket           the swarm's ticket, from "form member invite"; keep it secret. Or the
 #                    domain of a public network
 #   owner            the public key of key-file, so that reading needs no password
 #   key-file         the owner's key, relative to this folder

@@ -57,7 +57,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, o
 		return err
 	}
 	if _, err := cid.Decode(o.Pack); o.Pack != "" && err != nil {
-		return usererr.Errorf(api.ExitUsage, "%q is not the CID of a pack", o.Pack).Hint("to list the releases: form manage history %s", i.Name)
+		return usererr.Errorf(api.ExitUsage, "%q is not the CID of a pack", o.Pack).Hint("to list the releases: form pack history %s", i.Name)
 	}
 	ask := api.LogOptions{Tail: o.Tail, Since: o.Since, Pack: o.Pack}
 	if i.Service != "" {

@@ -27,13 +27,12 @@ type Agent struct {
 
 // kitFor returns the kit that a command of form needs.
 func (a Agent) kitFor(command, subcommand string) string {
-	switch command {
-	case "pack", "base": // the agent has its own store
+	switch {
+	case subcommand == "vouch", subcommand == "delegate", subcommand == "history": // these act as the instances' owner
+	case command == "pack", command == "base": // the agent has its own store
 		return a.Kit
-	case "mcp", "member", "net", "node", "key":
-		if subcommand != "vouch" { // each owner vouches for itself
-			return a.PersonsKit
-		}
+	case slices.Contains([]string{"mcp", "member", "net", "node", "key"}, command):
+		return a.PersonsKit
 	}
 	if a.Sandbox {
 		return a.Kit

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-var commands = []string{"base", "manage", "member", "node", "pack", "rm"}
+var commands = []string{"base", "key", "member", "node", "pack", "rm", "start"}
 
 func TestEachCommandGetsTheKitThatItNeeds(t *testing.T) {
 	limited, sandbox := Agent{Kit: "A", PersonsKit: "P", Commands: commands}, Agent{Kit: "A", Sandbox: true, Commands: commands}
@@ -20,10 +20,12 @@ func TestEachCommandGetsTheKitThatItNeeds(t *testing.T) {
 		agent      Agent
 		text, want string
 	}{
-		{sandbox, "form manage start db", "form --config A manage start db"},
+		{sandbox, "form start db", "form --config A start db"},
 		{sandbox, "find it with form pack ls, and run: form rm db", "find it with form --config A pack ls, and run: form --config A rm db"},
 		{sandbox, "ask for more: form member quota K", "ask for more: form member quota K"},
 		{sandbox, "form node vouch n1", "form --config A node vouch n1"},
+		{sandbox, "form key delegate db K", "form --config A key delegate db K"},
+		{limited, "form pack history db", "form --config P pack history db"},
 		{sandbox, "form keeps trying; perform rm; form --config A rm db", "form keeps trying; perform rm; form --config A rm db"},
 		{limited, "form base build; form rm db", "form --config A base build; form --config P rm db"},
 	} {

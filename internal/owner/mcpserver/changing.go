@@ -98,7 +98,7 @@ func (s *Server) scale(ctx context.Context, c *client.Client, in scaleInput) (ou
 	return s.guard(ctx, c, risk{
 		instance: i, keepsReplicas: in.Replicas,
 		action:  fmt.Sprintf("Scale %s to %s", wholeName(i), phrase.Count(in.Replicas, "replica")),
-		command: s.command("manage", "scale", wholeName(i), strconv.Itoa(in.Replicas)),
+		command: s.command("scale", wholeName(i), strconv.Itoa(in.Replicas)),
 	}, func(ctx context.Context, c *client.Client) (outcome, error) {
 		if err := lifecycle.Scale(ctx, c, i, in.Replicas); err != nil {
 			return outcome{}, err

@@ -64,7 +64,7 @@ func (s *Server) exec(ctx context.Context, c *client.Client, in execInput) (outc
 	return outcome{proposal: &proposal{
 		question: fmt.Sprintf("Run a command in %s, although the checkpoint before it has failed? Nothing brings back what the command deletes. The command is %s, with %s of input.",
 			target, quoteForPerson(in.Command...), phrase.Bytes(uint64(len(in.Stdin)))),
-		command:  s.command(slices.Concat([]string{"manage", "exec", target, "--"}, in.Command)...),
+		command:  s.command(slices.Concat([]string{"exec", target, "--"}, in.Command)...),
 		carryOut: func(ctx context.Context, c *client.Client) (outcome, error) { return runCommand(ctx, c, i, h, in) },
 	}}, nil
 }
@@ -137,7 +137,7 @@ func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client
 	files, environment, complete := strings.Cut(stdout.String(), environmentMark)
 	if code != 0 || !complete {
 		return nil, usererr.Errorf(api.ExitFailed, "the command was not run, because the secrets of %s could not be read to hide them in its output", i.Name).
-			Hint("the person can use form manage exec %s", i.Name)
+			Hint("the person can use form exec %s", i.Name)
 	}
 	values := strings.Split(files, "\x00")
 	// The names in a bundle of variables are secret too, so any variable may come from there.

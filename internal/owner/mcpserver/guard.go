@@ -106,7 +106,7 @@ func (s *Server) wayBackAfter(out outcome, i api.Instance, p protection) []strin
 		return p.scaleBack
 	}
 	if out.hasCode(codes.Undone) { // some replicas still run the release
-		return slices.Concat([]string{s.command("manage", "rollback", wholeName(i))}, p.scaleBack)
+		return slices.Concat([]string{s.command("disk", "rollback", wholeName(i))}, p.scaleBack)
 	}
 	return p.wayBack
 }
@@ -124,7 +124,7 @@ func (s *Server) commandWithProtection(r risk, p protection) string {
 		steps = append(steps, phrase.CommandLine("mkdir", "-p", s.cfg.Backups))
 	}
 	for _, slot := range p.backups {
-		steps = append(steps, s.command("backup", fmt.Sprintf("%s/%d", wholeName(r.instance), slot), "-o", s.backupFile(r.instance, slot)))
+		steps = append(steps, s.command("backups", "create", fmt.Sprintf("%s/%d", wholeName(r.instance), slot), "-o", s.backupFile(r.instance, slot)))
 	}
 	name := "change-" + time.Now().UTC().Format("20060102-150405")
 	for _, replica := range p.checkpoint {
@@ -176,7 +176,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		p.explains = append(p.explains, fmt.Sprintf("Its %s, pack, settings and secrets are first saved in %s, from where form restore --new brings them back. "+
 			"%s are deleted for good, and so is what the app writes after the backup.", what, s.cfg.Backups, lost))
 	case len(removed) > 0:
-		scale := []string{"manage", "scale", name, strconv.Itoa(i.Desired.Replicas)}
+		scale := []string{"scale", name, strconv.Itoa(i.Desired.Replicas)}
 		p.explains = append(p.explains, "The removed replicas have data. Their nodes keep it for up to seven days, and a replica that returns to its node gets it back.")
 		if hasVolumes && !rights.Volumes {
 			return p, refuse("this key may not back up the volumes of the replicas that would be removed")
@@ -197,14 +197,14 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		p.explains = append(p.explains, "No backup has its checkpoints, which "+fate+".")
 	}
 	if r.replacesDisks && survey.HasData() {
-		restore := []string{"manage", "disk", "restore", name}
+		restore := []string{"disk", "restore", name}
 		if inUse := slices.DeleteFunc(slices.Clone(survey.Disks), func(d client.NodeDisk) bool { return d.State != api.DiskInUse }); len(inUse) > 0 {
 			latest := slices.IndexFunc(inUse, func(d client.NodeDisk) bool { return d.Pack == i.Pack }) // some replicas may have undone it
 			restore = append(restore, inUse[max(0, latest)].Name)
 		}
 		p.wayBack = append(p.wayBack, s.command(restore...))
 		p.explains = append(p.explains, "This replaces its disks, with all that the app has written outside its volumes. "+
-			"The nodes keep the old disks for up to seven days, and form manage disk restore "+name+" brings them back.")
+			"The nodes keep the old disks for up to seven days, and form disk restore "+name+" brings them back.")
 		var sentence string
 		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
 		p.explains = append(p.explains, sentence)
@@ -215,7 +215,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		}
 		p.explains = append(p.explains, fmt.Sprintf("Standbys delete their copies, so that each replica's data is on only %s. If that data is lost, only a backup brings it back.",
 			phrase.Count(r.keepsCopies, "node")))
-		p.wayBack = append(p.wayBack, s.command("manage", "update", name, "--replicate", fmt.Sprintf("%s,copies=%d", i.Spec.Replicate, i.Protection[0].Wanted+1)))
+		p.wayBack = append(p.wayBack, s.command("update", name, "--replicate", fmt.Sprintf("%s,copies=%d", i.Spec.Replicate, i.Protection[0].Wanted+1)))
 	}
 	if len(r.hides) > 0 && len(slotsWithData(i, survey)) > 0 {
 		p.explains = append(p.explains, "This adds or removes the volumes "+quoteForPerson(r.hides...)+". The app no longer sees the data of a removed volume. "+

@@ -26,15 +26,15 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		want     string
 	}{
 		{"a ship over empty disks", 1, "", risk{replacesDisks: true}, deployer, "at once"},
-		{"a delegate's ship", 1, "data", risk{replacesDisks: true}, deployer, "ask false [] [form manage disk restore db d1]"},
-		{"an owner's ship", 1, "data", risk{replacesDisks: true}, owner, "ask true [] [form manage disk restore db d1]"},
-		{"a ship to a silent node", 1, "silent", risk{replacesDisks: true}, deployer, "ask false [] [form manage disk restore db]"},
+		{"a delegate's ship", 1, "data", risk{replacesDisks: true}, deployer, "ask false [] [form disk restore db d1]"},
+		{"an owner's ship", 1, "data", risk{replacesDisks: true}, owner, "ask true [] [form disk restore db d1]"},
+		{"a ship to a silent node", 1, "silent", risk{replacesDisks: true}, deployer, "ask false [] [form disk restore db]"},
 		{"a ship to an old node", 1, "old", risk{replacesDisks: true}, owner, "refuse"},
-		{"a ship with fewer replicas", 2, "data", risk{replacesDisks: true, keepsReplicas: 1}, owner, "ask false [] [form manage scale db 2 form manage disk restore db d1]"},
+		{"a ship with fewer replicas", 2, "data", risk{replacesDisks: true, keepsReplicas: 1}, owner, "ask false [] [form scale db 2 form disk restore db d1]"},
 		{"fewer empty replicas", 3, "", risk{keepsReplicas: 1}, deployer, "at once"},
-		{"fewer replicas on a silent node", 2, "silent", risk{keepsReplicas: 1}, deployer, "ask false [] [form manage scale db 2]"},
+		{"fewer replicas on a silent node", 2, "silent", risk{keepsReplicas: 1}, deployer, "ask false [] [form scale db 2]"},
 		{"a delegate removes volumes", 2, "data volumes", risk{keepsReplicas: 1}, deployer, "refuse"},
-		{"an owner removes volumes", 3, "data volumes", risk{keepsReplicas: 1}, owner, "ask false [1 2] [form manage scale db 3 --wait=all]"},
+		{"an owner removes volumes", 3, "data volumes", risk{keepsReplicas: 1}, owner, "ask false [1 2] [form scale db 3 --wait=all]"},
 		{"deleting what never ran", 2, "", risk{deletes: true}, owner, "ask false [] []"},
 		{"deleting one disk", 1, "data", risk{deletes: true}, owner, "ask false [0] []"},
 		{"deleting a replica that has left its node", 1, "left", risk{deletes: true}, owner, "refuse"},
@@ -43,10 +43,10 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"deleting volumes that no node shows", 1, "volumes silent", risk{deletes: true}, owner, "refuse"},
 		{"deleting volumes that the release does not use", 1, "data unused", risk{deletes: true}, owner, "refuse"},
 		{"removing a replica with such volumes", 2, "data unused", risk{keepsReplicas: 1}, owner, "refuse"},
-		{"a ship while no node runs the replica", 1, "idle", risk{replacesDisks: true}, owner, "ask false [] [form manage disk restore db]"},
+		{"a ship while no node runs the replica", 1, "idle", risk{replacesDisks: true}, owner, "ask false [] [form disk restore db]"},
 		{"removing volumes that no node runs", 2, "idle volumes", risk{keepsReplicas: 1}, owner, "refuse"},
 		{"a ship that hides a folder", 1, "data", risk{hides: []string{"/data"}}, deployer, "ask false [] [form ship P --name db --wait]"},
-		{"a ship that turns copies off", 1, "data copies", risk{keepsCopies: 1}, deployer, "ask false [] [form manage update db --replicate sync,copies=3]"},
+		{"a ship that turns copies off", 1, "data copies", risk{keepsCopies: 1}, deployer, "ask false [] [form update db --replicate sync,copies=3]"},
 		{"the same while the holder is dead", 1, "silent copies", risk{keepsCopies: 1}, owner, "refuse"},
 		{"a ship that wants only the copies that exist", 1, "data copies", risk{keepsCopies: 2}, deployer, "at once"},
 		{"a ship that hides an empty one", 1, "", risk{hides: []string{"/data"}}, deployer, "at once"},
@@ -107,7 +107,7 @@ func TestTheWayBackOmitsWhatTheNodesHaveUndone(t *testing.T) {
 		instance api.Instance
 	}{
 		{"[scale restore]", api.Instance{Replicas: []api.Replica{runs, runs}}},
-		{"[form manage rollback db scale]", api.Instance{Code: codes.Undone, Replicas: []api.Replica{runs, undone}}},
+		{"[form disk rollback db scale]", api.Instance{Code: codes.Undone, Replicas: []api.Replica{runs, undone}}},
 		{"[scale restore]", api.Instance{Code: codes.OverQuota, Replicas: []api.Replica{{Pack: "old"}}}},
 		{"[scale]", api.Instance{Code: codes.Undone, Replicas: []api.Replica{undone, undone}}},
 	} {

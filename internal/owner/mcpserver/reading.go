@@ -178,7 +178,7 @@ func explainPlacement(ctx context.Context, c *client.Client, in instanceInput) (
 	const mostNodes = 20
 	var out outcome
 	if len(x.Eligible) > mostNodes || len(x.Excluded) > mostNodes {
-		out.cut = "Only the first 20 nodes of each list are shown; the person sees all with form manage explain."
+		out.cut = "Only the first 20 nodes of each list are shown; the person sees all with form explain."
 	}
 	x.Eligible, x.Excluded = x.Eligible[:min(len(x.Eligible), mostNodes)], x.Excluded[:min(len(x.Excluded), mostNodes)]
 	for n, slot := range x.Slots {

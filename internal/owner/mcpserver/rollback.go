@@ -40,7 +40,7 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 	}
 	request.Pack = step.Pack
 	r := rollbackRisk(i, step)
-	r.command = s.command("manage", "rollback", wholeName(i), strconv.Itoa(step.Back))
+	r.command = s.command("disk", "rollback", wholeName(i), strconv.Itoa(step.Back))
 	return s.guard(ctx, c, r, func(ctx context.Context, c *client.Client) (outcome, error) {
 		done, err := rollback.ToPack(withoutSettings(ctx), c, request)
 		switch {

@@ -53,7 +53,7 @@ const (
 // holder answers and may run the replica.
 func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*TakeoverPlan, error) {
 	i := r.Instance
-	slot, err := chooseSlot(c, i, r.Replica, "manage takeover")
+	slot, err := chooseSlot(c, i, r.Replica, "takeover")
 	if err = cmp.Or(err, c.RequireOwnersKey("takeover")); err != nil {
 		return nil, err
 	}
@@ -64,7 +64,7 @@ func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*Ta
 		return nil, usererr.Errorf(api.ExitFailed, "form is connected to a node with an older formd, which knows no copies").Hint("connect to another node with --peer, or upgrade that one")
 	case !known:
 		return nil, usererr.Errorf(api.ExitFailed, "%s has no copies, so no other node has its data", i.Name).
-			Hint("start its node again; to see which: form status %s", i.Name).Hint("for the future: form manage update %s --replicate sync", i.Name)
+			Hint("start its node again; to see which: form status %s", i.Name).Hint("for the future: form update %s --replicate sync", i.Name)
 	case first.Epoch == 0:
 		return nil, usererr.Errorf(api.ExitFailed, "%s has no copy yet", name).Hint("form status %s", i.Name)
 	}
@@ -88,7 +88,7 @@ func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*Ta
 	t.Loss, wasInStep = describeTakeoverLoss(i, p, c.NodeName(ctx, p.Holder))
 	if !wasInStep && !r.AcceptLoss {
 		return nil, usererr.Errorf(api.ExitFailed, "a takeover of %s by %s may lose %s; nothing was changed", name, c.NodeName(ctx, t.To), t.Loss).
-			Hint("to lose nothing, start %s again", c.NodeName(ctx, p.Holder)).Hint("to take over all the same: form manage takeover %s --accept-loss", name)
+			Hint("to lose nothing, start %s again", c.NodeName(ctx, p.Holder)).Hint("to take over all the same: form takeover %s --accept-loss", name)
 	}
 	progress.Warn(ctx, client.KindCopies, "a takeover of %s by %s may lose %s", name, c.NodeName(ctx, t.To), t.Loss)
 	return t, nil
@@ -115,7 +115,7 @@ func holderConfirms(ctx context.Context, c *client.Client, i api.Instance, p api
 
 func holderAnswersError(ctx context.Context, c *client.Client, i api.Instance, p api.Protection) error {
 	return usererr.Errorf(api.ExitFailed, "%s/%d needs no takeover, because its node %s answers", i.Name, p.Slot, c.NodeName(ctx, p.Holder)).
-		Hint("to run it on another node: form manage move %s/%d", i.Name, p.Slot)
+		Hint("to run it on another node: form move %s/%d", i.Name, p.Slot)
 }
 
 // awaitVerdict waits until the nodes have taken over by themselves, or cannot. An order would
@@ -213,7 +213,7 @@ func awaitTakeover(ctx context.Context, c *client.Client, t *TakeoverPlan) error
 		}
 		e := usererr.Errorf(api.ExitFailed, "%s could not take %s over", node, name).Hint("to see why: form status %s", i.Name)
 		if !t.order.AcceptLoss && p.Successor == t.To {
-			e.Hint("its copy may lack confirmed writes; to take it all the same: form manage takeover %s --accept-loss", name)
+			e.Hint("its copy may lack confirmed writes; to take it all the same: form takeover %s --accept-loss", name)
 		}
 		return false, e
 	})

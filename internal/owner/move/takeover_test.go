@@ -197,7 +197,7 @@ func TestAMoveSuggestsATakeoverOnlyWithAStandby(t *testing.T) {
 			must(t, p.A.State.SetClaims(t.Context(), nil))
 		}
 		_, err := Run(t.Context(), p.Client, Request{Instance: p.Instance(p.Client, p.ID), Replica: client.Ref{Slot: -1}})
-		if _, hints, _ := client.Explain(err); strings.Contains(strings.Join(hints, "\n"), "form manage takeover") != hasStandby {
+		if _, hints, _ := client.Explain(err); strings.Contains(strings.Join(hints, "\n"), "form takeover") != hasStandby {
 			t.Errorf("with a standby: %v; the hints are %q", hasStandby, hints)
 		}
 	}

@@ -151,15 +151,15 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 				return edit.QuotaRemedy
 			}
 			if len(i.Spec.Operators) > 0 && len(p.Copies) == p.InStep { // no other host has begun a copy
-				return Remedy{Text: "only its named hosts may keep a copy; if they all run and have room, name more hosts with form manage update --on; to list them", Command: "form manage inspect " + i.Name}
+				return Remedy{Text: "only its named hosts may keep a copy; if they all run and have room, name more hosts with form update --on; to list them", Command: "form inspect " + i.Name}
 			}
-			return Remedy{Text: "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys", Command: "form manage inspect " + i.Name}
+			return Remedy{Text: "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys", Command: "form inspect " + i.Name}
 		}
 		switch {
 		case p.HolderAbsent, p.Waiting, p.Epoch == 0, p.InStep >= p.Wanted:
 		case nodes == 1:
 			in.addApp(Notice, "no-copies", i, "the data of "+name+" exists on one node only, because the swarm has no other",
-				[]Remedy{{Text: "to add a node", Command: "form net invite"}})
+				[]Remedy{{Text: "to add a node", Command: "form member invite"}})
 		case p.InStep == 0:
 			in.addApp(Critical, "no-copy-in-step", i, name+" has no copy in step: "+in.describeStandbys(p), in.commands.one(i, inspect))
 		case p.InStep < nodes-1:
@@ -190,17 +190,17 @@ func (in *inspector) describeStandbys(p api.Protection) string {
 func (in *inspector) checkSettings(i api.Instance) {
 	if i.Simulated {
 		in.addApp(Warning, "unprotected", i, i.Name+" is "+client.Unprotected, in.commands.one(i, func(i api.Instance) Remedy {
-			return Remedy{Text: "keep real secrets out of it; to see its conditions", Command: "form manage inspect " + i.Name}
+			return Remedy{Text: "keep real secrets out of it; to see its conditions", Command: "form inspect " + i.Name}
 		}))
 	}
 	if i.Spec.Frozen {
 		in.addApp(Warning, "frozen", i, i.Name+" is frozen: two different statements were signed for one change", in.commands.one(i, func(i api.Instance) Remedy {
-			return Remedy{Text: "stop any other program that signs with its owner's key, and sign any change, such as", Command: "form manage restart " + i.Name}
+			return Remedy{Text: "stop any other program that signs with its owner's key, and sign any change, such as", Command: "form restart " + i.Name}
 		}))
 	}
 	for _, k := range i.Spec.Leaving {
 		in.addApp(Notice, "leaving", i, fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, in.names.Show(k)),
-			[]Remedy{{Text: "to finish, repeat the form manage update that has changed its hosts"}})
+			[]Remedy{{Text: "to finish, repeat the form update that has changed its hosts"}})
 	}
 }
 

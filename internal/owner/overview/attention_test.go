@@ -60,33 +60,33 @@ func TestConcernsAboutAnApp(t *testing.T) {
 		{func(i *api.Instance) { fail(i, api.StatusPending, codes.Starting) }, ""},
 		{func(i *api.Instance) { fail(i, api.StatusSuccess, codes.SwitchedOff) }, ""},
 		{func(i *api.Instance) { fail(i, api.StatusSuccess, codes.Stopped); i.Desired.Phase = "stopped" }, ""},
-		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.PortUnreachable) }, "critical failed; logs web; manage explain web"},
-		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.Exited); i.Replicas[0].CrashLoop = true }, "critical crash-loop; logs web; manage explain web"},
-		{func(i *api.Instance) { i.Status, i.Code = api.StatusFailure, codes.Undone }, "warning release-undone; logs web; manage rollback web; manage explain web"},
-		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.NoMemory, 3 }, "warning shortage; net invite; manage scale web 1; manage explain web"},
-		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.Exited, 2 }, "warning degraded; logs web; manage explain web"},
+		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.PortUnreachable) }, "critical failed; logs web; explain web"},
+		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.Exited); i.Replicas[0].CrashLoop = true }, "critical crash-loop; logs web; explain web"},
+		{func(i *api.Instance) { i.Status, i.Code = api.StatusFailure, codes.Undone }, "warning release-undone; logs web; disk rollback web; explain web"},
+		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.NoMemory, 3 }, "warning shortage; member invite; scale web 1; explain web"},
+		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.Exited, 2 }, "warning degraded; logs web; explain web"},
 		{func(i *api.Instance) {
 			fail(i, api.StatusFailure, codes.NoNode)
 			i.Spec.Operators, i.Replicas[0].Live = []stmt.Key{{1}}, "dead"
-		}, "critical waits-for-node; node ls; manage explain web"},
-		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.NoNode); i.Spec.Operators = []stmt.Key{{1}} }, "critical shortage; manage explain web"},
-		{func(i *api.Instance) { i.Code = codes.KeepsSize }, "notice keeps-size; manage disk ls web"},
-		{func(i *api.Instance) { i.Code = codes.DiskFull }, "warning remark; logs web; manage explain web"},
+		}, "critical waits-for-node; node ls; explain web"},
+		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.NoNode); i.Spec.Operators = []stmt.Key{{1}} }, "critical shortage; explain web"},
+		{func(i *api.Instance) { i.Code = codes.KeepsSize }, "notice keeps-size; disk ls web"},
+		{func(i *api.Instance) { i.Code = codes.DiskFull }, "warning remark; logs web; explain web"},
 		{func(i *api.Instance) { fail(i, api.StatusPending, codes.Held); i.Spec.HeldFor = []string{"TOKEN", "*"} },
-			"critical secrets-missing; secret set web TOKEN; secret ls web; manage explain web"},
-		{func(i *api.Instance) { fail(i, api.StatusPending, codes.AwaitsSecrets) }, "critical secrets-missing; secret sync web; manage explain web"},
+			"critical secrets-missing; secret set web TOKEN; secret ls web; explain web"},
+		{func(i *api.Instance) { fail(i, api.StatusPending, codes.AwaitsSecrets) }, "critical secrets-missing; secret sync web; explain web"},
 		{func(i *api.Instance) {
 			fail(i, api.StatusFailure, codes.NeedsTakeover)
 			i.Protection = []api.Protection{{HolderAbsent: true, NeedsOwner: true, NeedsAcceptLoss: true, Successor: stmt.Key{2}, Wanted: 2, Epoch: 1}}
-		}, "critical needs-takeover; manage takeover web/0 --accept-loss; manage explain web"},
-		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, Epoch: 1}} }, "critical no-copy-in-step; manage inspect web"},
-		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, InStep: 1, Epoch: 1}} }, "warning copies-missing; manage inspect web"},
+		}, "critical needs-takeover; takeover web/0 --accept-loss; explain web"},
+		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, Epoch: 1}} }, "critical no-copy-in-step; inspect web"},
+		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, InStep: 1, Epoch: 1}} }, "warning copies-missing; inspect web"},
 		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 4, InStep: 2, Epoch: 1}} }, ""}, // every node has one
 		{func(i *api.Instance) {
 			i.Spec.Labels, i.Spec.Frozen, i.Simulated = map[string]string{plan.VolumesLabel: plan.VolumesKept}, true, true
-		}, "warning unprotected; manage inspect web\nwarning frozen; manage restart web\nnotice no-copies; manage update web --replicate sync"},
+		}, "warning unprotected; inspect web\nwarning frozen; restart web\nnotice no-copies; update web --replicate sync"},
 		// A node may send any name.
-		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.FetchFailed); i.Name = "web; echo" }, "critical failed; logs " + someID + "; manage explain " + someID},
+		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.FetchFailed); i.Name = "web; echo" }, "critical failed; logs " + someID + "; explain " + someID},
 		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.Exited); i.Name, i.ID = "a b", "c d" }, "critical failed"},
 	} {
 		i := healthyApp()
@@ -117,7 +117,7 @@ func TestConcernsOfAnOperatorWithoutAKey(t *testing.T) {
 	nodes[0].Live, nodes[2].Live = "dead", "dead"
 	self := api.Self{Node: nodes[1], Warnings: []string{"no KVM; load the module"}}
 	got := summary(findConcerns(&client.Client{}, true, self, nodes, []api.Instance{crashed, namesake}))
-	want := "critical failed; manage explain " + someID + `
+	want := "critical failed; explain " + someID + `
 warning node-dead; node status n1
 warning node-dead; node status n3; node forget n3
 warning node-twin; node status n4

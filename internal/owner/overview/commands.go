@@ -65,7 +65,7 @@ func (c commands) one(i api.Instance, find func(api.Instance) Remedy) []Remedy {
 }
 
 func needsNoKey(command string) bool {
-	return slices.ContainsFunc([]string{"form manage explain ", "form manage inspect ", "form node ", "form member ls", "form net invite"},
+	return slices.ContainsFunc([]string{"form explain ", "form inspect ", "form node ", "form member ls", "form member invite"},
 		func(verb string) bool { return strings.HasPrefix(command, verb) })
 }
 

@@ -39,7 +39,7 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 			continue
 		}
 		if !backups.MayAskNodes(c, i) {
-			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: form jobs %[1]s; form manage backups ls %[1]s", i.Name)
+			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: form jobs %[1]s; form backups ls %[1]s", i.Name)
 			continue
 		}
 		asking.Go(func() error {
@@ -68,7 +68,7 @@ func WithDuties(attention, duties []Concern) []Concern {
 
 func (in *inspector) checkBackups(i api.Instance, list []api.BackupStatus) {
 	remedies := in.commands.one(i, func(i api.Instance) Remedy {
-		return Remedy{Text: "to see its backups", Command: "form manage backups ls " + i.Name}
+		return Remedy{Text: "to see its backups", Command: "form backups ls " + i.Name}
 	})
 	for _, s := range list {
 		name := replicaName(i, s.Slot)

@@ -141,7 +141,7 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 
 // protectData returns what only helps while the node lives.
 func protectData(i api.Instance) []Remedy {
-	out := []Remedy{{Text: "before that happens, save its data", Command: "form backup " + i.Name}}
+	out := []Remedy{{Text: "before that happens, save its data", Command: "form backups create " + i.Name}}
 	if !i.HasCopies() {
 		out = append(out, status.CopiesRemedy(i))
 	}
@@ -212,7 +212,7 @@ func (n narrator) describeVoters(i api.Instance, v plan.VoterForecast) VoterFate
 		if v.Slot >= 0 {
 			return status.TakeoverRemedy(i, v.Slot, false)
 		}
-		return Remedy{Text: "to choose other voters", Command: "form manage update " + i.Name + " --voters auto"}
+		return Remedy{Text: "to choose other voters", Command: "form update " + i.Name + " --voters auto"}
 	})
 	return f
 }

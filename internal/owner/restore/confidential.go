@@ -236,7 +236,7 @@ func useLatestAccess(ctx context.Context, c *client.Client, p *Plan, r grant.Rec
 		revived = append(revived, "the SSH key "+reader.Name)
 	}
 	if err == nil && len(revived) > 0 {
-		progress.Warn(ctx, client.KindConfidential, "%s gets from the backup, although you may have removed them since: %s\nhint: --on names other hosts, and form manage update %[1]s --ssh-key none removes the SSH keys", p.Name, strings.Join(revived, ", "))
+		progress.Warn(ctx, client.KindConfidential, "%s gets from the backup, although you may have removed them since: %s\nhint: --on names other hosts, and form update %[1]s --ssh-key none removes the SSH keys", p.Name, strings.Join(revived, ", "))
 	}
 	return err
 }
@@ -293,5 +293,5 @@ func (j *restoreJob) warnUnopened(ctx context.Context) {
 		checked = "they never left their node, so form has checked neither their key nor their files"
 	}
 	progress.Warn(ctx, client.KindRestore, "%s is stopped, so no guest has opened the restored disks; %s\n"+
-		"hint: before you delete any backup: form manage start %[1]s --wait", j.inst.Name, checked)
+		"hint: before you delete any backup: form start %[1]s --wait", j.inst.Name, checked)
 }

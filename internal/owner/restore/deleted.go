@@ -289,7 +289,7 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 		if len(p.further) > 0 && len(spec.Operators) == 1 {
 			return hosts, usererr.Errorf(api.ExitUsage, "the interrupted command had --on, and the other replicas of %s need those hosts", p.Name).Hint("%s", p.target.Command)
 		}
-		progress.Warn(ctx, client.KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\nhint: to name its hosts afterwards, use form manage update %[1]s --on", p.Name)
+		progress.Warn(ctx, client.KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\nhint: to name its hosts afterwards, use form update %[1]s --on", p.Name)
 		return hosting.Choice{Keys: spec.Operators}, nil
 	case saved.ID != "":
 		hosts = hosting.Choice{Keys: saved.Operators, IsAny: saved.AnyHost}
@@ -332,7 +332,7 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 		if n, _ := list.Find(v.node); !list.Allows(n) {
 			name := c.NodeName(ctx, n.Key)
 			return hosts, usererr.Errorf(api.ExitFailed, "the volumes are on %s, which is not one of the hosts; nothing was restored", name).
-				Hint("add --on %s; afterwards, form manage update %s --on NODE moves the instance", name, p.Name)
+				Hint("add --on %s; afterwards, form update %s --on NODE moves the instance", name, p.Name)
 		}
 	}
 	return hosts, hosting.CheckExposure(ctx, c, s, hosting.PrivateData(false, true), true, "run the command with")

@@ -23,7 +23,7 @@ func TestARefusalByTheQuotaGivesItsRemedy(t *testing.T) {
 	ctx, _ := clienttest.Listen(t)
 	restore := restoreJob{Client: c, plan: &Plan{}, inst: n.AddInstance("clone")}
 	for verb, err := range map[string]error{"ship": await.Ready(ctx, c, serving.ID, await.Release{Pack: clienttest.SomePack}), "restore": restore.awaitHost(ctx)} {
-		if _, hints, _ := client.Explain(err); len(hints) != 2 || !slices.Contains(hints, edit.QuotaRemedy.String()) { // and form manage explain
+		if _, hints, _ := client.Explain(err); len(hints) != 2 || !slices.Contains(hints, edit.QuotaRemedy.String()) { // and form explain
 			t.Errorf("%s: the hints are %q", verb, hints)
 		}
 	}

@@ -102,7 +102,7 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 			return false, nil
 		}
 		return false, usererr.Errorf(api.ExitFailed, "no node takes %s/%d: %s; nothing was restored", i.Name, slot, appinfo.StatusText(i)).
-			Hint("to see why: form manage explain %s", i.Name).Hint("then run the same command again")
+			Hint("to see why: form explain %s", i.Name).Hint("then run the same command again")
 	})
 }
 

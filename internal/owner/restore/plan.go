@@ -296,7 +296,7 @@ func planNewInstance(ctx context.Context, c *client.Client, p *Plan) (err error)
 	if p.Replaces {
 		others := slices.DeleteFunc(slices.Clone(to.Secrets), isSitePassword)
 		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(others) > 0 || to.Region != nil || to.Replicate.Mode != "" {
-			progress.Warn(ctx, client.KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form manage update %[1]s, form secret set %[1]s", p.Name)
+			progress.Warn(ctx, client.KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form update %[1]s, form secret set %[1]s", p.Name)
 		}
 		return nil
 	}

@@ -92,7 +92,7 @@ func requireSavedHosts(ctx context.Context, c *client.Client, p *Plan, target cr
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "the backup's data was only for the hosts %s, and other nodes may run %s; nothing was restored", c.NodeNames(ctx, saved), p.Name).
-		Hint("if those hosts still exist, first run: form manage update %s --on %s", target.Name, joinHosts(saved)).
+		Hint("if those hosts still exist, first run: form update %s --on %s", target.Name, joinHosts(saved)).
 		Hint("to accept the present hosts of %s, add --on %s", p.Name, cmp.Or(joinHosts(target.Operators), client.AnyHost))
 }
 
@@ -119,7 +119,7 @@ func requireSameHosts(ctx context.Context, c *client.Client, i api.Instance, on 
 		return err
 	}
 	return usererr.Errorf(api.ExitUsage, "%s exists, and a restore does not change its hosts; nothing was restored", i.Name).
-		Hint("change them first, then restore: form manage update %s --on %s", i.Name, strings.Join(on, ",")).
+		Hint("change them first, then restore: form update %s --on %s", i.Name, strings.Join(on, ",")).
 		Hint("or restore a separate instance there: add --name %s-copy", i.Name)
 }
 
@@ -271,7 +271,7 @@ func (j *restoreJob) warnNotReturned(ctx context.Context) error {
 		progress.Warn(ctx, client.KindSettings, "visitors can no longer verify %s\nhint: to allow that again, see form verify --help", p.Name)
 	}
 	if saved.Phase == crdt.PhaseStopped && p.Instance.ID == "" {
-		progress.Note(ctx, client.KindRestore, "%s was stopped, but a new instance starts; to stop it afterwards: form manage stop %s", saved.Name, p.Name)
+		progress.Note(ctx, client.KindRestore, "%s was stopped, but a new instance starts; to stop it afterwards: form stop %s", saved.Name, p.Name)
 	}
 	if len(saved.Unknown) > 0 {
 		progress.Warn(ctx, client.KindSettings, "%s does not get these settings, which need a newer form: %.60q", p.Name, slices.Sorted(maps.Keys(saved.Unknown)))

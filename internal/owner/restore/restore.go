@@ -369,7 +369,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			return true, nil
 		case w.HasFailed(i) && (!isOtherLost || w.Passed(w.Begun, client.RestartGrace)): // a lost replica fails each change until this one has it
 			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, await.ReleaseFailure(cmp.Or(guests.WithReasons(ctx, j.Client, i).Reason, r.Reason))).
-				Hint("%s", status.NotReadyHint(j.Client, i)).Hint("to see why: form manage explain %s", i.Name)
+				Hint("%s", status.NotReadyHint(j.Client, i)).Hint("to see why: form explain %s", i.Name)
 		}
 		return false, nil
 	})
@@ -383,7 +383,7 @@ func (j *restoreJob) warnReplacedDisk(ctx context.Context) error {
 	_, spec, err := j.LoadSpec(ctx, j.inst)
 	if err == nil && plan.Incarnation(&spec, spec.Pack) != j.disk.To.Name {
 		progress.Warn(ctx, checkpoints.KindLeftOut, "a release has given %s another disk meanwhile, so the restored changes outside its volumes are set aside\n"+
-			"hint: to run with them: form manage disk restore %[1]s %s", j.inst.Name, j.disk.To.Name)
+			"hint: to run with them: form disk restore %[1]s %s", j.inst.Name, j.disk.To.Name)
 	}
 	return err
 }

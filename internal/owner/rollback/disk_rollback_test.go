@@ -37,8 +37,8 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 		hint   string // "" if the rollback succeeds
 	}{
 		{"the latest disk is on the replica's node", one, disk(here, 0, 9), nil, ""},
-		{"the latest disk is on another node", one, disk(there, 0, 9), nil, "form manage update web " + clienttest.SomePack + " --new-disk"},
-		{"only an older disk is on the replica's node", one, disk(there, 0, 9), []client.NodeDisk{disk(here, 0, 5)}, "form manage disk restore web x"},
+		{"the latest disk is on another node", one, disk(there, 0, 9), nil, "form update web " + clienttest.SomePack + " --new-disk"},
+		{"only an older disk is on the replica's node", one, disk(there, 0, 9), []client.NodeDisk{disk(here, 0, 5)}, "form disk restore web x"},
 		{"another replica has a disk on its own node", two, disk(there, 0, 9), []client.NodeDisk{disk(there, 1, 8)}, ""},
 	} {
 		err := checkDiskUsable(t.Context(), c, tt.i, tt.latest, append(tt.older, tt.latest))

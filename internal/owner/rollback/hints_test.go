@@ -23,14 +23,14 @@ func TestRollbackHintsOnlyAMoveThatIsAllowed(t *testing.T) {
 	c, db, lima, oslo := n.Dial(), n.AddInstance("db"), n.Join("lima", clienttest.NodeKey, false).Key, n.Join("oslo", clienttest.Key(31), false).Key
 	db.Replicas = []api.Replica{{Node: oslo}}
 	db.Spec.Labels = map[string]string{plan.CopiesLabel: plan.CopiesKept}
-	const move = "move the replica back, and run the command again: form manage move db/0 --to lima"
+	const move = "move the replica back, and run the command again: form move db/0 --to lima"
 	for _, tt := range []struct {
 		hosts []stmt.Key
 		first string
 	}{
 		{nil, move},
 		{[]stmt.Key{oslo, lima}, move},
-		{[]stmt.Key{oslo, db.Owner}, "lima is no longer a host of db; first name it again: form manage update db --on oslo,me,lima"},
+		{[]stmt.Key{oslo, db.Owner}, "lima is no longer a host of db; first name it again: form update db --on oslo,me,lima"},
 	} {
 		db.Spec.Operators = tt.hosts
 		var told *usererr.Error

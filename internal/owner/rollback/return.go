@@ -113,9 +113,9 @@ func (p *ReleasePlan) report(ctx context.Context, name string) {
 	}
 	switch p.Disks {
 	case DisksReturn:
-		progress.Note(ctx, client.KindDisk, "the disk of that release returns, and the present one is set aside for seven days: form manage disk ls %s", name)
+		progress.Note(ctx, client.KindDisk, "the disk of that release returns, and the present one is set aside for seven days: form disk ls %s", name)
 	case DisksEmpty:
-		progress.Note(ctx, client.KindDisk, "outside its volumes, %s starts with only the pack's files; its present disk is set aside for seven days: form manage disk ls %[1]s", name)
+		progress.Note(ctx, client.KindDisk, "outside its volumes, %s starts with only the pack's files; its present disk is set aside for seven days: form disk ls %[1]s", name)
 	}
 }
 
@@ -272,7 +272,7 @@ func checkReturnFits(st *edit.State, r crdt.Record, trusted, next crdt.Spec) err
 	case st.DescribeRelease(len(st.History)-1).State != edit.ReleaseCurrent && r.Number == st.History.Latest().Number:
 		return refuse("that is its latest release, which has not become ready").Hint("to keep the release that serves: form rollback %s", next.Name)
 	case next.Partition != trusted.Partition && next.Partition != st.Spec.Partition:
-		return refuse("its pack has a partition contract that the owner did not sign").Hint("if you trust the pack: form manage update %s %s", next.Name, next.Pack)
+		return refuse("its pack has a partition contract that the owner did not sign").Hint("if you trust the pack: form update %s %s", next.Name, next.Pack)
 	case next.Env[names.ServicesVariable] != st.Serving.Spec.Env[names.ServicesVariable]:
 		return refuse("its VM ran other services then").Hint("check out the earlier compose file, and run form up, which moves the services")
 	}
@@ -332,8 +332,8 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 			Hint("check its nodes, and run the command again: form status %s", i.Name)
 	case next.HasCopies() && !appinfo.SpecHasVolumes(*next): // the disk is where such an instance keeps its data
 		return usererr.Errorf(api.ExitFailed, "the node of %s lacks disk %s, which has the data of release %d; nothing was changed", i.Name, name, p.Release).
-			Hint("find the node with that disk, and move the replica there: form manage disk ls %s", i.Name).
-			Hint("or return to the pack with an empty disk: form manage update %s %s --new-disk", i.Name, p.Pack)
+			Hint("find the node with that disk, and move the replica there: form disk ls %s", i.Name).
+			Hint("or return to the pack with an empty disk: form update %s %s --new-disk", i.Name, p.Pack)
 	default:
 		p.Disks, name = DisksEmpty, ship.NewDiskName()
 	}

@@ -64,7 +64,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, name string, val
 	if err := edit.CheckSecret(name, value, s.Env); err != nil {
 		return 0, err
 	}
-	if err := hosting.CheckExposure(ctx, c, spec, hosting.PrivateData(true, false), true, "form manage update "+i.Name); err != nil {
+	if err := hosting.CheckExposure(ctx, c, spec, hosting.PrivateData(true, false), true, "form update "+i.Name); err != nil {
 		return 0, err
 	}
 	setAt := time.Now()
@@ -86,7 +86,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, name string, val
 // Remove removes a secret, or stops holding the app for one that is missing.
 func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) error {
 	if !edit.IsGuestSecret(name) {
-		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: form manage backups off %s", i.Name)
+		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: form backups off %s", i.Name)
 	}
 	if err := cmp.Or(client.RefuseFurtherService(i, "its secrets"), RefusePasswordSecret(i, name)); err != nil {
 		return err

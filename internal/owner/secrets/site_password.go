@@ -180,7 +180,7 @@ func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
 		} else if slices.Contains(policy.DomainPorts(spec), n) {
 			return usererr.Errorf(api.ExitUsage, "--except-port: a domain of %s leads to port %d, and every domain needs the password", spec.Name, n).Hint("to see its domains: form domain ls %s", spec.Name)
 		} else if !policy.IsPublic(spec, "tcp", n) {
-			return usererr.Errorf(api.ExitUsage, "--except-port: %s has no public TCP port %d", spec.Name, n).Hint("to see its ports: form manage inspect %s", spec.Name)
+			return usererr.Errorf(api.ExitUsage, "--except-port: %s has no public TCP port %d", spec.Name, n).Hint("to see its ports: form inspect %s", spec.Name)
 		}
 	}
 	for _, p := range policy.PublicPorts(spec) {

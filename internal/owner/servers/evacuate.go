@@ -113,9 +113,9 @@ func (w *weigher) adviseOnRoom(i api.Instance, eligible []api.Node) string {
 	case len(eligible) == len(w.nodes):
 		return "first add a server with room for it: form node add USER@HOST"
 	case len(i.Spec.Operators) > 0:
-		return fmt.Sprintf("%s may run only on the hosts that --on has named; first name others: form manage update %[1]s --on NODE,…", i.Name)
+		return fmt.Sprintf("%s may run only on the hosts that --on has named; first name others: form update %[1]s --on NODE,…", i.Name)
 	}
-	return "to see why other nodes may not run it: form manage explain " + i.Name
+	return "to see why other nodes may not run it: form explain " + i.Name
 }
 
 // add judges one instance. eligible are the other live nodes that may run it.
@@ -136,9 +136,9 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 	switch {
 	case len(w.losses) > losses || w.isDead:
 	case slices.Contains(i.Spec.Voters, w.node.Key) && 2*len(voters) <= len(i.Spec.Voters):
-		w.lose("first give it other voters: form manage update "+i.Name+" --voters NODE,…", "%s would stop, because too few of its voters would be left", i.Name)
+		w.lose("first give it other voters: form update "+i.Name+" --voters NODE,…", "%s would stop, because too few of its voters would be left", i.Name)
 	case i.Spec.Replicate == crdt.ReplicateStrict && len(eligible) < 2:
-		w.lose("or let it go on with one copy: form manage update "+i.Name+" --replicate sync", "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
+		w.lose("or let it go on with one copy: form update "+i.Name+" --replicate sync", "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
 	case w.hasOnlyPack(i) && len(eligible) == 0:
 		w.lose(w.adviseOnRoom(i, eligible), "no other node has the pack of %s, or may run it", i.Name)
 	case w.hasOnlyPack(i):
@@ -153,7 +153,7 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 // addTakeover warns if two nodes are left, because neither of them has a majority without the other.
 func (w *weigher) addTakeover(i api.Instance) {
 	if len(w.nodes) == 2 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic }) {
-		w.warn("with two nodes left, a standby takes %s over only when you run form manage takeover\nhint: a third node makes that automatic again: form node add USER@HOST", i.Name)
+		w.warn("with two nodes left, a standby takes %s over only when you run form takeover\nhint: a third node makes that automatic again: form node add USER@HOST", i.Name)
 	}
 }
 
@@ -180,7 +180,7 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 	}
 	switch {
 	case p.Holder != w.node.Key && isStandby && !w.isDead && p.HolderAbsent && !hasOtherCopy:
-		w.lose("start its node again, or run: form manage takeover "+s.String(), "this node has the last copy of %s, whose own node does not answer", s)
+		w.lose("start its node again, or run: form takeover "+s.String(), "this node has the last copy of %s, whose own node does not answer", s)
 	case p.Holder != w.node.Key && isStandby && !w.isDead && (p.HolderAbsent || p.Waiting):
 		w.moving = append(w.moving, s.String()+" ("+p.Text+")") // a takeover may need this node's vote
 	case p.Holder != w.node.Key:
@@ -189,7 +189,7 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 	case w.isDead && s.instance.Owner == w.owner:
 		w.takeovers = append(w.takeovers, s)
 	case w.isDead:
-		w.lose("its owner can run: form manage takeover "+s.String(), "%s of another owner waits for this node", s)
+		w.lose("its owner can run: form takeover "+s.String(), "%s of another owner waits for this node", s)
 	case !w.canMove(s, eligible) && hasOtherCopy:
 		w.lose(w.adviseOnRoom(s.instance, eligible), "no other node has room to run %s", s)
 	case !w.canMove(s, eligible):
@@ -204,7 +204,7 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 	i := s.instance
 	runsElsewhere := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Node != w.node.Key && o.Ready })
-	copies := "first give it copies: form manage update " + i.Name + " --replicate sync"
+	copies := "first give it copies: form update " + i.Name + " --replicate sync"
 	switch {
 	case i.Spec.Labels[plan.VolumesLabel] != "" && w.isDead:
 		w.lose("start the node again: form node add USER@HOST", "the volumes of %s exist only on this node", s)
@@ -264,7 +264,7 @@ func (p *RemovePlan) drain(ctx context.Context) error {
 		return err // the drain continues, and the next run waits for it
 	case len(left.moving) > 0:
 		err = usererr.Errorf(api.ExitTimeout, "%s has made no progress for %s, so %s stays in the network", shown, stallLimit, p.Name).
-			Hint("to see why: form ls --all, form manage explain")
+			Hint("to see why: form ls --all, form explain")
 	case len(left.losses) > 0 && !p.request.AcceptLoss:
 		err = refuseLosses(p.Name, left.losses, "it stays in the network")
 	default:

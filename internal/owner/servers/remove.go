@@ -249,7 +249,7 @@ func (p *RemovePlan) planMoves(ctx context.Context) (err error) {
 	}
 	if p.server != nil && p.server.has("backups") && !p.server.node.isLeaving {
 		l.losses = append(l.losses, loss{"it has scheduled backups in " + p.server.cfg.Data + "/backups, which form restore could no longer read from it",
-			"first end their schedules with form manage backups off; then copy that folder to another machine, where form restore reads it too, and delete it on the server"})
+			"first end their schedules with form backups off; then copy that folder to another machine, where form restore reads it too, and delete it on the server"})
 	}
 	if len(l.losses) > 0 && !p.request.AcceptLoss {
 		return refuseLosses(p.Name, l.losses, "nothing was changed")

@@ -84,7 +84,7 @@ func (w *weigher) addSites(i api.Instance, describe func(stmt.Key) string) {
 			i.Name, strings.Join(shared, ", "), strings.Join(successors, " or "))
 	}
 	if len(renamed) > 0 {
-		w.warn("%s will no longer answer at %s\nhint: to see its other URLs: form manage get urls %[1]s", i.Name, strings.Join(renamed, ", "))
+		w.warn("%s will no longer answer at %s\nhint: to see its other URLs: form urls %[1]s", i.Name, strings.Join(renamed, ", "))
 	}
 }
 

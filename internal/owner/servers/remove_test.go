@@ -36,7 +36,7 @@ func TestRemovalKeepsTheVolumesOfDeletedInstances(t *testing.T) {
 	volumes := func(origin, epoch uint64, isStandby bool) list {
 		return list{{ID: "a-0", Name: "solo", Origin: origin, Epoch: epoch, Standby: isStandby}}
 	}
-	lost := []string{"loses the volumes of the deleted solo/0", "form restore --deleted solo", "form manage disk erase solo"}
+	lost := []string{"loses the volumes of the deleted solo/0", "form restore --deleted solo", "form disk erase solo"}
 	for name, c := range map[string]struct {
 		here, elsewhere list
 		want            []string
@@ -115,10 +115,10 @@ func TestHintNamesWhyAnAppCannotMove(t *testing.T) {
 		nodes, eligible []api.Node
 		hosts           []stmt.Key
 	}{
-		"first add a server":          {hosts: []stmt.Key{here}},
-		"a server with room":          {nodes: full, eligible: full},
-		"form manage update pin --on": {nodes: full, hosts: []stmt.Key{here}},
-		"form manage explain pin":     {nodes: full},
+		"first add a server":   {hosts: []stmt.Key{here}},
+		"a server with room":   {nodes: full, eligible: full},
+		"form update pin --on": {nodes: full, hosts: []stmt.Key{here}},
+		"form explain pin":     {nodes: full},
 	} {
 		w := weigher{node: api.Node{Key: here}, nodes: c.nodes}
 		w.add(api.Instance{Name: "pin", Replicas: []api.Replica{{Node: here}}, Spec: api.Spec{MemoryBytes: 1, Operators: c.hosts}}, c.eligible)
@@ -129,7 +129,7 @@ func TestHintNamesWhyAnAppCannotMove(t *testing.T) {
 func TestRemovalWarnsOfWeakerProtection(t *testing.T) {
 	here := stmt.Key{1}
 	others := []api.Node{{Key: stmt.Key{2}}, {Key: stmt.Key{3}}, {Key: stmt.Key{4}}}
-	for left, want := range map[int][]string{1: {"warns db will have only one copy"}, 2: {"warns with two nodes left", "form manage takeover"}, 3: nil} {
+	for left, want := range map[int][]string{1: {"warns db will have only one copy"}, 2: {"warns with two nodes left", "form takeover"}, 3: nil} {
 		i := api.Instance{Name: "db", Protection: []api.Protection{{Holder: others[0].Key, Copies: []api.Copy{{Node: here, State: crdt.CopyInStep}}, Automatic: left > 1}}}
 		w := weigher{node: api.Node{Key: here}, nodes: others[:left]}
 		w.addTakeover(i)

@@ -132,7 +132,7 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 		choice.replaces = true
 		choice.note = replacedDiskNote(old.Name, !o.NewDisk, old.Pack != choice.pack.String())
 		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
-			choice.note = fmt.Sprintf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: form manage disk ls %[1]s", old.Name)
+			choice.note = fmt.Sprintf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: form disk ls %[1]s", old.Name)
 			if old.Pack != choice.pack.String() {
 				choice.note += "\nhint: to undo this release: form rollback " + old.Name
 			}
@@ -175,7 +175,7 @@ func replacedDiskNote(name string, files, otherPack bool) string {
 	if otherPack {
 		back = "undo this release and get the old disk back"
 	}
-	return fmt.Sprintf("%s replaced by an empty one; to %s: form manage disk restore %s%s", what, back, name, keep)
+	return fmt.Sprintf("%s replaced by an empty one; to %s: form disk restore %s%s", what, back, name, keep)
 }
 
 // ErrDiskShrinks means that a ship would keep a disk that is larger than the pack allows.

@@ -58,7 +58,7 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 			}
 		case hasData && isOlder:
 			return nil, usererr.Errorf(api.ExitFailed, "the data of %s is on %s, whose formd is too old for named hosts; nothing was changed", s.Name, name).
-				Hint("upgrade formd on that node, or: form backup %s, then form restore FILE --name NEW --on NODE", s.Name)
+				Hint("upgrade formd on that node, or: form backups create %s, then form restore FILE --name NEW --on NODE", s.Name)
 		case l.Allows(n):
 		case hasData && !withCopies:
 			return nil, usererr.Errorf(api.ExitFailed, "the volumes of %s exist only on %s, which would no longer be a host; nothing was changed", s.Name, name).
@@ -84,14 +84,14 @@ func checkStranded(ctx context.Context, c *client.Client, before crdt.Spec, l ho
 		n, isMember := l.Find(k)
 		keepsHosts := slices.Equal(before.Operators, l.Spec.Operators) && !slices.Contains(before.Leaving, k)
 		name := c.NodeName(ctx, k)
-		startEmpty := fmt.Sprintf("to start empty, for example to restore a backup: form manage update %s --on %s --leave-now", now.Name, strings.Join(hosts, ","))
+		startEmpty := fmt.Sprintf("to start empty, for example to restore a backup: form update %s --on %s --leave-now", now.Name, strings.Join(hosts, ","))
 		switch {
 		case keepsHosts, l.Allows(n), !isMember && !l.Spec.HasCopies():
 		case leaveNow:
 			progress.Warn(ctx, client.KindHosts, "%s gives up its data on %s\nhint: to bring a backup back: form restore FILE", now.Name, name)
 		case isMember:
 			return usererr.Errorf(api.ExitFailed, "the data of %s is on %s, which has lost its vouch and cannot hand over; nothing was changed", now.Name, name).
-				Hint("to keep the data, first run: form manage update %s --on %s", now.Name, k).Hint("%s", startEmpty)
+				Hint("to keep the data, first run: form update %s --on %s", now.Name, k).Hint("%s", startEmpty)
 		default:
 			return usererr.Errorf(api.ExitFailed, "the data of %s was on %s, which was removed from the network; nothing was changed", now.Name, name).
 				Hint("%s", startEmpty)
@@ -119,8 +119,8 @@ func FinishLeaving(ctx context.Context, c *client.Client, of api.Instance) error
 	})
 	if err != nil {
 		return usererr.Errorf(client.ExitCode(err), "%s has its new hosts, but still needs %s: %w", signed.Name, names, err).
-			Hint("to see why: form manage explain %s", signed.Name).
-			Hint("run the command again to go on; to give up the data there: form manage update %s --on … --leave-now", signed.Name)
+			Hint("to see why: form explain %s", signed.Name).
+			Hint("run the command again to go on; to give up the data there: form update %s --on … --leave-now", signed.Name)
 	}
 	report.Done()
 	err = edit.Spec(ctx, c, i, func(s *crdt.Spec) {

@@ -39,7 +39,7 @@ func FailureHint(c *client.Client, i api.Instance) string {
 	case appinfo.HasLog(i), i.Code == codes.OverQuota:
 		return NotReadyHint(c, i)
 	}
-	return "to see why: form manage explain " + i.Name
+	return "to see why: form explain " + i.Name
 }
 
 // NotReadyHint is LogHint, unless the quota is the cause, of which the app's output tells nothing.
@@ -66,12 +66,12 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	for _, r := range i.Replicas {
 		if appinfo.RunsWithoutRestore(i, r) {
 			all = append(all, Remark{fmt.Sprintf("the restore of %s/%d is not confirmed, so it may run with its earlier data", i.Name, r.Slot),
-				"if the restore was interrupted, repeat it, or withdraw it: form manage start " + i.Name})
+				"if the restore was interrupted, repeat it, or withdraw it: form start " + i.Name})
 		}
 	}
 	for _, k := range i.Spec.Leaving {
 		all = append(all, Remark{fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, nodeName(k)),
-			fmt.Sprintf("to finish, repeat: form manage update %s --on …", i.Name)})
+			fmt.Sprintf("to finish, repeat: form update %s --on …", i.Name)})
 	}
 	return all
 }

@@ -29,10 +29,10 @@ func Remedies(c *client.Client, i api.Instance) []client.Remedy {
 		}
 		out = append(out, RoomRemedy(i))
 		if ready, _ := appinfo.Readiness(i); ready > 0 {
-			out = append(out, client.Remedy{Text: "to ask only for the replicas that run", Command: fmt.Sprintf("form manage scale %s %d", i.Name, ready)})
+			out = append(out, client.Remedy{Text: "to ask only for the replicas that run", Command: fmt.Sprintf("form scale %s %d", i.Name, ready)})
 		}
 	case codes.KeepsSize:
-		return append(out, client.Remedy{Text: "to end this notice, ship it with DISK and VOLUME at their present sizes; to list those", Command: "form manage disk ls " + i.Name})
+		return append(out, client.Remedy{Text: "to end this notice, ship it with DISK and VOLUME at their present sizes; to list those", Command: "form disk ls " + i.Name})
 	case codes.OverQuota:
 		out = append(out, edit.QuotaRemedy)
 	case codes.NodeSilent, codes.NoMajority:
@@ -47,7 +47,7 @@ func Remedies(c *client.Client, i api.Instance) []client.Remedy {
 			out = append(out, c.LogRemedy(i))
 		}
 	}
-	return append(out, client.Remedy{Text: "to see why", Command: "form manage explain " + i.Name})
+	return append(out, client.Remedy{Text: "to see why", Command: "form explain " + i.Name})
 }
 
 var startNodesRemedy = client.Remedy{Text: "start the nodes that do not answer; to list them", Command: "form node ls"}
@@ -60,9 +60,9 @@ func HasDeadHost(i api.Instance) bool {
 // RoomRemedy lets a further node run an instance. A node that merely joins is not among its named hosts.
 func RoomRemedy(i api.Instance) client.Remedy {
 	if len(i.Spec.Operators) > 0 {
-		return client.Remedy{Text: fmt.Sprintf("only its named hosts may run it; to name others: form manage update %s --on NODE", i.Name)}
+		return client.Remedy{Text: fmt.Sprintf("only its named hosts may run it; to name others: form update %s --on NODE", i.Name)}
 	}
-	return client.Remedy{Text: "to add a node", Command: "form net invite"}
+	return client.Remedy{Text: "to add a node", Command: "form member invite"}
 }
 
 // TakeoverRemedies returns an order for each replica that only its owner's takeover can start.
@@ -77,7 +77,7 @@ func TakeoverRemedies(i api.Instance) (out []client.Remedy) {
 
 // TakeoverRemedy is the order to take one replica over.
 func TakeoverRemedy(i api.Instance, slot int, acceptLoss bool) client.Remedy {
-	r := client.Remedy{Text: "if the missing nodes will not return", Command: fmt.Sprintf("form manage takeover %s/%d", i.Name, slot)}
+	r := client.Remedy{Text: "if the missing nodes will not return", Command: fmt.Sprintf("form takeover %s/%d", i.Name, slot)}
 	if acceptLoss {
 		r.Text, r.Command = r.Text+", and confirmed writes may be lost", r.Command+" --accept-loss"
 	}
@@ -107,7 +107,7 @@ func secretRemedies(i api.Instance) (out []client.Remedy) {
 
 // KeepPreviousRemedy gives up an undone release.
 func KeepPreviousRemedy(i api.Instance) client.Remedy {
-	return client.Remedy{Text: "to keep the previous release for good", Command: "form manage rollback " + i.Name}
+	return client.Remedy{Text: "to keep the previous release for good", Command: "form disk rollback " + i.Name}
 }
 
 // LacksCopies reports whether an instance has volumes, and only their own node keeps them.
@@ -115,5 +115,5 @@ func LacksCopies(i api.Instance) bool { return appinfo.HasVolumes(i) && !i.HasCo
 
 // CopiesRemedy turns an instance's copies on.
 func CopiesRemedy(i api.Instance) client.Remedy {
-	return client.Remedy{Text: "to keep copies on other nodes", Command: fmt.Sprintf("form manage update %s --replicate sync", i.Name)}
+	return client.Remedy{Text: "to keep copies on other nodes", Command: fmt.Sprintf("form update %s --replicate sync", i.Name)}
 }

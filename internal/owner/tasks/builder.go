@@ -201,7 +201,7 @@ func releaseBuilder(ctx context.Context, c *client.Client, t signedTask) (stoppe
 	defer cancel()
 	err := stopBuilder(ctx, c, t)
 	if err != nil {
-		progress.Warn(ctx, KindTask, "the builder was not stopped: %v\nhint: its node stops it within minutes; to stop it now: form manage stop %s", err, t.spec.Name)
+		progress.Warn(ctx, KindTask, "the builder was not stopped: %v\nhint: its node stops it within minutes; to stop it now: form stop %s", err, t.spec.Name)
 	}
 	return err == nil
 }

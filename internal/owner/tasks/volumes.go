@@ -39,7 +39,7 @@ func noteNoVolumes(ctx context.Context, c *client.Client, r Request) {
 	if err != nil {
 		c.Logger().Debug("cannot name the volumes", "instance", i.ID, "err", err)
 	}
-	command := "form manage exec "
+	command := "form exec "
 	if r.Command.TTY {
 		command += "-it "
 	}

@@ -6,10 +6,10 @@ import (
 	"strings"
 )
 
-var formCommand = regexp.MustCompile(`(^|[\s(])form ([a-z]+)( vouch| delegate| device add)?\b`)
+var formCommand = regexp.MustCompile(`(^|[\s(])form ([a-z]+)( vouch| delegate| history| device add)?\b`)
 
 // WithKits gives each command of form in a text the kit that kitFor returns, unless that is "". commands are
-// the words that may follow "form". The only subcommands that kitFor learns of are vouch, delegate and device add.
+// the words that may follow "form". The only subcommands that kitFor learns of are vouch, delegate, history and device add.
 func WithKits(text string, commands []string, kitFor func(command, subcommand string) string) string {
 	return formCommand.ReplaceAllStringFunc(text, func(found string) string {
 		m := formCommand.FindStringSubmatch(found)

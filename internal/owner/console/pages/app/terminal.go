@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-// TerminalRequest is form manage exec -it.
+// TerminalRequest is form exec -it.
 type TerminalRequest struct {
 	Request
 	Slot uint16     `json:"slot"`

@@ -55,7 +55,7 @@ func listBackups(ctx context.Context, c *client.Client, i api.Instance, _ Reques
 	return BackupList{l.Place, orEmpty(l.Backups), warnings}, nil
 }
 
-// ScheduleRequest has the flags of form manage backups set. An empty one keeps its value.
+// ScheduleRequest has the flags of form backups set. An empty one keeps its value.
 type ScheduleRequest struct {
 	Request
 	To        string `json:"to"`

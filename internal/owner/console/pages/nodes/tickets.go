@@ -19,7 +19,7 @@ func listTickets(ctx context.Context, c *client.Client, _ route.None) ([]api.Inv
 	return orEmpty(list), err
 }
 
-// TicketRequest has the flags of form net invite.
+// TicketRequest has the flags of form member invite.
 type TicketRequest struct {
 	Roles  []string `json:"roles"`
 	TTL    string   `json:"ttl"`
@@ -38,7 +38,7 @@ func createTicket(ctx context.Context, c *client.Client, r TicketRequest) (api.I
 	return admin.CreateTicket(ctx, c, api.InviteRequest{Roles: r.Roles, Seconds: int64(orZero(ttl) / time.Second), Quota: quota})
 }
 
-// RevokeRequest has the arguments of form net invite rm.
+// RevokeRequest has the arguments of form member invite rm.
 type RevokeRequest struct {
 	Ticket  stmt.Key `json:"ticket"`
 	Members bool     `json:"members"`

@@ -97,7 +97,7 @@ export function DomainsCard({ app, instance, status }) {
       ask=${(/** @type {() => void} */ close) => html`<${AddQuestion} app=${app} close=${close} />`} />
   `;
   return html`
-    <${Card} title="URLs" command=${form("manage", "get", "urls", app)} tools=${tools}>
+    <${Card} title="URLs" command=${form("urls", app)} tools=${tools}>
       ${given.map((u) => html`<p><${SiteLink} url=${u.url} /> <span class="dim">by ${u.nodes.map(nodeName).join(", ")}</span></p>`)}
       ${rules.length === 0 && status.no_urls && html`<p class="dim">${status.no_urls}.</p>`}
       ${

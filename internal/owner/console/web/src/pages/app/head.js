@@ -78,11 +78,11 @@ export function Head({ app, status }) {
     others.length > 0 && `shares its VM with ${others.join(", ")}`,
   ];
   const power = stopped
-    ? { label: "Start", command: form("manage", "start", app, ...waitFlags), start: () => startTask(`Start ${name}`, "app.start", { app }) }
-    : { label: "Stop", command: form("manage", "stop", app), start: () => startTask(`Stop ${name}`, "app.stop", { app }) };
+    ? { label: "Start", command: form("start", app, ...waitFlags), start: () => startTask(`Start ${name}`, "app.start", { app }) }
+    : { label: "Stop", command: form("stop", app), start: () => startTask(`Stop ${name}`, "app.stop", { app }) };
   return html`
     <${PageHead} title=${name} badge=${html`<${Badges} status=${status} />`} about=${about.filter(Boolean).join(" · ")}>
-      <${Action} needs="deploy" compact label="Restart" command=${form("manage", "restart", app, ...waitFlags)} disabled=${stopped}
+      <${Action} needs="deploy" compact label="Restart" command=${form("restart", app, ...waitFlags)} disabled=${stopped}
         start=${() => startTask(`Restart ${name}`, "app.restart", { app })} />
       <${Action} needs="deploy" compact ...${power} />
       <${Ask} needs="deploy" compact label="Scale" command=${form("scale", app, desired.replicas + 1)}

@@ -14,10 +14,10 @@ import { waitFlags } from "./words.js";
 const once = { everyMs: Number.POSITIVE_INFINITY, live: false };
 
 /** @type {(app: string, slot: number, to?: string) => string} */
-export const moveCommand = (app, slot, to) => form("manage", "move", `${app}/${slot}`, ...(to ? ["--to", to] : []), ...waitFlags);
+export const moveCommand = (app, slot, to) => form("move", `${app}/${slot}`, ...(to ? ["--to", to] : []), ...waitFlags);
 
 /** @type {(app: string, slot: number, acceptLoss?: boolean) => string} */
-export const takeoverCommand = (app, slot, acceptLoss) => form("manage", "takeover", `${app}/${slot}`, !!acceptLoss && "--accept-loss");
+export const takeoverCommand = (app, slot, acceptLoss) => form("takeover", `${app}/${slot}`, !!acceptLoss && "--accept-loss");
 
 /** @param {Props} props */
 export function MoveQuestion({ app, status: { instance, has_copies, has_volumes }, slot, close }) {

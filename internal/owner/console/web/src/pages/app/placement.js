@@ -43,7 +43,7 @@ function Excluded({ nodes, open }) {
 export function PlacementCard({ app }) {
   const reading = useRead("app.explain", { app }, { live: false });
   return html`
-    <${Card} title="Why it runs there" command=${form("manage", "explain", app)}>
+    <${Card} title="Why it runs there" command=${form("explain", app)}>
       ${whenRead(
         reading,
         "the placement",

@@ -70,7 +70,7 @@ export function ReplicasCard({ app, instance, status }) {
     ],
   });
   return html`
-    <${Card} title="Replicas" command=${form("manage", "inspect", app)}>
+    <${Card} title="Replicas" command=${form("inspect", app)}>
       ${waiting.map(
         ({ slot, successor = "" }) => html`
           <${Notice} key=${slot} tone="warn">

@@ -36,7 +36,7 @@ function SettingsCard({ app, instance, status }) {
     ["ID", html`<code title=${instance.id}>${short(instance.id)}</code>`],
   ];
   return html`
-    <${Card} title=${status.undone ? "Settings of the failed release" : "Settings"} command=${form("manage", "inspect", app)}>
+    <${Card} title=${status.undone ? "Settings of the failed release" : "Settings"} command=${form("inspect", app)}>
       <${Facts} facts=${facts} />
       ${
         variables.length > 0 &&

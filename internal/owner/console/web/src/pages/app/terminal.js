@@ -79,7 +79,7 @@ export function TerminalTab({ app, instance }) {
         <${Field} label="Command" placeholder="A shell: bash, or else sh" value=${program} onChange=${setProgram} />
         <${Check} label="For a screen reader" checked=${screenReader} onChange=${setScreenReader} />
       </div>
-      <${CommandButton} needs="shell" label=${session ? "Reconnect" : "Open a terminal"} tone="primary" command=${form("manage", "exec", "-it", `${app}/${slot}`, "--", ...argv)} />
+      <${CommandButton} needs="shell" label=${session ? "Reconnect" : "Open a terminal"} tone="primary" command=${form("exec", "-it", `${app}/${slot}`, "--", ...argv)} />
     </form>
   `;
   const bar = html`

@@ -45,7 +45,7 @@ export function Trouble({ app, instance, status }) {
         ${undone && status.has_volumes && html`<p>Its volumes were not rolled back, so they have whatever the failed release wrote.</p>`}
         <ul class="remedies">
           ${hints.map((hint) => html`<${Hint} text=${hint} />`)}
-          ${undone && html`<${Remedy} text="to keep the previous release for good" command=${form("manage", "rollback", app)} />`}
+          ${undone && html`<${Remedy} text="to keep the previous release for good" command=${form("disk", "rollback", app)} />`}
         </ul>
         ${
           failed &&

@@ -38,7 +38,7 @@ export function Schedule({ app, instance, status, onClose }) {
   }).filter(([, value]) => value);
   return html`
     <${Question} title="Schedule the backups of ${instance.name}" label="Save" disabled=${!hadSchedule && !typed.to} onClose=${onClose}
-      command=${form("manage", "backups", "set", app, ...flags.flat())}
+      command=${form("backups", "set", app, ...flags.flat())}
       start=${() => announced(startTask(`Schedule the backups of ${instance.name}`, "backups.set", { app, ...sent }))}>
       <${Field} label="Place" ...${field("to")} placeholder=${hadSchedule ? "as before" : "s3://bucket/path"}
         help="A bucket, or the name of a folder in the node's backup-dir." />
@@ -67,7 +67,7 @@ export function Schedule({ app, instance, status, onClose }) {
 
 /** @param {import("./shared.js").TabProps} props */
 export function EndSchedule({ app, instance }) {
-  const command = form("manage", "backups", "off", app);
+  const command = form("backups", "off", app);
   const ask = (/** @type {() => void} */ close) => html`
     <${Question} title="End the backups of ${instance.name}?" label="End schedule" tone="danger" command=${command} onClose=${close}
       start=${() => announced(startTask(`End the backups of ${instance.name}`, "backups.off", { app }))}>
@@ -85,7 +85,7 @@ export function BackupToFile({ app, instance, onClose }) {
   const slots = Array.from({ length: instance.desired.replicas }, (_, n) => [String(n), `${instance.name}/${n}`]);
   return html`
     <${Question} title="Save a backup of ${instance.name} to a file" label="Save" disabled=${!file} onClose=${onClose}
-      command=${form("backup", replicaRef({ app, instance }, Number(slot)), "-o", file, !withSecrets && "--no-secrets")}
+      command=${form("backups", "create", replicaRef({ app, instance }, Number(slot)), "-o", file, !withSecrets && "--no-secrets")}
       start=${() => announced(startTask(`Save ${file}`, "backups.to-file", { app, file, slot: Number(slot), no_secrets: !withSecrets }))}>
       <p>The file has the app's data, pack and settings. Only your key can open it, and <code>form restore</code> reads it on any network.</p>
       <${Field} label="File" value=${file} onChange=${setFile} help="A new file, below the folder in which form ui runs." />

@@ -57,7 +57,7 @@ function Restore({ app, instance, backup, onClose }) {
 function RowActions(props) {
   const [app, { id, slot }] = [props.app, props.backup];
   return html`
-    <${Action} label="Verify" compact command=${form("manage", "backups", "verify", `${app}/${slot}`, id)}
+    <${Action} label="Verify" compact command=${form("backups", "verify", `${app}/${slot}`, id)}
       start=${() => startTask(`Verify backup ${id}`, "backups.verify", { app, id, slot })} />
     <${Ask} label="Restore backup" compact command=${restoreCommand(app, props.backup)}
       ask=${(/** @type {() => void} */ close) => html`<${Restore} ...${props} onClose=${close} />`} />
@@ -133,18 +133,18 @@ export function Backups(props) {
   const reading = useRead("backups.status", { app }, { live: false, changes: JSON.stringify(schedule) });
   const status = reading.data;
   const tools = html`
-    ${schedule && html`<${Action} label="Back up now" compact command=${form("manage", "backups", "now", app)} start=${() => startTask(`Back up ${instance.name}`, "backups.now", { app })} />`}
+    ${schedule && html`<${Action} label="Back up now" compact command=${form("backups", "now", app)} start=${() => startTask(`Back up ${instance.name}`, "backups.now", { app })} />`}
     <${Ask} label=${schedule ? "Change schedule" : "Set a schedule"} compact disabled=${!status}
-      command=${form("manage", "backups", "set", app, ...(schedule ? ["--every", status?.every ?? "1d"] : ["--to", instance.name]))}
+      command=${form("backups", "set", app, ...(schedule ? ["--every", status?.every ?? "1d"] : ["--to", instance.name]))}
       ask=${(/** @type {() => void} */ close) => html`<${Schedule} ...${props} status=${status} onClose=${close} />`} />
     ${schedule && html`<${EndSchedule} ...${props} />`}
-    <${Ask} needs="volumes" label="Save to a file" compact command=${form("backup", replicaRef(props, 0), "-o", `${instance.name}.backup`)}
+    <${Ask} needs="volumes" label="Save to a file" compact command=${form("backups", "create", replicaRef(props, 0), "-o", `${instance.name}.backup`)}
       ask=${(/** @type {() => void} */ close) => html`<${BackupToFile} ...${props} onClose=${close} />`} />
     <${Ask} label="Restore a file" compact command=${form("restore", "FILE", "--name", instance.runs_in ?? instance.name)}
       ask=${(/** @type {() => void} */ close) => html`<${ReplaceFromFile} ...${props} onClose=${close} />`} />
   `;
   return html`
-    <${Card} title="Backups" command=${schedule && form("manage", "backups", "ls", app)} tools=${tools}>
+    <${Card} title="Backups" command=${schedule && form("backups", "ls", app)} tools=${tools}>
       ${whenRead(reading, "the schedule", (status) =>
         schedule
           ? html`<${Scheduled} ...${props} status=${status} />`

@@ -83,13 +83,13 @@ function RestoreDisk({ app, instance, disk: { name, pack }, command, onClose }) 
 /** @param {TabProps & { disks: Disk[] }} props */
 function SetAside({ app, instance, disks }) {
   const restore = (/** @type {Disk} */ d) => {
-    const command = form("manage", "disk", "restore", app, d.name, "--wait");
+    const command = form("disk", "restore", app, d.name, "--wait");
     const ask = (/** @type {() => void} */ close) =>
       html`<${RestoreDisk} app=${app} instance=${instance} disk=${d} command=${command} onClose=${close} />`;
     return html`<${Ask} needs="deploy" label="Restore disk" compact command=${command} ask=${ask} />`;
   };
   return html`
-    <${Card} title="Disks set aside" command=${form("manage", "disk", "ls", app)}>
+    <${Card} title="Disks set aside" command=${form("disk", "ls", app)}>
       ${table({
         label: "disks set aside",
         rows: disks,
@@ -118,7 +118,7 @@ export function DataTab(props) {
       <${SilentNodes} nodes=${silent} />
       <${Checkpoints} ...${props} isPartial=${isPartial} checkpoints=${disks.filter((d) => d.state === "checkpoint")} />
       <${Backups} ...${props} />
-      <${Card} title="Volumes and disks" command=${form("manage", "disk", "ls", props.app)}>
+      <${Card} title="Volumes and disks" command=${form("disk", "ls", props.app)}>
         <${VolumePaths} ...${props} />
         ${showDisksInUse(
           disks.filter((d) => d.state in diskTitles),

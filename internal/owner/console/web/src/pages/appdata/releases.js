@@ -86,7 +86,7 @@ function Release({ app, instance, release, isLatest }) {
           ${author && html`<span>signed by ${author === instance.owner ? "the owner" : release.author_name || html`<${ShortID} id=${author} />`}</span>`}
           ${release.time && html`<span>${release.verb} <${Time} time=${release.time} /></span>`}
           ${started && html`<span>started <${Time} time=${started} /></span>`}
-          ${release.back > 0 && html`<span>no record; to return to its files: <code>${form("manage", "rollback", app, release.back)}</code></span>`}
+          ${release.back > 0 && html`<span>no record; to return to its files: <code>${form("disk", "rollback", app, release.back)}</code></span>`}
         </small>
       </div>
       ${

@@ -41,7 +41,7 @@ function Attention({ app, instance, secrets }) {
       stale.length > 0 &&
       html`<${Notice} tone="warn">
         <p>A variable changes only when the app restarts. Set since its start: ${stale.join(", ")}.</p>
-        <${Action} needs="deploy" label="Restart now" command=${form("manage", "restart", app, "--wait")} start=${() => startTask(`Restart ${instance.name}`, "app.restart", { app })} />
+        <${Action} needs="deploy" label="Restart now" command=${form("restart", app, "--wait")} start=${() => startTask(`Restart ${instance.name}`, "app.restart", { app })} />
       <//>`
     }
   `;

@@ -62,7 +62,7 @@ export function TrustTab({ app, instance }) {
   const show = (/** @type {Go.readers.Audience} */ audience) => html`
     <${Answer} instance=${instance} audience=${audience} />
     <${SilentNodes} nodes=${audience.silent} />
-    <${Card} title="Who can read what" command=${form("manage", "inspect", app)}>
+    <${Card} title="Who can read what" command=${form("inspect", app)}>
       <${ReaderMatrix} readers=${audience.readers} isOwner=${audience.is_owner} />
       <small>
         This machine has checked the signatures behind each row, except where it says “not proven”. A node can withhold a statement, but it cannot

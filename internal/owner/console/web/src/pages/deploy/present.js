@@ -24,7 +24,7 @@ export function Present({ app, deployment }) {
   });
   const fact = (/** @type {Go.deploying.Setting} */ { name, before }) => [name, name === "Pack" ? short(before) : before];
   return html`
-    <${Card} title=${reading.data?.undone ? "Settings of the failed release" : "Present settings"} command=${form("manage", "inspect", reading.data?.name ?? app)}>
+    <${Card} title=${reading.data?.undone ? "Settings of the failed release" : "Present settings"} command=${form("inspect", reading.data?.name ?? app)}>
       ${whenRead(reading, "the app", ({ settings }) => html`<${Facts} facts=${settings.map(fact)} />`)}
     <//>
   `;

@@ -83,7 +83,7 @@ function InviteQuestion({ access, open, close }) {
   };
   return html`
     <${Question} title="Invite with a ticket" label="Create ticket" disabled=${access.root && roles.length === 0} onClose=${close}
-      command=${form("net", "invite", ...flag("role", roles.join(",")), ...flag("ttl", ttl), ...limitFlags(limits))}
+      command=${form("member", "invite", ...flag("role", roles.join(",")), ...flag("ttl", ttl), ...limitFlags(limits))}
       start=${start}>
       ${access.root ? fields : html`<p>${withoutRoot}</p>`}
     <//>
@@ -92,7 +92,7 @@ function InviteQuestion({ access, open, close }) {
 
 /** @param {Props} props */
 export function Invite(props) {
-  return html`<${CommandButton} needs="nothing" compact label="Invite…" tone="primary" command=${form("net", "invite", ...flag("role", props.access.root ? "owner" : ""))}
+  return html`<${CommandButton} needs="nothing" compact label="Invite…" tone="primary" command=${form("member", "invite", ...flag("role", props.access.root ? "owner" : ""))}
     onClick=${() => props.open((close) => html`<${InviteQuestion} ...${props} close=${close} />`)} />`;
 }
 
@@ -103,7 +103,7 @@ function RevokeQuestion({ ticket, close }) {
   const plan = useRead("tickets.plan-revocation", input, { live: false });
   return html`
     <${Question} title="Revoke the ticket …${keyEnd(ticket.invite)}?" label="Revoke" tone="danger" typeName=${members ? keyEnd(ticket.invite) : undefined}
-      command=${form("net", "invite", "rm", ticket.invite, members && "--members")} disabled=${!plan.data || !!plan.error} onClose=${close}
+      command=${form("member", "invite", "rm", ticket.invite, members && "--members")} disabled=${!plan.data || !!plan.error} onClose=${close}
       start=${() => startTask("Revoke the ticket", "tickets.revoke", input)}>
       <p>Nobody else can join with it.${!members && " Those who have joined stay."}</p>
       <${Check} label="Also remove the members that joined with it" checked=${members} onChange=${setMembers} />
@@ -135,7 +135,7 @@ function TicketTable({ tickets, access, open }) {
   ];
   const revoke = (/** @type {Ticket} */ t) =>
     (isValid(t) || t.members.length > 0) &&
-    html`<${CommandButton} needs="nothing" compact label=${t.revoked ? "Remove members…" : "Revoke…"} command=${form("net", "invite", "rm", t.invite, t.revoked && "--members")}
+    html`<${CommandButton} needs="nothing" compact label=${t.revoked ? "Remove members…" : "Revoke…"} command=${form("member", "invite", "rm", t.invite, t.revoked && "--members")}
       onClick=${() => open((close) => html`<${RevokeQuestion} ticket=${t} close=${close} />`)} />`;
   if (access.root) columns.push({ title: "Actions", kind: "actions", cell: revoke });
   const rows = [...tickets].sort((a, b) => Number(isValid(b)) - Number(isValid(a)) || (b.expires ?? "").localeCompare(a.expires ?? ""));
@@ -148,7 +148,7 @@ export function Tickets(props) {
   const mayInvite = useSwarm().caller.socket || props.access.root;
   const none = html`<${Empty} title="No tickets"><p>A ticket lets people and machines join. ${mayInvite ? "Choose Invite to create one." : "Ask the founder for one."}</p><//>`;
   return html`
-    <${Card} title="Tickets" command=${form("net", "invite", "ls")}>
+    <${Card} title="Tickets" command=${form("member", "invite", "ls")}>
       ${whenRead(reading, "the tickets", (tickets) => (tickets.length > 0 ? html`<${TicketTable} tickets=${tickets} ...${props} />` : none))}
     <//>
   `;

@@ -19,7 +19,7 @@ function VouchQuestion({ node, close }) {
       onChange=${(/** @type {string} */ value) => setTyped((last) => ({ ...last, [name]: value }))} />`;
   return html`
     <${Question} title="Vouch for ${node.name}?" label="Vouch" onClose=${close}
-      command=${form("node", "vouch", node.key, ...Object.entries(typed).flatMap(([name, value]) => flag(name, value)))}
+      command=${form("node", "vouch", node.key, ...Object.entries(typed).flatMap(([name, value]) => flag(name === "domain" ? "failure-domain" : name, value)))}
       start=${() => startTask(`Vouch for ${node.name}`, "node.vouch", { node: node.key, ...typed })}>
       <p>The node becomes a host of every app that names your key with <code>--on</code>. Its operator can then read those apps' disks and secrets, unless they are confidential.</p>
       <div class="fields pairs">
