@@ -49,7 +49,7 @@ func newSite(t *testing.T, cfg rootnode.RunConfig) *site {
 	testtier.NeedSlow(t)
 	s := &site{files: os.Getenv(baseVariable), dir: t.TempDir()}
 	if s.files == "" {
-		t.Skip(baseVariable + " is not set; see scripts/confidential-base.sh")
+		t.Skip("make test-all runs this test; or set " + baseVariable + ", see scripts/confidential-base.sh")
 	}
 	s.World = custodytest.New(t, run.ConfidentialOn)
 	var described struct {
