@@ -182,6 +182,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/node/config", "ParseBackupNetworks", "", "as ParseAccept"},
 	{"internal/protocol/nodelabel", "Parse", "", "as ParseAccept"},
 	{"internal/node/config", "ParseProxies", "", "as ParseAccept"},
+	{"internal/node/config", "parseNetwork", "", "as ParseAccept"},
 	{"internal/protocol/nodelabel", "ParsePorts", "", "as ParseAccept"},
 	{"internal/protocol/sitelink", "ReadMessage", "FuzzMessage", ""},
 	{"internal/owner/verify/recorded", "splitCertificates", "FuzzCertificates", ""},
