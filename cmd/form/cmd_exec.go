@@ -24,6 +24,8 @@ type execOptions struct {
 	user    string
 	workdir string
 	env     []string
+	// offersStdin passes piped input on only if the command reads it.
+	offersStdin bool
 }
 
 func newExecCommand(a *app) *cobra.Command {
@@ -44,26 +46,14 @@ input on, and -i=false never does.`,
 		Example: `  form exec hello-server -- uname -a
   form exec -it hello-server/1 -- bash
   form exec -T db -- psql <dump.sql`,
-		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND", "for a shell: form exec -it INSTANCE -- sh"),
+		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND", "for a shell: form shell INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if noTTY && o.tty {
 				return usererr.Errorf(api.ExitUsage, "-t asks for a terminal, and -T for none").Hint("omit one of them")
 			}
 			undecided := !cmd.Flags().Changed("interactive") && !o.tty
-			o.stdin = o.stdin || undecided && noTTY
-			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
-				if err := c.RequireOwner(i); err != nil {
-					return err
-				}
-				command, err := a.makeCommand(args[1:], o)
-				if err != nil {
-					return err
-				}
-				if undecided && !noTTY {
-					return exitWith(a.runWithPipedInput(cmd.Context(), c, i, h, command))
-				}
-				return exitWith(guests.RunCommand(cmd.Context(), c, i, h, command))
-			})
+			o.stdin, o.offersStdin = o.stdin || undecided && noTTY, undecided && !noTTY
+			return a.runExec(cmd.Context(), args[0], args[1:], o)
 		},
 	}
 	f := c.Flags()
@@ -75,6 +65,35 @@ input on, and -i=false never does.`,
 	f.StringVarP(&o.workdir, "workdir", "w", "", "run in this folder")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "set an environment variable: K=V (repeatable)")
 	return c
+}
+
+func newShellCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "shell [USER@]INSTANCE[/N]", Short: "open a shell in an instance",
+		Long: `Runs bash, or else sh, as form exec does. Without a terminal, the shell reads its commands from
+standard input.`,
+		Args: argsBetween(1, 1, "one INSTANCE", "to run one command: form exec INSTANCE -- COMMAND"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			shell := []string{"sh", "-c", "command -v bash >/dev/null && exec bash; exec sh"}
+			return a.runExec(cmd.Context(), args[0], shell, execOptions{stdin: true, tty: cli.IsTerminal(a.stdin)})
+		},
+	}
+}
+
+func (a *app) runExec(ctx context.Context, instance string, argv []string, o execOptions) error {
+	return a.withInstance(ctx, instance, func(c *client.Client, i api.Instance, h client.Ref) error {
+		if err := c.RequireOwner(i); err != nil {
+			return err
+		}
+		command, err := a.makeCommand(argv, o)
+		if err != nil {
+			return err
+		}
+		if o.offersStdin {
+			return exitWith(a.runWithPipedInput(ctx, c, i, h, command))
+		}
+		return exitWith(guests.RunCommand(ctx, c, i, h, command))
+	})
 }
 
 // runWithPipedInput runs a command for which no flag says whether it gets standard input.

@@ -48,9 +48,9 @@ type shipOptions struct {
 	undo      undoFlags
 	reset     bool // drop the overrides of earlier ships
 
-	update bool              // form update: the instance exists and keeps its name
-	yes    bool              // recreate without a question
-	given  func(string) bool // whether a flag was given
+	update      bool              // form update: the instance exists and keeps its name
+	mayRecreate bool              // an update without a change empties the disks
+	given       func(string) bool // whether a flag was given
 }
 
 func (o *shipOptions) addFlags(f *pflag.FlagSet) {

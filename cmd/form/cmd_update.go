@@ -28,8 +28,9 @@ With only flags, changes those settings and keeps the disks.
 
 With --on, the replicas and their data move to the new hosts, and the command waits for that.
 
-With neither a pack nor flags, recreates the replicas from their current pack with empty disks.
-For a week, form disk restore can bring the old disks back.
+With --recreate, starts the replicas from their current pack with empty disks. For a week,
+form disk restore can bring the old disks back. form manage update does that if it gets neither
+a pack nor flags.
 
 The instance always keeps its ID.`,
 		Example: `  form update web --env MODE=live --memory 1G --wait
@@ -42,18 +43,18 @@ The instance always keeps its ID.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.given = cmd.Flags().Changed
-			o.yes = o.yes || cmd.Parent().Name() == "manage" // released scripts expect no question
+			o.mayRecreate = o.mayRecreate || cmd.CommandPath() == "form manage update"
 			return a.runUpdate(cmd.Context(), args[0], args[1:], o)
 		},
 	}
 	o.addFlags(c.Flags())
-	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before recreating the replicas")
+	c.Flags().BoolVar(&o.mayRecreate, "recreate", false, "start the replicas anew with empty disks; volumes stay")
 	c.SetUsageFunc(printShipUsage)
 	return c
 }
 
 // runUpdate ships a pack to an instance, if one is named. Otherwise it applies the flags, and
-// without flags it recreates the replicas with empty disks.
+// without flags it may recreate the replicas with empty disks.
 func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o shipOptions) error {
 	inPlace, inPack := len(pack) == 0, len(o.build.Overrides) > 0 // such settings are stored in the pack
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "platform", "reset"} {
@@ -65,6 +66,14 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 	r, err := a.readShipRequest(o)
 	if err != nil {
 		return err
+	}
+	inSpec := !o.grant.IsZero() || slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given)
+	switch isChange := !inPlace || inPack || inSpec || o.given("domain"); {
+	case isChange && o.given("recreate"):
+		return usererr.Errorf(api.ExitUsage, "--recreate takes no pack and no setting").Hint("to give a new pack empty disks, use --new-disk")
+	case !isChange && !o.mayRecreate:
+		return usererr.Errorf(api.ExitUsage, "name a pack or a setting for %s; nothing was changed", instance).
+			Hint("to ship the current folder: form update %s .", instance).Hint("to start anew with empty disks: form update %s --recreate", instance)
 	}
 	r.InPlace, r.KeepSSHKeys = inPlace, inPlace && !o.given("ssh-key")
 	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
@@ -79,16 +88,13 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		case !inPlace || inPack:
 			r.Instance, r.Name = i.ID, i.Name
 			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
-		case !o.grant.IsZero(), slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on"}, o.given):
+		case inSpec:
 			if err = a.ensureDomains(ctx, c, i, r.Domains); err == nil {
 				err = ship.UpdateAs(ctx, c, i, r)
 			}
 		case o.given("domain"):
 			err = a.ensureDomains(ctx, c, i, r.Domains)
 		default:
-			if ok, err := a.confirm(ctx, "You named no pack and no setting. Recreate "+i.Name+" with empty disks?", "Recreate", "Keep", o.yes); err != nil || !ok {
-				return err
-			}
 			done, err = "recreating", ship.Recreate(ctx, c, i)
 		}
 		if err == nil {

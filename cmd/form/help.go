@@ -35,11 +35,11 @@ func rootHelp(root *cobra.Command) string {
 
 // shipFlagGroups divides the flags of ship and update.
 var shipFlagGroups = []struct{ title, flags string }{
-	{"Everyday flags", "name replicas memory cpus env public domain volume wait yes help"},
+	{"Everyday flags", "name replicas memory cpus env public domain volume wait help"},
 	{"Command and access", "command entrypoint expose ssh-key"},
 	{"Secrets", "secret secret-env env-file site-password"},
 	{"Build", "file target build-arg build-secret no-cache pull platform verbose"},
-	{"Data", "disk keep-disk new-disk replicate"},
+	{"Data", "disk keep-disk new-disk recreate replicate"},
 	{"Placement", "on leave-now region label voters"},
 	{"Rollout", "ready-within no-rollback reset hold"},
 	{"Confidential instances", "confidential chip min-firmware plain-peer allow-simulated"},

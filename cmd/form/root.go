@@ -105,10 +105,10 @@ func addCommands(a *app, root *cobra.Command) {
 	}
 	add("make", "Build and ship:", newShipCommand, newUpCommand, newDownCommand, newNewCommand, newCommitCommand, newPackCommand, newBaseCommand)
 	add("change", "Change instances:", newStartCommand, newStopCommand, newRestartCommand, newUpdateCommand, newScaleCommand,
-		newRollbackCommand, newRmCommand, newSecretCommand, newDomainCommand, newSiteCommand, newJobsCommand)
+		newRollbackCommand, newRmCommand, newEnvCommand, newSecretCommand, newDomainCommand, newSiteCommand, newJobsCommand)
 	add("watch", "Watch instances:", newLsCommand, newStatusCommand, newLogsCommand, newInspectCommand, newExplainCommand, newURLsCommand,
 		newReleasesCommand, newEventsCommand, newTopCommand, newWaitCommand, newUICommand, newUsageCommand, newVerifyCommand)
-	add("reach", "Connect to instances:", newExecCommand, newSSHCommand, newCpCommand, newRunCommand, newSSHConfigCommand, newProxyCommand, newForwardCommand)
+	add("reach", "Connect to instances:", newExecCommand, newShellCommand, newSSHCommand, newCpCommand, newRunCommand, newSSHConfigCommand, newProxyCommand, newForwardCommand)
 	add("data", "Keep and move data:", newBackupsCommand, newRestoreCommand, newCheckpointCommand, newCloneCommand, newDiskCommand, newMoveCommand, newTakeoverCommand)
 	add("swarm", "Manage the swarm:", newNodeCommand, newMemberCommand, newNetCommand, newDoctorCommand, newSimCommand)
 	add("setup", "Set up:", newKitCommand, newKeyCommand, newMCPCommand, newConfigCommand, newVersionCommand)

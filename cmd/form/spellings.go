@@ -17,6 +17,8 @@ type twin struct {
 var twins = []twin{
 	{"backup", "backups create", newBackupsCreateCommand},
 	{"build", "pack build", newPackBuildCommand},
+	{"compose down", "down", newDownCommand},
+	{"compose up", "up", newUpCommand},
 	{"images", "pack ls", newPackLsCommand},
 	{"manage backups", "backups", newBackupsCommand},
 	{"manage delegate", "key delegate", newKeyDelegateCommand},
@@ -64,13 +66,14 @@ var aliases = map[string][]string{
 func addSpellings(a *app, root *cobra.Command) {
 	manage := newGroupCommand("manage", "inspect and change instances; each command also has a shorter form",
 		newGroupCommand("get", "print one fact about an instance"))
-	manage.Hidden = true
-	root.AddCommand(manage)
+	compose := newGroupCommand("compose", "run a compose project; the word compose is optional")
+	manage.Hidden, compose.Hidden = true, true
+	root.AddCommand(manage, compose)
 	for _, t := range twins {
 		words, c := strings.Fields(t.path), t.build(a)
 		c.Use = words[len(words)-1] + strings.TrimPrefix(c.Use, c.Name())
 		c.Short += " (form " + t.shown + ")"
-		c.Hidden = words[0] != manage.Name() && t.path != "pack ship"
+		c.Hidden = words[0] != manage.Name() && words[0] != compose.Name() && t.path != "pack ship"
 		commandAt(root, words[:len(words)-1]).AddCommand(c)
 	}
 	for path, names := range aliases {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -24,6 +25,7 @@ func TestGuessesReachTheirCommand(t *testing.T) {
 		"ps -a": "ls", "deploy --name web": "ship", "stop web db": "stop", "exec -it web sh -l": "exec", "delete -f web": "rm",
 		"secrets unset web A": "secret rm", "secrets list web": "secret ls", "snapshot delete web one": "checkpoint rm", "build .": "build",
 		"backup ls web": "backups ls", "--config backup backup list --project blog": "backups ls", "backup create web -o f": "backups create",
+		"compose up -d": "compose up", "shell web": "shell",
 		// These words are instances.
 		"backup ls -o f": "backup", "backup -qo f create": "backup", "backup web": "backup", "jobs list": "jobs", "exec backup ls": "exec",
 	} {
@@ -39,7 +41,7 @@ func TestGuessesReachTheirCommand(t *testing.T) {
 func TestWrongGuessesGetAHint(t *testing.T) {
 	h := newHome(t)
 	hints := map[string]string{
-		"compose up -d": "form up", "run nginx": "form ship", "run -dp 80:80 nginx": "form ship", "deploy --port 80": "--public", "build -t web .": "--name",
+		"run nginx": "form ship", "run -dp 80:80 nginx": "form ship", "deploy --port 80": "--public", "build -t web .": "--name",
 		"backup ls": "usage: form backups ls", "invite": "mean: form member invite\n", "add": "form domain add, form jobs add", "shp --wait": "form ship",
 	}
 	for _, g := range commandGuesses {
@@ -93,5 +95,31 @@ func TestStopTakesSeveralInstances(t *testing.T) {
 	must(t, json.Unmarshal([]byte(out), &done))
 	if code != api.ExitOK || len(done) != 2 || h.spec(web).Phase != crdt.PhaseStopped || h.spec(db).Phase != crdt.PhaseStopped {
 		t.Errorf("exit %d: %s%s", code, out, talk)
+	}
+}
+
+func TestEnvSetsAndRemovesVariables(t *testing.T) {
+	h := newHome(t)
+	web := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	for _, line := range []string{"env set web A=1,2 B=3", "env unset web B"} {
+		if code, _, talk := h.form(strings.Fields(line)...); code != api.ExitOK {
+			t.Fatalf("form %s exits %d: %s", line, code, talk)
+		}
+	}
+	if code, _, _ := h.form("env", "unset", "web", "A=1"); code != api.ExitUsage || !maps.Equal(h.spec(web).Env, map[string]string{"A": "1,2"}) {
+		t.Errorf("exit %d, and the variables are %v", code, h.spec(web).Env)
+	}
+}
+
+func TestUpdateEmptiesDisksOnlyWhenAsked(t *testing.T) {
+	h := newHome(t)
+	web := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	for line, recreates := range map[string]bool{
+		"update web": false, "update web --wait": false, "update web --recreate --env A=1": false, "update web --recreate": true, "manage update web": true,
+	} {
+		before := h.spec(web).Generation
+		if code, _, talk := h.form(strings.Fields(line)...); (code == api.ExitOK) != recreates || (h.spec(web).Generation != before) != recreates {
+			t.Errorf("form %s exits %d: %s", line, code, talk)
+		}
 	}
 }
