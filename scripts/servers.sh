@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prepares what the tests in scripts/servers make their servers from. It installs nothing.
+# Prepares what the tests in internal/testing/e2e/servers make their servers from. It installs nothing.
 #
 #   scripts/servers.sh DIR         DIR/tools: the packages of sshd and sudo that this machine lacks
 #   scripts/servers.sh DIR bare    also DIR/bare: a Debian root with only systemd, sshd and sudo, and a

@@ -60,9 +60,9 @@ if [ -n "$all" ]; then
 	ln -sf "$FORMATION_CONFIDENTIAL_BASE" "$CACHE/release-bases/base-debian12-confidential-amd64.car"
 	step release env BASES="$CACHE/release-bases" PLATFORMS=linux-amd64 scripts/release/build.sh "$CACHE/release"
 	FORMATION_BIN=$ROOT/bin FORMATION_RELEASE=$CACHE/release FORMATION_SERVERS=$CACHE/servers \
-		run_tests four-steps -tags e2e,grpcnotrace -run '^TestFourStepsToASite$' -count 1 -timeout 30m ./scripts/servers
+		run_tests four-steps -tags e2e,grpcnotrace -run '^TestFourStepsToASite$' -count 1 -timeout 30m ./internal/testing/e2e/servers
 fi
 # These tests run the programs in bin/, so -race would check little more than the tests themselves.
 FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR FORMATION_RESOLVED=$CACHE/resolved FORMATION_SERVERS=$CACHE/servers \
-	run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -count 1 ${all:+"${race[@]}"} -parallel 4 -timeout "$e2e_limit" ./cmd/form ./scripts/servers
+	run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -count 1 ${all:+"${race[@]}"} -parallel 4 -timeout "$e2e_limit" ./internal/testing/e2e/...
 finish_counting

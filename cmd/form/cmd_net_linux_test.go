@@ -207,7 +207,7 @@ func TestNetConfigForStandardClients(t *testing.T) {
 	}
 	text := l.must("net", "config", "--device", "phone")
 	name := fmt.Sprintf("fc%d", os.Getpid())
-	quick := newQuick(t, l.ns, name, text)
+	quick := wgtest.NewQuick(t, l.ns, name, text)
 	quick("up")
 	l.fetchPage("[" + l.node.Guest.String() + "]")
 	l.fetchPage(l.node.Guest4.String())
@@ -223,33 +223,13 @@ func TestNetConfigForStandardClients(t *testing.T) {
 	if strings.Contains(rotated, secretOf(text)) || addressOf(rotated) != addressOf(text) || !strings.HasSuffix(rotated, peers) {
 		t.Errorf("--rotate should change only the key; after:\n%s\nbefore:\n%s", rotated, text)
 	}
-	quick = newQuick(t, l.ns, name, rotated)
+	quick = wgtest.NewQuick(t, l.ns, name, rotated)
 	quick("up")
 	l.fetchPage("[" + l.node.Guest.String() + "]")
 	quick("down")
 	var devices []deviceRow
 	if err := json.Unmarshal([]byte(l.must("key", "device", "ls", "--json")), &devices); err != nil || len(devices) != 1 || devices[0].Name != "phone" || devices[0].This {
 		t.Errorf("devices %+v, %v", devices, err)
-	}
-}
-
-// newQuick prepares wg-quick with a configuration in a namespace, using WireGuard in user space.
-func newQuick(t *testing.T, ns *wgtest.Namespace, name, text string, env ...string) (quick func(verb string)) {
-	t.Helper()
-	dir := t.TempDir()
-	userspace := filepath.Join(dir, "wireguard-go")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", userspace, "golang.zx2c4.com/wireguard").CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
-	}
-	conf := filepath.Join(dir, name+".conf")
-	must(t, os.WriteFile(conf, []byte(text), 0o600))
-	return func(verb string) {
-		t.Helper()
-		cmd := ns.Command(t.Context(), "wg-quick", verb, conf)
-		cmd.Env = append(append(os.Environ(), env...), "WG_QUICK_USERSPACE_IMPLEMENTATION="+userspace)
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("wg-quick %s: %v\n%s\n%s", verb, err, out, text)
-		}
 	}
 }
 

@@ -80,6 +80,7 @@ func newRootCommand(a *app) *cobra.Command {
 	root.PersistentPostRun = func(*cobra.Command, []string) { cancel() }
 	root.SetFlagErrorFunc(explainFlagError)
 	addCommands(a, root)
+	root.AddCommand(newCheckSyntaxCommand())
 	addSpellings(a, root)
 	addCommandGuesses(root)
 	usualHelp := root.HelpFunc()

@@ -54,7 +54,7 @@ func exitCode(err error) int {
 	return -1
 }
 
-// openLocal opens a shell on this machine. The scripts in scripts/servers test the real ssh and sudo.
+// openLocal opens a shell on this machine. The tests in internal/testing/e2e/servers use the real ssh and sudo.
 func openLocal(t *testing.T, ssh string) (*Shell, error) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "ssh"), []byte("#!/bin/sh\n"+ssh), 0o755); err != nil {
