@@ -123,10 +123,15 @@ func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) ma
 		}
 		v.keepFormer(id, former)
 		names := v.decryptSecrets(id)
+		lacksCurrent := slices.ContainsFunc(names, func(n string) bool { return n != crdt.BackupsSecret })
+		if !lacksCurrent {
+			names = append(names, v.missingFormer(id)...)
+			names = names[:min(len(names), crdt.MaxSecrets)]
+		}
 		if len(names) == 0 {
 			delete(v.fetches, id)
-		} else if q := v.updateFetch(id, names, secretSources(view, w, id, v.self)); !slices.Equal(names, []string{crdt.BackupsSecret}) {
-			missing[id] = q.claimReason(spec.Name, v.hasAllValues(id))
+		} else if q := v.updateFetch(id, names, secretSources(view, w, id, v.self)); lacksCurrent || q.isHopeful() && len(v.missingFormer(id)) > 0 {
+			missing[id] = q.claimReason(spec.Name, lacksCurrent && v.hasAllValues(id))
 			continue
 		}
 		if v.wholeSecrets(id) == nil {
@@ -279,6 +284,9 @@ func sameKeys(a, b []stmt.Key) bool {
 	return slices.Equal(slices.SortedFunc(slices.Values(a), stmt.Key.Compare), slices.SortedFunc(slices.Values(b), stmt.Key.Compare))
 }
 
+// isHopeful reports whether another node may still provide the secrets.
+func (q *secretFetch) isHopeful() bool { return len(q.from) > 0 && q.rounds < roundsBeforeHelp }
+
 // claimReason describes the missing secrets for a claim. Older versions match on the prefix
 // crdt.AwaitsSecrets.
 func (q *secretFetch) claimReason(instance string, old bool) string {
@@ -286,7 +294,7 @@ func (q *secretFetch) claimReason(instance string, old bool) string {
 	if old {
 		what = "has older values of secrets"
 	}
-	if len(q.from) > 0 && q.rounds < roundsBeforeHelp {
+	if q.isHopeful() {
 		return what + ": asks other replicas for them"
 	}
 	return fmt.Sprintf("%s: run form secret sync %s", what, instance)
@@ -389,10 +397,12 @@ func (v *SecretStore) storeFrames(id string, frames map[string][]byte, names []s
 		v.values[id][c.Name] = f
 		v.markDirty(id)
 	}
+	v.storeFormer(id, frames)
+	left = slices.DeleteFunc(v.missingFormer(id), func(n string) bool { return !slices.Contains(names, n) })
 	for _, n := range names {
 		i := slices.IndexFunc(v.known[id], func(c crdt.Secret) bool { return c.Name == n })
 		if i < 0 {
-			continue // it was removed meanwhile
+			continue // it was removed meanwhile, or is a former value
 		}
 		if f := v.values[id][n]; f == nil || f.Sum() != v.known[id][i].Sum {
 			left = append(left, n)

@@ -13,13 +13,13 @@ import (
 
 // A release may fail because of a secret that it changes, so undoing it needs the earlier value. The
 // state has only current values. The SecretStore therefore keeps a replaced value while a fallback
-// names it, and no longer than the release is on trial.
+// names it, and no longer than the release is on trial. A node that comes later asks the others for it.
 
 // replacedGrace is how long a replaced value is kept without a fallback that names it. The secrets
 // of a release may arrive before its spec.
 const replacedGrace = time.Minute
 
-// formerPrefix starts the names of former values in an instance's file. No secret has such a name.
+// formerPrefix starts the names of former values in an instance's file and in requests. No secret has such a name.
 const formerPrefix = "former/"
 
 type replacedValue struct {
@@ -72,7 +72,47 @@ func (v *SecretStore) keepFormer(id string, wanted []crdt.FormerSecret) {
 	}
 }
 
-// formerSecrets is Secrets for the VMs of an instance's previous release. If this node never had the
+// missingFormer returns the names by which to ask for the earlier values that this node lacks. The caller holds mu.
+func (v *SecretStore) missingFormer(id string) (names []string) {
+	for _, s := range v.former[id].wanted {
+		isCurrent := slices.ContainsFunc(v.known[id], func(c crdt.Secret) bool { return bytes.Equal(c.Sum[:], s.Sum) })
+		if len(s.Sum) > 0 && !isCurrent && v.former[id].frameOf(s) == nil {
+			names = append(names, formerPrefix+s.Name)
+		}
+	}
+	return names
+}
+
+// storeFormer keeps those of another node's frames that match the fallback. The caller holds mu.
+func (v *SecretStore) storeFormer(id string, frames map[string][]byte) {
+	for _, s := range v.former[id].wanted {
+		b, came := frames[formerPrefix+s.Name]
+		if !came || len(s.Sum) == 0 {
+			continue
+		}
+		if f, err := seal.Check(b, [32]byte(s.Sum)); err == nil { // the other node may know another fallback
+			v.former[id].bySum[f.Sum()] = replacedValue{f, v.cfg.Now()}
+			v.markDirty(id)
+		}
+	}
+}
+
+// requestedValue returns the current or former value that another node asks for.
+func (v *SecretStore) requestedValue(id, name string) (seal.Frame, bool) {
+	if !strings.HasPrefix(name, formerPrefix) {
+		return v.currentValue(id, name)
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, s := range v.former[id].wanted {
+		if f := v.former[id].frameOf(s); f != nil && formerPrefix+s.Name == name {
+			return f, true
+		}
+	}
+	return nil, false
+}
+
+// formerSecrets is Secrets for the VMs of an instance's previous release. If no node has provided the
 // earlier values, it returns the current ones.
 func (v *SecretStore) formerSecrets(id string) (out []guestwire.Secret, await bool) {
 	v.mu.Lock()

@@ -132,7 +132,7 @@ func (v *SecretStore) answerRequest(from peer.ID, c net.Conn) error {
 		return refuse(refusalNotEntitled, err)
 	}
 	for _, n := range req.Names {
-		if f, ok := v.currentValue(id, n); ok && mayReceive(v.cfg.View(), asker, n) {
+		if f, ok := v.requestedValue(id, n); ok && mayReceive(v.cfg.View(), asker, n) {
 			if err := writeMessage(c, secretAnswer{Name: n, Frame: f}); err != nil {
 				return err
 			}

@@ -186,7 +186,11 @@ func (w World) fitsQuota(s *crdt.Spec) bool {
 // MayUndo reports whether some slot of s has yet to become ready with a release that has a fallback.
 func (w World) MayUndo(s *crdt.Spec) bool {
 	claims := w.Claims[s.ID]
-	return slices.ContainsFunc(claims, func(c crdt.Claim) bool {
+	isBetweenHolders := slices.ContainsFunc(w.Copies[s.ID], func(c crdt.Claim) bool {
+		return c.Copy.Trial.Trial != 0 && c.Copy.Trial.Trial == s.Fallback.From && s.HasFallback() &&
+			!slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot })
+	})
+	return isBetweenHolders || slices.ContainsFunc(claims, func(c crdt.Claim) bool {
 		return s.IsOnTrial(&c) && !slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Ready && !s.IsOnTrial(&o) })
 	})
 }

@@ -114,7 +114,9 @@ func TestAReleaseStaysUndoneIfTheFormerClaimIsGoneFirst(t *testing.T) {
 			c := newTrial(t)
 			c.pass(0)
 			c.pass(time.Minute)
-			leave(c)
+			if leave(c); !c.world().MayUndo(&c.spec) {
+				t.Error("the standbys would drop the pack and the secrets of the release that serves")
+			}
 			c.pass(0)
 			c.expectDisk(2, "one")
 		})
