@@ -48,7 +48,7 @@ func (w *worker) growOnline(ctx context.Context, want VM) bool {
 
 func (w *worker) growDisks(ctx context.Context, want VM) error {
 	want.DiskBytes, want.VolumeBytes = max(want.DiskBytes, w.have.VM.DiskBytes), max(want.VolumeBytes, w.have.VM.VolumeBytes)
-	if err := w.currentVM().call(ctx, shimwire.Request{Op: shimwire.OpGrow, Grow: shimwire.Growth{want.DiskBytes, want.VolumeBytes, want.Restart}}); err != nil {
+	if err := w.currentVM().call(ctx, shimwire.Request{Op: shimwire.OpGrow, Grow: shimwire.Growth{DiskBytes: want.DiskBytes, VolumeBytes: want.VolumeBytes, Restart: want.Restart}}); err != nil {
 		return err
 	}
 	if want.VolumeBytes > 0 {

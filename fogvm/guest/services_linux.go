@@ -450,7 +450,7 @@ func (g *serviceGroup) listStatuses() (all []guestwire.ServiceStatus) {
 	defer g.mu.Unlock()
 	for _, m := range g.members {
 		s := m.describe()
-		all = append(all, guestwire.ServiceStatus{m.Name, guestwire.Status{Phase: s.Phase, Why: s.Why, Reason: s.Reason, Restarts: s.Restarts}})
+		all = append(all, guestwire.ServiceStatus{Name: m.Name, Status: guestwire.Status{Phase: s.Phase, Why: s.Why, Reason: s.Reason, Restarts: s.Restarts}})
 	}
 	return all
 }

@@ -62,7 +62,7 @@ func (f *files) load() (last time.Time, err error) {
 		if err != nil {
 			return last, err
 		}
-		s, first := accesslog.Site{parts[0], parts[1]}, time.Unix(0, nanos)
+		s, first := accesslog.Site{Owner: parts[0], Instance: parts[1]}, time.Unix(0, nanos)
 		if earlier := f.sites[s]; len(earlier) > 0 {
 			earlier[len(earlier)-1].last = first
 		}

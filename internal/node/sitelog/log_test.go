@@ -15,7 +15,11 @@ import (
 	"github.com/formthefog/formation/internal/protocol/accesslog"
 )
 
-var web, shop, blog = accesslog.Site{"me", "web"}, accesslog.Site{"me", "shop"}, accesslog.Site{"you", "blog"}
+var (
+	web  = accesslog.Site{Owner: "me", Instance: "web"}
+	shop = accesslog.Site{Owner: "me", Instance: "shop"}
+	blog = accesslog.Site{Owner: "you", Instance: "blog"}
+)
 
 func open(t testing.TB, c Config) *Log {
 	l, err := Open(c)
