@@ -200,8 +200,7 @@ func readRelease(t *testing.T, file string) []*types.Package {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// scripts/servers had only tests, and no name to import.
-	return slices.DeleteFunc(released, func(p *types.Package) bool { return strings.HasSuffix(p.Path(), "/scripts/servers") })
+	return released
 }
 
 // onePackage is an importer that knows a single package.
