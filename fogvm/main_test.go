@@ -133,9 +133,7 @@ func qemuRig(t testing.TB) rig {
 
 // serverScript answers HTTP on 8080 with its environment, as the fake does with its ID.
 const serverScript = `
-import (
-	os, socket
-)
+import os, socket
 s = socket.create_server(("0.0.0.0", 8080))
 print("serving in", os.getcwd(), flush=True)
 while True:

@@ -54,9 +54,7 @@ func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 
 // orderlyScript records on the disk that it was asked to stop.
 const orderlyScript = `
-import (
-	signal, socket, sys, time
-)
+import signal, socket, sys, time
 def end(*_):
     open("/srv/bye", "a").write("bye\n")
     sys.exit(0)

@@ -21,9 +21,7 @@ import (
 // countingScript confirms the numbers that it has written to a volume. When it is asked to stop, it
 // writes a last one above 1000.
 const countingScript = `
-import (
-	os, signal, sys, time
-)
+import os, signal, sys, time
 ended = []
 signal.signal(signal.SIGTERM, lambda *_: ended.append(True))
 n = int(open("/data/n").read()) if os.path.exists("/data/n") else 0
