@@ -32,9 +32,7 @@ func init() {
 
 // commitScript commits rows to SQLite, and prints how many microseconds each commit took.
 const commitScript = `
-import (
-	os, sqlite3, time
-)
+import os, sqlite3, time
 db = sqlite3.connect("/data/db", isolation_level=None)
 db.executescript("pragma journal_mode=wal; pragma synchronous=full; create table rows (body)")
 while True:
