@@ -988,6 +988,7 @@ components:
         damaged: {type: integer, description: earlier backups whose index or objects were not intact at the last one}
         overdue: {type: boolean, description: "the backup is late by half its interval, and by at least 15 minutes"}
         schedule: {type: string, description: "the SHA-256 sum of the secret that the node follows; empty if it has none"}
+        follows: {$ref: "#/components/schemas/BackupSchedule"}
     BackupRequest:
       type: object
       properties:
