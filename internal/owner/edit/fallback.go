@@ -123,6 +123,22 @@ func (r ServingRelease) Guard(s *crdt.Spec, changed []crdt.FormerSecret, within 
 	return s.SetFallback(&r.Spec, secrets, within)
 }
 
+// GuardShipped is Guard for a ship, which may leave the latest release as it is. An undone one is then tried again.
+func (r ServingRelease) GuardShipped(latest crdt.Spec, s *crdt.Spec, changed []crdt.FormerSecret, within time.Duration, noRollback bool) error {
+	switch unchanged := s.ReleaseID() == latest.ReleaseID(); {
+	case unchanged && !r.IsFallback && !(noRollback && s.IsConfidential()):
+		return nil
+	case noRollback:
+		s.Fallback = crdt.Fallback{}
+		return nil
+	case unchanged && !r.Undone:
+		return nil
+	case unchanged:
+		s.Restart++
+	}
+	return r.Guard(s, changed, within)
+}
+
 // WarnUnguarded warns of an error from [ServingRelease.Guard], unless it is nil.
 func WarnUnguarded(ctx context.Context, name string, err error) {
 	if errors.Is(err, errFallbackEnds) {

@@ -23,21 +23,8 @@ import (
 // one.
 const DefaultReadyWithin = plan.DefaultBesideLimit
 
-// guardRelease sets the fallback of a spec that a ship has changed. Shipping an undone release tries
-// it again.
+// guardRelease sets the fallback of a spec that a ship has changed.
 func (p *Plan) guardRelease(s *crdt.Spec, serving edit.ServingRelease, within time.Duration) error {
-	unchanged := s.ReleaseID() == p.Before.ReleaseID()
-	switch {
-	case unchanged && !serving.IsFallback && !(p.request.NoRollback && s.IsConfidential()):
-		return nil
-	case p.request.NoRollback:
-		s.Fallback = crdt.Fallback{}
-		return nil
-	case unchanged && !serving.Undone:
-		return nil
-	case unchanged:
-		s.Restart++
-	}
 	var changed []crdt.FormerSecret
 	for _, name := range p.Secrets {
 		if release.PartOfSecret(name) != release.Release {
@@ -49,7 +36,7 @@ func (p *Plan) guardRelease(s *crdt.Spec, serving edit.ServingRelease, within ti
 		}
 		changed = append(changed, former)
 	}
-	return serving.Guard(s, changed, within)
+	return serving.GuardShipped(p.Before, s, changed, within, p.request.NoRollback)
 }
 
 // warnKeptSettings names the variables and secrets that a ship takes over from an undone release, which they may have
