@@ -145,6 +145,6 @@ func (a *mcpAgent) changeVolumes(project, config string, awaitData func()) {
 	a.callAndAnswer(false, "ship", with, codes.NotAllowed, "has not agreed")
 	a.goBack(hidden)
 	a.call("history", keeper, "", `"state":"volumes"`)
-	startMCPAgent(a.t, a.person, config, unableMCP).call("delete", keeper, codes.NotAllowed, "backup keeper/0 -o", "&& form --config "+a.kit+" rm keeper")
+	startMCPAgent(a.t, a.person, config, unableMCP).call("delete", keeper, codes.NotAllowed, "backups create keeper/0 -o", "&& form --config "+a.kit+" rm keeper")
 	a.person.must("--config", a.kit, "rm", "keeper")
 }
