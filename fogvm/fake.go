@@ -428,10 +428,8 @@ func (v *fakeVM) growDisks(to shimwire.Growth) error {
 }
 
 func (v *fakeVM) open(_ context.Context, req shimwire.Request) (net.Conn, error) {
-	select {
-	case <-v.ended:
+	if wakeup.IsClosed(v.ended) {
 		return nil, ErrNotRunning
-	default:
 	}
 	if req.Op == shimwire.OpDial && req.Port == FakeClosedPort && v.f.Serve == nil {
 		return nil, ErrPortClosed

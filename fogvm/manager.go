@@ -328,8 +328,6 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 		wakeup.Send(w.wake)
 	}
 	m.mu.Unlock()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
 	for {
 		busy := 0
 		m.mu.Lock()
@@ -342,10 +340,8 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 		if busy == 0 {
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, 20*time.Millisecond) {
 			return fmt.Errorf("stop VMs: %d still running: %w", busy, ctx.Err())
-		case <-tick.C:
 		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/qmp"
 	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/bounded"
 )
 
 // qemuProcess is one run of QEMU, which is one boot of the guest.
@@ -26,7 +27,7 @@ type qemuProcess struct {
 	qmp     *qmp.Client
 	exited  <-chan error // delivers QEMU's exit once
 	signal  func(os.Signal) error
-	stderr  *tailWriter
+	stderr  *bounded.Tail
 
 	pauses       chan struct{}       // buffered: a value after each STOP event
 	monitorReady chan struct{}       // closed when the monitor accepts commands, or has failed
@@ -77,7 +78,7 @@ func attachQEMU(child launch.Child, spec vmspec.Spec, from *templates.Template, 
 	exited := make(chan error, 1)
 	m := &qemuProcess{
 		pid: child.PID, signal: child.Signal, exited: exited,
-		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
+		stderr: &bounded.Tail{Max: tailSize}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
 		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
 		disks: log, nbdNodes: map[string]string{}, namedRAM: from != nil || spec.Arrival != nil && spec.Arrival.Machine.NamedRAM,
 	}
@@ -88,7 +89,7 @@ func attachQEMU(child launch.Child, spec vmspec.Spec, from *templates.Template, 
 	m.console, m.agent, m.nic = conns[2], conns[3], conns[4]
 	go func() {
 		defer conns[0].Close()
-		_, _ = io.Copy(m.stderr, conns[0]) // ends with QEMU, whose last words may explain its exit
+		_, _ = io.Copy(io.MultiWriter(m.stderr, stderr), conns[0]) // ends with QEMU, whose last words may explain its exit
 		exited <- <-child.Exited
 	}()
 	log.RefuseWaits(qemuEnds, false)
@@ -132,26 +133,5 @@ func (m *qemuProcess) close() {
 	m.serving.Wait()
 }
 
-type tailWriter struct {
-	mu   sync.Mutex
-	to   io.Writer
-	tail []byte
-}
-
+// tailSize is how much of QEMU's errors and of the console is kept, to explain why a VM has ended.
 const tailSize = 2 << 10
-
-func (t *tailWriter) Write(p []byte) (int, error) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.tail = append(t.tail, p...)
-	if over := len(t.tail) - tailSize; over > 0 {
-		t.tail = append(t.tail[:0], t.tail[over:]...)
-	}
-	return t.to.Write(p)
-}
-
-func (t *tailWriter) String() string {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return string(t.tail)
-}

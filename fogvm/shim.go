@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -113,10 +114,10 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	s.updateStatus(func(st *Status) { st.PID = m.pid })
 
 	runCtx, cancel := context.WithCancel(ctx)
-	consoleTail, sessionEnded := &tailWriter{to: s.console}, make(chan struct{}, 1)
+	consoleTail, sessionEnded := &bounded.Tail{Max: tailSize}, make(chan struct{}, 1)
 	s.sessionEnded = sessionEnded
 	var parts sync.WaitGroup
-	parts.Go(func() { _, _ = io.Copy(consoleTail, m.console) }) // ends with QEMU
+	parts.Go(func() { _, _ = io.Copy(io.MultiWriter(consoleTail, s.console), m.console) }) // ends with QEMU
 	parts.Go(func() {
 		if err := vn.Serve(runCtx, m.nic); err != nil && runCtx.Err() == nil {
 			s.log.Info("network ended", "err", err)

@@ -19,6 +19,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/prometheus/procfs"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
@@ -365,18 +366,14 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 	return errors.Join(errs...)
 }
 
+// parentPID returns 0 if the process is gone.
 func parentPID(pid int) int {
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	proc, err := procfs.NewProc(pid)
 	if err != nil {
 		return 0
 	}
-	// "PID (NAME) STATE PPID …", where NAME may contain any character.
-	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	if len(fields) < 2 {
-		return 0
-	}
-	parent, _ := strconv.Atoi(fields[1]) // 0 after an error
-	return parent
+	stat, _ := proc.Stat() // zero after an error
+	return stat.PPID
 }
 
 // killStrayQEMU kills a QEMU that outlived its shim. The parent-death signal makes that very

@@ -131,9 +131,9 @@ func relayExec(client, command net.Conn) {
 	go func() {
 		defer panics.Contain(panics.Stream, nil)
 		defer command.Close()
-		relayOne(command, client)
+		_, _ = io.Copy(command, client)
 	}()
-	relayOne(client, command)
+	_, _ = io.Copy(client, command) // which side ended does not matter: both are closed
 	client.Close()
 	command.Close()
 }
@@ -257,10 +257,4 @@ func (s *shim) serveStatus(ctx context.Context, c *shimwire.Conn) {
 			return
 		}
 	}
-}
-
-// relayOne moves bytes one way until either end is done; the caller closes.
-func relayOne(to io.Writer, from io.Reader) {
-	// Which side ended does not matter to an exec stream: both are closed.
-	_, _ = io.Copy(to, from)
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 func notifyOfStopSignals() chan os.Signal {
@@ -95,10 +96,8 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 // guest may never answer. An action that hangs ends when the VM's channels close.
 func (s *shim) runStopSteps(steps []stopStep, exited <-chan error) error {
 	for _, r := range steps {
-		select {
-		case <-r.over:
+		if wakeup.IsClosed(r.over) {
 			continue
-		default:
 		}
 		s.log.Info("stopping", "by", r.name, "wait", r.wait)
 		go func() {

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -117,7 +118,7 @@ func runTemplateShim(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	console := &tailWriter{to: io.Discard}
+	console := &bounded.Tail{Max: tailSize}
 	go func() { _, _ = io.Copy(console, m.console) }() // ends with QEMU
 	if err = m.makeTemplate(ctx, task.Load, report, os.NewFile(templateDevicesFD, "devices")); err == nil {
 		return nil
