@@ -231,11 +231,7 @@ func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, erro
 	c, err := openShimWithRetry(ctx, dir, shimwire.Request{Op: shimwire.OpStatus})
 	if err == nil {
 		c.Close()
-		var spec vmspec.Spec
-		if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
-			q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
-		}
-		return q.newHandle(dir, spec), nil
+		return q.handleOfRunning(dir), nil
 	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
@@ -431,6 +427,15 @@ const stopSlack = 15 * time.Second
 
 func (q *qemuHypervisor) newHandle(dir string, spec vmspec.Spec) *shimHandle {
 	return &shimHandle{q: q, dir: dir, vm: spec.VM, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
+}
+
+// handleOfRunning returns a handle even if the VM's definition cannot be read.
+func (q *qemuHypervisor) handleOfRunning(dir string) *shimHandle {
+	var spec vmspec.Spec
+	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
+		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
+	}
+	return q.newHandle(dir, spec)
 }
 
 func (i *shimHandle) watch(ctx context.Context) <-chan Status {

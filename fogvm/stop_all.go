@@ -12,7 +12,6 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
-	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
 // StopAll gracefully shuts down every VM in dir, a Manager's Config.Dir, and returns the IDs of
@@ -67,9 +66,5 @@ func (q *qemuHypervisor) stopFolder(ctx context.Context, dir string) (ran bool, 
 	if alive, err := isShimAlive(dir); err != nil || !alive {
 		return false, err
 	}
-	var spec vmspec.Spec
-	if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil {
-		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
-	}
-	return true, q.newHandle(dir, spec).stop(ctx, false)
+	return true, q.handleOfRunning(dir).stop(ctx, false)
 }

@@ -25,10 +25,7 @@ func (w *worker) staysOff(want VM) (bool, error) {
 		}
 		return false, nil
 	}
-	w.updateStatus(func(st *Status) {
-		*st = Status{ID: w.id, Phase: Stopped, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
-		st.setReason(codes.SwitchedOff, last.Reason)
-	})
+	w.resetStatus(want, Stopped, codes.SwitchedOff, last.Reason)
 	return true, nil
 }
 

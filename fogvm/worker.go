@@ -226,6 +226,14 @@ func (w *worker) updateStatus(change func(*Status)) {
 	}
 }
 
+// resetStatus shows want in a phase without a VM. Only the count of launches stays.
+func (w *worker) resetStatus(want VM, phase Phase, code codes.Code, reason string) {
+	w.updateStatus(func(st *Status) {
+		*st = Status{ID: w.id, Phase: phase, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
+		st.setReason(code, reason)
+	})
+}
+
 func (w *worker) setCurrentVM(inst runningVM) {
 	w.keys, w.secrets, w.label = nil, nil, nil
 	if inst != nil {
@@ -373,9 +381,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		if err := w.stopVM(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
-		w.updateStatus(func(st *Status) {
-			*st = Status{ID: w.id, Phase: Stopped, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
-		})
+		w.resetStatus(want, Stopped, "", "")
 		w.resetBackoff()
 		return false, 0, nil
 	}
@@ -541,15 +547,20 @@ func (w *worker) stopVM(ctx context.Context) error {
 	return nil
 }
 
-// clearRunDir stops the VM and removes its run directory, even without a definition. It sets a disk
-// with data aside, unless the owner has deleted the instance.
-func (w *worker) clearRunDir(ctx context.Context, why string) error {
+// findAndStopVM also stops a VM that the worker does not know of yet.
+func (w *worker) findAndStopVM(ctx context.Context) error {
 	if w.unsure {
 		if err := w.adoptVM(ctx); err != nil {
 			return fmt.Errorf("delete VM: %w", err)
 		}
 	}
-	if err := w.stopVM(ctx); err != nil {
+	return w.stopVM(ctx)
+}
+
+// clearRunDir stops the VM and removes its run directory, even without a definition. It sets a disk
+// with data aside, unless the owner has deleted the instance.
+func (w *worker) clearRunDir(ctx context.Context, why string) error {
+	if err := w.findAndStopVM(ctx); err != nil {
 		return err
 	}
 	durable.CrashPoint("stopped")

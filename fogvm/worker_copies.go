@@ -57,10 +57,7 @@ func (w *worker) showRefusal(r diskRefusal) time.Duration {
 
 func (w *worker) showAwaitsCopy(reason string) {
 	want, _, _ := w.m.desiredVM(w.id)
-	w.updateStatus(func(st *Status) {
-		*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
-		st.setReason(codes.AwaitsCopy, reason)
-	})
+	w.resetStatus(want, Launching, codes.AwaitsCopy, reason)
 }
 
 // followCopies stops a VM that lacks a log, and gives parked disks a run directory again. Only then
@@ -178,12 +175,7 @@ func (w *worker) returnDisks(ctx context.Context) {
 // leaveNode removes a VM that Sync no longer lists. The root disk stays with a copy that this node
 // keeps, so that a stream has to send only the differences.
 func (w *worker) leaveNode(ctx context.Context) error {
-	if w.unsure {
-		if err := w.adoptVM(ctx); err != nil {
-			return fmt.Errorf("delete VM: %w", err)
-		}
-	}
-	if err := w.stopVM(ctx); err != nil {
+	if err := w.findAndStopVM(ctx); err != nil {
 		return err
 	}
 	store, isMember := w.m.disks, w.m.isMember(w.id)

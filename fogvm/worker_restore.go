@@ -28,10 +28,7 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 		}
 		hasData := !want.NeedsRestore && !want.RestoreIsRequired && (status.HasVolumes || want.VolumeBytes == 0 && status.HasData)
 		if waits = want.Run && !hasData && w.currentVM() == nil; waits {
-			w.updateStatus(func(st *Status) {
-				*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
-				st.Why, st.Reason = codes.Why{Code: codes.AwaitsData}, "waits for its data"
-			})
+			w.resetStatus(want, Launching, codes.AwaitsData, "waits for its data")
 		}
 		return waits, nil
 	}
@@ -48,9 +45,7 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 		return false, fmt.Errorf("restore the volumes: %w", err)
 	}
 	w.resetBackoff()
-	w.updateStatus(func(st *Status) {
-		*st = Status{ID: w.id, Phase: Launching, Incarnation: want.Incarnation, Restart: want.Restart, Launches: st.Launches}
-	})
+	w.resetStatus(want, Launching, "", "")
 	w.setDefinition(w.have) // reads what the volumes have now
 	w.m.emitEvent(Event{ID: w.id, Kind: VolumesRestored})
 	return false, nil
