@@ -64,7 +64,7 @@ func New(c Config) *Metrics {
 }
 
 func newCollectors(c Config) []prometheus.Collector {
-	return []prometheus.Collector{newCollector(c), newNodeCollector(c), twinMetric(c.State), newBackupCollector(c.Backups), newJobCollector(c.Jobs)}
+	return []prometheus.Collector{newSwarmCollector(c), newNodeCollector(c), twinMetric(c.State), newBackupCollector(c.Backups), newJobCollector(c.Jobs)}
 }
 
 // IngressStats returns the counters of an ingress, and those of its certificates or nil.
@@ -91,32 +91,52 @@ func (m *Metrics) Handlers() (forAPI, forOperator http.Handler) {
 	}), forOperator
 }
 
-// metricDescs describes the metrics of one collector, by their names without the prefix.
-type metricDescs map[string]*prometheus.Desc
+// A collector has a table of metrics, by their names without the prefix, and reads them at each scrape.
+type collector struct {
+	prefix  string
+	metrics map[string]metricHelp
+	read    func(gauge, count sender)
+}
 
 type metricHelp struct {
 	help   string
 	labels []string
 }
 
-func newMetricDescs(prefix string, metrics map[string]metricHelp) metricDescs {
-	descs := metricDescs{}
-	for name, m := range metrics {
-		descs[name] = prometheus.NewDesc(prefix+name, m.help, m.labels, nil)
-	}
-	return descs
+// A sender sends one sample of a metric in the table.
+type sender func(name string, v float64, labels ...string)
+
+func (c *collector) describe(name string) *prometheus.Desc {
+	return prometheus.NewDesc(c.prefix+name, c.metrics[name].help, c.metrics[name].labels, nil)
 }
 
 // Describe implements prometheus.Collector.
-func (d metricDescs) Describe(ch chan<- *prometheus.Desc) {
-	for _, desc := range d {
-		ch <- desc
+func (c *collector) Describe(ch chan<- *prometheus.Desc) {
+	for name := range c.metrics {
+		ch <- c.describe(name)
 	}
 }
 
-// sender returns a function that sends samples of type t to ch.
-func (d metricDescs) sender(ch chan<- prometheus.Metric, t prometheus.ValueType) func(name string, v float64, labels ...string) {
-	return func(name string, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(d[name], t, v, labels...)
+// Collect implements prometheus.Collector.
+func (c *collector) Collect(ch chan<- prometheus.Metric) {
+	senderOf := func(t prometheus.ValueType) sender {
+		return func(name string, v float64, labels ...string) {
+			ch <- prometheus.MustNewConstMetric(c.describe(name), t, v, labels...)
+		}
 	}
+	c.read(senderOf(prometheus.GaugeValue), senderOf(prometheus.CounterValue))
+}
+
+// sendEach sends the samples of a metric that has one label.
+func sendEach[Label ~string, N int | int64 | uint64](send sender, name string, byLabel map[Label]N) {
+	for label, n := range byLabel {
+		send(name, float64(n), string(label))
+	}
+}
+
+func oneIf(is bool) float64 {
+	if is {
+		return 1
+	}
+	return 0
 }
