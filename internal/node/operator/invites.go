@@ -92,7 +92,7 @@ func (o *Service) invitePublic(ctx context.Context, r api.InviteRequest, body st
 	if v := o.cfg.State.View(); len(membership.NodesWithoutBudgets(v)) > 0 {
 		older = membership.SummariseKeys(membership.NodesWithoutBudgets(v), v.ShowNode)
 	}
-	if err := o.rootRules().MakePublic(ctx, r, older); err != nil {
+	if err := o.MakePublic(ctx, r, older); err != nil {
 		return api.Invite{}, err
 	}
 	inv, err := o.cfg.Identity.SignInvite(o.cfg.Addrs(), body)

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/events"
@@ -45,10 +44,16 @@ type Config struct {
 }
 
 // Service implements api.Operator, api.Root, api.Admissions and api.Refusals.
-type Service struct{ cfg Config }
+type Service struct {
+	rootkey.Rules // the requests that need the root key
+	cfg           Config
+}
 
 // New returns the Service of one node.
-func New(c Config) *Service { return &Service{c} }
+func New(c Config) *Service {
+	id := c.Identity
+	return &Service{rootkey.Rules{State: c.State, HasKey: id.RootKey != nil, Network: id.Name, Node: id.NodeKey(), Usage: c.State.Usage}, c}
+}
 
 // ShutDown prepares this node for the shutdown of its host.
 func (o *Service) ShutDown(ctx context.Context, r api.ShutdownRequest) (api.Shutdown, error) {
@@ -63,33 +68,4 @@ func (o *Service) Drain(_ context.Context, draining bool) error {
 		o.cfg.Events.RecordDrain(draining)
 	}
 	return err
-}
-
-func (o *Service) rootRules() rootkey.Rules {
-	return rootkey.Rules{State: o.cfg.State, HasKey: o.cfg.Identity.RootKey != nil, Network: o.cfg.Identity.Name, Node: o.cfg.Identity.NodeKey(), Usage: o.cfg.State.Usage}
-}
-
-// NameOperator assigns a node to an operator with the root key.
-func (o *Service) NameOperator(ctx context.Context, node, owner stmt.Key) error {
-	return o.rootRules().NameOperator(ctx, node, owner)
-}
-
-// Forget permanently revokes a node with the root key.
-func (o *Service) Forget(ctx context.Context, node stmt.Key, dropBases bool) error {
-	return o.rootRules().Forget(ctx, node, dropBases)
-}
-
-// AdmitOwner admits an owner with the root key, or changes its quota.
-func (o *Service) AdmitOwner(ctx context.Context, owner stmt.Key, r api.AdmitRequest) error {
-	return o.rootRules().AdmitOwner(ctx, owner, r)
-}
-
-// RemoveMember removes a key with the root key.
-func (o *Service) RemoveMember(ctx context.Context, key stmt.Key) error {
-	return o.rootRules().RemoveMember(ctx, key)
-}
-
-// RevokeInvite revokes a ticket with the root key.
-func (o *Service) RevokeInvite(ctx context.Context, invite stmt.Key, members bool) error {
-	return o.rootRules().RevokeInvite(ctx, invite, members)
 }
