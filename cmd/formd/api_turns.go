@@ -4,8 +4,6 @@ import (
 	"context"
 	"net"
 
-	"github.com/libp2p/go-libp2p/core/peer"
-
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/turns"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -29,13 +27,8 @@ func (d *formd) openTurns(place api.Placement) func(ctx context.Context, instanc
 		},
 		Dial: d.streams.Dialer(protoTurn),
 	}
-	d.streams.Handle(protoTurn, func(_ context.Context, from peer.ID, c net.Conn) {
-		defer c.Close()
-		node, err := stmt.KeyOfPeerID(string(from))
-		if err == nil {
-			err = queue.Serve(node, c)
-		}
-		if err != nil {
+	d.streams.HandleNodes(protoTurn, func(_ context.Context, from stmt.Key, c net.Conn) {
+		if err := queue.Serve(from, c); err != nil {
 			d.log.Debug("cannot answer a request for a turn", "peer", from, "err", err)
 		}
 	})

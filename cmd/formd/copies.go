@@ -2,11 +2,8 @@ package main
 
 import (
 	"context"
-	"net"
 	"sync"
 	"time"
-
-	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/replication/copies"
@@ -31,14 +28,7 @@ func (d *formd) openCopies() (err error) {
 		return err
 	}
 	d.vms.SetCopies(d.copies)
-	d.streams.Handle(copies.Proto, func(ctx context.Context, from peer.ID, c net.Conn) {
-		node, err := stmt.KeyOfPeerID(string(from))
-		if err != nil { // the access rule has refused such a peer already
-			c.Close()
-			return
-		}
-		d.copies.Serve(ctx, node, c)
-	})
+	d.streams.HandleNodes(copies.Proto, d.copies.Serve)
 	return nil
 }
 

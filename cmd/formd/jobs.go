@@ -7,8 +7,6 @@ import (
 	"net"
 	"slices"
 
-	"github.com/libp2p/go-libp2p/core/peer"
-
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -40,13 +38,8 @@ func (d *formd) openJobs() (err error) {
 	if err != nil {
 		return fmt.Errorf("read the runs of jobs: %w", err)
 	}
-	d.streams.Handle(api.ProtoJobs, func(ctx context.Context, from peer.ID, c net.Conn) {
-		defer c.Close()
-		node, err := stmt.KeyOfPeerID(string(from))
-		if err == nil {
-			err = d.jobs.Serve(ctx, node, c)
-		}
-		if err != nil {
+	d.streams.HandleNodes(api.ProtoJobs, func(ctx context.Context, from stmt.Key, c net.Conn) {
+		if err := d.jobs.Serve(ctx, from, c); err != nil {
 			log.Debug("cannot answer a request about jobs", "peer", from, "err", err)
 		}
 	})

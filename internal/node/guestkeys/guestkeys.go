@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -138,10 +137,7 @@ func (k *Keys) OpenRelay(peers serving.Streams) (_ *reconcile.Confidential, err 
 	if k.relay, err = keyrelay.New(c); err != nil || k.keepers == nil {
 		return nil, err
 	}
-	peers.Handle(keyrelay.Proto, func(ctx context.Context, from peer.ID, c net.Conn) {
-		node, _ := reconcile.KeyOf(from) // a member's ID has a key
-		k.relay.Serve(ctx, node, c)
-	})
+	peers.HandleNodes(keyrelay.Proto, k.relay.Serve)
 	return &reconcile.Confidential{
 		TEE: k.tee.Kind, CBit: k.tee.CBit, ReducedBits: k.tee.ReducedBits, Keepers: k.keepers, Relay: k.relay,
 		Network: custody.Network{Name: k.cfg.Identity.Name, Root: k.cfg.Identity.Root, Settings: k.cfg.Identity.Settings},

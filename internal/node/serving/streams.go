@@ -37,6 +37,16 @@ func (s Streams) Handle(proto string, h func(context.Context, peer.ID, net.Conn)
 	})
 }
 
+// HandleNodes is Handle for a protocol that only nodes may use. The handler gets the node's key.
+func (s Streams) HandleNodes(proto string, h func(context.Context, stmt.Key, net.Conn)) {
+	s.Handle(proto, func(ctx context.Context, from peer.ID, c net.Conn) {
+		defer c.Close()
+		if node, err := stmt.KeyOfPeerID(string(from)); err == nil { // the access rule has refused any other peer
+			h(ctx, node, c)
+		}
+	})
+}
+
 // HeaderTimeout limits how long a stream may take to send its request.
 const HeaderTimeout = 10 * time.Second
 
