@@ -22,9 +22,7 @@ import (
 // signalError names the signal that ends formd.
 type signalError struct{ os.Signal }
 
-func (e *signalError) Error() string { return e.signalName() }
-
-func (e *signalError) signalName() string {
+func (e *signalError) Error() string {
 	if s, ok := e.Signal.(syscall.Signal); ok {
 		return unix.SignalName(s)
 	}
@@ -46,10 +44,10 @@ func watchSignals(log *slog.Logger, first func(*signalError)) (end func()) {
 			case s := <-ch:
 				err := &signalError{s}
 				if n > 0 {
-					log.Warn("second signal received; formd exits at once", "signal", err.signalName())
+					log.Warn("second signal received; formd exits at once", "signal", err.Error())
 					os.Exit(api.ExitFailed)
 				}
-				log.Info("stopping", "signal", err.signalName())
+				log.Info("stopping", "signal", err.Error())
 				first(err)
 			case <-done:
 				return

@@ -58,7 +58,7 @@ func describeStop(cause, err error) string {
 	case err != nil:
 		return err.Error()
 	case errors.As(cause, &s):
-		return "it received " + s.signalName()
+		return "it received " + s.Error()
 	case errors.Is(cause, errHostShutdown):
 		return cause.Error()
 	}

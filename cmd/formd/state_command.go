@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bufio"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -131,42 +132,30 @@ func verifyState(data string, asJSON bool, stdout io.Writer) error {
 }
 
 func (r stateReport) writeText(w io.Writer) error {
-	p := &errWriter{w: w}
-	p.printf("%s: %d bytes, %d frames\n", r.Log, r.Bytes, r.Frames)
+	p := bufio.NewWriter(w)
+	fmt.Fprintf(p, "%s: %d bytes, %d frames\n", r.Log, r.Bytes, r.Frames)
 	for _, k := range slices.Sorted(maps.Keys(r.Kinds)) {
-		p.printf("  %-12s %d\n", k, r.Kinds[k])
+		fmt.Fprintf(p, "  %-12s %d\n", k, r.Kinds[k])
 	}
 	for _, f := range []crdt.Fate{crdt.FateHeld, crdt.FateSuperseded, crdt.FateWaits, crdt.FateRefused, crdt.FateBad} {
 		if n := r.Fates[string(f)]; n > 0 {
-			p.printf("%s: %d\n", f, n)
+			fmt.Fprintf(p, "%s: %d\n", f, n)
 		}
 	}
 	for _, b := range r.Bad {
-		p.printf("%s at byte %d: %s\n", b.Fate, b.Offset, b.Error)
+		fmt.Fprintf(p, "%s at byte %d: %s\n", b.Fate, b.Offset, b.Error)
 	}
 	if d := r.Damage; d != nil {
-		p.printf("damaged at byte %d: %s; the remaining %d bytes are not read\n", d.Offset, d.Error, d.Rest)
+		fmt.Fprintf(p, "damaged at byte %d: %s; the remaining %d bytes are not read\n", d.Offset, d.Error, d.Rest)
 	}
 	if r.Resync {
-		p.printf("state was lost at an earlier start: the node makes no decisions until a peer has restored it\n")
+		fmt.Fprintf(p, "state was lost at an earlier start: the node makes no decisions until a peer has restored it\n")
 	}
-	p.printf("replays to %d members, %d nodes, %d instances\n", r.Members, r.Nodes, r.Instances)
+	fmt.Fprintf(p, "replays to %d members, %d nodes, %d instances\n", r.Members, r.Nodes, r.Instances)
 	if r.OK {
-		p.printf("ok\n")
+		fmt.Fprintf(p, "ok\n")
 	}
-	return p.err
-}
-
-// errWriter keeps the first write error.
-type errWriter struct {
-	w   io.Writer
-	err error
-}
-
-func (l *errWriter) printf(format string, args ...any) {
-	if l.err == nil {
-		_, l.err = fmt.Fprintf(l.w, format, args...)
-	}
+	return p.Flush()
 }
 
 // dumpFilter selects the statements to print. An empty field matches all.

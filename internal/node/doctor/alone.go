@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/internal/node/membership"
@@ -27,12 +28,7 @@ var dialCauses = []struct {
 
 func hasText(texts ...string) func(error) bool {
 	return func(err error) bool {
-		for _, text := range texts {
-			if strings.Contains(err.Error(), text) {
-				return true
-			}
-		}
-		return false
+		return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) })
 	}
 }
 

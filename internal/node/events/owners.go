@@ -182,12 +182,11 @@ func specChanges(was, is crdt.Spec) string {
 	changed(was.Backups != is.Backups, "its schedule of backups")
 	changed(!maps.EqualFunc(was.Jobs, is.Jobs, crdt.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
-	delete(was.Labels, plan.RestoresLabel) // the end of a restore removes it
-	delete(is.Labels, plan.RestoresLabel)
-	delete(was.Labels, plan.CopiesLabel) // it follows REPLICATE
-	delete(is.Labels, plan.CopiesLabel)
-	delete(was.Labels, plan.JobsLabel) // it follows the jobs
-	delete(is.Labels, plan.JobsLabel)
+	// The end of a restore removes the first of these labels. The others follow REPLICATE and the jobs.
+	for _, label := range []string{plan.RestoresLabel, plan.CopiesLabel, plan.JobsLabel} {
+		delete(was.Labels, label)
+		delete(is.Labels, label)
+	}
 	changed(!maps.Equal(was.Labels, is.Labels) || was.Region != is.Region || !slices.Equal(was.Operators, is.Operators), "the nodes that may run it")
 	changed(was.Partition != is.Partition, "its partition contract")
 	changed(!slices.Equal(was.Voters, is.Voters), "its voters")

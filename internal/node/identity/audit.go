@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -43,8 +44,7 @@ func AuditState(data string, each func(crdt.Found) error) (crdt.Audit, error) {
 // no key file, and reports false in any doubt.
 func FoundedNetwork(data string) (network stmt.NetworkID, node stmt.Key, ok bool) {
 	var own networkFile
-	text, err := os.ReadFile(filepath.Join(data, "network.json"))
-	if err != nil || json.Unmarshal(text, &own) != nil {
+	if jsonfile.Read(filepath.Join(data, "network.json"), &own) != nil {
 		return network, node, false
 	}
 	m, err := stmt.CheckMember(own.Admission, own.Network(), own.Root)

@@ -40,23 +40,19 @@ func NewRepeatLimiter(now func() time.Time) *RepeatLimiter {
 	return &RepeatLimiter{now: now, messages: map[string]*repeatedMessage{}}
 }
 
-// shouldReport reports whether to show a message now, and how often it occurred since it was shown.
-func (r *RepeatLimiter) shouldReport(key string) (missed int, report bool) {
-	return r.shouldReportAfter(firstRepeatInterval, key)
-}
-
 // ShouldReportBurst is shouldReport, but lets the first five occurrences through.
 func (r *RepeatLimiter) ShouldReportBurst(key string) (missed int, report bool) {
 	for i := range 5 {
-		if missed, report = r.shouldReport(fmt.Sprintf("%s #%d", key, i)); report {
+		if missed, report = r.shouldReport(firstRepeatInterval, fmt.Sprintf("%s #%d", key, i)); report {
 			break
 		}
 	}
 	return missed, report
 }
 
-// shouldReportAfter is shouldReport with a different first interval.
-func (r *RepeatLimiter) shouldReportAfter(first time.Duration, key string) (missed int, report bool) {
+// shouldReport reports whether to show a message now, and how often it occurred since it was shown.
+// first is the interval until the first repetition is shown.
+func (r *RepeatLimiter) shouldReport(first time.Duration, key string) (missed int, report bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.now()
@@ -97,7 +93,7 @@ func (h dedupHandler) Handle(ctx context.Context, r slog.Record) error {
 	} else {
 		r.Attrs(func(a slog.Attr) bool { key += " " + longNumber.ReplaceAllString(a.String(), "#"); return true })
 	}
-	missed, report := h.repeats.shouldReportAfter(first, key)
+	missed, report := h.repeats.shouldReport(first, key)
 	if !report {
 		return nil
 	}

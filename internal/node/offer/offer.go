@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // vmArch is the only architecture on which formd runs VMs.
@@ -159,16 +160,9 @@ func (o *Disk) Bytes() uint64 { return o.bytes.Load() }
 
 // Run measures the disk until ctx ends, and calls changed whenever the offer changes.
 func (o *Disk) Run(ctx context.Context, changed func()) {
-	tick := time.NewTicker(diskOfferInterval)
-	defer tick.Stop()
-	for {
+	for ok := true; ok; ok = wakeup.Sleep(ctx, diskOfferInterval) {
 		if o.updateOffer() {
 			changed()
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
 		}
 	}
 }

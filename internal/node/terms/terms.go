@@ -4,10 +4,7 @@ package terms
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -15,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/identity"
 	"github.com/formthefog/formation/internal/node/refusals"
@@ -59,14 +57,8 @@ func New(c Config) (*Terms, error) {
 	// The operator of a node that joined with a public ticket has asked for that network's members.
 	policy.Public = policy.Public || policy.Members && c.Identity.HasPublicTicket()
 	a := &Terms{cfg: c, Policy: policy, path: path}
-	b, err := os.ReadFile(path)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("operators: %w", err)
-	}
-	if err == nil {
-		if err := json.Unmarshal(b, &a.operators); err != nil {
-			return nil, fmt.Errorf("operators: %s: %w", path, err)
-		}
+	if err := jsonfile.ReadIfExists(path, &a.operators); err != nil {
+		return nil, fmt.Errorf("operators: %s: %w", path, err)
 	}
 	for _, word := range c.Settings.Operator {
 		k, err := stmt.ParseKey(word)
