@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -124,29 +123,4 @@ func (q throttledPacketConn) ReadFrom(p []byte) (int, net.Addr, error) {
 	q.r.slots <- struct{}{}
 	<-q.r.slots
 	return q.PacketConn.ReadFrom(p)
-}
-
-type boundedListener struct {
-	net.Listener
-	slots chan struct{}
-}
-
-func (l boundedListener) Accept() (net.Conn, error) {
-	l.slots <- struct{}{}
-	c, err := l.Listener.Accept()
-	if err != nil {
-		<-l.slots
-		return nil, err
-	}
-	return &slotConn{Conn: c, release: sync.OnceFunc(func() { <-l.slots })}, nil
-}
-
-type slotConn struct {
-	net.Conn
-	release func()
-}
-
-func (c *slotConn) Close() error {
-	defer c.release()
-	return c.Conn.Close()
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/containers/gvisor-tap-vsock/pkg/tap"
 	"github.com/containers/gvisor-tap-vsock/pkg/types"
 	"github.com/miekg/dns"
+	"golang.org/x/net/netutil"
 	"gvisor.dev/gvisor/pkg/buffer"
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
@@ -136,7 +137,7 @@ func (n *Network) startServers(cfg *types.Configuration, gateway netip.Addr, sub
 	n.names.admit = n.forward.admit
 	names := []*dns.Server{
 		{PacketConn: throttledPacketConn{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.serveUDP)},
-		{Listener: boundedListener{listener, make(chan struct{}, maxQueries)}, Handler: dns.HandlerFunc(n.names.serveTCP)},
+		{Listener: netutil.LimitListener(listener, maxQueries), Handler: dns.HandlerFunc(n.names.serveTCP)},
 	}
 	pool := tap.NewIPPool(&net.IPNet{IP: subnet.Masked().Addr().AsSlice(), Mask: net.CIDRMask(subnet.Bits(), 32)})
 	pool.Reserve(gateway.AsSlice(), gatewayMAC)
