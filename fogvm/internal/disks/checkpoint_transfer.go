@@ -27,11 +27,12 @@ func (s *Store) SendCheckpointWithDisk(ctx context.Context, id, name string, w i
 }
 
 func (s *Store) send(ctx context.Context, id, name string, withDisk bool, w io.Writer, sizes func(disk, volumes int64) error) (err error) {
-	from, err := s.openCheckpoint(ctx, id, name, withDisk)
+	var open openSources
+	defer func() { err = errors.Join(err, open.close()) }()
+	from, err := s.openCheckpoint(ctx, id, name, withDisk, &open)
 	var size [partCount]int64
 	for p, source := range from {
 		if source != nil {
-			defer func() { err = errors.Join(err, source.Close()) }()
 			size[p] = blocks.SendSize(source)
 		}
 	}
@@ -51,9 +52,9 @@ func (s *Store) send(ctx context.Context, id, name string, withDisk bool, w io.W
 	return err
 }
 
-// openCheckpoint opens a checkpoint's parts, which the caller closes also after an error. They stay
+// openCheckpoint opens a checkpoint's parts, and adds them to open, also after an error. They stay
 // valid even if the checkpoint is deleted: its files are open, and merges skip pinned files.
-func (s *Store) openCheckpoint(ctx context.Context, id, name string, withDisk bool) (from [partCount]blocks.Source, err error) {
+func (s *Store) openCheckpoint(ctx context.Context, id, name string, withDisk bool, open *openSources) (from [partCount]blocks.Source, err error) {
 	unlock, err := s.lock(ctx, id)
 	if err != nil {
 		return from, err
@@ -65,20 +66,7 @@ func (s *Store) openCheckpoint(ctx context.Context, id, name string, withDisk bo
 	}
 	parts, err := c.partsToUse(withDisk)
 	for _, p := range parts {
-		if whole := c.parts[p].whole; whole != "" {
-			disk, err := blocks.OpenDisk(whole)
-			if err != nil {
-				return from, err
-			}
-			from[p] = disk
-			continue
-		}
-		stack, err := c.openStack(all, p)
-		if err != nil {
-			return from, err
-		}
-		from[p] = stack
-		if err := stack.Pin(); err != nil {
+		if from[p], err = open.open(c, all, p); err != nil {
 			return from, err
 		}
 	}

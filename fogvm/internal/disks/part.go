@@ -76,14 +76,8 @@ func readPart(dir string, p part) (saved savedPart, err error) {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return saved, err
 	}
-	for _, path := range of {
-		used, err := allocatedBytes(path)
-		if err != nil {
-			return saved, err
-		}
-		saved.used += used
-	}
-	return saved, nil
+	saved.used, err = allocatedBytes(of...)
+	return saved, err
 }
 
 // chainOf returns the checkpoints whose changes files of a part build on each other, newest first.

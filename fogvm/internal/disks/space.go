@@ -93,13 +93,9 @@ func (s *Store) spareBytes() (uint64, error) {
 
 // CheckCopiesFit returns an error if whole copies of disks need more than room bytes.
 func CheckCopiesFit(disks []string, room uint64) error {
-	var sum uint64
-	for _, disk := range disks {
-		used, err := allocatedBytes(disk)
-		if err != nil {
-			return err
-		}
-		sum += used
+	sum, err := allocatedBytes(disks...)
+	if err != nil {
+		return err
 	}
 	if sum > room {
 		return fmt.Errorf("a full copy needs %d MiB, and the disk of its node has %d MiB to spare", sum>>20, room>>20)
@@ -107,12 +103,16 @@ func CheckCopiesFit(disks []string, room uint64) error {
 	return nil
 }
 
-func allocatedBytes(path string) (uint64, error) {
-	var st unix.Stat_t
-	if err := unix.Stat(path, &st); err != nil {
-		return 0, &fs.PathError{Op: "stat", Path: path, Err: err}
+// allocatedBytes returns the space that the files take together.
+func allocatedBytes(paths ...string) (sum uint64, err error) {
+	for _, path := range paths {
+		var st unix.Stat_t
+		if err := unix.Stat(path, &st); err != nil {
+			return 0, &fs.PathError{Op: "stat", Path: path, Err: err}
+		}
+		sum += uint64(st.Blocks) * 512
 	}
-	return uint64(st.Blocks) * 512, nil
+	return sum, nil
 }
 
 func isDiskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
