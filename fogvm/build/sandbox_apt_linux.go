@@ -162,10 +162,7 @@ var webURL = regexp.MustCompile(`(^|[\s:\]])https?://([^/@\s]*@)?`)
 
 // redirectSources copies the image's sources with other URLs. All options stay, such as Signed-By.
 func redirectSources() error {
-	parts, err := filepath.Glob("/etc/apt/sources.list.d/*")
-	if err != nil {
-		return err
-	}
+	parts, _ := filepath.Glob("/etc/apt/sources.list.d/*") // fails only for a bad pattern
 	if err := os.Mkdir(lendDir+"/sources.list.d", 0o755); err != nil {
 		return err
 	}

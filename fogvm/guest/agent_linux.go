@@ -406,10 +406,7 @@ func (a *agent) stopPrograms(p guestwire.Power) {
 func openPort(limit time.Duration) (*os.File, error) {
 	deadline := time.Now().Add(limit)
 	for {
-		names, err := filepath.Glob("/sys/class/virtio-ports/*/name")
-		if err != nil {
-			return nil, err
-		}
+		names, _ := filepath.Glob("/sys/class/virtio-ports/*/name") // fails only for a bad pattern
 		for _, n := range names {
 			data, err := os.ReadFile(n)
 			if err == nil && strings.TrimSpace(string(data)) == guestwire.PortName {

@@ -160,17 +160,13 @@ func dialGate(name string) (*net.UnixConn, error) {
 
 // CheckRootPeer returns an error unless root has made the other end of c.
 func CheckRootPeer(c *net.UnixConn) error {
-	raw, err := c.SyscallConn()
-	if err != nil {
+	return withDescriptor(c, func(fd int) error {
+		peer, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if err == nil && peer.Uid != 0 {
+			err = fmt.Errorf("user %d has the other end of the gate's socket", peer.Uid)
+		}
 		return err
-	}
-	var peer *unix.Ucred
-	var asked error
-	err = raw.Control(func(fd uintptr) { peer, asked = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED) })
-	if err = errors.Join(err, asked); err == nil && peer.Uid != 0 {
-		err = fmt.Errorf("user %d has the other end of the gate's socket", peer.Uid)
-	}
-	return err
+	})
 }
 
 // awaitLastStatus lets the gate flush the disks and report that the VM ends. The VM also ends without that.

@@ -169,10 +169,7 @@ func (d *diagnoser) explainLoopbackPort() string {
 
 // socketOwnerName returns the name of a program that has the socket open, or "".
 func socketOwnerName(inode uint64) string {
-	all, err := filepath.Glob("/proc/[0-9]*")
-	if err != nil {
-		return ""
-	}
+	all, _ := filepath.Glob("/proc/[0-9]*") // fails only for a bad pattern
 	for _, dir := range all {
 		pid, err := strconv.Atoi(filepath.Base(dir))
 		if err != nil || !process.HasSocket(pid, inode) {

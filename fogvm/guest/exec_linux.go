@@ -208,7 +208,7 @@ func setWindow(f *os.File, s guestwire.WindowSize) error {
 
 // withDescriptor calls do with f's descriptor. Unlike f.Fd it leaves f in the poller, so that Close
 // still interrupts a blocked read.
-func withDescriptor(f *os.File, do func(fd int) error) error {
+func withDescriptor(f syscall.Conn, do func(fd int) error) error {
 	conn, err := f.SyscallConn()
 	if err != nil {
 		return err

@@ -44,10 +44,7 @@ func (a *agent) handleSignals(ctx context.Context) {
 // watchPowerButton calls pressed for each press of the ACPI power button, an input device (modules
 // button and evdev). Without that device, only the host's control message stops the VM cleanly.
 func watchPowerButton(ctx context.Context, pressed func()) {
-	names, err := filepath.Glob("/sys/class/input/event*/device/name")
-	if err != nil {
-		return
-	}
+	names, _ := filepath.Glob("/sys/class/input/event*/device/name") // fails only for a bad pattern
 	for _, n := range names {
 		data, err := os.ReadFile(n)
 		if err != nil || strings.TrimSpace(string(data)) != "Power Button" {

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"math"
 	"os"
 	"path/filepath"
@@ -20,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/unitfiles"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -84,13 +84,9 @@ type savedRun struct {
 }
 
 func (u *appUnit) saveRun(pid int, e appEvent) {
-	path := filepath.Join(u.dir, runFile)
 	text, err := json.Marshal(savedRun{pid, e.since, e.restarts, e.running, e.done, e.failed, e.reason, e.why})
 	if err == nil {
-		err = os.WriteFile(path+".new", text, 0o600)
-	}
-	if err == nil {
-		err = os.Rename(path+".new", path)
+		err = replaceFile(filepath.Join(u.dir, runFile), string(text), 0o600)
 	}
 	if err != nil {
 		u.log.Warn("cannot save the entrypoint's state", "err", err)
@@ -102,11 +98,7 @@ func (u *appUnit) loadRun() (run savedRun) {
 	if u == nil {
 		return run
 	}
-	text, err := os.ReadFile(filepath.Join(u.dir, runFile))
-	if err == nil {
-		err = json.Unmarshal(text, &run)
-	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := jsonfile.ReadIfExists(filepath.Join(u.dir, runFile), &run); err != nil {
 		u.log.Warn("cannot read the entrypoint's saved state", "err", err)
 	}
 	if !run.Running && len(u.group.ListPIDs()) > 0 { // the agent died right after a start

@@ -143,9 +143,7 @@ func applyMachineID() error {
 		return nil
 	}
 	var id [16]byte
-	if _, err := rand.Read(id[:]); err != nil {
-		return err
-	}
+	rand.Read(id[:])
 	return writeFile(path, hex.EncodeToString(id[:])+"\n", 0o444)
 }
 

@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -23,6 +24,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/whole"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
@@ -229,11 +231,7 @@ func (m *Mesh) readRounds(ctx context.Context, stream net.Conn) error {
 		if err != nil {
 			return err
 		}
-		wait := time.NewTimer(reserveStatements(limiter, len(news.Statements)+1, time.Now()))
-		select {
-		case <-wait.C:
-		case <-ctx.Done():
-			wait.Stop()
+		if !wakeup.Sleep(ctx, reserveStatements(limiter, len(news.Statements)+1, time.Now())) {
 			return nil
 		}
 		if !m.applyUpdate(stream, news) {
@@ -366,12 +364,10 @@ func (m *Mesh) saveStatements() error {
 		return nil
 	}
 	var b bytes.Buffer
-	for len(lasting) > 0 {
-		n := min(len(lasting), guestwire.MaxNews)
-		if err := guestwire.WriteNews(&b, guestwire.News{Statements: lasting[:n]}); err != nil {
+	for some := range slices.Chunk(lasting, guestwire.MaxNews) {
+		if err := guestwire.WriteNews(&b, guestwire.News{Statements: some}); err != nil {
 			return err
 		}
-		lasting = lasting[n:]
 	}
 	if err := whole.Write(filepath.Join(m.cfg.Dir, statementsFile), b.Bytes(), 0o600); err != nil {
 		return err

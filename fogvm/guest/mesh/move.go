@@ -1,12 +1,14 @@
 package mesh
 
 import (
+	"path/filepath"
 	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -61,7 +63,7 @@ func (m *Mesh) saveMovedPin() {
 	m.mu.Lock()
 	pin := m.pin
 	m.mu.Unlock()
-	if err := savePin(m.cfg.Dir, pin); err != nil {
+	if err := jsonfile.Write(filepath.Join(m.cfg.Dir, pinFile), pin); err != nil {
 		m.cfg.Log.Warn("mesh: cannot record the guest's new node", "err", err)
 	}
 }

@@ -1,17 +1,15 @@
 package mesh
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 	"path/filepath"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // ErrPinned means that the host sent an identity that differs from the pinned one.
@@ -58,25 +56,13 @@ const (
 	statementsFile = "statements"
 )
 
-func savePin(dir string, p Pin) error {
-	raw, err := json.Marshal(p)
-	if err != nil {
-		return fmt.Errorf("mesh: pin: %w", err)
-	}
-	return whole.Write(filepath.Join(dir, pinFile), raw, 0o600)
-}
-
 // checkOrSavePin saves p at the first boot, and later checks that p matches the saved pin.
 func checkOrSavePin(dir string, p Pin) error {
-	raw, err := os.ReadFile(filepath.Join(dir, pinFile))
-	if errors.Is(err, fs.ErrNotExist) {
-		return savePin(dir, p)
-	}
-	if err != nil {
-		return fmt.Errorf("mesh: pin: %w", err)
-	}
 	var first Pin
-	if err := json.Unmarshal(raw, &first); err != nil {
+	path := filepath.Join(dir, pinFile)
+	if err := jsonfile.Read(path, &first); errors.Is(err, fs.ErrNotExist) {
+		return jsonfile.Write(path, p)
+	} else if err != nil {
 		return fmt.Errorf("mesh: pin: %w", err)
 	}
 	for _, x := range []struct {

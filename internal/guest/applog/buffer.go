@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"sync"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -73,12 +74,10 @@ func (r *Buffer) CopyTo(ctx context.Context, w io.Writer) error {
 		if dropped > 0 {
 			chunk = append(fmt.Appendf(nil, "[%d bytes of output dropped]\n", dropped), chunk...)
 		}
-		for len(chunk) > 0 {
-			n := min(len(chunk), guestwire.MaxFrame)
-			if _, err := w.Write(chunk[:n]); err != nil {
+		for frame := range slices.Chunk(chunk, guestwire.MaxFrame) {
+			if _, err := w.Write(frame); err != nil {
 				return err
 			}
-			chunk = chunk[n:]
 		}
 		r.mu.Lock()
 		empty := len(r.buf) == 0
