@@ -254,10 +254,8 @@ func (r *Reconciler) loop(ctx context.Context) error {
 	}
 	refused := false
 	for {
-		select {
-		case <-r.cfg.Removed:
+		if wakeup.IsClosed(r.cfg.Removed) {
 			return r.shutDownAfterRemoval(ctx)
-		default:
 		}
 		if refused && !r.cfg.NeverAdmitted() {
 			refused, synced = false, r.cfg.State.Synced(r.wokeAt)

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -116,12 +118,10 @@ func (r *retrier) pause(ctx context.Context, err error) error {
 	} else if broken, ok := errors.AsType[*networkError](err); ok {
 		r.notify("%s: %v; trying again in %v", broken.host, broken.cause, delay)
 	}
-	select {
-	case <-time.After(delay):
-		return nil
-	case <-ctx.Done():
+	if !wakeup.Sleep(ctx, delay) {
 		return ctx.Err()
 	}
+	return nil
 }
 
 func (r *retrier) repeat(ctx context.Context, attempt func() error) error {

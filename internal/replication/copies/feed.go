@@ -107,14 +107,12 @@ func (p *part) feedLog(ctx context.Context, h *holder, node stmt.Key, f *feed) {
 			pause = 0
 		}
 		pause = min(max(2*pause, firstRetry/2), limit)
-		timer := time.NewTimer(pause)
 		select {
 		case <-ctx.Done():
-		case <-timer.C:
+		case <-time.After(pause):
 		case <-f.retry:
 			pause = 0
 		}
-		timer.Stop()
 	}
 }
 

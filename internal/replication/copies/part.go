@@ -95,11 +95,10 @@ func (p *part) run(ctx context.Context) {
 			p.log.Warn("copies", "err", err)
 			pause = errorTick
 		}
-		timer := time.NewTimer(pause)
 		select {
 		case <-ctx.Done():
 		case <-p.wake:
-		case <-timer.C:
+		case <-time.After(pause):
 		case a := <-p.arrivals:
 			a.done <- p.takeOverLive(ctx, a)
 		case <-p.replanned:
@@ -107,7 +106,6 @@ func (p *part) run(ctx context.Context) {
 			p.s.cfg.Host.WakeVM(p.id)
 			wakeup.Send(p.s.changed)
 		}
-		timer.Stop()
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // feed streams to one member. It first sends what differs, and the pages of spilled writes, from the
@@ -118,7 +119,7 @@ func (f *feed) noteAck(p rules.Position) error {
 	}
 	wasSpare := f.isSpare
 	if f.isSpare = l.rule.Confirms(l.acks, p, l.answered.lastOverdue()); wasSpare && !f.isSpare {
-		wake(f.needed)
+		wakeup.Send(f.needed)
 	}
 	if i := slices.IndexFunc(l.acks, func(a rules.Ack) bool { return a.Member.Node == f.to.Node }); i >= 0 {
 		l.acks[i] = rules.Ack{Member: f.to, Position: p}

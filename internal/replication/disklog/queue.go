@@ -5,6 +5,7 @@ import (
 	"math/bits"
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // queueLimit bounds the writes that wait in memory for one feed. The feeds share the writes, so it bounds
@@ -62,7 +63,7 @@ func (f *feed) enqueue(e *entry) {
 	}
 	// A small write waits for its commit, so that both travel in one piece.
 	if e.n == 0 || f.queued >= blockSize || !f.streaming {
-		wake(f.wakeUp)
+		wakeup.Send(f.wakeUp)
 	}
 }
 
@@ -99,7 +100,7 @@ func (f *feed) spill() {
 	}
 	f.queue, f.queued, f.streaming, f.marked = nil, 0, false, rules.Position{}
 	f.spills++
-	wake(f.wakeUp)
+	wakeup.Send(f.wakeUp)
 	f.l.wakeWaiters()
 }
 
@@ -143,7 +144,7 @@ func (f *feed) takeBatch() (batch []*entry, spilled bool, err error) {
 	clear(f.queue[:n])
 	f.queue, f.queued = f.queue[n:], f.queued-size
 	if len(f.queue) > 0 {
-		wake(f.wakeUp)
+		wakeup.Send(f.wakeUp)
 	}
 	f.grantCredit(size)
 	if wasFull {

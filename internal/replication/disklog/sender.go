@@ -11,6 +11,7 @@ import (
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // hashWindow is the number of extents that the follower may hash ahead of the sender.
@@ -308,7 +309,7 @@ func (c *Copy) Give(ctx context.Context, conn io.ReadWriteCloser, e rules.Epoch)
 		if p != start {
 			return errMalformed
 		}
-		wake(acked)
+		wakeup.Send(acked)
 		return nil
 	}
 	return s.run(onAck, func() error {
@@ -340,11 +341,4 @@ func (c *Copy) Give(ctx context.Context, conn io.ReadWriteCloser, e rules.Epoch)
 		}
 		return nil
 	})
-}
-
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }

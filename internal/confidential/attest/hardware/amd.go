@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/google/go-sev-guest/verify/trust"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const maxAnswer = 256 << 10
@@ -25,9 +27,7 @@ func NewGetter(client *http.Client) Getter {
 			if !again || pause > 80*time.Second {
 				return body, err
 			}
-			select {
-			case <-time.After(pause):
-			case <-ctx.Done():
+			if !wakeup.Sleep(ctx, pause) {
 				return nil, fmt.Errorf("%w, after: %w", ctx.Err(), err)
 			}
 		}
