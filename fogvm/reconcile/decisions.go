@@ -5,7 +5,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -27,9 +26,8 @@ func (r *Reconciler) ReplicaOf(vm string) Replica {
 	d := r.applied[vm]
 	out := Replica{Instance: instance, Name: d.Guest.Hostname, Owner: d.Owner}
 	out.Slot, _ = strconv.Atoi(slot) // zero if the ID is not from package plan
-	all := r.world.Instances         // by ID
-	if i, ok := slices.BinarySearchFunc(all, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) }); ok {
-		out.Name, out.Owner = all[i].Name, all[i].Owner
+	if s := findSpec(r.world, instance); s != nil {
+		out.Name, out.Owner = s.Name, s.Owner
 	}
 	return out
 }

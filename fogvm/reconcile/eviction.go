@@ -42,8 +42,7 @@ func (r *Reconciler) updateEvictions(ctx context.Context, w plan.World) {
 		}
 		cancel, evicts := e.cancel[vm.ID]
 		instance, _, _ := strings.Cut(vm.ID, "-")
-		if at, known := slices.BinarySearchFunc(w.Instances, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) }); known {
-			s := &w.Instances[at]
+		if s := findSpec(w, instance); s != nil {
 			leaving[vm.ID] = slices.Contains(s.Leaving, r.cfg.Self) || e.leaving[vm.ID] && !w.MayRun(s, r.cfg.Self)
 			evicts = r.mustEvict(w, s, leaving[vm.ID])
 		} else if owner, err := stmt.ParseKey(vm.OwnerKey); err == nil && !evicts { // the VM of a deleted instance

@@ -248,8 +248,8 @@ func secretSources(view *crdt.View, w plan.World, id string, self stmt.Key) []st
 	for _, c := range claims {
 		add(c.Node)
 	}
-	if i := slices.IndexFunc(w.Instances, func(s crdt.Spec) bool { return s.ID == id }); i >= 0 {
-		for _, k := range w.Standbys(&w.Instances[i]) {
+	if s := findSpec(w, id); s != nil {
+		for _, k := range w.Standbys(s) {
 			add(k)
 		}
 	}
