@@ -52,7 +52,7 @@ func mountStack(s stack) (*mountedStack, error) {
 func (m *mountedStack) addLower(from, name string, isImage bool) error {
 	m.lowers = append(m.lowers, name)
 	if !isImage {
-		return m.bindAs(from, name)
+		return bindDir(from, m.path(name))
 	}
 	if err := m.mkdir(name); err != nil {
 		return err
@@ -69,10 +69,6 @@ func (m *mountedStack) mkdir(name string) error {
 	return nil
 }
 
-func (m *mountedStack) bindAs(from, name string) error {
-	return bindDir(from, m.path(name))
-}
-
 func bindDir(from, at string) error {
 	if err := os.Mkdir(at, 0o755); err != nil {
 		return fmt.Errorf("%w: %w", errHost, err)
@@ -85,7 +81,7 @@ func bindDir(from, at string) error {
 
 // mountWritable mounts the whole stack at "root", with work's "upper" on top.
 func (m *mountedStack) mountWritable(work string, userns bool) error {
-	if err := m.bindAs(work, "d"); err != nil {
+	if err := bindDir(work, m.path("d")); err != nil {
 		return err
 	}
 	if err := m.mkdir("root"); err != nil {

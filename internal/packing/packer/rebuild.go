@@ -145,7 +145,7 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 	if p.CacheDir, err = os.MkdirTemp(r.WorkDir, "formation-rebuild"); err != nil {
 		return res, fmt.Errorf("rebuild: %w", err)
 	}
-	defer func() { err = errors.Join(err, removeCache(context.WithoutCancel(ctx), p.CacheDir)) }()
+	defer func() { err = errors.Join(err, build.RemoveCache(context.WithoutCancel(ctx), p.CacheDir)) }()
 	at, done, err := p.At(ctx, site)
 	if err != nil {
 		return res, err

@@ -53,7 +53,7 @@ func newBuilder(t *testing.T, images ...string) *Packer {
 	_, key, err := ed25519.GenerateKey(nil)
 	must(t, err)
 	p.Key = func() (ed25519.PrivateKey, error) { return key, nil }
-	t.Cleanup(func() { must(t, removeCache(context.Background(), p.CacheDir)) })
+	t.Cleanup(func() { must(t, build.RemoveCache(context.Background(), p.CacheDir)) })
 	return p
 }
 

@@ -14,8 +14,6 @@ import (
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
-func removeCache(ctx context.Context, dir string) error { return build.RemoveCache(ctx, dir) }
-
 // rebuildDraft builds the source of p.rebuilt, and names the step of each layer. If the source is
 // at fault, it sets res.Failure.
 func (p *Packer) rebuildDraft(ctx context.Context, in buildInput, res *RebuildResult) (d Draft, steps []string, err error) {
