@@ -37,8 +37,7 @@ func (d *formd) checkBridge() error {
 
 // bridgeProblem converts a bridge error to a Problem with a hint.
 func bridgeProblem(err error) error {
-	var e *fogvm.BridgeError
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*fogvm.BridgeError](err); ok {
 		return api.Problemf(api.ExitUsage, "vm-net: %s", e.Problem).WithHint(e.Hint)
 	}
 	return err

@@ -53,8 +53,7 @@ func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Lo
 	}
 	lock, err := lockData(data)
 	if err != nil {
-		var p *api.Problem
-		if errors.As(err, &p) {
+		if _, ok := errors.AsType[*api.Problem](err); ok {
 			return api.Problemf(api.ExitFailed, "formd is running with %s and would start the VMs again", data).
 				WithHint("stop both with: formd guests shutdown; or stop formd first (systemctl stop formd); or stop one instance: form manage stop NAME")
 		}

@@ -172,8 +172,7 @@ func (s *spawner) runHelper(ctx context.Context, c helperCall) (reply, error) {
 }
 
 func ignoreExit(err error) error {
-	var exit *exec.ExitError
-	if errors.As(err, &exit) {
+	if _, exited := errors.AsType[*exec.ExitError](err); exited {
 		return nil
 	}
 	return err

@@ -159,8 +159,7 @@ func (d *diagnoser) explainLoopbackPort() string {
 		return ""
 	}
 	for _, port := range d.ports {
-		var broken health.LoopbackError
-		if errors.As(health.CheckReachable(port, all, d.group.OwnsSocket), &broken) {
+		if broken, ok := errors.AsType[health.LoopbackError](health.CheckReachable(port, all, d.group.OwnsSocket)); ok {
 			return broken.Text
 		}
 	}

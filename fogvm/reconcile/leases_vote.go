@@ -142,8 +142,7 @@ func (l *Leases) castVote(from stmt.Key, r leaseRequest) lease.Answer {
 
 // diskErrorText describes a failed write without the path, for other nodes and for people.
 func diskErrorText(err error) string {
-	var code syscall.Errno
-	if errors.As(err, &code) {
+	if code, ok := errors.AsType[syscall.Errno](err); ok {
 		return code.Error()
 	}
 	return "its disk fails"

@@ -184,8 +184,7 @@ const (
 
 // DescribeExit explains the error with which QEMU's process ended.
 func DescribeExit(exit error) error {
-	var e *exec.ExitError
-	if errors.As(exit, &e) {
+	if e, ok := errors.AsType[*exec.ExitError](exit); ok {
 		if s, ok := e.Sys().(syscall.WaitStatus); ok && s.Signaled() {
 			return codes.VMKilled.Wrap(errors.New(endedBySignal + unix.SignalName(s.Signal())))
 		}

@@ -320,8 +320,7 @@ func AddFilePositions(path string, err error, given ...string) error {
 	lines := settings.KeyLines(text)
 	var out []error
 	for _, e := range all.Unwrap() {
-		var bad *valueError
-		if errors.As(e, &bad) && lines[bad.key] > 0 && !slices.Contains(given, bad.key) {
+		if bad, ok := errors.AsType[*valueError](e); ok && lines[bad.key] > 0 && !slices.Contains(given, bad.key) {
 			e = fmt.Errorf("%s:%d:1: %w", path, lines[bad.key], e)
 		}
 		out = append(out, e)
