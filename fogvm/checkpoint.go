@@ -81,7 +81,7 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 		err = errors.Join(err, c.w.stopVM(ctx))
 	}
 	if r.Name == "" && !reply.Disk && reply.Error != "" {
-		err = errors.New("an older version of formd started the VM, so its disk can be copied only after form manage restart")
+		err = errors.New("an older version of formd started the VM, so its disk can be copied only after form restart")
 	}
 	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, Disk: reply.Disk, DiskWhole: reply.DiskWhole}, err
 }

@@ -31,5 +31,5 @@ func (w *worker) staysOff(want VM) (bool, error) {
 
 // errSwitchedOff is the reason of a VM with MayPowerOff whose guest has shut down in order.
 func errSwitchedOff(vm VM) error {
-	return codes.SwitchedOff.Wrap(fmt.Errorf("it was powered off from inside, and stays off; to start it: form manage start %s", vm.Guest.Hostname))
+	return codes.SwitchedOff.Wrap(fmt.Errorf("it was powered off from inside, and stays off; to start it: form start %s", vm.Guest.Hostname))
 }

@@ -21,7 +21,7 @@ import (
 func newGuestsCommand(stdout, stderr io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "guests", Short: "Shut down the VMs of this host",
-		Long: `Shut down all VMs of this host, which otherwise outlive formd. To stop one instance, use form manage.`,
+		Long: `Shut down all VMs of this host, which otherwise outlive formd. To stop one instance, use form stop.`,
 	}
 	var file string
 	stop := &cobra.Command{
@@ -55,7 +55,7 @@ func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Lo
 	if err != nil {
 		if _, ok := errors.AsType[*api.Problem](err); ok {
 			return api.Problemf(api.ExitFailed, "formd is running with %s and would start the VMs again", data).
-				WithHint("stop both with: formd guests shutdown; or stop formd first (systemctl stop formd); or stop one instance: form manage stop NAME")
+				WithHint("stop both with: formd guests shutdown; or stop formd first (systemctl stop formd); or stop one instance: form stop NAME")
 		}
 		if p := permissionProblem("--data", data, err); p != nil {
 			return p

@@ -186,7 +186,7 @@ func dumpState(data string, f dumpFilter, stdout io.Writer) error {
 	}
 	if f.instance != "" {
 		if _, err := crdt.ParseDocID(f.instance); err != nil {
-			return api.Problemf(api.ExitUsage, "--instance: %v", err).WithHint("give the instance's ID, not its name; form manage ls --json shows it")
+			return api.Problemf(api.ExitUsage, "--instance: %v", err).WithHint("give the instance's ID, not its name; form ls --json shows it")
 		}
 	}
 	out := json.NewEncoder(stdout)

@@ -33,7 +33,7 @@ func TestNothingRunsWhileSecretsAreMissing(t *testing.T) {
 	root := &rootnode.Root{Run: rootnode.RunConfig{Entrypoint: []string{"postgres"}, Init: guestwire.InitSystemd, Health: &rootnode.Health{Kind: "cmd", Command: []string{"check"}}}}
 	for says, names := range map[string][]string{
 		"set: DB, the variables from its compose file": {"DB", run.VariablesSecret(0), run.VariablesSecret(1)},
-		"form manage start db":                         {crdt.UnknownSecrets},
+		"form start db": {crdt.UnknownSecrets},
 	} {
 		g := guestConfig(&crdt.Spec{Name: "db", HeldFor: names}, root, 0)
 		if len(g.Entrypoint) > 0 || g.Health != nil || g.Init != guestwire.InitAgent || g.Hold == nil || g.Hold.Code != codes.Held || !strings.Contains(g.Hold.Reason, says) {

@@ -24,7 +24,7 @@ func holdOf(s *crdt.Spec) *guestwire.Hold {
 		}
 		return &guestwire.Hold{Code: codes.AwaitsData, Reason: reason}
 	case slices.Contains(s.HeldFor, crdt.UnknownSecrets):
-		return &guestwire.Hold{Code: codes.Held, Reason: "its app is held until its secrets are set; once it has all that it needs: form manage start " + s.Name}
+		return &guestwire.Hold{Code: codes.Held, Reason: "its app is held until its secrets are set; once it has all that it needs: form start " + s.Name}
 	case len(s.HeldFor) > 0:
 		return &guestwire.Hold{Code: codes.Held, Reason: HeldReason(s.HeldFor)}
 	}

@@ -58,7 +58,7 @@ func TestConfidentialGuestLogsEachRefusedInstanceOnce(t *testing.T) {
 		b.sendRound(w.host.MeshStatements(pub("olga")))
 		want := ""
 		if names != "" {
-			want = "[no connections to or from " + names + ": a host could pose as an unprotected instance. To allow one: form manage update vault --plain-peer NAME]\n"
+			want = "[no connections to or from " + names + ": a host could pose as an unprotected instance. To allow one: form update vault --plain-peer NAME]\n"
 		}
 		if log.String() != want {
 			t.Errorf("the log has %q, want %q", &log, want)

@@ -50,7 +50,7 @@ func (b *File) readChecked(i int64, p []byte) error {
 	}
 	sum, err := b.storedSum(i)
 	if err == nil && sum != sumOf(p) {
-		err = fmt.Errorf("%w at byte %d; to use a standby's copy of it, run form manage move; to make an intact new one, first run form manage restart", ErrDamaged, i*Size)
+		err = fmt.Errorf("%w at byte %d; to use a standby's copy of it, run form move; to make an intact new one, first run form restart", ErrDamaged, i*Size)
 	}
 	return err
 }

@@ -199,7 +199,7 @@ func (b *Host) Capture(ctx context.Context, r backupjobs.Replica, checkpoint, si
 		out.Manifest, err = m.Encode()
 	}
 	if err == nil && m.DiskBytes == 0 && c.Volumes == nil {
-		err = errors.New("it has no volumes, and its disk cannot be copied; to mend that: form manage restart " + m.Name)
+		err = errors.New("it has no volumes, and its disk cannot be copied; to mend that: form restart " + m.Name)
 	}
 	if err != nil {
 		return backupjobs.Capture{}, errors.Join(err, c.Close())

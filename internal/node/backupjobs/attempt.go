@@ -121,7 +121,7 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 }
 
 func (a attempt) errBeganAnew() error {
-	return fmt.Errorf("%w; to get that data back: form restore --instance %s/%d; to back up what it has now: form manage backups now %[2]s/%[3]d",
+	return fmt.Errorf("%w; to get that data back: form restore --instance %s/%d; to back up what it has now: form backups now %[2]s/%[3]d",
 		series.ErrBeganAnew, a.Spec.Name, a.Slot)
 }
 

@@ -307,7 +307,7 @@ func (s *Service) runAttempt(ctx context.Context, j *job, a attempt) {
 	}
 	if out.isNew && out.err == nil {
 		if out.damaged > j.Damaged {
-			s.cfg.OnEvent(j.replica, KindDamaged, fmt.Sprintf("found damage in %d of the earlier backups of %s; to list them: form manage backups ls %s", out.damaged, j.name(), a.Spec.Name))
+			s.cfg.OnEvent(j.replica, KindDamaged, fmt.Sprintf("found damage in %d of the earlier backups of %s; to list them: form backups ls %s", out.damaged, j.name(), a.Spec.Name))
 		}
 		j.Damaged = out.damaged
 	}

@@ -123,7 +123,7 @@ func (d *Doctor) Check(ctx context.Context) []api.Check {
 	}
 	if ids := slices.Sorted(maps.Keys(d.cfg.State.OmittedInstances())); len(ids) > 0 {
 		add("left out", "warn", phrase.Count(len(ids), "instance")+" began a new epoch that left out a concurrent change",
-			"the owner can see such a change with form manage inspect "+ids[0]+", and repeat it if it is still wanted")
+			"the owner can see such a change with form inspect "+ids[0]+", and repeat it if it is still wanted")
 	}
 	out = append(out, twinChecks(d.cfg.State, d.cfg.Identity.NodeKey(), dead)...)
 	if list := d.cfg.State.Equivocations(); len(list) > 0 {
@@ -180,7 +180,7 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 	case rank(e) == 1:
 		c.Fix = "two hosts used its key, or it is dishonest: ask its operator, or run form node forget " + show(e.Author) + " on a node that has the root key"
 	default:
-		c.Fix = "the owner's next form manage update resolves this; a device that was restored from a backup needs nothing else"
+		c.Fix = "the owner's next form update resolves this; a device that was restored from a backup needs nothing else"
 	}
 	return c
 }

@@ -178,7 +178,7 @@ func TestDoctorNamesEquivocators(t *testing.T) {
 		{[]crdt.Equivocation{spec, theirs, mine}, 0, self, "fail", "--data"},
 		{[]crdt.Equivocation{spec, theirs, mine}, time.Hour, self, "warn", "there is nothing left to do"},
 		{[]crdt.Equivocation{spec, theirs}, 0, other, "warn", "form node forget"},
-		{[]crdt.Equivocation{spec}, 0, owner, "warn", "form manage update"},
+		{[]crdt.Equivocation{spec}, 0, owner, "warn", "form update"},
 	} {
 		c := equivocationCheck(tt.list, self, found.Add(tt.ago), stmt.Key.String)
 		if c.State != tt.state || !strings.Contains(c.Detail, tt.who.String()) || !strings.Contains(c.Fix, tt.fix) {

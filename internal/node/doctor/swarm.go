@@ -54,7 +54,7 @@ func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check 
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Away(), a.Away()))
 	})
 	c := api.Check{Name: "voters", State: "warn"}
-	replace := "its owner can choose other voters: form manage update " + e.Spec.ID + " --voters auto"
+	replace := "its owner can choose other voters: form update " + e.Spec.ID + " --voters auto"
 	if len(e.Spec.Voters) == 0 {
 		c.Detail, c.Fix = fmt.Sprintf("%s (%s) has no voters, so no replica may run under its partition contract %s", e.Spec.Name, e.Spec.ID, e.Spec.Partition), replace
 	} else {
@@ -103,7 +103,7 @@ func copiesCheck(census CopyCensus) (c api.Check, ok bool) {
 	if n := len(census.Short) - 1; n > 0 {
 		c.Detail += "; copies are also missing for " + phrase.Count(n, "other replica")
 	}
-	c.Fix = "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys: form manage inspect " + r.spec.ID
+	c.Fix = "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys: form inspect " + r.spec.ID
 	return c, true
 }
 
@@ -114,7 +114,7 @@ func quotaCheck(list []plan.Overrun) api.Check {
 	if n := len(list) - 1; n > 0 {
 		c.Detail += fmt.Sprintf("; also over quota: %s", phrase.Count(n, "other owner"))
 	}
-	c.Fix = "the owner can delete or shrink instances (form manage delete, scale, update); or raise the quota on a node that has the root key: form member quota " + o.Owner.String() + " --max-replicas N (or another --max-… flag)"
+	c.Fix = "the owner can delete or shrink instances (form rm, scale, update); or raise the quota on a node that has the root key: form member quota " + o.Owner.String() + " --max-replicas N (or another --max-… flag)"
 	return c
 }
 

@@ -80,7 +80,7 @@ func (g Service) Disks(instance string) []api.Disk {
 	for _, slot := range slots {
 		list, err := g.vms.Checkpoints(plan.VMID(instance, slot))
 		if err != nil { // an empty list would say that there are none
-			out = append(out, api.Disk{Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form manage move", err)})
+			out = append(out, api.Disk{Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form move", err)})
 		}
 		for _, c := range list {
 			made := c.Made.UTC()

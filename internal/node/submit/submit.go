@@ -91,7 +91,7 @@ func (s *Submitter) checkAuthor(owner, author stmt.Key) error {
 			WithHint("to readmit it, run this on a node that has the root key: form member add " + owner.String())
 	case owner != author && s.cfg.State.RemovedDevice(owner, author):
 		return api.Problemf(api.ExitNotAllowed, "%s was a device of owner %s, who has removed it", author, owner).
-			WithHint("the owner can add a new key: form key device add, form manage delegate")
+			WithHint("the owner can add a new key: form key device add, form key delegate")
 	}
 	return nil
 }

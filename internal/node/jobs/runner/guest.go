@@ -26,7 +26,7 @@ func (w *worker) greetGuest(ctx context.Context, i Instance) (boot string, err e
 	answer, err := w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobHello})
 	switch {
 	case codes.Of(err) == codes.NoProgram:
-		return "", fmt.Errorf("an older formd has started its VM; restart it once: form manage restart %s", i.Spec.Name)
+		return "", fmt.Errorf("an older formd has started its VM; restart it once: form restart %s", i.Spec.Name)
 	case err == nil && !ledger.IsID(answer.Boot):
 		return "", errors.New("its guest gives an invalid answer")
 	}

@@ -282,7 +282,7 @@ func TestAnOlderGuestIsNamed(t *testing.T) {
 		s.change(func() { s.nodes[0].vms[0].isOld = true })
 		s.runUntil("02:29:00")
 		report, _ := s.nodes[0].runner.Report(s.t.Context(), s.spec.ID)
-		s.expect("waits", report.Jobs[0].Waits, "an older formd has started its VM; restart it once: form manage restart web")
+		s.expect("waits", report.Jobs[0].Waits, "an older formd has started its VM; restart it once: form restart web")
 	})
 }
 
