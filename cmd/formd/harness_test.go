@@ -133,8 +133,8 @@ func (p *proc) launch() {
 	}
 	p.cmd.Env = append(os.Environ(), "FORMD_TEST_MAIN=1", "HOME="+p.dir, "XDG_CONFIG_HOME="+p.dir, "GOCOVERDIR="+p.dir)
 	p.cmd.Env = append(p.cmd.Env, p.env...)
-	p.stderr = &lockedBuffer{}
-	p.cmd.Stderr = p.stderr
+	stderr := &lockedBuffer{}
+	p.stderr, p.cmd.Stderr = stderr, stderr
 	out, err := p.cmd.StdoutPipe()
 	if err != nil {
 		p.t.Fatal(err)
@@ -151,6 +151,10 @@ func (p *proc) launch() {
 			lines <- sc.Text()
 		}
 		_ = p.cmd.Wait() // the exit state is in ProcessState
+		// A process that is killed has no exit code that would tell of a race.
+		if _, report, found := strings.Cut(stderr.String(), "WARNING: DATA RACE"); found {
+			p.t.Errorf("formd has a data race:%.6000s", report)
+		}
 	}()
 	p.local = api.NewClient(api.UnixDialer(p.socket()))
 	p.t.Cleanup(p.local.Close)
@@ -182,7 +186,7 @@ func (p *proc) parseReady(line string) {
 
 // kill ends the process as a crash would.
 func (p *proc) kill() {
-	if p.cmd != nil && p.cmd.Process != nil && p.cmd.ProcessState == nil {
+	if p.exited != nil {
 		_ = p.cmd.Process.Kill() // it may be gone already
 		<-p.exited
 	}
