@@ -1,9 +1,10 @@
 #!/usr/bin/env bash
 # Prepares what the tests in internal/testing/e2e/servers make their servers from. It installs nothing.
 #
-#   scripts/servers.sh DIR         DIR/tools: the packages of sshd and sudo that this machine lacks
+#   scripts/servers.sh DIR         DIR/tools: the packages of sshd and sudo that this machine lacks;
+#                                  DIR/pebble: an ACME authority
 #   scripts/servers.sh DIR bare    also DIR/bare: a Debian root with only systemd, sshd and sudo, and a
-#                                  mirror with what Formation's package needs; and DIR/pebble
+#                                  mirror with what Formation's package needs
 . "$(dirname "$0")/env.sh"
 dir=${1:?a folder}
 [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || exit 0 # the tests are for root on Debian
@@ -27,11 +28,13 @@ if [ ! -e "$dir/tools/done" ]; then
 	rm -f "$dir"/tools/*.deb
 	touch "$dir/tools/done"
 fi
+if [ ! -e "$dir/pebble/done" ]; then
+	rm -rf "$dir/pebble"
+	fetch "$dir/pebble" --reinstall pebble
+	dpkg-deb -x "$dir"/pebble/pebble_*.deb "$dir/pebble"
+	touch "$dir/pebble/done"
+fi
 [ "${2:-}" = bare ] && [ ! -e "$dir/bare/done" ] || exit 0
-
-rm -rf "$dir/pebble"
-fetch "$dir/pebble" --reinstall pebble
-dpkg-deb -x "$dir"/pebble/pebble_*.deb "$dir/pebble"
 
 say "servers: a bare Debian root in $dir/bare"
 rm -rf --one-file-system "$dir/bare"

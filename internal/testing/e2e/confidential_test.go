@@ -98,26 +98,26 @@ ENTRYPOINT ["/usr/lib/postgresql/15/bin/postgres", "-D", "/var/lib/postgresql/15
 	f.searchHosts("log_statement=mod", []byte(row), []byte(secret), key[:], key.Identity().Seed(), disks[:], key.HostKeySeed(0))
 }
 
-// TestE2EConfidentialLife uses one confidential instance as its owner would.
+// TestE2EConfidentialLife uses one confidential instance as its owner would. make test boots it once, and
+// make test-all goes on with the steps that each need another boot.
 func TestE2EConfidentialLife(t *testing.T) {
-	testtier.NeedAll(t)
 	t.Parallel()
 	f, u, flags := newConfidentialFleet(t, 1)
 	dir := t.TempDir()
 	ship := func(volume string) string {
-		must(t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME vault\nCONFIDENTIAL\nMEM 320M\nNOCOPY\nVOLUME /data "+volume+
+		must(f.t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME vault\nCONFIDENTIAL\nMEM 320M\nNOCOPY\nVOLUME /data "+volume+
 			"\nHEALTHCHECK CMD true\nENTRYPOINT [\"sh\", \"-c\", \"echo log-$((6*7))-of-the-app; exec sleep infinity\"]\n"), 0o644))
 		out, talk, _ := u.run(append([]string{"ship", dir, "--wait=all"}, flags...)...)
 		return out + talk
 	}
 	expect := func(step, got string, want ...string) {
-		t.Helper()
+		f.t.Helper()
 		for _, w := range want {
 			if !strings.Contains(got, w) {
-				t.Fatalf("%s lacks %q:\n%s", step, w, got)
+				f.t.Fatalf("%s lacks %q:\n%s", step, w, got)
 			}
 		}
-		t.Log("passed:", step)
+		f.t.Log("passed:", step)
 	}
 	sh := func(name, script string) string { return u.must("manage", "exec", name, "--", "sh", "-ec", script) }
 	expect("ship", ship("1G"), "SUCCESS")
@@ -128,30 +128,33 @@ func TestE2EConfidentialLife(t *testing.T) {
 	if t.Log(verdict); strings.Contains(verdict, "UNPROTECTED") != (teeMode == "simulated") {
 		t.Errorf("form verify misjudges a processor of the kind %s", teeMode)
 	}
-	backup := filepath.Join(t.TempDir(), "vault.backup")
-	u.must("checkpoint", "create", "vault", "early")
-	u.must("backup", "vault", "-o", backup)
-	sh("vault", "echo second >/data/diary; sync")
+	f.step("restart, growth, checkpoint and backup", func(t *testing.T) {
+		testtier.NeedAll(t)
+		backup := filepath.Join(t.TempDir(), "vault.backup")
+		u.must("checkpoint", "create", "vault", "early")
+		u.must("backup", "vault", "-o", backup)
+		sh("vault", "echo second >/data/diary; sync")
 
-	bootID := func() (string, bool) {
-		out, _, exit := u.run("manage", "exec", "vault", "--", "cat", "/proc/sys/kernel/random/boot_id")
-		return out, exit == 0
-	}
-	before, _ := bootID()
-	u.run("manage", "exec", "vault", "--", "sh", "-c", "kill -TERM 1")
-	f.eventually(bootTime, "the guest to start again with its key keeper's help", func() error {
-		if now, ok := bootID(); !ok || now == before || !u.instance("vault").Replicas[0].Ready {
-			return errors.New(u.instance("vault").Reason)
+		bootID := func() (string, bool) {
+			out, _, exit := u.run("manage", "exec", "vault", "--", "cat", "/proc/sys/kernel/random/boot_id")
+			return out, exit == 0
 		}
-		return nil
+		before, _ := bootID()
+		u.run("manage", "exec", "vault", "--", "sh", "-c", "kill -TERM 1")
+		f.eventually(bootTime, "the guest to start again with its key keeper's help", func() error {
+			if now, ok := bootID(); !ok || now == before || !u.instance("vault").Replicas[0].Ready {
+				return errors.New(u.instance("vault").Reason)
+			}
+			return nil
+		})
+		expect("a restart without the owner", sh("vault", "cat /data/diary"), "second")
+		expect("growth", ship("2G"), "SUCCESS")
+		expect("the grown volume", sh("vault", "cat /data/diary; df -BG --output=size /data"), "second", "2G")
+		u.must("checkpoint", "restore", "vault", "early")
+		expect("a checkpoint", sh("vault", "cat /data/diary"), "first-diary-entry")
+		u.must(append([]string{"restore", backup, "--name", "twin"}, grantFlags()...)...)
+		expect("a backup under another name", sh("twin", "cat /data/diary"), "first-diary-entry")
 	})
-	expect("a restart without the owner", sh("vault", "cat /data/diary"), "second")
-	expect("growth", ship("2G"), "SUCCESS")
-	expect("the grown volume", sh("vault", "cat /data/diary; df -BG --output=size /data"), "second", "2G")
-	u.must("checkpoint", "restore", "vault", "early")
-	expect("a checkpoint", sh("vault", "cat /data/diary"), "first-diary-entry")
-	u.must(append([]string{"restore", backup, "--name", "twin"}, grantFlags()...)...)
-	expect("a backup under another name", sh("twin", "cat /data/diary"), "first-diary-entry")
 	key := u.instanceKey("vault")
 	f.searchHosts("-of-the-app; exec sleep", []byte("first-diary-entry"), []byte("log-42"), key[:])
 }

@@ -60,19 +60,10 @@ func (s *releasedSwarm) owner(bin string, node int) user {
 	return u
 }
 
-// step runs a subtest. Steps build on each other, so a failure ends the test.
-func (s *releasedSwarm) step(name string, do func()) {
-	t := s.t
-	ok := t.Run(name, func(sub *testing.T) { s.t = sub; do() })
-	if s.t = t; !ok {
-		t.FailNow()
-	}
-}
-
 // startReleasedSwarm runs the programs of 0381f0be, and uses each format that they added. Its instances
 // are db, whose last release changed a variable and a secret and was undone, and the confidential vault.
 func startReleasedSwarm(t *testing.T) *releasedSwarm {
-	released := programsOf(t, "0381f0be", "FORMATION_0381F0BE_BIN")
+	released := programsOf(t, "0381f0be")
 	s := emptyReleasedSwarm(t)
 	s.bin = released
 	s.startNode()

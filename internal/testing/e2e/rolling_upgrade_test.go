@@ -28,31 +28,31 @@ func TestE2ERollingUpgrade(t *testing.T) {
 		row += "+"
 		newForm.writeRow("db", row)
 	}
-	s.step("the released form deletes an instance, and fails another release", func() {
+	s.step("the released form deletes an instance, and fails another release", func(*testing.T) {
 		s.shipFirst(oldForm, "undone", s.nodes[2])
 		s.shipBroken(oldForm, "undone")
 		oldForm.must("ship", s.packs["first"], "--name", "gone", "--wait")
 		oldForm.writeRow("gone", "kept")
 		oldForm.must("rm", "--yes", "gone")
 	})
-	s.step("new form, released nodes", func() {
+	s.step("new form, released nodes", func(*testing.T) {
 		s.checkInstances(newForm, row)
 		s.tryVerbs(newForm, "a", s.nodes[0])
 		s.tryRecords(newForm, "early", s.nodes[0])
 	})
-	s.step("upgrade the first node", func() { upgrade(0) })
-	s.step("new form, through a new node to a released one", func() {
+	s.step("upgrade the first node", func(*testing.T) { upgrade(0) })
+	s.step("new form, through a new node to a released one", func(*testing.T) {
 		s.tryVerbs(newForm, "b", s.nodes[1])
 		s.tryRecords(newForm, "mixed", s.nodes[1])
 	})
-	s.step("upgrade the second node", func() { upgrade(1) })
-	s.step("new form, through a released node to a new one", func() {
+	s.step("upgrade the second node", func(*testing.T) { upgrade(1) })
+	s.step("new form, through a released node to a new one", func(*testing.T) {
 		s.tryVerbs(s.owner(s.today, 2), "c", s.nodes[1])
 		s.tryRecords(s.owner(s.today, 2), "late", s.nodes[1])
 	})
-	s.step("upgrade the third node", func() { upgrade(2) })
-	s.step("released form, new nodes", func() { s.tryVerbs(oldForm, "d", s.nodes[2]) })
-	s.step("the releases from before and during the upgrade return", func() {
+	s.step("upgrade the third node", func(*testing.T) { upgrade(2) })
+	s.step("released form, new nodes", func(*testing.T) { s.tryVerbs(oldForm, "d", s.nodes[2]) })
+	s.step("the releases from before and during the upgrade return", func(*testing.T) {
 		otherLaptop := s.owner(s.today, 2)
 		otherLaptop.extra = append(otherLaptop.extra, "HOME="+s.t.TempDir())
 		otherLaptop.awaitReleases("mixed", 2) // that node was not upgraded when they were signed
@@ -69,7 +69,7 @@ func TestE2ERollingUpgrade(t *testing.T) {
 		otherLaptop.must("rollback", "mixed", "--wait")
 		otherLaptop.wantFirstRelease("mixed")
 	})
-	s.step("the data of the release returns", func() {
+	s.step("the data of the release returns", func(*testing.T) {
 		s.checkWaysBack(newForm)
 		s.checkInstances(oldForm, "two")
 		newForm.must("manage", "backups", "now", "db")

@@ -96,6 +96,15 @@ func emptyFleet(t *testing.T) *fleet {
 	return f
 }
 
+// step runs a subtest, which gets the fleet's failures. Steps build on each other, so a failure ends the test.
+func (f *fleet) step(name string, do func(t *testing.T)) {
+	t := f.t
+	ok := t.Run(name, func(sub *testing.T) { f.t = sub; do(sub) })
+	if f.t = t; !ok {
+		t.FailNow()
+	}
+}
+
 // start adds a node and waits until it is ready.
 func (f *fleet) start(args ...string) *member {
 	f.t.Helper()
@@ -381,6 +390,15 @@ func (u user) must(args ...string) string {
 	return out
 }
 
+// try calls form, and returns its failure.
+func (u user) try(args ...string) error {
+	u.f.t.Helper()
+	if out, talk, code := u.run(args...); code != 0 {
+		return fmt.Errorf("form %s: exit %d\n%s%s", strings.Join(args, " "), code, out, talk)
+	}
+	return nil
+}
+
 // setUp creates the user's kit and imports the base. The key has no password, because every command
 // would spend most of its time on decrypting it.
 func (u user) setUp() {
@@ -400,11 +418,16 @@ func (u user) instance(name string) (i api.Instance) {
 	return i
 }
 
-// eventually polls check until it returns nil, and logs how long that took.
+// eventually polls check until it returns nil, and logs how long that took. Most checks run form, which would
+// take much of the processor from the VM that they wait for. So it rests twice as long as a check has taken.
 func (f *fleet) eventually(limit time.Duration, what string, check func() error) {
 	f.t.Helper()
-	begun := time.Now()
-	testwait.UntilNil(f.t, limit, what, check)
+	begun, rest := time.Now(), time.Duration(0)
+	testwait.UntilNil(f.t, limit, what, func() error {
+		time.Sleep(rest)
+		defer func(start time.Time) { rest = min(2*time.Since(start), 2*time.Second) }(time.Now())
+		return check()
+	})
 	f.t.Logf("%s: after %.1f s", what, time.Since(begun).Seconds())
 }
 

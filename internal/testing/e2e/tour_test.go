@@ -34,25 +34,18 @@ func TestE2ELine(t *testing.T) {
 	app := exampleApp(t)
 	me := f.via(entry)
 	var cid string
-	step := func(name string, do func(t *testing.T)) {
-		if !t.Run(name, func(s *testing.T) { f.t = s; do(s) }) {
-			f.t = t
-			t.FailNow()
-		}
-		f.t = t
-	}
-	step("kit and base", func(*testing.T) {
+	f.step("kit and base", func(*testing.T) {
 		// Decrypting a key would take most of each command's time.
 		me.must("kit", "init", "--yes", "--ticket", f.ticket, "--no-password="+strconv.FormatBool(!testtier.All()))
 		me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	})
-	step("build", func(t *testing.T) {
+	f.step("build", func(t *testing.T) {
 		cid = lastLine(me.must("pack", "build", app))
 		if again := lastLine(me.must("pack", "build", "--no-cache", app)); again != cid {
 			t.Errorf("two builds of the same app gave different CIDs: %s, %s", cid, again)
 		}
 	})
-	step("ship to a peer that did not build it", func(t *testing.T) {
+	f.step("ship to a peer that did not build it", func(t *testing.T) {
 		id := lastLine(me.must("ship", cid, "--replicas", "2", "--env", "MODE=e2e", "--wait=all", "--timeout", "12m"))
 		if i := me.instance(id); i.Name != "hello-server" || i.Pack != cid {
 			t.Errorf("shipped %s with pack %s", i.Name, i.Pack)
@@ -61,40 +54,40 @@ func TestE2ELine(t *testing.T) {
 			t.Errorf("status %q", got)
 		}
 	})
-	step("both replicas answer", func(t *testing.T) { f.bothAnswer(t, me, nil) })
-	step("ssh and guest facts", func(t *testing.T) {
+	f.step("both replicas answer", func(t *testing.T) { f.bothAnswer(t, me, nil) })
+	f.step("ssh and guest facts", func(t *testing.T) {
 		if hasRealVMs(t) {
 			guestFacts(t, me)
 		}
 	})
-	step("a guest knows its owner's names", func(t *testing.T) {
+	f.step("a guest knows its owner's names", func(t *testing.T) {
 		if hasRealVMs(t) {
 			f.namesInGuests(t, me)
 		}
 	})
-	step("over the mesh", func(t *testing.T) {
+	f.step("over the mesh", func(t *testing.T) {
 		if hasRealVMs(t) {
 			f.checkMeshClients(t, me)
 		}
 	})
-	step("replicas and a plain client are peers, their hosts carry ciphertext", func(t *testing.T) {
+	f.step("replicas and a plain client are peers, their hosts carry ciphertext", func(t *testing.T) {
 		if hasRealVMs(t) {
 			f.checkMeshPeers(t, me)
 		}
 	})
-	step("the public comes in", func(t *testing.T) {
+	f.step("the public comes in", func(t *testing.T) {
 		if hasRealVMs(t) {
 			site.awaitAnswers(t, 2)
 		}
 	})
-	step("a secret reaches the replicas", func(t *testing.T) {
+	f.step("a secret reaches the replicas", func(t *testing.T) {
 		me.with(secretValue+"\n").must("secret", "set", "hello-server", "DB_PASSWORD", "--env")
 		if out := me.must("secret", "ls", "hello-server", "--json"); !strings.Contains(out, `"DB_PASSWORD"`) || strings.Contains(out, secretValue) {
 			t.Errorf("secret ls: %s", out)
 		}
 		f.haveSecret(t, me)
 	})
-	step("a task has the instance's secret and names", func(t *testing.T) {
+	f.step("a task has the instance's secret and names", func(t *testing.T) {
 		if !hasRealVMs(t) {
 			return
 		}
@@ -117,14 +110,14 @@ func TestE2ELine(t *testing.T) {
 			return nil
 		})
 	})
-	step("a killed formd re-adopts its VM", func(t *testing.T) { f.readopt(t, me) })
-	step("a dead node's replica runs on a third", func(t *testing.T) { f.takeover(t, site) })
-	step("the moved replica has the secret", func(t *testing.T) {
+	f.step("a killed formd re-adopts its VM", func(t *testing.T) { f.readopt(t, me) })
+	f.step("a dead node's replica runs on a third", func(t *testing.T) { f.takeover(t, site) })
+	f.step("the moved replica has the secret", func(t *testing.T) {
 		f.haveSecret(t, f.via(f.nodes[0]))
 		f.checkNoLeaks(t)
 	})
-	step("the swarm holds the pack", func(t *testing.T) { f.checkPackSurvives(t, entry) })
-	step("delete leaves nothing", func(t *testing.T) {
+	f.step("the swarm holds the pack", func(t *testing.T) { f.checkPackSurvives(t, entry) })
+	f.step("delete leaves nothing", func(t *testing.T) {
 		f.via(f.nodes[0]).must("rm", "--yes", "hello-server")
 		f.eventually(2*time.Minute, "all VMs to end", func() error {
 			for _, m := range f.nodes {

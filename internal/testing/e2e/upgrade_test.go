@@ -17,26 +17,21 @@ import (
 )
 
 // releasedPrograms returns a folder with the programs of the last release without copies.
-func releasedPrograms(t *testing.T) string {
-	return programsOf(t, "acb620b3", "FORMATION_RELEASED_BIN")
-}
+func releasedPrograms(t *testing.T) string { return programsOf(t, "acb620b3") }
 
-// programsOf returns a folder with the programs of a commit. It builds them from the repository's
-// history, unless the environment variable names such a folder.
-func programsOf(t *testing.T, commit, variable string) string {
-	if bin := os.Getenv(variable); bin != "" {
-		return bin
+// programsOf returns a folder with the programs of a released commit.
+func programsOf(t *testing.T, commit string) string {
+	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
+		t.Skipf("this checkout lacks the commit %s; its target runs this test after git fetch --unshallow", commit)
 	}
-	if out, err := exec.Command("git", "cat-file", "-e", commit+"^{commit}").CombinedOutput(); err != nil {
-		t.Skipf("SKIP: mixed versions are not checked, because this checkout lacks the commit %s; run git fetch --unshallow (%v: %s)", commit, err, out)
+	var talk strings.Builder
+	build := exec.Command(repoRoot+"/scripts/released.sh", commit)
+	build.Stderr = &talk
+	out, err := build.Output()
+	if err != nil {
+		t.Fatalf("build %s: %v\n%s", commit, err, &talk)
 	}
-	dir := t.TempDir()
-	const script = `set -eo pipefail; git -C ` + repoRoot + ` archive "$0" | tar -C "$1" -xf -; make -C "$1" build VERSION="$0"`
-	build := exec.Command("bash", "-c", script, commit, dir)
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build %s: %v\n%s", commit, err, out)
-	}
-	return filepath.Join(dir, "bin")
+	return strings.TrimSpace(string(out))
 }
 
 const upgradeFormfile = `NAME db
@@ -68,12 +63,6 @@ func TestE2EUpgrade(t *testing.T) {
 	dir, files := t.TempDir(), t.TempDir()
 	oldBackup, mixedBackup := filepath.Join(files, "old.backup"), filepath.Join(files, "mixed.backup")
 
-	step := func(name string, do func(t *testing.T)) {
-		ok := t.Run(name, func(s *testing.T) { f.t = s; do(s) })
-		if f.t = t; !ok {
-			t.FailNow()
-		}
-	}
 	in := func(u user, script string) string {
 		return strings.TrimSpace(u.must("manage", "exec", "db", "--", "sh", "-c", script))
 	}
@@ -101,7 +90,7 @@ func TestE2EUpgrade(t *testing.T) {
 		}
 	}
 
-	step("the released programs run an app", func(t *testing.T) {
+	f.step("the released programs run an app", func(t *testing.T) {
 		oldForm.must("kit", "init", "--yes", "--no-password", "--ticket", f.ticket)
 		oldForm.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 		ship(oldForm, "release-1", "--secret", "TOKEN")
@@ -110,7 +99,7 @@ func TestE2EUpgrade(t *testing.T) {
 		write(oldForm, "two")
 		oldForm.must("backup", "db", "-o", oldBackup)
 	})
-	step("new form, released formd", func(*testing.T) {
+	f.step("new form, released formd", func(*testing.T) {
 		reads(newForm, "release-1")
 		write(newForm, "three")
 		newForm.must("backup", "db", "-o", mixedBackup)
@@ -119,7 +108,7 @@ func TestE2EUpgrade(t *testing.T) {
 		newForm.must("restore", oldBackup, "--yes")
 		has(newForm, "two")
 	})
-	step("the VM keeps running through the upgrade", func(t *testing.T) {
+	f.step("the VM keeps running through the upgrade", func(t *testing.T) {
 		const bootID = "cat /proc/sys/kernel/random/boot_id"
 		write(oldForm, "four")
 		boot, vms := in(oldForm, bootID), node.findProcesses("qemu-system")
@@ -142,7 +131,7 @@ func TestE2EUpgrade(t *testing.T) {
 			t.Errorf("the VM was restarted: its processes were %v, and are %v", vms, now)
 		}
 	})
-	step("a limited key is refused, with either form", func(t *testing.T) {
+	f.step("a limited key is refused, with either form", func(t *testing.T) {
 		ci := oldForm
 		ci.extra = append(slices.Clone(ci.extra), "FORM_KEY_FILE="+filepath.Join(files, "ci.key"))
 		ci.must("key", "new", "--no-password")
@@ -170,7 +159,7 @@ func TestE2EUpgrade(t *testing.T) {
 			t.Errorf("the released form does not show the refusal:\n%s", out)
 		}
 	})
-	step("old checkpoints and backups restore", func(*testing.T) {
+	f.step("old checkpoints and backups restore", func(*testing.T) {
 		for _, c := range []struct {
 			row  string
 			args []string
@@ -184,7 +173,7 @@ func TestE2EUpgrade(t *testing.T) {
 			has(newForm, c.row)
 		}
 	})
-	step("released form, new formd", func(*testing.T) {
+	f.step("released form, new formd", func(*testing.T) {
 		ship(oldForm, "release-3")
 		reads(oldForm, "release-3")
 		write(oldForm, "five")

@@ -42,6 +42,49 @@ func (l *lab) newBareServer(name string) *server {
 	return s
 }
 
+// shipShop points shop.test at the server, and ships the image for that domain.
+func (u user) shipShop(ingress *server) {
+	u.sh(fmt.Sprintf(`curl -fsS --data '{"host": "shop.test", "addresses": [%q]}' http://127.0.0.1:8055/add-a`, ingress.ip))
+	u.t.Log(u.expect(0, []string{"ship", u.path("shop.tar"), "--volume", "/data", "--domain", "shop.test"}).talk)
+}
+
+// fetchShop trusts only Pebble's certificates.
+func (l *lab) fetchShop() (string, error) {
+	ctx, cancel := context.WithTimeout(l.t.Context(), time.Minute)
+	defer cancel()
+	out, err := l.command(ctx, "curl", "-fsS", "--cacert", l.path("roots.pem"), "https://shop.test").CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("%w: %s", err, out)
+	}
+	return string(out), nil
+}
+
+func (l *lab) awaitShop() (page string) {
+	testwait.UntilNil(l.t, patience(l.t), "https://shop.test", func() (err error) {
+		page, err = l.fetchShop()
+		return err
+	})
+	return page
+}
+
+// A laptop without a kit adds a server, and a real VM serves a site with a certificate from an ACME authority.
+// TestFourStepsToASite also has the release's files and real systemd, which take minutes to prepare.
+func TestE2ENodeAddUpToASite(t *testing.T) {
+	t.Parallel()
+	l := newLab(t)
+	acme := "ingress-acme=" + l.startInternet()
+	one, me := l.newServer("one"), l.newUser("me")
+	one.sh(fmt.Sprintf("echo '%s' >>/etc/ssl/certs/ca-certificates.crt", readFile(t, l.path("acme.crt"))))
+	must(t, os.Symlink(requireEnv(t, "FORMATION_BASE"), l.path("base-debian12-amd64.car")))
+	must(t, imagetest.Save(l.path("shop.tar"), "shop:1", imagetest.Must(imagetest.Musl())))
+
+	me.expect(0, []string{"node", "add", "root@one", "--package", l.buildPackage("1"), "--set", acme, "--set", "vm-templates=off"}, "DNS record at "+one.ip)
+	me.shipShop(one)
+	if page := l.awaitShop(); page != "musl\n" {
+		t.Errorf("the site answers %q, want the image's page", page)
+	}
+}
+
 // The release's files, real systemd, apt and VMs. The only flag beyond a user's names the lab's ACME authority.
 // The name lacks E2E, because scripts/test.sh runs this test alone, to time it.
 func TestFourStepsToASite(t *testing.T) {
@@ -51,28 +94,15 @@ func TestFourStepsToASite(t *testing.T) {
 	one, two := l.newBareServer("one"), l.newBareServer("two")
 	must(t, imagetest.Save(l.path("shop.tar"), "shop:1", imagetest.Must(imagetest.Musl())))
 	me := user{lab: l, home: l.path("me"), form: l.path("me/bin/form")}
-	fetch := func() (string, error) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		defer cancel()
-		out, err := l.command(ctx, "curl", "-fsS", "--cacert", l.path("roots.pem"), "https://shop.test").CombinedOutput()
-		return string(out), err
-	}
 
 	lap := startStopwatch(t, one, two).lap
 	l.sh(fmt.Sprintf("sh %q/install.sh --dir %q", requireEnv(t, "FORMATION_RELEASE"), filepath.Dir(me.form)))
 	lap("form is installed")
 	t.Log(me.expect(0, []string{"node", "add", "root@one", "--set", acme}, "has no KVM", "DNS record at "+one.ip).talk)
 	lap("the node is added")
-	l.sh(fmt.Sprintf(`curl -fsS --data '{"host": "shop.test", "addresses": [%q]}' http://127.0.0.1:8055/add-a`, one.ip))
-	t.Log(me.expect(0, []string{"ship", l.path("shop.tar"), "--volume", "/data", "--domain", "shop.test"}).talk)
+	me.shipShop(one)
 	lap("the image is shipped")
-	var page string
-	testwait.UntilNil(t, patience(t), "https://shop.test", func() (err error) {
-		if page, err = fetch(); err != nil {
-			return fmt.Errorf("%w: %s", err, page)
-		}
-		return nil
-	})
+	page := l.awaitShop()
 	if took := lap("the site answers with a valid certificate"); took > fourStepsLimit || page != "musl\n" {
 		t.Errorf("the site answers %q after %s, want the image's page within %s", page, took.Round(time.Second), fourStepsLimit)
 	}
@@ -90,7 +120,7 @@ func TestFourStepsToASite(t *testing.T) {
 	if after := strings.Fields(one.sh(findVM)); len(vms) == 0 || !slices.Contains(after, vms[0]) {
 		t.Errorf("the upgrade has ended a VM: %s, then %s", vms, after)
 	}
-	if page, err := fetch(); err != nil || page != "musl\n" {
+	if page, err := l.fetchShop(); err != nil || page != "musl\n" {
 		t.Errorf("after the upgrade, the site answers %q: %v", page, err)
 	}
 	lap("the first node is upgraded")
