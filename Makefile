@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 NODES ?= 3
 PATH := $(PATH):/usr/local/go/bin
-export PATH NODES KEEP SEED
+export PATH NODES KEEP SEED RACE
 
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 # A first build compiles 1,500 packages. Omitting DWARF, which only debuggers read, saves an eighth of
@@ -58,13 +58,13 @@ fresh: ## run both README commands on a bare Debian root, also as a user and fro
 	@scripts/fresh.sh --user "make demo"
 	@scripts/fresh.sh --deb
 
-test: ## run make check, the slow tests and the end-to-end tests, as CI does
-	@scripts/test.sh
+test: ## run make check with the race detector, the slow tests and the end-to-end tests, as CI does
+	@scripts/test.sh $(PARTS)
 
-test-all: ## run make test and the tests that only a release needs
-	@FORMATION_ALL=1 scripts/test.sh
+test-all: ## run make test and the tests that only a release needs; PARTS="source packages release e2e" selects
+	@FORMATION_ALL=1 scripts/test.sh $(PARTS)
 
-check: ## check format, vet, staticcheck, architecture and go.mod; run the quick tests
+check: ## check format, vet, staticcheck, architecture and go.mod; run the quick tests; RACE=1 with the race detector
 	@scripts/check.sh
 
 e2e: ## run the end-to-end tests on real VMs

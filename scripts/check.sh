@@ -1,12 +1,18 @@
 #!/usr/bin/env bash
 # Runs the static checks and the quick tests, which need no running swarm. The last line is
-# `N passed, N failed, N skipped`.
+# `N passed, N failed, N skipped`. RACE=1 adds the race detector, as make test does.
 . "$(dirname "$0")/env.sh"
 . scripts/suites.sh
 
 { command -v go && command -v npm; } >/dev/null || scripts/setup.sh check
 start_counting "$CACHE/check"
 check_source
-start_computing_tests
-run_unit_tests
+if [ -n "${RACE:-}" ]; then
+	start_computing_tests
+	run_raced_tests
+	run_model_test
+else
+	mapfile -t packages < <(list_packages)
+	run_tests quick -p $(($(nproc) + 2)) -parallel 4 -timeout 20m "${packages[@]}" # many tests only wait
+fi
 finish_counting

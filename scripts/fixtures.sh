@@ -7,8 +7,12 @@
 #                         has python3
 #
 #   scripts/fixtures.sh DIR
+#
+# It keeps DIR until the base, the example or this script changes.
 . "$(dirname "$0")/env.sh"
 dir=${1:?a folder}
+inputs=$(cat "$CACHE/base.cid" docs/examples/hello-server/{Formfile,hello.py} scripts/fixtures.sh | sha256sum)
+! grep -qsxF "$inputs $dir" "$dir/inputs" || exit 0
 rm -rf "$dir"
 mkdir -p "$dir/vm" "$dir/data/form"
 export FORM_CONFIG=$dir/config XDG_DATA_HOME=$dir/data XDG_CACHE_HOME=$dir/cache FORM_PASSWORD=fixtures
@@ -38,3 +42,4 @@ done < <(entries "$pack")
 for file in vmlinuz modules.cpio modules.sqfs rootfs.sqfs layer-0.sqfs; do
 	[ -s "$dir/vm/$file" ] || die "the fixtures lack $file"
 done
+echo "$inputs $dir" >"$dir/inputs"

@@ -3,6 +3,8 @@
 
 # A program that was built with -race would sleep for a second when it exits.
 export GORACE="atexit_sleep_ms=0 ${GORACE:-}"
+# With less garbage collection, go needs half the time to plan the tests, and the linker is faster too.
+export GOGC=400
 count=$CACHE/bin/testcount
 failed=0
 
@@ -35,19 +37,19 @@ finish_counting() {
 # step NAME COMMAND... runs a command as one test.
 step() { "$count" step "$events/steps.json" "$@" || failed=1; }
 
-# run_tests NAME ARGS... runs go test. Its own vet would repeat a part of check_source. The linker runs once for
-# each package, and is faster with less garbage collection. The tests keep the usual setting.
-run_tests() { "$count" go "$events/$1.json" -vet=off '-toolexec=env GOGC=400' "${@:2}" || failed=1; }
+# run_tests NAME ARGS... runs go test. Its own vet would repeat a part of check_source. The tests keep the
+# usual garbage collection, because some measure their memory.
+run_tests() { "$count" go "$events/$1.json" -vet=off '-exec=env -u GOGC' "${@:2}" || failed=1; }
 
 # start_computing_tests runs them in the background with the lowest priority. They use the CPU while
-# other tests wait, and do not make those miss a deadline.
+# other tests wait, and do not make those miss a deadline. They keep the larger GOGC.
 start_computing_tests() {
 	local packages
 	mapfile -t packages < <(go list ./... | grep -E "$computing")
 	(
 		trap - INT # a background job would ignore Ctrl-C
 		renice -n 19 -p "$BASHPID" >/dev/null
-		GOGC=400 run_tests computing -timeout 90m "${packages[@]}"
+		run_tests computing -exec=env -timeout 90m "${packages[@]}"
 		# One short run of sim/live still finds races in the code that drives its hosts.
 		run_tests hosts "${race[@]}" -timeout 30m -run '^TestPlayReportsViolations$' ./sim/live
 		exit $failed
@@ -93,17 +95,36 @@ check_source() {
 	step staticcheck "$staticcheck" -tags e2e,grpcnotrace ./...
 }
 
-# run_unit_tests runs all other packages. They are compiled first, so that no compiler makes a test
-# miss a deadline.
-run_unit_tests() {
-	local packages at_once
-	at_once=$(nproc)
+# list_packages prints the longest packages first, so that none of them ends long after the others.
+list_packages() { go list ./cmd/form ./fogvm/reconcile ./fogvm/build ./fogvm ./cmd/formd ./...; }
+
+# run_raced_tests runs the packages that do not only compute. They are compiled first, so that no
+# compiler makes a test miss a deadline.
+run_raced_tests() {
+	local packages at_once limit=40m
 	# The quick tests wait much of the time. Some slow tests measure speed, and need a core.
-	[ -n "${FORMATION_SLOW:-}" ] || at_once=$((at_once + 1))
-	# The longest packages start first.
-	mapfile -t packages < <(go list ./fogvm ./cmd/formd ./fogvm/reconcile ./cmd/form ./... | grep -Ev "$computing")
+	at_once=$(($(nproc) + 1))
+	[ -z "${FORMATION_ALL:-}" ] || at_once=$(nproc) limit=3h
+	mapfile -t packages < <(list_packages | grep -Ev "$computing")
 	step compile-with-race go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
-	run_tests unit "${race[@]}" -p "$at_once" -parallel 4 -timeout 40m -skip '^TestModel$' "${packages[@]}"
-	# The model test only computes, so -race would leave it a tenth of its sequences.
-	run_tests model -timeout 40m -run '^TestModel$' ./cmd/formd
+	run_tests raced "${race[@]}" -p "$at_once" -parallel 4 -timeout $limit -skip '^TestModel$' "${packages[@]}"
+}
+
+# The model test only computes, so -race would leave it a tenth of its sequences.
+run_model_test() { run_tests model -timeout 40m -run '^TestModel$' ./cmd/formd; }
+
+# These tests start whole nodes, and together use gossip, copies, backups, the ingress and the mesh.
+raced_nodes='^Test(ShipKillReturn|DataSurvivesTheDeathAndTheDrainOfItsNode|ScheduledBackupsInAFolder|Ingress|NodesOnTheMesh)$'
+
+# run_slow_tests runs the tests that run_raced_tests has skipped for make test. The race detector would
+# make them several times slower, so only a few have it. In make test-all, all have it.
+run_slow_tests() {
+	local left
+	run_tests raced-nodes "${race[@]}" -parallel 4 -timeout 20m -run "$raced_nodes" ./cmd/formd
+	mapfile -t left < <("$count" left "$events"/raced*.json)
+	if [ ${#left[@]} = 0 ]; then
+		failed=1 # testcount has said why
+		return
+	fi
+	run_tests slow -p "$(nproc)" -parallel 4 -timeout 40m -run "${left[@]}"
 }

@@ -3,11 +3,12 @@
 //
 //	testcount go FILE [ARGS...]      run go test -json ARGS..., and write the events to FILE
 //	testcount step FILE NAME CMD...  run any command as one test
+//	testcount left FILE...           print a pattern for the tests that were left to make test, then their packages
 //	testcount sum FILE...            print the times, then the line; exit 1 if anything failed
 //
 // While a tier runs, testcount prints one line per package and the output of failed tests. A test
-// and each of its subtests count as one, as go test -v lists them. A package that does not build or
-// that panics counts as one failure.
+// and each of its subtests count as one, as go test -v lists them, even if several tiers run them. A
+// package that does not build or that panics counts as one failure.
 package main
 
 import (
@@ -17,12 +18,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 )
@@ -48,11 +47,13 @@ func run(args []string) error {
 			if len(args) >= 4 {
 				return runStep(args[1], args[2], args[3:])
 			}
+		case "left":
+			return printLeft(os.Stdout, args[1:])
 		case "sum":
 			return printSummary(os.Stdout, args[1:])
 		}
 	}
-	return errors.New("usage: testcount go FILE [ARG]... | step FILE NAME CMD [ARG]... | sum FILE [FILE]")
+	return errors.New("usage: testcount go FILE [ARG]... | step FILE NAME CMD [ARG]... | left FILE... | sum FILE...")
 }
 
 // event is one line of go test -json.
@@ -100,7 +101,7 @@ func goTest(file string, args []string) error {
 	switch {
 	case readErr != nil:
 		return readErr
-	case waitErr != nil && c.failed == 0:
+	case waitErr != nil && len(c.failures) == 0:
 		// Record the unexplained failure, so that the sum does not report success.
 		return errors.Join(recordResult(out, "go test", false, waitErr.Error()), waitErr)
 	case waitErr != nil:
@@ -155,50 +156,20 @@ func recordTime(w io.Writer, name string, start time.Time, cmd *exec.Cmd) error 
 	return json.NewEncoder(w).Encode(e)
 }
 
-func printSummary(w io.Writer, files []string) error {
-	c := newCounter(io.Discard)
-	for _, name := range files {
-		f, err := os.Open(name)
-		if err != nil {
-			return err
-		}
-		err = c.readEvents(f)
-		f.Close()
-		if err != nil {
-			return fmt.Errorf("%s: %w", name, err)
-		}
-	}
-	c.times.print(w)
-	for _, why := range slices.Sorted(maps.Keys(c.skips)) {
-		fmt.Fprintf(w, "skipped: %s\n\t%s\n", why, strings.Join(c.skips[why], "\n\t"))
-	}
-	for _, name := range c.failures { // last, because a CI service may show only the end
-		fmt.Fprintf(w, "failed: %s\n%s", name, c.messages[name])
-	}
-	fmt.Fprintf(w, "%d passed, %d failed, %d skipped\n", c.passed, c.failed, c.skipped)
-	if c.failed > 0 {
-		return errFailed
-	}
-	if c.passed == 0 {
-		return errors.New("no test ran")
-	}
-	return nil
-}
-
 // resultCounter reads streams of events. It keeps a test's output until the result is known.
 type resultCounter struct {
-	w                       io.Writer
-	passed, failed, skipped int
-	failures                []string
-	skips                   map[string][]string         // by reason
-	output                  map[string]*strings.Builder // by package and test
-	messages                map[string]string           // of failed tests; see lastMessages
-	failedIn                map[string]int              // by package
-	times                   timings
+	w        io.Writer
+	passed   map[string]bool   // by package and test
+	skips    map[string]string // the reasons, by package and test
+	failures []string
+	output   map[string]*strings.Builder // by package and test
+	messages map[string]string           // of failed tests; see lastMessages
+	failedIn map[string]int              // by package
+	times    timings
 }
 
 func newCounter(w io.Writer) *resultCounter {
-	return &resultCounter{w: w, skips: map[string][]string{}, output: map[string]*strings.Builder{}, messages: map[string]string{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
+	return &resultCounter{w: w, passed: map[string]bool{}, skips: map[string]string{}, output: map[string]*strings.Builder{}, messages: map[string]string{}, failedIn: map[string]int{}, times: timings{parallel: map[string]bool{}}}
 }
 
 func (c *resultCounter) readEvents(r io.Reader) error {
@@ -247,18 +218,16 @@ func (c *resultCounter) addEvent(e event) {
 	}
 	switch e.Action {
 	case "pass":
-		c.passed++
+		c.passed[name] = true
 	case "skip":
-		c.skipped++
 		why := "no reason is given"
 		if text := c.output[name]; text != nil {
 			for _, message := range messageStart.FindAllString(text.String(), -1) {
 				_, why, _ = strings.Cut(message, ": ")
 			}
 		}
-		c.skips[why] = append(c.skips[why], name)
+		c.skips[name] = why
 	case "fail":
-		c.failed++
 		c.failedIn[e.Package]++
 		c.failures = append(c.failures, name)
 		if text := c.output[name]; text != nil {
@@ -275,7 +244,6 @@ func (c *resultCounter) endPackage(e event) {
 		fmt.Fprintf(c.w, "ok  \t%s\t%.1fs\n", e.Package, e.Elapsed)
 	case "fail":
 		if c.failedIn[e.Package] == 0 { // a build error, a panic in TestMain, or a timeout
-			c.failed++
 			c.failures = append(c.failures, e.Package)
 			if e.FailedBuild != "" {
 				c.printOutput(e.FailedBuild)

@@ -1,5 +1,8 @@
 // Package testtier tells a test which target runs it. make check runs the quick tests, make test
 // adds the slow ones, and make test-all adds those that only a release needs.
+//
+// make test first runs the quick tests with the race detector. It then runs, without the detector,
+// each test that has skipped with a reason that starts with "make test ".
 package testtier
 
 import (
@@ -29,4 +32,15 @@ func NeedAll(t testing.TB) {
 	if !All() {
 		t.Skip("make test-all runs this test; or set FORMATION_ALL=1")
 	}
+}
+
+// NeedPrepared returns a variable that names something that scripts/test.sh has prepared, such as a base.
+// It skips t if the variable is not set.
+func NeedPrepared(t testing.TB, variable string) string {
+	t.Helper()
+	value := os.Getenv(variable)
+	if value == "" {
+		t.Skipf("make test runs this test; or set %s as scripts/test.sh does", variable)
+	}
+	return value
 }
