@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // A flow is a node's part of one command. After a fault the owner runs it again.
@@ -190,6 +191,7 @@ func (f flow) finished(h *tableHost) {
 
 // A new Manager finds the files as they were at one step: no deferred call has cleaned up.
 func TestFlowsSurviveAKillAtEachStep(t *testing.T) {
+	testtier.NeedSlow(t)
 	tempInMemory(t)
 	for _, f := range flows {
 		t.Run(f.name, func(t *testing.T) {
@@ -221,6 +223,7 @@ func TestFlowsSurviveAKillAtEachStep(t *testing.T) {
 
 // The flow succeeds, or reports the lack of space.
 func TestFlowsSurviveAFullDiskAtEachStep(t *testing.T) {
+	testtier.NeedSlow(t)
 	tempInMemory(t)
 	for _, f := range flows {
 		for step, reached := 0, true; reached; step++ {

@@ -26,6 +26,14 @@ func runTwice(t *testing.T, cfg Config, run func(*Sim)) *Sim {
 	return runTimes(t, 2, cfg, run)
 }
 
+// longRuns is how often a long scenario runs. For every change, the short ones show that runs repeat themselves.
+func longRuns() int {
+	if testtier.All() {
+		return 2
+	}
+	return 1
+}
+
 func runTimes(t *testing.T, runs int, cfg Config, run func(*Sim)) *Sim {
 	t.Helper()
 	var last *Sim
@@ -251,7 +259,7 @@ func TestASwitchRebootStaysWithinTheBudget(t *testing.T) {
 func TestChaosEndsInEqualViews(t *testing.T) {
 	testtier.NeedSlow(t)
 	for seed := range uint64(4) {
-		s := runTwice(t, Config{Seed: seed, Nodes: 12, Net: NetConfig{Loss: 0.2, Duplicate: 0.1, Damage: 0.05}}, func(s *Sim) {
+		s := runTimes(t, longRuns(), Config{Seed: seed, Nodes: 12, Net: NetConfig{Loss: 0.2, Duplicate: 0.1, Damage: 0.05}}, func(s *Sim) {
 			s.Boot(Workload{Instances: 8, Replicas: 2})
 			rng := rand.New(rand.NewPCG(seed, 42))
 			for range 40 {

@@ -66,7 +66,7 @@ func TestADeathIsConfirmedWithinTenSeconds(t *testing.T) {
 	for _, c := range []struct{ nodes, instances int }{{100, 200}, {1000, 500}} {
 		var worst time.Duration
 		c.nodes = cheap(c.nodes)
-		s := runTwice(t, Config{Seed: 11, Nodes: c.nodes, Net: lossy}, func(s *Sim) {
+		s := runTimes(t, longRuns(), Config{Seed: 11, Nodes: c.nodes, Net: lossy}, func(s *Sim) {
 			s.Boot(Workload{Instances: c.instances, Replicas: 1})
 			worst = killAndTimeDeaths(t, s, mostLoaded(s, 3)...)
 		})
@@ -102,7 +102,7 @@ func TestLossAndStallsKillNobody(t *testing.T) {
 		if c.nodes = cheap(c.nodes); raced {
 			c.d = min(c.d, time.Minute)
 		}
-		s := runTwice(t, Config{Seed: 12, Nodes: c.nodes, Net: NetConfig{Loss: 0.02}}, func(s *Sim) {
+		s := runTimes(t, longRuns(), Config{Seed: 12, Nodes: c.nodes, Net: NetConfig{Loss: 0.02}}, func(s *Sim) {
 			s.Boot(Workload{Instances: c.instances, Replicas: 1})
 			s.Stalls(500*time.Millisecond, 30*time.Second)
 			s.Run(c.d)

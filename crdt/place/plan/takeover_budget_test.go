@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // fleet returns n large nodes. Each serves k instances of one replica, and each instance has its
@@ -86,6 +87,7 @@ func TestRestartMovesNothing(t *testing.T) {
 // within its budget in every minute, of slots and of bytes; when the switch is
 // back every replica is served once.
 func TestSwitchRebootStaysWithinTheBudget(t *testing.T) {
+	testtier.NeedSlow(t)
 	for name, bytes := range map[string]int64{"small packs": 1 << 20, "large packs": 400 << 20} {
 		t.Run(name, func(t *testing.T) {
 			c := fleet(6, 40, bytes)

@@ -259,6 +259,7 @@ func TestSavedCopyTravelsToTheHolderAndIsThenOrdinary(t *testing.T) {
 }
 
 func TestMirroredCheckpointsKeepTheirContentThroughAnyHistory(t *testing.T) {
+	testtier.NeedSlow(t)
 	t.Parallel()
 	mirrorAtRandom(t, 0, 1)
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // server is the stopped VM web-0, with a disk and perhaps volumes of a few blocks.
@@ -107,6 +108,7 @@ func withoutSyncs(t *testing.T) {
 // Checkpoints with and without the disk alternate, and releases bring disks of other sizes. Each
 // checkpoint keeps its content, and each restore saves what it replaces.
 func TestCheckpointsOfDiskAndVolumesKeepTheirContent(t *testing.T) {
+	testtier.NeedSlow(t)
 	withoutSyncs(t)
 	rapid.Check(t, func(rt *rapid.T) {
 		volumes := rapid.SampledFrom([]string{"", "[ab.]{3}"}).Draw(rt, "volumes")
