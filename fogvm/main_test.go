@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -98,10 +99,7 @@ var guestBinary = sync.OnceValues(func() (string, error) {
 // rootfs.sqfs (the entries of a base), and layer-N.sqfs where the base itself has
 // no python3 (topmost first). scripts/fixtures.sh makes one.
 func qemuRig(t testing.TB) rig {
-	base := os.Getenv("FORMATION_VM_BASE")
-	if base == "" {
-		t.Skip("real VMs: set FORMATION_VM_BASE to a folder with vmlinuz, modules.cpio and rootfs.sqfs")
-	}
+	base := testtier.NeedPrepared(t, "FORMATION_VM_BASE")
 	binary, err := guestBinary()
 	if err != nil {
 		t.Fatal(err)

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Unpacks systemd-resolved, D-Bus and their missing dependencies, for the test of splitdns against
-# the real service:
+# Unpacks the real services that splitdns is tested against:
 #
-#   scripts/resolved.sh DIR
+#   scripts/resolved.sh DIR    DIR/root: systemd-resolved, D-Bus and their missing dependencies
+#                              DIR/resolvconf/PACKAGE: the two implementations of resolvconf
 #
-# It installs nothing, because the package would take over /etc/resolv.conf. If the download fails,
+# It installs nothing, because the packages would take over /etc/resolv.conf. If the download fails,
 # DIR stays incomplete and the test reports that.
 . "$(dirname "$0")/env.sh"
 dir=${1:?a folder}
-[ ! -e "$dir/done" ] || exit 0
+[ ! -e "$dir/done" ] || [ ! -e "$dir/resolvconf" ] || exit 0
 [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || exit 0 # the test is for root on Debian
 
 # first_available PACKAGE... prints the first of the packages that this release has.
@@ -39,6 +39,11 @@ for deb in "$dir"/debs/*.deb; do
 	\** | libc6_* | libc-bin_*) ;; # no match for the glob, or the C library, which must stay the machine's
 	*) dpkg-deb -x "$deb" "$dir/root" ;;
 	esac
+done
+mkdir "$dir/resolvconf"
+for package in resolvconf openresolv; do
+	(cd "$dir/debs" && apt-get -qq -o APT::Sandbox::User=root download $package)
+	dpkg-deb -x "$dir/debs/$package"_*.deb "$dir/resolvconf/$package"
 done
 rm -rf "$dir/debs"
 touch "$dir/done"

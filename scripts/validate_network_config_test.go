@@ -378,7 +378,7 @@ func TestUplink(t *testing.T) {
 func TestFixWithIfupdown(t *testing.T) {
 	for _, tool := range []string{"ifup", "dnsmasq"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("make test runs this test after apt-get install ifupdown dnsmasq-base: %v", err)
+			t.Skip("make test-all installs ifupdown and dnsmasq-base, and runs this test")
 		}
 	}
 	dir := settings(t)

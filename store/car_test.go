@@ -183,7 +183,7 @@ func TestJavaScriptReadsExports(t *testing.T) {
 		if os.Getenv("FORMATION_SLOW") != "" {
 			t.Fatalf("run npm ci in store/%s: %v", dir, err)
 		}
-		t.Skipf("run npm ci in store/%s: %v", dir, err)
+		t.Skipf("make test runs this test; or run npm ci in store/%s", dir)
 	}
 	s := openStore(t, t.TempDir())
 	layer := randomBytes(106, 3<<20)

@@ -41,7 +41,7 @@ type testNode struct {
 func TestHelperNode(t *testing.T) {
 	ip := os.Getenv("FORM_TEST_NODE")
 	if ip == "" {
-		t.Skip("a helper process that only other tests start")
+		t.Skip("make check runs this helper inside other tests")
 	}
 	h := newHome(t)
 	h.daemon.ip = ip

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 )
 
@@ -28,9 +29,7 @@ func newBuildingShipper(t *testing.T) *shipper {
 
 func pushAlpine(t *testing.T, u *shipper) {
 	t.Helper()
-	if os.Getenv("FORMATION_SLOW") == "" {
-		t.Skip("needs FORMATION_SLOW=1 and the tools that make test installs")
-	}
+	testtier.NeedSlow(t) // it needs tools that only make test installs
 	imagetest.Must(u.registry.Push("library/alpine:3", imagetest.Must(imagetest.Musl())))
 }
 

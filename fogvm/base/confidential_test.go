@@ -57,10 +57,7 @@ func TestProvenanceTellsStockFirmware(t *testing.T) {
 
 func TestConfidentialBaseIsReproducible(t *testing.T) {
 	testtier.NeedAll(t)
-	dir := os.Getenv("FORMATION_STORE")
-	if dir == "" {
-		t.Skip("SKIP: set FORMATION_STORE and FORMATION_BASE; see scripts/fixtures.sh")
-	}
+	dir := testtier.NeedPrepared(t, "FORMATION_STORE")
 	source := imagetest.Must(store.Open(store.Config{Dir: dir, Shared: true}))
 	defer source.Close()
 	c := Confidential{Parent: imagetest.Must(cid.Decode(os.Getenv("FORMATION_BASE"))), Source: source, Agent: filepath.Join(t.TempDir(), "agent")}

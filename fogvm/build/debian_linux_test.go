@@ -3,13 +3,13 @@ package build
 import (
 	"crypto/ed25519"
 	"errors"
-	"os"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -18,10 +18,7 @@ import (
 // cache: apt's work must give the same bytes. Needs the network, and the store
 // and base that make test sets up.
 func TestDebian(t *testing.T) {
-	dir, name := os.Getenv("FORMATION_STORE"), os.Getenv("FORMATION_BASE")
-	if dir == "" || name == "" {
-		t.Skip("SKIP: set FORMATION_STORE and FORMATION_BASE to a store directory and a base's CID in it")
-	}
+	dir, name := testtier.NeedPrepared(t, "FORMATION_STORE"), testtier.NeedPrepared(t, "FORMATION_BASE")
 	needSandbox(t)
 	base, err := cid.Parse(name)
 	if err != nil {

@@ -64,7 +64,7 @@ func TestEveryAlertHasAnIncidentAndExplainsItself(t *testing.T) {
 func TestRules(t *testing.T) {
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {
-		t.Skip("promtool is not installed: scripts/setup.sh test")
+		t.Skip("make test installs promtool, and runs this test")
 	}
 	for _, args := range [][]string{{"check", "rules", "alerts.yaml"}, {"test", "rules", "incidents.yaml"}} {
 		if out, err := exec.Command(promtool, args...).CombinedOutput(); err != nil {

@@ -36,9 +36,7 @@ func TestImagesAreUsedAlike(t *testing.T) {
 // A node in each image runs a VM, and shuts it down cleanly when the node is stopped. The test
 // takes minutes, and needs root and the Debian archive.
 func TestImages(t *testing.T) {
-	if os.Getenv("FORMATION_IMAGES") == "" {
-		t.Skip("no target runs this test; set FORMATION_IMAGES=1 to build the container images, which takes minutes")
-	}
+	needRootAndAll(t)
 	for _, file := range files {
 		t.Run(file, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)

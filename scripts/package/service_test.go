@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // maxExposure is the unit's score with systemd 252, in tenths. Later versions weigh a little differently.
@@ -22,12 +24,17 @@ func TestServiceStaysHardened(t *testing.T) {
 	}
 }
 
+func needRootAndAll(t *testing.T) {
+	testtier.NeedAll(t)
+	if os.Geteuid() != 0 {
+		t.Skip("make test-all runs this test as root")
+	}
+}
+
 // The hardened unit still allows VMs, the bridge, the mesh, an ingress, backups and a restart.
 func TestServiceRunsANode(t *testing.T) {
-	bin, base := os.Getenv("FORMATION_BIN"), os.Getenv("FORMATION_BASE")
-	if os.Getenv("FORMATION_IMAGES") == "" || bin == "" || base == "" {
-		t.Skip("no target runs this test; it needs root and systemd-nspawn: set FORMATION_IMAGES=1, FORMATION_BIN to the folder of formd, and FORMATION_BASE to base.car")
-	}
+	needRootAndAll(t)
+	bin, base := testtier.NeedPrepared(t, "FORMATION_BIN"), testtier.NeedPrepared(t, "FORMATION_BASE_CAR")
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "./service.sh", bin, base)

@@ -16,7 +16,7 @@ import (
 func TestModelOfGossipAgrees(t *testing.T) {
 	testtier.NeedSlow(t)
 	if raced {
-		t.Skip("skipped under the race detector: the figures are the same, and take ten times as long")
+		t.Skip("make test runs this test without the race detector, which would take ten times as long")
 	}
 	const n, messages, tolerance = 32, 160, 0.15
 	for name, loss := range map[string]float64{"no loss": 0, "2 % loss": 0.02} {

@@ -149,7 +149,7 @@ func TestInABrowser(t *testing.T) {
 	testtier.NeedSlow(t)
 	browser, err := exec.LookPath("chromium")
 	if err != nil {
-		t.Skip("no chromium: scripts/setup.sh test")
+		t.Skip("make test installs chromium, and runs this test")
 	}
 	for nodes, times := range map[int][]record.Micros{9: {12e6}, 10: {0, 12e6, 18e6, 40e6}, 1000: {14e6, 40e6}} {
 		r := sample(nodes)

@@ -19,6 +19,8 @@ import (
 
 	"github.com/u-root/u-root/pkg/cpio"
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestMain also serves as the first process of a VM, whose kernel has the WireGuard that the host
@@ -82,10 +84,7 @@ func prepare() error {
 // Runs the tests on Debian's kernel, which has WireGuard. FORMATION_VM_BASE is the same as for the
 // tests of fogvm, plus modules.sqfs.
 func TestInAVirtualMachine(t *testing.T) {
-	base := os.Getenv("FORMATION_VM_BASE")
-	if base == "" {
-		t.Skip("set FORMATION_VM_BASE to a folder with vmlinuz and modules.sqfs")
-	}
+	base := testtier.NeedPrepared(t, "FORMATION_VM_BASE")
 	dir := t.TempDir()
 	initrd := filepath.Join(dir, "initrd")
 	if err := os.WriteFile(initrd, initramfs(t, base, dir), 0o600); err != nil {

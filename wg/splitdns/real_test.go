@@ -9,6 +9,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // mounts overlays the package unpacked at $1 on this machine's files, in a private mount namespace.
@@ -33,12 +35,11 @@ shift
 exec "$@"
 `
 
-// Tests Debian's resolvconf and openresolv. FORMATION_RESOLVCONF is a folder with their packages,
-// each unpacked by dpkg -x.
+// Tests Debian's resolvconf and openresolv, which scripts/resolved.sh unpacks.
 func TestRealResolvconf(t *testing.T) {
-	dir := os.Getenv("FORMATION_RESOLVCONF")
-	if dir == "" || os.Getuid() != 0 {
-		t.Skip("no target runs this test; set FORMATION_RESOLVCONF to a folder with unpacked packages, as root")
+	dir := filepath.Join(testtier.NeedPrepared(t, "FORMATION_RESOLVED"), "resolvconf")
+	if os.Getuid() != 0 {
+		t.Skip("make test runs this test as root")
 	}
 	packages, err := filepath.Glob(filepath.Join(dir, "*", "sbin", "resolvconf"))
 	if err != nil || len(packages) == 0 {
@@ -60,7 +61,7 @@ func TestRealResolvconf(t *testing.T) {
 
 func TestInsideResolvconf(t *testing.T) {
 	if os.Getenv("FORMATION_RESOLVCONF_INSIDE") == "" {
-		t.Skip("part of TestRealResolvconf")
+		t.Skip("make test runs this test inside TestRealResolvconf")
 	}
 	read := func() string {
 		b, err := os.ReadFile("/etc/resolv.conf")

@@ -22,6 +22,7 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/testing/testtier"
 	meshdns "github.com/formthefog/formation/wg/dns"
 )
 
@@ -78,9 +79,9 @@ resolvectl domain eth0 '~.'
 // The real systemd-resolved sends mesh names only to the mesh, regardless of resolved.conf, until
 // Undo, even after a kill. scripts/resolved.sh prepares the folder FORMATION_RESOLVED.
 func TestRealResolved(t *testing.T) {
-	dir := os.Getenv("FORMATION_RESOLVED")
-	if dir == "" || os.Getuid() != 0 {
-		t.Skip("set FORMATION_RESOLVED to a folder that scripts/resolved.sh has filled, as root")
+	dir := testtier.NeedPrepared(t, "FORMATION_RESOLVED")
+	if os.Getuid() != 0 {
+		t.Skip("make test runs this test as root")
 	}
 	root := filepath.Join(dir, "root")
 	for program, places := range map[string][]string{
@@ -248,7 +249,7 @@ func lookup(t *testing.T, name string) string {
 func TestInsideResolved(t *testing.T) {
 	dir := os.Getenv("FORMATION_RESOLVED_INSIDE")
 	if dir == "" {
-		t.Skip("part of TestRealResolved")
+		t.Skip("make test runs this test inside TestRealResolved")
 	}
 	state := filepath.Join(dir, "set")
 	next := func() *Resolver {

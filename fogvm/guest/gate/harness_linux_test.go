@@ -46,11 +46,8 @@ func (s *site) path(name string) string { return filepath.Join(s.dir, name) }
 
 // newSite makes an instance of a pack without layers. For an image, the base's root is also the image.
 func newSite(t *testing.T, cfg rootnode.RunConfig) *site {
-	testtier.NeedSlow(t)
-	s := &site{files: os.Getenv(baseVariable), dir: t.TempDir()}
-	if s.files == "" {
-		t.Skip("make test-all runs this test; or set " + baseVariable + ", see scripts/confidential-base.sh")
-	}
+	testtier.NeedAll(t) // TestE2EConfidentialLife boots such a guest for every change
+	s := &site{files: testtier.NeedPrepared(t, baseVariable), dir: t.TempDir()}
 	s.World = custodytest.New(t, run.ConfidentialOn)
 	var described struct {
 		rootnode.Base

@@ -95,7 +95,7 @@ func vector(t *testing.T, name string) []byte {
 	t.Helper()
 	dir := os.Getenv("FORMATION_VECTORS")
 	if dir == "" {
-		t.Skip("no target runs this test; set FORMATION_VECTORS to a folder with the published vectors")
+		t.Skip("make check runs this test if FORMATION_VECTORS names a folder with the published vectors, which no package has")
 	}
 	b, err := os.ReadFile(filepath.Join(dir, name))
 	if err != nil {

@@ -27,7 +27,7 @@ import (
 // image web:1. It has TLS if cert is not nil. It returns the port, with its colon.
 func startDistribution(t *testing.T, cert *tls.Certificate, client http.RoundTripper) string {
 	if _, err := exec.LookPath("docker-registry"); err != nil {
-		t.Skip("apt-get install docker-registry")
+		t.Skip("make test installs docker-registry, and runs this test")
 	}
 	dir := t.TempDir()
 	write := func(name, content string) string { return writeFile(t, filepath.Join(dir, name), content, 0o600) }

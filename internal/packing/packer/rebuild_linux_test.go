@@ -90,10 +90,9 @@ func copyPack(t *testing.T, export func(context.Context, cid.Cid, io.Writer, ...
 }
 
 func TestStrangerRebuildsAfterTheArchiveHasChanged(t *testing.T) {
-	testtier.NeedSlow(t)
-	car := os.Getenv("FORMATION_BASE_CAR")
-	if _, err := exec.LookPath("dpkg-deb"); err != nil || car == "" {
-		t.Skip("SKIP: needs dpkg-deb, and FORMATION_BASE_CAR set to the base's file")
+	car := testtier.NeedPrepared(t, "FORMATION_BASE_CAR")
+	if _, err := exec.LookPath("dpkg-deb"); err != nil {
+		t.Skip("make test runs this test on a machine with dpkg-deb")
 	}
 	t.Parallel()
 	newUser := func() *Packer {

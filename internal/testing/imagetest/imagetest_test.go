@@ -14,6 +14,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 func TestRegistryNeedsItsLoginAndCountsDownloads(t *testing.T) {
@@ -40,9 +42,9 @@ func TestRegistryNeedsItsLoginAndCountsDownloads(t *testing.T) {
 }
 
 func TestSavedImagesRunTheirPrograms(t *testing.T) {
-	base := os.Getenv("FORMATION_VM_BASE")
-	if base == "" || os.Getuid() != 0 {
-		t.Skip("needs root, and FORMATION_VM_BASE set to a folder with rootfs.sqfs")
+	base := testtier.NeedPrepared(t, "FORMATION_VM_BASE")
+	if os.Getuid() != 0 {
+		t.Skip("make test runs this test as root")
 	}
 	for _, c := range []struct {
 		kind                  string

@@ -129,7 +129,7 @@ func TestOnlyRiskyNamesGetAnApostrophe(t *testing.T) {
 func TestNamesStayTextInARealSpreadsheet(t *testing.T) {
 	testtier.NeedAll(t)
 	if _, err := exec.LookPath("ssconvert"); err != nil {
-		t.Skip("needs ssconvert, from the package gnumeric")
+		t.Skip("make test-all installs gnumeric, and runs this test")
 	}
 	r := Report{Query: Query{By: []string{"node", "instance"}}}
 	for _, name := range slices.Concat(riskyNames, plainNames) {
