@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/protocol/accesslog"
 )
 
@@ -19,27 +20,21 @@ func (c *Client) AccessLog(ctx context.Context, id string, q accesslog.Query) (a
 	return get[accesslog.Page](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/access-log?"+values.Encode())
 }
 
-func (s *server) handleAccessLog(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.findOwnInstance(s.State.View(), r)
-	if err != nil {
-		return err
-	}
+func (s *server) handleAccessLog(r *http.Request, spec crdt.Spec) (any, error) {
 	var q accesslog.Query
+	var err error
 	if text := r.URL.Query().Get("tail"); text != "" {
 		if q.Tail, err = strconv.Atoi(text); err != nil || q.Tail < 0 || q.Tail > accesslog.MaxTail {
-			return Problemf(ExitUsage, "tail: %.40q is not a whole number from 0 to %d", text, accesslog.MaxTail)
+			return nil, Problemf(ExitUsage, "tail: %.40q is not a whole number from 0 to %d", text, accesslog.MaxTail)
 		}
 	}
 	if text := r.URL.Query().Get("after"); text != "" {
 		if q.After, err = time.Parse(time.RFC3339Nano, text); err != nil {
-			return Problemf(ExitUsage, "after: %.40q is not a time such as 2006-01-02T15:04:05Z", text)
+			return nil, Problemf(ExitUsage, "after: %.40q is not a time such as 2006-01-02T15:04:05Z", text)
 		}
 	}
-	page := accesslog.Page{Entries: []accesslog.Entry{}}
-	if s.AccessLog != nil {
-		if page, err = s.AccessLog(accesslog.Site{Owner: spec.Owner.String(), Instance: spec.ID}, q); err != nil {
-			return err
-		}
+	if s.AccessLog == nil {
+		return accesslog.Page{Entries: []accesslog.Entry{}}, nil
 	}
-	return replyJSON(w, page)
+	return s.AccessLog(accesslog.Site{Owner: spec.Owner.String(), Instance: spec.ID}, q)
 }

@@ -90,21 +90,13 @@ type Backups interface {
 }
 
 // withBackups passes the caller's instance to a handler.
-func (s *server) withBackups(handle func(*http.Request, crdt.Spec) (any, error)) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		spec, err := s.findOwnInstance(s.State.View(), r)
-		if err != nil {
-			return err
-		}
+func (s *server) withBackups(handle handlerOf[crdt.Spec]) handler {
+	return s.withOwnInstance(func(r *http.Request, spec crdt.Spec) (any, error) {
 		if s.Backups == nil {
-			return Problemf(ExitFailed, "this node makes no backups")
+			return nil, Problemf(ExitFailed, "this node makes no backups")
 		}
-		answer, err := handle(r, spec)
-		if err != nil {
-			return err
-		}
-		return replyJSON(w, answer)
-	}
+		return handle(r, spec)
+	})
 }
 
 func (s *server) listBackupStatuses(_ *http.Request, spec crdt.Spec) (any, error) {

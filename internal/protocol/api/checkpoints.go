@@ -6,6 +6,8 @@ import (
 	"net/url"
 	"slices"
 	"time"
+
+	"github.com/formthefog/formation/crdt"
 )
 
 // Verbs of a CheckpointRequest.
@@ -44,22 +46,15 @@ type DiskTarget struct {
 
 const maxCheckpointNote = 200 // bytes
 
-func (s *server) handleCheckpoint(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.findOwnInstance(s.State.View(), r)
-	if err != nil {
-		return err
-	}
+func (s *server) handleCheckpoint(r *http.Request, spec crdt.Spec) (any, error) {
 	req, err := decodeBody[CheckpointRequest](r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if len(req.Why) > maxCheckpointNote {
-		return Problemf(ExitUsage, "the note (why) has %d bytes; at most %d are allowed", len(req.Why), maxCheckpointNote)
+		return nil, Problemf(ExitUsage, "the note (why) has %d bytes; at most %d are allowed", len(req.Why), maxCheckpointNote)
 	}
-	if err := s.Guests.Checkpoint(r.Context(), spec.Owner, spec.ID, req); err != nil {
-		return err
-	}
-	return replyJSON(w, req)
+	return req, s.Guests.Checkpoint(r.Context(), spec.Owner, spec.ID, req)
 }
 
 // Checkpoint creates, restores or deletes a checkpoint on the answering node. Only the owner may
@@ -90,19 +85,16 @@ type LeftVolumes struct {
 	Write  uint64 `json:"write,omitempty"`
 }
 
-func (s *server) handleLeftVolumes(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleLeftVolumes(r *http.Request) (any, error) {
 	if r.URL.Query().Get("stopping") == "true" && s.Eraser != nil {
 		list, err := s.Eraser.DeletedVolumes(CallerOf(r.Context()).Owner)
-		if err != nil {
-			return err
-		}
-		return replyJSON(w, append([]LeftVolumes{}, list...))
+		return append([]LeftVolumes{}, list...), err
 	}
 	list := append([]LeftVolumes{}, s.Guests.LeftVolumes(CallerOf(r.Context()).Owner)...)
 	if r.URL.Query().Get("standbys") != "true" { // an older form would take such a copy for the holder's volumes
 		list = slices.DeleteFunc(list, func(v LeftVolumes) bool { return v.Standby })
 	}
-	return replyJSON(w, list)
+	return list, nil
 }
 
 // LeftVolumes lists the volumes that the caller's deleted instances left on the answering node, with a

@@ -369,8 +369,7 @@ func (c *Client) transportProblem(ctx context.Context, err error) error {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	}
-	var u *url.Error
-	if errors.As(err, &u) {
+	if u, ok := errors.AsType[*url.Error](err); ok {
 		err = u.Err
 	}
 	p = Problemf(ExitUnreachable, "no answer from formd: %v", err)

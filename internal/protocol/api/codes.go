@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -32,10 +33,7 @@ func fillCodes(answer any) {
 		fillEach(a.Replicas)
 	case *Replica:
 		why := codes.Why{Code: a.Code, ExitCode: a.ExitCode}.Or(a.Reason)
-		if why.Code == "" {
-			why.Code = phaseCode(crdt.ClaimPhase(a.Phase), a.Ready)
-		}
-		a.Code, a.ExitCode = why.Code, why.ExitCode
+		a.Code, a.ExitCode = cmp.Or(why.Code, phaseCode(crdt.ClaimPhase(a.Phase), a.Ready)), why.ExitCode
 		if a.Copies == nil {
 			a.Copies, a.Loss = []Copy{}, plan.LossEverything
 		}

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"net/url"
 	"time"
+
+	"github.com/formthefog/formation/crdt"
 )
 
 // Values of Disk.State.
@@ -45,12 +47,8 @@ type Disk struct {
 	ReplacedBy string `json:"replaced_by,omitempty"`
 }
 
-func (s *server) handleDisks(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.findOwnInstance(s.State.View(), r)
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, append([]Disk{}, s.Guests.Disks(spec.ID)...))
+func (s *server) handleDisks(_ *http.Request, spec crdt.Spec) (any, error) {
+	return append([]Disk{}, s.Guests.Disks(spec.ID)...), nil
 }
 
 // Disks lists the data that the answering node stores for an instance. Only the owner may call it.

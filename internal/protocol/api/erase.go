@@ -21,13 +21,13 @@ type Eraser interface {
 // UseErase is the kind of the event that volumes were erased.
 const UseErase = "volumes-erased"
 
-func (s *server) handleEraseVolumes(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleEraseVolumes(r *http.Request) (any, error) {
 	caller, id := CallerOf(r.Context()), r.PathValue("volumes")
 	var list []LeftVolumes
 	if s.Eraser != nil {
 		var err error
 		if list, err = s.Eraser.DeletedVolumes(caller.Owner); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	for _, v := range list {
@@ -35,13 +35,13 @@ func (s *server) handleEraseVolumes(w http.ResponseWriter, r *http.Request) erro
 			continue
 		}
 		if err := s.Eraser.EraseVolumes(r.Context(), caller.Owner, id); err != nil {
-			return err
+			return nil, err
 		}
 		deleted := crdt.Spec{ID: id[:max(strings.LastIndexByte(id, '-'), 0)], Name: v.Name, Owner: caller.Owner}
 		s.OnUse(Use{Caller: caller, Instance: deleted, Slot: v.Slot, Kind: UseErase, Action: "erase the volumes and checkpoints of the deleted"})
-		return replyJSON(w, v)
+		return v, nil
 	}
-	return Problemf(ExitNotFound, "this node has no volumes %.200q of a deleted instance of yours", id)
+	return nil, Problemf(ExitNotFound, "this node has no volumes %.200q of a deleted instance of yours", id)
 }
 
 // DeletedVolumes is LeftVolumes, with the volumes of VMs that are still shutting down. An older node

@@ -98,19 +98,15 @@ func parseFlowQuery(values url.Values) (q FlowQuery, err error) {
 	return q, nil
 }
 
-func (s *server) handleFlows(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleFlows(r *http.Request) (any, error) {
 	q, err := parseFlowQuery(r.URL.Query())
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if s.FindFlows == nil {
-		return Problemf(ExitNotFound, "this node keeps no log of flows")
+		return nil, Problemf(ExitNotFound, "this node keeps no log of flows")
 	}
-	report, err := s.FindFlows(r.Context(), q)
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, report)
+	return s.FindFlows(r.Context(), q)
 }
 
 // Flows searches the answering node's log of the outgoing flows of strangers' guests.

@@ -9,19 +9,19 @@ import (
 )
 
 // handleWhatIf answers from public statements and this node's probes, which every member can read.
-func (s *server) handleWhatIf(w http.ResponseWriter, r *http.Request, node stmt.Key) error {
+func (s *server) handleWhatIf(r *http.Request, node stmt.Key) (any, error) {
 	s.forecasts.Lock()
 	defer s.forecasts.Unlock()
 	v := s.State.View()
 	switch _, known := v.Node(node); {
 	case r.Context().Err() != nil:
-		return r.Context().Err()
+		return nil, r.Context().Err()
 	case !known:
-		return Problemf(ExitNotFound, "no node %s in the swarm", node).WithHint("to list the nodes: form node ls")
+		return nil, Problemf(ExitNotFound, "no node %s in the swarm", node).WithHint("to list the nodes: form node ls")
 	case s.World == nil:
-		return Problemf(ExitNotFound, "this node makes no forecasts")
+		return nil, Problemf(ExitNotFound, "this node makes no forecasts")
 	}
-	return replyJSON(w, s.World(v).ForecastDeath(node))
+	return s.World(v).ForecastDeath(node), nil
 }
 
 // WhatIf returns what the death of a node would cause. The answering node must have plan.FeatureOverview.

@@ -82,21 +82,13 @@ type Jobs interface {
 	Output(ctx context.Context, instance, run string) (JobOutput, error)
 }
 
-func (s *server) withJobs(handle func(*http.Request, crdt.Spec) (any, error)) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
-		spec, err := s.findOwnInstance(s.State.View(), r)
-		if err != nil {
-			return err
-		}
+func (s *server) withJobs(handle handlerOf[crdt.Spec]) handler {
+	return s.withOwnInstance(func(r *http.Request, spec crdt.Spec) (any, error) {
 		if s.Jobs == nil {
-			return Problemf(ExitFailed, "this node runs no jobs")
+			return nil, Problemf(ExitFailed, "this node runs no jobs")
 		}
-		answer, err := handle(r, spec)
-		if err != nil {
-			return err
-		}
-		return replyJSON(w, answer)
-	}
+		return handle(r, spec)
+	})
 }
 
 func (s *server) reportJobs(r *http.Request, spec crdt.Spec) (any, error) {

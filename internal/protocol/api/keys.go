@@ -95,39 +95,36 @@ func CheckPlainAccess(spec *crdt.Spec) error {
 }
 
 // withKeys passes the confidential instance of the request's path to a handler.
-func (s *server) withKeys(handle func(http.ResponseWriter, *http.Request, crdt.Spec) error) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
+func (s *server) withKeys(handle handlerOf[crdt.Spec]) handler {
+	return func(r *http.Request) (any, error) {
 		spec, err := s.findInstance(s.State.View(), r)
 		switch {
 		case err != nil:
-			return err
+			return nil, err
 		case !spec.IsConfidential():
-			return Problemf(ExitUsage, "%s is not confidential, so it has neither a key nor evidence", spec.Name)
+			return nil, Problemf(ExitUsage, "%s is not confidential, so it has neither a key nor evidence", spec.Name)
 		case s.Keys == nil:
-			return Problemf(ExitNotFound, "this node runs no confidential guests")
+			return nil, Problemf(ExitNotFound, "this node runs no confidential guests")
 		}
-		return handle(w, r, spec)
+		return handle(r, spec)
 	}
 }
 
-func (s *server) handleKeyRequests(w http.ResponseWriter, r *http.Request, spec crdt.Spec) error {
+func (s *server) handleKeyRequests(r *http.Request, spec crdt.Spec) (any, error) {
 	out := s.Keys.Requests(r.Context(), spec.ID)
 	out.Requests = append([]custody.Request{}, out.Requests...)
 	out.Keepers, out.Holders = append([]stmt.Key{}, out.Keepers...), append([]stmt.Key{}, out.Holders...)
-	return replyJSON(w, out)
+	return out, nil
 }
 
-func (s *server) handleKeyAnswer(w http.ResponseWriter, r *http.Request, spec crdt.Spec) error {
+func (s *server) handleKeyAnswer(r *http.Request, spec crdt.Spec) (any, error) {
 	answer, err := decodeBody[custody.Answer](r)
-	if err == nil {
-		err = s.Keys.Answer(r.Context(), spec.ID, answer)
-	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return replyJSON(w, KeyAnswered{answer.GuestKey})
+	return KeyAnswered{answer.GuestKey}, s.Keys.Answer(r.Context(), spec.ID, answer)
 }
 
-func (s *server) handleEvidence(w http.ResponseWriter, r *http.Request, spec crdt.Spec) error {
-	return replyJSON(w, append([]custody.Request{}, s.Keys.Evidence(r.Context(), spec.ID)...))
+func (s *server) handleEvidence(r *http.Request, spec crdt.Spec) (any, error) {
+	return append([]custody.Request{}, s.Keys.Evidence(r.Context(), spec.ID)...), nil
 }

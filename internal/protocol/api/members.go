@@ -83,14 +83,14 @@ type RevokeRequest struct {
 	Members bool `json:"members,omitempty"` // also remove the members that it admitted
 }
 
-func (s *server) handleMembers(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleMembers(r *http.Request) (any, error) {
 	list, caller := s.listMembers(s.State.View()), CallerOf(r.Context())
 	for i, m := range list {
 		if caller.Local || caller.Owner == m.Key { // counting all is too much work to do for anybody
 			list[i] = s.withState(m)
 		}
 	}
-	return replyJSON(w, list)
+	return list, nil
 }
 
 // MemberStatements is GET /v1/members/{key}/statements: what the holder of the root key must know before
@@ -102,7 +102,7 @@ type MemberStatements struct {
 	Copies []stmt.NodeCopies `json:"copies,omitempty"`
 }
 
-func (s *server) handleMemberStatements(w http.ResponseWriter, _ *http.Request, key stmt.Key) error {
+func (s *server) handleMemberStatements(_ *http.Request, key stmt.Key) (any, error) {
 	out := MemberStatements{Statements: [][]byte{}}
 	if s.MemberStatements != nil {
 		out.Statements = append(out.Statements, s.MemberStatements(key)...)
@@ -113,7 +113,7 @@ func (s *server) handleMemberStatements(w http.ResponseWriter, _ *http.Request, 
 	if s.StateUsage != nil && s.State.View().Public() {
 		out.State = s.StateUsage(key)
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
 func (s *server) withState(m Member) Member {
@@ -206,41 +206,35 @@ func countedDisk(spec crdt.Spec, claims []crdt.Claim, slot int) uint64 {
 	return cmp.Or(plan.ReportedDisk(claims, slot), place.Need(spec).Disk)
 }
 
-// replyWithMember responds with the current state of one member.
-func (s *server) replyWithMember(w http.ResponseWriter, key stmt.Key) error {
+// findMember returns the current state of one member.
+func (s *server) findMember(key stmt.Key) (any, error) {
 	for _, m := range s.listMembers(s.State.View()) {
 		if m.Key == key {
-			return replyJSON(w, s.withState(m))
+			return s.withState(m), nil
 		}
 	}
-	return Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("to list the members: form member ls")
+	return nil, Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("to list the members: form member ls")
 }
 
-func (s *server) handleAdmitMember(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
+func (s *server) handleAdmitMember(r *http.Request, key stmt.Key) (any, error) {
 	req, err := decodeBody[AdmitRequest](r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := s.Admissions.AdmitOwner(r.Context(), key, req); err != nil {
-		return err
+		return nil, err
 	}
-	return s.replyWithMember(w, key)
+	return s.findMember(key)
 }
 
-func (s *server) handleRemoveMember(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
+func (s *server) handleRemoveMember(r *http.Request, key stmt.Key) (any, error) {
 	if err := s.Admissions.RemoveMember(r.Context(), key); err != nil {
-		return err
+		return nil, err
 	}
-	return s.replyWithMember(w, key)
+	return s.findMember(key)
 }
 
-func (s *server) handleInvites(w http.ResponseWriter, _ *http.Request) error {
-	out, err := s.listInvites()
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, out)
-}
+func (s *server) handleInvites(*http.Request) (any, error) { return s.listInvites() }
 
 func (s *server) listInvites() ([]InviteInfo, error) {
 	made, err := s.Admissions.CreatedInvites()
@@ -271,24 +265,24 @@ func (s *server) listInvites() ([]InviteInfo, error) {
 	return out, nil
 }
 
-func (s *server) handleRevokeInvite(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
+func (s *server) handleRevokeInvite(r *http.Request, key stmt.Key) (any, error) {
 	req, err := decodeBody[RevokeRequest](r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := s.Admissions.RevokeInvite(r.Context(), key, req.Members); err != nil {
-		return err
+		return nil, err
 	}
 	list, err := s.listInvites()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, i := range list {
 		if i.Invite == key {
-			return replyJSON(w, i)
+			return i, nil
 		}
 	}
-	return Problemf(ExitNotFound, "no invite %s", key)
+	return nil, Problemf(ExitNotFound, "no invite %s", key)
 }
 
 // decodeForgetRequest reads the optional body of POST /v1/nodes/{key}/forget.

@@ -57,6 +57,6 @@ type MeshHost struct {
 	Idle     float64  `json:"idle_seconds"` // since the last datagram
 }
 
-func (s *server) handleMesh(w http.ResponseWriter, _ *http.Request) error {
-	return replyJSON(w, s.Mesh())
+func (s *server) handleMesh(*http.Request) (any, error) {
+	return s.Mesh(), nil
 }

@@ -105,7 +105,7 @@ type Equivocation struct {
 	FoundAt time.Time `json:"found_at"` // by the answering node's clock
 }
 
-func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleNode(r *http.Request) (any, error) {
 	c := CallerOf(r.Context())
 	self := s.Host.Self(c)
 	if n, ok := s.State.View().Node(self.Node.Key); ok {
@@ -117,10 +117,10 @@ func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 	if !c.Local && !c.Limited {
 		self.API, self.DataDir = "", ""
 	}
-	return replyJSON(w, self)
+	return self, nil
 }
 
-func (s *server) handleNodes(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleNodes(r *http.Request) (any, error) {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context())).Node.Key
 	out, copies, vouches := []Node{}, countStandbyCopies(v), vouchesByNode(v, CallerOf(r.Context()).Owner)
 	brief := r.URL.Query().Get("brief") == "true"
@@ -135,7 +135,7 @@ func (s *server) handleNodes(w http.ResponseWriter, r *http.Request) error {
 		node.Copies, node.Vouches = copies[n.Key], vouches[n.Key]
 		out = append(out, node)
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
 // withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report a full disk.
@@ -146,14 +146,14 @@ func withoutDetails(n crdt.Node) crdt.Node {
 	return n
 }
 
-func (s *server) handleNodeNames(w http.ResponseWriter, _ *http.Request) error {
+func (s *server) handleNodeNames(*http.Request) (any, error) {
 	out := []NodeName{}
 	for _, n := range s.State.View().Nodes() {
 		if n.Name != "" {
 			out = append(out, NodeName{n.Key, n.Name})
 		}
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
 // DescribeAcceptLabel describes, from a node's accept label, whose instances the node runs. The label value

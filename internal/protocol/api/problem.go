@@ -118,24 +118,20 @@ func ExitCode(err error) int {
 	if err == nil {
 		return ExitOK
 	}
-	var p *Problem
-	if errors.As(err, &p) && p.Exit != 0 {
+	if p, ok := errors.AsType[*Problem](err); ok && p.Exit != 0 {
 		return p.Exit
 	}
 	return ExitFailed
 }
 
 func asProblem(err error) *Problem {
-	var p *Problem
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*Problem](err); ok {
 		return p
 	}
-	var tooBig *http.MaxBytesError
-	if errors.As(err, &tooBig) {
+	if tooBig, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return Problemf(ExitUsage, "the body is over %d bytes", tooBig.Limit).withStatus(http.StatusRequestEntityTooLarge)
 	}
-	var slow net.Error
-	if errors.As(err, &slow) && slow.Timeout() && !errors.Is(err, context.DeadlineExceeded) {
+	if slow, ok := errors.AsType[net.Error](err); ok && slow.Timeout() && !errors.Is(err, context.DeadlineExceeded) {
 		return Problemf(ExitTimeout, "the request did not arrive in time").withStatus(http.StatusRequestTimeout)
 	}
 	return Problemf(ExitFailed, "%v", err)

@@ -7,9 +7,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func (s *server) handlePublicationStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
+func (s *server) handlePublicationStatements(_ *http.Request, owner stmt.Key) (any, error) {
 	_, raws := s.State.View().PublicationsBy(owner)
-	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, raws...)})
+	return Statements{Owner: owner, Statements: append([][]byte{}, raws...)}, nil
 }
 
 // PublicationStatements returns the raw statements by which an owner has published or withdrawn packs.

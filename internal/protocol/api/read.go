@@ -14,15 +14,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func (s *server) handlePeers(w http.ResponseWriter, _ *http.Request) error {
-	return replyJSON(w, s.Host.Peers())
+func (s *server) handlePeers(*http.Request) (any, error) {
+	return s.Host.Peers(), nil
 }
 
-func (s *server) handleDoctor(w http.ResponseWriter, r *http.Request) error {
-	return replyJSON(w, s.Host.Doctor(r.Context()))
+func (s *server) handleDoctor(r *http.Request) (any, error) {
+	return s.Host.Doctor(r.Context()), nil
 }
 
-func (s *server) handleStatus(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleStatus(r *http.Request) (any, error) {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context()))
 	out := Status{
 		Version: s.Version, Network: self.Network, Self: self.Node.Key, Peers: len(s.Host.Peers()),
@@ -42,16 +42,16 @@ func (s *server) handleStatus(w http.ResponseWriter, r *http.Request) error {
 			out.Replicas[rep.Phase]++
 		}
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
-func (s *server) handleInstances(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleInstances(r *http.Request) (any, error) {
 	v := s.State.View()
 	specs := v.Instances()
 	if q := r.URL.Query().Get("owner"); q != "" {
 		k, err := stmt.ParseKey(q)
 		if err != nil {
-			return Problemf(ExitUsage, "owner: %v", err)
+			return nil, Problemf(ExitUsage, "owner: %v", err)
 		}
 		specs = v.InstancesOf(k)
 	}
@@ -59,7 +59,7 @@ func (s *server) handleInstances(w http.ResponseWriter, r *http.Request) error {
 	for _, spec := range specs {
 		out = append(out, s.convertInstance(v, spec, s.Now()))
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
 // findInstance returns the instance whose ID is in the request's path.
@@ -81,11 +81,11 @@ func (s *server) findOwnInstance(v *crdt.View, r *http.Request) (crdt.Spec, erro
 	return spec, err
 }
 
-func (s *server) handleInstance(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleInstance(r *http.Request) (any, error) {
 	v := s.State.View()
 	spec, err := s.findInstance(v, r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	out := s.convertInstance(v, spec, s.Now())
 	for _, o := range s.Statements.Omitted(spec.ID) {
@@ -95,14 +95,14 @@ func (s *server) handleInstance(w http.ResponseWriter, r *http.Request) error {
 		}
 		out.Omitted = append(out.Omitted, w)
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
-func (s *server) handleExplain(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleExplain(r *http.Request) (any, error) {
 	v := s.State.View()
 	spec, err := s.findInstance(v, r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	out := s.Placement.Explain(v, spec)
 	out.ID, out.Name = spec.ID, spec.Name
@@ -117,7 +117,7 @@ func (s *server) handleExplain(w http.ResponseWriter, r *http.Request) error {
 			}
 		}
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
 func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) Instance {
@@ -189,21 +189,21 @@ func unixTimeOrNil(sec int64) *time.Time {
 	return &t
 }
 
-func (s *server) handleClaimStatements(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleClaimStatements(r *http.Request) (any, error) {
 	spec, err := s.findInstance(s.State.View(), r)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return replyJSON(w, Statements{Owner: spec.Owner, Statements: append([][]byte{}, s.Statements.ClaimStatements(spec.ID)...)})
+	return Statements{Owner: spec.Owner, Statements: append([][]byte{}, s.Statements.ClaimStatements(spec.ID)...)}, nil
 }
 
-func (s *server) handleSecrets(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleSecrets(r *http.Request) (any, error) {
 	v := s.State.View()
 	spec, err := s.findOwnInstance(v, r)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return replyJSON(w, SecretsOf(v, spec.ID))
+	return SecretsOf(v, spec.ID), nil
 }
 
 // SecretsOf lists an instance's secrets without their values, sorted by name.
@@ -215,12 +215,12 @@ func SecretsOf(v *crdt.View, instance string) []Secret {
 	return out
 }
 
-func (s *server) handleOwnerStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
-	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.OwnerStatements(owner)...), Budget: s.State.View().Budget(owner)})
+func (s *server) handleOwnerStatements(_ *http.Request, owner stmt.Key) (any, error) {
+	return Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.OwnerStatements(owner)...), Budget: s.State.View().Budget(owner)}, nil
 }
 
-func (s *server) handleMeshStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
-	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.DeviceStatements(owner)...)})
+func (s *server) handleMeshStatements(_ *http.Request, owner stmt.Key) (any, error) {
+	return Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.DeviceStatements(owner)...)}, nil
 }
 
 // restoringSlots returns the slots with a restore that no node has finished.

@@ -8,9 +8,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func (s *server) handleRecordStatements(w http.ResponseWriter, r *http.Request, owner stmt.Key) error {
+func (s *server) handleRecordStatements(r *http.Request, owner stmt.Key) (any, error) {
 	raws := s.State.View().RecordStatements(owner, r.URL.Query().Get("instance"))
-	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, raws...)})
+	return Statements{Owner: owner, Statements: append([][]byte{}, raws...)}, nil
 }
 
 // RecordStatements returns the raw records of an instance's releases, or for "" those of the owner's deletions.

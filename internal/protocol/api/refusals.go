@@ -42,20 +42,12 @@ type Refusals interface {
 	Refuse(ctx context.Context, r RefuseRequest) (Refused, error)
 }
 
-func (s *server) handleRefusals(w http.ResponseWriter, _ *http.Request) error {
-	return replyJSON(w, s.Refusals.List())
+func (s *server) handleRefusals(*http.Request) (any, error) {
+	return s.Refusals.List(), nil
 }
 
-func (s *server) handleRefuse(w http.ResponseWriter, r *http.Request) error {
-	req, err := decodeBody[RefuseRequest](r)
-	if err != nil {
-		return err
-	}
-	done, err := s.Refusals.Refuse(r.Context(), req)
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, done)
+func (s *server) handleRefuse(r *http.Request, req RefuseRequest) (any, error) {
+	return s.Refusals.Refuse(r.Context(), req)
 }
 
 // Refusals lists what the answering node's operator refuses.

@@ -6,6 +6,8 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+
+	"github.com/formthefog/formation/crdt"
 )
 
 // SecretSalt lets a delegate compare a value with the sum that the owner signed. It also lets its
@@ -20,11 +22,7 @@ func (c *Client) SecretSalts(ctx context.Context, id string) ([]SecretSalt, erro
 	return get[[]SecretSalt](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/secrets/salts")
 }
 
-func (s *server) handleSecretSalts(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.findOwnInstance(s.State.View(), r)
-	if err != nil {
-		return err
-	}
+func (s *server) handleSecretSalts(_ *http.Request, spec crdt.Spec) (any, error) {
 	out := []SecretSalt{}
 	if s.SecretSalts != nil {
 		salts := s.SecretSalts(spec.ID)
@@ -32,5 +30,5 @@ func (s *server) handleSecretSalts(w http.ResponseWriter, r *http.Request) error
 			out = append(out, SecretSalt{name, salts[name]})
 		}
 	}
-	return replyJSON(w, out)
+	return out, nil
 }

@@ -230,23 +230,32 @@ func methodNotAllowedHandler(methods []string) http.HandlerFunc {
 	}
 }
 
-// route is one endpoint. serve either writes the response or returns an error, never both.
+// handler returns the answer to a request, which goes out as JSON. With an error, the answer is ignored.
+type handler func(*http.Request) (any, error)
+
+// handlerOf is a handler that also gets a part of its request, already checked.
+type handlerOf[T any] func(*http.Request, T) (any, error)
+
+// writer is an answer that is not JSON. It either writes the response or returns an error, never both.
+type writer func(http.ResponseWriter, *http.Request) error
+
+// route is one endpoint.
 type route struct {
 	method, path string
 	access       access
-	serve        func(w http.ResponseWriter, r *http.Request) error
+	serve        handler
 }
 
 func (s *server) routes() []route {
 	return []route{
-		{"GET", "/v1/openapi.yaml", public, s.handleOpenAPI},
+		{"GET", "/v1/openapi.yaml", public, withWriter(s.handleOpenAPI)},
 		{"GET", "/v1/health", public, s.handleHealth},
 		{"GET", "/v1/status", public, s.handleStatus},
 		{"GET", "/v1/node", public, s.handleNode},
-		{"POST", "/v1/node/drain", local, s.handleDrain},
+		{"POST", "/v1/node/drain", local, withBody(s.handleDrain)},
 		{"GET", "/v1/node/refusals", local, s.handleRefusals},
-		{"POST", "/v1/node/refusals", local, s.handleRefuse},
-		{"POST", "/v1/node/shutdown", local, s.handleShutdown},
+		{"POST", "/v1/node/refusals", local, withBody(s.handleRefuse)},
+		{"POST", "/v1/node/shutdown", local, withBody(s.handleShutdown)},
 		{"GET", "/v1/node/flows", local, s.handleFlows},
 		{"GET", "/v1/nodes", public, s.handleNodes},
 		{"GET", "/v1/nodes/names", public, s.handleNodeNames},
@@ -265,13 +274,13 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/explain", public, s.handleExplain},
 		{"GET", "/v1/instances/{id}/claims", public, s.handleClaimStatements},
 		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
-		{"GET", "/v1/instances/{id}/secrets/salts", deployer, s.handleSecretSalts},
+		{"GET", "/v1/instances/{id}/secrets/salts", deployer, s.withOwnInstance(s.handleSecretSalts)},
 		{"GET", "/v1/instances/{id}/keys", reader, s.withKeys(s.handleKeyRequests)},
 		{"POST", "/v1/instances/{id}/keys", keyGiver, s.withKeys(s.handleKeyAnswer)},
 		{"GET", "/v1/instances/{id}/evidence", public, s.withKeys(s.handleEvidence)},
-		{"GET", "/v1/instances/{id}/sites", reader, s.handleSites},
-		{"GET", "/v1/instances/{id}/disks", reader, s.handleDisks},
-		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
+		{"GET", "/v1/instances/{id}/sites", reader, s.withOwnInstance(s.handleSites)},
+		{"GET", "/v1/instances/{id}/disks", reader, s.withOwnInstance(s.handleDisks)},
+		{"POST", "/v1/instances/{id}/checkpoints", owner, s.withOwnInstance(s.handleCheckpoint)},
 		{"GET", "/v1/instances/{id}/backups", reader, s.withBackups(s.listBackupStatuses)},
 		{"POST", "/v1/instances/{id}/backups", owner, s.withBackups(s.requestBackup)},
 		{"POST", "/v1/instances/{id}/backups/check-place", owner, s.withBackups(s.checkBackupPlace)},
@@ -280,11 +289,11 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/runs/{run}/output", reader, s.withJobs(s.readJobOutput)},
 		{"GET", "/v1/volumes", reader, s.handleLeftVolumes},
 		{"POST", "/v1/volumes/{volumes}/erase", owner, s.handleEraseVolumes},
-		{"GET", "/v1/instances/{id}/logs", reader, s.handleLogs},
-		{"GET", "/v1/instances/{id}/access-log", reader, s.handleAccessLog},
-		{"GET", "/v1/events", anyKey, s.handleEvents},
-		{"GET", "/v1/events/status", localOrReader, s.handleStatusEvents},
-		{"GET", "/v1/history", localOrReader, s.handleHistory},
+		{"GET", "/v1/instances/{id}/logs", reader, withWriter(s.handleLogs)},
+		{"GET", "/v1/instances/{id}/access-log", reader, s.withOwnInstance(s.handleAccessLog)},
+		{"GET", "/v1/events", anyKey, withWriter(s.handleEvents)},
+		{"GET", "/v1/events/status", localOrReader, withWriter(s.handleStatusEvents)},
+		{"GET", "/v1/history", localOrReader, withWriter(s.handleHistory)},
 		{"GET", "/v1/usage", accountant, usageRoute(s, Usage.Loads)},
 		{"GET", "/v1/usage/history", accountant, usageRoute(s, Usage.LoadHistory)},
 		{"GET", "/v1/usage/receipts", accountant, usageRoute(s, Usage.Receipts)},
@@ -294,28 +303,54 @@ func (s *server) routes() []route {
 		{"GET", "/v1/owners/{key}/vouches", public, withPathKey(s.handleVouchStatements)},
 		{"GET", "/v1/owners/{key}/publications", public, withPathKey(s.handlePublicationStatements)},
 		{"GET", "/v1/owners/{key}/records", public, withPathKey(s.handleRecordStatements)},
-		{"POST", "/v1/statements", member, s.handleSubmit},
+		{"POST", "/v1/statements", member, withBody(s.handleSubmit)},
 		{"GET", "/v1/packs", public, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", public, s.handlePack},
 		{"GET", "/v1/packs/{cid}/holders", public, s.handleHolders},
-		{"POST", "/v1/packs/{cid}/fetch", shipper, s.handleFetch},
+		{"POST", "/v1/packs/{cid}/fetch", shipper, withWriter(s.handleFetch)},
 		{"GET", "/v1/bases", public, s.handleBases},
-		{"POST", "/v1/bases", local, s.handleNameBase},
+		{"POST", "/v1/bases", local, withBody(s.handleNameBase)},
 		{"GET", "/v1/invites", member, s.handleInvites},
-		{"POST", "/v1/invites", local, s.handleInvite},
+		{"POST", "/v1/invites", local, withBody(s.handleInvite)},
 		{"POST", "/v1/invites/{key}/revoke", local, withPathKey(s.handleRevokeInvite)},
 	}
 }
 
 // withPathKey passes the {key} of the request's path to a handler.
-func withPathKey(handle func(http.ResponseWriter, *http.Request, stmt.Key) error) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
+func withPathKey(handle handlerOf[stmt.Key]) handler {
+	return func(r *http.Request) (any, error) {
 		key, err := stmt.ParseKey(r.PathValue("key"))
 		if err != nil {
-			return Problemf(ExitUsage, "%v", err)
+			return nil, Problemf(ExitUsage, "%v", err)
 		}
-		return handle(w, r, key)
+		return handle(r, key)
 	}
+}
+
+// withOwnInstance passes the caller's instance with the {id} of the request's path to a handler.
+func (s *server) withOwnInstance(handle handlerOf[crdt.Spec]) handler {
+	return func(r *http.Request) (any, error) {
+		spec, err := s.findOwnInstance(s.State.View(), r)
+		if err != nil {
+			return nil, err
+		}
+		return handle(r, spec)
+	}
+}
+
+// withBody passes the request's JSON body to a handler.
+func withBody[T any](handle handlerOf[T]) handler {
+	return func(r *http.Request) (any, error) {
+		body, err := decodeBody[T](r)
+		if err != nil {
+			return nil, err
+		}
+		return handle(r, body)
+	}
+}
+
+func withWriter(write writer) handler {
+	return func(*http.Request) (any, error) { return write, nil }
 }
 
 func (s *server) routeHandler(r route) http.HandlerFunc {
@@ -327,7 +362,7 @@ func (s *server) routeHandler(r route) http.HandlerFunc {
 			WriteProblem(w, err)
 			return
 		}
-		if err := r.serve(w, req); err != nil {
+		if err := r.serve.respond(w, req); err != nil {
 			s.Logger.Debug("api request failed", "method", r.method, "path", req.URL.Path, "err", err)
 			s.OnRefusal(req.Context(), err)
 			WriteProblem(w, err)
@@ -335,8 +370,15 @@ func (s *server) routeHandler(r route) http.HandlerFunc {
 	}
 }
 
-func replyJSON(w http.ResponseWriter, v any) error {
-	b, err := json.Marshal(v)
+func (h handler) respond(w http.ResponseWriter, r *http.Request) error {
+	answer, err := h(r)
+	if err != nil {
+		return err
+	}
+	if write, ok := answer.(writer); ok {
+		return write(w, r)
+	}
+	b, err := json.Marshal(answer)
 	if err != nil {
 		return err
 	}
@@ -369,6 +411,6 @@ func (s *server) handleOpenAPI(w http.ResponseWriter, _ *http.Request) error {
 	return nil
 }
 
-func (s *server) handleHealth(w http.ResponseWriter, _ *http.Request) error {
-	return replyJSON(w, Health{OK: true, Version: s.Version})
+func (s *server) handleHealth(*http.Request) (any, error) {
+	return Health{OK: true, Version: s.Version}, nil
 }

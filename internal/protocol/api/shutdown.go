@@ -25,16 +25,8 @@ type Departure struct {
 	To   string `json:"to,omitempty"` // the name of the other node; empty: none runs it
 }
 
-func (s *server) handleShutdown(w http.ResponseWriter, r *http.Request) error {
-	req, err := decodeBody[ShutdownRequest](r)
-	if err != nil {
-		return err
-	}
-	out, err := s.Operator.ShutDown(r.Context(), req)
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, out)
+func (s *server) handleShutdown(r *http.Request, req ShutdownRequest) (any, error) {
+	return s.Operator.ShutDown(r.Context(), req)
 }
 
 // ShutDown prepares the answering node for the shutdown of its host.

@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"net/url"
 	"time"
+
+	"github.com/formthefog/formation/crdt"
 )
 
 // Sites tells how one ingress serves the names of an instance.
@@ -61,15 +63,11 @@ func (c *Client) Sites(ctx context.Context, id string) (Sites, error) {
 	return get[Sites](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/sites")
 }
 
-func (s *server) handleSites(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.findOwnInstance(s.State.View(), r)
-	if err != nil {
-		return err
-	}
+func (s *server) handleSites(r *http.Request, spec crdt.Spec) (any, error) {
 	out := Sites{Generation: spec.Generation}
 	if s.Sites != nil {
 		out = s.Sites(r.Context(), spec.ID)
 	}
 	out.Addresses, out.Sites = append([]string{}, out.Addresses...), append([]Site{}, out.Sites...)
-	return replyJSON(w, out)
+	return out, nil
 }

@@ -95,27 +95,23 @@ type Usage interface {
 }
 
 // usageRoute serves one method of Usage. It is the one place that confines a session to its owner.
-func usageRoute[T any](s *server, method func(Usage, context.Context, UsageOptions) (T, error)) func(http.ResponseWriter, *http.Request) error {
-	return func(w http.ResponseWriter, r *http.Request) error {
+func usageRoute[T any](s *server, method func(Usage, context.Context, UsageOptions) (T, error)) handler {
+	return func(r *http.Request) (any, error) {
 		o, err := parseUsageOptions(r.URL.Query())
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if c := CallerOf(r.Context()); !c.Local {
 			if c.Owner.IsZero() || !o.Owner.IsZero() && o.Owner != c.Owner {
-				return Problemf(ExitNotAllowed, "only the node's operator may read the usage of another owner").
+				return nil, Problemf(ExitNotAllowed, "only the node's operator may read the usage of another owner").
 					WithHint("run the command on the node's host, over its unix socket")
 			}
 			o.Owner = c.Owner
 		}
 		if s.Usage == nil {
-			return Problemf(ExitNotFound, "this node measures no usage")
+			return nil, Problemf(ExitNotFound, "this node measures no usage")
 		}
-		answer, err := method(s.Usage, r.Context(), o)
-		if err != nil {
-			return err
-		}
-		return replyJSON(w, answer)
+		return method(s.Usage, r.Context(), o)
 	}
 }
 

@@ -34,7 +34,7 @@ func TestASessionReadsOnlyItsOwnersUsage(t *testing.T) {
 			return 0, nil
 		})
 		w := httptest.NewRecorder()
-		if err := serve(w, httptest.NewRequestWithContext(WithCaller(t.Context(), c.caller), "GET", "/?"+c.query, nil)); err != nil {
+		if err := serve.respond(w, httptest.NewRequestWithContext(WithCaller(t.Context(), c.caller), "GET", "/?"+c.query, nil)); err != nil {
 			WriteProblem(w, err)
 		}
 		if w.Code != c.status || asked != c.want {

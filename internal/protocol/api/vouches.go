@@ -41,8 +41,8 @@ func vouchesByNode(v *crdt.View, first stmt.Key) map[stmt.Key][]Vouch {
 	return out
 }
 
-func (s *server) handleVouchStatements(w http.ResponseWriter, _ *http.Request, by stmt.Key) error {
-	return replyJSON(w, Statements{Owner: by, Statements: append([][]byte{}, s.State.View().VouchStatements(by)...)})
+func (s *server) handleVouchStatements(_ *http.Request, by stmt.Key) (any, error) {
+	return Statements{Owner: by, Statements: append([][]byte{}, s.State.View().VouchStatements(by)...)}, nil
 }
 
 // VouchStatements returns the raw vouches that a key has signed.

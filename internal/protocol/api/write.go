@@ -10,63 +10,56 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func (s *server) handleSubmit(w http.ResponseWriter, r *http.Request) error {
-	req, err := decodeBody[SubmitRequest](r)
-	if err != nil {
-		return err
-	}
+func (s *server) handleSubmit(r *http.Request, req SubmitRequest) (any, error) {
 	if len(req.Statements) == 0 {
-		return Problemf(ExitUsage, "no statement was sent")
+		return nil, Problemf(ExitUsage, "no statement was sent")
 	}
 	for i, raw := range req.Statements {
 		if len(raw) > stmt.MaxStatement {
-			return Problemf(ExitUsage, "statement %d has %d bytes; at most %d are allowed", i, len(raw), stmt.MaxStatement)
+			return nil, Problemf(ExitUsage, "statement %d has %d bytes; at most %d are allowed", i, len(raw), stmt.MaxStatement)
 		}
 	}
 	unlock, err := s.lockRevision(r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer unlock()
 	ids, err := s.State.Submit(r.Context(), req.Statements...)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	out := SubmitResponse{IDs: []string{}}
 	for _, id := range ids {
 		out.IDs = append(out.IDs, id.String())
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
-func (s *server) handlePacks(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handlePacks(r *http.Request) (any, error) {
 	out, err := s.Packs.List(r.Context())
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, append([]Pack{}, out...))
+	return append([]Pack{}, out...), err
 }
 
-func (s *server) handlePack(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handlePack(r *http.Request) (any, error) {
 	all, err := s.Packs.List(r.Context())
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, p := range all {
 		if p.CID == r.PathValue("cid") {
-			return replyJSON(w, p)
+			return p, nil
 		}
 	}
-	return Problemf(ExitNotFound, "this node does not store %s", r.PathValue("cid")).
+	return nil, Problemf(ExitNotFound, "this node does not store %s", r.PathValue("cid")).
 		WithHint("list the nodes that do: GET /v1/packs/{cid}/holders")
 }
 
-func (s *server) handleHolders(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleHolders(r *http.Request) (any, error) {
 	c, v := r.PathValue("cid"), s.State.View()
 	if _, err := cid.Decode(c); err != nil {
-		return Problemf(ExitUsage, "%q is not a CID: %v", c, err)
+		return nil, Problemf(ExitUsage, "%q is not a CID: %v", c, err)
 	}
-	return replyJSON(w, s.holdersOf(v, c))
+	return s.holdersOf(v, c), nil
 }
 
 func (s *server) holdersOf(v *crdt.View, c string) Holders {
@@ -109,58 +102,35 @@ func (s *server) handleFetch(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
-func (s *server) handleBases(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleBases(r *http.Request) (any, error) {
 	have, err := s.Packs.List(r.Context())
 	if err != nil {
-		return err
+		return nil, err
 	}
 	out := []Base{}
 	for _, b := range s.State.View().Bases() {
 		here := slices.ContainsFunc(have, func(p Pack) bool { return p.CID == b.CID && p.Complete })
 		out = append(out, Base{Name: b.Name, CID: b.CID, Publisher: b.Publisher, Local: here, Trusted: slices.Contains(s.Publishers, b.Publisher)})
 	}
-	return replyJSON(w, out)
+	return out, nil
 }
 
-func (s *server) handleNameBase(w http.ResponseWriter, r *http.Request) error {
-	req, err := decodeBody[BaseRequest](r)
-	if err != nil {
-		return err
-	}
-	out, err := s.Operator.NameBase(r.Context(), req)
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, out)
+func (s *server) handleNameBase(r *http.Request, req BaseRequest) (any, error) {
+	return s.Operator.NameBase(r.Context(), req)
 }
 
-func (s *server) handleInvite(w http.ResponseWriter, r *http.Request) error {
-	req, err := decodeBody[InviteRequest](r)
-	if err != nil {
-		return err
-	}
-	out, err := s.Operator.Invite(r.Context(), req)
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, out)
+func (s *server) handleInvite(r *http.Request, req InviteRequest) (any, error) {
+	return s.Operator.Invite(r.Context(), req)
 }
 
-func (s *server) handleDrain(w http.ResponseWriter, r *http.Request) error {
-	req, err := decodeBody[DrainRequest](r)
-	if err != nil {
-		return err
-	}
-	if err := s.Operator.Drain(r.Context(), req.Draining); err != nil {
-		return err
-	}
-	return replyJSON(w, req)
+func (s *server) handleDrain(r *http.Request, req DrainRequest) (any, error) {
+	return req, s.Operator.Drain(r.Context(), req.Draining)
 }
 
-func (s *server) handleForget(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
+func (s *server) handleForget(r *http.Request, key stmt.Key) (any, error) {
 	req, err := decodeForgetRequest(r)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	switch {
 	case !req.Leave:
@@ -170,19 +140,13 @@ func (s *server) handleForget(w http.ResponseWriter, r *http.Request, key stmt.K
 	default:
 		err = s.Leave(r.Context())
 	}
-	if err != nil {
-		return err
-	}
-	return replyJSON(w, Forgotten{Node: key})
+	return Forgotten{Node: key}, err
 }
 
-func (s *server) handleNameOperator(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
+func (s *server) handleNameOperator(r *http.Request, key stmt.Key) (any, error) {
 	req, err := decodeBody[NodeOperator](r)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if err := s.Root.NameOperator(r.Context(), key, req.Operator); err != nil {
-		return err
-	}
-	return replyJSON(w, req)
+	return req, s.Root.NameOperator(r.Context(), key, req.Operator)
 }
