@@ -25,7 +25,8 @@ func init() {
 			{Name: "backup-second-size-ratio", Unit: "x", Target: 1, AtMost: true},
 			{Name: "backup-second-time-ratio", Unit: "x", Target: 1, AtMost: true},
 		},
-		Run: benchBackups,
+		Timeout: 20 * time.Minute,
+		Run:     benchBackups,
 	})
 }
 
@@ -44,8 +45,6 @@ func insertOrders(n int) string {
 // benchBackups backs the volume of a guest with SQLite up twice, and lets restic back up the same disk
 // image at the same moments. Both write to a folder. Our time includes the checkpoint.
 func benchBackups(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Minute)
-	defer cancel()
 	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err

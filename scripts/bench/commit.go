@@ -20,14 +20,13 @@ func init() {
 			{Name: "commit-time", Unit: "s", Target: 5, AtMost: true},
 			{Name: "commit-size", Unit: "MiB", Target: 1, AtMost: true},
 		},
-		Run: benchCommit,
+		Timeout: 5 * time.Minute,
+		Run:     benchCommit,
 	})
 }
 
 // benchCommit changes one file in a VM with a 1 GiB disk and commits it, as form commit does.
 func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
-	defer cancel()
 	vm, err := benchVM(ctx, e)
 	if err != nil {
 		return nil, err

@@ -38,29 +38,11 @@ func benchConfidential(ctx context.Context, e *env) (map[string]float64, error) 
 		if err := s.shipTwins(ctx, filepath.Join(e.Dir, "confidential-base.car")); err != nil {
 			return err
 		}
-		commits := func(load string) func(context.Context) (float64, error) {
-			return func(ctx context.Context) (float64, error) {
-				return s.compareCommits(ctx, confidentialTwin, plainTwin, load, 50)
-			}
-		}
-		for _, step := range []struct {
-			figure  string
-			measure func(context.Context) (float64, error)
-		}{
+		return measureWanted(ctx, e, out, func() error { return nil }, []step{
 			{"confidential-boot-ratio", s.compareBoots},
-			{"confidential-commit-ratio", commits(growingLog)},
-			{"confidential-overwrite-commit-ratio", commits(reusedLog)},
-		} {
-			if !e.Wanted.MatchString(step.figure) {
-				continue
-			}
-			value, err := step.measure(ctx)
-			if err != nil {
-				return err
-			}
-			out[step.figure] = value
-		}
-		return nil
+			{"confidential-commit-ratio", s.commitStep(confidentialTwin, plainTwin, growingLog, 50)},
+			{"confidential-overwrite-commit-ratio", s.commitStep(confidentialTwin, plainTwin, reusedLog, 50)},
+		})
 	})
 }
 

@@ -25,21 +25,23 @@ func init() {
 // of the figures.
 func registerFar(measure func(ctx context.Context, s *swarm, there *env) ([]float64, error), figures ...figure) {
 	register(measurement{Figures: figures, Run: func(ctx context.Context, e *env) (map[string]float64, error) {
+		here, there, err := addDistantHosts(ctx, e, standbyRoundTrip)
+		if err == nil {
+			err = addMonitors(here)
+		}
+		if err != nil {
+			return nil, err
+		}
 		out := map[string]float64{}
-		return out, withDistantHosts(ctx, e, standbyRoundTrip, func(here, there *env) error {
-			if err := addMonitors(here); err != nil {
+		return out, withSwarm(ctx, here, withoutTemplates, func(ctx context.Context, s *swarm) error {
+			values, err := measure(ctx, s, there)
+			if err != nil {
 				return err
 			}
-			return withSwarm(ctx, here, withoutTemplates, func(ctx context.Context, s *swarm) error {
-				values, err := measure(ctx, s, there)
-				if err != nil {
-					return err
-				}
-				for i, f := range figures {
-					out[f.Name] = values[i]
-				}
-				return nil
-			})
+			for i, f := range figures {
+				out[f.Name] = values[i]
+			}
+			return nil
 		})
 	}})
 }

@@ -2,50 +2,46 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
-	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// withDistantHosts calls f with two network namespaces, between which this process delays every packet.
+// addDistantHosts returns two network namespaces, between which this process delays every packet.
 // Unlike delayProxy, that also works for QUIC and for addresses that the nodes tell each other.
-func withDistantHosts(ctx context.Context, e *env, roundTrip time.Duration, f func(here, there *env) error) (err error) {
-	var carriers sync.WaitGroup
-	var failures [2]error
-	defer func() {
-		carriers.Wait()
-		err = errors.Join(err, failures[0], failures[1])
-	}()
+func addDistantHosts(ctx context.Context, e *env, roundTrip time.Duration) (here, there *env, err error) {
+	var carriers errgroup.Group
+	e.atEnd(carriers.Wait)
 	hosts, devices := [2]env{*e, *e}, [2]tun.Device{}
 	for i := range hosts {
 		h := &hosts[i]
 		h.Address = fmt.Sprint("10.0.0.", i+1)
-		if h.NetNS, err = wgtest.AddNetNS(ctx, fmt.Sprint("far", i)); err != nil {
-			return err
+		if h.NetNS, err = addNamespace(ctx, e); err != nil {
+			return nil, nil, err
 		}
-		defer func() { err = errors.Join(err, h.NetNS.Remove()) }()
 		if err := h.NetNS.Do(func() (err error) {
 			devices[i], err = tun.CreateTUN("eth0", linkMTU)
 			return err
 		}); err != nil {
-			return err
+			return nil, nil, err
 		}
-		defer func() { err = errors.Join(err, devices[i].Close()) }()
+		e.atEnd(devices[i].Close)
 		if _, err := h.NetNS.Output(ctx, "sh", "-c", "ip address add $0/24 dev eth0 && ip link set eth0 up", h.Address); err != nil {
-			return err
+			return nil, nil, err
 		}
 	}
 	for i := range devices {
-		carriers.Go(func() { failures[i] = carryDelayed(devices[i], devices[1-i], roundTrip/2) })
+		carriers.Go(func() error { return carryDelayed(devices[i], devices[1-i], roundTrip/2) })
 	}
-	return f(&hosts[0], &hosts[1])
+	return &hosts[0], &hosts[1], nil
 }
 
 const (
@@ -92,4 +88,26 @@ func carryDelayed(from, to tun.Device, delay time.Duration) error {
 			return err
 		}
 	}
+}
+
+// addNamespace creates a network namespace that exists until e ends.
+func addNamespace(ctx context.Context, e *env) (*wgtest.NetNS, error) {
+	if os.Getuid() != 0 {
+		return nil, errors.New("network namespaces need root")
+	}
+	ns, err := wgtest.AddNetNS(ctx, "bench")
+	if err == nil {
+		e.atEnd(ns.Remove)
+	}
+	return ns, err
+}
+
+// addLinkedNamespaces returns two such namespaces with the addresses 192.0.2.1 and 192.0.2.2 on a veth pair.
+func addLinkedNamespaces(ctx context.Context, e *env) (first, second *wgtest.NetNS, err error) {
+	first, firstErr := addNamespace(ctx, e)
+	second, secondErr := addNamespace(ctx, e)
+	if err := cmp.Or(firstErr, secondErr); err != nil {
+		return nil, nil, err
+	}
+	return first, second, wgtest.Connect(ctx, first, "eth0", "192.0.2.1/24", second, "eth0", "192.0.2.2/24")
 }

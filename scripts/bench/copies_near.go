@@ -53,33 +53,42 @@ func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
 		if err := s.awaitPack(ctx, pack); err != nil {
 			return err
 		}
-		commits := func(load string) func(context.Context) (float64, error) {
-			return func(ctx context.Context) (float64, error) { return s.compareCommits(ctx, "copied", "plain", load, 100) }
-		}
-		for _, step := range []struct {
-			figure  string
-			measure func(context.Context) (float64, error)
-		}{
-			{"copies-commit-ratio", commits(growingLog)},
-			{"copies-overwrite-commit-ratio", commits(reusedLog)},
+		return measureWanted(ctx, e, out, func() error { return s.nodes[0].awaitCopies(ctx, s.id, 2) }, []step{
+			{"copies-commit-ratio", s.commitStep("copied", "plain", growingLog, 100)},
+			{"copies-overwrite-commit-ratio", s.commitStep("copied", "plain", reusedLog, 100)},
 			{"copies-sent-ratio", s.sentPerWritten},
 			{"copies-hang-stall", s.stallOfHangs},
 			{"copies-move-pause", s.pauseOfMoves},
-		} {
-			if !e.Wanted.MatchString(step.figure) {
-				continue
-			}
-			if err := s.nodes[0].awaitCopies(ctx, s.id, 2); err != nil {
-				return err
-			}
-			value, err := step.measure(ctx)
-			if err != nil {
-				return err
-			}
-			out[step.figure] = value
-		}
-		return nil
+		})
 	})
+}
+
+// step measures one figure.
+type step struct {
+	figure  string
+	measure func(context.Context) (float64, error)
+}
+
+// measureWanted puts the values of the wanted steps into out. It calls prepare before each of them.
+func measureWanted(ctx context.Context, e *env, out map[string]float64, prepare func() error, steps []step) error {
+	for _, s := range steps {
+		if !e.Wanted.MatchString(s.figure) {
+			continue
+		}
+		if err := prepare(); err != nil {
+			return err
+		}
+		value, err := s.measure(ctx)
+		if err != nil {
+			return err
+		}
+		out[s.figure] = value
+	}
+	return nil
+}
+
+func (o *owner) commitStep(ours, theirs, load string, turns int) func(context.Context) (float64, error) {
+	return func(ctx context.Context) (float64, error) { return o.compareCommits(ctx, ours, theirs, load, turns) }
 }
 
 // sentPerWritten compares all that the holder's node sends during commits with what the guest writes.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"time"
 )
@@ -26,16 +25,16 @@ type rejoinCost struct{ seconds, bytes, holderMiB, standbyMiB float64 }
 
 // benchRejoin compares a volume of 100 GiB with one of 10 GiB. A node offers only space that is free, so
 // the nodes get a large file system in a sparse file.
-func benchRejoin(ctx context.Context, e *env) (_ map[string]float64, err error) {
+func benchRejoin(ctx context.Context, e *env) (map[string]float64, error) {
 	roomy, image := *e, filepath.Join(e.Dir, "image")
 	roomy.Dir = filepath.Join(e.Dir, "mnt")
-	if err := errors.Join(os.Mkdir(roomy.Dir, 0o700), runProgram("mkfs.ext4", "-q", "-T", "largefile", "-E", "lazy_itable_init=1,lazy_journal_init=1", image, "1T")); err != nil {
+	if err := errors.Join(os.Mkdir(roomy.Dir, 0o700), runIn(ctx, ".", "mkfs.ext4", "-q", "-T", "largefile", "-E", "lazy_itable_init=1,lazy_journal_init=1", image, "1T")); err != nil {
 		return nil, err
 	}
-	if err := runProgram("mount", "-o", "loop,noinit_itable", image, roomy.Dir); err != nil {
+	if err := runIn(ctx, ".", "mount", "-o", "loop,noinit_itable", image, roomy.Dir); err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, runProgram("umount", "--lazy", roomy.Dir)) }()
+	e.atEnd(func() error { return runIn(context.Background(), ".", "umount", "--lazy", roomy.Dir) })
 	var costs [2]rejoinCost
 	for i, gibibytes := range []int{10, 100} {
 		own := roomy
@@ -53,13 +52,6 @@ func benchRejoin(ctx context.Context, e *env) (_ map[string]float64, err error) 
 		"copies-rejoin-bytes-ratio": large.bytes / small.bytes,
 		"copies-memory-ratio":       max(large.holderMiB/small.holderMiB, large.standbyMiB/small.standbyMiB),
 	}, nil
-}
-
-func runProgram(name string, args ...string) error {
-	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
-		return fmt.Errorf("%s: %w: %s", name, err, out)
-	}
-	return nil
 }
 
 // measureRejoins kills a standby several times, changes 64 MiB, and starts the standby again.

@@ -3,7 +3,6 @@ package main
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -17,8 +16,10 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/jsonfile"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // swarm is some daemons with real VMs, and their owner, who talks to the first.
@@ -84,32 +85,22 @@ func (s *swarm) ship(ctx context.Context, pack, name string, flags ...string) (s
 
 // awaitCopies waits until this node runs the instance, with so many standbys in step.
 func (h *vmHost) awaitCopies(ctx context.Context, id string, inStep int) error {
-	var text []byte
+	var instance api.Instance
 	err := pollUntil(ctx, fmt.Sprintf("%d standbys in step", inStep), func() (_ bool, err error) {
-		var instance struct {
-			Replicas []struct {
-				Node   string
-				Ready  bool
-				Copies []struct{ State string }
-			}
-		}
-		if text, err = h.get(ctx, "/v1/instances/"+id); err != nil {
-			return false, err
-		}
-		if err := json.Unmarshal(text, &instance); err != nil || len(instance.Replicas) != 1 {
+		if instance, err = h.client.Instance(ctx, id); err != nil || len(instance.Replicas) != 1 {
 			return false, err
 		}
 		r := instance.Replicas[0]
-		following := slices.DeleteFunc(r.Copies, func(c struct{ State string }) bool { return c.State != "in-step" })
-		return r.Node == h.peer && r.Ready && len(following) == inStep, nil
+		following := slices.DeleteFunc(slices.Clone(r.Copies), func(c api.Copy) bool { return c.State != crdt.CopyInStep })
+		return r.Node.String() == h.peer && r.Ready && len(following) == inStep, nil
 	})
 	if err != nil {
-		return fmt.Errorf("%w; the instance: %s", err, text)
+		return fmt.Errorf("%w; the instance: %+v", err, instance)
 	}
 	return nil
 }
 
-// get asks the node's API, which disturbs a measurement less than a run of form.
+// get returns an answer of the node's API that is not JSON.
 func (d *formd) get(ctx context.Context, path string) ([]byte, error) {
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unix", d.socket)
@@ -169,12 +160,7 @@ func (h *vmHost) crash() error {
 // awaitPack waits until every node has the pack, so that no fetch disturbs a measurement.
 func (s *swarm) awaitPack(ctx context.Context, pack string) error {
 	return pollUntil(ctx, "the pack on every node", func() (bool, error) {
-		type node struct{ Holds []string }
-		var nodes []node
-		text, err := s.nodes[0].get(ctx, "/v1/nodes")
-		if err == nil {
-			err = json.Unmarshal(text, &nodes)
-		}
-		return len(slices.DeleteFunc(nodes, func(n node) bool { return !slices.Contains(n.Holds, pack) })) == len(s.nodes), err
+		nodes, err := s.nodes[0].client.Nodes(ctx)
+		return len(slices.DeleteFunc(nodes, func(n api.Node) bool { return !slices.Contains(n.Holds, pack) })) == len(s.nodes), err
 	})
 }

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
@@ -79,15 +77,12 @@ func awaitPackTemplates(ctx context.Context, nodes []*vmHost, pack string, count
 	return pollUntil(ctx, "the templates of "+pack, func() (bool, error) {
 		made := 0
 		for _, n := range nodes {
-			text, err := os.ReadFile(n.log.Name())
+			line, err := n.findLogLine("template made", pack)
 			if err != nil {
 				return false, err
 			}
-			for line := range strings.Lines(string(text)) {
-				if strings.Contains(line, "template made") && strings.Contains(line, pack) {
-					made++
-					break
-				}
+			if line != "" {
+				made++
 			}
 		}
 		return made >= count, nil

@@ -68,15 +68,15 @@ func measureFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	raw, err := s.runClient(ctx, e, peerTask{Role: "raw", Dir: e.Dir})
 	if err != nil {
-		return nil, errors.Join(err, s.terminate())
+		return nil, err
 	}
 	fast, err := s.runClient(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bulk")})
 	if err != nil {
-		return nil, errors.Join(err, s.terminate())
+		return nil, err
 	}
 	slow, err := s.runClient(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bitswap"), How: "bitswap"})
 	if err != nil {
-		return nil, errors.Join(err, s.terminate())
+		return nil, err
 	}
 	e.logf("raw stream %.2f s, synced %.2f s (cpu %.2f s), fetch %.2f s (%.2f s), bitswap %.2f s (%.2f s)",
 		raw.Seconds, raw.Synced, raw.CPU, fast.Seconds, fast.CPU, slow.Seconds, slow.CPU)
@@ -88,7 +88,7 @@ func measureFetch(ctx context.Context, e *env) (map[string]float64, error) {
 		"fetch-bitswap-durable-ratio": raw.Synced / slow.Seconds,
 		"fetch-client-rss":            fast.RSSMiB,
 		"fetch-bitswap-client-rss":    slow.RSSMiB,
-	}, s.terminate()
+	}, nil
 }
 
 // measureFarFetch compares stream and fetch through a proxy that adds farRoundTrip.
@@ -97,20 +97,20 @@ func measureFarFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	far, closeProxy, err := delayProxy(ctx, s.Addr, farRoundTrip/2)
+	far, err := delayProxy(ctx, e, s.Addr, farRoundTrip/2)
 	if err != nil {
-		return nil, errors.Join(err, s.terminate())
+		return nil, err
 	}
 	raw, err := runPeer(ctx, e, peerTask{Role: "raw", Dir: e.Dir, From: far})
 	if err != nil {
-		return nil, errors.Join(err, closeProxy(), s.terminate())
+		return nil, err
 	}
 	fast, err := runPeer(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bulk"), From: far, Pack: s.Pack})
 	if err != nil {
-		return nil, errors.Join(err, closeProxy(), s.terminate())
+		return nil, err
 	}
 	e.logf("at %v: raw stream %.2f s, fetch %.2f s", farRoundTrip, raw.Seconds, fast.Seconds)
-	return map[string]float64{"fetch-80ms-ratio": raw.Seconds / fast.Seconds}, errors.Join(closeProxy(), s.terminate())
+	return map[string]float64{"fetch-80ms-ratio": raw.Seconds / fast.Seconds}, nil
 }
 
 // measureResume kills a fetch with SIGKILL at half of its bytes. It counts what a second fetch
@@ -121,25 +121,27 @@ func measureResume(ctx context.Context, e *env) (map[string]float64, error) {
 		return nil, err
 	}
 	// The proxy slows the link, so that the fetch cannot finish before the kill.
-	slow, closeProxy, err := delayProxy(ctx, s.Addr, farRoundTrip/2)
+	slow, err := delayProxy(ctx, e, s.Addr, farRoundTrip/2)
 	if err != nil {
-		return nil, errors.Join(err, s.terminate())
+		return nil, err
 	}
 	task := peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "client"), From: slow, Pack: s.Pack, Abort: 0.5}
-	values := map[string]float64{}
 	killed, err := runPeer(ctx, e, task)
-	if err == nil {
-		task.Abort = 0
-		var again, third peerAnswer
-		if again, err = runPeer(ctx, e, task); err == nil {
-			e.logf("killed after %d of %d bytes; then %d more", killed.Bytes, killed.Total, again.Bytes)
-			values["fetch-resume-bytes"] = 100 * float64(again.Bytes) / float64(again.Total)
-			if third, err = runPeer(ctx, e, task); err == nil {
-				values["fetch-identical-leaves"] = float64(third.Leaves)
-			}
-		}
+	if err != nil {
+		return nil, err
 	}
-	return values, errors.Join(err, closeProxy(), s.terminate())
+	task.Abort = 0
+	again, err := runPeer(ctx, e, task)
+	if err != nil {
+		return nil, err
+	}
+	e.logf("killed after %d of %d bytes; then %d more", killed.Bytes, killed.Total, again.Bytes)
+	values := map[string]float64{"fetch-resume-bytes": 100 * float64(again.Bytes) / float64(again.Total)}
+	third, err := runPeer(ctx, e, task)
+	if err == nil {
+		values["fetch-identical-leaves"] = float64(third.Leaves)
+	}
+	return values, err
 }
 
 func measureBigFetch(ctx context.Context, e *env) (map[string]float64, error) {
@@ -149,9 +151,9 @@ func measureBigFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	a, err := runPeer(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "client"), From: s.Addr, Pack: s.Pack})
 	if err != nil {
-		return nil, errors.Join(err, s.terminate())
+		return nil, err
 	}
-	return map[string]float64{"fetch-client-rss-1gib": a.RSSMiB}, s.terminate()
+	return map[string]float64{"fetch-client-rss-1gib": a.RSSMiB}, nil
 }
 
 // packServer is the peer that has the pack.
@@ -186,6 +188,9 @@ func startServer(ctx context.Context, e *env, size int64) (*packServer, error) {
 		return nil, err
 	}
 	a, err := c.readAnswer()
+	if err == nil {
+		e.atEnd(c.terminate)
+	}
 	return &packServer{c, a}, err
 }
 
@@ -237,15 +242,16 @@ func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid,
 const proxyBuffer = 1024 // reads of up to 64 KiB
 
 // delayProxy simulates a distant link without netem, and returns addr with the proxy's port.
-func delayProxy(ctx context.Context, addr string, delay time.Duration) (through string, closeAll func() error, err error) {
+func delayProxy(ctx context.Context, e *env, addr string, delay time.Duration) (through string, err error) {
 	parts := strings.Split(addr, "/") // /ip4/IP/tcp/PORT/p2p/ID
 	if len(parts) != 7 {
-		return "", nil, fmt.Errorf("address %s", addr)
+		return "", fmt.Errorf("address %s", addr)
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
+	e.atEnd(l.Close)
 	target := net.JoinHostPort(parts[2], parts[4])
 	go func() {
 		for {
@@ -263,7 +269,7 @@ func delayProxy(ctx context.Context, addr string, delay time.Duration) (through 
 		}
 	}()
 	parts[4] = strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
-	return strings.Join(parts, "/"), l.Close, nil
+	return strings.Join(parts, "/"), nil
 }
 
 func copyDelayed(from, to net.Conn, delay time.Duration) {

@@ -21,7 +21,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
-	ma "github.com/multiformats/go-multiaddr"
 
 	"github.com/formthefog/formation/p2p/exchange"
 	"github.com/formthefog/formation/store"
@@ -123,14 +122,15 @@ func openPeer(ctx context.Context, h host.Host, dir string) (*store.Store, func(
 	}, nil
 }
 
-func (t peerTask) servePack(ctx context.Context, h host.Host) error {
+func (t peerTask) servePack(ctx context.Context, h host.Host) (err error) {
 	s, closePeer, err := openPeer(ctx, h, t.Dir)
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, closePeer()) }()
 	pack, image, err := benchPack(ctx, s, t.Layer)
 	if err != nil {
-		return errors.Join(err, closePeer())
+		return err
 	}
 	h.SetStreamHandler(rawProtocol, func(st network.Stream) {
 		if err := sendFile(st, image); err != nil {
@@ -138,10 +138,10 @@ func (t peerTask) servePack(ctx context.Context, h host.Host) error {
 		}
 	})
 	if err := printAnswer(peerAnswer{Addr: fmt.Sprintf("%s/p2p/%s", h.Addrs()[0], h.ID()), Pack: pack.String()}); err != nil {
-		return errors.Join(err, closePeer())
+		return err
 	}
 	<-ctx.Done()
-	return closePeer()
+	return nil
 }
 
 func sendFile(st network.Stream, path string) error {
@@ -185,18 +185,19 @@ func (t peerTask) copyRawStream(ctx context.Context, h host.Host) error {
 	})
 }
 
-func (t peerTask) fetchPack(ctx context.Context, h host.Host) error {
+func (t peerTask) fetchPack(ctx context.Context, h host.Host) (err error) {
 	s, closePeer, err := openPeer(ctx, h, t.Dir)
 	if err != nil {
 		return err
 	}
+	defer func() { err = errors.Join(err, closePeer()) }()
 	from, err := connectPeer(ctx, h, t.From)
 	if err != nil {
-		return errors.Join(err, closePeer())
+		return err
 	}
 	c, err := cid.Decode(t.Pack)
 	if err != nil {
-		return errors.Join(err, closePeer())
+		return err
 	}
 	var last store.Progress
 	start, cpu := time.Now(), ownCPU()
@@ -209,22 +210,18 @@ func (t peerTask) fetchPack(ctx context.Context, h host.Host) error {
 	}})
 	took, worked := time.Since(start), ownCPU()-cpu
 	if err != nil {
-		return errors.Join(err, closePeer())
+		return err
 	}
 	rss, err := statusMiB(os.Getpid(), "VmHWM") // the peak
 	if err != nil {
-		return errors.Join(err, closePeer())
+		return err
 	}
 	a := peerAnswer{Seconds: took.Seconds(), Bytes: last.Fetched, Leaves: last.Blocks, Total: last.Total, RSSMiB: rss, CPU: worked}
-	return errors.Join(printAnswer(a), closePeer())
+	return printAnswer(a)
 }
 
 func connectPeer(ctx context.Context, h host.Host, addr string) (peer.ID, error) {
-	m, err := ma.NewMultiaddr(addr)
-	if err != nil {
-		return "", err
-	}
-	info, err := peer.AddrInfoFromP2pAddr(m)
+	info, err := peer.AddrInfoFromString(addr)
 	if err != nil {
 		return "", err
 	}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -58,9 +59,6 @@ type guestStack struct {
 // would be slower than any of them. So the guest is the host's kernel in a network namespace, and this
 // program carries the frames between its tap device and the stack.
 func measureGuestNet(ctx context.Context, e *env) (map[string]float64, error) {
-	if os.Getuid() != 0 {
-		return nil, errors.New("network namespaces need root")
-	}
 	ours, untuned := filepath.Join(e.Dir, "ours"), filepath.Join(e.Dir, "untuned")
 	stacks := []guestStack{
 		{"ours", guestwire.MTU, []string{ours, "-profile", os.Getenv(profileEnv), guestNetOutside}},
@@ -80,17 +78,17 @@ func measureGuestNet(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	ratios := map[string][]float64{}
 	for range guestNetRounds {
-		var ourSend, ourReceive float64
+		var our guestRates
 		for i, s := range stacks {
-			send, receive, err := s.measure(ctx, e)
+			got, err := withCleanups(*e, func(e *env) (guestRates, error) { return s.measure(ctx, e) })
 			if err != nil {
 				return nil, fmt.Errorf("%s: %w", s.name, err)
 			}
 			if i == 0 {
-				ourSend, ourReceive = send, receive
+				our = got
 				continue
 			}
-			for name, ratio := range map[string]float64{"send-": ourSend / send, "receive-": ourReceive / receive} {
+			for name, ratio := range map[string]float64{"send-": our.send / got.send, "receive-": our.receive / got.receive} {
 				name = "guest-net-" + name + s.name + "-ratio"
 				ratios[name] = append(ratios[name], ratio)
 			}
@@ -139,59 +137,48 @@ func buildUntuned(ctx context.Context, e *env, program string) error {
 	return runIn(ctx, main, "go", "build", "-o", program, ".")
 }
 
-// measure returns the bytes per second that the guest sends and receives.
-func (s guestStack) measure(ctx context.Context, e *env) (send, receive float64, err error) {
+// guestRates are the bytes per second that the guest sends and receives.
+type guestRates struct{ send, receive float64 }
+
+func (s guestStack) measure(ctx context.Context, e *env) (r guestRates, err error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	var vm, host, server *wgtest.NetNS
-	for _, into := range []**wgtest.NetNS{&vm, &host, &server} {
-		if *into, err = wgtest.AddNetNS(ctx, "bench"); err != nil {
-			return 0, 0, err
-		}
-		defer func() { err = errors.Join(err, (*into).Remove()) }()
-	}
-	if err := wgtest.Connect(ctx, host, "eth0", "192.0.2.1/24", server, "eth0", "192.0.2.2/24"); err != nil {
-		return 0, 0, err
+	vm, vmErr := addNamespace(ctx, e)
+	host, server, err := addLinkedNamespaces(ctx, e)
+	if err := cmp.Or(vmErr, err); err != nil {
+		return r, err
 	}
 	if _, err := host.Output(ctx, "ip", "route", "add", "default", "via", "192.0.2.2"); err != nil { // passt needs one
-		return 0, 0, err
+		return r, err
 	}
 	tap, err := openGuestTap(ctx, vm, s.mtu)
 	if err != nil {
-		return 0, 0, err
+		return r, err
 	}
 	defer tap.Close()
 	stop, err := s.start(ctx, e, host, tap)
 	if err != nil {
-		return 0, 0, err
+		return r, err
 	}
 	defer func() {
 		if cpu := stop(); err == nil {
-			e.logf("guest-net %s: sends %.0f Mbit/s, receives %.0f Mbit/s, and needs %.2f s of processor time per GB", s.name, send*8/1e6, receive*8/1e6,
-				cpu.Seconds()/((send+receive)*(guestNetWarmUp+guestNetWindow).Seconds()/1e9))
+			e.logf("guest-net %s: sends %.0f Mbit/s, receives %.0f Mbit/s, and needs %.2f s of processor time per GB", s.name, r.send*8/1e6, r.receive*8/1e6,
+				cpu.Seconds()/((r.send+r.receive)*(guestNetWarmUp+guestNetWindow).Seconds()/1e9))
 		}
 	}()
-	var l net.Listener
-	if err := server.Do(func() (err error) { l, err = net.Listen("tcp", "192.0.2.2:5201"); return err }); err != nil {
-		return 0, 0, err
-	}
-	defer l.Close()
-	for _, rate := range []*float64{&send, &receive} {
-		var from, to net.Conn
-		if err := vm.Do(func() (err error) { from, err = new(net.Dialer).DialContext(ctx, "tcp", l.Addr().String()); return err }); err != nil {
-			return 0, 0, err
+	for _, rate := range []*float64{&r.send, &r.receive} {
+		from, to, err := connectNamespaces(ctx, vm, server, "192.0.2.2:5201")
+		if err != nil {
+			return r, err
 		}
-		if to, err = l.Accept(); err != nil {
-			return 0, 0, errors.Join(err, from.Close())
-		}
-		if rate == &receive {
+		if rate == &r.receive {
 			from, to = to, from
 		}
 		if *rate, err = streamRate(from, to, guestNetWarmUp, guestNetWindow); err != nil {
-			return 0, 0, err
+			return r, err
 		}
 	}
-	return send, receive, nil
+	return r, nil
 }
 
 // openGuestTap gives the namespace a NIC like a guest's, and returns its other end.

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/prometheus/procfs"
+
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func init() {
@@ -33,13 +35,13 @@ const (
 	idleWindow = 30 * time.Second
 )
 
-func measureIdle(ctx context.Context, e *env) (_ map[string]float64, err error) {
+func measureIdle(ctx context.Context, e *env) (map[string]float64, error) {
 	e.logf("watching an idle formd for %s", idleSettle+idleWindow)
 	d, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"))
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, d.terminate()) }()
+	e.atEnd(d.terminate)
 	pid := d.cmd.Process.Pid
 	if err := sleepContext(ctx, idleSettle); err != nil {
 		return nil, err
@@ -80,7 +82,8 @@ type formd struct {
 	cmd     *exec.Cmd
 	program string
 	socket  string
-	peer    string // its peer ID
+	client  *api.Client // disturbs a measurement less than a run of form
+	peer    string      // its peer ID
 	log     *os.File
 }
 
@@ -94,6 +97,7 @@ func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd
 		return nil, err
 	}
 	d := &formd{program: filepath.Join(e.Bin, "formd"), socket: dir + ".sock", log: log}
+	d.client = api.NewSocketClient(d.socket, nil)
 	ip := "/ip4/" + cmp.Or(e.Address, "127.0.0.1")
 	d.cmd = e.command(ctx, d.program, append([]string{
 		"run", "--data", dir, "--api", "unix://" + d.socket,

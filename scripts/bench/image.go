@@ -19,8 +19,8 @@ import (
 
 func init() {
 	register(measurement{Figures: []figure{{Name: "image-convert-rate", Unit: "MB/s", Target: 25}}, Run: benchImageConversion})
-	register(measurement{Figures: []figure{{Name: "image-moved-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Run: benchImageSharing})
-	register(measurement{Figures: []figure{{Name: "image-ship-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Run: benchImageShip})
+	register(measurement{Figures: []figure{{Name: "image-moved-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Timeout: 10 * time.Minute, Run: benchImageSharing})
+	register(measurement{Figures: []figure{{Name: "image-ship-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Timeout: 10 * time.Minute, Run: benchImageShip})
 	register(measurement{Figures: []figure{{Name: "form-size", Unit: "MB", Target: 65, AtMost: true}}, Run: benchFormSize})
 }
 
@@ -93,9 +93,7 @@ func saveDebianLayer(ctx context.Context, e *env, file string) (rawBytes int64, 
 
 // benchImageSharing ships two apps on one image. It compares all bytes that the node receives
 // for the second app with that app's own file, which cannot be compressed.
-func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
+func benchImageSharing(ctx context.Context, e *env) (map[string]float64, error) {
 	debian, err := makeDebianImage(ctx, e)
 	if err != nil {
 		return nil, err
@@ -104,7 +102,7 @@ func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err e
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, node.terminate()) }()
+	e.atEnd(node.terminate)
 	o, err := newOwner(ctx, e, node)
 	if err != nil {
 		return nil, err
@@ -136,9 +134,7 @@ func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err e
 
 // benchImageShip ships the same server alternately as an image from a registry and as a built pack
 // by CID. Both use the same Debian, and every VM boots without a template.
-func benchImageShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
+func benchImageShip(ctx context.Context, e *env) (map[string]float64, error) {
 	debian, err := makeDebianImage(ctx, e)
 	if err != nil {
 		return nil, err
@@ -149,12 +145,7 @@ func benchImageShip(ctx context.Context, e *env) (_ map[string]float64, err erro
 	if err != nil {
 		return nil, err
 	}
-	node, err := startHost(ctx, e, "node", "--vm-templates", "off")
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, node.stopWithVMs()) }()
-	o, err := newOwner(ctx, e, node.formd)
+	_, o, err := startOwnedHost(ctx, e, "node", "--vm-templates", "off")
 	if err != nil {
 		return nil, err
 	}
@@ -162,10 +153,10 @@ func benchImageShip(ctx context.Context, e *env) (_ map[string]float64, err erro
 	if err != nil {
 		return nil, err
 	}
-	defer func() { // form proxy starts the mesh agent
-		_, stopErr := o.runForm(context.WithoutCancel(ctx), "net", "agent", "stop")
-		err = errors.Join(err, stopErr)
-	}()
+	e.atEnd(func() error { // form proxy starts the mesh agent
+		_, err := o.runForm(context.WithoutCancel(ctx), "net", "agent", "stop")
+		return err
+	})
 	var ratios []float64
 	for round := range 6 {
 		var took [2]float64

@@ -44,26 +44,23 @@ func (s loopbackDialer) Dial(ctx context.Context, _, network string, _ int) (net
 // small server, and compares their request rates.
 func measureIngress(ctx context.Context, e *env) (map[string]float64, error) {
 	body := make([]byte, ingressBody)
-	server, endServer, err := serveLocal(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+	server, err := serveLocal(e, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		// The client checks the length.
 		_, _ = w.Write(body)
 	}))
 	if err != nil {
 		return nil, err
 	}
-	defer endServer()
 	proxy := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: server})
 	proxy.Transport = &http.Transport{MaxIdleConnsPerHost: 64, DisableCompression: true}
-	bare, endBare, err := serveLocal(proxy)
+	bare, err := serveLocal(e, proxy)
 	if err != nil {
 		return nil, err
 	}
-	defer endBare()
-	ours, endOurs, err := serveIngress(ctx, loopbackDialer(server))
+	ours, err := serveIngress(ctx, e, loopbackDialer(server))
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, endOurs()) }()
 	var rates [2]float64
 	for range 2 {
 		for i, address := range []string{ours, bare} {
@@ -78,41 +75,30 @@ func measureIngress(ctx context.Context, e *env) (map[string]float64, error) {
 	return map[string]float64{"ingress-ratio": rates[0] / rates[1]}, nil
 }
 
-// serveLocal serves on loopback until end is called.
-func serveLocal(h http.Handler) (address string, end func(), err error) {
+// serveLocal serves on loopback until e ends.
+func serveLocal(e *env, h http.Handler) (address string, err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	s := &http.Server{Handler: h, ReadHeaderTimeout: time.Minute}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		_ = s.Serve(l) // ends with Close
-	}()
-	return l.Addr().String(), func() {
-		_ = s.Close()
-		<-done
-	}, nil
+	go func() { _ = s.Serve(l) }() // ends with Close
+	e.atEnd(s.Close)
+	return l.Addr().String(), nil
 }
 
-func serveIngress(ctx context.Context, d ingress.Dialer) (address string, end func() error, err error) {
+func serveIngress(ctx context.Context, e *env, d ingress.Dialer) (address string, err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return "", nil, err
+		return "", err
 	}
 	g, err := ingress.New(ingress.Config{Dialer: d, HTTP: l, Logger: slog.New(slog.DiscardHandler), Limits: ingress.Limits{Grace: time.Second}})
 	if err != nil {
-		return "", nil, errors.Join(err, l.Close())
+		return "", errors.Join(err, l.Close())
 	}
 	g.Set(ingress.Desired{Sites: map[string]ingress.Service{ingressSite: {Port: 80, Replicas: []ingress.Replica{{ID: "a"}, {ID: "b"}}}}})
-	ctx, cancel := context.WithCancel(ctx)
-	ended := make(chan error, 1)
-	go func() { ended <- g.Run(ctx) }()
-	return l.Addr().String(), func() error {
-		cancel()
-		return <-ended
-	}, nil
+	e.atEnd(runInBackground(ctx, g.Run))
+	return l.Addr().String(), nil
 }
 
 // requestsPerSecond measures the rate over kept-alive connections. Any bad response is an error.

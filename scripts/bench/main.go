@@ -10,6 +10,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -57,9 +59,11 @@ func (f figure) isMet(value float64) bool {
 // measurement produces the values of its figures by name. It runs Rounds times (0 means once), and
 // each figure is the median of the rounds that reported it.
 type measurement struct {
-	Figures []figure
-	Rounds  int
-	Run     func(ctx context.Context, e *env) (map[string]float64, error)
+	Figures  []figure
+	Rounds   int
+	Timeout  time.Duration // of one round; 0 means none
+	InMemory bool          // env.Dir is in memory if possible, so that fsync is free
+	Run      func(ctx context.Context, e *env) (map[string]float64, error)
 }
 
 // env contains the resources that a measurement may use.
@@ -74,6 +78,33 @@ type env struct {
 	// NetNS is where formd and form run, and Address is formd's there. nil: on the host's loopback.
 	NetNS   *wgtest.NetNS
 	Address string
+
+	cleanups *[]func() error // copies of the env share them
+}
+
+// atEnd adds a cleanup that runs when e ends: with its round, or with an inner call of withCleanups.
+func (e *env) atEnd(cleanup func() error) { *e.cleanups = append(*e.cleanups, cleanup) }
+
+// withCleanups calls f with a copy of e, and then the cleanups that f has added, the last one first.
+func withCleanups[T any](e env, f func(*env) (T, error)) (_ T, err error) {
+	e.cleanups = new([]func() error)
+	defer func() {
+		for _, cleanup := range slices.Backward(*e.cleanups) {
+			err = errors.Join(err, cleanup())
+		}
+	}()
+	return f(&e)
+}
+
+// runInBackground calls run with a context that stop ends. stop returns run's error.
+func runInBackground(ctx context.Context, run func(context.Context) error) (stop func() error) {
+	ctx, cancel := context.WithCancel(ctx)
+	ended := make(chan error, 1)
+	go func() { ended <- run(ctx) }()
+	return func() error {
+		cancel()
+		return <-ended
+	}
 }
 
 func (e *env) logf(format string, args ...any) {
@@ -148,10 +179,7 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 	if err != nil {
 		return fmt.Errorf("-run: %w", err)
 	}
-	if *bin == "" {
-		*bin = "bin"
-	}
-	if *bin, err = filepath.Abs(*bin); err != nil {
+	if *bin, err = filepath.Abs(cmp.Or(*bin, "bin")); err != nil {
 		return err
 	}
 	matched := false
@@ -189,13 +217,7 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 func (m measurement) runRounds(ctx context.Context, e env) (map[string][]float64, error) {
 	values := map[string][]float64{}
 	for range max(m.Rounds, 1) {
-		dir, err := os.MkdirTemp("", "formation-bench-*")
-		if err != nil {
-			return values, err
-		}
-		e.Dir = dir
-		got, err := m.Run(ctx, &e)
-		err = errors.Join(err, os.RemoveAll(dir))
+		got, err := m.runRound(ctx, e)
 		for name, v := range got {
 			values[name] = append(values[name], v)
 		}
@@ -204,6 +226,26 @@ func (m measurement) runRounds(ctx context.Context, e env) (map[string][]float64
 		}
 	}
 	return values, nil
+}
+
+func (m measurement) runRound(ctx context.Context, e env) (_ map[string]float64, err error) {
+	if m.Timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, m.Timeout)
+		defer cancel()
+	}
+	if m.InMemory {
+		if e.Dir, err = os.MkdirTemp("/dev/shm", "formation-bench-*"); err != nil {
+			e.logf("no /dev/shm: figures of the state include the disk")
+		}
+	}
+	if e.Dir == "" {
+		if e.Dir, err = os.MkdirTemp("", "formation-bench-*"); err != nil {
+			return nil, err
+		}
+	}
+	values, err := withCleanups(e, func(e *env) (map[string]float64, error) { return m.Run(ctx, e) })
+	return values, errors.Join(err, os.RemoveAll(e.Dir))
 }
 
 func formatLine(f figure, values []float64) string {

@@ -96,9 +96,7 @@ func queriesPerSecond(ctx context.Context, serve func(context.Context, net.Packe
 	if err != nil {
 		return 0, err
 	}
-	serving, stop := context.WithCancel(ctx)
-	served := make(chan error, 1)
-	go func() { served <- serve(serving, c) }()
+	stop := runInBackground(ctx, func(ctx context.Context) error { return serve(ctx, c) })
 	asking, end := context.WithTimeout(ctx, dnsWindow)
 	defer end()
 	var answered atomic.Int64
@@ -109,8 +107,7 @@ func queriesPerSecond(ctx context.Context, serve func(context.Context, net.Packe
 	}
 	err = clients.Wait()
 	took := time.Since(start)
-	stop()
-	return float64(answered.Load()) / took.Seconds(), errors.Join(<-served, err)
+	return float64(answered.Load()) / took.Seconds(), errors.Join(stop(), err)
 }
 
 func queryInLoop(ctx context.Context, at string, n int, answered *atomic.Int64) error {

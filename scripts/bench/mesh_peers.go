@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/binary"
-	"errors"
 	"net/netip"
 	"os"
 	"runtime/debug"
@@ -28,7 +27,7 @@ func init() {
 const meshPeers = 1000
 
 // measurePeers measures the memory that a thousand idle peers add to a device in this process.
-func measurePeers(ctx context.Context, e *env) (_ map[string]float64, err error) {
+func measurePeers(ctx context.Context, e *env) (map[string]float64, error) {
 	space, err := wg.NewSpace([32]byte{1}, netip.Prefix{})
 	if err != nil {
 		return nil, err
@@ -45,18 +44,12 @@ func measurePeers(ctx context.Context, e *env) (_ map[string]float64, err error)
 	if err != nil {
 		return nil, err
 	}
-	defer dev.Close()
+	e.atEnd(func() error { dev.Close(); return nil })
 	mesh, err := wg.New(wg.Config{Device: dev, Space: space})
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan error, 1)
-	go func() { done <- mesh.Run(ctx) }()
-	defer func() {
-		cancel()
-		err = errors.Join(err, <-done)
-	}()
+	e.atEnd(runInBackground(ctx, mesh.Run))
 	before, err := restingMiB()
 	if err != nil {
 		return nil, err

@@ -7,7 +7,6 @@ import (
 	"io"
 	"net"
 	"net/netip"
-	"os"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -51,12 +50,9 @@ const (
 
 // measureMesh measures one TCP connection between two network namespaces, for each variant.
 func measureMesh(ctx context.Context, e *env) (map[string]float64, error) {
-	if os.Getuid() != 0 {
-		return nil, errors.New("network namespaces need root")
-	}
 	rates := map[string]float64{}
 	for _, variant := range []string{meshProgram, meshOurs, meshAlone, meshShared, meshStream, meshRelay} {
-		r, err := meshRate(ctx, e, variant)
+		r, err := withCleanups(*e, func(e *env) (float64, error) { return meshRate(ctx, e, variant) })
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", variant, err)
 		}
@@ -88,30 +84,25 @@ type configurableDevice interface {
 
 const meshPort = 51820
 
+// meshRate returns the bits per second of one TCP connection.
 func meshRate(ctx context.Context, e *env, variant string) (rate float64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	first, second, err := addLinkedNamespaces(ctx, e)
+	if err != nil {
+		return 0, err
+	}
 	var ends [2]*meshEnd
-	for i := range ends {
-		ns, err := wgtest.AddNetNS(ctx, fmt.Sprint("bench", i))
-		if err != nil {
-			return 0, err
-		}
-		defer func() { err = errors.Join(err, ns.Remove()) }()
+	for i, ns := range []*wgtest.NetNS{first, second} {
 		ends[i] = &meshEnd{ns: ns, home: netip.AddrFrom4([4]byte{192, 0, 2, byte(i + 1)}), address: netip.AddrFrom16([16]byte{0: 0xfd, 15: byte(i + 1)})}
 		if ends[i].key, err = wgtypes.GeneratePrivateKey(); err != nil {
 			return 0, err
 		}
 	}
-	if err := wgtest.Connect(ctx, ends[0].ns, "eth0", "192.0.2.1/24", ends[1].ns, "eth0", "192.0.2.2/24"); err != nil {
-		return 0, err
-	}
 	if variant == meshRelay {
-		end, err := relayBetween(ctx, ends)
-		if err != nil {
+		if err := relayBetween(ctx, e, ends); err != nil {
 			return 0, err
 		}
-		defer end()
 	}
 	for i, v := range ends {
 		defer v.close()
@@ -133,7 +124,12 @@ func meshRate(ctx context.Context, e *env, variant string) (rate float64, err er
 			return 0, err
 		}
 	}
-	return transferRate(ctx, ends[0], ends[1])
+	from, to, err := connectNamespaces(ctx, first, second, netip.AddrPortFrom(ends[1].address, 5201).String())
+	if err != nil {
+		return 0, err
+	}
+	rate, err = streamRate(from, to, meshWarmUp, meshWindow)
+	return 8 * rate, err
 }
 
 func (v *meshEnd) peerID() peer.ID { return peer.ID(v.home.String()) }
@@ -228,28 +224,25 @@ func (v *meshEnd) close() {
 	}
 }
 
-// transferRate returns the bits per second of one TCP connection from a to b.
-func transferRate(ctx context.Context, a, b *meshEnd) (float64, error) {
+// connectNamespaces returns both ends of a TCP connection from client to an address of server.
+func connectNamespaces(ctx context.Context, client, server *wgtest.NetNS, address string) (dialled, accepted net.Conn, err error) {
 	var l net.Listener
-	if err := b.ns.Do(func() (err error) {
-		l, err = net.Listen("tcp", netip.AddrPortFrom(b.address, 5201).String())
+	if err := server.Do(func() (err error) {
+		l, err = net.Listen("tcp", address)
 		return err
 	}); err != nil {
-		return 0, err
+		return nil, nil, err
 	}
 	defer l.Close()
 	defer time.AfterFunc(30*time.Second, func() { l.Close() }).Stop()
-	var c net.Conn
-	if err := a.ns.Do(func() (err error) {
-		c, err = (&net.Dialer{Timeout: 20 * time.Second}).DialContext(ctx, "tcp", l.Addr().String())
+	if err := client.Do(func() (err error) {
+		dialled, err = (&net.Dialer{Timeout: 20 * time.Second}).DialContext(ctx, "tcp", address)
 		return err
 	}); err != nil {
-		return 0, err
+		return nil, nil, err
 	}
-	accepted, err := l.Accept()
-	if err != nil {
-		return 0, errors.Join(err, c.Close())
+	if accepted, err = l.Accept(); err != nil {
+		return nil, nil, errors.Join(err, dialled.Close())
 	}
-	rate, err := streamRate(c, accepted, meshWarmUp, meshWindow)
-	return 8 * rate, err
+	return dialled, accepted, nil
 }

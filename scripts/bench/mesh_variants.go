@@ -125,50 +125,39 @@ const meshProtocol protocol.ID = "/formation/bench/wg"
 // relayBetween gives both ends libp2p hosts that can reach each other only through a relay. The
 // relay has no limits, as a node has none for members. All hosts use loopback, because libp2p's
 // goroutines cannot be confined to a namespace.
-func relayBetween(ctx context.Context, ends [2]*meshEnd) (end func(), err error) {
-	var hosts []host.Host
-	end = func() {
-		for _, h := range hosts {
-			h.Close()
-		}
-	}
-	defer func() {
-		if err != nil {
-			end()
-		}
-	}()
+func relayBetween(ctx context.Context, e *env, ends [2]*meshEnd) error {
 	add := func(opts ...libp2p.Option) (host.Host, error) {
 		h, err := libp2p.New(append(opts, libp2p.ListenAddrStrings("/ip4/127.0.0.1/tcp/0"), libp2p.ResourceManager(&network.NullResourceManager{}))...)
 		if err == nil {
-			hosts = append(hosts, h)
+			e.atEnd(h.Close)
 		}
 		return h, err
 	}
 	third, err := add(libp2p.ForceReachabilityPublic(), libp2p.EnableRelayService(relay.WithInfiniteLimits()))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	at := peer.AddrInfo{ID: third.ID(), Addrs: third.Addrs()}
 	for _, v := range ends {
 		h, err := add(libp2p.EnableRelay())
 		if err != nil {
-			return nil, err
+			return err
 		}
 		v.relayed = &relayedHost{Host: h}
 		if err := h.Connect(ctx, at); err != nil {
-			return nil, err
+			return err
 		}
 		if _, err := client.Reserve(ctx, h, at); err != nil {
-			return nil, err
+			return err
 		}
 	}
 	circuit, err := ma.NewMultiaddr(fmt.Sprintf("%s/p2p/%s/p2p-circuit", third.Addrs()[0], third.ID()))
 	if err != nil {
-		return nil, err
+		return err
 	}
 	a, b := ends[0].relayed, ends[1].relayed
 	a.other, b.other = b.ID(), a.ID()
-	return end, a.Connect(network.WithAllowLimitedConn(ctx, "bench"), peer.AddrInfo{ID: b.ID(), Addrs: []ma.Multiaddr{circuit}})
+	return a.Connect(network.WithAllowLimitedConn(ctx, "bench"), peer.AddrInfo{ID: b.ID(), Addrs: []ma.Multiaddr{circuit}})
 }
 
 func (h *relayedHost) OpenStream(ctx context.Context, _ peer.ID) (io.ReadWriteCloser, error) {

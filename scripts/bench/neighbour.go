@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 	"sync/atomic"
@@ -26,7 +25,8 @@ func init() {
 			{Name: "neighbour-write-share", Unit: "%", Target: 80},
 			{Name: "neighbour-total", Unit: "%", Target: 110, AtMost: true},
 		},
-		Run: benchNeighbour,
+		Timeout: 10 * time.Minute,
+		Run:     benchNeighbour,
 	})
 }
 
@@ -49,19 +49,8 @@ for i in $(seq $3); do dd if=/dev/zero bs=16k >/dev/udp/192.0.2.2/$1 & done </de
 // benchNeighbour runs two strangers' VMs behind a slow link. One sends and writes with all its might. The
 // other then starts one connection and one writer, and is measured from that moment.
 func benchNeighbour(ctx context.Context, e *env) (out map[string]float64, err error) {
-	if os.Getuid() != 0 {
-		return nil, errors.New("network namespaces need root")
-	}
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
 	var server *wgtest.NetNS
-	for _, into := range []**wgtest.NetNS{&e.NetNS, &server} {
-		if *into, err = wgtest.AddNetNS(ctx, "bench"); err != nil {
-			return nil, err
-		}
-		defer func() { err = errors.Join(err, (*into).Remove()) }()
-	}
-	if err := wgtest.Connect(ctx, e.NetNS, "eth0", "192.0.2.1/24", server, "eth0", "192.0.2.2/24"); err != nil {
+	if e.NetNS, server, err = addLinkedNamespaces(ctx, e); err != nil {
 		return nil, err
 	}
 	if _, err := e.NetNS.Output(ctx, "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", neighbourLink, "burst", "128k", "latency", "50ms"); err != nil {
@@ -88,12 +77,11 @@ func benchNeighbour(ctx context.Context, e *env) (out map[string]float64, err er
 		Strangers: &fogvm.StrangerPolicy{Limits: fogvm.Limits{Rates: fogvm.Rates{SendSpeed: neighbourSendLimit, DiskSpeed: neighbourDiskLimit}},
 			IsStranger: func(string) bool { return !lifted.Load() }, Flows: flows}}
 	err = withManagerOf(ctx, e, cfg, func(ctx context.Context, m *fogvm.Manager) error {
-		_, err := m.ReadUsage(ctx) // only later runs are measured
-		if err := errors.Join(err, m.Sync(ctx, []fogvm.VM{hog, neighbour})); err != nil {
+		if _, err := m.ReadUsage(ctx); err != nil { // only later runs are measured
 			return err
 		}
-		if _, err := awaitVM(ctx, m, func(*fogvm.Status) bool {
-			return !slices.ContainsFunc(m.List(), func(s fogvm.Status) bool { return !s.Ready && s.Phase != fogvm.Failed })
+		if _, err := syncUntil(ctx, m, []fogvm.VM{hog, neighbour}, func(list []fogvm.Status) bool {
+			return !slices.ContainsFunc(list, func(s fogvm.Status) bool { return !s.Ready && s.Phase != fogvm.Failed })
 		}); err != nil {
 			return err
 		}
@@ -117,7 +105,8 @@ func benchNeighbour(ctx context.Context, e *env) (out map[string]float64, err er
 				return sleepContext(ctx, 3*time.Second)
 			}},
 		} {
-			if err = phase.begin(); err == nil {
+			err := phase.begin()
+			if err == nil {
 				got, err = measureLoad(ctx, m, &arrived)
 			}
 			if err != nil {

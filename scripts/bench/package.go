@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,20 +12,19 @@ import (
 func init() {
 	register(measurement{
 		Figures: []figure{{Name: "package-moved-ratio", Unit: "x", Target: 1.2, AtMost: true}},
+		Timeout: 10 * time.Minute,
 		Run:     benchPackage,
 	})
 }
 
 // benchPackage ships an app, and then the same app with one more Debian package. It compares the
 // bytes that the node receives over all protocols with the size of the package's layer.
-func benchPackage(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
+func benchPackage(ctx context.Context, e *env) (map[string]float64, error) {
 	d, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"), "--vm-driver", "fake", "--accept", "any")
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, d.terminate()) }()
+	e.atEnd(d.terminate)
 	o, err := newOwner(ctx, e, d)
 	if err != nil {
 		return nil, err

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -18,26 +18,21 @@ import (
 func init() {
 	register(measurement{
 		Figures: []figure{{Name: "ship-ratio", Unit: "x", Target: 1.15, AtMost: true}},
+		Timeout: 10 * time.Minute,
 		Run:     benchShip,
 	})
 	register(measurement{
 		Figures: []figure{{Name: "takeover-ratio", Unit: "x", Target: 0.5, AtMost: true}},
 		Rounds:  3,
+		Timeout: 10 * time.Minute,
 		Run:     benchTakeover,
 	})
 }
 
 // benchShip ships a pack that the node already runs under other names. It compares the whole
 // command with the time from the VM's start until it is ready.
-func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
-	node, err := startHost(ctx, e, "node", "--vm-templates", "on")
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, node.stopWithVMs()) }()
-	o, err := newOwner(ctx, e, node.formd)
+func benchShip(ctx context.Context, e *env) (map[string]float64, error) {
+	node, o, err := startOwnedHost(ctx, e, "node", "--vm-templates", "on")
 	if err != nil {
 		return nil, err
 	}
@@ -76,21 +71,14 @@ func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
 
 // benchTakeover boots the example on a node with untunedQEMU, and kills that node. It compares the
 // boot with the time from the end of the takeover delay until the other node's replica is ready.
-func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
+func benchTakeover(ctx context.Context, e *env) (map[string]float64, error) {
 	untuned, err := untunedQEMU(e)
 	if err != nil {
 		return nil, err
 	}
 	old := *e
 	old.Environ = []string{"PATH=" + filepath.Dir(untuned) + ":" + os.Getenv("PATH")}
-	first, err := startHost(ctx, &old, "first", "--vm-templates", "off")
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, first.stopWithVMs()) }()
-	o, err := newOwner(ctx, e, first.formd)
+	first, o, err := startOwnedHost(ctx, &old, "first", "--vm-templates", "off")
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +103,7 @@ func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, second.stopWithVMs()) }()
+	e.atEnd(second.stopWithVMs)
 	if _, err := second.awaitLogLine(ctx, "template made", "of=pack"); err != nil {
 		return nil, err
 	}
@@ -148,29 +136,40 @@ func startHost(ctx context.Context, e *env, name string, args ...string) (*vmHos
 	return &vmHost{d, dir}, err
 }
 
-func (h *vmHost) stopWithVMs() error {
-	err := h.terminate()
-	if out, failed := exec.Command(h.program, "guests", "stop", "--data", h.dir).CombinedOutput(); failed != nil {
-		err = errors.Join(err, fmt.Errorf("formd guests stop: %w: %s", failed, out))
+// startOwnedHost starts a vmHost that runs until e ends, and gives it an owner.
+func startOwnedHost(ctx context.Context, e *env, name string, args ...string) (*vmHost, *owner, error) {
+	h, err := startHost(ctx, e, name, args...)
+	if err != nil {
+		return nil, nil, err
 	}
-	return err
+	e.atEnd(h.stopWithVMs)
+	o, err := newOwner(ctx, e, h.formd)
+	return h, o, err
+}
+
+func (h *vmHost) stopWithVMs() error {
+	return errors.Join(h.terminate(), runIn(context.Background(), ".", h.program, "guests", "stop", "--data", h.dir))
+}
+
+// findLogLine returns the first log line that contains all the words, or "".
+func (h *vmHost) findLogLine(words ...string) (string, error) {
+	text, err := os.ReadFile(h.log.Name())
+	for line := range strings.Lines(string(text)) {
+		if !slices.ContainsFunc(words, func(word string) bool { return !strings.Contains(line, word) }) {
+			return line, nil
+		}
+	}
+	return "", err
 }
 
 // awaitLogLine waits for a log line that contains all the words, and returns its time.
 func (h *vmHost) awaitLogLine(ctx context.Context, words ...string) (at time.Time, err error) {
 	err = pollUntil(ctx, fmt.Sprintf("%q in the log", words), func() (bool, error) {
-		text, err := os.ReadFile(h.log.Name())
-	lines:
-		for line := range strings.Lines(string(text)) {
-			for _, word := range words {
-				if !strings.Contains(line, word) {
-					continue lines
-				}
-			}
+		line, err := h.findLogLine(words...)
+		if line != "" {
 			at, err = time.Parse("time="+time.RFC3339, strings.Fields(line)[0])
-			return true, err
 		}
-		return false, err
+		return line != "", err
 	})
 	return at, err
 }

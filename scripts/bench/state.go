@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
-	"os"
 	"path/filepath"
 )
 
@@ -15,35 +13,27 @@ func init() {
 			{Name: "state-update-ratio", Unit: "x", Target: 4.5, AtMost: true},
 			{Name: "state-claim-ratio", Unit: "x", Target: 5, AtMost: true},
 		},
-		Run: measureStateLoad,
+		InMemory: true,
+		Run:      measureStateLoad,
 	})
 	register(measurement{
-		Figures: []figure{{Name: "state-claims-rss", Unit: "MiB", Target: 200, AtMost: true}},
-		Run:     measureStateClaims,
+		Figures:  []figure{{Name: "state-claims-rss", Unit: "MiB", Target: 200, AtMost: true}},
+		InMemory: true,
+		Run:      measureStateClaims,
 	})
 }
 
 // stateRounds is the number of times that one state log is loaded; the median counts.
 const stateRounds = 3
 
-// tmpfsDir returns a temporary folder in memory if possible, so that fsync is free.
-func tmpfsDir(e *env) (dir string, remove func() error, err error) {
-	dir, err = os.MkdirTemp("/dev/shm", "formation-bench-*")
-	if err != nil {
-		e.logf("no /dev/shm: figures of the state include the disk")
-		dir, err = os.MkdirTemp(e.Dir, "state-*")
-	}
-	return dir, func() error { return os.RemoveAll(dir) }, err
-}
-
-// writeStateLog writes a log with stateInstances instances and the given number of claims.
-func writeStateLog(ctx context.Context, dir string, claims int) error {
+// writeStateLog writes a log with the given numbers of instances, nodes and claims.
+func writeStateLog(ctx context.Context, dir string, instances, nodes, claims int) error {
 	w := newStateWorld()
-	members, err := w.admitAll(stateInstances/statePerOwner, stateNodes)
+	members, err := w.admitAll(instances/statePerOwner, nodes)
 	if err != nil {
 		return err
 	}
-	raws, ids, err := w.createInstances(stateInstances)
+	raws, ids, err := w.createInstances(instances)
 	if err != nil {
 		return err
 	}
@@ -58,30 +48,25 @@ func writeStateLog(ctx context.Context, dir string, claims int) error {
 	return writeLog(filepath.Join(dir, "state"), raws)
 }
 
-func measureStateLoad(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := tmpfsDir(e)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, remove()) }()
+func measureStateLoad(ctx context.Context, e *env) (map[string]float64, error) {
 	e.logf("loading the state of %d instances", stateInstances)
-	if err := writeStateLog(ctx, dir, 0); err != nil {
+	if err := writeStateLog(ctx, e.Dir, stateInstances, stateNodes, 0); err != nil {
 		return nil, err
 	}
 	var ratios, rss []float64
 	for range stateRounds {
-		load, err := runState(ctx, e, stateTask{Role: "load", Dir: dir})
+		load, err := runState(ctx, e, stateTask{Role: "load", Dir: e.Dir})
 		if err != nil {
 			return nil, err
 		}
 		ratios, rss = append(ratios, load["ratio"]), append(rss, load["rss"])
 	}
 	// The update runs last, because it changes the log. It computes its own median.
-	update, err := runState(ctx, e, stateTask{Role: "update", Dir: dir})
+	update, err := runState(ctx, e, stateTask{Role: "update", Dir: e.Dir})
 	if err != nil {
 		return nil, err
 	}
-	claim, err := runState(ctx, e, stateTask{Role: "claim", Dir: dir})
+	claim, err := runState(ctx, e, stateTask{Role: "claim", Dir: e.Dir})
 	if err != nil {
 		return nil, err
 	}
@@ -91,18 +76,13 @@ func measureStateLoad(ctx context.Context, e *env) (_ map[string]float64, err er
 	}, nil
 }
 
-func measureStateClaims(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := tmpfsDir(e)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, remove()) }()
+func measureStateClaims(ctx context.Context, e *env) (map[string]float64, error) {
 	const claims = 100_000
 	e.logf("loading the state of %d instances and %d claims", stateInstances, claims)
-	if err := writeStateLog(ctx, dir, claims); err != nil {
+	if err := writeStateLog(ctx, e.Dir, stateInstances, stateNodes, claims); err != nil {
 		return nil, err
 	}
-	load, err := runState(ctx, e, stateTask{Role: "load", Dir: dir})
+	load, err := runState(ctx, e, stateTask{Role: "load", Dir: e.Dir})
 	if err != nil {
 		return nil, err
 	}

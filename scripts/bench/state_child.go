@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
@@ -56,7 +55,7 @@ func runState(ctx context.Context, e *env, t stateTask) (map[string]float64, err
 		return nil, fmt.Errorf("state %s: %w", t.Role, err)
 	}
 	var values map[string]float64
-	if err := json.Unmarshal(bytes.TrimSpace(out), &values); err != nil {
+	if err := json.Unmarshal(out, &values); err != nil {
 		return nil, fmt.Errorf("state %s: %w", t.Role, err)
 	}
 	return values, nil
@@ -101,15 +100,9 @@ func (t stateTask) measureLoad(ctx context.Context, w *stateWorld) (map[string]f
 // mibAfterSync starts an anti-entropy session with r, and returns this process's memory afterwards.
 // The replica builds its anti-entropy index on the first request and then keeps it.
 func mibAfterSync(ctx context.Context, r *crdt.Replica) (float64, error) {
-	ctx, cancel := context.WithCancel(ctx)
 	s := inboundOnly{handler: make(chan func(context.Context, peer.ID, net.Conn), 1)}
 	r.SetTransport(nil, s)
-	done := make(chan error, 1)
-	go func() { done <- r.Run(ctx) }()
-	defer func() {
-		cancel()
-		<-done
-	}()
+	defer runInBackground(ctx, r.Run)()
 	ours, theirs := net.Pipe()
 	if err := ours.Close(); err != nil {
 		return 0, err

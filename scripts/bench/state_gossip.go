@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -23,11 +24,13 @@ func init() {
 			{Name: "state-gossip-60-p99", Unit: "x", Target: 1.5, AtMost: true},
 			{Name: "state-gossip-60-lost", Unit: "statements", Target: 0, AtMost: true},
 		},
-		Run: measureGossip,
+		InMemory: true,
+		Run:      measureGossip,
 	})
 	register(measurement{
-		Figures: []figure{{Name: "state-gossip-30-stale", Unit: "stores", Target: 0, AtMost: true}},
-		Run:     measureStale,
+		Figures:  []figure{{Name: "state-gossip-30-stale", Unit: "stores", Target: 0, AtMost: true}},
+		InMemory: true,
+		Run:      measureStale,
 	})
 }
 
@@ -42,7 +45,6 @@ const (
 // benchSwarm is a set of nodes with state replicas in this process.
 type benchSwarm struct {
 	hosts []*benchNode
-	stop  func() error
 
 	mu      sync.Mutex
 	sent    map[messageID]time.Time // time of publication
@@ -171,8 +173,8 @@ func (admitEveryone) Hello(peer.ID) ([]byte, error)                        { ret
 func (admitEveryone) Admit(context.Context, peer.ID, []byte) (bool, error) { return false, nil }
 func (admitEveryone) Gone(peer.ID)                                         {}
 
-// startSwarm runs n nodes on loopback that know each other as members.
-func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) (_ *benchSwarm, err error) {
+// startSwarm runs n nodes on loopback that know each other as members, until e ends.
+func startSwarm(ctx context.Context, e *env, n int, interval time.Duration) (*benchSwarm, error) {
 	w := newStateWorld()
 	members, err := w.admitAll(0, n)
 	if err != nil {
@@ -180,52 +182,40 @@ func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) 
 	}
 	s := &benchSwarm{sent: map[messageID]time.Time{}, arrived: map[messageID]map[int]time.Duration{}}
 	ctx, cancel := context.WithCancel(ctx)
-	var running sync.WaitGroup
-	var mu sync.Mutex
-	var failed error
-	run := func(what string, f func(context.Context) error) {
-		running.Go(func() {
-			if err := f(ctx); err != nil {
-				mu.Lock()
-				failed = errors.Join(failed, fmt.Errorf("%s: %w", what, err))
-				mu.Unlock()
-			}
-		})
-	}
-	s.stop = func() error {
+	var running errgroup.Group
+	e.atEnd(func() error {
 		cancel()
-		running.Wait()
-		return failed
-	}
+		return running.Wait()
+	})
 	var bootstrap []string
 	for i := range n {
 		node, err := p2p.New(p2p.Config{
 			Key: stateKey("node", i), Network: "bench", Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Bootstrap: bootstrap, Admission: admitEveryone{},
 		})
 		if err != nil {
-			return nil, errors.Join(err, s.stop())
+			return nil, err
 		}
 		h := &benchNode{Node: node, swarm: s, n: i}
-		run("node", node.Run)
+		running.Go(func() error { return node.Run(ctx) })
 		select {
 		case <-node.Ready():
 		case <-time.After(time.Minute):
-			return nil, errors.Join(errors.New("a node is not ready within a minute"), s.stop())
+			return nil, errors.New("a node is not ready within a minute")
 		}
 		if len(bootstrap) < 8 {
 			bootstrap = append(bootstrap, node.Addrs()[0])
 		}
-		cfg := w.replicaConfig(i, filepath.Join(dir, fmt.Sprint("replica-", i)))
+		cfg := w.replicaConfig(i, filepath.Join(e.Dir, fmt.Sprint("replica-", i)))
 		cfg.Gossip, cfg.Streams, cfg.SyncInterval = h, node, interval
 		if h.r, err = crdt.Open(cfg); err != nil {
-			return nil, errors.Join(err, s.stop())
+			return nil, err
 		}
 		if _, err := h.r.Submit(ctx, members...); err != nil {
-			return nil, errors.Join(err, h.r.Close(), s.stop())
+			return nil, errors.Join(err, h.r.Close())
 		}
-		run("replica", h.r.Run)
+		running.Go(func() error { return h.r.Run(ctx) })
 		if err := h.Subscribe(ctx, bareTopic, func(context.Context, peer.ID, []byte) bool { return true }); err != nil {
-			return nil, errors.Join(err, s.stop())
+			return nil, err
 		}
 		s.hosts = append(s.hosts, h)
 	}
@@ -271,19 +261,13 @@ func (s *benchSwarm) replayBare(ctx context.Context, rate int) error {
 
 // measureGossip alternately times statements until they are merged everywhere, and the same bytes
 // until plain gossip has delivered them.
-func measureGossip(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := tmpfsDir(e)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, remove()) }()
+func measureGossip(ctx context.Context, e *env) (map[string]float64, error) {
 	const hosts, rate = 60, 20
 	e.logf("%d hosts at %d statements a second", hosts, rate)
-	s, err := startSwarm(ctx, dir, hosts, 0)
+	s, err := startSwarm(ctx, e, hosts, 0)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, s.stop()) }()
 	if err := sleepContext(ctx, gossipSettle); err != nil {
 		return nil, err
 	}
@@ -326,19 +310,13 @@ func measureGossip(ctx context.Context, e *env) (_ map[string]float64, err error
 
 // measureStale publishes more statements than two cores can handle, and counts the stores that
 // still lack one after a round of anti-entropy.
-func measureStale(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := tmpfsDir(e)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, remove()) }()
+func measureStale(ctx context.Context, e *env) (map[string]float64, error) {
 	const hosts, rate, interval = 30, 200, 10 * time.Second
 	e.logf("%d hosts at %d statements a second", hosts, rate)
-	s, err := startSwarm(ctx, dir, hosts, interval)
+	s, err := startSwarm(ctx, e, hosts, interval)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, s.stop()) }()
 	if err := errors.Join(sleepContext(ctx, gossipSettle), s.publishRecords(ctx, rate, 10*time.Second)); err != nil {
 		return nil, err
 	}

@@ -19,6 +19,7 @@ func init() {
 				{Name: m.name + "-rss", Unit: "x", Target: 1.3, AtMost: true},
 				{Name: m.name + "-running-rss", Unit: "x", Target: 1.3, AtMost: true},
 			},
+			InMemory: true,
 			Run: func(ctx context.Context, e *env) (map[string]float64, error) {
 				return measureHistory(ctx, e, m.role, m.name)
 			},
@@ -37,27 +38,13 @@ const (
 // updating process, after all updates against after the first of each instance, because changed
 // state is stored less densely than freshly loaded state.
 func measureHistory(ctx context.Context, e *env, role, figure string) (_ map[string]float64, err error) {
-	dir, remove, err := tmpfsDir(e)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { err = errors.Join(err, remove()) }()
 	e.logf("%d updates of each of %d instances", historyUpdates, historyInstances)
-	w := newStateWorld()
-	members, err := w.admitAll(historyInstances/statePerOwner, 1)
-	if err != nil {
-		return nil, err
-	}
-	raws, _, err := w.createInstances(historyInstances)
-	if err != nil {
-		return nil, err
-	}
-	if err := writeLog(filepath.Join(dir, "state"), append(members, raws...)); err != nil {
+	if err := writeStateLog(ctx, e.Dir, historyInstances, 1, 0); err != nil {
 		return nil, err
 	}
 	var got [3]map[string]float64
 	for i, role := range []string{"rest", role, "rest"} {
-		if got[i], err = runState(ctx, e, stateTask{Role: role, Dir: dir}); err != nil {
+		if got[i], err = runState(ctx, e, stateTask{Role: role, Dir: e.Dir}); err != nil {
 			return nil, err
 		}
 	}
@@ -85,13 +72,7 @@ func (t stateTask) startReplica(ctx context.Context, w *stateWorld) (r *crdt.Rep
 		return nil, 0, nil, err
 	}
 	r.View()
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan error, 1)
-	go func() { done <- r.Run(ctx) }()
-	return r, before, func() error {
-		cancel()
-		return <-done
-	}, nil
+	return r, before, runInBackground(ctx, r.Run), nil
 }
 
 // measureAtRest measures an idle node.

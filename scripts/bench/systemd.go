@@ -13,6 +13,7 @@ import (
 func init() {
 	register(measurement{
 		Figures: []figure{{Name: "vm-systemd-ratio", Unit: "x", Target: 1.7, AtMost: true}},
+		Timeout: 10 * time.Minute,
 		Run:     benchSystemd,
 	})
 }
@@ -20,8 +21,6 @@ func init() {
 // benchSystemd boots the example alternately with systemd and with the agent as process 1, and
 // compares the times to the first answer.
 func benchSystemd(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
 	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err

@@ -20,15 +20,14 @@ func init() {
 			{Name: "vm-template-ready-ratio", Unit: "x", Target: 0.7, AtMost: true},
 			{Name: "vm-template-pack-ratio", Unit: "x", Target: 0.45, AtMost: true},
 		},
-		Run: benchTemplate,
+		Timeout: 20 * time.Minute,
+		Run:     benchTemplate,
 	})
 }
 
 // benchTemplate starts the example in four modes in turn, each time with a new disk. It measures
 // the time from the request to the agent's hello and to the first answer.
 func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Minute)
-	defer cancel()
 	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err
@@ -137,23 +136,14 @@ func pollUntil(ctx context.Context, what string, done func() (bool, error)) erro
 }
 
 // syncAll makes vms the only VMs, and waits until cond is true for each.
-func syncAll(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, cond func(fogvm.Status) bool) ([]fogvm.Status, error) {
-	if err := m.Sync(ctx, vms); err != nil {
-		return nil, err
-	}
-	for {
-		list := slices.DeleteFunc(m.List(), func(s fogvm.Status) bool {
+func syncAll(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, cond func(fogvm.Status) bool) (found []fogvm.Status, err error) {
+	_, err = syncUntil(ctx, m, vms, func(list []fogvm.Status) bool {
+		found = slices.DeleteFunc(list, func(s fogvm.Status) bool {
 			return !cond(s) || !slices.ContainsFunc(vms, func(vm fogvm.VM) bool { return vm.ID == s.ID })
 		})
-		if len(list) == len(vms) {
-			return list, nil
-		}
-		select {
-		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: %+v", ctx.Err(), m.List())
-		case <-m.Changed():
-		}
-	}
+		return len(found) == len(vms)
+	})
+	return found, err
 }
 
 // untunedQEMU writes a wrapper that starts QEMU with the kernel arguments and processor model of

@@ -17,6 +17,7 @@ import (
 func init() {
 	register(measurement{
 		Figures: []figure{{Name: "vm-template-memory-ratio", Unit: "x", Target: 0.4, AtMost: true}},
+		Timeout: 10 * time.Minute,
 		Run:     benchTemplateMemory,
 	})
 }
@@ -24,8 +25,6 @@ func init() {
 // benchTemplateMemory compares the guest RAM of four VMs from the example's template with that of
 // four booted VMs, after each has served a page.
 func benchTemplateMemory(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
 	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err

@@ -20,6 +20,7 @@ import (
 func init() {
 	register(measurement{
 		Figures: []figure{{Name: "verify-chain", Unit: "s", Target: 1, AtMost: true}},
+		Timeout: 10 * time.Minute,
 		Run:     benchVerify,
 	})
 }
@@ -27,8 +28,6 @@ func init() {
 var attestedHosts = []string{"n1", "n2", "n3"}
 
 func benchVerify(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
 	data, err := makeAttestedChain()
 	file := filepath.Join(e.Dir, "bench.chain")
 	if err == nil {

@@ -25,16 +25,15 @@ func init() {
 			{Name: "vm-boot-ratio", Unit: "x", Target: 1.15, AtMost: true},
 			{Name: "vm-boot", Unit: "s", Target: 15, AtMost: true},
 		},
-		Rounds: 3,
-		Run:    benchBoot,
+		Rounds:  3,
+		Timeout: 5 * time.Minute,
+		Run:     benchBoot,
 	})
 }
 
 // benchBoot times a VM from the request to its agent's hello, including disk, initramfs and shim.
 // It compares that with the same kernel and initramfs under a plain QEMU command.
 func benchBoot(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
-	defer cancel()
 	vm, err := benchVM(ctx, e)
 	if err != nil {
 		return nil, err
@@ -136,54 +135,42 @@ func withManagerOf(ctx context.Context, e *env, cfg fogvm.Config, f func(context
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan error, 1)
-	go func() { done <- m.Run(ctx) }()
-	defer func() {
-		cancel()
-		err = errors.Join(err, <-done)
-	}()
+	stop := runInBackground(ctx, m.Run)
+	defer func() { err = errors.Join(err, stop()) }()
 	return errors.Join(f(ctx, m), endVMs(ctx, m))
 }
 
 func endVMs(ctx context.Context, m *fogvm.Manager) error {
-	if err := m.Sync(ctx, nil); err != nil {
-		return err
-	}
-	_, err := awaitVM(ctx, m, func(s *fogvm.Status) bool { return s == nil })
+	_, err := syncUntil(ctx, m, nil, func(list []fogvm.Status) bool { return len(list) == 0 })
 	return err
 }
 
 // syncVM makes vm the only VM, and waits until cond is true for its current restart.
 func syncVM(ctx context.Context, m *fogvm.Manager, vm fogvm.VM, cond func(fogvm.Status) bool) (fogvm.Status, error) {
-	if err := m.Sync(ctx, []fogvm.VM{vm}); err != nil {
+	list, err := syncUntil(ctx, m, []fogvm.VM{vm}, func(list []fogvm.Status) bool {
+		return len(list) > 0 && list[0].Restart == vm.Restart && (cond(list[0]) || list[0].Phase == fogvm.Failed)
+	})
+	if err != nil {
 		return fogvm.Status{}, err
 	}
-	s, err := awaitVM(ctx, m, func(s *fogvm.Status) bool {
-		return s != nil && s.Restart == vm.Restart && (cond(*s) || s.Phase == fogvm.Failed)
-	})
-	if err == nil && s.Phase == fogvm.Failed {
-		err = errors.New(s.Reason)
+	if list[0].Phase == fogvm.Failed {
+		err = errors.New(list[0].Reason)
 	}
-	return s, err
+	return list[0], err
 }
 
-// awaitVM waits until cond is true for the only VM. cond receives nil if there is no VM.
-func awaitVM(ctx context.Context, m *fogvm.Manager, cond func(*fogvm.Status) bool) (fogvm.Status, error) {
+// syncUntil makes vms the only VMs, and returns the manager's list once done accepts it.
+func syncUntil(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, done func([]fogvm.Status) bool) ([]fogvm.Status, error) {
+	if err := m.Sync(ctx, vms); err != nil {
+		return nil, err
+	}
 	for {
-		var s *fogvm.Status
-		if list := m.List(); len(list) > 0 {
-			s = &list[0]
-		}
-		if cond(s) {
-			if s == nil {
-				return fogvm.Status{}, nil
-			}
-			return *s, nil
+		if list := m.List(); done(list) {
+			return list, nil
 		}
 		select {
 		case <-ctx.Done():
-			return fogvm.Status{}, ctx.Err()
+			return nil, fmt.Errorf("%w: %+v", ctx.Err(), m.List())
 		case <-m.Changed():
 		}
 	}
@@ -199,8 +186,8 @@ func bootBare(ctx context.Context, e *env, vm fogvm.VM, initramfs, accel string)
 	if err := os.Truncate(disk, int64(vm.DiskBytes)); err != nil {
 		return 0, err
 	}
-	if out, err := exec.CommandContext(ctx, "mkfs.ext4", "-q", "-F", disk).CombinedOutput(); err != nil {
-		return 0, fmt.Errorf("mkfs.ext4: %w: %s", err, out)
+	if err := runIn(ctx, ".", "mkfs.ext4", "-q", "-F", disk); err != nil {
+		return 0, err
 	}
 	socket := filepath.Join(e.Dir, "agent")
 	l, err := net.Listen("unix", socket)

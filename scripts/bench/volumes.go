@@ -26,7 +26,8 @@ func init() {
 			{Name: "checkpoint-size", Unit: "MiB", Target: 3, AtMost: true},
 			{Name: "checkpoint-restore", Unit: "s", Target: 1, AtMost: true},
 		},
-		Run: benchCheckpoint,
+		Timeout: 10 * time.Minute,
+		Run:     benchCheckpoint,
 	})
 }
 
@@ -97,8 +98,6 @@ const (
 // benchCheckpoint takes checkpoints of a volume with 100 MiB of data while SQLite commits
 // continuously, and then restores one.
 func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
-	defer cancel()
 	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err
