@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"net/http"
 	"sync/atomic"
 	"time"
 
@@ -135,7 +134,7 @@ func answerFetches(then func(*attacker, network.Stream)) attackFunc {
 			ctx, cancel := context.WithTimeout(ctx, 12*time.Second)
 			defer cancel()
 			for range offenceRepeats {
-				if _, err := l.callAPI(ctx, to, http.MethodPost, fmt.Sprintf("/v1/packs/%s/fetch", randomCID()), "{}"); err != nil {
+				if _, err := l.sendRawRequest(ctx, to, rawPost(fmt.Sprintf("/v1/packs/%s/fetch", randomCID()), "{}")); err != nil {
 					return
 				}
 			}

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
 	"encoding/binary"
 	"encoding/hex"
 	"errors"
@@ -22,6 +21,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // role is the identity that an attacker presents.
@@ -156,11 +156,7 @@ func (l *attacker) clientHello(as role) func(to peer.ID) ([]byte, error) {
 }
 
 func newKey() ed25519.PrivateKey {
-	_, key, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		panic(err) // no randomness is available
-	}
-	return key
+	return ed25519.NewKeyFromSeed(randomBytes(ed25519.SeedSize))
 }
 
 func (l *attacker) protocolID(name string) protocol.ID {
@@ -202,13 +198,9 @@ func (l *attacker) joinNode(ctx context.Context, to peer.AddrInfo) (refusal stri
 
 // awaitDisconnect reports whether the node closes the connection before ctx ends.
 func (l *attacker) awaitDisconnect(ctx context.Context, p peer.ID) bool {
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
 	for l.host.Network().Connectedness(p) == network.Connected {
-		select {
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, 20*time.Millisecond) {
 			return false
-		case <-tick.C:
 		}
 	}
 	return true

@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
@@ -68,7 +69,7 @@ var stateAttacks = []attack{
 	{name: "flood-claims", reason: "rate", execute: floodClaims},
 	{name: "flood-owners", execute: floodOwners},
 	{name: "flood-sessions", reason: "rate", execute: floodSessions},
-	{name: "slow-sessions", execute: slowSessions},
+	{name: "slow-sessions", execute: leaveUnfinished("ae/1", 32, []byte{0, 0, 0xff}, 3*time.Second)},
 	{name: "flood-streams", reason: "rate", execute: floodStreams},
 }
 
@@ -114,14 +115,9 @@ func anothersRegister(ctx context.Context, l *attacker, n int, to peer.ID) int {
 // compressionBomb fits megabytes into the size of a statement, in case a node inflates it.
 func compressionBomb(_ *attacker, i int) []byte {
 	var b bytes.Buffer
-	w, err := flate.NewWriter(&b, flate.BestCompression)
-	if err == nil {
-		_, err = w.Write(bytes.Repeat([]byte{byte(i)}, 4<<20))
-	}
-	if err == nil {
-		err = w.Close()
-	}
-	if err != nil {
+	w := must(flate.NewWriter(&b, flate.BestCompression))
+	must(w.Write(bytes.Repeat([]byte{byte(i)}, 4<<20)))
+	if err := w.Close(); err != nil {
 		panic(err)
 	}
 	return b.Bytes()
@@ -170,13 +166,10 @@ func sendMaxValues(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 
 // sendEquivocation sends each node a different statement for the same version.
 func sendEquivocation(ctx context.Context, l *attacker, n int, to peer.ID) int {
-	for i := range offenceRepeats {
-		body := must(stmt.Marshal(map[string]any{"version": "hostile", "region": strings.Repeat("x", n+1)}))
-		if l.publishStatements(ctx, to, l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: 1, Seq: uint64(i + 1), Body: body})) != nil {
-			return i
-		}
-	}
-	return offenceRepeats
+	body := must(stmt.Marshal(map[string]any{"version": "hostile", "region": strings.Repeat("x", n+1)}))
+	return repeatStatement(func(l *attacker, i int) []byte {
+		return l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: 1, Seq: uint64(i), Body: body})
+	})(ctx, l, n, to)
 }
 
 // replayOldVersions sends old versions after a newer one.

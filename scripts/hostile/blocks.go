@@ -28,7 +28,7 @@ var blockAttacks = []attack{
 	{name: "bulk-many-leaves", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(3, append(encodeCID(randomCID()), bytes.Repeat([]byte{0x7f}, 8)...)))},
 	{name: "bulk-many-entries", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(2, []byte{0xff, 0xff}))},
 	{name: "bulk-identity", execute: bulkIdentity},
-	{name: "bulk-trickle", reason: "rate", execute: bulkTrickle},
+	{name: "bulk-trickle", reason: "rate", execute: leaveUnfinished("bulk/1", 64, []byte{1, 0}, time.Second)},
 	{name: "bitswap-wants", reason: "blocks", offence: true, execute: repeatBitswap(manyWants)},
 	{name: "bitswap-identity", reason: "blocks", execute: repeatBitswap(func(m message.BitSwapMessage) {
 		m.AddEntry(identityCID(), 1, pb.Message_Wantlist_Block, true)
@@ -101,19 +101,22 @@ func bulkIdentity(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int
 	return sent
 }
 
-// bulkTrickle opens more streams than one peer may have, each with an unfinished request.
-func bulkTrickle(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
-	for range 64 {
-		s, err := l.openStream(ctx, to, "bulk/1")
-		if err != nil {
-			return sent
+// leaveUnfinished opens more streams than one peer may have, and sends only the start of a request on
+// each. It then waits, because meanwhile honest peers need streams.
+func leaveUnfinished(name string, streams int, start []byte, wait time.Duration) attackFunc {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
+		for range streams {
+			s, err := l.openStream(ctx, to, name)
+			if err != nil {
+				return sent
+			}
+			if _, err := s.Write(start); err == nil {
+				sent++
+			}
 		}
-		if _, err := s.Write([]byte{1, 0}); err == nil {
-			sent++
-		}
+		wakeup.Sleep(ctx, wait)
+		return sent
 	}
-	wakeup.Sleep(ctx, time.Second) // meanwhile honest peers need streams
-	return sent
 }
 
 // repeatBitswap sends bitswap messages that fill builds.

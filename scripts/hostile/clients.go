@@ -41,15 +41,6 @@ func rawPost(path, body string) string {
 
 func rawGet(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" }
 
-// callAPI sends one request on a new stream and reads the whole response.
-func (l *attacker) callAPI(ctx context.Context, to peer.ID, method, path, body string) (status int, err error) {
-	raw := rawPost(path, body)
-	if method != http.MethodPost {
-		raw = rawGet(path)
-	}
-	return l.sendRawRequest(ctx, to, raw)
-}
-
 // sendRawRequest sends raw on an API stream and reads the whole response.
 func (l *attacker) sendRawRequest(ctx context.Context, to peer.ID, raw string) (status int, err error) {
 	s, err := l.openStream(ctx, to, "api/1")
@@ -58,11 +49,7 @@ func (l *attacker) sendRawRequest(ctx context.Context, to peer.ID, raw string) (
 	}
 	defer s.Reset()
 	defer context.AfterFunc(ctx, func() { _ = s.Reset() })()
-	sent := make(chan error, 1)
-	go func() { // the response may come before the request is complete
-		_, err := io.WriteString(s, raw)
-		sent <- err
-	}()
+	go func() { _, _ = io.WriteString(s, raw) }() // the response may come before the request is complete
 	res, err := http.ReadResponse(bufio.NewReader(s), nil)
 	if err != nil {
 		return 0, err

@@ -9,7 +9,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const batchSize = 64 // statements per message
@@ -87,21 +86,6 @@ func floodSessions(ctx context.Context, l *attacker, _ int, to peer.ID) (sent in
 			_, _ = io.Copy(io.Discard, s)
 		}
 	}
-	return sent
-}
-
-// slowSessions keeps sessions open with unfinished frames.
-func slowSessions(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
-	for range 32 {
-		s, err := l.openStream(ctx, to, "ae/1")
-		if err != nil {
-			return sent
-		}
-		if _, err := s.Write([]byte{0, 0, 0xff}); err == nil {
-			sent++
-		}
-	}
-	wakeup.Sleep(ctx, 3*time.Second) // meanwhile honest peers need sessions
 	return sent
 }
 
