@@ -221,6 +221,11 @@ func readTexts(raw []byte) (list []string, err error) {
 	return list, err
 }
 
+func readStruct[T any](raw []byte) (v T, err error) {
+	err = stmt.Unmarshal(raw, &v)
+	return v, err
+}
+
 func readKeys(raw []byte) (list []stmt.Key, err error) {
 	err = stmt.Elements(raw, func(v []byte) error {
 		list = append(list, stmt.Key{})

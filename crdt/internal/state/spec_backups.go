@@ -23,11 +23,6 @@ func (b Backups) isValid() bool {
 	return b.Seconds > 0 && b.Seconds < 1<<32 && isValidWord(b.Keep)
 }
 
-func readBackups(raw []byte) (b Backups, err error) {
-	err = stmt.Unmarshal(raw, &b)
-	return b, err
-}
-
 func (d *differ) diffBackups(old, now Backups) {
 	switch now {
 	case old:

@@ -159,11 +159,6 @@ func (s *Spec) WhyUndone(c *Claim) string {
 	return c.Release.Undone
 }
 
-func readFallback(raw []byte) (f Fallback, err error) {
-	err = stmt.Unmarshal(raw, &f)
-	return f, err
-}
-
 func (d *differ) diffFallback(old, now *Fallback) {
 	switch {
 	case now.From == 0 && old.From == 0:

@@ -161,12 +161,12 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyHeldFor:
 		return setIfValid(&s.HeldFor, raw, readTexts, isValidHold)
 	case keyBackups:
-		return setIfValid(&s.Backups, raw, readBackups, Backups.isValid)
+		return setIfValid(&s.Backups, raw, readStruct[Backups], Backups.isValid)
 	case keyFallback:
-		return setIfValid(&s.Fallback, raw, readFallback, func(f Fallback) bool { return f.isValid() })
+		return setIfValid(&s.Fallback, raw, readStruct[Fallback], func(f Fallback) bool { return f.isValid() })
 	}
 	if strings.HasPrefix(k, prefixRestore) {
-		return s.readRestore(k, raw)
+		return setOrder(&s.Restores, prefixRestore, k, raw)
 	}
 	if strings.HasPrefix(k, prefixJob) {
 		return s.readJob(k, raw)

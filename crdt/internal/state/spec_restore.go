@@ -55,26 +55,10 @@ const MaxRestoreCommand = 128
 // needs. Only the owner can tell when they are complete.
 const UnknownSecrets = "*"
 
-func (r Restore) isValid(slot int) bool {
-	return slot >= 0 && slot < MaxReplicas && stmt.IsLabel(r.ID) && len(r.Command) <= MaxRestoreCommand
-}
+func (r Restore) isValid() bool { return stmt.IsLabel(r.ID) && len(r.Command) <= MaxRestoreCommand }
 
 func isValidHold(names []string) bool {
 	return len(names) <= MaxSecrets && !slices.ContainsFunc(names, func(n string) bool { return n != UnknownSecrets && !SecretName(strings.TrimPrefix(n, "$")) })
-}
-
-// readRestore sets the restore of the slot that key names, and reports whether both are valid.
-func (s *Spec) readRestore(key string, raw []byte) bool {
-	slot, err := strconv.Atoi(strings.TrimPrefix(key, prefixRestore))
-	var r Restore
-	if err != nil || key != restoreKey(slot) || stmt.Unmarshal(raw, &r) != nil || !r.isValid(slot) {
-		return false
-	}
-	if s.Restores == nil {
-		s.Restores = map[int]Restore{}
-	}
-	s.Restores[slot] = r
-	return true
 }
 
 func restoreKey(slot int) string { return prefixRestore + strconv.Itoa(slot) }
@@ -85,7 +69,7 @@ func (d *differ) diffRestores(old, now map[int]Restore) {
 			continue
 		}
 		b, err := stmt.Marshal(r)
-		if d.err == nil && (err != nil || !r.isValid(slot)) {
+		if d.err == nil && (err != nil || slot < 0 || slot >= MaxReplicas || !r.isValid()) {
 			d.err = fmt.Errorf("%w: restore %.80q of replica %d", ErrInvalid, r.ID, slot)
 		}
 		d.addOp(restoreKey(slot), b)
