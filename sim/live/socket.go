@@ -85,19 +85,14 @@ func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 
 // awaitChange returns when the socket changes, or at until unless that is zero.
 func (s *socket) awaitChange(now, until time.Time) {
-	if until.IsZero() {
-		select {
-		case <-s.wake:
-		case <-s.gone:
-		}
-		return
+	var due <-chan time.Time
+	if !until.IsZero() {
+		due = time.After(until.Sub(now))
 	}
-	t := time.NewTimer(until.Sub(now))
-	defer t.Stop()
 	select {
 	case <-s.wake:
 	case <-s.gone:
-	case <-t.C:
+	case <-due:
 	}
 }
 
@@ -106,10 +101,8 @@ func (s *socket) WriteTo(b []byte, to net.Addr) (int, error) {
 	if !ok {
 		return 0, &net.OpError{Op: "write", Net: "udp", Addr: to, Err: errors.New("no UDP address")}
 	}
-	select {
-	case <-s.gone:
+	if wakeup.IsClosed(s.gone) {
 		return 0, net.ErrClosed
-	default:
 	}
 	at := udp.AddrPort()
 	s.net.sendPacket(s, netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), append([]byte(nil), b...))

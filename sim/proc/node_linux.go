@@ -132,11 +132,9 @@ func (n *node) shutDownDaemon() error {
 	if err := n.signalDaemon(syscall.SIGTERM); err != nil {
 		return err
 	}
-	limit := time.NewTimer(endLimit)
-	defer limit.Stop()
 	select {
 	case <-n.done:
-	case <-limit.C:
+	case <-time.After(endLimit):
 		return errors.Join(fmt.Errorf("n%d has not ended %v after SIGTERM", n.i, endLimit), n.killDaemon())
 	}
 	if code := n.cmd.ProcessState.ExitCode(); code != 0 {

@@ -1,19 +1,17 @@
 package proc
 
 import (
-	"bufio"
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
-	"os"
 	"os/exec"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/record"
@@ -262,31 +260,16 @@ func (r *run) totalSent() (sum record.Sent) {
 
 // sentBy returns what was sent through eth0 in the network namespace of a process.
 func sentBy(pid int) (record.Sent, error) {
-	f, err := os.Open(fmt.Sprintf("/proc/%d/net/dev", pid))
+	process, err := procfs.NewProc(pid)
 	if err != nil {
 		return record.Sent{}, err
 	}
-	defer func() { _ = f.Close() }() // only read
-	in := bufio.NewScanner(f)
-	for in.Scan() {
-		if name, rest, ok := strings.Cut(strings.TrimSpace(in.Text()), ":"); ok && name == "eth0" {
-			return parseSentCounters(rest)
-		}
+	devices, err := process.NetDev()
+	eth0, exists := devices["eth0"]
+	if err == nil && !exists {
+		err = fs.ErrNotExist
 	}
-	return record.Sent{}, errors.Join(in.Err(), fs.ErrNotExist)
-}
-
-// parseSentCounters parses an interface's line of /proc/net/dev: eight receive counters, and then
-// the bytes and packets sent.
-func parseSentCounters(counters string) (out record.Sent, err error) {
-	f := strings.Fields(counters)
-	if len(f) < 10 {
-		return out, fmt.Errorf("counters of an interface: %q", counters)
-	}
-	if out.Bytes, err = strconv.ParseUint(f[8], 10, 64); err == nil {
-		out.Messages, err = strconv.ParseUint(f[9], 10, 64)
-	}
-	return out, err
+	return record.Sent{Messages: eth0.TxPackets, Bytes: eth0.TxBytes}, err
 }
 
 func (r *run) recordStep(at time.Duration, n int, text string) {

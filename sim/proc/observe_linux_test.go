@@ -105,15 +105,3 @@ func TestStatesAndReach(t *testing.T) {
 		t.Errorf("healed: %+v", got)
 	}
 }
-
-func TestCounters(t *testing.T) {
-	const line = " 1296 16 0 0 0 0 0 0 4242 17 0 0 0 0 0 0"
-	if got, err := parseSentCounters(line); err != nil || got != (record.Sent{Messages: 17, Bytes: 4242}) {
-		t.Errorf("%+v, %v", got, err)
-	}
-	for _, bad := range []string{"", "1 2 3", " 1296 16 0 0 0 0 0 0 x 17"} {
-		if got, err := parseSentCounters(bad); err == nil {
-			t.Errorf("%q: %+v", bad, got)
-		}
-	}
-}

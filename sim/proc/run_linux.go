@@ -330,22 +330,18 @@ func (r *run) advanceTo(ctx context.Context, until time.Duration) error {
 		if len(r.scheduled) > 0 {
 			at = min(at, r.scheduled[0].at)
 		}
-		timer := time.NewTimer(at - r.now())
 		select {
 		case <-ctx.Done():
-			timer.Stop()
 			return ctx.Err()
 		case h := <-r.events:
-			timer.Stop()
 			if err := r.handleDaemonEvent(h); err != nil {
 				return err
 			}
 			continue
 		case said := <-r.observed.reports:
-			timer.Stop()
 			r.applyReports(said)
 			continue
-		case <-timer.C:
+		case <-time.After(at - r.now()):
 		}
 		if r.now() >= r.observed.lookedAt+lookEvery {
 			r.recordChanges(ctx)
