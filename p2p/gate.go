@@ -9,6 +9,8 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // gate tracks, for each connection, which side has admitted the other. It starts no goroutine and
@@ -91,12 +93,8 @@ func (g *gate) deleteIfUnused(p peer.ID) {
 
 // notifyWaiters wakes the peer's waiters, and closes pr.done if the admission is decided.
 func (gp *gatePeer) notifyWaiters(pr *connState) {
-	if pr != nil && (pr.isAdmitted() || pr.failed != nil) {
-		select {
-		case <-pr.done:
-		default:
-			close(pr.done)
-		}
+	if pr != nil && (pr.isAdmitted() || pr.failed != nil) && !wakeup.IsClosed(pr.done) {
+		close(pr.done)
 	}
 	close(gp.changed)
 	gp.changed = make(chan struct{})

@@ -15,6 +15,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/libp2p/go-libp2p/core/protocol"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // gossipHost is the host that pubsub runs on. One of pubsub's two streams to a peer can end alone,
@@ -162,16 +164,9 @@ func (n *Node) newGossipHost() *gossipHost {
 		},
 		after: func(d time.Duration, f func()) {
 			n.tasks.run(func() {
-				if d > 0 {
-					t := time.NewTimer(d)
-					defer t.Stop()
-					select {
-					case <-t.C:
-					case <-n.ctx.Done():
-						return
-					}
+				if d <= 0 || wakeup.Sleep(n.ctx, d) {
+					f()
 				}
-				f()
 			})
 		},
 		remind: func(p peer.ID, pid protocol.ID) {

@@ -13,6 +13,7 @@ import (
 	pb "github.com/libp2p/go-libp2p/p2p/protocol/circuitv2/pb"
 	"golang.org/x/time/rate"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -91,11 +92,7 @@ func (m *relayMeter) bucketOf(p peer.ID, now time.Time) *rate.Limiter {
 		return a
 	}
 	if len(m.of) >= maxRelayAccounts {
-		for q, a := range m.of {
-			if a.TokensAt(now) >= m.each.burst {
-				delete(m.of, q)
-			}
-		}
+		maps.DeleteFunc(m.of, func(_ peer.ID, a *rate.Limiter) bool { return a.TokensAt(now) >= m.each.burst })
 	}
 	if len(m.of) >= maxRelayAccounts {
 		return m.rest
@@ -186,14 +183,8 @@ func (s *meteredStream) Read(p []byte) (int, error) {
 	if n == 0 {
 		return n, err
 	}
-	if wait := s.host.meter.chargeSender(s.Conn().RemotePeer(), n); wait > 0 {
-		timer := time.NewTimer(wait)
-		defer timer.Stop()
-		select {
-		case <-timer.C:
-		case <-s.host.ctx.Done():
-			return n, s.host.ctx.Err()
-		}
+	if wait := s.host.meter.chargeSender(s.Conn().RemotePeer(), n); wait > 0 && !wakeup.Sleep(s.host.ctx, wait) {
+		return n, s.host.ctx.Err()
 	}
 	return n, err
 }

@@ -308,20 +308,16 @@ func (s *Store) markComplete(root cid.Cid, pin bool) error {
 // announceInBackground calls Announce without delaying the fetch, because routing can be slow.
 func (s *Store) announceInBackground(root cid.Cid) {
 	s.mu.Lock()
-	f := s.fetcher
-	if f == nil || s.closed {
-		s.mu.Unlock()
+	defer s.mu.Unlock()
+	if s.fetcher == nil || s.closed {
 		return
 	}
-	s.work.Add(1)
-	s.mu.Unlock()
-	go func() {
-		defer s.work.Done()
+	s.work.Go(func() {
 		if err := s.Announce(s.ctx, root); err != nil && s.ctx.Err() == nil {
 			// This is normal for a node without peers, which announces again later.
 			s.log.Info("cannot announce a pack yet", "pack", root, "err", err)
 		}
-	}()
+	})
 }
 
 // Announce tells the network that this node has a pack or base. It announces the root and a pack's

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // entryLockRetry is the time between attempts to lock a file. A blocking flock cannot be cancelled.
@@ -45,9 +47,7 @@ func (s *Store) lockEntryFile(ctx context.Context, root cid.Cid) (*os.File, erro
 		case locked:
 			return f, nil
 		}
-		select {
-		case <-time.After(entryLockRetry):
-		case <-ctx.Done():
+		if !wakeup.Sleep(ctx, entryLockRetry) {
 			return nil, errors.Join(ctx.Err(), f.Close())
 		}
 	}

@@ -9,7 +9,9 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -63,14 +65,7 @@ func (s *Store) markAndSweep(keep func() []cid.Cid) (freed int64, err error) {
 func (s *Store) inFlight() []cid.Cid {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var out []cid.Cid
-	for c := range s.jobs {
-		out = append(out, c)
-	}
-	for c := range s.entryLocks {
-		out = append(out, c)
-	}
-	return out
+	return slices.AppendSeq(slices.Collect(maps.Keys(s.jobs)), maps.Keys(s.entryLocks))
 }
 
 type gcMarker struct {

@@ -177,8 +177,7 @@ func Reader(r io.Reader, key ed25519.PrivateKey) (io.Reader, error) {
 		return nil, fmt.Errorf("open: %w", err)
 	}
 	out, err := age.Decrypt(r, id)
-	var none *age.NoIdentityMatchError
-	if errors.As(err, &none) {
+	if _, ok := errors.AsType[*age.NoIdentityMatchError](err); ok {
 		return nil, ErrNotForUs
 	}
 	if err != nil {

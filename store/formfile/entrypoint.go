@@ -60,11 +60,9 @@ func (p *parser) parseCommand(in *instr, off int, strict bool) ([]string, bool) 
 		return nil, false
 	}
 	at := 0
-	var syntax *json.SyntaxError
-	var kind *json.UnmarshalTypeError
-	if errors.As(err, &syntax) {
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
 		at = int(syntax.Offset) - 1
-	} else if errors.As(err, &kind) {
+	} else if kind, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
 		at = int(kind.Offset) - 1
 	}
 	at = max(0, min(at, len(text)-1))

@@ -1,6 +1,9 @@
 package formfile
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 func (p *parser) parseExpose(in *instr) {
 	ws, ok := p.splitWords(in.line, in.args, wordSyntax{vars: p.variablesIn("system"), keepUnset: true})
@@ -78,11 +81,9 @@ func (p *parser) exposePort(in *instr, w word, of Port) {
 		p.errorf(pos, "sticky applies only to TCP ports, not to %d/udp", n).hint("expose the UDP port in a line of its own")
 		return
 	}
-	for _, have := range p.file.Expose {
-		if have.Port == n && have.Proto == proto {
-			p.errorf(pos, "port %d/%s is exposed twice", n, proto)
-			return
-		}
+	if slices.ContainsFunc(p.file.Expose, func(have Port) bool { return have.Port == n && have.Proto == proto }) {
+		p.errorf(pos, "port %d/%s is exposed twice", n, proto)
+		return
 	}
 	if n == sshPort && proto == "tcp" && p.image == nil {
 		if of.Public {

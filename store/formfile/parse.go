@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"unicode"
 
@@ -263,9 +264,7 @@ func (p *parser) finishFile() {
 	if pos, ok := p.seen["NOCOPY"]; ok && copied {
 		p.errorf(pos, "NOCOPY contradicts the COPY at line %d", copyPos.Line).hint("keep one of them")
 	}
-	if p.workdir != "" {
-		f.Workdir = p.workdir
-	}
+	f.Workdir = cmp.Or(p.workdir, f.Workdir)
 	p.resolveDests()
 	if _, no := p.seen["NOCOPY"]; !no && !copied && p.copiesContext() {
 		p.addImplicitCopy()
@@ -303,19 +302,16 @@ func (p *parser) addImplicitCopy() {
 			hint("choose another folder, such as /app, or write NOCOPY")
 		return
 	}
-	at := len(f.Steps)
-	for i, s := range f.Steps {
-		if s.Op == OpRun {
-			at = i
-			break
-		}
+	at := slices.IndexFunc(f.Steps, func(s Step) bool { return s.Op == OpRun })
+	if at < 0 {
+		at = len(f.Steps)
 	}
 	step := Step{Pos: Pos{1, 1}, Words: []Pos{{1, 1}, cmp.Or(p.workdirPos, Pos{1, 1})}, Op: OpCopy, Workdir: DefaultWorkdir, Text: "COPY . " + f.Workdir,
 		Copy: &Copy{Sources: []string{"."}, Dest: path.Clean(f.Workdir), DestIsDir: true, Implicit: true}}
 	if at > 0 {
 		step.Workdir, step.Env = f.Steps[at-1].Workdir, f.Steps[at-1].Env
 	}
-	f.Steps = append(f.Steps[:at], append([]Step{step}, f.Steps[at:]...)...)
+	f.Steps = slices.Insert(f.Steps, at, step)
 	if f.Workdir == "/" {
 		p.warnf(Pos{1, 1}, "there is no COPY, NOCOPY or WORKDIR: the whole context goes to /")
 	}

@@ -1,6 +1,7 @@
 package formfile
 
 import (
+	"cmp"
 	"strings"
 )
 
@@ -94,9 +95,7 @@ func (x *lexer) expandConditional(name, op string, at int) bool {
 	why := string(x.text[before:])
 	x.text, x.from = x.text[:before], x.from[:before]
 	if !set {
-		if why == "" {
-			why = "is not set"
-		}
+		why = cmp.Or(why, "is not set")
 		x.p.errorf(x.l.posAt(at), "%s: %s", name, quoteShort(why))
 		return false
 	}

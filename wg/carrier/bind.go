@@ -7,6 +7,8 @@ import (
 	"sync"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // maxInjected limits the datagrams from streams that wait for the device.
@@ -52,19 +54,15 @@ func (s *Socket) readForDevice(ended <-chan struct{}, l *ipSocket, packets [][]b
 	}
 	defer func() { <-l.reader }()
 	for {
-		select {
-		case <-ended:
+		if wakeup.IsClosed(ended) {
 			return 0, net.ErrClosed
-		default:
 		}
 		n, err := s.readBatch(l, packets, sizes, eps)
 		if err != nil {
 			return 0, err
 		}
-		select {
-		case <-ended:
+		if wakeup.IsClosed(ended) {
 			return 0, net.ErrClosed
-		default:
 		}
 		for _, size := range sizes[:n] {
 			if size > 0 {

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // maxQueued limits the datagrams that wait for QUIC; further ones are dropped, as by a full socket
@@ -109,10 +111,8 @@ func (v *quicConn) nextDatagram() (quicDatagram, error) {
 }
 
 func (v *quicConn) WriteTo(p []byte, to net.Addr) (int, error) {
-	select {
-	case <-v.closed:
+	if wakeup.IsClosed(v.closed) {
 		return 0, v.opError("write", net.ErrClosed)
-	default:
 	}
 	u, ok := to.(*net.UDPAddr)
 	if !ok {

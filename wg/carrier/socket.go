@@ -240,8 +240,7 @@ func (s *Socket) dispatchDatagram(b []byte, from netip.AddrPort) (remote netip.A
 // sendDirect sends datagrams directly to a real address.
 func (s *Socket) sendDirect(bufs [][]byte, to *conn.StdNetEndpoint) error {
 	err := s.udp.Send(bufs, to)
-	var offload conn.ErrUDPGSODisabled
-	if errors.As(err, &offload) {
+	if offload, ok := errors.AsType[conn.ErrUDPGSODisabled](err); ok {
 		return offload.RetryErr
 	}
 	return err

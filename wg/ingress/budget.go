@@ -2,6 +2,7 @@ package ingress
 
 import (
 	"fmt"
+	"maps"
 	"path/filepath"
 	"time"
 
@@ -50,11 +51,7 @@ func (b nameBudget) trySpend(owner, name string, now time.Time) bool {
 // pruneAndCount removes names older than a week, and counts the rest.
 func (b nameBudget) pruneAndCount(now time.Time) (n int) {
 	for _, names := range b {
-		for name, at := range names {
-			if now.Sub(at) >= budgetPeriod {
-				delete(names, name)
-			}
-		}
+		maps.DeleteFunc(names, func(_ string, at time.Time) bool { return now.Sub(at) >= budgetPeriod })
 		n += len(names)
 	}
 	return n

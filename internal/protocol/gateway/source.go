@@ -125,8 +125,7 @@ func (g *source) get(ctx context.Context, c cid.Cid) ([]byte, http.Header, error
 // mayPass reports whether another attempt can succeed, and the pause that the gateway asked for. An
 // address that has never answered and does not exist is probably mistyped.
 func (g *source) mayPass(err error) (asked time.Duration, ok bool) {
-	var status *statusError
-	if errors.As(err, &status) {
+	if status, ok := errors.AsType[*statusError](err); ok {
 		return status.retryAfter, status.code >= 500 || status.code == http.StatusTooManyRequests || status.code == http.StatusRequestTimeout
 	}
 	var broken *transportError

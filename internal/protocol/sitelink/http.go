@@ -1,6 +1,7 @@
 package sitelink
 
 import (
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httputil"
@@ -25,12 +26,8 @@ func RewriteRequest(p *httputil.ProxyRequest) {
 	p.Out.URL.Scheme = "http"
 	p.Out.URL.RawQuery = p.In.URL.RawQuery // unchanged: a proxy does not interpret it
 	p.Out.Host = p.In.Host
-	for name := range p.Out.Header {
-		// Many programs treat Under_Score as Under-Score, so a client could forge headers.
-		if strings.Contains(name, "_") {
-			delete(p.Out.Header, name)
-		}
-	}
+	// Many programs treat Under_Score as Under-Score, so a client could forge headers.
+	maps.DeleteFunc(p.Out.Header, func(name string, _ []string) bool { return strings.Contains(name, "_") })
 	p.SetXForwarded()
 	if ip, _, err := net.SplitHostPort(p.In.RemoteAddr); err == nil {
 		p.Out.Header.Set("X-Real-Ip", ip)

@@ -3,11 +3,12 @@ package download
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/ipfs/boxo/exchange"
 	"github.com/ipfs/go-cid"
-	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/internal/wakeup"
@@ -55,10 +56,7 @@ func (t *transfer) runBitswapSession(ctx context.Context) error {
 	}
 	group, ctx := errgroup.WithContext(ctx)
 	t.mu.Lock()
-	var from []peer.ID
-	for p := range t.known {
-		from = append(from, p)
-	}
+	from := slices.Collect(maps.Keys(t.known))
 	t.mu.Unlock()
 	ses, err := t.job.Network.Session(ctx, from)
 	if err != nil {
