@@ -545,10 +545,10 @@ components:
         loss: {enum: [nothing, last-seconds, since, everything], description: "the confirmed writes that would be lost if the holder never returned"}
         loss_since: {type: [string, "null"], format: date-time, description: "with the loss since, if it is known"}
         waiting: {type: boolean, description: "a takeover, or the holder's own start, waits for other nodes"}
-        needs_owner: {type: boolean, description: "only form manage takeover helps if those nodes never answer"}
+        needs_owner: {type: boolean, description: "only form takeover helps if those nodes never answer"}
         needs_accept_loss: {type: boolean, description: "that command needs --accept-loss"}
         text: {type: string, description: all this in one line for people}
-        successor: {type: string, description: "the node that form manage takeover would name; absent if there is none"}
+        successor: {type: string, description: "the node that form takeover would name; absent if there is none"}
         era: {type: integer, description: "the era of that order; see docs/reference/wire.md"}
         epoch: {type: string, description: "the holder's epoch as a decimal number, which that order names as after"}
     Move:

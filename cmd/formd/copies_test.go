@@ -185,7 +185,7 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 
 	first.kill()
 	testwait.Until(t, time.Minute, "the status to ask for the owner", func() bool {
-		return strings.Contains(r.instance("db").Reason, "form manage takeover db")
+		return strings.Contains(r.instance("db").Reason, "form takeover db")
 	})
 	order, err := move.PlanTakeover(r.ctx, r.c, move.TakeoverRequest{Instance: r.instance("db"), Replica: verbs.Ref{Slot: -1}})
 	r.must(err)

@@ -73,7 +73,7 @@ func (s twinSwarm) compareBoots(ctx context.Context) (float64, error) {
 	seconds := map[string][]float64{}
 	for range 5 {
 		for _, name := range []string{plainTwin, confidentialTwin} {
-			if _, err := s.runForm(ctx, "manage", "restart", name, "--wait", "--timeout", "5m"); err != nil {
+			if _, err := s.runForm(ctx, "restart", name, "--wait", "--timeout", "5m"); err != nil {
 				return 0, err
 			}
 			vm, err := s.nodes[0].awaitReady(ctx, s.ids[name], "")

@@ -58,7 +58,7 @@ type app struct {
 // openApp returns a connection that has answered once, or has an error.
 func (o *owner) openApp(ctx context.Context, name string) *app {
 	ctx, cancel := context.WithCancel(ctx)
-	cmd := o.command(ctx, "manage", "exec", "-T", name, "--", "bash", "-ec", "exec 3<>/dev/tcp/127.0.0.1/8080; cat <&3 & exec cat >&3")
+	cmd := o.command(ctx, "exec", "-T", name, "--", "bash", "-ec", "exec 3<>/dev/tcp/127.0.0.1/8080; cat <&3 & exec cat >&3")
 	cmd.Stderr = o.e.Log
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()

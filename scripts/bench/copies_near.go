@@ -145,7 +145,7 @@ func (s nearSwarm) pauseOfMoves(ctx context.Context) (float64, error) {
 		if err := a.close(); err != nil {
 			return 0, err
 		}
-		if _, err := s.runForm(ctx, "manage", "move", "copied", "--to", to.peer, "--wait", "--timeout", "2m"); err != nil {
+		if _, err := s.runForm(ctx, "move", "copied", "--to", to.peer, "--wait", "--timeout", "2m"); err != nil {
 			return 0, err
 		}
 		took := time.Since(origin)

@@ -112,7 +112,7 @@ func shipUsedVolume(ctx context.Context, s *swarm, gibibytes int) (string, error
 		return "", err
 	}
 	// A new shim has no garbage from the first copies, which differ in size.
-	if _, err := s.runForm(ctx, "manage", "restart", "copied", "--wait", "--timeout", "5m"); err != nil {
+	if _, err := s.runForm(ctx, "restart", "copied", "--wait", "--timeout", "5m"); err != nil {
 		return "", err
 	}
 	return id, s.nodes[0].awaitCopies(ctx, id, 2)

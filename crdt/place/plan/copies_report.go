@@ -212,7 +212,7 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 const reasonNoCopyLeft = "has no usable copy on any node; load a backup with form restore, or start it empty: form manage update %s --replicate off"
 
 func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []stmt.Key) string {
-	holder, command := w.nodeName(r.Holder), "form manage takeover "+s.Name
+	holder, command := w.nodeName(r.Holder), "form takeover "+s.Name
 	if s.Replicas > 1 {
 		command += fmt.Sprintf("/%d", r.Slot)
 	}

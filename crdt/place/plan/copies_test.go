@@ -229,7 +229,7 @@ func TestTwoNodesNeedTheOwner(t *testing.T) {
 	c.expect(DefaultTakeoverDelay, "n2: hold")
 	c.edit(2, func(s *CopyStatus) { s.Waits, s.Missing, s.NeedsOwner = "waits for a majority", c.keys(1), true })
 	c.pass(0)
-	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n1; n2 can take over, and would lose any writes since 2026-01-01T00:00:00Z: form manage takeover db")
+	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n1; n2 can take over, and would lose any writes since 2026-01-01T00:00:00Z: form takeover db")
 	report, _ := c.world().CopiesOf(&c.spec, 0, 0)
 	c.change(func(s *crdt.Spec) { s.Takeovers = map[int]crdt.Takeover{0: report.Takeover} })
 	c.expect(0, "n2: hold override")
@@ -247,7 +247,7 @@ func TestLastOfTwoStandbysMayLackConfirmedWrites(t *testing.T) {
 	c.kill(2)
 	c.edit(3, func(s *CopyStatus) { s.Waits, s.Missing, s.NeedsOwner = "waits for a majority", c.keys(1, 2), true })
 	c.pass(0)
-	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n1 and n2; n3 can take over, and would lose any writes since 2026-01-01T00:00:00Z: form manage takeover db --accept-loss")
+	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n1 and n2; n3 can take over, and would lose any writes since 2026-01-01T00:00:00Z: form takeover db --accept-loss")
 }
 
 func TestPackIsNotWantedOnADeadStandby(t *testing.T) {
@@ -282,7 +282,7 @@ func TestHolderWithoutItsVotersNeedsTheOwner(t *testing.T) {
 	c.kill(3)
 	c.edit(1, func(s *CopyStatus) { s.Waits, s.Missing, s.NeedsOwner = "waits for a majority", c.keys(2, 3), true })
 	c.pass(0)
-	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n2 and n3; n1 can go on alone, and would lose any writes that another node has made meanwhile: form manage takeover db")
+	c.expectStatus("FAILURE needs-takeover: replica 0 waits for n2 and n3; n1 can go on alone, and would lose any writes that another node has made meanwhile: form takeover db")
 	report, _ := c.world().CopiesOf(&c.spec, 0, 0)
 	c.change(func(s *crdt.Spec) { s.Takeovers = map[int]crdt.Takeover{0: report.Takeover} })
 	c.expect(0, "n1: running hold override standbys=23 voters=123")
@@ -302,7 +302,7 @@ func TestReportOfCopies(t *testing.T) {
 		{"async", []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, true, "2 of 2 standbys in step; the death of n1 would lose the writes of the last few seconds"},
 		{"alone", nil, func(*copySwarm) {}, false, "0 of 2 standbys in step; the death of n1 would lose all its data"},
 		{"a voter is dead", []int{2, 3}, func(c *copySwarm) { c.kill(3) }, false,
-			"1 of 2 standbys in step; the death of n1 would lose nothing, and a takeover would need the owner: form manage takeover db"},
+			"1 of 2 standbys in step; the death of n1 would lose nothing, and a takeover would need the owner: form takeover db"},
 		{"the standby is behind", []int{2}, func(c *copySwarm) {
 			c.edit(1, func(s *CopyStatus) { s.Peers[0].State, s.Peers[0].InStepAt = crdt.CopyCatchingUp, 60 })
 		}, false, "0 of 2 standbys in step; the death of n1 would lose any writes since 1970-01-01T00:01:00Z"},

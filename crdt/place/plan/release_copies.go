@@ -95,5 +95,5 @@ func (w World) whyNotUndone(s *crdt.Spec, c crdt.Claim) string {
 		return ""
 	}
 	return fmt.Sprintf("; this release is not undone, because the previous disk stayed on %[1]s: ship a release that works, "+
-		"or run form manage move %[2]s/%[3]d --to %[1]s and then form manage rollback %[2]s", w.nodeName(c.Release.DiskOn), s.Name, c.Slot)
+		"or run form move %[2]s/%[3]d --to %[1]s and then form manage rollback %[2]s", w.nodeName(c.Release.DiskOn), s.Name, c.Slot)
 }

@@ -16,7 +16,7 @@ const (
 	RestoresRun   = "run"
 )
 
-const reasonLacksRestore = "its node lacks the data of its restore; restore it again, or start it with the data that it has: form manage start "
+const reasonLacksRestore = "its node lacks the data of its restore; restore it again, or start it with the data that it has: form start "
 
 // reportAwaitedData changes the claim of a VM that has not started because its restore's data is
 // missing. If the node has nothing to lose yet, the claim must not pin the replica to it.
@@ -30,7 +30,7 @@ func reportAwaitedData(s *crdt.Spec, c *crdt.Claim, vm VMStatus) {
 		return
 	}
 	c.Phase = crdt.ClaimClaimed
-	remedy := "; restore a backup of this replica, or start it empty: form manage start " + s.Name
+	remedy := "; restore a backup of this replica, or start it empty: form start " + s.Name
 	if again := s.Restores[c.Slot].Command; again != "" {
 		remedy = "; if its restore was interrupted, run it again: " + again
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 )
 
-// The statuses of an instance, as form manage get status prints them.
+// The statuses of an instance, as form status prints them.
 const (
 	Pending = "PENDING"
 	Success = "SUCCESS"

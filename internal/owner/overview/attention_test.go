@@ -100,7 +100,7 @@ func TestConcernsAboutAnApp(t *testing.T) {
 func TestAMissingCopyNamesItsStandbyAndNoTakeover(t *testing.T) {
 	i := healthyApp()
 	i.Protection = []api.Protection{{
-		Wanted: 2, InStep: 1, Epoch: 1, Text: "1 of 2 standbys in step; the death of n1 would lose nothing, and a takeover would need the owner: form manage takeover web",
+		Wanted: 2, InStep: 1, Epoch: 1, Text: "1 of 2 standbys in step; the death of n1 would lose nothing, and a takeover would need the owner: form takeover web",
 		Copies: []api.Copy{{Node: stmt.Key{2}, State: crdt.CopyInStep}, {Node: stmt.Key{3}, State: crdt.CopyLost, Problem: "its node does not answer"}},
 	}}
 	got := findConcerns(&client.Client{}, false, api.Self{Node: threeNodes()[0]}, threeNodes(), []api.Instance{i})

@@ -156,7 +156,7 @@ func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *crdt.Spec) error {
 		return nil
 	case a == shipper:
 		return Problemf(ExitNotAllowed, "the limited key %s may not send packs, because it is not a delegate of any instance", c.Device).
-			WithHint("the owner can make this key a delegate; see form manage delegate --help")
+			WithHint("the owner can make this key a delegate; see form key delegate --help")
 	case a == accountant && d.MayReadAll(), a == reader && (d.MayReadAll() || spec != nil && (d.MayRead(spec.Name) || isDelegate(*spec))):
 		return nil
 	case a == accountant, a == reader:
@@ -167,7 +167,7 @@ func (a access) checkLimitedKey(c Caller, v *crdt.View, spec *crdt.Spec) error {
 		return nil
 	case a == deployer:
 		return Problemf(ExitNotAllowed, "the limited key %s may not deploy %s", c.Device, spec.Name).
-			WithHint(fmt.Sprintf("the owner can allow it: form manage delegate %s %s", spec.Name, c.Device))
+			WithHint(fmt.Sprintf("the owner can allow it: form key delegate %s %s", spec.Name, c.Device))
 	case a == commands && d.MayRunCommands(spec.Name), a == ports && d.MayReachPorts(spec.Name):
 		return nil
 	case a == commands:

@@ -35,7 +35,7 @@ const (
 	MaxBody = 1 << 20
 )
 
-// Values of Instance.Status, as `form manage get status` prints them.
+// Values of Instance.Status, as `form status` prints them.
 const (
 	StatusPending = "PENDING"
 	StatusSuccess = "SUCCESS"

@@ -88,7 +88,7 @@ func (r Rules) AdmitOwner(ctx context.Context, owner stmt.Key, req api.AdmitRequ
 	role, q := cmp.Or(stmt.Role(req.Role), stmt.RoleOwner), stmt.Quota(req.Quota)
 	switch {
 	case role != stmt.RoleOwner && role != stmt.RoleOperator:
-		return api.Problemf(api.ExitUsage, "%q is not owner or operator", req.Role).WithHint("a node joins with a ticket: form net invite --role node")
+		return api.Problemf(api.ExitUsage, "%q is not owner or operator", req.Role).WithHint("a node joins with a ticket: form member invite --role node")
 	case q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0:
 		return api.Problemf(api.ExitUsage, "a quota cannot be negative")
 	case owner == r.State.View().Root() && !r.isOpen():

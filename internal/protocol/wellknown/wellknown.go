@@ -105,7 +105,7 @@ func Fetch(ctx context.Context, client *http.Client, a Address) (stmt.Ticket, er
 		return stmt.Ticket{}, a.unreachable(err)
 	}
 	defer resp.Body.Close()
-	const publish = "check the name; the network's founder publishes the ticket with: form net invite --public"
+	const publish = "check the name; the network's founder publishes the ticket with: form member invite --public"
 	if resp.StatusCode != http.StatusOK {
 		text := fmt.Sprintf("%s has no ticket: the server answers %d %s", a.URL(), resp.StatusCode, http.StatusText(resp.StatusCode))
 		return stmt.Ticket{}, &Error{Text: text, Hint: publish, Unreachable: resp.StatusCode >= http.StatusInternalServerError}
