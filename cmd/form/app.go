@@ -111,7 +111,7 @@ func (a *app) findTicket(c kit.Config) (*stmt.Ticket, error) {
 	t, err := stmt.ParseTicket(text)
 	if err != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "ticket from %s: %w", from, err).
-			Hint("to get a ticket, run this on a node that has the root key: form member invite")
+			Hint("to get a ticket, run this on a node that has the root key: {form member invite}")
 	}
 	return &t, nil
 }
@@ -220,7 +220,7 @@ func (a *app) dialRoute(ctx context.Context, route swarm.Route) (*client.Client,
 
 // newRedialer returns the connection of a command that serves for hours. The caller must close it.
 // The key is opened now, because nobody could type its password later.
-func (a *app) newRedialer() (*client.Redialer, error) {
+func (a *app) newRedialer(plainStatus bool) (*client.Redialer, error) {
 	route, err := a.findRoute()
 	if err != nil {
 		return nil, err
@@ -237,6 +237,7 @@ func (a *app) newRedialer() (*client.Redialer, error) {
 		cfg.Key, cfg.PublicKey, cfg.KeyNeedsPrompt = func() (ed25519.PrivateKey, error) { return key, nil }, nil, nil
 		cfg.KnownKey = stmt.KeyOf(key)
 	}
+	cfg.PlainStatus = plainStatus
 	return client.NewRedialer(cfg), nil
 }
 
@@ -305,7 +306,7 @@ func expandTickets(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, erro
 			t, out = &pt, append(out, pt.Bootstrap...)
 		default:
 			return nil, nil, usererr.Errorf(api.ExitUsage, "--peer: %q is neither a multiaddr (/ip4/…/p2p/12D3Koo…) nor a ticket (form1…)", p).
-				Hint("formd prints its multiaddr when it is ready; form node status also shows it")
+				Hint("formd prints its multiaddr when it is ready; {form node status} also shows it")
 		}
 	}
 	return out, t, nil

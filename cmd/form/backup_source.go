@@ -213,7 +213,7 @@ func (a *app) runRestoreScheduled(cmd *cobra.Command, args []string, o restoreOp
 	case err != nil:
 		return err
 	case o.deleted != "" || o.check:
-		return usererr.Errorf(api.ExitUsage, "--deleted and --check do not apply to scheduled backups").Hint("to check those, use form backups verify")
+		return usererr.Errorf(api.ExitUsage, "--deleted and --check do not apply to scheduled backups").Hint("to check those, use {form backups verify}")
 	case len(args) > 1 || len(args) == 0 && from.instance == "":
 		return argsBetween(1, 1, "one PLACE, or --instance")(cmd, args)
 	}

@@ -53,7 +53,7 @@ func addPlatformFlag(f *pflag.FlagSet, platform *string) {
 // completeRequest adds the source, and this process's input and environment, to the flags of a build.
 func (a *app) completeRequest(r packer.Request, source string) (packer.Request, error) {
 	if source == "-" && cli.IsTerminal(a.stdin) {
-		return r, usererr.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
+		return r, usererr.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | {form %s -}", commandWords(a.command))
 	}
 	r.Source, r.Stdin, r.Env = source, a.stdin, map[string]string{}
 	for _, kv := range os.Environ() {

@@ -62,11 +62,11 @@ func addObsoletePauseFlag(c *cobra.Command) {
 
 func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error {
 	if o.out == "" {
-		return usererr.Errorf(api.ExitUsage, "%s needs an output file", a.command).Hint("form backups create %s -o %s.backup", arg, strings.ReplaceAll(arg, "/", "-")).
-			Hint("to make a scheduled backup now: form backups now %s", arg)
+		return usererr.Errorf(api.ExitUsage, "%s needs an output file", a.command).Hint("{form backups create %s -o %s.backup}", arg, strings.ReplaceAll(arg, "/", "-")).
+			Hint("to make a scheduled backup now: {form backups now %s}", arg)
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
-		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backups create %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
+		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("{form backups create %s -o %s}", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
 	}
 	if o.out == "-" && cli.IsTerminal(a.stdout) {
 		return usererr.Errorf(api.ExitUsage, "a backup is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")

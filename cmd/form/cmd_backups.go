@@ -164,7 +164,7 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)
 		}
 		if s.Damaged > 0 {
-			a.p.Warn("%s has %s; to see why: form backups ls %s", name, phrase.Count(s.Damaged, "damaged backup"), i.Name)
+			a.p.Warn("%s has %s; to see why: {form backups ls %s}", name, phrase.Count(s.Damaged, "damaged backup"), i.Name)
 		}
 	}
 }
@@ -178,7 +178,7 @@ func (a *app) askBackupStatuses(ctx context.Context, c *client.Client, list []ap
 		case backups.MayAskNodes(c, i):
 			all[i.ID] = backups.Statuses(ctx, c, i)
 		default:
-			a.p.Note("hint: the state of the backups of %s needs its owner's key: form backups ls %[1]s", i.Name)
+			a.p.Note("hint: the state of the backups of %s needs its owner's key: {form backups ls %[1]s}", i.Name)
 		}
 	}
 	return all
@@ -280,7 +280,7 @@ goes on; form backups off ends it.` + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if all == (len(args) > 1) {
 				return usererr.Errorf(api.ExitUsage, "name the backups to delete, or add --all, but not both").
-					Hint("to list them: form backups ls %s", phrase.CommandLine(args[0])).Hint("to end a schedule and keep its backups, use form backups off")
+					Hint("to list them: {form backups ls %s}", args[0]).Hint("to end a schedule and keep its backups, use {form backups off}")
 			}
 			return a.withBackups(cmd.Context(), args[0], from, false, func(l *backups.List) error {
 				return a.removeBackups(cmd.Context(), l, args[1:], yes)
@@ -318,7 +318,7 @@ func (a *app) removeBackups(ctx context.Context, l *backups.List, ids []string, 
 		return err
 	}
 	if left == 0 && first.Name != "" {
-		defer a.p.Note("hint: if %s still has a schedule, its next backup comes when it is due; to make one at once: form backups now %[1]s", first.Name)
+		defer a.p.Note("hint: if %s still has a schedule, its next backup comes when it is due; to make one at once: {form backups now %[1]s}", first.Name)
 	}
 	defer a.p.Note("deleted %s, and left %s", what, phrase.Count(left, "other"))
 	return a.printBackups(list, "deleted")

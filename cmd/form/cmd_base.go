@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/tools"
@@ -68,7 +69,7 @@ const confidentialAgent = "form-guest-confidential"
 func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) (err error) {
 	if formfile.IsContainerImage(o.Name) {
 		return usererr.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.Name).
-			Hint("form base build --name %s", formfile.DefaultFrom).
+			Hint("{form base build --name %s}", formfile.DefaultFrom).
 			Hint("an image needs no base; write FROM %s in the Formfile", o.Name)
 	}
 	if o.publish {
@@ -210,7 +211,7 @@ func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o base
 		}
 		b, err := s.Base(ctx, id)
 		if err != nil {
-			return id, "", usererr.Errorf(api.ExitUsage, "%s contains no base: %w", arg, err).Hint("if it contains a pack: form pack import %s", arg)
+			return id, "", usererr.Errorf(api.ExitUsage, "%s contains no base: %w", arg, err).Hint("if it contains a pack: {form pack import %s}", arg)
 		}
 		name = cmp.Or(o.Name, b.Name)
 		return id, name, s.SetName(name, id, nil)
@@ -257,7 +258,7 @@ func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
 	return c.FetchPack(ctx, b.store, id)
 }
 
-func (b baseSource) Explain(err error) (string, []string, int) { return b.a.explainError(err) }
+func (b baseSource) Explain(err error) (string, []advice.Text, int) { return b.a.explainError(err) }
 
 // connectPublisher returns the client if it leads to a local formd that accepts this user's packs.
 // Call it before a build of several minutes, to learn whether publishBase would be refused.

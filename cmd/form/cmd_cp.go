@@ -66,13 +66,13 @@ func splitCopyArg(arg string) (instance, path string) {
 
 // parseCopy sets the paths and streams of r.
 func (a *app) parseCopy(src, dst string, r *filecopy.Request) (instance string, upload bool, err error) {
-	const example = "for example: form cp notes.txt web:/tmp/, or form cp web/0:/tmp/notes.txt ."
+	const example = "for example: {form cp notes.txt web:/tmp/}, or {form cp web/0:/tmp/notes.txt .}"
 	from, fromPath := splitCopyArg(src)
 	to, toPath := splitCopyArg(dst)
 	switch {
 	case from != "" && to != "":
 		return "", false, usererr.Errorf(api.ExitUsage, "both %s and %s are in instances; one must be on this machine", src, dst).
-			Hint("to copy into a folder of another instance: form cp %s - | form cp - %s", src, dst)
+			Hint("to copy into a folder of another instance: {form cp %s -} | {form cp - %s}", src, dst)
 	case from == "" && to == "":
 		return "", false, usererr.Errorf(api.ExitUsage, "neither %s nor %s is INSTANCE[/N]:PATH", src, dst).Hint(example)
 	case fromPath == "" || toPath == "":

@@ -34,7 +34,7 @@ of that release, if the node still has it. Their current content becomes a check
 			if len(args) == 2 {
 				n, err := strconv.Atoi(args[1])
 				if err != nil || n < 1 {
-					return usererr.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: form disk rollback %s", args[0])
+					return usererr.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: {form disk rollback %s}", args[0])
 				}
 				r.Back = n
 			}

@@ -60,7 +60,7 @@ func (a *app) runDoctor(ctx context.Context) error {
 		text, hints, _ := a.explainError(err)
 		c := api.Check{Name: "swarm", State: checkFail, Detail: text}
 		if len(hints) > 0 {
-			c.Fix = hints[0]
+			c.Fix = hints[0].String()
 		}
 		checks = append(checks, c)
 	}
@@ -156,7 +156,7 @@ func (a *app) checkKey() api.Check {
 		text, hints, _ := a.explainError(err)
 		c.State, c.Detail, c.Fix = checkFail, text, "form kit init"
 		if len(hints) > 0 {
-			c.Fix = hints[0]
+			c.Fix = hints[0].String()
 		}
 	}
 	return c
@@ -231,7 +231,7 @@ func (a *app) checkMembership(ctx context.Context, c *client.Client) []api.Check
 	if err != nil {
 		return []api.Check{{Name: "member", State: checkWarn, Detail: "not checked: " + err.Error()}}
 	}
-	detail, fix, _ := strings.Cut(c.RemovalNotice(ctx, owner), "; ")
+	detail, fix, _ := strings.Cut(c.RemovalNotice(ctx, owner).String(), "; ")
 	if detail == "" {
 		return nil
 	}

@@ -107,7 +107,7 @@ func newDomainLsCommand(a *app) *cobra.Command {
 					return err
 				}
 				if all = slices.DeleteFunc(all, func(d sites.Domain) bool { return id != "" && d.Instance != id }); len(all) == 0 {
-					a.p.Note("no domains; see form domain add --help")
+					a.p.Note("no domains; see {form domain add --help}")
 				}
 				return a.p.PrintResult(all, func(w io.Writer) { printDomains(w, all) })
 			})

@@ -35,7 +35,7 @@ same name, start form forward again.`,
 			local, port, err := parseForward(args[0])
 			if err != nil {
 				if _, _, swapped := parseForward(args[1]); swapped == nil {
-					return usererr.Errorf(api.ExitUsage, "%w", err).Hint("the port comes first: form forward %s %s", args[1], args[0])
+					return usererr.Errorf(api.ExitUsage, "%w", err).Hint("the port comes first: {form forward %s %s}", args[1], args[0])
 				}
 				return err
 			}

@@ -123,7 +123,7 @@ func newJobsRunCommand(a *app) *cobra.Command {
 					return err
 				}
 				if r.ExitCode == nil {
-					return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason).Hint("to see the job's command and its other runs: form jobs %s", i.Name)
+					return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason).Hint("to see the job's command and its other runs: {form jobs %s}", i.Name)
 				}
 				if err := a.printJobOutput(ctx, c, i, r); err != nil || r.State == "succeeded" {
 					return err
@@ -192,7 +192,7 @@ func (a *app) printJobs(ctx context.Context, c *client.Client, i api.Instance) e
 		return err
 	}
 	if len(report.Jobs) == 0 {
-		a.p.Note("%s has no scheduled jobs\nhint: to add one: form jobs add --help", i.Name)
+		a.p.Note("%s has no scheduled jobs\nhint: to add one: {form jobs add --help}", i.Name)
 	}
 	defer a.noteJobs(i, report.Jobs)
 	var jobRows, runRows [][]string
@@ -237,7 +237,7 @@ func (a *app) noteJobs(i api.Instance, list []api.JobStatus) {
 		switch {
 		case a.p.JSON:
 		case j.Problem != "":
-			a.p.Warn("the job %s of %s %s\nhint: to see its last output: form jobs logs %[2]s %[1]s", j.Name, i.Name, j.Problem)
+			a.p.Warn("the job %s of %s %s\nhint: to see its last output: {form jobs logs %[2]s %[1]s}", j.Name, i.Name, j.Problem)
 		case j.Waits != "":
 			a.p.Note("the job %s of %s waits: %s", j.Name, i.Name, j.Waits)
 		}
@@ -252,7 +252,7 @@ func (a *app) askJobStatuses(ctx context.Context, c *client.Client, list []api.I
 			continue
 		}
 		if !backups.MayAskNodes(c, i) {
-			a.p.Note("hint: the state of the jobs of %s needs its owner's key: form jobs %[1]s", i.Name)
+			a.p.Note("hint: the state of the jobs of %s needs its owner's key: {form jobs %[1]s}", i.Name)
 			continue
 		}
 		report, err := jobs.Report(ctx, c, i)

@@ -19,7 +19,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
-	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -125,7 +124,7 @@ func (a *app) runKeyImport(file string, o keyOptions) error {
 	if o.bytes {
 		key, err = a.keyFromBytes(words)
 	} else {
-		key, err = a.keyFromWordsOrWarn(words, o.legacyImportCommand(file))
+		key, err = a.keyFromWordsOrWarn(words, o.legacyImportFlags(file))
 	}
 	if err != nil {
 		return err
@@ -148,28 +147,25 @@ func generateKey(n int) (words string, key ed25519.PrivateKey, err error) {
 	return words, key, err
 }
 
-// legacyImport derives the kit's key as early versions of form did.
-const legacyImport = "form key import --passphrase-bytes --force"
-
-func (o keyOptions) legacyImportCommand(file string) string {
-	command := legacyImport
+// legacyImportFlags returns the flags and the argument with which form key import reads and writes the same files.
+func (o keyOptions) legacyImportFlags(file string) (words []string) {
 	if o.out != "" {
-		command += " --out " + phrase.ShellWord(o.out)
+		words = append(words, "--out", o.out)
 	}
 	if file != "-" {
-		command += " " + phrase.ShellWord(file)
+		words = append(words, file)
 	}
-	return command
+	return words
 }
 
 // keyFromWords derives the key from the words and FORM_PASSPHRASE.
 func (a *app) keyFromWords(words string) (ed25519.PrivateKey, error) {
-	return a.keyFromWordsOrWarn(words, legacyImport)
+	return a.keyFromWordsOrWarn(words, nil)
 }
 
 // keyFromWordsOrWarn is keyFromWords. If early versions of form derived a different key from the
-// same input, it warns and names command as the way to get that key.
-func (a *app) keyFromWordsOrWarn(words, command string) (ed25519.PrivateKey, error) {
+// same input, it warns and names the command, with flags, that gets that key.
+func (a *app) keyFromWordsOrWarn(words string, flags []string) (ed25519.PrivateKey, error) {
 	passphrase := a.getenv("FORM_PASSPHRASE")
 	key, err := keystore.Import(words, passphrase)
 	if err != nil {
@@ -184,7 +180,7 @@ func (a *app) keyFromWordsOrWarn(words, command string) (ed25519.PrivateKey, err
 	}
 	a.p.Warn("the passphrase has letters that early versions of form encoded differently.\n"+
 		"They derived the key %s from it; this version derives %s.\n"+
-		"If your instances belong to the first key, run: %s", stmt.KeyOf(first), stmt.KeyOf(key), command)
+		"If your instances belong to the first key, run: {form key import --passphrase-bytes --force %s}", stmt.KeyOf(first), stmt.KeyOf(key), flags)
 	return key, nil
 }
 

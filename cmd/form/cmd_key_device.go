@@ -151,7 +151,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 func parseDeviceKey(text string) (stmt.Key, error) {
 	k, err := stmt.ParseKey(text)
 	if err != nil {
-		return k, usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the device: form key show")
+		return k, usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the device: {form key show}")
 	}
 	return k, nil
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/wellknown"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -88,7 +89,7 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 	a.assumeYes = o.yes
 	if !o.yes && !a.isInteractive() {
 		return usererr.Errorf(api.ExitUsage, "form kit init asks questions, but standard input or standard error is not a terminal").
-			Hint("to use the defaults: form kit init --yes").Hint("to see the flag for each question: form kit init --help")
+			Hint("to use the defaults: {form kit init --yes}").Hint("to see the flag for each question: {form kit init --help}")
 	}
 	dir := a.kitDir()
 	c, err := kit.Load(dir)
@@ -175,7 +176,7 @@ func checkTicket(s string) error {
 		return nil
 	}
 	if _, err := stmt.ParseTicket(s); err != nil {
-		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get a ticket, run this on a node that has the root key: form member invite")
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get a ticket, run this on a node that has the root key: {form member invite}")
 	}
 	return nil
 }
@@ -183,7 +184,7 @@ func checkTicket(s string) error {
 func checkHost(s string) error {
 	if _, err := peer.AddrInfoFromString(s); err != nil {
 		return usererr.Errorf(api.ExitUsage, "%q is not a multiaddr that ends in /p2p/12D3Koo…", s).
-			Hint("formd prints its multiaddr when it is ready; form node status also shows it")
+			Hint("formd prints its multiaddr when it is ready; {form node status} also shows it")
 	}
 	return nil
 }
@@ -323,24 +324,24 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		}
 		switch ends, err := inviteExpiry(t); {
 		case err != nil && t.Public():
-			a.p.Warn("%s", strings.Join(publicRefusalHints(t), "; "))
+			a.p.Warn("%s", advice.Join(publicRefusalHints(t), "; "))
 		case err != nil:
-			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: form member invite --role owner", err, t.Name)
+			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: {form member invite --role owner}", err, t.Name)
 		case !ends.IsZero():
-			a.p.Note("network %s admits your key at your first command, such as form ls; run one before the ticket expires at %s", v.Network, ends.UTC().Format(time.RFC3339))
+			a.p.Note("network %s admits your key at your first command, such as {form ls}; run one before the ticket expires at %s", v.Network, ends.UTC().Format(time.RFC3339))
 		}
 	}
 	if o.key == keyNone {
-		a.p.Note("no key was created; set FORM_KEY_FILE, or run form key new or form key import")
+		a.p.Note("no key was created; set FORM_KEY_FILE, or run {form key new} or {form key import}")
 	}
-	a.p.Note("next: form pack validate, form ship")
+	a.p.Note("next: {form pack validate}, {form ship}")
 	switch {
 	case v.Network != "":
 	case len(c.Hosts) > 0:
-		a.p.Note("to check the connection: form ls. An open network needs nothing more; a private one must also admit your key, with a ticket or with form member add")
+		a.p.Note("to check the connection: {form ls}. An open network needs nothing more; a private one must also admit your key, with a ticket or with {form member add}")
 	default:
-		a.p.Note("to make a server your first node, or to get back the network that this key has founded: form node add USER@HOST")
-		a.p.Note("to ship to another network from a machine that is not a node, you also need a ticket: run form member invite --role owner on a node that has the root key, and pass the result to form kit init --ticket")
+		a.p.Note("to make a server your first node, or to get back the network that this key has founded: {form node add USER@HOST}")
+		a.p.Note("to ship to another network from a machine that is not a node, you also need a ticket: run {form member invite --role owner} on a node that has the root key, and pass the result to {form kit init --ticket}")
 	}
 	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"kit", v.Config}, [2]string{"key file", v.KeyFile}, [2]string{"peer ID", v.PeerID},

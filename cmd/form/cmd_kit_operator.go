@@ -65,7 +65,7 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 	a.assumeYes = o.yes
 	if !o.yes && !a.isInteractive() {
 		return usererr.Errorf(api.ExitUsage, "form kit operator config asks questions, but standard input or standard error is not a terminal").
-			Hint("to use your flags and the defaults: form kit operator config --yes")
+			Hint("to use your flags and the defaults: {form kit operator config --yes}")
 	}
 	if o.out == "" {
 		o.out = a.formdConfigPath()
@@ -84,7 +84,7 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 		return err
 	}
 	if err := o.conf.Validate(); err != nil {
-		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("for the valid values: form kit operator config --help")
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("for the valid values: {form kit operator config --help}")
 	}
 	if err := a.setNodePassword(&o); err != nil {
 		return err
@@ -120,7 +120,7 @@ func (a *app) setNodePassword(o *operatorOptions) (err error) {
 		o.conf.PasswordFile = filepath.Join(filepath.Dir(o.out), "formd.password")
 		if old, err := readPasswordFile(o.conf.PasswordFile); err == nil && old != o.password {
 			return usererr.Errorf(api.ExitFailed, "%s has another password, which the node's keys may need", o.conf.PasswordFile).
-				Hint("to keep it: form kit operator config --force --password-file %s", o.conf.PasswordFile).Hint("to change the password of the keys: formd key encrypt")
+				Hint("to keep it: {form kit operator config --force --password-file %s}", o.conf.PasswordFile).Hint("to change the password of the keys: formd key encrypt")
 		}
 		if err := kit.WriteFile(o.conf.PasswordFile, []byte(o.password+"\n")); err != nil {
 			return err

@@ -61,7 +61,7 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		return err
 	}
 	if len(list) == 0 && owner != nil {
-		if why := c.RemovalNotice(ctx, *owner); why != "" {
+		if why := c.RemovalNotice(ctx, *owner); why != nil {
 			a.p.Note("%s", why)
 		}
 	}

@@ -40,10 +40,10 @@ func (a *app) runMCP(cmd *cobra.Command, dir string) error {
 		return err
 	case agent == nil && a.flags.config != "" && a.hasNoKit():
 		return usererr.Errorf(api.ExitNotAllowed, "%s has no kit", a.kitDir().Config).
-			Hint("create the agent's kit from your own, and give its client the configuration that this prints: form mcp init")
+			Hint("create the agent's kit from your own, and give its client the configuration that this prints: {form mcp init}")
 	case agent == nil:
 		return usererr.Errorf(api.ExitNotAllowed, "%s is not an agent's kit, and an agent must not get your own key", a.kitDir().Config).
-			Hint("create the agent's kit, and give its client the configuration that this prints: form mcp init")
+			Hint("create the agent's kit, and give its client the configuration that this prints: {form mcp init}")
 	case a.flags.api != "":
 		return usererr.Errorf(api.ExitUsage, "--api: a node's socket would give the agent the rights of the node's operator").Hint("omit --api")
 	}
@@ -53,8 +53,7 @@ func (a *app) runMCP(cmd *cobra.Command, dir string) error {
 	if err != nil {
 		return err
 	}
-	cfg.Agent.Commands = listCommandWords(cmd.Root())
-	if cfg.Swarm, err = a.newRedialer(); err != nil {
+	if cfg.Swarm, err = a.newRedialer(false); err != nil {
 		return err
 	}
 	defer cfg.Swarm.Close()

@@ -148,9 +148,9 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 	}
 	a.p.Note("the agent's key %s is in %s; %s", agent.Key, dir.Config, granted)
 	if o.sandbox {
-		a.p.Note("to see its instances: form --config %s ls\nto take its access away, and stop them: form member rm %s", dir.Config, agent.Key)
+		a.p.Note("to see its instances: form --config %s ls\nto take its access away, and stop them: {form member rm %s}", dir.Config, agent.Key)
 	} else {
-		a.p.Note("to take its access away: form key device rm %s", agent.Key)
+		a.p.Note("to take its access away: {form key device rm %s}", agent.Key)
 	}
 	a.p.Note("an agent that has a shell on this machine can also read your own kit; see docs/how-to/connect-an-ai-agent.md")
 	o.dir = agent.Dir
@@ -173,7 +173,7 @@ func (a *app) prepareAgentKit(ctx context.Context, c *client.Client, o mcpInitOp
 		return dir, nil, config, err
 	}
 	if agent.Peers = ticket.Bootstrap; len(agent.Peers) == 0 {
-		return dir, nil, config, usererr.Errorf(api.ExitUnreachable, "no node has an address at which the agent could connect").Hint("to look for the cause: form doctor")
+		return dir, nil, config, usererr.Errorf(api.ExitUnreachable, "no node has an address at which the agent could connect").Hint("to look for the cause: {form doctor}")
 	}
 	if config, err = loadEarlierAgentKit(dir, agent, ticket); err != nil {
 		return dir, nil, config, err
@@ -251,7 +251,7 @@ func addAgentDevice(ctx context.Context, c *client.Client, d crdt.Device, dir ki
 		return "", err
 	} else if earlier != nil && earlier.Key == d.Key {
 		return "", usererr.Errorf(api.ExitNotAllowed, "the key in %s was revoked, which is for ever", dir.Config).
-			Hint("give the agent a new key: form mcp init --name %s-2", d.Name)
+			Hint("give the agent a new key: {form mcp init --name %s-2}", d.Name)
 	}
 	d.May = cmp.Or(d.May, crdt.ScopeRead)
 	return d.May, admin.SetDevice(ctx, c, d)
@@ -264,7 +264,7 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 		return "", err
 	}
 	if self.Network.Open {
-		return "", usererr.Errorf(api.ExitNotAllowed, "an open network has no quotas, so it cannot limit a sandbox").Hint("give the agent a limited key instead: form mcp init")
+		return "", usererr.Errorf(api.ExitNotAllowed, "an open network has no quotas, so it cannot limit a sandbox").Hint("give the agent a limited key instead: {form mcp init}")
 	}
 	m, err := admin.FindMember(ctx, c, key.String())
 	if err != nil && client.ExitCode(err) != api.ExitNotFound {
@@ -280,18 +280,18 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 	if quota = o.quota.change(o.given).ApplyTo(quota); !isOwner || quota != m.Quota {
 		if over := edit.ExceededLimits(m.Usage, quota); len(over) > 0 {
 			return "", usererr.Errorf(api.ExitFailed, "the sandbox has %s", strings.Join(over, ", ")).
-				Hint("to lower its limits and stop the replicas over them: form member quota %s%s", key, admin.QuotaArgs(quota))
+				Hint("to lower its limits and stop the replicas over them: {form member quota %s %s}", key, admin.QuotaArgs(quota))
 		}
 		_, err = admin.AdmitMember(ctx, c, key, api.AdmitRequest{Role: string(stmt.RoleOwner), Quota: quota})
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			return "", usererr.Errorf(api.ExitNotAllowed, "only the network's root key admits a sandbox: %w", err).
-				Hint("run this with the founder's kit, or on the node with the root key: form member add %s%s", key, admin.QuotaArgs(quota)).
-				Hint("then repeat: form mcp init --sandbox --name %s", o.name)
+				Hint("run this with the founder's kit, or on the node with the root key: {form member add %s %s}", key, admin.QuotaArgs(quota)).
+				Hint("then repeat: {form mcp init --sandbox --name %s}", o.name)
 		} else if err != nil {
 			return "", err
 		}
 	}
-	return "its limits are:" + cmp.Or(admin.QuotaArgs(quota), " none"), nil
+	return "its limits are: " + cmp.Or(strings.Join(admin.QuotaArgs(quota), " "), "none"), nil
 }
 
 func explainRemovedSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInitOptions) error {
@@ -302,8 +302,8 @@ func explainRemovedSandbox(ctx context.Context, c *client.Client, key stmt.Key, 
 		e.Hint("this kit does not know the limits that the sandbox had, so these commands start from the defaults")
 	}
 	limits := admin.QuotaArgs(o.quota.change(o.given).ApplyTo(quota))
-	return e.Hint("to readmit it, which starts its instances again, check these limits and run: form member add %s%s", key, limits).
-		Hint("or make a new one: form mcp init --sandbox --name %s-2%s", o.name, limits)
+	return e.Hint("to readmit it, which starts its instances again, check these limits and run: {form member add %s %s}", key, limits).
+		Hint("or make a new one: {form mcp init --sandbox --name %s-2 %s}", o.name, limits)
 }
 
 func (a *app) printMCPConfig(dir kit.Dir, o mcpInitOptions) error {

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 func TestARemovedSandboxIsOfferedTheLimitsThatItHad(t *testing.T) {
@@ -25,7 +26,7 @@ func TestARemovedSandboxIsOfferedTheLimitsThatItHad(t *testing.T) {
 	expect := func(want string) {
 		t.Helper()
 		_, hints, _ := client.Explain(explainRemovedSandbox(ctx, c, key, mcpInitOptions{name: "sandbox", given: func(string) bool { return false }}))
-		if all := strings.Join(hints, "\n"); !strings.Contains(all, want) {
+		if all := advice.Join(hints, "\n").String(); !strings.Contains(all, want) {
 			t.Errorf("want %q in:\n%s", want, all)
 		}
 	}

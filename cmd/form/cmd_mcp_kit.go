@@ -51,7 +51,7 @@ func loadAgent(d kit.Dir) (*agentKit, error) {
 		err = errors.New("it lacks a key or the addresses of nodes")
 	}
 	if err != nil {
-		return nil, usererr.Errorf(api.ExitUsage, "%s is damaged: %w", agentFile(d), err).Hint("delete that file, and repeat form mcp init")
+		return nil, usererr.Errorf(api.ExitUsage, "%s is damaged: %w", agentFile(d), err).Hint("delete that file, and repeat {form mcp init}")
 	}
 	return &agent, nil
 }

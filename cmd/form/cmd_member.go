@@ -196,7 +196,7 @@ of a node that has the key.`,
 			given := cmd.Flags().Changed
 			r := admin.QuotaRequest{Member: args[0], Limits: q.change(given), Budget: ifGiven(given("max-state"), uint64(budget))}
 			if r.Limits.IsZero() && r.Budget == nil {
-				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
+				return usererr.Errorf(api.ExitUsage, "no limit was given").Hint("{form member quota %s --max-replicas 20}", args[0]).Hint("to see the current limits: {form member ls}")
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				p, err := admin.PlanQuota(cmd.Context(), c, r)

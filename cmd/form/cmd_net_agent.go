@@ -84,7 +84,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 
 // withAgent calls f with the running mesh agent of this machine's device. It never starts one.
 func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error {
-	none := usererr.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("form ssh, form proxy and form forward start one when they need it")
+	none := usererr.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("{form ssh}, {form proxy} and {form forward} start one when they need it")
 	err := a.withSwarm(ctx, func(c *client.Client) error {
 		id, err := a.deviceIdentity(ctx, c)
 		if err != nil {
@@ -142,7 +142,7 @@ func (a *app) deviceKey() (stmt.Key, error) {
 	key, err := kit.LoadDevice(a.kitDir().Device())
 	if err != nil {
 		return stmt.Key{}, usererr.Errorf(api.ExitNotFound, "%w: %s does not exist", errNoDevice, a.kitDir().Device()).
-			Hint("form ssh, form proxy and form forward create the device at their first connection over the mesh")
+			Hint("{form ssh}, {form proxy} and {form forward} create the device at their first connection over the mesh")
 	}
 	return stmt.KeyOf(key), nil
 }

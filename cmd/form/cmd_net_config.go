@@ -120,7 +120,7 @@ func (a *app) runNetRotate(ctx context.Context, c *client.Client, au *crdt.Autho
 		return err
 	}
 	if d.MeshKey.IsZero() {
-		return usererr.Errorf(api.ExitUsage, "%s has no mesh key", d.Key).Hint("to create a device that has one: form net config --device phone")
+		return usererr.Errorf(api.ExitUsage, "%s has no mesh key", d.Key).Hint("to create a device that has one: {form net config --device phone}")
 	}
 	own, err := a.deviceKeys()
 	if err != nil {
@@ -128,7 +128,7 @@ func (a *app) runNetRotate(ctx context.Context, c *client.Client, au *crdt.Autho
 	}
 	if slices.Contains(own, d.Key) {
 		return usererr.Errorf(api.ExitUsage, "%s is this machine's own device; its WireGuard key is derived from its device key", d.Key).
-			Hint("to get a new key, replace the device: run form net agent stop and form key device rm %s, then delete %s or %s", d.Key, a.kitDir().Device(), a.kitDir().Interface())
+			Hint("to get a new key, replace the device: run {form net agent stop} and {form key device rm %s}, then delete %s or %s", d.Key, a.kitDir().Device(), a.kitDir().Interface())
 	}
 	return a.issueMeshKey(ctx, c, au, d, dns)
 }
@@ -145,7 +145,7 @@ func (a *app) issueMeshKey(ctx context.Context, c *client.Client, au *crdt.Autho
 	case errors.Is(err, crdt.ErrInvalid):
 		return usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
-		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
+		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: {form key device ls}, {form key device rm}")
 	case err != nil:
 		return client.ExplainSignError("create a device", "", err)
 	}
@@ -160,7 +160,7 @@ func (a *app) issueMeshKey(ctx context.Context, c *client.Client, au *crdt.Autho
 	if dns != "" && v.Nameserver == "" {
 		a.p.Warn("--dns %s has no effect: you operate no node with an interface on the mesh, so there is no DNS server", dns)
 	}
-	a.p.Note("this configuration contains the only copy of the private key; to revoke it: form key device rm %s", d.Key)
+	a.p.Note("this configuration contains the only copy of the private key; to revoke it: {form key device rm %s}", d.Key)
 	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprint(w, v) })
 }
 
@@ -181,7 +181,7 @@ func findDevice(au *crdt.Author, device string) (crdt.Device, error) {
 	devices := au.Devices()
 	i := slices.IndexFunc(devices, func(d crdt.Device) bool { return !d.Node && (d.Key.String() == device || d.Name == device) })
 	if i < 0 {
-		return crdt.Device{}, usererr.Errorf(api.ExitNotFound, "no device %q", device).Hint("to list your devices: form key device ls")
+		return crdt.Device{}, usererr.Errorf(api.ExitNotFound, "no device %q", device).Hint("to list your devices: {form key device ls}")
 	}
 	return devices[i], nil
 }
@@ -228,7 +228,7 @@ func (a *app) buildWGConfig(ctx context.Context, c *client.Client, owner stmt.Ke
 		}
 	}
 	if len(v.Peers) == 0 {
-		a.p.Warn("no replica is on the mesh yet\nhint: to print the peers later: form net config --peers %s", d.Key)
+		a.p.Warn("no replica is on the mesh yet\nhint: to print the peers later: {form net config --peers %s}", d.Key)
 	}
 	return v, nil
 }

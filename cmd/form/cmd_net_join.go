@@ -11,7 +11,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -21,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/meshjoin"
 	"github.com/formthefog/formation/internal/owner/meshservice"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -83,7 +83,7 @@ func (o joinOptions) args() []string {
 	return append([]string{"net", "join", mode}, o.Flags()...)
 }
 
-func (o joinOptions) command() string { return "form " + strings.Join(o.args(), " ") }
+func (o joinOptions) command() advice.Text { return advice.Textf("{form %s}", o.args()) }
 
 func checkInterface(name string) error {
 	ok := name != "" && len(name) <= maxInterfaceName && name[0] != '-'
@@ -101,11 +101,11 @@ func (o joinOptions) checkMachine() error {
 	switch {
 	case runtime.GOOS != "linux":
 		return usererr.Errorf(api.ExitFailed, "form net join works only on Linux").
-			Hint("for ssh, scp, rsync and editors: form ssh-config").Hint("for one port: form forward").
-			Hint("for every program, with the WireGuard app: form net config --device laptop")
+			Hint("for ssh, scp, rsync and editors: {form ssh-config}").Hint("for one port: {form forward}").
+			Hint("for every program, with the WireGuard app: {form net config --device laptop}")
 	case o.permanent && !thisMachine.HasSystemd():
 		return usererr.Errorf(api.ExitFailed, "joining permanently needs systemd, which does not run on this machine").
-			Hint("to join until the next reboot: form net join --detach").
+			Hint("to join until the next reboot: {form net join --detach}").
 			Hint("after that, another service manager can run this as root, in the foreground: form --config KIT net join")
 	}
 	return nil
@@ -141,9 +141,9 @@ func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
 	case old.service != nil && (old.status != nil || old.Join != o.Join):
 		o.permanent = true
 		return usererr.Errorf(api.ExitFailed, "this machine has joined permanently, as %s", old.Interface).
-			Hint("to change the interface: %s", o.command()).Hint("to remove it: form net leave")
+			Hint("to change the interface: %s", o.command()).Hint("to remove it: {form net leave}")
 	case old.status != nil && !o.detach:
-		return usererr.Errorf(api.ExitFailed, "this machine has joined already, as %s", old.Interface).Hint("form net leave")
+		return usererr.Errorf(api.ExitFailed, "this machine has joined already, as %s", old.Interface).Hint("{form net leave}")
 	case o.detach:
 		err = a.startDetached(ctx, o.Join, old, l)
 	default:
@@ -188,7 +188,7 @@ func (j machineJoin) refuseOtherKit(dir string) error {
 	}
 	return usererr.Errorf(api.ExitFailed, "the kit in %s has joined this machine for the same owner, as %s; nothing was changed", j.service.Kit, j.Interface).
 		Hint("every user can use that interface; log in with ssh -i and your kit's ssh/id_ed25519").
-		Hint("to replace it, first run: form net leave --interface %s", j.Interface)
+		Hint("to replace it, first run: {form net leave --interface %s}", j.Interface)
 }
 
 func (a *app) startDetached(ctx context.Context, j meshjoin.Join, old machineJoin, l agentLaunch) error {

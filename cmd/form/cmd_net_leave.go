@@ -69,7 +69,7 @@ func (a *app) ownJoins() (own, others []machineJoin, err error) {
 
 // check returns the checks of form doctor for the interface.
 func (j machineJoin) check(ctx context.Context) (checks []api.Check) {
-	rejoin := joinOptions{Join: j.Join, permanent: j.service != nil}.command()
+	rejoin := joinOptions{Join: j.Join, permanent: j.service != nil}.command().String()
 	if j.service != nil {
 		checks = append(checks, thisMachine.Check(*j.service, j.status, rejoin))
 	}
@@ -90,10 +90,10 @@ func (a *app) checkMesh(ctx context.Context) (checks []api.Check) {
 	}
 	o := joinOptions{permanent: true}
 	if k, err := a.loadKit(); err == nil && k.JoinFormnet && !slices.ContainsFunc(own, func(j machineJoin) bool { return j.service != nil }) {
-		c := api.Check{Name: "mesh-service", State: checkWarn, Detail: "the kit asks to join the mesh permanently, but no service does that", Fix: o.command()}
+		c := api.Check{Name: "mesh-service", State: checkWarn, Detail: "the kit asks to join the mesh permanently, but no service does that", Fix: o.command().String()}
 		if err := o.checkMachine(); err != nil {
 			text, hints, _ := a.explainError(err)
-			c.Detail, c.Fix = text, hints[0]
+			c.Detail, c.Fix = text, hints[0].String()
 		}
 		c.Fix += "; if you no longer want to join: form kit init --yes --join-formnet=false"
 		checks = append(checks, c)
@@ -153,16 +153,16 @@ func (a *app) runNetLeave(ctx context.Context, name string) error {
 	}
 	switch {
 	case len(own) == 0 && name != "":
-		return usererr.Errorf(api.ExitNotFound, "form net join has no interface %q on this machine", name).Hint("to see your interfaces: form doctor")
+		return usererr.Errorf(api.ExitNotFound, "form net join has no interface %q on this machine", name).Hint("to see your interfaces: {form doctor}")
 	case len(own) == 0:
 		for _, j := range others {
-			a.p.Note("%s belongs to another kit; to remove it: form net leave --interface %[1]s", j.Interface)
+			a.p.Note("%s belongs to another kit; to remove it: {form net leave --interface %[1]s}", j.Interface)
 		}
 		return a.leaveWithoutStatus(ctx)
 	case len(own) > 1:
 		e := usererr.Errorf(api.ExitUsage, "this machine has joined %d times", len(own))
 		for _, j := range own {
-			e.Hint("to leave network %s: form net leave --interface %s", j.Network.Short(), j.Interface)
+			e.Hint("to leave network %s: {form net leave --interface %s}", j.Network.Short(), j.Interface)
 		}
 		return e
 	case os.Geteuid() != 0:
@@ -174,7 +174,7 @@ func (a *app) runNetLeave(ctx context.Context, name string) error {
 // leaveWithoutStatus ends the interface of an older form, and cleans up after a killed one. Their
 // files are named after the network, which only a node can tell.
 func (a *app) leaveWithoutStatus(ctx context.Context) error {
-	none := usererr.Errorf(api.ExitNotFound, "this machine has not joined").Hint("form net join")
+	none := usererr.Errorf(api.ExitNotFound, "this machine has not joined").Hint("{form net join}")
 	if _, err := os.Stat(a.kitDir().Interface()); err == nil && os.Geteuid() == 0 {
 		if err := meshjoin.Clean(); err != nil {
 			return err

@@ -10,7 +10,6 @@ import (
 	"os"
 	osuser "os/user"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	sddaemon "github.com/coreos/go-systemd/v22/daemon"
@@ -22,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/meshjoin"
 	"github.com/formthefog/formation/internal/owner/meshservice"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -64,7 +64,7 @@ func (a *app) installService(ctx context.Context, j meshjoin.Join, old machineJo
 	}
 	if err != nil && isNew {
 		if undo := thisMachine.Remove(context.WithoutCancel(ctx), s); undo != nil {
-			a.p.Warn("cannot remove the unfinished service: %v\nhint: form net leave --interface %s", undo, s.Interface)
+			a.p.Warn("cannot remove the unfinished service: %v\nhint: {form net leave --interface %s}", undo, s.Interface)
 		}
 	}
 	return err
@@ -152,8 +152,8 @@ func (a *app) joinForKit(ctx context.Context) error {
 		text, hints = "see above", nil
 	}
 	if _, written := errors.AsType[*usererr.Error](err); !written || len(hints) == 0 {
-		hints = append(hints, "to try again: "+o.command())
+		hints = append(hints, advice.Textf("to try again: %s", o.command()))
 	}
-	a.p.Warn("the kit is ready, but this machine has not joined the mesh: %s", strings.Join(append([]string{text}, hints...), "\nhint: "))
+	a.p.Warn("the kit is ready, but this machine has not joined the mesh: %s", advice.WithHints(text, hints...))
 	return nil
 }

@@ -91,7 +91,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {
-		a.p.Warn("%s starts without D-Bus, which timedatectl and hostnamectl need: %v\nhint: to add it later: form ssh %[1]s -- 'apt-get update && apt-get install -y dbus'", name, err)
+		a.p.Warn("%s starts without D-Bus, which timedatectl and hostnamectl need: %v\nhint: to add it later: {form ssh %[1]s -- %[3]s}", name, err, "apt-get update && apt-get install -y dbus")
 		o.noBus = true
 		if text, err = o.renderFormfile(name); err == nil {
 			err = ship()
@@ -100,16 +100,16 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 	if err != nil {
 		return err
 	}
-	a.p.Note("log in: form ssh %s", name)
+	a.p.Note("log in: {form ssh %s}", name)
 	return a.noteServerCopies(ctx, name)
 }
 
 func (a *app) noteServerCopies(ctx context.Context, name string) error {
 	return a.withWholeInstance(ctx, name, func(_ *client.Client, i api.Instance) error {
 		if i.HasCopies() {
-			a.p.Note("other nodes keep copies of its files, as far as the network has any; to check: form status %s", name)
+			a.p.Note("other nodes keep copies of its files, as far as the network has any; to check: {form status %s}", name)
 		} else {
-			a.p.Note("its files exist on one node only; to copy them all: form backups create %s -o %[1]s.backup", name)
+			a.p.Note("its files exist on one node only; to copy them all: {form backups create %s -o %[1]s.backup}", name)
 		}
 		return nil
 	})
@@ -141,7 +141,7 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 		case name != "" && i.Locked:
 			return "", usererr.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("choose another name")
 		case name != "":
-			return "", usererr.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("log in: form ssh %s", name).Hint("or choose another name")
+			return "", usererr.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("log in: {form ssh %s}", name).Hint("or choose another name")
 		}
 	}
 }

@@ -81,7 +81,7 @@ func loadJoinFile(path string) (*stmt.Ticket, error) {
 	}
 	t, err := stmt.ParseTicket(strings.TrimPrefix(string(text), "\ufeff"))
 	if err != nil {
-		return nil, usererr.Errorf(api.ExitUsage, "%s: %w", path, err).Hint("the file needs the line that form member invite prints")
+		return nil, usererr.Errorf(api.ExitUsage, "%s: %w", path, err).Hint("the file needs the line that {form member invite} prints")
 	}
 	return &t, nil
 }
@@ -120,9 +120,9 @@ func (a *app) runNodeAdd(ctx context.Context, o nodeAddOptions) error {
 	}
 	switch {
 	case done.New && done.Ingress && done.Address != "":
-		a.p.Note("next: point your domain's DNS record at %s, and run: form ship nginx --domain example.org", done.Address)
+		a.p.Note("next: point your domain's DNS record at %s, and run: {form ship nginx --domain example.org}", done.Address)
 	case done.Founded:
-		a.p.Note("next: form ship nginx --wait")
+		a.p.Note("next: {form ship nginx --wait}")
 	case len(done.Steps) == 0:
 		a.p.Note("node %s is up to date", done.Name)
 	}

@@ -35,7 +35,7 @@ to remove the assignment.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				if remove {
-					return usererr.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").Hint("to remove the root key's assignment: form node operator %s %s", args[0], noOperator)
+					return usererr.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").Hint("to remove the root key's assignment: {form node operator %s %s}", args[0], noOperator)
 				}
 				return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
 			}
@@ -79,7 +79,7 @@ func (a *app) runAssignOperator(ctx context.Context, c *client.Client, node, own
 	var op stmt.Key
 	if owner != noOperator {
 		if op, err = stmt.ParseKey(owner); err != nil {
-			return usererr.Errorf(api.ExitUsage, "%w", err).Hint("use an owner's peer ID, as form key show prints it, or %s", noOperator)
+			return usererr.Errorf(api.ExitUsage, "%w", err).Hint("use an owner's peer ID, as {form key show} prints it, or %s", noOperator)
 		}
 	}
 	if err := admin.AssignOperator(ctx, c, n, op); err != nil {

@@ -33,7 +33,7 @@ Without an argument, lists the refusals. form ls --all shows the instances of al
 		Args: argsBetween(0, 1, "at most one OWNER or INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if changed := cmd.Flags().Changed; len(args) == 0 && (undo || changed("reason")) {
-				return usererr.Errorf(api.ExitUsage, "name an OWNER or an INSTANCE").Hint("to list the refusals: form node refuse")
+				return usererr.Errorf(api.ExitUsage, "name an OWNER or an INSTANCE").Hint("to list the refusals: {form node refuse}")
 			} else if undo && changed("reason") {
 				return usererr.Errorf(api.ExitUsage, "--undo and --reason cannot be combined")
 			}

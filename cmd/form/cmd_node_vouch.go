@@ -39,7 +39,7 @@ Without an argument, lists your vouches.`,
 			describes := slices.ContainsFunc([]string{"cpus", "memory", "region", "failure-domain", "domain"}, given)
 			switch {
 			case len(args) == 0 && (describes || r.Undo):
-				return usererr.Errorf(api.ExitUsage, "name a NODE").Hint("to list the nodes: form node ls")
+				return usererr.Errorf(api.ExitUsage, "name a NODE").Hint("to list the nodes: {form node ls}")
 			case describes && r.Undo:
 				return usererr.Errorf(api.ExitUsage, "--undo cannot be combined with other flags")
 			case given("cpus") && r.CPUs < 1:

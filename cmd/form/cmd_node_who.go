@@ -85,7 +85,7 @@ func (a *app) runWho(ctx context.Context, c *client.Client, address string, q ap
 	}
 	none := usererr.Errorf(api.ExitNotFound, "the log has no flow with %s within %s of %s", address, q.Within, report.At.Format(time.RFC3339))
 	if report.Nearest != nil {
-		return none.Hint("the report's time zone may be wrong; the nearest flow is: %s", phrase.CommandLine("form", "node", "who", address, "--at", report.Nearest.Format(time.RFC3339)))
+		return none.Hint("the report's time zone may be wrong; the nearest flow is: {form node who %s --at %s}", address, report.Nearest.Format(time.RFC3339))
 	}
 	return none.Hint("try the report's other address; the operators' own guests, the mesh and this host's programs are not in the log")
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/gateway"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -38,7 +39,7 @@ func (a *app) resolvePack(ctx context.Context, s *store.Store, arg string) (cid.
 	if !areSeveral {
 		return id, err
 	}
-	hint := ""
+	var hint advice.Text
 	err = a.withSwarm(ctx, func(c *client.Client) (err error) {
 		id, hint, err = publish.ChooseReleased(ctx, c, packs)
 		return err
@@ -194,7 +195,7 @@ func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, forc
 func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
 	freed, err := s.GC(ctx, nil)
 	if errors.Is(err, store.ErrInUse) {
-		a.p.Note("another form process is using the pack store; when it has finished, form pack prune frees the space")
+		a.p.Note("another form process is using the pack store; when it has finished, {form pack prune} frees the space")
 		return nil
 	}
 	if err != nil {
@@ -209,7 +210,7 @@ func refuseNeededBases(list []store.Info, gone []cid.Cid) error {
 	for _, i := range list {
 		if i.Base.Defined() && slices.Contains(gone, i.Base) && !slices.Contains(gone, i.CID) {
 			return usererr.Errorf(api.ExitFailed, "%s is the base of the local pack %s (%s)", i.Base, i.Name, i.CID).
-				Hint("to remove the pack too: form pack rm %s %s", i.Base, i.CID).Hint("to remove only the base, add --force")
+				Hint("to remove the pack too: {form pack rm %s %s}", i.Base, i.CID).Hint("to remove only the base, add --force")
 		}
 	}
 	return nil
@@ -241,7 +242,7 @@ publish, needs no kit and no membership. If a download fails, repeat the command
 			}
 			id, err := cid.Decode(args[0])
 			if err != nil {
-				return usererr.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("form ls shows the packs of instances")
+				return usererr.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("{form ls} shows the packs of instances")
 			}
 			return a.withStore(cmd.Context(), func(s *store.Store) error {
 				if err := a.packer(s).EnsurePack(cmd.Context(), id); err != nil {
@@ -255,7 +256,7 @@ publish, needs no kit and no membership. If a download fails, repeat the command
 	return c
 }
 
-const askForPackages = "ask the author for the URL that form pack publish --packages prints"
+const askForPackages = "ask the author for the URL that {form pack publish --packages} prints"
 
 // pullWithPackages fails if the store still lacks some packages after the download.
 func pullWithPackages(ctx context.Context, s *store.Store, address string) (cid.Cid, error) {
@@ -304,7 +305,7 @@ func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.C
 	switch {
 	case errors.Is(err, store.ErrUnsigned):
 		return cid.Undef, usererr.Errorf(api.ExitUsage, "%w", err).
-			Hint("IPFS keeps signatures only under a pack's IPFS root; export that CID, which form pack export --ipfs prints")
+			Hint("IPFS keeps signatures only under a pack's IPFS root; export that CID, which {form pack export --ipfs} prints")
 	case errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrTooLarge):
 		return cid.Undef, usererr.Errorf(api.ExitUsage, "%w", err).Hint("the file is not a complete CAR file of a pack; export or download it again")
 	case errors.Is(err, store.ErrIncomplete):

@@ -76,7 +76,7 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	}
 	export := func(w io.Writer) error { return packer.ExplainMissingPackages(s.Export(ctx, id, w, opts...)) }
 	if o.out == "" {
-		return usererr.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
+		return usererr.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("{form pack export %s -o %s.car}", arg, arg)
 	}
 	if o.out == "-" {
 		if cli.IsTerminal(a.stdout) {

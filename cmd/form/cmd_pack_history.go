@@ -54,13 +54,13 @@ func (a *app) runHistory(ctx context.Context, c *client.Client, i api.Instance) 
 	err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
 	for _, s := range h.Steps {
 		if s.RanUntil != nil {
-			a.p.Note("to go back to %s, which ran until %s: form disk rollback %s %d", phrase.ShortCID(s.Pack), phrase.Time(s.RanUntil), i.Name, s.Back)
+			a.p.Note("to go back to %s, which ran until %s: {form disk rollback %s %d}", phrase.ShortCID(s.Pack), phrase.Time(s.RanUntil), i.Name, s.Back)
 		} else if s.IsFallback {
-			a.p.Note("to give up the latest release, and stay with %s: form disk rollback %s", phrase.ShortCID(s.Pack), i.Name)
+			a.p.Note("to give up the latest release, and stay with %s: {form disk rollback %s}", phrase.ShortCID(s.Pack), i.Name)
 		}
 	}
 	if n := slices.IndexFunc(steps, func(st rollback.HistoryEntry) bool { return len(st.Others) > 0 }); n >= 0 {
-		a.p.Note("to run a kept commit instead: form update %s %s", i.Name, steps[n].Others[0].Pack)
+		a.p.Note("to run a kept commit instead: {form update %s %s}", i.Name, steps[n].Others[0].Pack)
 	}
 	return err
 }

@@ -40,9 +40,9 @@ Without an argument, lists your published packs.`,
 			case undo && packages:
 				return usererr.Errorf(api.ExitUsage, "--undo withdraws the pack with its packages, so omit --packages")
 			case len(args) == 0 && undo:
-				return usererr.Errorf(api.ExitUsage, "name the pack to withdraw").Hint("to list your published packs: form pack publish")
+				return usererr.Errorf(api.ExitUsage, "name the pack to withdraw").Hint("to list your published packs: {form pack publish}")
 			case len(args) == 0 && packages:
-				return usererr.Errorf(api.ExitUsage, "name the pack to publish with its packages").Hint("to list the packs: form pack ls")
+				return usererr.Errorf(api.ExitUsage, "name the pack to publish with its packages").Hint("to list the packs: {form pack ls}")
 			case len(args) == 0:
 				return a.withSwarm(ctx, func(c *client.Client) error { return a.listPublications(ctx, c) })
 			}

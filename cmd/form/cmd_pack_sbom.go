@@ -32,7 +32,7 @@ func (a *app) runPackSBOM(ctx context.Context, s *store.Store, arg string) error
 	}
 	bom, err := sbom.Describe(ctx, s, id)
 	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
-		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to fetch a pack: form pack pull %s", id)
+		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to fetch a pack: {form pack pull %s}", id)
 	} else if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ next to the Formfile, or in DIR if you use -f.`,
 			isDir := err == nil && info.IsDir()
 			switch {
 			case file != "" && !isDir:
-				return usererr.Errorf(api.ExitUsage, "%s is not a folder", name).Hint("form pack validate . -f %s, or form pack validate %s", file, file)
+				return usererr.Errorf(api.ExitUsage, "%s is not a folder", name).Hint("{form pack validate . -f %s}, or {form pack validate %s}", file, file)
 			case !isDir:
 				name, file = filepath.Dir(name), name
 			}

@@ -143,10 +143,10 @@ has kept.`,
 			}
 			if o.deleted != "" {
 				if o.scope.withPack {
-					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance has no disk left").Hint("form restore --deleted %s", o.deleted)
+					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance has no disk left").Hint("{form restore --deleted %s}", o.deleted)
 				}
 				if len(args) > 0 {
-					return usererr.Errorf(api.ExitUsage, "--deleted takes no file").Hint("form restore --deleted %s", o.deleted)
+					return usererr.Errorf(api.ExitUsage, "--deleted takes no file").Hint("{form restore --deleted %s}", o.deleted)
 				}
 				return a.runRestoreDeleted(cmd, o)
 			}

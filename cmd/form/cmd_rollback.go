@@ -31,7 +31,7 @@ of that release, and their present content becomes a checkpoint.`,
 		Args: argsBetween(1, 1, "one INSTANCE; --release takes the number"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if cmd.Flags().Changed("release") && r.Release < 1 {
-				return usererr.Errorf(api.ExitUsage, "--release: %d is not the number of a release", r.Release).Hint("to list them: form releases %s", args[0])
+				return usererr.Errorf(api.ExitUsage, "--release: %d is not the number of a release", r.Release).Hint("to list them: {form releases %s}", args[0])
 			}
 			if err := wait.check(); err != nil {
 				return err

@@ -52,7 +52,7 @@ The command runs at most once, and ends when form ends.`,
 			// Without the dashes, form would parse the command's flags, such as -e, as its own.
 			if cmd.ArgsLenAtDash() != 1 {
 				return usererr.Errorf(api.ExitUsage, "put -- between the instance and the command").
-					Hint("form run %s -- %s", args[0], strings.Join(args[1:], " "))
+					Hint("{form run %s -- %s}", args[0], args[1:])
 			}
 			return a.runTask(cmd.Context(), args[0], args[1:], o)
 		},

@@ -23,12 +23,12 @@ func newScaleCommand(a *app) *cobra.Command {
 			if err != nil || n < 1 || n > crdt.MaxReplicas {
 				e := usererr.Errorf(api.ExitUsage, "%q is not a number of replicas between 1 and %d", args[1], crdt.MaxReplicas)
 				if _, swapped := strconv.Atoi(args[0]); swapped == nil && err != nil {
-					return e.Hint("the name comes first: %s %s %s", cmd.CommandPath(), args[1], args[0])
+					return e.Hint("the name comes first: {form %s %s %s}", commandWords(cmd.CommandPath()), args[1], args[0])
 				}
 				if err == nil && n == 0 {
-					return e.Hint("to run no replicas: form stop %s", args[0])
+					return e.Hint("to run no replicas: {form stop %s}", args[0])
 				}
-				return e.Hint("for example: %s %s 3", cmd.CommandPath(), args[0])
+				return e.Hint("for example: {form %s %s 3}", commandWords(cmd.CommandPath()), args[0])
 			}
 			return a.changeInstances(cmd.Context(), args[:1], fmt.Sprintf("scaling to %d", n), wait, false,
 				func(ctx context.Context, c *client.Client, i api.Instance) error {

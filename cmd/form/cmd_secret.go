@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 	storerun "github.com/formthefog/formation/store/run"
@@ -50,11 +51,11 @@ type secretOptions struct {
 
 // inputHints returns the command that reads key's value from standard input, and the flag that
 // reads it from a file.
-func (o secretOptions) inputHints(key string) (command, flag string) {
+func (o secretOptions) inputHints(key string) (command advice.Text, flag string) {
 	if o.instance == "" {
-		return "form ship --secret " + key, "--secret " + key + "=FILE"
+		return advice.Textf("{form ship --secret %s}", key), "--secret " + key + "=FILE"
 	}
-	return "form secret set " + o.instance + " " + key, "--from-file FILE"
+	return advice.Textf("{form secret set %s %s}", o.instance, key), "--from-file FILE"
 }
 
 func newSecretSetCommand(a *app) *cobra.Command {
@@ -76,7 +77,7 @@ next starts, for example after form restart.`,
 				// The text after = may be the secret, so do not print it.
 				if key, _, both := strings.Cut(arg, "="); both {
 					return usererr.Errorf(api.ExitUsage, "a value on the command line can be read by every user of this machine").
-						Hint("type it, or pipe it in: form secret set %s %s", args[1-i], key)
+						Hint("type it, or pipe it in: {form secret set %s %s}", args[1-i], key)
 				}
 			}
 			return a.runSecretSet(cmd.Context(), args[0], args[1], o)
@@ -237,7 +238,7 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 			return err
 		}
 		if o.wait && o.env && len(i.Spec.HeldFor) == 0 {
-			a.p.Note("the variable changes when the entrypoint next starts: form restart %s --wait", i.Name)
+			a.p.Note("the variable changes when the entrypoint next starts: {form restart %s --wait}", i.Name)
 		}
 		if o.wait {
 			err = await.Secret(ctx, c, i.ID, key, value)
@@ -274,7 +275,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	for n, s := range list {
 		out = append(out, listed{s, parties, i.Simulated})
 		if n < signed && secrets.AwaitsRestart(i, s) && !a.p.JSON {
-			defer a.p.Note("the variable %s was signed after the app started; to apply it: form restart %s --wait", s.Name, i.Name)
+			defer a.p.Note("the variable %s was signed after the app started; to apply it: {form restart %s --wait}", s.Name, i.Name)
 		}
 	}
 	// Scripts count the lines of the table, so the readers follow on standard error.

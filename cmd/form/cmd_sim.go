@@ -110,7 +110,7 @@ func findScenario(name string) (*scenario.Scenario, error) {
 	if !strings.HasSuffix(name, ".yaml") {
 		s, err := sim.Find(name)
 		if err != nil {
-			return nil, usererr.Errorf(api.ExitNotFound, "%v", err).Hint("choose a name from form sim list, or a file that ends in .yaml")
+			return nil, usererr.Errorf(api.ExitNotFound, "%v", err).Hint("choose a name from {form sim list}, or a file that ends in .yaml")
 		}
 		return s, nil
 	}
@@ -194,7 +194,7 @@ the steps.`,
 		Args: argsBetween(1, 1, "SCENARIO"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("seed") {
-				return usererr.Errorf(api.ExitUsage, "replay needs --seed").Hint("form sim run prints the seed of each run")
+				return usererr.Errorf(api.ExitUsage, "replay needs --seed").Hint("{form sim run} prints the seed of each run")
 			}
 			p, err := f.loadPlan(cmd, args[0])
 			if err != nil {

@@ -93,7 +93,7 @@ func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base s
 	r, err := proc.Run(ctx, proc.Config{Plan: p, Formd: []string{formd}, Base: base, Logs: logs, Note: a.p.Note})
 	switch {
 	case errors.Is(err, proc.ErrUnable):
-		return usererr.Errorf(api.ExitNotAllowed, "%v", err).Hint("sudo form sim run %s --tier %s", p.Name, f.tier)
+		return usererr.Errorf(api.ExitNotAllowed, "%v", err).Hint("sudo {form sim run %s --tier %s}", p.Name, f.tier)
 	case err != nil:
 		return err
 	}

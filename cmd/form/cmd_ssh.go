@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -79,7 +80,7 @@ func (a *app) runSSH(ctx context.Context, c *client.Client, i api.Instance, h cl
 	if i, err = guests.WithHostKeys(ctx, c, i); err != nil {
 		return err
 	}
-	list, err := client.ReachableReplicas(i, h)
+	list, err := c.ReachableReplicas(i, h)
 	if err != nil {
 		return err
 	}
@@ -149,7 +150,7 @@ const loginShell = `cd 2>/dev/null; s=$SHELL; [ -x "$s" ] || s=sh; if [ $# = 0 ]
 // logInByExec is form ssh for a key that may run commands, but that the guest's SSH server does not know.
 func (a *app) logInByExec(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, command []string, o sshOptions) error {
 	if len(o.forwards)+len(o.options) > 0 {
-		return usererr.Errorf(api.ExitUsage, "-L and -o need an SSH key that %s accepts, and this limited key has none there", i.Name).Hint("to reach a port: form forward --help")
+		return usererr.Errorf(api.ExitUsage, "-L and -o need an SSH key that %s accepts, and this limited key has none there", i.Name).Hint("to reach a port: {form forward --help}")
 	}
 	argv := []string{"sh", "-c", loginShell, "sh"}
 	if len(command) > 0 {
@@ -173,10 +174,10 @@ func (a *app) explainLogin(ctx context.Context, c *client.Client, i api.Instance
 		return // the login failed for another reason
 	}
 	if pack.Image != "" && len(users) == 0 {
-		a.p.Fail(fmt.Sprintf("the image of %s may have no account %s", i.Name, user), []string{"log in as root: form ssh " + i.Name})
+		a.p.Fail(fmt.Sprintf("the image of %s may have no account %s", i.Name, user), []advice.Text{advice.Textf("log in as root: {form ssh %s}", i.Name)})
 		return
 	}
-	var hints []string
+	var hints []advice.Text
 	text := fmt.Sprintf("%s may have no account in %s to log in with", user, i.Name)
 	if err == nil {
 		text = fmt.Sprintf("the pack of %s has no USER %s to log in with", i.Name, user)
@@ -184,11 +185,11 @@ func (a *app) explainLogin(ctx context.Context, c *client.Client, i api.Instance
 			users = []string{"root"}
 		}
 		for _, u := range users[:min(len(users), 5)] {
-			hints = append(hints, fmt.Sprintf("to log in as an existing user: form ssh %s@%s", u, i.Name))
+			hints = append(hints, advice.Textf("to log in as an existing user: {form ssh %s@%s}", u, i.Name))
 		}
 	}
 	if user != "root" {
-		hints = append(hints, fmt.Sprintf("to create the account, add this to the Formfile: USER username:%s", user))
+		hints = append(hints, advice.Textf("to create the account, add this to the Formfile: USER username:%s", user))
 	}
 	a.p.Fail(text, hints)
 }
@@ -205,8 +206,8 @@ func firstWithHostKey(i api.Instance, list []api.Replica) (api.Replica, string, 
 		}
 	}
 	return api.Replica{}, "", usererr.Errorf(api.ExitFailed, "%s has not published an SSH host key: it is still booting, or its base has no sshd", i.Name).
-		Hint("to wait until it is ready: form status --watch %s", i.Name).
-		Hint("to get a shell without SSH: form exec -it %s -- bash", i.Name)
+		Hint("to wait until it is ready: {form status --watch %s}", i.Name).
+		Hint("to get a shell without SSH: {form exec -it %s -- bash}", i.Name)
 }
 
 // firstUser returns the pack's first USER, or else root. It asks the replica's node, because this
@@ -215,7 +216,7 @@ func (a *app) firstUser(ctx context.Context, c *client.Client, i api.Instance, r
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	if err != nil {
 		return "", usererr.Errorf(api.ExitCode(err), "cannot find the first user of pack %s: %w", i.Pack, err).
-			Hint("name a user, for example: form ssh root@%s", i.Name)
+			Hint("name a user, for example: {form ssh root@%s}", i.Name)
 	}
 	if len(pack.Users) == 0 {
 		return "root", nil

@@ -92,7 +92,7 @@ func (a *app) namedOrAllInstances(ctx context.Context, c *client.Client, names [
 	if len(names) == 0 {
 		list, err := c.API().Instances(ctx, &owner)
 		if err == nil && len(list) == 0 {
-			err = usererr.Errorf(api.ExitNotFound, "you have no instances").Hint("to create one: form ship")
+			err = usererr.Errorf(api.ExitNotFound, "you have no instances").Hint("to create one: {form ship}")
 		}
 		return guests.ListServices(ctx, c, list), err
 	}
@@ -152,7 +152,7 @@ func (a *app) standaloneFlags() ([]string, error) {
 	for _, p := range peers {
 		if !strings.HasPrefix(p, "/") {
 			return nil, usererr.Errorf(api.ExitUsage, "a ticket is a secret, and must not be written into the SSH configuration").
-				Hint("store it in the kit instead, with form kit init --ticket")
+				Hint("store it in the kit instead, with {form kit init --ticket}")
 		}
 		out = append(out, "--peer", p)
 	}
@@ -213,7 +213,7 @@ func (a *app) printHostKeys(ctx context.Context, args []string, name string) err
 		if err != nil {
 			return err
 		}
-		list, err := client.ReachableReplicas(i, h)
+		list, err := c.ReachableReplicas(i, h)
 		if err != nil {
 			return err
 		}

@@ -148,11 +148,11 @@ func (a *app) noteReasons(list []api.Instance) {
 		if i.Reason != "" && (i.Status != api.StatusFailure || !cli.IsTerminal(a.stdout)) {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
-		if hint := status.FailureHint(a.client, i); hint != "" {
+		if hint := status.FailureHint(a.client, i); hint != nil {
 			a.p.Note("hint: %s", hint)
 		}
 		for _, remark := range status.Remarks(i, a.nodeName) {
-			a.p.Note("%s", remark)
+			a.p.Note("%s", remark.Message())
 		}
 	}
 }

@@ -45,7 +45,7 @@ answer, form prints the others and exits with 4.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, showsHistory := cmd.Context(), cmd.Flags().Changed("history")
 			if scope.Instance = argOr(args, 0, ""); step != 0 && !showsHistory {
-				return usererr.Errorf(api.ExitUsage, "--step needs --history").Hint("form top --history 1h --step 5m")
+				return usererr.Errorf(api.ExitUsage, "--step needs --history").Hint("{form top --history 1h --step 5m}")
 			}
 			return a.withSwarm(ctx, func(c *client.Client) error {
 				if showsHistory {

@@ -58,7 +58,7 @@ func (a *app) serveConsole(ctx context.Context, cfg console.Config, instance str
 	if cfg.Flags, err = a.listFlagsToCopy(); err != nil {
 		return err
 	}
-	swarm, err := a.newRedialer()
+	swarm, err := a.newRedialer(true)
 	if err != nil {
 		return err
 	}

@@ -54,7 +54,7 @@ this checkout once had it, or if git shows it as deleted.`,
 		Example: "  form up --dry-run\n  form up\n  form up -d --public web\n  form up -f compose.yaml -f compose.prod.yaml -p shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.NoWait && cmd.Flags().Changed("wait") {
-				return usererr.Errorf(api.ExitUsage, "--wait and --no-wait contradict each other").Hint("form up -d --no-wait")
+				return usererr.Errorf(api.ExitUsage, "--wait and --no-wait contradict each other").Hint("{form up -d --no-wait}")
 			}
 			o.project.Services, o.Only = args, args
 			return a.runUp(cmd.Context(), o)
@@ -150,7 +150,7 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 			continue
 		}
 		for _, port := range s.Ports {
-			a.p.Note("to reach %s from this machine: form forward %d:%d %s", s.Name, port.Local, port.Target, s.Instance)
+			a.p.Note("to reach %s from this machine: {form forward %d:%d %s}", s.Name, port.Local, port.Target, s.Instance)
 		}
 	}
 	return nil

@@ -26,7 +26,7 @@ func (a *app) attachServices(ctx context.Context, project string, services []dep
 	if err != nil {
 		return err
 	}
-	a.p.Note("Ctrl-C stops the logs and port forwards; to stop the services: form down -p %s", project)
+	a.p.Note("Ctrl-C stops the logs and port forwards; to stop the services: {form down -p %s}", project)
 	g, gctx := errgroup.WithContext(ctx)
 	for _, s := range services {
 		for _, port := range s.Ports {

@@ -60,7 +60,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "platform", "reset"} {
 		if inPlace && o.given(f) && (f != "new-disk" || !inPack) {
 			return usererr.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
-				Hint("to ship the current folder: form update %s .", instance)
+				Hint("to ship the current folder: {form update %s .}", instance)
 		}
 	}
 	r, err := a.readShipRequest(o)
@@ -73,7 +73,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		return usererr.Errorf(api.ExitUsage, "--recreate takes no pack and no setting").Hint("to give a new pack empty disks, use --new-disk")
 	case !isChange && !o.mayRecreate:
 		return usererr.Errorf(api.ExitUsage, "name a pack or a setting for %s; nothing was changed", instance).
-			Hint("to ship the current folder: form update %s .", instance).Hint("to start anew with empty disks: form update %s --recreate", instance)
+			Hint("to ship the current folder: {form update %s .}", instance).Hint("to start anew with empty disks: {form update %s --recreate}", instance)
 	}
 	r.InPlace, r.KeepSSHKeys = inPlace, inPlace && !o.given("ssh-key")
 	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {

@@ -49,7 +49,7 @@ can check that file with --verify, without a network or a key.`,
 			o.request.Instance, o.request.MemoryDir = argOr(args, 0, ""), a.kitDir().Receipts()
 			if o.csv && a.p.JSON {
 				return usererr.Errorf(api.ExitUsage, "--csv and --json exclude each other").
-					Hint("to get both, save the JSON and convert it: form usage --verify usage.json --csv")
+					Hint("to get both, save the JSON and convert it: {form usage --verify usage.json --csv}")
 			}
 			if cmd.Flags().Changed("verify") {
 				return a.verifyUsage(o)
@@ -101,7 +101,7 @@ func (o *usageOptions) parse(now time.Time) (err error) {
 	}
 	if o.owner != "" {
 		if r.Owner, err = stmt.ParseKey(o.owner); err != nil {
-			return usererr.Errorf(api.ExitUsage, "--owner: %q is not a key", o.owner).Hint("to list the owners' keys: form usage --all --by owner --csv")
+			return usererr.Errorf(api.ExitUsage, "--owner: %q is not a key", o.owner).Hint("to list the owners' keys: {form usage --all --by owner --csv}")
 		}
 	}
 	return nil

@@ -87,7 +87,7 @@ func (a *app) runVerify(ctx context.Context, o verifyOptions) (err error) {
 	}
 	if o.owner != "" {
 		if o.Owner, err = stmt.ParseKey(o.owner); err != nil {
-			return usererr.Errorf(api.ExitUsage, "--owner: %w", err).Hint("an owner prints its key with: form key show")
+			return usererr.Errorf(api.ExitUsage, "--owner: %w", err).Hint("an owner prints its key with: {form key show}")
 		}
 	}
 	if o.Rebuild.File != "" && o.Rebuild.Source == "" {
@@ -122,7 +122,7 @@ func (a *app) runVerify(ctx context.Context, o verifyOptions) (err error) {
 // exportChain also writes a chain that has failed, which may prove a fault.
 func (a *app) exportChain(done verify.Result, o verifyOptions) error {
 	if done.Chain == nil {
-		return usererr.Errorf(api.ExitUsage, "%s has no chain to export", o.Target).Hint("to write a pack to a file: form pack export CID -o FILE.car")
+		return usererr.Errorf(api.ExitUsage, "%s has no chain to export", o.Target).Hint("to write a pack to a file: {form pack export CID -o FILE.car}")
 	}
 	data, err := done.Chain.Encode()
 	if err != nil {
@@ -152,7 +152,7 @@ func (a *app) publishChain(ctx context.Context, v verify.Verifier, target string
 		shows = "the pack's settings, " + shows + "\n" + rootEntitles
 	}
 	if public {
-		a.p.Note("the site of %s now shows anybody %s\nhint: a visitor checks it with form verify and the site's URL: form urls %[1]s", target, shows)
+		a.p.Note("the site of %s now shows anybody %s\nhint: a visitor checks it with {form verify} and the site's URL: {form urls %[1]s}", target, shows)
 	} else {
 		a.p.Note("the site of %s no longer serves its chain", target)
 	}

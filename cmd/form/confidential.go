@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -46,12 +47,12 @@ func addConfidentialFlag(f *pflag.FlagSet, mode *string, usage string) {
 
 // hintDetachedMode adds a hint to the error of a command line that has --confidential MODE, whose MODE counts as an
 // argument.
-func hintDetachedMode(args, hints []string) []string {
+func hintDetachedMode(args []string, hints []advice.Text) []advice.Text {
 	at := slices.Index(args, "--confidential") + 1
 	if at == 0 || at == len(args) || args[at] != storerun.ConfidentialOn && args[at] != storerun.ConfidentialLocked || slices.Contains(args[:at], "--") {
 		return hints
 	}
-	return append([]string{"a mode follows an equals sign: --confidential=" + args[at]}, hints...)
+	return append([]advice.Text{advice.Textf("a mode follows an equals sign: --confidential=%s", args[at])}, hints...)
 }
 
 // confidentialText is the short form of an instance's confidentiality, for tables.

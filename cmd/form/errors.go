@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/spell"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -33,14 +34,14 @@ func (a *app) reportError(err error) int {
 	text, hints, code := a.explainError(err)
 	interrupted := errors.Is(err, context.Canceled) // whoever did that needs no hint and no code
 	if len(hints) == 0 && !interrupted {
-		hints = []string{a.defaultHint(code)}
+		hints = append(hints, a.defaultHint(code))
 	}
 	if code == api.ExitUsage || code == api.ExitNotFound {
 		hints = hintDetachedMode(a.args, hints)
 	}
 	a.p.Fail(text, hints)
 	if a.flags.json && !interrupted { // standard output stays empty, as scripts expect
-		answer := jsonError{Code: client.Code(err), Text: text, Hints: append([]string{}, hints...), Exit: code}
+		answer := jsonError{Code: client.Code(err), Text: text, Hints: advice.RenderAll(hints, nil), Exit: code}
 		if code != client.ExitCode(err) {
 			answer.Code = api.CodeOfExit(code)
 		}
@@ -59,7 +60,7 @@ type jsonError struct {
 }
 
 // explainError is client.Explain with what only form knows: its kit and its command line.
-func (a *app) explainError(err error) (text string, hints []string, code int) {
+func (a *app) explainError(err error) (text string, hints []advice.Text, code int) {
 	text, hints, code = client.Explain(err)
 	_, written := errors.AsType[*usererr.Error](err)
 	_, badKit := errors.AsType[*kit.ConfigError](err)
@@ -67,7 +68,7 @@ func (a *app) explainError(err error) (text string, hints []string, code int) {
 	switch {
 	case written:
 	case badKit:
-		return text, []string{"correct the file, or write a new one: form kit init --force"}, api.ExitUsage
+		return text, []advice.Text{advice.Textf("correct the file, or write a new one: {form kit init --force}")}, api.ExitUsage
 	case len(hints) > 0:
 	case isRefused && code == api.ExitNotAllowed:
 		text, hints = strings.Replace(text, refused.Reason, phrase.Refusal(refused.Reason), 1), a.refusedHints(refused)
@@ -78,24 +79,24 @@ func (a *app) explainError(err error) (text string, hints []string, code int) {
 }
 
 // defaultHint returns the hint for an error that has none.
-func (a *app) defaultHint(code int) string {
+func (a *app) defaultHint(code int) advice.Text {
 	switch code {
 	case api.ExitUsage:
-		return fmt.Sprintf("for usage: %s --help", cmp.Or(a.command, "form"))
+		return advice.Textf("for usage: %s --help", cmp.Or(a.command, "form"))
 	case api.ExitNotFound:
-		return "check the name: form ls, form pack ls, form node ls"
+		return advice.Textf("check the name: {form ls}, {form pack ls}, {form node ls}")
 	case api.ExitNotAllowed:
-		return "check the owner and your key: form ls --all, form key show"
+		return advice.Textf("check the owner and your key: {form ls --all}, {form key show}")
 	}
-	return "run form doctor to look for the cause, or add --debug for details"
+	return advice.Textf("run {form doctor} to look for the cause, or add --debug for details")
 }
 
 // refusedHints returns the hints for a refused connection.
-func (a *app) refusedHints(r *p2p.RefusedError) []string {
+func (a *app) refusedHints(r *p2p.RefusedError) []advice.Text {
 	if !r.ByPeer || r.Code == codes.OwnerRemoved || r.Code == codes.NotDevice { // the reason has its own hint
 		return nil
 	}
-	wanted := "a private network needs its ticket: pass --ticket, set FORM_TICKET, or store it with form kit init --ticket"
+	wanted := advice.Textf("a private network needs its ticket: pass --ticket, set FORM_TICKET, or store it with {form kit init --ticket}")
 	c, kitErr := a.loadKit() // on error, give only the general hints
 	if kitErr == nil {
 		if t, err := a.findTicket(c); err == nil && t != nil {
@@ -103,13 +104,13 @@ func (a *app) refusedHints(r *p2p.RefusedError) []string {
 				return publicRefusalHints(t)
 			}
 			if _, err := inviteExpiry(t); err != nil {
-				wanted = fmt.Sprintf("your ticket is no longer valid (%v); get a new one, and store it with form kit init --ticket", err)
+				wanted = advice.Textf("your ticket is no longer valid (%v); get a new one, and store it with {form kit init --ticket}", err)
 			}
 		}
 	}
-	hints := []string{wanted, "to get a ticket, run this on a node that has the root key: form member invite --role owner"}
+	hints := []advice.Text{wanted, advice.Textf("to get a ticket, run this on a node that has the root key: {form member invite --role owner}")}
 	if kitErr == nil && c.Owner != "" && r.Code == codes.OwnerUnknown {
-		hints = append(hints, "or add your key on that node, without a ticket: form member add "+c.Owner)
+		hints = append(hints, advice.Textf("or add your key on that node, without a ticket: {form member add %s}", c.Owner))
 	}
 	return hints
 }

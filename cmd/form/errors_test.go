@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -57,7 +58,7 @@ func TestExplainError(t *testing.T) {
 			t.Errorf("%v: %q, exit %d; want %q, exit %d", c.err, text, code, c.text, c.want)
 		}
 		for _, h := range hints {
-			if strings.TrimSpace(h) == "" {
+			if strings.TrimSpace(h.String()) == "" {
 				t.Errorf("%v: an empty hint", c.err)
 			}
 		}
@@ -71,7 +72,7 @@ func TestExplainError(t *testing.T) {
 func TestSilentNodesHintAtATicketOnlyIfNoneAnswers(t *testing.T) {
 	for _, isOne := range []bool{false, true} {
 		_, hints, _ := (&app{}).explainError(&swarm.UnreachableError{Peers: []string{"/ip4/x", "/ip4/y"}, Err: errors.New("dial"), IsOneNode: isOne})
-		if all := strings.Join(hints, "\n"); strings.Contains(all, "form node add") || strings.Contains(all, "--ticket") == isOne {
+		if all := advice.Join(hints, "\n").String(); strings.Contains(all, "form node add") || strings.Contains(all, "--ticket") == isOne {
 			t.Errorf("only one node is silent = %v: %s", isOne, all)
 		}
 	}
@@ -83,14 +84,14 @@ func TestOnlyAUserWithoutANetworkIsToldToAddANode(t *testing.T) {
 		t.Errorf("a named socket: exit %d: %s", code, talk)
 	}
 	_, err := swarm.Route{Socket: socket, NoNetwork: true}.Dial(t.Context(), swarm.Config{}, nil)
-	if _, hints, _ := (&app{}).explainError(err); !strings.Contains(strings.Join(hints, "\n"), "form node add") {
+	if _, hints, _ := (&app{}).explainError(err); !strings.Contains(advice.Join(hints, "\n").String(), "form node add") {
 		t.Errorf("without a network: %q", hints)
 	}
 }
 
 func TestSocketPermissionHints(t *testing.T) {
 	_, hints, code := (&app{}).explainError(&swarm.UnreachableError{Socket: t.TempDir(), Err: os.ErrPermission})
-	if all := strings.Join(hints, "\n"); code != api.ExitNotAllowed || !strings.Contains(all, "sudo") || !strings.Contains(all, "--peer TICKET") || strings.Contains(all, "group") {
+	if all := advice.Join(hints, "\n").String(); code != api.ExitNotAllowed || !strings.Contains(all, "sudo") || !strings.Contains(all, "--peer TICKET") || strings.Contains(all, "group") {
 		t.Errorf("exit %d: %s", code, all)
 	}
 }
@@ -105,7 +106,7 @@ func TestMissingBaseNamesImport(t *testing.T) {
 	a.flags.api = "unix://" + h.socket() + "-none"
 	_, unreachable := a.packer(w.s).EnsureBase(t.Context(), "none:1")
 	for _, err := range []error{unpublished, missing, unreachable} {
-		if _, hints, _ := a.explainError(err); strings.Count(strings.Join(hints, "\n"), "form base import FILE") != 1 {
+		if _, hints, _ := a.explainError(err); strings.Count(advice.Join(hints, "\n").String(), "form base import FILE") != 1 {
 			t.Errorf("%v: %q", err, hints)
 		}
 	}

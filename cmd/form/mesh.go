@@ -167,7 +167,7 @@ func (a *app) registerDevice(ctx context.Context, c *client.Client, d ownDevice,
 	want := crdt.Device{Key: self, Name: name, MeshKey: stmt.Key(d.mesh.PublicKey())}
 	if d.delegated {
 		return usererr.Errorf(api.ExitNotAllowed, "this key is not the owner's, so it cannot register itself on the mesh").
-			Hint("ask the owner to run: form key device add %s --mesh %x", self, want.MeshKey[:])
+			Hint("ask the owner to run: {form key device add %s --mesh %x}", self, want.MeshKey[:])
 	}
 	signer, err := a.openKey() // c may have connected with the device's key
 	if err != nil {
@@ -189,7 +189,7 @@ func (a *app) registerDevice(ctx context.Context, c *client.Client, d ownDevice,
 	case errors.Is(err, crdt.ErrInvalid):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("to make this machine a new device, delete its key: %s", a.kitDir().Device())
 	case errors.Is(err, crdt.ErrQuota):
-		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
+		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: {form key device ls}, {form key device rm}")
 	case err != nil:
 		return client.ExplainSignError("register this machine as a device", "", err)
 	}

@@ -24,7 +24,7 @@ func (a *app) runAttention(ctx context.Context, c *client.Client) error {
 	}
 	return a.p.PrintResult(s.Attention, func(w io.Writer) {
 		for _, concern := range s.Attention {
-			a.writeFinding(w, concern.Severity, a.p.Adapt(concern.Text), concern.Remedies)
+			a.writeFinding(w, concern.Severity, concern.Text, concern.Remedies)
 		}
 	})
 }
@@ -50,10 +50,6 @@ func (a *app) runWhatIf(ctx context.Context, c *client.Client, node string, all 
 func (a *app) writeFinding(w io.Writer, severity overview.Severity, text string, remedies []overview.Remedy) {
 	fmt.Fprintf(w, "%-9s %s\n", severity, text)
 	for _, r := range remedies {
-		hint := r.String()
-		if !overview.IsForAnotherOwner(r) {
-			hint = a.p.Adapt(hint)
-		}
-		fmt.Fprintf(w, "%-9s hint: %s\n", "", hint)
+		fmt.Fprintf(w, "%-9s hint: %s\n", "", r.Advice.Render(a.p.KitFor))
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -62,7 +63,7 @@ func (a *app) missingKeyError(path string) error {
 		return usererr.Errorf(api.ExitNotFound, "FORM_KEY_FILE: %s does not exist", path)
 	}
 	e := usererr.Errorf(api.ExitNotFound, "there is no key yet (%s)", path)
-	return e.Hint("to create one: form kit init").Hint("or set FORM_KEY_FILE to an existing key")
+	return e.Hint("to create one: {form kit init}").Hint("or set FORM_KEY_FILE to an existing key")
 }
 
 // ownerFromEnv returns FORM_OWNER, the owner that the caller's device key acts for. It returns the
@@ -74,7 +75,7 @@ func (a *app) ownerFromEnv() (stmt.Key, error) {
 	}
 	k, err := stmt.ParseKey(text)
 	if err != nil {
-		return k, usererr.Errorf(api.ExitUsage, "FORM_OWNER: %w", err).Hint("set it to the peer ID that form key show prints on the owner's machine")
+		return k, usererr.Errorf(api.ExitUsage, "FORM_OWNER: %w", err).Hint("set it to the peer ID that {form key show} prints on the owner's machine")
 	}
 	return k, nil
 }
@@ -151,7 +152,7 @@ func (a *app) explainMissingPassword(path string, err error) error {
 	if a.getenv("FORM_PASSWORD_FILE") != "" {
 		next = "correct or unset FORM_PASSWORD_FILE"
 	}
-	return usererr.Errorf(api.ExitNotFound, "cannot decrypt %s: %w", path, err).Hint("%s; %s", next, client.LostPasswordHint)
+	return usererr.Errorf(api.ExitNotFound, "cannot decrypt %s: %w", path, err).Hint("%s; %s", next, advice.Textf(client.LostPasswordHint))
 }
 
 // findPassword returns the password of an existing key. It tries FORM_PASSWORD, FORM_PASSWORD_FILE,
@@ -190,7 +191,7 @@ func (a *app) askForKey(path string) (ed25519.PrivateKey, error) {
 	if cacheErr != nil {
 		a.p.Warn("the next command will ask for the password again: %v", cacheErr)
 	} else {
-		a.p.Note("the key stays unlocked until %s; to end that sooner: form key lock", time.Now().Add(lifetime).Format("15:04"))
+		a.p.Note("the key stays unlocked until %s; to end that sooner: {form key lock}", time.Now().Add(lifetime).Format("15:04"))
 	}
 	return key, nil
 }

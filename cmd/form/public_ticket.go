@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/wellknown"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -29,7 +30,7 @@ func (a *app) pinnedTicket(address wellknown.Address) (*stmt.Ticket, error) {
 	}
 	t, err := stmt.ParseTicket(string(b))
 	if err != nil {
-		return nil, usererr.Errorf(api.ExitUsage, "%s is damaged: %w", path, err).Hint("to get the ticket again: form kit init --force --ticket %s", address)
+		return nil, usererr.Errorf(api.ExitUsage, "%s is damaged: %w", path, err).Hint("to get the ticket again: {form kit init --force --ticket %s}", address)
 	}
 	return &t, nil
 }
@@ -46,7 +47,7 @@ func fetchTicket(ctx context.Context, address wellknown.Address, pinned *stmt.Ti
 		return nil, usererr.Errorf(api.ExitNotFound, "%s", failure.Text).Hint("%s", failure.Hint)
 	case pinned != nil && t.Network() != pinned.Network():
 		return nil, usererr.Errorf(api.ExitNotAllowed, "%s now has the ticket of another network (%s) than before (%s), and form does not follow it", address, t.Network().Short(), pinned.Network().Short()).
-			Hint("if the network's founder has announced this, switch with: form kit init --force --ticket %s", address)
+			Hint("if the network's founder has announced this, switch with: {form kit init --force --ticket %s}", address)
 	}
 	return &t, nil
 }
@@ -90,10 +91,7 @@ func (a *app) renewTicket(ctx context.Context, c kit.Config) bool {
 	}
 	if err != nil && ctx.Err() == nil {
 		text, hints, _ := a.explainError(err)
-		for _, h := range hints {
-			text += "\nhint: " + h
-		}
-		a.p.Warn("%s", text)
+		a.p.Warn("%s", advice.WithHints(text, hints...))
 	}
 	return err == nil && t.String() != pinned.String()
 }
@@ -124,9 +122,9 @@ func (a *app) pinForKit(ctx context.Context, text string, force bool) error {
 }
 
 // publicRefusalHints returns the hints for an owner that a public ticket has not admitted.
-func publicRefusalHints(t *stmt.Ticket) (hints []string) {
+func publicRefusalHints(t *stmt.Ticket) (hints []advice.Text) {
 	if _, err := inviteExpiry(t); err != nil {
-		hints = append(hints, fmt.Sprintf("the network's ticket is no longer valid (%v)", err))
+		hints = append(hints, advice.Textf("the network's ticket is no longer valid (%v)", err))
 	}
-	return append(hints, "ask the network's founder to renew the ticket: form member invite --public")
+	return append(hints, advice.Textf("ask the network's founder to renew the ticket: {form member invite --public}"))
 }

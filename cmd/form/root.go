@@ -3,12 +3,13 @@ package main
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -65,10 +66,7 @@ func newRootCommand(a *app) *cobra.Command {
 		a.parsed, a.command = true, cmd.CommandPath()
 		a.p.JSON, a.p.Quiet = a.flags.json, a.flags.quiet
 		if a.flags.config != "" { // without it, a hint would act on another owner's instance of the same name
-			commands := listCommandWords(root)
-			a.p.AdaptCommands = func(text string) string {
-				return phrase.WithKits(text, commands, a.kitForHint)
-			}
+			a.p.KitFor = a.kitForHint
 		}
 		if a.flags.timeout > 0 {
 			var ctx context.Context
@@ -118,14 +116,6 @@ func addCommands(a *app, root *cobra.Command) {
 	tree.AddBuiltinCommands(root)
 }
 
-// listCommandWords returns the words that may follow "form".
-func listCommandWords(root *cobra.Command) (words []string) {
-	for _, c := range root.Commands() {
-		words = append(append(words, c.Name()), c.Aliases...)
-	}
-	return words
-}
-
 // newGroupCommand returns a command that only contains subcommands.
 func newGroupCommand(use, short string, subs ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short}
@@ -142,7 +132,9 @@ func argsBetween(low, high int, what string, hints ...string) cobra.PositionalAr
 		}
 		e := usererr.Errorf(api.ExitUsage, "%s takes %s; %d given", cmd.CommandPath(), what, len(args)).
 			Hint("usage: %s", cmd.UseLine())
-		e.Hints = append(e.Hints, hints...)
+		for _, h := range hints {
+			e.Hint("%s", h)
+		}
 		return e
 	}
 }
@@ -157,10 +149,13 @@ func argOr(args []string, n int, fallback string) string {
 	return fallback
 }
 
+// commandWords returns the words of a command's path that follow "form".
+func commandWords(path string) []string { return strings.Fields(strings.TrimPrefix(path, "form")) }
+
 // kitForHint returns the --config of a command in a hint. A limited key cannot grant rights, and form does not know
 // its owner's kit. A folder without a kit cannot run form mcp init either.
-func (a *app) kitForHint(command, subcommand string) string {
-	if (subcommand == "delegate" || subcommand == "device add") && a.getenv("FORM_OWNER") != "" || command == "mcp" && a.hasNoKit() {
+func (a *app) kitForHint(c advice.Command) string {
+	if c.Is("key delegate", "key device add") && a.getenv("FORM_OWNER") != "" || c.Is("mcp") && a.hasNoKit() {
 		return ""
 	}
 	return a.flags.config

@@ -123,3 +123,11 @@ func TestUpdateEmptiesDisksOnlyWhenAsked(t *testing.T) {
 		}
 	}
 }
+
+// listCommandWords returns the words that may follow a command.
+func listCommandWords(parent *cobra.Command) (words []string) {
+	for _, c := range parent.Commands() {
+		words = append(append(words, c.Name()), c.Aliases...)
+	}
+	return words
+}

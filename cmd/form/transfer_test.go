@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // onlyOperators is the label of a node that accepts the instances of one key.
@@ -46,7 +47,7 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 
 	_, err := hand()
 	text, hints, code := (&app{parsed: true}).explainError(err)
-	if code != api.ExitNotAllowed || !strings.Contains(text, "no node in this network accepts") || !strings.Contains(strings.Join(hints, " "), `accept = ["members"]`) {
+	if code != api.ExitNotAllowed || !strings.Contains(text, "no node in this network accepts") || !strings.Contains(advice.Join(hints, " ").String(), `accept = ["members"]`) {
 		t.Errorf("when no node accepts the owner: exit %d, %q, %q", code, text, hints)
 	}
 

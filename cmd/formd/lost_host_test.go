@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // loseOnlyHost runs db on one node, saves it, and kills that node. It returns the backup.
@@ -32,7 +33,7 @@ func (r *dataRig) failToFetch() {
 	r.dial()
 	r.leaveLostHost()
 	i := r.waitFor("db", "the fetch to fail", func(i api.Instance) bool { return i.Status == api.StatusFailure && i.HasCode(codes.FetchFailed) })
-	if hints := packs.FetchHints(i); !slices.ContainsFunc(hints, func(h string) bool { return strings.HasSuffix(h, "form ship "+i.Pack+" --name db") }) {
+	if hints := packs.FetchHints(i); !slices.ContainsFunc(hints, func(h advice.Text) bool { return strings.HasSuffix(h.String(), "form ship "+i.Pack+" --name db") }) {
 		r.t.Errorf("the hints are %q", hints)
 	}
 }

@@ -182,7 +182,7 @@ func TestOverviewPredictsAndRecordsTheDeathOfANode(t *testing.T) {
 	})
 	for _, c := range s.Attention {
 		t.Log(c.Severity, c.Text, c.Remedies)
-		if c.Kind == "needs-takeover" && c.Remedies[0] != fates["pair"].Remedies[0] {
+		if c.Kind == "needs-takeover" && c.Remedies[0].Shown != fates["pair"].Remedies[0].Shown {
 			t.Errorf("the remedy is %v, and the forecast was %v", c.Remedies[0], fates["pair"].Remedies)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
+	"github.com/formthefog/formation/internal/text/advice"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -43,7 +44,7 @@ func (r *dataRig) wantOtherHostRefused() {
 		if err == nil {
 			r.t.Fatal("db got another host, where it starts empty")
 		}
-		if text, hints, _ := verbs.Explain(err); !strings.Contains(strings.Join(hints, "\n"), "--leave-now") {
+		if text, hints, _ := verbs.Explain(err); !strings.Contains(advice.Join(hints, "\n").String(), "--leave-now") {
 			r.t.Fatalf("%s: the hints are %q", text, hints)
 		}
 	}

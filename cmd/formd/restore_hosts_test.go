@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
@@ -28,7 +29,7 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 		if err == nil {
 			t.Fatalf("the restore succeeds, want the hint %q", hint)
 		}
-		if text, hints, code := verbs.Explain(err); code != api.ExitUsage || !strings.Contains(strings.Join(hints, "\n"), hint) {
+		if text, hints, code := verbs.Explain(err); code != api.ExitUsage || !strings.Contains(advice.Join(hints, "\n").String(), hint) {
 			t.Fatalf("exit %d: %s %q, want the hint %q", code, text, hints, hint)
 		}
 	}

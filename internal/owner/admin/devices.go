@@ -62,7 +62,7 @@ func checkScopes(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.
 		}
 		i, _, err := c.Find(ctx, client.Ref{Text: app, Name: app, Slot: -1})
 		if err != nil || i.Owner != au.Owner() {
-			return usererr.Errorf(api.ExitNotFound, "--may %s: you have no instance named %s", word, app).Hint("to list your instances: form ls")
+			return usererr.Errorf(api.ExitNotFound, "--may %s: you have no instance named %s", word, app).Hint("to list your instances: {form ls}")
 		}
 		name := cmp.Or(i.RunsIn, i.Name)
 		return usererr.Errorf(api.ExitUsage, "--may %s: a scope names a whole instance, and this one is called %s", word, name).Hint("use --may %s:%s", verb, name)
@@ -74,14 +74,14 @@ func checkScopes(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.
 func delegateByScope(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.Device, name string, allow bool) (err error) {
 	if d.MayUseVolumes() && !allow {
 		return usererr.Errorf(api.ExitUsage, "the key %s has the scope all, which includes %s", d.Key, name).
-			Hint("give it narrower scopes: form key device add %s --may read", d.Key)
+			Hint("give it narrower scopes: {form key device add %s --may read}", d.Key)
 	}
 	words := slices.DeleteFunc(d.May.Words(), func(w string) bool { return w == crdt.ScopeDeploy+name })
 	if allow {
 		words = append(words, crdt.ScopeDeploy+name)
 	} else if len(words) == 0 {
 		return usererr.Errorf(api.ExitUsage, "%s%s is the only scope of the key %s", crdt.ScopeDeploy, name, d.Key).
-			Hint("to revoke the key: form key device rm %s", d.Key).Hint("or let it only read: form key device add %s --may read", d.Key)
+			Hint("to revoke the key: {form key device rm %s}", d.Key).Hint("or let it only read: {form key device add %s --may read}", d.Key)
 	}
 	if d.May, err = crdt.NewScopes(words...); err != nil {
 		return usererr.Errorf(api.ExitUsage, "%w", err)
@@ -94,7 +94,7 @@ func signDevice(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.D
 		raws, err := au.SetDevice(d)
 		switch {
 		case errors.Is(err, crdt.ErrNotFound):
-			return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: form key device ls")
+			return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: {form key device ls}")
 		case errors.Is(err, crdt.ErrInvalid):
 			return nil, usererr.Errorf(api.ExitUsage, "%w", err)
 		case err != nil:
@@ -122,7 +122,7 @@ func RemoveDevice(ctx context.Context, c *client.Client, key stmt.Key) (instance
 		case err != nil:
 			return nil, client.ExplainSignError("remove the device from the delegates", "", err)
 		case gone != nil && len(ids) == 0:
-			return nil, usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
+			return nil, usererr.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: {form key device ls}")
 		}
 		return append(raws, more...), nil
 	})

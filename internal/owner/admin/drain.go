@@ -138,7 +138,7 @@ func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 		}
 		drains := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node && n.Draining })
 		if hasBegun && !drains {
-			return false, usererr.Errorf(api.ExitFailed, "another command has ended the drain").Hint("to start it again: form node drain")
+			return false, usererr.Errorf(api.ExitFailed, "another command has ended the drain").Hint("to start it again: {form node drain}")
 		}
 		if confined, err = namesWithoutOtherHost(ctx, c, left); err != nil {
 			return false, err
@@ -153,21 +153,21 @@ func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 	task.Done()
 	if err == nil && len(confined) > 0 {
 		return usererr.Errorf(api.ExitFailed, "%s cannot move, because no other host is named: %s", phrase.Count(len(confined), "replica"), strings.Join(confined, ", ")).
-			Hint("the drain continues; an owner can name another host: form update INSTANCE --on NODE").
-			Hint("to stop an app, and tell its owner why: form node refuse INSTANCE --reason TEXT").
-			Hint("to leave the network without them: form node leave --force; their data stays on this machine")
+			Hint("the drain continues; an owner can name another host: {form update INSTANCE --on NODE}").
+			Hint("to stop an app, and tell its owner why: {form node refuse INSTANCE --reason TEXT}").
+			Hint("to leave the network without them: {form node leave --force}; their data stays on this machine")
 	}
 	if err == nil && len(left) > 0 {
 		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
 			Hint("they shut down with this machine, and start again with it").
-			Hint("to let one move, its owner can give it copies: form update %s --replicate sync", left[0].instance)
+			Hint("to let one move, its owner can give it copies: {form update %s --replicate sync}", left[0].instance)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		text := "timed out: " + printed
 		for _, l := range left {
 			text += fmt.Sprintf("\n  %s/%d is %s: %s", l.instance, l.replica.Slot, l.replica.Phase, l.replica.Reason)
 		}
-		return usererr.Errorf(api.ExitTimeout, "%s", text).Hint("the drain continues without form").Hint("form explain shows why an instance's replica stays")
+		return usererr.Errorf(api.ExitTimeout, "%s", text).Hint("the drain continues without form").Hint("{form explain} shows why an instance's replica stays")
 	}
 	return err
 }

@@ -97,7 +97,7 @@ func memberStatements(ctx context.Context, c *client.Client, key stmt.Key) (api.
 	has, err := c.API().MemberStatements(ctx, key)
 	if err != nil && client.Code(err) == codes.NoEndpoint {
 		return has, usererr.Errorf(api.ExitFailed, "form is connected to a node with an older formd, which does not show what the root key has signed").
-			Hint("upgrade that node with form node add, or connect to another with --peer")
+			Hint("upgrade that node with {form node add}, or connect to another with --peer")
 	}
 	return has, err
 }

@@ -41,11 +41,11 @@ func FindMember(ctx context.Context, c *client.Client, name string) (api.Member,
 	}
 	switch len(found) {
 	case 0:
-		return api.Member{}, usererr.Errorf(api.ExitNotFound, "%q is not a member of this network", name).Hint("to list the members: form member ls")
+		return api.Member{}, usererr.Errorf(api.ExitNotFound, "%q is not a member of this network", name).Hint("to list the members: {form member ls}")
 	case 1:
 		return found[0], nil
 	}
-	return api.Member{}, usererr.Errorf(api.ExitUsage, "%q matches %d members", name, len(found)).Hint("use the whole peer ID: form member ls")
+	return api.Member{}, usererr.Errorf(api.ExitUsage, "%q matches %d members", name, len(found)).Hint("use the whole peer ID: {form member ls}")
 }
 
 // PreviousQuota returns the limits that applied to an owner so far. For a removed owner, the
@@ -89,7 +89,7 @@ func noteTickets(ctx context.Context, c *client.Client, m api.Member) error {
 	for _, i := range list {
 		came := slices.ContainsFunc(m.Admissions, func(ad api.MemberAdmission) bool { return ad.Invite != nil && *ad.Invite == i.Invite })
 		if came && !i.Revoked && i.Expires != nil && i.Expires.After(time.Now()) {
-			progress.Note(ctx, client.KindMembers, "its ticket is valid until %s, so the same person can join with a new key; to revoke it: form member invite rm %s", phrase.Time(i.Expires), i.Invite)
+			progress.Note(ctx, client.KindMembers, "its ticket is valid until %s, so the same person can join with a new key; to revoke it: {form member invite rm %s}", phrase.Time(i.Expires), i.Invite)
 		}
 	}
 	return nil
@@ -125,11 +125,11 @@ func findInvite(ctx context.Context, c *client.Client, name string) (api.InviteI
 		return found[0], nil
 	}
 	if len(found) > 1 {
-		return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "%q matches %d tickets", name, len(found)).Hint("use the whole key: form member invite ls")
+		return api.InviteInfo{}, usererr.Errorf(api.ExitUsage, "%q matches %d tickets", name, len(found)).Hint("use the whole key: {form member invite ls}")
 	}
 	key, err := stmt.ParseKey(name)
 	if err != nil {
-		return api.InviteInfo{}, usererr.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: form member invite ls").Hint("or pass the whole ticket")
+		return api.InviteInfo{}, usererr.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: {form member invite ls}").Hint("or pass the whole ticket")
 	}
 	return api.InviteInfo{Invite: key}, nil
 }

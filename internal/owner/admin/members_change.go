@@ -3,8 +3,8 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -39,7 +39,7 @@ func (q QuotaChange) ApplyTo(old api.Quota) api.Quota {
 func ParseOwnerKey(text string) (stmt.Key, error) {
 	key, err := stmt.ParseKey(text)
 	if err != nil {
-		return key, usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the owner's machine: form key show")
+		return key, usererr.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the owner's machine: {form key show}")
 	}
 	return key, nil
 }
@@ -58,11 +58,11 @@ func AddMember(ctx context.Context, c *client.Client, key stmt.Key, role string,
 	switch {
 	case err != nil:
 	case quota == (api.Quota{}) && earlier != quota:
-		progress.Note(ctx, client.KindMembers, "this owner has no limits; to set its earlier ones: form member quota %s%s", key, QuotaArgs(earlier))
+		progress.Note(ctx, client.KindMembers, "this owner has no limits; to set its earlier ones: {form member quota %s %s}", key, QuotaArgs(earlier))
 	case quota == (api.Quota{}):
-		progress.Note(ctx, client.KindMembers, "this owner has no limits; to set one: form member quota %s --max-replicas 10", key)
+		progress.Note(ctx, client.KindMembers, "this owner has no limits; to set one: {form member quota %s --max-replicas 10}", key)
 	case byTicket:
-		progress.Note(ctx, client.KindMembers, "the limits of its ticket apply again; to change them: form member quota %s --max-replicas 10", key)
+		progress.Note(ctx, client.KindMembers, "the limits of its ticket apply again; to change them: {form member quota %s --max-replicas 10}", key)
 	}
 	return m, err
 }
@@ -96,7 +96,7 @@ func PlanQuota(ctx context.Context, c *client.Client, r QuotaRequest) (p QuotaPl
 	case slices.Contains(m.Roles, string(stmt.RoleOperator)):
 		admit.Role = string(stmt.RoleOperator)
 	case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
-		return p, usererr.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
+		return p, usererr.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: {form member add %s}", m.Key)
 	}
 	replicas := m.Usage
 	replicas.Disk -= min(m.CopiesDisk, replicas.Disk)
@@ -164,20 +164,19 @@ func ApplyRemoval(ctx context.Context, c *client.Client, p RemovalPlan) (api.Mem
 	}
 	progress.Note(ctx, client.KindMembers, "member %s is removed from the network", m.Key.Short())
 	if p.Instances > 0 {
-		progress.Note(ctx, client.KindMembers, "nodes keep the disks for 7 days; to bring everything back: form member add %s%s", m.Key, QuotaArgs(m.Quota))
+		progress.Note(ctx, client.KindMembers, "nodes keep the disks for 7 days; to bring everything back: {form member add %s %s}", m.Key, QuotaArgs(m.Quota))
 	}
 	return done, noteTickets(ctx, c, m)
 }
 
-// QuotaArgs returns the flags that set these limits, each after a space.
-func QuotaArgs(q api.Quota) string {
-	var b strings.Builder
+// QuotaArgs returns the flags that set these limits.
+func QuotaArgs(q api.Quota) (words []string) {
 	for _, n := range []struct {
 		flag  string
 		bound int
 	}{{"instances", q.Instances}, {"replicas", q.Replicas}, {"cpus", q.CPUs}} {
 		if n.bound > 0 {
-			fmt.Fprintf(&b, " --max-%s %d", n.flag, n.bound)
+			words = append(words, "--max-"+n.flag, strconv.Itoa(n.bound))
 		}
 	}
 	for _, n := range []struct {
@@ -185,10 +184,10 @@ func QuotaArgs(q api.Quota) string {
 		bound uint64
 	}{{"memory", q.Memory}, {"disk", q.Disk}} {
 		if n.bound > 0 {
-			fmt.Fprintf(&b, " --max-%s %s", n.flag, phrase.ExactSize(n.bound))
+			words = append(words, "--max-"+n.flag, phrase.ExactSize(n.bound))
 		}
 	}
-	return b.String()
+	return words
 }
 
 // CheckTicketLifetime refuses a lifetime that nobody could use.
@@ -214,7 +213,7 @@ func CreateTicket(ctx context.Context, c *client.Client, r api.InviteRequest) (a
 		if self, err := c.API().Node(ctx); err != nil {
 			progress.Warn(ctx, client.KindQuota, "cannot tell whether owners need a ticket in this network: %v", err)
 		} else if self.Network.AnyOwner {
-			progress.Warn(ctx, client.KindQuota, "this network also admits owners without a ticket, because of --accept any, and they get no quota\nhint: to limit an owner: form member quota KEY")
+			progress.Warn(ctx, client.KindQuota, "this network also admits owners without a ticket, because of --accept any, and they get no quota\nhint: to limit an owner: {form member quota KEY}")
 		}
 	}
 	if slices.Contains(r.Roles, string(stmt.RoleOwner)) && !slices.Contains(r.Roles, string(stmt.RoleNode)) {
@@ -244,7 +243,7 @@ func PlanRevocation(ctx context.Context, c *client.Client, name string, withMemb
 	}
 	progress.Note(ctx, client.KindMembers, "%s joined with this ticket: %s", phrase.Count(p.Removes, "member"), strings.Join(keys, ", "))
 	if inv.Public {
-		progress.Warn(ctx, client.KindMembers, "the network drops their instances for good; to keep a member, first run: form member quota KEY --max-state 256K")
+		progress.Warn(ctx, client.KindMembers, "the network drops their instances for good; to keep a member, first run: {form member quota KEY --max-state 256K}")
 	}
 	nodes, err := c.API().Nodes(ctx)
 	for _, n := range nodes {
@@ -265,7 +264,7 @@ func ApplyRevocation(ctx context.Context, c *client.Client, p RevocationPlan) (a
 	if joined := phrase.Count(len(p.invite.Members), "member"); p.Removes > 0 {
 		progress.Note(ctx, client.KindMembers, "removed %s that joined with it", joined)
 	} else if len(p.invite.Members) > 0 {
-		progress.Note(ctx, client.KindMembers, "%s joined with it and will stay; to remove them too: form member invite rm --members %s", joined, p.invite.Invite)
+		progress.Note(ctx, client.KindMembers, "%s joined with it and will stay; to remove them too: {form member invite rm --members %s}", joined, p.invite.Invite)
 	}
 	return done, nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -48,7 +49,7 @@ func PlanForget(ctx context.Context, c *client.Client, r ForgetRequest) (p Forge
 	p = ForgetPlan{Node: n, Name: c.NodeName(ctx, n.Key), dropBases: r.DropBases}
 	if !r.Force && (n.Self || n.Live == "alive") {
 		return p, usererr.Errorf(api.ExitFailed, "node %s is alive", p.Name).
-			Hint("first move its replicas, by running this on the node: form node drain").Hint("to remove it permanently anyway, add --force")
+			Hint("first move its replicas, by running this on the node: {form node drain}").Hint("to remove it permanently anyway, add --force")
 	}
 	if p.bases, err = basesToKeep(ctx, c, n.Key, r.DropBases); err != nil {
 		return p, err
@@ -63,13 +64,13 @@ func warnLostData(ctx context.Context, c *client.Client, node stmt.Key) (emptied
 	left, err := replicasOn(ctx, c, node, true)
 	if emptied = namesWithVolumes(left); len(emptied) > 0 {
 		progress.Warn(ctx, client.KindDisk, "the volumes of %s exist only on %s; those replicas will start elsewhere with empty volumes\n"+
-			"hint: form restore gives them the data of a backup; if you run it before this command, they never serve without data", strings.Join(emptied, ", "), name)
+			"hint: {form restore} gives them the data of a backup; if you run it before this command, they never serve without data", strings.Join(emptied, ", "), name)
 	}
 	for _, l := range left {
 		if l.copied && l.replica.Loss == plan.LossEverything {
-			progress.Warn(ctx, client.KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, name)
+			progress.Warn(ctx, client.KindDisk, "no node that answers has a usable copy of %s/%d, whose data is on %s\nhint: {form status %[1]s}", l.instance, l.replica.Slot, name)
 		} else if l.copied && l.replica.Loss != plan.LossNothing {
-			progress.Warn(ctx, client.KindDisk, "the copies of %s/%d may lack the latest writes on %s\nhint: form status %[1]s", l.instance, l.replica.Slot, name)
+			progress.Warn(ctx, client.KindDisk, "the copies of %s/%d may lack the latest writes on %s\nhint: {form status %[1]s}", l.instance, l.replica.Slot, name)
 		}
 	}
 	return emptied, err
@@ -105,7 +106,7 @@ func forgetAsOperator(ctx context.Context, c *client.Client, n api.Node, bases [
 	}
 	if !slices.Contains(keys, stmt.KeyOf(key)) {
 		return api.Forgotten{}, usererr.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", c.NodeName(ctx, n.Key)).
-			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/how-to/maintain-a-node.md")
+			Hint("to see its operators: {form node status %s}", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/how-to/maintain-a-node.md")
 	}
 	has, err := c.API().MemberStatements(ctx, n.Key)
 	if err != nil && client.Code(err) != codes.NoEndpoint { // an older node knows no copies
@@ -146,7 +147,7 @@ func basesToKeep(ctx context.Context, c *client.Client, node stmt.Key, drop bool
 				others++
 			}
 		}
-		again := "publish it again from another node: form base build --publish --name " + b.Name
+		again := advice.Textf("publish it again from another node: {form base build --publish --name %s}", b.Name)
 		switch {
 		case drop && named[b.Name] == 1:
 			progress.Warn(ctx, client.KindMembers, "no other node publishes base %s, so packs can no longer be built on it; %s", b.Name, again)
@@ -214,7 +215,7 @@ func ConfirmOperator(ctx context.Context, c *client.Client, name string, remove 
 	case errors.Is(err, crdt.ErrInvalid):
 		return node, operator, usererr.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
-		return node, operator, usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with form node operator --remove")
+		return node, operator, usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with {form node operator --remove}")
 	case err != nil:
 		return node, operator, client.ExplainSignError("confirm that you operate a node", "", err)
 	}

@@ -35,7 +35,7 @@ func InvitePublic(ctx context.Context, c *client.Client, r api.InviteRequest) (a
 	}
 	bases, err := c.API().Bases(ctx)
 	if err == nil && !slices.ContainsFunc(bases, func(b api.Base) bool { return slices.Contains(t.BasePublishers, b.Publisher) }) {
-		progress.Warn(ctx, client.KindMembers, "this node publishes no base, so each newcomer must build one\nhint: form base build --publish")
+		progress.Warn(ctx, client.KindMembers, "this node publishes no base, so each newcomer must build one\nhint: {form base build --publish}")
 	}
 	return inv, nil // the ticket exists, so a failed check is no error
 }
@@ -50,7 +50,7 @@ func isPublicAddr(addr string) bool {
 func PlanLeave(ctx context.Context, c *client.Client, force bool) (ForgetPlan, error) {
 	if !c.IsLocal() {
 		return ForgetPlan{}, usererr.Errorf(api.ExitUsage, "form is not connected to a node on this machine").
-			Hint("run the command on the node, with sudo if formd runs as root").Hint("or remove the node as its operator: form node forget NODE")
+			Hint("run the command on the node, with sudo if formd runs as root").Hint("or remove the node as its operator: {form node forget NODE}")
 	}
 	self, err := c.API().Node(ctx)
 	if err != nil {
@@ -62,7 +62,7 @@ func PlanLeave(ctx context.Context, c *client.Client, force bool) (ForgetPlan, e
 	}
 	if n.Instances+n.Copies > 0 && !force {
 		return ForgetPlan{}, usererr.Errorf(api.ExitFailed, "this node still runs or keeps copies of %s", phrase.Count(n.Instances+n.Copies, "replica")).
-			Hint("first move them to other nodes: form node drain --wait").Hint("to stop them and leave anyway, add --force")
+			Hint("first move them to other nodes: {form node drain --wait}").Hint("to stop them and leave anyway, add --force")
 	}
 	return PlanForget(ctx, c, ForgetRequest{Node: n.Key.String(), Force: true})
 }

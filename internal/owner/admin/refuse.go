@@ -20,7 +20,7 @@ func Refuse(ctx context.Context, c *client.Client, target, reason string, undo b
 	r := api.RefuseRequest{Reason: reason, Undo: undo}
 	if r.Owner, err = stmt.ParseKey(target); err == nil {
 		if _, err := c.FindNode(ctx, target); err == nil && !undo {
-			return api.Refused{}, usererr.Errorf(api.ExitUsage, "%s is a node, not an owner", target).Hint("to list the owners: form ls --all")
+			return api.Refused{}, usererr.Errorf(api.ExitUsage, "%s is a node, not an owner", target).Hint("to list the owners: {form ls --all}")
 		}
 		return c.API().Refuse(ctx, r)
 	}
@@ -54,7 +54,7 @@ func Refuse(ctx context.Context, c *client.Client, target, reason string, undo b
 	}
 	switch len(found) {
 	case 0:
-		return api.Refused{}, usererr.Errorf(api.ExitNotFound, "%q is neither an instance nor an owner's peer ID", target).Hint("to list both: form ls --all")
+		return api.Refused{}, usererr.Errorf(api.ExitNotFound, "%q is neither an instance nor an owner's peer ID", target).Hint("to list both: {form ls --all}")
 	case 1:
 		r.Owner, r.Instance = found[0].Owner, found[0].ID
 		return c.API().Refuse(ctx, r)

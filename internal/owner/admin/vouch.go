@@ -77,7 +77,7 @@ func draftVouch(ctx context.Context, c *client.Client, me stmt.Key, r VouchReque
 	}
 	switch {
 	case r.Undo && (!exists || old.Withdrawn):
-		return crdt.Vouch{}, usererr.Errorf(api.ExitNotFound, "you do not vouch for %s", c.NodeName(ctx, n.Key)).Hint("to list your vouches: form node vouch")
+		return crdt.Vouch{}, usererr.Errorf(api.ExitNotFound, "you do not vouch for %s", c.NodeName(ctx, n.Key)).Hint("to list your vouches: {form node vouch}")
 	case r.Undo:
 		v = crdt.Vouch{Node: n.Key, Withdrawn: true, Seq: v.Seq}
 		if v.Had, err = findStranded(ctx, c, me, n.Key); err != nil {
@@ -189,7 +189,7 @@ func matchVouchedNode(vouches crdt.Vouches, word string) (api.Node, error) {
 	}
 	n, err := client.MatchNode(nodes, word)
 	if client.ExitCode(err) == api.ExitNotFound {
-		return n, usererr.Errorf(api.ExitNotFound, "no node %q in the swarm or among your vouches", word).Hint("to list your vouches: form node vouch")
+		return n, usererr.Errorf(api.ExitNotFound, "no node %q in the swarm or among your vouches", word).Hint("to list your vouches: {form node vouch}")
 	}
 	return n, err
 }
@@ -207,7 +207,7 @@ func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had
 	}
 	if len(had) > crdt.MaxVouchInstances {
 		return nil, usererr.Errorf(api.ExitFailed, "%d instances have data on that node because of your vouch; the limit for a withdrawal is %d", len(had), crdt.MaxVouchInstances).
-			Hint("first let its operator move some away: form node drain")
+			Hint("first let its operator move some away: {form node drain}")
 	}
 	return had, err
 }

@@ -29,7 +29,7 @@ import (
 func Running(ctx context.Context, c *client.Client, i api.Instance, all bool) error {
 	checkRuns := func(_ *client.Waiting, i api.Instance) (bool, error) {
 		if i.Desired.Phase == string(crdt.PhaseStopped) {
-			return true, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("form start %s --wait", i.Name)
+			return true, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("{form start %s --wait}", i.Name)
 		}
 		return false, nil
 	}
@@ -68,7 +68,7 @@ func Stopped(ctx context.Context, c *client.Client, i api.Instance) error {
 		}), nil
 	})
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return usererr.Errorf(api.ExitTimeout, "timed out: %s has not stopped", i.Name).Hint("to check each replica: form inspect %s", i.Name)
+		return usererr.Errorf(api.ExitTimeout, "timed out: %s has not stopped", i.Name).Hint("to check each replica: {form inspect %s}", i.Name)
 	}
 	return err
 }
@@ -99,7 +99,7 @@ func Service(ctx context.Context, c *client.Client, i api.Instance) error {
 	_, err := Until(ctx, c, i.ID, func(w *client.Waiting, now api.Instance) (bool, error) {
 		now = guests.WithServiceStatus(appinfo.AsService(now, i.Service), guests.AskServices(ctx, c, now, true))
 		if now.Desired.Phase == string(crdt.PhaseStopped) {
-			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("form start %s --wait", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("{form start %s --wait}", i.Name)
 		}
 		if now.Status == api.StatusFailure && w.Passed(w.Begun, client.RestartGrace) {
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %s", i.Name, now.Reason).Hint("%s", status.NotReadyHint(c, i))

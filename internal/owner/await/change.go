@@ -26,7 +26,7 @@ func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finis
 	case !f.Wait:
 		edit.WarnQuota(ctx, c, i.ID)
 	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
-		progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for\nhint: form start %[1]s --wait", i.Name)
+		progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for\nhint: {form start %[1]s --wait}", i.Name)
 	default:
 		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: true}); err == nil {
 			err = Service(ctx, c, i)

@@ -102,7 +102,7 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 		progress.Note(ctx, client.KindConfidential, "the replicas of %s and %d of %d key keepers have its key, so this machine may go offline", spec.Name, keys.Holders, keys.Keepers)
 	case !hasEnded:
 		progress.Warn(ctx, client.KindConfidential, "form stops waiting, although not all guests of %s have its key (%d of %d key keepers do); a replica may not start without you\n"+
-			"hint: once its VMs have booted, with the owner's key: form secret sync %[1]s", spec.Name, keys.Holders, keys.Keepers)
+			"hint: once its VMs have booted, with the owner's key: {form secret sync %[1]s}", spec.Name, keys.Holders, keys.Keepers)
 	}
 	return keys, nil
 }
@@ -150,7 +150,7 @@ func SyncKey(ctx context.Context, c *client.Client, i api.Instance) (Keys, error
 		return Keys{}, err
 	}
 	if i.Desired.Phase == string(crdt.PhaseStopped) || i.Desired.Replicas == 0 {
-		return Keys{}, usererr.Errorf(api.ExitFailed, "%s is stopped, so no guest needs its key", i.Name).Hint("form start %s", i.Name)
+		return Keys{}, usererr.Errorf(api.ExitFailed, "%s is stopped, so no guest needs its key", i.Name).Hint("{form start %s}", i.Name)
 	}
 	limit := DefaultHold
 	if deadline, has := ctx.Deadline(); has {
@@ -158,7 +158,7 @@ func SyncKey(ctx context.Context, c *client.Client, i api.Instance) (Keys, error
 	}
 	keys, err := SpreadKey(ctx, c, i.ID, limit)
 	if err == nil && !keys.IsSpread {
-		err = usererr.Errorf(api.ExitFailed, "not all guests of %s have its key", i.Name).Hint("to see why: form status %s", i.Name)
+		err = usererr.Errorf(api.ExitFailed, "not all guests of %s have its key", i.Name).Hint("to see why: {form status %s}", i.Name)
 	}
 	return keys, err
 }
@@ -191,7 +191,7 @@ func awaitTrial(ctx context.Context, c *client.Client, id string, until time.Tim
 	}
 	if !isJudged {
 		progress.Warn(ctx, client.KindConfidential, "the release of %s is not ready yet, so its hosts can still start the previous one with the former secrets\n"+
-			"hint: once it is ready, withdraw them: form secret sync %[1]s", spec.Name)
+			"hint: once it is ready, withdraw them: {form secret sync %[1]s}", spec.Name)
 	}
 	return nil
 }

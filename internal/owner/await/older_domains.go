@@ -37,6 +37,6 @@ func ReviveDomainsForOlderNodes(ctx context.Context, c *client.Client, i api.Ins
 		Change: func(s *crdt.Spec) { s.Domains = policy.CurrentDomains(domains) },
 	})
 	if err != nil {
-		progress.Warn(ctx, owndomain.Kind, "older nodes do not serve the earlier domains of %s: %v\nhint: form disk rollback %[1]s", i.Name, err)
+		progress.Warn(ctx, owndomain.Kind, "older nodes do not serve the earlier domains of %s: %v\nhint: {form disk rollback %[1]s}", i.Name, err)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -40,7 +41,7 @@ func WarnShortage(ctx context.Context, c *client.Client, inst string) error {
 	case err != nil:
 		return err
 	case i.Status == api.StatusFailure:
-		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, appinfo.StatusText(guests.WithReasons(ctx, c, i)))
+		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, c.StatusText(guests.WithReasons(ctx, c, i)))
 	case i.Status == api.StatusSuccess && i.Reason != "":
 		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, i.Reason)
 	}
@@ -80,7 +81,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 			// still report the previous one.
 			if seen || w.Passed(w.Begun, client.PropagationGrace) {
 				return false, usererr.Errorf(api.ExitFailed, "%w: %s runs %s", ErrOvertaken, i.Name, i.Pack).
-					Hint("to check that release: form status %s", i.Name)
+					Hint("to check that release: {form status %s}", i.Name)
 			}
 			return false, nil
 		}
@@ -92,7 +93,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 			w.CheckAgainAt(since.Add(deadline.limit))
 		}
 		if len(i.Spec.HeldFor) > 0 && i.HasCode(codes.Held) { // only the owner can end this wait
-			return false, usererr.Errorf(api.ExitFailed, "%w", codes.Held.Wrap(errors.New(appinfo.StatusText(i)))).Hint("to set a secret: form secret set %s KEY", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%w", codes.Held.Wrap(errors.New(c.StatusText(i)))).Hint("to set a secret: {form secret set %s KEY}", i.Name)
 		}
 		if i.Code == codes.SwitchedOff && (want.All || appinfo.CountReadySlots(i, want.Pack) == 0) { // likewise
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %w", i.Name, i.Code.Wrap(errors.New(i.Reason)))
@@ -112,13 +113,13 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 	})
 	report.Done()
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		follow := "to follow it: form status --watch"
+		follow := advice.Textf("to follow it: {form status --watch %s}", inst)
 		if want.All { // --watch would not wait for every replica
-			follow = "to check each replica: form inspect"
+			follow = advice.Textf("to check each replica: {form inspect %s}", inst)
 		}
 		return usererr.Errorf(api.ExitTimeout, "timed out: %s", report.line).
-			Hint("the rollout continues without form; %s %s", follow, inst).
-			Hint("to see why: form explain %s", inst)
+			Hint("the rollout continues without form; %s", follow).
+			Hint("to see why: {form explain %s}", inst)
 	}
 	if err != nil {
 		return err
@@ -132,7 +133,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		if i.Code == codes.Undone && crash != "" {
 			i.Reason += "; " + crash
 		}
-		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(appinfo.StatusText(guests.WithReasons(ctx, c, i))))
+		e := usererr.Errorf(api.ExitFailed, "%w", ReleaseFailure(c.StatusText(guests.WithReasons(ctx, c, i))))
 		hints, err := hosting.RefusalHints(ctx, c, i)
 		if err != nil {
 			progress.Warn(ctx, client.KindHosts, "%v", err)
@@ -146,7 +147,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		} else if i.Code == codes.Undone {
 			return ExplainUndo(e, i, want.Shipped).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
 		}
-		return e.Hint("to see why: form explain %s", i.Name)
+		return e.Hint("to see why: {form explain %s}", i.Name)
 	}
 	if edit.KeepsFormerSecrets(c, i.ID) {
 		if isSigned, err := edit.WithdrawFormerSecrets(ctx, c, i); err != nil {
@@ -257,7 +258,7 @@ func ExplainUndo(e *usererr.Error, i api.Instance, shipped *Shipped) *usererr.Er
 	}
 	if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
 		e.Text += "\nits volumes were not rolled back, so they have whatever the failed release wrote"
-		e.Hint("to see whether a checkpoint has an earlier state: form checkpoint ls %s", i.Name)
+		e.Hint("to see whether a checkpoint has an earlier state: {form checkpoint ls %s}", i.Name)
 	}
 	return e.Hint("%s", status.KeepPreviousRemedy(i))
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/keyholder"
@@ -69,13 +68,13 @@ func Secret(ctx context.Context, c *client.Client, id, name string, value []byte
 			return true, nil
 		}
 		if w.Passed(time.Now(), secretRetry); w.HasFailed(i) {
-			return false, usererr.Errorf(api.ExitFailed, "%v: %s", problem, appinfo.StatusText(i)).Hint("to see why: form explain %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%v: %s", problem, c.StatusText(i)).Hint("to see why: {form explain %s}", i.Name)
 		}
 		step.Title(problem.Error())
 		return false, nil
 	})
 	if err != nil && missing != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return usererr.Errorf(api.ExitTimeout, "timed out: %v", missing).Hint("to check each replica: form inspect %s", i.Name)
+		return usererr.Errorf(api.ExitTimeout, "timed out: %v", missing).Hint("to check each replica: {form inspect %s}", i.Name)
 	}
 	return err
 }
@@ -118,7 +117,7 @@ func limitWaitForSecrets(c *client.Client, i api.Instance) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "a replica of %s waits for its secrets, which a limited key cannot send", i.Name).
-		Hint("with the owner's key: form secret sync %s", i.Name)
+		Hint("with the owner's key: {form secret sync %s}", i.Name)
 }
 
 // SecretDelivery encrypts shipped secrets for the nodes that claim the replicas, which cannot start

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -121,10 +122,10 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 	}
 	hasVolumes := len(root.Run.Volumes) > 0
 	if !hasVolumes && volumesOnly {
-		return from, nothingToCopy(i, "--volumes-only omits it")
+		return from, nothingToCopy(i, checkpoints.Omission{Why: "--volumes-only omits it"})
 	}
 	if appinfo.AwaitsData(spec, i, from.Manifest.Slot) {
-		return from, usererr.Errorf(api.ExitFailed, "%s has no data yet, because its restore has not finished", i.Name).Hint("form status %s", i.Name)
+		return from, usererr.Errorf(api.ExitFailed, "%s has no data yet, because its restore has not finished", i.Name).Hint("{form status %s}", i.Name)
 	}
 	var values []backup.Secret
 	if isLimited { // it can read only their names
@@ -157,7 +158,7 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 	}
 	if !hasVolumes {
 		if why, err := checkpoints.WhyNoDisk(ctx, c, i, from.Replica); err != nil || why != "" {
-			return from, cmp.Or(err, nothingToCopy(i, why))
+			return from, cmp.Or(err, nothingToCopy(i, checkpoints.Omission{Why: why}))
 		}
 	}
 	step := progress.Start(ctx, client.KindBackup, "saving the data of "+i.Name)
@@ -172,7 +173,7 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 		return from, err
 	}
 	if saved.DiskBytes > 0 && !packs.HaveSameFiles(ctx, c, s, saved.Pack, spec.Pack) {
-		saved.DiskBytes, noDisk = 0, "a release is about to replace its disk\nhint: run the command again once that release runs: form status "+i.Name
+		saved.DiskBytes, noDisk = 0, checkpoints.Omission{Why: "a release is about to replace its disk", Hint: advice.Textf("run the command again once that release runs: {form status %s}", i.Name)}
 	}
 	if !hasVolumes && saved.DiskBytes == 0 {
 		return from, nothingToCopy(i, noDisk)
@@ -182,11 +183,13 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 	return from, nil
 }
 
-func nothingToCopy(i api.Instance, whyNoDisk string) error {
-	why, hint, _ := strings.Cut(whyNoDisk, "\nhint: ")
-	return usererr.Errorf(api.ExitFailed, "%s has no volumes to back up, and its disk is left out, because %s", i.Name, why).
-		Hint("%s", cmp.Or(hint, "declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql")).
-		Hint("to save its software: form pack export %s -o %s.car", i.Pack, i.Name)
+func nothingToCopy(i api.Instance, noDisk checkpoints.Omission) error {
+	if noDisk.Hint == nil {
+		noDisk.Hint = advice.Plain("declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql")
+	}
+	return usererr.Errorf(api.ExitFailed, "%s has no volumes to back up, and its disk is left out, because %s", i.Name, noDisk.Why).
+		Hint("%s", noDisk.Hint).
+		Hint("to save its software: {form pack export %s -o %s.car}", i.Pack, i.Name)
 }
 
 // ReadSnapshot calls use with the disks of a snapshot and their sizes.

@@ -41,7 +41,7 @@ func (l *List) Download(ctx context.Context, b Listed, beside *client.Store) (*D
 	d, err := downloadAndCheck(ctx, reader, b)
 	if isDamage(err) {
 		err = usererr.Errorf(api.ExitFailed, "backup %s of %s: %w; nothing was changed", b.ID, b.Replica(), err).
-			Hint("to find an intact one, run form backups verify on the same place; then name it with --backup")
+			Hint("to find an intact one, run {form backups verify} on the same place; then name it with --backup")
 	} else if err != nil {
 		err = l.explain(err)
 	}
@@ -206,7 +206,7 @@ func RequireIntact(list []Listed) error {
 		return usererr.Errorf(api.ExitNotFound, "no backup was left to check").Hint("run the same command again")
 	case len(damaged) > 0:
 		return usererr.Errorf(api.ExitFailed, "%d of %s cannot be restored", len(damaged), phrase.Count(len(list), "backup")).
-			Hint("later backups may build on the damaged data; to store everything anew: form backups now %s --full", damaged[0].Replica())
+			Hint("later backups may build on the damaged data; to store everything anew: {form backups now %s --full}", damaged[0].Replica())
 	}
 	return nil
 }

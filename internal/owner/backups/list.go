@@ -185,13 +185,13 @@ func (l *List) KeepOwn() { l.KeepOnly(client.Ref{Name: l.own, Slot: -1}) }
 func (l *List) Select(ids ...string) (list []Listed, err error) {
 	for _, id := range ids {
 		if !slices.ContainsFunc(l.Backups, func(b Listed) bool { return b.ID == id }) {
-			return nil, usererr.Errorf(api.ExitNotFound, "%s has no backup %.60q", l.Place, id).Hint("form backups ls lists the backups")
+			return nil, usererr.Errorf(api.ExitNotFound, "%s has no backup %.60q", l.Place, id).Hint("{form backups ls} lists the backups")
 		}
 	}
 	list = slices.DeleteFunc(slices.Clone(l.Backups), func(b Listed) bool { return len(ids) > 0 && !slices.Contains(ids, b.ID) })
 	if len(list) == 0 {
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no such backups for the key %s", l.Place, stmt.KeyOf(l.key)).
-			Hint("name the place as it was given to form backups set, and use the owner's key")
+			Hint("name the place as it was given to {form backups set}, and use the owner's key")
 	}
 	return list, nil
 }
@@ -272,7 +272,7 @@ func (l *List) Remove(ctx context.Context, list []Listed) error {
 		switch err := s.Remove(ctx, ids...); {
 		case errors.Is(err, series.ErrNotFreed) && len(ids) == 0: // no concern of this command
 		case errors.Is(err, series.ErrNotFreed):
-			progress.Warn(ctx, client.KindBackup, "the backups are deleted, but %v\nhint: the next scheduled backup tries again, and so does form backups rm", err)
+			progress.Warn(ctx, client.KindBackup, "the backups are deleted, but %v\nhint: the next scheduled backup tries again, and so does {form backups rm}", err)
 		case err != nil:
 			return l.explain(err)
 		}

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/internal/owner/appinfo"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -79,7 +80,7 @@ func LoadSchedule(ctx context.Context, c *client.Client, i api.Instance) (backup
 }
 
 func noScheduleError(i api.Instance) *usererr.Error {
-	return usererr.Errorf(api.ExitNotFound, "%s has no schedule of backups", i.Name).Hint("to set one: form backups set %s --to s3://BUCKET/PATH", i.Name)
+	return usererr.Errorf(api.ExitNotFound, "%s has no schedule of backups", i.Name).Hint("to set one: {form backups set %s --to s3://BUCKET/PATH}", i.Name)
 }
 
 // SetSchedule makes the nodes back an instance up. It changes nothing unless each node that runs the
@@ -114,7 +115,7 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 	case err != nil:
 		return nil, explainAddress(s.Place, err)
 	case i.Spec.Labels[plan.VolumesLabel] == "" && i.Desired.Replicas > 1 && s.Project == nil:
-		return nil, nothingToCopy(i, fmt.Sprintf("it has %d replicas", i.Desired.Replicas))
+		return nil, nothingToCopy(i, checkpoints.Omission{Why: fmt.Sprintf("it has %d replicas", i.Desired.Replicas)})
 	}
 	replicas, err := backedUpReplicas(ctx, c, i, -1)
 	if err != nil {
@@ -132,7 +133,7 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 		if err := CheckPlaceOn(ctx, c, node, i, s.Place); errors.Is(err, client.ErrOutdated) {
 			return nil, err
 		} else if err != nil {
-			return nil, usererr.Errorf(client.ExitCode(err), "%w; nothing was changed", err).Hint("correct the place, and run the command again; see form backups set --help")
+			return nil, usererr.Errorf(client.ExitCode(err), "%w; nothing was changed", err).Hint("correct the place, and run the command again; see {form backups set --help}")
 		}
 	}
 	return &SchedulePlan{c, i, old.Place, s, replicas}, nil
@@ -201,7 +202,7 @@ func backedUpReplicas(ctx context.Context, c *client.Client, i api.Instance, onl
 		}
 	}
 	if len(list) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "no node runs %s, so none can back it up", i.Name).Hint("form status %s", i.Name)
+		return nil, usererr.Errorf(api.ExitNotFound, "no node runs %s, so none can back it up", i.Name).Hint("{form status %s}", i.Name)
 	}
 	return list, nil
 }
@@ -221,7 +222,7 @@ func backupsAPI(ctx context.Context, c *client.Client, node stmt.Key) (*api.Clie
 	n, err := c.APIWith(ctx, node, plan.FeatureBackups)
 	if errors.Is(err, client.ErrOutdated) {
 		return nil, usererr.Errorf(api.ExitFailed, "node %s cannot make scheduled backups: %w", c.NodeName(ctx, node), err).
-			Hint("upgrade formd on that node; until then, use form backups create")
+			Hint("upgrade formd on that node; until then, use {form backups create}")
 	}
 	return n, err
 }
@@ -283,7 +284,7 @@ func AwaitSchedule(ctx context.Context, c *client.Client, i api.Instance, replic
 			return err
 		}
 		if status.Schedule != sum {
-			return usererr.Errorf(api.ExitTimeout, "the schedule is signed, but node %s does not follow it yet", c.NodeName(ctx, r.Node)).Hint("form status %s", i.Name)
+			return usererr.Errorf(api.ExitTimeout, "the schedule is signed, but node %s does not follow it yet", c.NodeName(ctx, r.Node)).Hint("{form status %s}", i.Name)
 		}
 		if status.Waits != "" {
 			progress.Note(ctx, client.KindBackup, "the first backup of %s/%d waits, because %s", i.Name, r.Slot, status.Waits)

@@ -5,7 +5,6 @@
 package checkpoints
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -40,7 +39,7 @@ func VolumeReplicas(c *client.Client, i api.Instance, h client.Ref) ([]api.Repli
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
-	slots, err := client.ReachableReplicas(i, h)
+	slots, err := c.ReachableReplicas(i, h)
 	if err != nil {
 		slots = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
 			return r.Phase != string(crdt.ClaimStopped) || r.Live == "dead" || h.Slot >= 0 && r.Slot != h.Slot
@@ -55,13 +54,15 @@ func VolumeReplicas(c *client.Client, i api.Instance, h client.Ref) ([]api.Repli
 // Create saves the volumes of replicas under a name, and the disk of a single replica unless
 // volumesOnly is set. The app keeps running.
 func Create(ctx context.Context, c *client.Client, i api.Instance, replicas []api.Replica, name string, volumesOnly bool) error {
-	leftOut := ""
+	var leftOut Omission
 	for _, r := range replicas {
 		_, noDisk, err := Take(ctx, c, i, r, name, "form checkpoint create", volumesOnly)
 		if err != nil {
 			return err
 		}
-		leftOut = cmp.Or(leftOut, noDisk)
+		if leftOut.Why == "" {
+			leftOut = noDisk
+		}
 	}
 	WarnLeftOut(ctx, "checkpoint", i.Name, leftOut)
 	return nil
@@ -122,7 +123,7 @@ func Delete(ctx context.Context, c *client.Client, i api.Instance, replicas []ap
 		}
 	}
 	if !isFound {
-		return usererr.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: form checkpoint ls %s", i.Name)
+		return usererr.Errorf(api.ExitNotFound, "%w", missing).Hint("to list the checkpoints: {form checkpoint ls %s}", i.Name)
 	}
 	return nil
 }
@@ -141,14 +142,14 @@ func Request(ctx context.Context, c *client.Client, i api.Instance, r api.Replic
 		return c.ExplainSilentNode(ctx, i, r, err)
 	case codes.Of(err) == codes.VMEnded:
 		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped or started while its volumes were being copied", i.Name, r.Slot).
-			Hint("run the command again; to see why: form events %s", i.Name)
+			Hint("run the command again; to see why: {form events %s}", i.Name)
 	case errors.Is(err, client.ErrOutdated):
 		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")
 	case client.ExitCode(err) == api.ExitNotAllowed:
 		return err // the node's hint says which key may do this
 	}
 	return usererr.Errorf(client.ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, c.NodeName(ctx, r.Node), err).
-		Hint("to list the checkpoints: form checkpoint ls %s", i.Name).Hint("to delete one, add its name to: form checkpoint rm %s", i.Name)
+		Hint("to list the checkpoints: {form checkpoint ls %s}", i.Name).Hint("to delete one, add its name to: {form checkpoint rm %s}", i.Name)
 }
 
 // FindNamed lists the checkpoints of a replica whose names start with prefix.
@@ -170,6 +171,6 @@ func NoteRestoreContinues(ctx context.Context, i api.Instance, err error) bool {
 	if err == nil || ctx.Err() == nil && client.ExitCode(err) != api.ExitUnreachable {
 		return false
 	}
-	progress.Note(ctx, client.KindRestore, "the restore continues without form: form status %s", i.Name)
+	progress.Note(ctx, client.KindRestore, "the restore continues without form: {form status %s}", i.Name)
 	return true
 }

@@ -63,7 +63,7 @@ func RefuseOpenedPort(ctx context.Context, c *client.Client, i api.Instance, pac
 			return ctx.Err()
 		}
 		return usererr.Errorf(api.ExitFailed, "that release of %s has a public port that is private now; nothing was changed", i.Name).
-			Hint("to publish it again, first name that release with form rollback --release; to list them: form releases %s", i.Name).
+			Hint("to publish it again, first name that release with {form rollback --release}; to list them: {form releases %s}", i.Name).
 			Hint("a restore with --volumes-only keeps the port private")
 	})
 }

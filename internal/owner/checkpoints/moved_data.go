@@ -26,7 +26,7 @@ func RefuseDuringMove(i api.Instance, slot int) error {
 		isOrdered := slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == r.Slot && m.State == plan.MovePending })
 		if (slot < 0 || r.Slot == slot) && r.Live != "dead" && (isOrdered || r.Code == codes.Moving) {
 			return usererr.Errorf(api.ExitFailed, "%s/%d is moving to another node; nothing was changed", i.Name, r.Slot).
-				Hint("run the command again when the move has ended; to follow it: form status %s", i.Name)
+				Hint("run the command again when the move has ended; to follow it: {form status %s}", i.Name)
 		}
 	}
 	return nil
@@ -74,7 +74,7 @@ func CheckLatestDisks(ctx context.Context, c *client.Client, i api.Instance, cho
 }
 
 func hintDiskAnyway(e *usererr.Error, i api.Instance, d client.NodeDisk) *usererr.Error {
-	return e.Hint("to use the disk of %s anyway: form disk restore %s %s", phrase.Time(d.Since), i.Name, d.Name)
+	return e.Hint("to use the disk of %s anyway: {form disk restore %s %s}", phrase.Time(d.Since), i.Name, d.Name)
 }
 
 // CheckSilentHolders fails if a node that does not answer may have a later disk than the chosen ones. Its

@@ -57,8 +57,8 @@ func (o *dataOrder) signWithNotes(ctx context.Context, sign signOrder) error {
 // warnNotesExpire tells how a stopped instance gets its data from older nodes.
 func (o *dataOrder) warnNotesExpire(ctx context.Context) {
 	for _, q := range o.returns {
-		progress.Warn(ctx, client.KindDisk, "%s is stopped, and on older nodes its volumes go back only if it starts within five minutes: form start %[1]s\n"+
-			"hint: after that, start it with: form checkpoint restore %[1]s/%d %s", o.inst.Name, q.replica.Slot, q.checkpoint)
+		progress.Warn(ctx, client.KindDisk, "%s is stopped, and on older nodes its volumes go back only if it starts within five minutes: {form start %[1]s}\n"+
+			"hint: after that, start it with: {form checkpoint restore %[1]s/%d %s}", o.inst.Name, q.replica.Slot, q.checkpoint)
 	}
 }
 

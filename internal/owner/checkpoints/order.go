@@ -79,7 +79,7 @@ func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, check
 	case o.id == "":
 		o.warnNotesExpire(ctx)
 	default:
-		progress.Note(ctx, client.KindDisk, "%s is stopped, so its volumes go back when it starts: form start %[1]s", i.Name)
+		progress.Note(ctx, client.KindDisk, "%s is stopped, so its volumes go back when it starts: {form start %[1]s}", i.Name)
 	}
 	return nil
 }
@@ -221,7 +221,7 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 		}
 		return o.id != "" && (i.Code == codes.AwaitsCopy || !w.Passed(q.silentSince, ConfirmGrace)),
 			usererr.Errorf(client.ExitCode(err), "cannot confirm the restore of %s/%d, which its node may still carry out: %w", i.Name, slot, err).
-				Hint("to see whether it has a new checkpoint named before-…: form checkpoint ls %s", i.Name)
+				Hint("to see whether it has a new checkpoint named before-…: {form checkpoint ls %s}", i.Name)
 	}
 	q.silentSince, disks = time.Time{}, slices.DeleteFunc(disks, func(d api.Disk) bool { return d.Slot != slot })
 	if o.id == "" {
@@ -238,21 +238,21 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 	}
 	isCurrent := r.Generation >= spec.Generation
 	isCopying := o.id != "" && (q.replaced != "" && r.Node == q.replica.Node || !slices.Contains(i.Spec.Restoring, slot)) // the node confirms once its standbys have the data
-	e := usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s yet (%s); its node may still restore it when the replica starts again", i.Name, slot, q.checkpoint, appinfo.StatusText(i))
+	e := usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s yet (%s); its node may still restore it when the replica starts again", i.Name, slot, q.checkpoint, o.c.StatusText(i))
 	switch {
 	case o.id != "" && spec.Restores[slot].ID != o.id:
 		e = usererr.Errorf(api.ExitFailed, "another command has changed or restored %s/%d in the meantime, so it may not have the data of checkpoint %s", i.Name, slot, q.checkpoint)
 	case isCurrent && r.Ready && !isCopying && (o.id == "" || r.Node != q.replica.Node), o.id == "" && r.Node != q.replica.Node:
 		q.isMissed = true
 		e = usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s; it has restarted with the data that it had", i.Name, slot, q.checkpoint).
-			Hint("to restore it now: form checkpoint restore %s/%d %s", i.Name, slot, q.checkpoint)
+			Hint("to restore it now: {form checkpoint restore %s/%d %s}", i.Name, slot, q.checkpoint)
 	case spec.Phase == crdt.PhaseStopped:
 	case r.Code == codes.Stopping, r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting:
 		waits = true
 	default:
 		waits = !(w.HasFailed(i) || r.Code == codes.AwaitsData || isCurrent && !isCopying && (r.Ready || r.Phase == string(crdt.ClaimUnhealthy))) || !w.Passed(w.Begun, ConfirmGrace)
 	}
-	return waits, e.Hint("to see what happened meanwhile: form events %s", i.Name)
+	return waits, e.Hint("to see what happened meanwhile: {form events %s}", i.Name)
 }
 
 // findRestored reports whether a replica's disks have the data of a restore, and names the checkpoint of what it replaced.
@@ -273,7 +273,7 @@ const ConfirmPause = 500 * time.Millisecond
 func CheckVolumeRollback(i api.Instance, to map[int]client.NodeDisk, silent ...stmt.Key) error {
 	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move away from the earlier disk before its next start
 		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
-			Hint("start it, and run the command again: form start %s", i.Name)
+			Hint("start it, and run the command again: {form start %s}", i.Name)
 	}
 	for _, r := range i.Replicas {
 		if r.Live == "dead" && appinfo.HasHolder(i, r.Slot) { // a standby has taken over
@@ -281,11 +281,11 @@ func CheckVolumeRollback(i api.Instance, to map[int]client.NodeDisk, silent ...s
 		}
 		if r.Live == "dead" || slices.Contains(silent, r.Node) {
 			return usererr.Errorf(api.ExitUnreachable, "the node with the checkpoints of %s/%d does not answer; nothing was changed", i.Name, r.Slot).
-				Hint("check its nodes, and run the command again: form status %s", i.Name)
+				Hint("check its nodes, and run the command again: {form status %s}", i.Name)
 		}
 		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
 			return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
-				Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
+				Hint("to list the checkpoints: {form checkpoint ls %s}", i.Name).
 				Hint("to roll back without changing the volumes, omit --volumes")
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -27,7 +26,7 @@ type RestorePlan struct {
 	Starts bool
 	// WaysBack is set by Restore. For each replica, it has the arguments of form that undo the restore.
 	WaysBack [][]string
-	LeftOut  string // warns that the disk does not return; may be ""
+	LeftOut  Omission // warns that the disk does not return
 
 	inst     api.Instance
 	replicas []api.Replica
@@ -41,7 +40,7 @@ func RestorableReplicas(c *client.Client, i api.Instance, h client.Ref) ([]api.R
 	if err := c.RequireOwner(i); err != nil {
 		return nil, err
 	}
-	replicas, err := client.ReachableReplicas(i, h)
+	replicas, err := c.ReachableReplicas(i, h)
 	for _, r := range i.Replicas {
 		isOff := r.Phase == string(crdt.ClaimStopped) && (i.Desired.Phase == string(crdt.PhaseStopped) || r.Code == codes.SwitchedOff) || r.Code == codes.AwaitsData
 		isListed := slices.ContainsFunc(replicas, func(o api.Replica) bool { return o.Slot == r.Slot })
@@ -85,9 +84,11 @@ func PlanRestore(ctx context.Context, c *client.Client, i api.Instance, replicas
 		}
 		if d.To == nil && i.Spec.Labels[plan.VolumesLabel] == "" && appinfo.ServingPack(i) == i.Pack {
 			return nil, usererr.Errorf(api.ExitUsage, "only the volumes of checkpoint %s would return, and the present release of %s has none; nothing was changed", name, i.Name).
-				Hint("ship it with its volumes again; or return to that release with its disk: form checkpoint restore %s %s --with-pack", i.Name, name)
+				Hint("ship it with its volumes again; or return to that release with its disk: {form checkpoint restore %s %s --with-pack}", i.Name, name)
 		}
-		p.disks[r.Slot], p.LeftOut = d, cmp.Or(p.LeftOut, d.LeftOut)
+		if p.disks[r.Slot] = d; p.LeftOut.Why == "" {
+			p.LeftOut = d.LeftOut
+		}
 		p.ReplacesDisk, p.ChangesPack = p.ReplacesDisk || d.To != nil, p.ChangesPack || d.Change != nil
 	}
 	return p, nil
@@ -126,7 +127,7 @@ func Restore(ctx context.Context, c *client.Client, p *RestorePlan) (restored bo
 	}
 	p.disks[o.returns[0].replica.Slot].Report(ctx, i.Name)
 	if p.Starts {
-		progress.Note(ctx, client.KindRestore, "%s was stopped, and starts with the checkpoint's data; to stop it again: form stop %[1]s", i.Name)
+		progress.Note(ctx, client.KindRestore, "%s was stopped, and starts with the checkpoint's data; to stop it again: {form stop %[1]s}", i.Name)
 	}
 	if err := o.confirm(ctx); err != nil {
 		return false, err
@@ -148,5 +149,5 @@ func (p *RestorePlan) reportReplaced(ctx context.Context, q checkpointReturn) {
 		back = append(back, "--with-pack")
 	}
 	p.WaysBack = append(p.WaysBack, back)
-	progress.Note(ctx, client.KindRestore, "the previous content of %s is saved as a checkpoint; to return to it: form %s", replica, strings.Join(back, " "))
+	progress.Note(ctx, client.KindRestore, "the previous content of %s is saved as a checkpoint; to return to it: {form %s}", replica, back)
 }

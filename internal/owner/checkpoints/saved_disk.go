@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -37,6 +38,22 @@ const (
 // KindLeftOut is the kind of the event that a copy or a restore lacks the replica's disk.
 const KindLeftOut progress.Kind = "left-out"
 
+// Omission tells why a copy or a restore leaves a disk out. Its zero value needs no warning.
+type Omission struct {
+	Why       string
+	Hint      advice.Text // may be nil
+	NeedsPack bool        // ScopeWithPack would bring the disk back
+}
+
+// warn reports the omission after the words of start.
+func (o Omission) warn(ctx context.Context, start string) {
+	if o.Hint != nil {
+		progress.Warn(ctx, KindLeftOut, "%s%s\nhint: %s", start, o.Why, o.Hint)
+	} else if o.Why != "" {
+		progress.Warn(ctx, KindLeftOut, "%s%s", start, o.Why)
+	}
+}
+
 // WhyNoDisk returns why a replica's disk cannot be copied, or "".
 func WhyNoDisk(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
 	if i.Desired.Replicas > 1 {
@@ -54,22 +71,22 @@ func WhyNoDisk(ctx context.Context, c *client.Client, i api.Instance, r api.Repl
 
 // Take saves a replica's volumes, and its disk if it can. It returns the checkpoint if that
 // has the disk, and otherwise why not.
-func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name, why string, volumesOnly bool) (saved api.Disk, noDisk string, err error) {
+func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name, why string, volumesOnly bool) (saved api.Disk, noDisk Omission, err error) {
 	if !volumesOnly {
-		if noDisk, err = WhyNoDisk(ctx, c, i, r); err != nil {
-			return saved, "", err
+		if noDisk.Why, err = WhyNoDisk(ctx, c, i, r); err != nil {
+			return saved, Omission{}, err
 		}
 	}
-	req := api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: why, WithDisk: !volumesOnly && noDisk == ""}
+	req := api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: why, WithDisk: !volumesOnly && noDisk.Why == ""}
 	err = Request(ctx, c, i, r, req)
-	if e, ok := errors.AsType[*usererr.Error](err); ok && noDisk != "" && i.Spec.Labels[plan.VolumesLabel] == "" {
-		e.Hint("the disk of %s cannot be copied either, because %s", i.Name, noDisk)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && noDisk.Why != "" && i.Spec.Labels[plan.VolumesLabel] == "" {
+		e.Hint("the disk of %s cannot be copied either, because %s", i.Name, noDisk.Why)
 	}
 	if err != nil || !req.WithDisk {
 		return saved, noDisk, err
 	}
 	if saved, err = findCheckpoint(ctx, c, i, r, name); saved.DiskBytes == 0 {
-		noDisk = "an older version of formd started its VM\nhint: to include the disk from now on: form restart " + i.Name
+		noDisk = Omission{Why: "an older version of formd started its VM", Hint: advice.Textf("to include the disk from now on: {form restart %s}", i.Name)}
 	}
 	return saved, noDisk, err
 }
@@ -84,10 +101,8 @@ func findCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r api
 }
 
 // WarnLeftOut tells that the copy named what lacks the disk. It does nothing without a reason.
-func WarnLeftOut(ctx context.Context, what, instance, why string) {
-	if why != "" {
-		progress.Warn(ctx, KindLeftOut, "the %s has only the volumes of %s; changed files outside them are left out, because %s", what, instance, why)
-	}
+func WarnLeftOut(ctx context.Context, what, instance string, noDisk Omission) {
+	noDisk.warn(ctx, fmt.Sprintf("the %s has only the volumes of %s; changed files outside them are left out, because ", what, instance))
 }
 
 // SavedDisk describes the disk in a checkpoint or backup.
@@ -103,17 +118,17 @@ type DiskReturn struct {
 	SavedDisk
 	To      *api.DiskTarget  // nil: the replica keeps its disk
 	Change  func(*crdt.Spec) // nil: the instance keeps its pack. Otherwise its edit needs givesUp
-	LeftOut string           // a warning, unless the disk returns or the user does not want it
+	LeftOut Omission         // a warning, unless the disk returns or the user does not want it
 }
 
 // PlanDiskReturn decides whether the disk of a copy replaces that of replica r. It changes nothing.
 func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, saved SavedDisk, scope Scope) (d DiskReturn, err error) {
 	d.SavedDisk = saved
-	leaveOut := func(why, hint string) (DiskReturn, error) {
+	leaveOut := func(why string, hint advice.Text) (DiskReturn, error) {
 		if !saved.HasVolumes || scope == ScopeWithPack {
 			return d, usererr.Errorf(api.ExitFailed, "the disk in %s cannot be restored, because %s; nothing was changed", saved.What, why).Hint("%s", hint)
 		}
-		d.LeftOut = fmt.Sprintf("only the volumes of %s are restored; the changed files outside them are left out, because %s\nhint: %s", i.Name, why, hint)
+		d.LeftOut = Omission{Why: fmt.Sprintf("only the volumes of %s are restored; the changed files outside them are left out, because %s", i.Name, why), Hint: hint}
 		return d, nil
 	}
 	switch {
@@ -122,14 +137,14 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 	case scope == ScopeVolumes:
 		return d, nil
 	case saved.Bytes == 0 && scope == ScopeWithPack:
-		return d, usererr.Errorf(api.ExitUsage, "%s has only volumes, and no disk", saved.What).Hint("omit --with-pack; to return to an earlier release: form rollback %s", i.Name)
+		return d, usererr.Errorf(api.ExitUsage, "%s has only volumes, and no disk", saved.What).Hint("omit --with-pack; to return to an earlier release: {form rollback %s}", i.Name)
 	case saved.Bytes == 0:
-		d.LeftOut = fmt.Sprintf("%s has only volumes, so the files of %s outside them are not restored", saved.What, i.Name)
+		d.LeftOut.Why = fmt.Sprintf("%s has only volumes, so the files of %s outside them are not restored", saved.What, i.Name)
 		return d, nil
 	}
 	if !r.Node.IsZero() {
 		if _, err := c.APIWith(ctx, r.Node, plan.FeatureDiskCopies); errors.Is(err, client.ErrOutdated) {
-			return leaveOut(fmt.Sprintf("node %s runs an older version of formd", c.NodeName(ctx, r.Node)), "upgrade formd on that node, and run the command again")
+			return leaveOut(fmt.Sprintf("node %s runs an older version of formd", c.NodeName(ctx, r.Node)), advice.Plain("upgrade formd on that node, and run the command again"))
 		} else if err != nil {
 			return d, err
 		}
@@ -157,16 +172,17 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 		root := c.FindRoot(ctx, s, saved.Pack)
 		switch {
 		case root == nil:
-			d, err = leaveOut("no reachable node has the pack that they were made on", "if a node is down, start it, and run the command again")
+			d, err = leaveOut("no reachable node has the pack that they were made on", advice.Plain("if a node is down, start it, and run the command again"))
 		case !standsIn && packs.HaveSameFiles(ctx, c, s, spec.Pack, saved.Pack):
 			d.To = to
 		case spec.Replicas > 1:
-			d, err = leaveOut("they were made on another pack, and the other replicas need the current one", "to get them, first run: form scale "+i.Name+" 1")
+			d, err = leaveOut("they were made on another pack, and the other replicas need the current one", advice.Textf("to get them, first run: {form scale %s 1}", i.Name))
 		case scope != ScopeWithPack && !packs.HaveSameFiles(ctx, c, s, originOf(ctx, c, s, spec.Pack), originOf(ctx, c, s, saved.Pack)):
-			d, err = leaveOut("they were made on another release", "to return to that release with its disk, run the command again with --with-pack")
+			d, err = leaveOut("they were made on another release", advice.Plain("to return to that release with its disk, run the command again with --with-pack"))
+			d.LeftOut.NeedsPack = true
 		case spec.Phase == crdt.PhaseStopped:
 			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.What).
-				Hint("start it, and run the command again: form start %s", i.Name).Hint("or keep its disk and pack: add --volumes-only")
+				Hint("start it, and run the command again: {form start %s}", i.Name).Hint("or keep its disk and pack: add --volumes-only")
 		default:
 			if err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true}); err != nil {
 				return err
@@ -219,9 +235,7 @@ func OfferPack(ctx context.Context, c *client.Client, i api.Instance, d DiskRetu
 
 // Report tells what the user may not expect of a restore that has been signed.
 func (d DiskReturn) Report(ctx context.Context, instance string) {
-	if d.LeftOut != "" {
-		progress.Warn(ctx, KindLeftOut, "%s", d.LeftOut)
-	}
+	d.LeftOut.warn(ctx, "")
 	if d.Change != nil {
 		progress.Note(ctx, client.KindDisk, "%s returns to pack %s, which the disk in %s was made on", instance, d.Pack, d.What)
 	}

@@ -89,7 +89,7 @@ func ExplainSignError(doing, name string, err error) error {
 	case errors.Is(err, crdt.ErrNotOwner):
 		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint(UseOwnersKey)
 	case errors.Is(err, stmt.ErrAuthority):
-		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can allow it: form key delegate %s KEY", name)
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can allow it: {form key delegate %s KEY}", name)
 	}
 	return fmt.Errorf("%s: %w", doing, err)
 }
@@ -100,7 +100,7 @@ func (c *Client) RequireOwner(i api.Instance) error {
 	if err != nil && c.cfg.Keyless {
 		return usererr.Errorf(api.ExitNotFound, "%s belongs to %s; this command needs that owner's key, and this machine has no key", i.Name, i.Owner).
 			Hint("run it on the machine with the owner's kit, or set FORM_KEY_FILE").
-			Hint("on a node, these work without a key: form ls, form status %s, form explain %s", i.Name, i.Name)
+			Hint("on a node, these work without a key: {form ls}, {form status %s}, {form explain %s}", i.Name, i.Name)
 	}
 	if err != nil {
 		return err

@@ -63,6 +63,9 @@ type Config struct {
 	// QuotasDir remembers the limits of owners beyond their removal. It may be "".
 	QuotasDir string
 
+	// PlainStatus words a failure in messages as its reason alone, instead of the status that scripts expect.
+	PlainStatus bool
+
 	// For [packs.NewPacker]:
 	CacheDir       string            // "" means a folder beside the store
 	Mirrors        string            // see packer.MirrorsVariable

@@ -228,5 +228,5 @@ func (c *Client) RequireGrantedPack(ctx context.Context, id, pack string) error 
 		return err
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "a node reports that %s once ran the pack %s, and this machine cannot verify that; the pack could read all its data, so nothing was changed", s.Name, pack).
-		Hint("run the command on the machine that shipped that pack").Hint("or, if you trust the pack, ship it yourself: form update %s %s", s.Name, pack)
+		Hint("run the command on the machine that shipped that pack").Hint("or, if you trust the pack, ship it yourself: {form update %s %s}", s.Name, pack)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -97,8 +98,8 @@ func (c *Client) RefuseLocked(ctx context.Context, id string) error {
 
 // LockedError refuses access to the inside of a locked instance.
 func LockedError(name string) error {
-	return api.Problemf(api.ExitNotAllowed, "%s is locked: nobody can reach its inside, not even its owner", name).
-		WithHint("to get in, ship a release with CONFIDENTIAL in place of CONFIDENTIAL locked; form verify then shows that to everybody")
+	return explainProblem(api.Problemf(api.ExitNotAllowed, "%s is locked: nobody can reach its inside, not even its owner", name)).
+		Hint("to get in, ship a release with CONFIDENTIAL in place of CONFIDENTIAL locked; {form verify} then shows that to everybody")
 }
 
 // LacksLog reports whether the owner can read no output of an instance's latest release, because of a lock.
@@ -108,14 +109,11 @@ func (c *Client) LacksLog(i api.Instance) bool {
 }
 
 // LogHint tells the owner how to see why an app fails.
-func (c *Client) LogHint(i api.Instance) string { return c.LogRemedy(i).String() }
-
-// LogRemedy is LogHint as a Remedy.
-func (c *Client) LogRemedy(i api.Instance) Remedy {
+func (c *Client) LogHint(i api.Instance) advice.Text {
 	if c.LacksLog(i) {
-		return Remedy{Text: "a locked guest shows no output; to see it, ship the same app under another --name, with --confidential=on"}
+		return advice.Textf("a locked guest shows no output; to see it, ship the same app under another --name, with --confidential=on")
 	}
-	return Remedy{Text: "to see its output", Command: "form logs " + i.Name}
+	return advice.Textf("to see its output: {form logs %s}", i.Name)
 }
 
 // NoteLock tells that a change begins or ends a lock.
@@ -124,7 +122,7 @@ func NoteLock(ctx context.Context, name string, was, is bool) {
 	case is && !was:
 		progress.Warn(ctx, KindConfidential, "this release locks %s: it has %s", name, WhatALockForbids)
 	case was && !is:
-		progress.Warn(ctx, KindConfidential, "this release unlocks %s: its owner can reach its inside, and form verify shows that to everybody\n"+
+		progress.Warn(ctx, KindConfidential, "this release unlocks %s: its owner can reach its inside, and {form verify} shows that to everybody\n"+
 			"hint: to lock it, ship with --confidential=locked", name)
 	}
 }

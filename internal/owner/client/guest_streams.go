@@ -68,7 +68,7 @@ func (c *Client) ReplicaLog(ctx context.Context, node stmt.Key, id string, o api
 	}
 	conn, err := c.openOwnerStream(ctx, node, spec, ownerstream.Request{Slot: o.Slot, Logs: &ownerstream.LogOptions{Tail: o.Tail, Follow: o.Follow, Since: o.Since, Pack: o.Pack}})
 	if api.ExitCode(err) == api.ExitNotFound {
-		return usererr.Errorf(api.ExitFailed, "its log is encrypted, and can be read only while its VM runs").Hint("form status %s", spec.Name)
+		return usererr.Errorf(api.ExitFailed, "its log is encrypted, and can be read only while its VM runs").Hint("{form status %s}", spec.Name)
 	} else if err != nil {
 		return err
 	}
@@ -118,19 +118,20 @@ func (c *Client) openOwnerStream(ctx context.Context, node stmt.Key, spec crdt.S
 	case ctx.Err() != nil:
 		return nil, ctx.Err()
 	case errors.Is(err, ownerstream.ErrImpostor):
-		return nil, api.Problemf(api.ExitNotAllowed, "node %s has connected you to something that is no guest of %s; nothing was sent", c.NodeName(ctx, node), spec.Name).
-			WithHint("distrust that node, and name other hosts: form update " + spec.Name + " --on NODE,…")
+		return nil, explainProblem(api.Problemf(api.ExitNotAllowed, "node %s has connected you to something that is no guest of %s; nothing was sent", c.NodeName(ctx, node), spec.Name)).
+			Hint("distrust that node, and name other hosts: {form update %s --on NODE,…}", spec.Name)
 	case codes.Of(err) == codes.NotAllowed && stmt.KeyOf(key) != spec.Owner:
 		scope := crdt.ScopeRead
 		if r.Exec != nil || r.Port != 0 {
 			scope = crdt.ScopeShell + spec.Name
 		}
-		return nil, api.Problemf(api.ExitNotAllowed, "%v", err).
-			WithHint(fmt.Sprintf("use the owner's key, or let the owner add the scope %s to this key, with form key device add %s", scope, stmt.KeyOf(key)))
+		return nil, explainProblem(api.Problemf(api.ExitNotAllowed, "%v", err)).
+			Hint("use the owner's key, or let the owner add the scope %s to this key, with {form key device add %s}", scope, stmt.KeyOf(key))
 	case codes.Of(err) == codes.NotAllowed:
 		return nil, api.Problemf(api.ExitNotAllowed, "%v", err)
 	case opening.Err() != nil || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF):
-		return nil, api.Problemf(api.ExitUnreachable, "the guest of %s/%d does not answer; it may still be booting, or wait for its key", spec.Name, r.Slot).WithHint("form status " + spec.Name)
+		return nil, explainProblem(api.Problemf(api.ExitUnreachable, "the guest of %s/%d does not answer; it may still be booting, or wait for its key", spec.Name, r.Slot)).
+			Hint("{form status %s}", spec.Name)
 	}
 	return nil, api.Problemf(api.ExitFailed, "%v", err)
 }

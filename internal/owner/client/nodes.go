@@ -64,7 +64,7 @@ func MatchNode(nodes []api.Node, word string) (api.Node, error) {
 	}
 	switch len(found) {
 	case 0:
-		return api.Node{}, usererr.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("to list the nodes: form node ls")
+		return api.Node{}, usererr.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("to list the nodes: {form node ls}")
 	case 1:
 		return found[0], nil
 	}

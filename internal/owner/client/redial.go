@@ -69,7 +69,7 @@ func (r *Redialer) UseUntilLost(ctx context.Context, f func(context.Context, *Cl
 		defer context.AfterFunc(c.lost, cancel)()
 		err := f(inner, c.Client)
 		if err != nil && ctx.Err() == nil && c.lost.Err() != nil {
-			return usererr.Errorf(api.ExitUnreachable, "the connection to the node has ended").Hint("run form doctor to look for the cause")
+			return usererr.Errorf(api.ExitUnreachable, "the connection to the node has ended").Hint("run {form doctor} to look for the cause")
 		}
 		return err
 	})

@@ -27,7 +27,7 @@ func (c *Client) VolumeReplica(ctx context.Context, i api.Instance, slot int) (a
 	}
 	switch {
 	case at < 0:
-		return api.Replica{}, usererr.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("form status %s", i.Name)
+		return api.Replica{}, usererr.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("{form status %s}", i.Name)
 	case i.Replicas[at].Live == "dead":
 		return i.Replicas[at], usererr.Errorf(api.ExitUnreachable, "the volumes of %s/%d are on node %s, which does not answer", i.Name, slot, c.NodeName(ctx, i.Replicas[at].Node)).
 			Hint("start that node again")
@@ -37,7 +37,7 @@ func (c *Client) VolumeReplica(ctx context.Context, i api.Instance, slot int) (a
 
 // ReachableReplicas returns the replicas that may answer, best first: ready before running, and
 // alive before suspect. If h names a slot, it returns only that slot's.
-func ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
+func (c *Client) ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
 	var out []api.Replica
 	slots := map[int]bool{}
 	for _, r := range i.Replicas {
@@ -55,25 +55,25 @@ func ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error) {
 	}
 	if h.Slot >= 0 && !slots[h.Slot] && h.Slot >= i.Desired.Replicas {
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no replica %d; its number of replicas is %d", i.Name, h.Slot, i.Desired.Replicas).
-			Hint("form inspect %s", i.Name)
+			Hint("{form inspect %s}", i.Name)
 	}
 	what := i.Name
 	if h.Slot >= 0 {
 		what = fmt.Sprintf("%s/%d", i.Name, h.Slot)
 	}
 	if i.Desired.Phase == "stopped" {
-		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("form start %s", i.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("{form start %s}", i.Name)
 	}
 	if i.HasCode(codes.SwitchedOff) {
-		return nil, usererr.Errorf(api.ExitFailed, "%s was powered off from inside", what).Hint("form start %s", i.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "%s was powered off from inside", what).Hint("{form start %s}", i.Name)
 	}
-	return nil, usererr.Errorf(api.ExitFailed, "%s is not running: %s", what, appinfo.StatusText(i)).
-		Hint("to see why: form explain %s", i.Name)
+	return nil, usererr.Errorf(api.ExitFailed, "%s is not running: %s", what, c.StatusText(i)).
+		Hint("to see why: {form explain %s}", i.Name)
 }
 
 // TryReplicas calls f for each replica that may answer, until one is reachable.
 func (c *Client) TryReplicas(ctx context.Context, i api.Instance, h Ref, f func(api.Replica) error) error {
-	list, err := ReachableReplicas(i, h)
+	list, err := c.ReachableReplicas(i, h)
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (c *Client) ExplainSilentNode(ctx context.Context, i api.Instance, r api.Re
 	}
 	e := usererr.Errorf(code, "%s/%d is on node %s, which does not answer", i.Name, r.Slot, c.NodeName(ctx, r.Node))
 	e.Err = err
-	return e.Hint("start that node again; to check the instance: form status %s", i.Name)
+	return e.Hint("start that node again; to check the instance: {form status %s}", i.Name)
 }
 
 // RequireOneReplica fails if the instance has several replicas and h names none. Their files may
@@ -116,5 +116,13 @@ func RequireOneReplica(i api.Instance, h Ref, verb string) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "%s has %d replicas; name one of them", i.Name, i.Desired.Replicas).
-		Hint("form %s %s/0", verb, i.Name)
+		Hint("{form %s %s/0}", verb, i.Name)
+}
+
+// StatusText returns the status of an instance for a message.
+func (c *Client) StatusText(i api.Instance) string {
+	if c.cfg.PlainStatus && i.Status == api.StatusFailure {
+		return i.Reason
+	}
+	return appinfo.StatusText(i)
 }

@@ -29,7 +29,7 @@ func TestReachableReplicas(t *testing.T) {
 	i := api.Instance{Name: "web", Status: api.StatusPending, Desired: api.Desired{Replicas: 4, Phase: "running"}, Replicas: []api.Replica{
 		r(0, "launching", "alive", false), r(1, "running", "dead", true), r(2, "running", "alive", true), r(2, "draining", "alive", true), r(3, "fetching", "alive", false),
 	}}
-	got, err := ReachableReplicas(i, Ref{Slot: -1})
+	got, err := new(Client).ReachableReplicas(i, Ref{Slot: -1})
 	must(t, err)
 	var order []string
 	for _, r := range got {
@@ -38,11 +38,11 @@ func TestReachableReplicas(t *testing.T) {
 	if want := "2-running-alive 2-draining-alive 0-launching-alive 1-running-dead"; strings.Join(order, " ") != want {
 		t.Errorf("order %v, want %s", order, want)
 	}
-	if got, err := ReachableReplicas(i, Ref{Slot: 1}); err != nil || len(got) != 1 || got[0].Slot != 1 {
+	if got, err := new(Client).ReachableReplicas(i, Ref{Slot: 1}); err != nil || len(got) != 1 || got[0].Slot != 1 {
 		t.Errorf("slot 1: %v, %v", got, err)
 	}
 	for slot, want := range map[int]int{3: api.ExitFailed, 7: api.ExitNotFound} {
-		if _, err := ReachableReplicas(i, Ref{Slot: slot}); ExitCode(err) != want {
+		if _, err := new(Client).ReachableReplicas(i, Ref{Slot: slot}); ExitCode(err) != want {
 			t.Errorf("slot %d: %v, exit %d, want %d", slot, err, ExitCode(err), want)
 		}
 	}
@@ -52,5 +52,14 @@ func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+func TestAPlainStatusIsOnlyTheReason(t *testing.T) {
+	i := api.Instance{Status: api.StatusFailure, Reason: "{ a } is unknown"}
+	for isPlain, want := range map[bool]string{true: i.Reason, false: "FAILURE { reason: { a } is unknown }"} {
+		if got := (&Client{cfg: Config{PlainStatus: isPlain}}).StatusText(i); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
 	}
 }

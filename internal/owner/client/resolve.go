@@ -52,7 +52,7 @@ func ParseRef(s string) (Ref, error) {
 	h.Name = strings.TrimSuffix(strings.ToLower(h.Name), ".")
 	if h.Name == "" || strings.HasPrefix(h.Name, "-") {
 		return h, usererr.Errorf(api.ExitUsage, "%q is not an instance name", s).
-			Hint("use an instance's name, its ID, or a replica such as web/0; to list them: form ls")
+			Hint("use an instance's name, its ID, or a replica such as web/0; to list them: {form ls}")
 	}
 	return h, nil
 }
@@ -192,7 +192,7 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 	}
 	e := usererr.Errorf(api.ExitNotFound, "you have no instance %q", h.Name)
 	if me, err := c.Owner(); err == nil && len(mine) == 0 {
-		if why := c.RemovalNotice(ctx, me); why != "" {
+		if why := c.RemovalNotice(ctx, me); why != nil {
 			return api.Instance{}, e.Hint("%s", why)
 		}
 	}
@@ -206,7 +206,7 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 	if near := spell.Nearest(h.Name, all); near != "" {
 		e.Hint("did you mean %s?", near)
 	}
-	return api.Instance{}, e.Hint("to list your instances: form ls (add --all for other owners')")
+	return api.Instance{}, e.Hint("to list your instances: {form ls} (add --all for other owners')")
 }
 
 // minIDPrefix is the shortest start of an ID that can name an instance.

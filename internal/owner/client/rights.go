@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -85,8 +86,8 @@ func (c *Client) explainUnlistedKey(ctx context.Context, key stmt.Key) error {
 	if err := au.CheckNotRevoked(); err != nil {
 		return codes.NotDevice.Wrap(err)
 	}
-	return api.Problemf(api.ExitNotAllowed, "%s is not a key of its owner", key).WithCode(codes.NotDevice).
-		WithHint("the owner can add it: form key device add " + key.String() + " --may read")
+	return explainProblem(api.Problemf(api.ExitNotAllowed, "%s is not a key of its owner", key).WithCode(codes.NotDevice)).
+		Hint("the owner can add it: {form key device add %s --may read}", key)
 }
 
 // RequireOwnersKey refuses a limited key before it signs anything. Hosts would refuse it later.
@@ -128,20 +129,20 @@ func (c *Client) RequireReader(ctx context.Context, name string) error {
 	return api.Caller{Owner: c.cfg.ActsFor, Device: stmt.KeyOf(key)}.CheckRead(v, name)
 }
 
-// RemovalNotice explains to a removed owner why the instances are gone. It returns "" if the owner
+// RemovalNotice explains to a removed owner why the instances are gone. It returns nil if the owner
 // was not removed or the node cannot tell. form doctor splits the text at "; ".
-func (c *Client) RemovalNotice(ctx context.Context, owner stmt.Key) string {
+func (c *Client) RemovalNotice(ctx context.Context, owner stmt.Key) advice.Text {
 	list, err := c.API().Members(ctx)
 	if err != nil {
 		c.cfg.Logger.Debug("members", "err", err)
-		return ""
+		return nil
 	}
 	if !slices.ContainsFunc(list, func(m api.Member) bool {
 		return m.Key == owner && (m.Removed || m.CanReturn) && !slices.Contains(m.Roles, string(stmt.RoleOwner))
 	}) {
-		return ""
+		return nil
 	}
-	return "your key was removed from this network, so your instances do not run; to bring them back, run this on a node that has the root key: form member add " + owner.String()
+	return advice.Textf("your key was removed from this network, so your instances do not run; to bring them back, run this on a node that has the root key: {form member add %s}", owner)
 }
 
 // HasLimitedKey reports whether the caller acts for an owner with another key than the owner's.

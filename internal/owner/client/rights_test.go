@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 func TestARevokedKeyIsToldToMakeANewOne(t *testing.T) {
@@ -21,7 +22,7 @@ func TestARevokedKeyIsToldToMakeANewOne(t *testing.T) {
 	c, i, ci := n.Dial(), n.AddInstance("web"), n.DialAs(clienttest.Key(7))
 	key := stmt.KeyOf(clienttest.Key(7))
 	_, err := ci.Rights(t.Context())
-	if _, hints, _ := client.Explain(err); !strings.Contains(strings.Join(hints, " "), "form key device add "+key.String()) {
+	if _, hints, _ := client.Explain(err); !strings.Contains(advice.Join(hints, " ").String(), "form key device add "+key.String()) {
 		t.Errorf("a key that was never added gets %v, with the hints %q", err, hints)
 	}
 	must(t, admin.SetDevice(t.Context(), c, crdt.Device{Key: key, May: "deploy:web"}))
@@ -32,7 +33,7 @@ func TestARevokedKeyIsToldToMakeANewOne(t *testing.T) {
 	_, ofDelete := lifecycle.Delete(t.Context(), ci, i)
 	for _, err := range []error{ofRights, ofDelete, lifecycle.Restart(t.Context(), ci, i)} {
 		text, hints, exit := client.Explain(err)
-		if !strings.Contains(text, "has revoked the key") || len(hints) == 0 || !strings.Contains(hints[0], "form key new") || exit != api.ExitNotAllowed {
+		if !strings.Contains(text, "has revoked the key") || len(hints) == 0 || !strings.Contains(hints[0].String(), "form key new") || exit != api.ExitNotAllowed {
 			t.Errorf("a revoked key gets %q, with the hints %q and the exit code %d", text, hints, exit)
 		}
 	}

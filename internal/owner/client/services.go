@@ -37,16 +37,16 @@ func RefuseFurtherService(i api.Instance, what string) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "%s runs in the VM of %s; nothing was changed", i.Name, i.RunsIn).
-		Hint("change %s in the compose file, and run form up", what)
+		Hint("change %s in the compose file, and run {form up}", what)
 }
 
 // RequireWholeSite fails for a further service of a VM, because the services share the site's password and log.
-func RequireWholeSite(i api.Instance, what, command string) error {
+func RequireWholeSite(i api.Instance, what string, command ...string) error {
 	if i.Service == "" || i.Name == i.RunsIn {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "%s runs in the VM of %s, whose services have one %s", i.Name, i.RunsIn, what).
-		Hint("name that instance, as in: %s %s", command, i.RunsIn)
+		Hint("name that instance, as in: {form %s %s}", command, i.RunsIn)
 }
 
 // RequireWholeVMs fails if a list from Find has some of the services of a VM, but not all.
@@ -56,8 +56,8 @@ func RequireWholeVMs(list []api.Instance) error {
 		for _, name := range all {
 			if !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID && (o.Service == "" || o.Name == name) }) {
 				return usererr.Errorf(api.ExitUsage, "%s shares its VM and its volumes with %s; nothing was deleted", i.Name, name).
-					Hint("to delete them together: form rm %s", strings.Join(all, " ")).
-					Hint("or remove the service from the compose file, and run form up")
+					Hint("to delete them together: {form rm %s}", all).
+					Hint("or remove the service from the compose file, and run {form up}")
 			}
 		}
 	}

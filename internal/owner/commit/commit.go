@@ -121,13 +121,13 @@ func rollOut(ctx context.Context, c *client.Client, i api.Instance, parent strin
 		return nil
 	case errors.Is(err, await.ErrOvertaken):
 		return usererr.Errorf(api.ExitFailed, "another commit or release changed %s in the meantime; this commit is kept, but does not run", i.Name).
-			Hint("to see both: form pack history %s", i.Name).
-			Hint("to run this commit instead, without the other's changes: form update %s %s", i.Name, id)
+			Hint("to see both: {form pack history %s}", i.Name).
+			Hint("to run this commit instead, without the other's changes: {form update %s %s}", i.Name, id)
 	case !errors.As(err, new(await.ReleaseFailure)): // a lost connection does not mean that the pack is bad
 		if done.ID != "" {
-			progress.Note(ctx, client.KindCommit, "the rollout continues without form: form status %s", i.Name)
+			progress.Note(ctx, client.KindCommit, "the rollout continues without form: {form status %s}", i.Name)
 		} else {
-			progress.Note(ctx, client.KindCommit, "the commit is kept; to run it: form update %s %s", i.Name, id)
+			progress.Note(ctx, client.KindCommit, "the commit is kept; to run it: {form update %s %s}", i.Name, id)
 		}
 		return err
 	}
@@ -144,8 +144,8 @@ func rollOut(ctx context.Context, c *client.Client, i api.Instance, parent strin
 	}
 	return errors.Join(usererr.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
 		Hint("the edited replica keeps your edits; fix them and commit again").
-		Hint("or drop the edits (volumes stay, and the disks are kept for a week): form update %s %s --new-disk", i.Name, parent).
-		Hint("the pack is kept: form pack inspect %s", id), back)
+		Hint("or drop the edits (volumes stay, and the disks are kept for a week): {form update %s %s --new-disk}", i.Name, parent).
+		Hint("the pack is kept: {form pack inspect %s}", id), back)
 }
 
 // replicaPack returns the pack that a replica's changes apply to. During a release, it differs from
@@ -178,7 +178,7 @@ func checkNotReplaced(ctx context.Context, c *client.Client, i api.Instance, h c
 		return err
 	}
 	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.Text).
-		Hint("when that has finished, restore the disk and commit again: form disk restore %s", i.Name)
+		Hint("when that has finished, restore the disk and commit again: {form disk restore %s}", i.Name)
 }
 
 func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts Request, onto string) (id cid.Cid, err error) {
@@ -231,7 +231,7 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 			progress.Warn(ctx, client.KindCommit, "%s", w)
 		}
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
-			Hint("changes from before the last commit or release are on an earlier disk: form disk ls %s", i.Name)
+			Hint("changes from before the last commit or release are on an earlier disk: {form disk ls %s}", i.Name)
 	case err != nil:
 		return cid.Undef, explainPrivateError(err, h)
 	}
@@ -252,8 +252,8 @@ func readChanges(ctx context.Context, c *client.Client, i api.Instance, h client
 	err := guests.Read(ctx, c, i, h, req, use)
 	if errors.Is(err, guests.ErrPauseExpired) {
 		return usererr.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
-			Hint("to list the changes: form commit %s --dry-run", h.Text).
-			Hint("or stop its databases by hand, then commit without a pause: form commit %s --no-pause", h.Text)
+			Hint("to list the changes: {form commit %s --dry-run}", h.Text).
+			Hint("or stop its databases by hand, then commit without a pause: {form commit %s --no-pause}", h.Text)
 	}
 	return err
 }
@@ -268,7 +268,7 @@ func checkCommit(ctx context.Context, c *client.Client, r Request) error {
 		return err
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, and a commit would put its changed files into a pack, which its hosts can read; nothing was committed", spec.Name).
-		Hint("to list those files: form commit %s --dry-run", spec.Name).Hint("if they may be read, add --reveal")
+		Hint("to list those files: {form commit %s --dry-run}", spec.Name).Hint("if they may be read, add --reveal")
 }
 
 // checkEditsAtHand fails if a replica with copies cannot return to the disk that it had before a commit,
@@ -289,7 +289,7 @@ func checkEditsAtHand(ctx context.Context, c *client.Client, before api.Instance
 		}
 		if node := c.NodeName(ctx, was.Node); !client.HasDisk(disks.Disks, now, disk) {
 			e := usererr.Errorf(api.ExitFailed, "the committed pack does not run, and %s stays with it: the earlier disk of replica %d, with any edits, is on %s, which no longer runs the replica", i.Name, was.Slot, node)
-			return hosting.HintMoveBack(ctx, c, e, i, was.Slot, was.Node, "").Hint("then return to that disk: form disk restore %s %s", i.Name, disk)
+			return hosting.HintMoveBack(ctx, c, e, i, was.Slot, was.Node, "").Hint("then return to that disk: {form disk restore %s %s}", i.Name, disk)
 		}
 	}
 	return nil
@@ -301,5 +301,5 @@ func refuseSharedCommit(i api.Instance) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "%s shares its VM with other services, so its changes cannot become a pack", i.Name).
-		Hint("add the changes to its Dockerfile, and run form up")
+		Hint("add the changes to its Dockerfile, and run {form up}")
 }

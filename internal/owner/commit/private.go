@@ -152,7 +152,7 @@ func explainPrivateError(err error, h client.Ref) error {
 	}
 	return usererr.Errorf(api.ExitFailed, "nothing was committed: %w", err).
 		Hint("move such files into a volume, or delete them").
-		Hint("or name a file or folder that every member may read, as in: form commit %s --include /usr/lib/node_modules", h.Text)
+		Hint("or name a file or folder that every member may read, as in: {form commit %s --include /usr/lib/node_modules}", h.Text)
 }
 
 // checkNodes fails if a replica would lose the private files, because its node is too old.
@@ -187,7 +187,7 @@ func storePrivateFiles(ctx context.Context, c *client.Client, i api.Instance, pa
 	raws, err := w.SealAll(list)
 	if err != nil {
 		return usererr.Errorf(api.ExitFailed, "nothing was committed: its private files cannot become secrets of %s: %w", i.Name, err).
-			Hint("to see the secrets, and remove unused ones: form secret ls %s", i.Name)
+			Hint("to see the secrets, and remove unused ones: {form secret ls %s}", i.Name)
 	}
 	return w.Submit(ctx, raws)
 }

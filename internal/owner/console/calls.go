@@ -5,13 +5,13 @@ import (
 	"encoding/json"
 	"io"
 	"net/http"
-	"regexp"
 	"runtime/debug"
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -35,14 +35,17 @@ type Progress struct {
 	Step  uint64        `json:"step"`
 	Done  int64         `json:"done"`
 	Total int64         `json:"total"`
+	// Lead and Hints are the parts of a Text that has hints.
+	Lead  string         `json:"lead,omitempty"`
+	Hints []advice.Shown `json:"hints,omitempty"`
 }
 
 // Failure is an error as the command line would report it.
 type Failure struct {
-	Text  string     `json:"text"`
-	Hints []string   `json:"hints"`
-	Code  codes.Code `json:"code"`
-	Exit  int        `json:"exit"`
+	Text  string         `json:"text"`
+	Hints []advice.Shown `json:"hints"`
+	Code  codes.Code     `json:"code"`
+	Exit  int            `json:"exit"`
 }
 
 // SessionInfo tells a page what kind of console it belongs to.
@@ -57,18 +60,20 @@ type Flag struct {
 	Value string `json:"value"`
 }
 
-// failureStatus matches appinfo.StatusText of a failed app, which is worded for scripts.
-var failureStatus = regexp.MustCompile(`FAILURE \{ reason: (.*) \}`)
-
-// rewordFailures leaves only the reason of each such status in a message.
-func rewordFailures(text string) string { return failureStatus.ReplaceAllString(text, "$1") }
+func describeProgress(e progress.Event) *Progress {
+	p := &Progress{Type: e.Type, Kind: e.Kind, Text: e.Text, Step: e.Step, Done: e.Done, Total: e.Total}
+	if lead, hints := e.Advice.CutHints(); len(hints) > 0 {
+		p.Lead, p.Hints = lead.String(), advice.ShowAll(hints)
+	}
+	return p
+}
 
 func lastFrame(result any, err error) Frame {
 	if err == nil {
 		return Frame{Result: result, Done: true}
 	}
 	text, hints, exit := client.Explain(err)
-	return Frame{Error: &Failure{Text: rewordFailures(text), Hints: append([]string{}, hints...), Code: client.Code(err), Exit: exit}, Done: true}
+	return Frame{Error: &Failure{Text: text, Hints: advice.ShowAll(hints), Code: client.Code(err), Exit: exit}, Done: true}
 }
 
 func (c *Console) reply(w http.ResponseWriter, v any) {
@@ -111,7 +116,7 @@ func (c *Console) call(ctx context.Context, rt route.Route, call route.Call) (re
 	defer func() {
 		if p := recover(); p != nil {
 			c.cfg.Logger.Error("a route has panicked", "route", rt.Name, "panic", p, "stack", string(debug.Stack()))
-			err = usererr.Errorf(api.ExitFailed, "%s has hit a bug in form: %v", rt.Name, p).Hint("please report this, with the output of form ui --debug")
+			err = usererr.Errorf(api.ExitFailed, "%s has hit a bug in form: %v", rt.Name, p).Hint("please report this, with the output of {form ui --debug}")
 		}
 	}()
 	serve := func(ctx context.Context, swarm *client.Client) (err error) {

@@ -81,7 +81,7 @@ func New(cfg Config) (*Console, error) {
 func listen(address string) (_ net.Listener, host string, err error) {
 	name, port, err := net.SplitHostPort(address)
 	if err != nil {
-		return nil, "", usererr.Errorf(api.ExitUsage, "--listen: %q is not an address with a port", address).Hint("for example: form ui --listen 127.0.0.1:8700")
+		return nil, "", usererr.Errorf(api.ExitUsage, "--listen: %q is not an address with a port", address).Hint("for example: {form ui --listen 127.0.0.1:8700}")
 	}
 	if name == "" || name == "localhost" { // a browser may resolve localhost to ::1, where another user could listen
 		name = "127.0.0.1"
@@ -89,11 +89,11 @@ func listen(address string) (_ net.Listener, host string, err error) {
 	ip, err := netip.ParseAddr(name)
 	if err != nil || !ip.IsLoopback() {
 		return nil, "", usererr.Errorf(api.ExitUsage, "--listen: %s is not a loopback address, and the console signs with your key", name).
-			Hint("from another machine, use a tunnel: ssh -t -L 8700:127.0.0.1:8700 %s form ui --listen 127.0.0.1:8700", name)
+			Hint("from another machine, use a tunnel: ssh -t -L 8700:127.0.0.1:8700 %s {form ui --listen 127.0.0.1:8700}", name)
 	}
 	l, err := net.Listen("tcp", net.JoinHostPort(ip.String(), port))
 	if err != nil {
-		return nil, "", usererr.Errorf(api.ExitFailed, "--listen: %w", err).Hint("without --listen, form ui chooses a free port")
+		return nil, "", usererr.Errorf(api.ExitFailed, "--listen: %w", err).Hint("without --listen, {form ui} chooses a free port")
 	}
 	return l, strings.TrimSuffix(l.Addr().String(), ":80"), nil // browsers omit that port
 }

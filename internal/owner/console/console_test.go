@@ -269,17 +269,17 @@ func TestAFailedCallEndsWithItsTextAndHints(t *testing.T) {
 		if r.How == "panic" {
 			panic("oops")
 		}
-		return route.None{}, usererr.Errorf(api.ExitNotFound, "there is no web").Hint("to list them: form ls")
+		return route.None{}, usererr.Errorf(api.ExitNotFound, "there is no web").Hint("to list them: {form ls}")
 	})}})
 	token := c.trade(c.newCode())
 	for _, test := range []struct{ input, text, hint string }{
 		{`{"how": "panic"}`, "fail has hit a bug in form: oops", "please report this"},
-		{`{}`, "there is no web", "to list them: form ls"},
+		{`{}`, "there is no web", "to list them"},
 		{`{"unknown": 1}`, "the input of fail is invalid", "reload the page"},
 		{`[`, "the input of fail is invalid", "reload the page"},
 	} {
 		f := readFrame(t, c.openSocket("fail", token, test.input))
-		if !f.Done || f.Error == nil || !strings.HasPrefix(f.Error.Text, test.text) || !strings.HasPrefix(f.Error.Hints[0], test.hint) {
+		if !f.Done || f.Error == nil || !strings.HasPrefix(f.Error.Text, test.text) || !strings.HasPrefix(f.Error.Hints[0].Text, test.hint) {
 			t.Errorf("%s gives %+v", test.input, f.Error)
 		}
 	}

@@ -36,10 +36,7 @@ func (c *Console) serveSocket(rt route.Route) func(http.ResponseWriter, *http.Re
 				defer context.AfterFunc(open, func() { c.abandoned.add(a) })()
 			}
 			ctx = progress.WithObserver(ctx, func(e progress.Event) {
-				if e.Type != progress.TypeOutput {
-					e.Text = rewordFailures(e.Text)
-				}
-				f := Frame{Progress: new(Progress(e))}
+				f := Frame{Progress: describeProgress(e)}
 				record(f)
 				if err := page.send(f); err != nil {
 					c.cfg.Logger.Debug("send progress to a page", "err", err)

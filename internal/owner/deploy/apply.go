@@ -93,7 +93,7 @@ func (d *Plan) startServices(ctx context.Context) error {
 	stopOffer()
 	step.Done()
 	if err := ctx.Err(); err != nil {
-		progress.Note(ctx, KindService, "services that were shipped keep running; run form up again to continue")
+		progress.Note(ctx, KindService, "services that were shipped keep running; run {form up} again to continue")
 		return d.explainTimeout(err)
 	}
 	transferErr := d.finishTransfers(ctx)
@@ -268,7 +268,7 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 }
 
 func nameTakenError(s *service, err error) error {
-	e := usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
+	e := usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run {form up} again")
 	e.Err = err
 	return e
 }

@@ -51,7 +51,7 @@ func checkService(ctx context.Context, p *compose.Project, s *compose.Service) (
 	if _, err := d.makeShipRequest(&service{Service: s}, r); err != nil {
 		text := err.Error()
 		if e, ok := errors.AsType[*usererr.Error](err); ok && len(e.Hints) > 0 {
-			text = e.Text + "; " + e.Hints[0]
+			text = e.Text + "; " + e.Hints[0].String()
 		}
 		findings = append(findings, s.Finding(compose.Refusal, "environment", text))
 	}

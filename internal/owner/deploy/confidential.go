@@ -38,7 +38,7 @@ func (d *Plan) chooseConfidential(s *service) (string, error) {
 	for _, i := range d.present {
 		if !i.IsConfidential() && (wanted != "" || model != nil) {
 			return "", usererr.Errorf(api.ExitUsage, "%s is ordinary, and an instance never becomes confidential; nothing was changed", i.Name).
-				Hint("start a new project with form up --confidential -p %s-new, and copy the files with form cp", d.request.Project.Name)
+				Hint("start a new project with {form up --confidential -p %s-new}, and copy the files with {form cp}", d.request.Project.Name)
 		}
 	}
 	if wanted != "" || model == nil {

@@ -142,7 +142,7 @@ func (d *Plan) checkNodes(ctx context.Context, s *service, r *compose.Release) e
 	name := d.client.NodeName(ctx, outdated[0].Key)
 	e := usererr.Errorf(api.ExitFailed, "%s needs a newer formd than node %s runs; nothing was changed", s.Name, name)
 	e.Err = client.ErrOutdated
-	return e.Hint("upgrade formd on %s, and run form up again", name)
+	return e.Hint("upgrade formd on %s, and run {form up} again", name)
 }
 
 // conflictsTimeout bounds the question to one replica.
@@ -179,9 +179,9 @@ func (d *Plan) reportConflictsOf(ctx context.Context, s *service, instance, memb
 		lines, err := guests.ReadConflicts(ask, d.client, s.id, member, slot)
 		cancel()
 		if err != nil {
-			progress.Warn(ctx, KindConflict, "cannot ask %s for conflicts in its mounts: %v\nhint: its log names them: form logs %[1]s", name, err)
+			progress.Warn(ctx, KindConflict, "cannot ask %s for conflicts in its mounts: %v\nhint: its log names them: {form logs %[1]s}", name, err)
 		} else if len(lines) > 0 {
-			progress.Warn(ctx, KindConflict, "%s: %s\nhint: to settle a conflict, delete the other version, or copy it over the file, with form exec %[1]s", name, strings.Join(lines, "\n"))
+			progress.Warn(ctx, KindConflict, "%s: %s\nhint: to settle a conflict, delete the other version, or copy it over the file, with {form exec %[1]s}", name, strings.Join(lines, "\n"))
 		}
 	}
 }

@@ -84,7 +84,7 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 		return nil, err
 	}
 	if len(list) == 0 {
-		progress.Warn(ctx, KindService, "no service of project %s has an instance\nhint: to list your instances: form ls", r.Project.Name)
+		progress.Warn(ctx, KindService, "no service of project %s has an instance\nhint: to list your instances: {form ls}", r.Project.Name)
 	}
 	return planTakeDown(c, list, r.Volumes), nil
 }
@@ -177,16 +177,16 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 			if i.hasData() {
 				kept = []string{"its data"}
 			}
-			progress.Note(ctx, client.KindDisk, "%s keeps %s; to delete it: form rm %s", i.Name, strings.Join(kept, ", "), i.listNames())
+			progress.Note(ctx, client.KindDisk, "%s keeps %s; to delete it: {form rm %s}", i.Name, strings.Join(kept, ", "), i.listNames())
 			continue
 		}
 		i.passedPassword = true // the record of its deletion has it
 		if kept = i.listAdditions(); len(kept) > 0 {
-			progress.Warn(ctx, KindService, "the next form up starts %s without %s\n"+
-				"hint: to set such things again, use form domain add, form jobs add and form backups set", i.Name, strings.Join(kept, ", "))
+			progress.Warn(ctx, KindService, "the next {form up} starts %s without %s\n"+
+				"hint: to set such things again, use {form domain add}, {form jobs add} and {form backups set}", i.Name, strings.Join(kept, ", "))
 		}
 		if i.hasVolumes() {
-			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)
+			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: {form restore --deleted %s --name %[1]s}", i.Name, i.ID)
 		}
 	}
 	return nil

@@ -178,7 +178,7 @@ func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving edit.Se
 		return ctx.Err()
 	case d.needsPackOf(i) || d.needsPackOf(projectInstance{Spec: serving.Spec, service: i.service}):
 		return usererr.Errorf(api.ExitUnreachable, "the pack of %s tells where its data is, and cannot be read; nothing was changed: %v", i.Name, err).
-			Hint("start the node that runs it, and run form up again: form status %s", i.Name)
+			Hint("start the node that runs it, and run {form up} again: {form status %s}", i.Name)
 	default:
 		progress.Warn(ctx, KindService, "the pack of %s cannot be read, so its volumes are not compared with the file: %v", i.Name, err)
 	}
@@ -241,7 +241,7 @@ func (d *Plan) checkHandovers(ctx context.Context, s *service) error {
 			name := d.client.NodeName(ctx, n.Key)
 			e := usererr.Errorf(api.ExitFailed, "the volume of %s may have files that %s no longer ships, and the older formd of node %s would delete them; nothing was changed", s.Name, paths[0], name)
 			e.Err = client.ErrOutdated
-			return e.Hint("upgrade formd on %s, and run form up again", name).Hint("or delete those files: form up --prune %s", paths[0])
+			return e.Hint("upgrade formd on %s, and run {form up} again", name).Hint("or delete those files: {form up --prune %s}", paths[0])
 		}
 	}
 	return err

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	noWaitHint = "if a service becomes ready only after a later step, do not wait for it: form up -d --no-wait"
+	noWaitHint = "if a service becomes ready only after a later step, do not wait for it: {form up -d --no-wait}"
 	// noWaitOfferDelay keeps the offer out of a form up that has nothing to wait for.
 	noWaitOfferDelay = 3 * time.Second
 )
@@ -39,7 +39,7 @@ func (d *Plan) offerNoWait(ctx context.Context) (stop func()) {
 	done := make(chan struct{})
 	timer := time.AfterFunc(noWaitOfferDelay, func() {
 		defer close(done)
-		progress.Note(ctx, KindService, "waiting until the services are ready; form up -d --no-wait returns without waiting")
+		progress.Note(ctx, KindService, "waiting until the services are ready; {form up -d --no-wait} returns without waiting")
 	})
 	return func() {
 		if !timer.Stop() {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
@@ -26,7 +27,7 @@ func TestAWaitingUpNamesNoWait(t *testing.T) {
 		}
 	})
 	_, hints, code := client.Explain(new(Plan).explainTimeout(context.DeadlineExceeded))
-	if code != api.ExitTimeout || !strings.Contains(strings.Join(hints, "\n"), flag) {
+	if code != api.ExitTimeout || !strings.Contains(advice.Join(hints, "\n").String(), flag) {
 		t.Errorf("at a timeout: exit %d, %q", code, hints)
 	}
 }

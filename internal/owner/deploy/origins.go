@@ -367,8 +367,8 @@ func (d *Plan) inherit(ctx context.Context, s *service, o origin) error {
 	added := d.listAddedSecrets(o)
 	if o.member.Instance != s.Instance && len(added) > 0 {
 		return usererr.Errorf(api.ExitUsage, "%s would run in the VM of %s, where it gets only the secrets of the compose file, and not %s; nothing was changed", o.member.Name, s.Instance, strings.Join(added, ", ")).
-			Hint("name each under secrets or environment in the file; to read a value: form secret get %s %s", o.from.Name, added[0]).
-			Hint("then remove each: form secret rm %s %s", o.from.Name, added[0])
+			Hint("name each under secrets or environment in the file; to read a value: {form secret get %s %s}", o.from.Name, added[0]).
+			Hint("then remove each: {form secret rm %s %s}", o.from.Name, added[0])
 	}
 	isNew := !ship.RunsService(s.old.Spec, o.member.Instance)
 	if isNew && (o.was == o.member.Name || o.config != nil && o.from.Phase != crdt.PhaseStopped) { // a guess reopens nothing that has ended

@@ -151,7 +151,7 @@ func (d *Plan) checkSitePasswords() error {
 			return s.Replicas > 0 && slices.ContainsFunc(s.listMembers(), func(m *compose.Service) bool { return m.Name == name })
 		})
 		if at < 0 {
-			return usererr.Errorf(api.ExitUsage, "--site-password: this command starts no service %q", name).Hint("to list the services: form up --dry-run")
+			return usererr.Errorf(api.ExitUsage, "--site-password: this command starts no service %q", name).Hint("to list the services: {form up --dry-run}")
 		} else if own := d.services[at].Name; own != name {
 			return usererr.Errorf(api.ExitUsage, "--site-password: %s runs in the VM of %s, whose services have one password", name, own).Hint("use --site-password %s=FILE", own)
 		}
@@ -261,7 +261,7 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 				return d.foreignInstanceError(spec.Name)
 			case s.id != "":
 				return usererr.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
-					Hint("delete one of them by its ID with form rm")
+					Hint("delete one of them by its ID with {form rm}")
 			default:
 				s.old, s.id = d.present[at], spec.ID
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	storerun "github.com/formthefog/formation/store/run"
@@ -30,7 +31,7 @@ func (d *Plan) keepPublic(ctx context.Context, s *service, o origin) error {
 	}
 	pack, err := readPackOf(ctx, d.client, d.packer.Store, ran)
 	if err != nil {
-		progress.Warn(ctx, KindService, "%s is not public, because the pack of %s cannot be read: %v\nhint: to open it: form up --public %[1]s", o.member.Name, ran.Name, err)
+		progress.Warn(ctx, KindService, "%s is not public, because the pack of %s cannot be read: %v\nhint: to open it: {form up --public %[1]s}", o.member.Name, ran.Name, err)
 		return ctx.Err()
 	}
 	err = o.member.KeepPublic(ran.Name, pack, o.was)
@@ -44,9 +45,9 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 	if serving := d.serving[from.Name]; serving.ID == from.ID {
 		from.Env = serving.Env
 	}
-	refuse := func(what, flag string) error {
+	refuse := func(what string, flag ...string) error {
 		return usererr.Errorf(api.ExitUsage, "%s would run in the VM of %s, which does not have the same %s; nothing was changed", o.member.Name, s.Instance, what).
-			Hint("give both the same with form update, or drop it: form update %s %s", from.Name, flag)
+			Hint("give both the same with {form update}, or drop it: {form update %s %s}", from.Name, flag)
 	}
 	var added []string
 	for _, name := range slices.Sorted(maps.Keys(from.Env)) {
@@ -55,7 +56,7 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 		case !isSet:
 			w.Env.Set[name], added = from.Env[name], append(added, name)
 		case has != from.Env[name]:
-			return refuse("value of "+name, "--env "+name+"-")
+			return refuse("value of "+name, "--env", name+"-")
 		}
 	}
 	// An existing VM gets no further condition, because its node may not meet it.
@@ -63,14 +64,14 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 		switch has, isSet := w.Labels.ApplyTo(s.old.Labels)[name]; {
 		case strings.HasPrefix(name, nodelabel.Reserved) || isSet && has == from.Labels[name]:
 		case isSet || s.id != "":
-			return refuse("label "+name, "--label "+name+"-")
+			return refuse("label "+name, "--label", name+"-")
 		default:
 			w.Labels.Set = client.Edits{Set: map[string]string{name: from.Labels[name]}}.ApplyTo(w.Labels.Set)
 		}
 	}
 	if from.Region != "" && from.Region != s.old.Region {
 		if s.id != "" || w.Region != nil && *w.Region != from.Region {
-			return refuse("region", "--region ''")
+			return refuse("region", "--region", "")
 		}
 		w.Region = &from.Region
 	}
@@ -90,9 +91,9 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 func (d *Plan) warnLeftDelegates(ctx context.Context, s *service, o origin) {
 	for _, k := range d.author.Devices() {
 		if slices.Contains(o.from.Delegates, k.Key) && !slices.Contains(s.old.Delegates, k.Key) && (k.May == "" || !k.MayDeploy(s.Instance)) {
-			command := "form key delegate " + s.Instance + " " + k.Key.String()
+			command := advice.Textf("{form key delegate %s %s}", s.Instance, k.Key)
 			if k.May != "" {
-				command = "form key device add " + k.Key.String() + " --may " + strings.Join(append(k.May.Words(), "deploy:"+s.Instance), ",")
+				command = advice.Textf("{form key device add %s --may %s}", k.Key, strings.Join(append(k.May.Words(), "deploy:"+s.Instance), ","))
 			}
 			progress.Warn(ctx, ship.KindInherited, "the key %s may deploy %s, but not %s\nhint: to allow that: %s", k.Key.Short(), o.from.Name, s.Instance, command)
 		}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
@@ -33,12 +32,11 @@ func (i projectInstance) listServices() []names.Service {
 }
 
 // listNames returns the names that form rm needs to delete an instance.
-func (i projectInstance) listNames() string {
-	var all []string
+func (i projectInstance) listNames() (all []string) {
 	for _, s := range i.listServices() {
 		all = append(all, s.Instance)
 	}
-	return strings.Join(all, " ")
+	return all
 }
 
 // isDeclared reports whether the file has a service that an instance runs, or is named after.
@@ -93,7 +91,7 @@ func (d *Plan) matchFormerInstances(s *service, mine []crdt.Spec) error {
 				return d.foreignInstanceError(spec.Name)
 			case d.present[at].hasData(): // its pack could not be read, or does not tell
 				return usererr.Errorf(api.ExitFailed, "%s must join the VM of %s, but has data of its own; nothing was changed", spec.Name, s.Instance).
-					Hint("save that data with form cp, and then delete the instance: form rm %s", d.present[at].listNames())
+					Hint("save that data with {form cp}, and then delete the instance: {form rm %s}", d.present[at].listNames())
 			default:
 				s.former = append(s.former, d.present[at])
 			}
@@ -104,7 +102,7 @@ func (d *Plan) matchFormerInstances(s *service, mine []crdt.Spec) error {
 
 func (d *Plan) foreignInstanceError(name string) error {
 	return usererr.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", name, d.request.Project.DockerName).
-		Hint("choose another project name: form up -p %s2", d.request.Project.Name)
+		Hint("choose another project name: {form up -p %s2}", d.request.Project.Name)
 }
 
 // needsPackOf reports whether a service could miss its data if the plan does not know the pack of i.
@@ -170,7 +168,7 @@ func checkSharedVM(p *compose.Project, s *compose.Service) []compose.Finding {
 		_, err = d.makeShipRequest(&service{Service: s}, r)
 	}
 	if e, ok := errors.AsType[*usererr.Error](err); ok && len(e.Hints) > 0 {
-		err = errors.New(e.Text + "; " + e.Hints[0])
+		err = errors.New(e.Text + "; " + e.Hints[0].String())
 	}
 	if err != nil {
 		return []compose.Finding{members[0].Refuse(err)}

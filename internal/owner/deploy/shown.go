@@ -62,7 +62,7 @@ func checkUnchanged(ctx context.Context, c *client.Client, planned []projectInst
 	}
 	for _, i := range planned {
 		if now, _ := client.FindSpec(au, i.ID); now.ID != i.ID || now.Generation != i.Generation {
-			return usererr.Errorf(api.ExitFailed, "the plan for %s was not applied: %w", i.Name, edit.ErrStalePlan).Hint("to check it: form status %s", i.Name)
+			return usererr.Errorf(api.ExitFailed, "the plan for %s was not applied: %w", i.Name, edit.ErrStalePlan).Hint("to check it: {form status %s}", i.Name)
 		}
 	}
 	return nil

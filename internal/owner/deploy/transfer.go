@@ -37,7 +37,7 @@ type transfer struct {
 func (s *service) moveAdditions(ctx context.Context, o origin, specs map[string]*crdt.Spec) (moved []string, err error) {
 	t := transfer{origin: o, source: specs[o.from.Name], target: specs[s.Instance], pack: &s.plan.Root.Run}
 	if t.source == nil || t.target == nil {
-		return nil, usererr.Errorf(api.ExitFailed, "another command has deleted %s or %s in the meantime", o.from.Name, s.Instance).Hint("run form up again")
+		return nil, usererr.Errorf(api.ExitFailed, "another command has deleted %s or %s in the meantime", o.from.Name, s.Instance).Hint("run {form up} again")
 	}
 	if t.source != t.target {
 		err = t.moveDomains(progress.WithObserver(ctx, nil))
@@ -101,7 +101,7 @@ func (t *transfer) moveDomains(ctx context.Context) (err error) {
 	}
 	if len(give.Remove) > 0 && t.source.Labels[sitepass.Label] != "" && t.target.Labels[sitepass.Label] == "" {
 		return t.refuse("the domain "+give.Remove[0], "it would lose its password").
-			Hint("set one: form site password set %s", t.target.Name).Hint("or move it without: form domain add %s %s --move", t.target.Name, give.Remove[0])
+			Hint("set one: {form site password set %s}", t.target.Name).Hint("or move it without: {form domain add %s %s --move}", t.target.Name, give.Remove[0])
 	}
 	if t.target.Domains, err = take.Apply(ctx, *t.target, nil); err == nil {
 		t.source.Domains, err = give.Apply(ctx, *t.source, nil)
@@ -142,17 +142,17 @@ func (t *transfer) moveJobs() error {
 		has, isTaken := t.target.Jobs[newName]
 		has.Added = j.Added
 		if isTaken && !has.Equal(j) || !stmt.IsLabel(newName) {
-			return t.refuse("the job "+name, "the name "+newName+" is taken or too long").Hint("add it under another name, and run: form jobs rm %s %s", t.source.Name, name)
+			return t.refuse("the job "+name, "the name "+newName+" is taken or too long").Hint("add it under another name, and run: {form jobs rm %s %s}", t.source.Name, name)
 		}
 		jobs := map[string]crdt.Job{newName: j}
 		for otherName, other := range t.target.Jobs {
 			if jobs[otherName] = other; other.Service != j.Service && t.target.JobsPaused != isPaused {
-				return t.refuse("the job "+name, "the jobs of only one of them are paused").Hint("pause or resume both, with form jobs pause or form jobs resume")
+				return t.refuse("the job "+name, "the jobs of only one of them are paused").Hint("pause or resume both, with {form jobs pause} or {form jobs resume}")
 			}
 		}
 		jobspec.Replace(t.target, jobs)
 		if err := jobspec.Check(t.target); err != nil {
-			return t.refuse("the job "+name, err.Error()).Hint("to remove it: form jobs rm %s %s", t.source.Name, name)
+			return t.refuse("the job "+name, err.Error()).Hint("to remove it: {form jobs rm %s %s}", t.source.Name, name)
 		}
 		t.target.JobsPaused, t.moved = t.target.JobsPaused || isPaused, append(t.moved, "the job "+newName)
 	}

@@ -100,7 +100,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 	defer report.Done()
 	last, err := await.Until(ctx, d.client, s.id, func(w *client.Waiting, i api.Instance) (bool, error) {
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
-			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("{form status %s}", i.Name)
 		}
 		delivered, err := keeper.Update(ctx, i)
 		if err != nil {
@@ -125,7 +125,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 			await.ReviveDomainsForOlderNodes(ctx, d.client, i, s.plan.Shipped())
 			return false, await.ExplainUndo(e, i, s.plan.Shipped())
 		case p.crash != "" && s.Restart == guestwire.RestartNever:
-			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
+			return false, d.describeFailure(ctx, i, p.crash).Hint("run {form up} to try again")
 		case p.completed || p.ready && !s.Job:
 			if firstCrash != "" {
 				progress.Warn(ctx, KindCrash, "%s failed at first and was restarted, so its set-up may be incomplete: %s\nhint: %s", s.Name, firstCrash, d.client.LogHint(i))
@@ -134,7 +134,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 				progress.Warn(ctx, KindService, "could not read the public URLs of %s: %v", s.Name, err)
 			}
 			if s.Public && len(i.Public) == 0 {
-				progress.Warn(ctx, KindService, "no ingress node serves %s yet\nhint: form urls %s", s.Name, i.Name)
+				progress.Warn(ctx, KindService, "no ingress node serves %s yet\nhint: {form urls %s}", s.Name, i.Name)
 			}
 			return true, nil
 		case delivered && d.mayLeave(s, p):
@@ -142,7 +142,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		case i.Code == codes.OverQuota && w.HasFailed(i):
 			return false, usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", edit.QuotaRemedy)
 		case w.HasFailed(i):
-			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: form stop %s", i.Name)
+			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: {form stop %s}", i.Name)
 		case p.started && !s.Job && !hasDeadline && !appinfo.IsOnTrial(i) && w.Passed(startedAt, s.readyTimeout()):
 			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.readyTimeout(), i.Reason)).
 				Hint("to wait longer: --timeout 1h").Hint(noWaitHint)
@@ -155,7 +155,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 
 // describeFailure adds the end of an instance's log to the reason for its failure.
 func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason string) *usererr.Error {
-	e := usererr.Errorf(api.ExitFailed, "%s", reason).Hint("to see its placement: form explain %s", i.Name)
+	e := usererr.Errorf(api.ExitFailed, "%s", reason).Hint("to see its placement: {form explain %s}", i.Name)
 	if i.HasCode(codes.OutOfMemory) || i.HasCode(codes.NoMemory) {
 		e.Hint("mem_limit sets the memory of a service; the default is 1 GiB")
 	}
@@ -171,7 +171,7 @@ func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason strin
 	if err != nil {
 		e.Text += fmt.Sprintf("\n  its log cannot be read: %v", err)
 	}
-	return e.Hint("to see all its output: form logs %s", i.Name)
+	return e.Hint("to see all its output: {form logs %s}", i.Name)
 }
 
 // retryPause is the time after which Watch tries again to read the services.

@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -86,7 +87,7 @@ func wantError(t *testing.T, r *Release, item Item, code int, text string) *user
 	t.Helper()
 	_, err := r.Fetch(t.Context(), item)
 	e, ok := errors.AsType[*usererr.Error](err)
-	if !ok || e.Code != code || !strings.Contains(e.Text+"\n"+strings.Join(e.Hints, "\n"), text) {
+	if !ok || e.Code != code || !strings.Contains(e.Text+"\n"+advice.Join(e.Hints, "\n").String(), text) {
 		t.Fatalf("got %#v, want the code %d and %q", err, code, text)
 	}
 	if errors.Is(err, ErrMissing) != (code == api.ExitNotFound) {

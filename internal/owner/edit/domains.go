@@ -66,7 +66,7 @@ func warnDomainPassword(ctx context.Context, spec crdt.Spec, domains []string) {
 	for _, r := range domain.Rules(domains) {
 		if policy.IsPublic(&spec, "tcp", r.Port) && !slices.Contains(guarded, r.Port) {
 			progress.Warn(ctx, owndomain.Kind, "%s leads to the public port %d of %s, so that port answers only HTTP requests with the site's password, despite --except-port\n"+
-				"hint: if other clients use that port: form domain rm %[1]s", r.Address(), r.Port, spec.Name)
+				"hint: if other clients use that port: {form domain rm %[1]s}", r.Address(), r.Port, spec.Name)
 		}
 	}
 }

@@ -252,7 +252,7 @@ func RequireTrustedServing(st *State) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitFailed, "a node reports that the last release of %s is undone; nothing was changed", st.Spec.Name).
-		Hint("to go on with the previous release, first run: form disk rollback %s", st.Spec.Name)
+		Hint("to go on with the previous release, first run: {form disk rollback %s}", st.Spec.Name)
 }
 
 // buildOnServing returns an edit that first makes the release that serves the instance's own. That alone leaves its

@@ -142,9 +142,9 @@ func (r ServingRelease) GuardShipped(latest crdt.Spec, s *crdt.Spec, changed []c
 // WarnUnguarded warns of an error from [ServingRelease.Guard], unless it is nil.
 func WarnUnguarded(ctx context.Context, name string, err error) {
 	if errors.Is(err, errFallbackEnds) {
-		progress.Warn(ctx, client.KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: form rollback %s", err, name)
+		progress.Warn(ctx, client.KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: {form rollback %s}", err, name)
 	} else if err != nil {
-		progress.Warn(ctx, client.KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: form rollback %s", err, name)
+		progress.Warn(ctx, client.KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: {form rollback %s}", err, name)
 	}
 }
 
@@ -152,7 +152,7 @@ func WarnUnguarded(ctx context.Context, name string, err error) {
 func ConfirmFallback(spec crdt.Spec) Edit {
 	return Edit{Verb: VerbRollback, GivesUp: true, isConfirmed: true, Check: func(st *State) error {
 		if !st.Serving.IsFallback || st.Spec.Fallback.From != spec.Fallback.From {
-			return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", spec.Name, ErrStalePlan).Hint("form status %s", spec.Name)
+			return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", spec.Name, ErrStalePlan).Hint("{form status %s}", spec.Name)
 		}
 		return nil
 	}}

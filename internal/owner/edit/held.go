@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -104,15 +105,15 @@ func WarnHeld(ctx context.Context, i api.Instance, missing []string) {
 	switch name := i.Name; {
 	case slices.Contains(missing, crdt.UnknownSecrets):
 		progress.Warn(ctx, client.KindHeld, "the app of %s is held, because its backup is too old to name the secrets that it needs\n"+
-			"hint: for a compose service: form up\nhint: otherwise set each secret (add --env for a variable): form secret set %[1]s KEY\n"+
-			"hint: once all are set, or if it needs none: form start %[1]s", name)
+			"hint: for a compose service: {form up}\nhint: otherwise set each secret (add --env for a variable): {form secret set %[1]s KEY}\n"+
+			"hint: once all are set, or if it needs none: {form start %[1]s}", name)
 	case len(missing) > 0:
 		first := strings.TrimPrefix(missing[0], "$")
-		set, remove := "form secret set "+name+" "+first, "form secret rm "+name+" "+first
+		set, remove := advice.Textf("{form secret set %s %s}", name, first), advice.Textf("{form secret rm %s %s}", name, first)
 		if first == sitepass.SecretName {
-			set, remove = "form site password set "+name, "form site password rm "+name
+			set, remove = advice.Textf("{form site password set %s}", name), advice.Textf("{form site password rm %s}", name)
 		} else if storerun.IsVariablesSecret(first) {
-			set = "form up for the service itself; for a copy, with all its variables in FILE: form ship " + i.Pack + " --name " + name + " --env-file FILE"
+			set = advice.Textf("{form up} for the service itself; for a copy, with all its variables in FILE: {form ship %s --name %s --env-file FILE}", i.Pack, name)
 		}
 		progress.Warn(ctx, client.KindHeld, "the app of %s is held until these secrets are set: %s\nhint: to set one: %s\nhint: if it no longer needs that one: %s",
 			name, strings.Join(storerun.DescribeSecrets(missing), ", "), set, remove)

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/quota"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -54,7 +55,7 @@ func ExceededLimits(uses, most api.Quota) (over []string) {
 }
 
 // QuotaRemedy is for replicas and copies that the owner's quota has no room for.
-var QuotaRemedy = client.Remedy{Text: "ask for less, delete an instance, or get a larger quota; to see yours", Command: "form member ls"}
+var QuotaRemedy = advice.Textf("ask for less, delete an instance, or get a larger quota; to see yours: {form member ls}")
 
 // CheckDiskQuota names the replicas for whose copies the quota has no room after a change. It refuses to enlarge a
 // replica with copies beyond the quota, because no standby could take over with that release.

@@ -36,13 +36,13 @@ func RefuseReservedLabels(dropped []string, instance string) error {
 		case plan.HostsLabel:
 			return refuse("the instance's hosts").Hint("to let any node run it: --on any")
 		case sitepass.Label:
-			return refuse("the password of the site").Hint("to open the site: form site password rm %s", instance)
+			return refuse("the password of the site").Hint("to open the site: {form site password rm %s}", instance)
 		case plan.CopiesLabel:
 			return refuse("the instance's copies").Hint("to end them: --replicate off")
 		case plan.BackupsLabel:
-			return refuse("the schedule of backups").Hint("to end it: form backups off %s", instance)
+			return refuse("the schedule of backups").Hint("to end it: {form backups off %s}", instance)
 		}
-		return refuse("form, which derives it from the instance's pack and settings").Hint("to see why a node does not run the instance: form explain %s", instance)
+		return refuse("form, which derives it from the instance's pack and settings").Hint("to see why a node does not run the instance: {form explain %s}", instance)
 	}
 	return nil
 }

@@ -120,7 +120,7 @@ func (p *SecretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]
 	raws, err := p.Author.SetSecret(p.Instance.ID, crdt.Secret{Name: name, Env: env, Box: box, Sum: frame.Sum(), To: to})
 	if errors.Is(err, crdt.ErrQuota) && len(p.Author.Secrets(p.Instance.ID)) >= crdt.MaxSecrets {
 		err = usererr.Errorf(api.ExitUsage, "%w; a site's password and a schedule of backups each count as one", err).
-			Hint("remove a secret that the instance no longer needs, with form secret rm")
+			Hint("remove a secret that the instance no longer needs, with {form secret rm}")
 	}
 	return raws, err
 }
@@ -215,7 +215,7 @@ func (p *SecretWriter) Submit(ctx context.Context, raws [][]byte) error {
 func (p *SecretWriter) WarnNoRecipients(ctx context.Context) {
 	if len(p.Nodes) == 0 && p.Grant() == nil {
 		progress.Warn(ctx, client.KindSecrets, "no node runs %s now, so only you can read its secrets; a replica will wait for them and not start until you sync them\n"+
-			"hint: once a node has claimed a replica: form secret sync %[1]s", p.Instance.Name)
+			"hint: once a node has claimed a replica: {form secret sync %[1]s}", p.Instance.Name)
 	}
 }
 

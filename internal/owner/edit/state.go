@@ -115,7 +115,7 @@ func (s Serving) RequireSecrets() error {
 	return usererr.Errorf(api.ExitFailed, "a later release of %s replaced secrets that the earlier one needs, and the swarm has no record of their values: %s",
 		s.Spec.Name, strings.Join(storerun.DescribeSecrets(s.Lacking), ", ")).
 		Hint("run this command on the machine that shipped the later release").
-		Hint("or set the earlier values again, with form secret set, form ship --env-file or form up")
+		Hint("or set the earlier values again, with {form secret set}, {form ship --env-file} or {form up}")
 }
 
 // findFallback returns the index in the history of the release that serves in place of the latest one, or -1.

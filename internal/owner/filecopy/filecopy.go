@@ -163,5 +163,5 @@ func (g Guest) runScript(ctx context.Context, script string, stdin io.Reader, st
 	case code != api.ExitUsage && code != api.ExitNotFound:
 		text, code = cmp.Or(text, fmt.Sprintf("the copy ended with exit code %d", code)), api.ExitFailed
 	}
-	return usererr.Errorf(code, "in %s: %s", g.Name, text).Hint("to look at its files: form exec %s -- ls -l /", g.Name)
+	return usererr.Errorf(code, "in %s: %s", g.Name, text).Hint("to look at its files: {form exec %s -- ls -l /}", g.Name)
 }

@@ -39,7 +39,7 @@ func copyGuest(c *client.Client, i api.Instance, h client.Ref, r filecopy.Reques
 		return g, usererr.Errorf(api.ExitUsage, "%s has %d replicas, each with its own files; name one of them", i.Name, i.Desired.Replicas).
 			Hint("write %s/0:%s", i.Name, r.Remote)
 	}
-	list, err := client.ReachableReplicas(i, h)
+	list, err := c.ReachableReplicas(i, h)
 	if err != nil {
 		return g, err
 	}

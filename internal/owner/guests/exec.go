@@ -83,8 +83,8 @@ func RunCommand(ctx context.Context, c *client.Client, i api.Instance, h client.
 	exit, err = TryCommand(ctx, c, i, h, cmd)
 	if codes.Of(err) == codes.NoProgram {
 		err = usererr.Errorf(ExitNoProgram, "there is no program %q in %s", cmd.Argv[0], i.Name).
-			Hint("to run a shell command: form exec %s -- sh -c '…'", i.Name).
-			Hint("to add the program, use INSTALL in the Formfile, or install it by hand: form ssh root@%s", i.Name)
+			Hint("to run a shell command: {form exec %s -- sh -c '…'}", i.Name).
+			Hint("to add the program, use INSTALL in the Formfile, or install it by hand: {form ssh root@%s}", i.Name)
 	}
 	return exit, err
 }

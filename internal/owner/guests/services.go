@@ -25,13 +25,13 @@ import (
 // RestartService restarts one service in each replica. It returns false, and does nothing, if the
 // service does not run; then the whole VM must start again.
 func RestartService(ctx context.Context, c *client.Client, i api.Instance) (bool, error) {
-	replicas, err := client.ReachableReplicas(i, client.Ref{Slot: -1})
+	replicas, err := c.ReachableReplicas(i, client.Ref{Slot: -1})
 	if i.Service == "" || err != nil || len(i.Spec.HeldFor) > 0 || i.Desired.Phase == string(crdt.PhaseStopped) || slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), i.Service) {
 		return false, nil
 	}
 	for _, r := range replicas {
 		if err := Run(ctx, c, i, client.Ref{Slot: r.Slot}, guestwire.ExecRequest{Argv: guestwire.RestartServiceCommand()}, nil, io.Discard); err != nil {
-			return true, usererr.Errorf(client.ExitCode(err), "%s was not restarted: %w", i.Name, err).Hint("to restart its whole VM: form restart %s", i.ID)
+			return true, usererr.Errorf(client.ExitCode(err), "%s was not restarted: %w", i.Name, err).Hint("to restart its whole VM: {form restart %s}", i.ID)
 		}
 	}
 	return true, nil
@@ -137,7 +137,7 @@ func DialService(ctx context.Context, i api.Instance, port int, dial func(port i
 	if err != nil && !errors.Is(err, io.EOF) {
 		return nil, cmp.Or(ctx.Err(), fmt.Errorf("connect to port %d of %s: %w", port, i.Name, err))
 	}
-	return nil, usererr.Errorf(api.ExitFailed, "nothing listens on port %d of %s", port, i.Name).Hint("form logs %s", i.Name)
+	return nil, usererr.Errorf(api.ExitFailed, "nothing listens on port %d of %s", port, i.Name).Hint("{form logs %s}", i.Name)
 }
 
 // ChooseService picks a service for a command that names only a shared VM: its own, or else the first.

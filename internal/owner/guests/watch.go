@@ -118,7 +118,7 @@ var (
 func (g *Conn) checkAlive(i api.Instance) error {
 	if err := g.goneReason(i); err != nil {
 		instance, _, _ := strings.Cut(g.Name, "/")
-		return usererr.Errorf(api.ExitUnreachable, "%s: %w", g.Name, err).Hint("connect again when it is ready: form status %s", instance)
+		return usererr.Errorf(api.ExitUnreachable, "%s: %w", g.Name, err).Hint("connect again when it is ready: {form status %s}", instance)
 	}
 	return nil
 }

@@ -23,8 +23,8 @@ func requireUnforgeable(c *client.Client, word string, n api.Node) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "the hosts of a confidential instance are named by their peer IDs, because another node could pose as %s; nothing was changed", word).
-		Hint("the connected node says that it is %s; check that on the machine %s, with form node status", n.Key, word).
-		Hint("then write --on %s, or make that the default with form kit init --yes --on, or vouch for it with form node vouch and write --on %s", n.Key, client.OwnHosts)
+		Hint("the connected node says that it is %s; check that on the machine %s, with {form node status}", n.Key, word).
+		Hint("then write --on %s, or make that the default with {form kit init --yes --on}, or vouch for it with {form node vouch} and write --on %s", n.Key, client.OwnHosts)
 }
 
 // Verify returns a test for whether signed statements let a node run s.

@@ -33,7 +33,7 @@ func WarnDisksLeftBehind(ctx context.Context, c *client.Client, now api.Instance
 		}
 	}
 	if len(nodes) > 0 {
-		progress.Warn(ctx, client.KindHosts, "the disks of earlier releases of %s stay on %s; form disk rollback can use them only while that node is a host\nhint: to list them: form disk ls %[1]s", now.Name, c.NodeNames(ctx, nodes))
+		progress.Warn(ctx, client.KindHosts, "the disks of earlier releases of %s stay on %s; {form disk rollback} can use them only while that node is a host\nhint: to list them: {form disk ls %[1]s}", now.Name, c.NodeNames(ctx, nodes))
 	}
 	return nil
 }
@@ -47,10 +47,10 @@ func HintMoveBack(ctx context.Context, c *client.Client, e *usererr.Error, i api
 		if n, _ := l.Find(node); err != nil {
 			progress.Warn(ctx, client.KindHosts, "cannot tell whether %s is still a host of %s: %v", name, i.Name, err)
 		} else if !l.Allows(n) {
-			e.Hint("%s is no longer a host of %s; first name it again: form update %[2]s --on %[3]s,%[1]s", name, i.Name, hostsFlagOf(ctx, c, l))
+			e.Hint("%s is no longer a host of %s; first name it again: {form update %[2]s --on %[3]s,%[1]s}", name, i.Name, hostsFlagOf(ctx, c, l))
 		}
 	}
-	return e.Hint("move the replica back%s: form move %s/%d --to %s", then, i.Name, slot, name)
+	return e.Hint("move the replica back%s: {form move %s/%d --to %s}", then, i.Name, slot, name)
 }
 
 // ThenRunAgain ends a hint whose step must precede the command that has failed.

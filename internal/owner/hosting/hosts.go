@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -157,7 +158,7 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 		}
 		if vouches.By == s.Owner {
 			problems = append(problems, "you vouch for no node")
-			e.Hint("to vouch for one: form node vouch NODE")
+			e.Hint("to vouch for one: {form node vouch NODE}")
 		} else {
 			problems = append(problems, vouches.By.String()+" is no node of this network, and vouches for none")
 		}
@@ -174,7 +175,7 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 	}
 	if len(able) == 0 {
 		e.Text += "\n  " + strings.Join(problems, "\n  ")
-		return e.Hint("name other hosts with --on; to list the nodes: form node ls")
+		return e.Hint("name other hosts with --on; to list the nodes: {form node ls}")
 	}
 	progress.Note(ctx, client.KindHosts, "hosts of %s: %s", s.Name, strings.Join(able, ", "))
 	for _, text := range problems {
@@ -185,7 +186,7 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 
 // CheckExposure deals with an instance that has secrets or volumes, and whose owner has not chosen hosts.
 // It warns if other operators have nodes. In a public network it refuses a change that adds such data.
-func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what string, adds bool, flagOf string) error {
+func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what string, adds bool, flagOf advice.Text) error {
 	if what == "" || len(s.Operators) > 0 || s.AnyHost {
 		return nil
 	}
@@ -193,10 +194,10 @@ func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what stri
 	if err != nil {
 		return err
 	}
-	advice := fmt.Sprintf("name the nodes that you trust: %s --on NODE,…; or accept every node: --on %s", flagOf, client.AnyHost)
+	nameHosts := advice.Textf("name the nodes that you trust: %s --on NODE,…; or accept every node: --on %s", flagOf, client.AnyHost)
 	if self.Network.Public && adds {
 		return usererr.Errorf(api.ExitUsage, "%s names no hosts, and in a public network any stranger's node could read its %s; nothing was changed", s.Name, what).
-			Hint("%s", advice).Hint("to list the nodes: form node ls; to set a default: form kit init --yes --on NODE,…")
+			Hint("%s", nameHosts).Hint("to list the nodes: {form node ls}; to set a default: {form kit init --yes --on NODE,…}")
 	}
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
@@ -210,7 +211,7 @@ func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what stri
 		names = append(names[:MaxShownNodes], fmt.Sprintf("and %d more", len(names)-MaxShownNodes))
 	}
 	if len(names) > 0 {
-		progress.Warn(ctx, client.KindHosts, "%s names no hosts, so nodes of other operators may run it and read its %s: %s\nhint: %s", s.Name, what, strings.Join(names, ", "), advice)
+		progress.Warn(ctx, client.KindHosts, "%s names no hosts, so nodes of other operators may run it and read its %s: %s\nhint: %s", s.Name, what, strings.Join(names, ", "), nameHosts)
 	}
 	return nil
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // maxContacts limits the operators that RefusalHints names.
@@ -17,7 +18,7 @@ const maxContacts = 4
 
 // RefusalHints returns what the owner can do about an instance that an operator refuses. It is empty for
 // other instances.
-func RefusalHints(ctx context.Context, c *client.Client, i api.Instance) (hints []string, err error) {
+func RefusalHints(ctx context.Context, c *client.Client, i api.Instance) (hints []advice.Text, err error) {
 	if !i.HasCode(codes.Refused) {
 		return nil, nil
 	}
@@ -31,10 +32,10 @@ func RefusalHints(ctx context.Context, c *client.Client, i api.Instance) (hints 
 		keeps := slices.ContainsFunc(kept, func(r api.Replica) bool { return r.Node == n.Key })
 		// Any node can publish a refusal, so it counts only if no replica names the one that matters.
 		if n.Contact != "" && len(hints) < maxContacts && (keeps || len(kept) == 0 && refuses && l.Allows(n)) {
-			hints = append(hints, fmt.Sprintf("to reach the operator of %s: %s", c.NodeName(ctx, n.Key), n.Contact))
+			hints = append(hints, advice.Textf("to reach the operator of %s: %s", c.NodeName(ctx, n.Key), n.Contact))
 		}
 	}
-	return append(hints, client.HintsOf(RefusalRemedies(i))...), nil
+	return append(hints, RefusalRemedies(i)...), nil
 }
 
 // keptByRefusers returns the replicas whose data stays on a node that refuses them.
@@ -43,15 +44,15 @@ func keptByRefusers(i api.Instance) []api.Replica {
 }
 
 // RefusalRemedies returns what the owner can do about an instance that its hosts refuse.
-func RefusalRemedies(i api.Instance) []client.Remedy {
-	move := client.Remedy{Text: fmt.Sprintf("to run it on other nodes: form update %s --on NODE", i.Name)}
+func RefusalRemedies(i api.Instance) []advice.Text {
+	move := advice.Textf("to run it on other nodes: {form update %s --on NODE}", i.Name)
 	if len(keptByRefusers(i)) == 0 {
-		return []client.Remedy{move}
+		return []advice.Text{move}
 	}
 	if !i.HasCopies() {
-		move.Text += " --replicate sync"
+		move = advice.Textf("to run it on other nodes: {form update %s --on NODE --replicate sync}", i.Name)
 	}
-	return []client.Remedy{move, {Text: "to save its data", Command: "form backups create " + i.Name}}
+	return []advice.Text{move, advice.Textf("to save its data: {form backups create %s}", i.Name)}
 }
 
 // hostsSpec returns a spec with the fields that decide which nodes may host an instance.

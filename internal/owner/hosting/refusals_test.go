@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 func TestRefusedAppNamesTheOperatorAndTheWaysOut(t *testing.T) {
@@ -33,7 +34,7 @@ func TestRefusedAppNamesTheOperatorAndTheWaysOut(t *testing.T) {
 			[]string{contact, move + " --replicate sync", "to save its data: form backups create shop"}},
 	} {
 		shop.Code, shop.Replicas, shop.Spec.Operators = tt.code, tt.replicas, tt.hosts
-		if got, err := RefusalHints(t.Context(), c, shop); err != nil || !slices.Equal(got, tt.want) {
+		if got, err := RefusalHints(t.Context(), c, shop); err != nil || !slices.Equal(advice.RenderAll(got, nil), tt.want) {
 			t.Errorf("%s: %q (%v), want %q", tt.name, got, err, tt.want)
 		}
 	}

@@ -46,7 +46,7 @@ func ParseVoters(text string) (Voters, error) {
 	}
 	for word := range strings.SplitSeq(text, ",") {
 		if word == "" || word[0] == '-' {
-			return w, usererr.Errorf(api.ExitUsage, "--voters: %q is not auto, a number or a node", word).Hint("to list the nodes: form node ls")
+			return w, usererr.Errorf(api.ExitUsage, "--voters: %q is not auto, a number or a node", word).Hint("to list the nodes: {form node ls}")
 		}
 		if slices.Contains(w.Nodes, word) {
 			return w, usererr.Errorf(api.ExitUsage, "--voters: %s is named twice", word)
@@ -139,7 +139,7 @@ func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
 	}
 	order := place.Order(crdt.Spec{ID: name, VCPU: 1, MemoryBytes: 1, DiskBytes: 1}, live)
 	if len(order) == 0 {
-		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: form node ls").Hint("or name the voters with --voters")
+		return nil, usererr.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: {form node ls}").Hint("or name the voters with --voters")
 	}
 	n := min(cmp.Or(w.Count, defaultVoters), len(order))
 	return order[:n-(n+1)%2], nil // an odd number
@@ -155,9 +155,9 @@ func warnVoters(ctx context.Context, c *client.Client, hosts List, picked []stmt
 	progress.Note(ctx, client.KindVoters, "voters: %s", strings.Join(names, " "))
 	if len(picked) < defaultVoters && len(hosts.Spec.Operators) > 0 {
 		progress.Warn(ctx, client.KindVoters, "only hosts vote, and %s has %s among its %s; while that voter is down, the instance does not run\n"+
-			"hint: name three or more hosts: form update %[1]s --on NODE,… --voters auto", name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.Allowed()), "host"))
+			"hint: name three or more hosts: {form update %[1]s --on NODE,… --voters auto}", name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.Allowed()), "host"))
 	} else if len(picked) < defaultVoters {
-		progress.Warn(ctx, client.KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: form update %s --voters auto", len(picked), len(nodes), name)
+		progress.Warn(ctx, client.KindVoters, "only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: {form update %s --voters auto}", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
 		if slices.Contains(picked, n.Key) && plan.Unwritable(n.Labels) {

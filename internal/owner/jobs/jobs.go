@@ -30,7 +30,7 @@ import (
 func Check(j run.Job) error {
 	_, err := schedule.Parse(j.Cron, j.Zone)
 	if err = cmp.Or(err, j.Check()); err != nil {
-		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("for example: form jobs add web clean-up \"30 2 * * *\" --zone Europe/Berlin -- ./clean-up")
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("for example: {form jobs add web clean-up \"30 2 * * *\" --zone Europe/Berlin -- ./clean-up}")
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func change(ctx context.Context, c *client.Client, i api.Instance, name string, 
 	before, _ := client.FindSpec(au, i.ID)
 	if before.Jobs[name].FromPack {
 		return usererr.Errorf(api.ExitUsage, "the job %s belongs to the Formfile or compose file of %s; nothing was changed", name, i.Name).
-			Hint("change it in that file, and ship again; that restarts no VM").Hint("to stop all jobs for now: form jobs pause %s", i.Name)
+			Hint("change it in that file, and ship again; that restarts no VM").Hint("to stop all jobs for now: {form jobs pause %s}", i.Name)
 	}
 	mutate := func(s *crdt.Spec) {
 		all := map[string]crdt.Job{}
@@ -142,7 +142,7 @@ func Pause(ctx context.Context, c *client.Client, i api.Instance, paused bool) e
 }
 
 func unknownJob(i api.Instance, name string) error {
-	return usererr.Errorf(api.ExitNotFound, "%s has no job %.80q", i.Name, name).Hint("to list its jobs: form jobs %s", i.Name)
+	return usererr.Errorf(api.ExitNotFound, "%s has no job %.80q", i.Name, name).Hint("to list its jobs: {form jobs %s}", i.Name)
 }
 
 // Report returns an instance's jobs and their last runs, from the node that starts them if it answers.
@@ -182,7 +182,7 @@ func askNodes(ctx context.Context, c *client.Client, i api.Instance, nodes []stm
 		}
 		return n.JobReport(ctx, i.ID)
 	}
-	err = usererr.Errorf(api.ExitUnreachable, "no live node has a replica of %s, so its runs are unknown", i.Name).Hint("form status %s", i.Name)
+	err = usererr.Errorf(api.ExitUnreachable, "no live node has a replica of %s, so its runs are unknown", i.Name).Hint("{form status %s}", i.Name)
 	for _, node := range nodes {
 		if report, err = ask(node); errors.Is(err, client.ErrOutdated) && len(i.Spec.Jobs) == 0 {
 			return api.JobReport{Jobs: []api.JobStatus{}, Runs: []api.JobRun{}}, nil
@@ -214,7 +214,7 @@ func Start(ctx context.Context, c *client.Client, i api.Instance, name string) (
 		}
 		isKnown := slices.ContainsFunc(report.Jobs, func(j api.JobStatus) bool { return j.Name == name })
 		if isKnown && report.Leader.IsZero() {
-			return none, usererr.Errorf(api.ExitUnreachable, "the job %s was not started: no replica is ready", name).Hint("form status %s", i.Name)
+			return none, usererr.Errorf(api.ExitUnreachable, "the job %s was not started: no replica is ready", name).Hint("{form status %s}", i.Name)
 		}
 		if isKnown {
 			n, err := c.APIWith(ctx, report.Leader, plan.FeatureJobs)
@@ -246,7 +246,7 @@ func Await(ctx context.Context, c *client.Client, i api.Instance, r api.JobRun) 
 		if at := slices.IndexFunc(report.Runs, func(o api.JobRun) bool { return o.ID == r.ID }); at >= 0 {
 			r, heard = report.Runs[at], time.Now()
 		} else if time.Since(heard) > silentLimit {
-			return r, cmp.Or[error](err, usererr.Errorf(api.ExitFailed, "the nodes no longer know the run %s", r.ID).Hint("form jobs %s", i.Name))
+			return r, cmp.Or[error](err, usererr.Errorf(api.ExitFailed, "the nodes no longer know the run %s", r.ID).Hint("{form jobs %s}", i.Name))
 		}
 	}
 	return r, nil
@@ -260,9 +260,9 @@ func FindRun(i api.Instance, report api.JobReport, which string) (api.JobRun, er
 		}
 	}
 	if which == "" || slices.ContainsFunc(report.Jobs, func(j api.JobStatus) bool { return j.Name == which }) {
-		return api.JobRun{}, usererr.Errorf(api.ExitNotFound, "%s has had no such run yet", i.Name).Hint("to see when its jobs are due: form jobs %s", i.Name)
+		return api.JobRun{}, usererr.Errorf(api.ExitNotFound, "%s has had no such run yet", i.Name).Hint("to see when its jobs are due: {form jobs %s}", i.Name)
 	}
-	return api.JobRun{}, usererr.Errorf(api.ExitNotFound, "%s has no job or run %.80q", i.Name, which).Hint("to list them: form jobs %s", i.Name)
+	return api.JobRun{}, usererr.Errorf(api.ExitNotFound, "%s has no job or run %.80q", i.Name, which).Hint("to list them: {form jobs %s}", i.Name)
 }
 
 // Output returns the end of a run's output, from the node on which the run has ended.

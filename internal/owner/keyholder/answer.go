@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -151,7 +152,7 @@ func Answer(ctx context.Context, c *client.Client, i api.Instance) (round Round,
 			if !hasMajority && h.needsVoters(r.Evidence.Launch) {
 				if !h.toldVoters {
 					progress.Note(ctx, client.KindConfidential, "only %d of the %d voters of %s reply, so its guests wait for their key: a majority must say which disk is the latest\n"+
-						"hint: if the others are lost, and you accept an older or empty disk: form secret sync %[3]s --accept-disk --replica N", votes, len(spec.Voters), spec.Name)
+						"hint: if the others are lost, and you accept an older or empty disk: {form secret sync %[3]s --accept-disk --replica N}", votes, len(spec.Voters), spec.Name)
 				}
 				h.toldVoters = true
 				continue
@@ -320,7 +321,7 @@ func CheckReplicas(c *client.Client, i api.Instance) error {
 	}
 	r := i.Replicas[at]
 	e := usererr.Errorf(api.ExitFailed, "%w", codes.OlderDisk.Wrap(fmt.Errorf("%s/%d refuses its disk, which is empty or older than the one that it should have", i.Name, r.Slot)))
-	e.Hints = client.HintsOf(OlderDiskRemedies(i))
+	e.Hints = OlderDiskRemedies(i)
 	return e
 }
 
@@ -328,32 +329,32 @@ func refusesDisk(r api.Replica) bool { return r.Code == codes.OlderDisk && r.Liv
 
 // Hints tell the owner what to do about replicas that wait for their key or refuse their disk, and about
 // an undone release that visitors cannot verify.
-func Hints(ctx context.Context, c *client.Client, i api.Instance) (hints []string) {
+func Hints(ctx context.Context, c *client.Client, i api.Instance) (hints []advice.Text) {
 	spec := c.KnownSpec(i.ID)
 	if i.HasCode(codes.AwaitsKey) && isReplicaRefused(ctx, c, i) {
 		hints = append(hints, conditionsHint(i.Name))
 	} else if i.HasCode(codes.AwaitsKey) {
-		hints = append(hints, KeyRemedy(i).String())
+		hints = append(hints, KeyRemedy(i))
 	}
 	if spec.Grant != nil && spec.PublicChain && appinfo.WhyUndone(i) != "" {
-		hints = append(hints, "visitors cannot verify its site while the release is undone; ship again, or run: form disk rollback "+i.Name)
+		hints = append(hints, advice.Textf("visitors cannot verify its site while the release is undone; ship again, or run: {form disk rollback %s}", i.Name))
 	}
-	return append(hints, client.HintsOf(OlderDiskRemedies(i))...)
+	return append(hints, OlderDiskRemedies(i)...)
 }
 
 // OlderDiskRemedies returns what the owner can do if a replica refuses its disk.
-func OlderDiskRemedies(i api.Instance) (out []client.Remedy) {
+func OlderDiskRemedies(i api.Instance) (out []advice.Text) {
 	if at := slices.IndexFunc(i.Replicas, refusesDisk); at >= 0 {
 		if len(i.Replicas[at].Copies) > 0 {
-			out = append(out, client.Remedy{Text: "a standby may have the latest data", Command: fmt.Sprintf("form move %s/%d", i.Name, i.Replicas[at].Slot)})
+			out = append(out, advice.Textf("a standby may have the latest data: {form move %s/%d}", i.Name, i.Replicas[at].Slot))
 		}
-		out = append(out, client.Remedy{Text: "start the node that has its latest data, or load a backup with form restore"},
-			client.Remedy{Text: "to give up the later data, and go on with this disk", Command: fmt.Sprintf("form secret sync %s --accept-disk --replica %d", i.Name, i.Replicas[at].Slot)})
+		out = append(out, advice.Textf("start the node that has its latest data, or load a backup with {form restore}"),
+			advice.Textf("to give up the later data, and go on with this disk: {form secret sync %s --accept-disk --replica %d}", i.Name, i.Replicas[at].Slot))
 	}
 	return out
 }
 
 // KeyRemedy gives a confidential instance its key.
-func KeyRemedy(i api.Instance) client.Remedy {
-	return client.Remedy{Text: "if no other guest has the key", Command: "form secret sync " + i.Name}
+func KeyRemedy(i api.Instance) advice.Text {
+	return advice.Textf("if no other guest has the key: {form secret sync %s}", i.Name)
 }

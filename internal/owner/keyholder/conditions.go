@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -90,7 +91,7 @@ func checkProcessors(ctx context.Context, c *client.Client, was *crdt.Grant, aft
 	case i.Desired.Phase != string(crdt.PhaseStopped) && (losesReplica || losesHost && accepted == 0):
 		return usererr.Errorf(api.ExitFailed, "with these conditions, %s could not start again on its hosts; nothing was changed\n%s", i.Name, list).
 			Hint("correct --chip or --min-firmware, or name other hosts with --on").
-			Hint("to change them before the hosts meet them, first run: form stop %s", i.Name)
+			Hint("to change them before the hosts meet them, first run: {form stop %s}", i.Name)
 	case len(refusals) > 0:
 		progress.Warn(ctx, client.KindConfidential, "the grant of %s would refuse the guests of some hosts, which can then neither run it nor take it over\n%s", i.Name, list)
 	case accepted == 0:
@@ -119,8 +120,8 @@ func isReplicaRefused(ctx context.Context, c *client.Client, i api.Instance) boo
 	return false
 }
 
-func conditionsHint(name string) string {
-	return fmt.Sprintf("form inspect %s shows its conditions; to change them: form update %[1]s, with --on, --min-firmware or --chip", name)
+func conditionsHint(name string) advice.Text {
+	return advice.Textf("{form inspect %s} shows its conditions; to change them: {form update %[1]s}, with --on, --min-firmware or --chip", name)
 }
 
 // WithRevocationLists is [grant.Refresh] with this machine's cache of the vendor's lists.

@@ -71,7 +71,7 @@ func RequireMarkedData(ctx context.Context, c *client.Client, i api.Instance, re
 		err = edit.Spec(ctx, c, i, func(s *crdt.Spec) { isSigned = grant.RequireMarkedData(s, marks) })
 	}
 	if err != nil && ctx.Err() == nil {
-		progress.Warn(ctx, client.KindConfidential, "form could not sign that %s has data, so its hosts could still start it with empty volumes: %v\nhint: form secret sync %[1]s", i.Name, err)
+		progress.Warn(ctx, client.KindConfidential, "form could not sign that %s has data, so its hosts could still start it with empty volumes: %v\nhint: {form secret sync %[1]s}", i.Name, err)
 	}
 	return isSigned && err == nil
 }

@@ -80,11 +80,11 @@ func Events(ctx context.Context, c *client.Client, o EventsRequest, event func(h
 			return err
 		}
 		return usererr.Errorf(api.ExitNotFound, "you have no instance %q, and no event in this period names it", name).
-			Hint("to list your instances: form ls; to look further back, add --since 0").
-			Hint("the nodes that ran it may know more: form events %s --node NODE", name)
+			Hint("to list your instances: {form ls}; to look further back, add --since 0").
+			Hint("the nodes that ran it may know more: {form events %s --node NODE}", name)
 	}
 	if len(found) == 0 && name != "" {
-		progress.Note(ctx, client.KindNoEvents, "the nodes that answered have no event of %s in this period; to see which nodes run it and keep its events: form explain %s", name, name)
+		progress.Note(ctx, client.KindNoEvents, "the nodes that answered have no event of %s in this period; to see which nodes run it and keep its events: {form explain %s}", name, name)
 	}
 	for _, e := range found {
 		if err := p.deliverOnce(e); err != nil {
@@ -207,7 +207,7 @@ func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history
 		return nil, err
 	} else if !has {
 		return nil, usererr.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
-			Hint("upgrade formd; to follow new events until then: form events --raw")
+			Hint("upgrade formd; to follow new events until then: {form events --raw}")
 	}
 	var out []history.PastEvent
 	for i, s := range p.sources {

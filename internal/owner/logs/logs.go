@@ -57,7 +57,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, o
 		return err
 	}
 	if _, err := cid.Decode(o.Pack); o.Pack != "" && err != nil {
-		return usererr.Errorf(api.ExitUsage, "%q is not the CID of a pack", o.Pack).Hint("to list the releases: form pack history %s", i.Name)
+		return usererr.Errorf(api.ExitUsage, "%q is not the CID of a pack", o.Pack).Hint("to list the releases: {form pack history %s}", i.Name)
 	}
 	ask := api.LogOptions{Tail: o.Tail, Since: o.Since, Pack: o.Pack}
 	if i.Service != "" {
@@ -82,7 +82,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, o
 		return err
 	}
 	past = append(left, past...)
-	if _, err := client.ReachableReplicas(i, h); err != nil && !slices.ContainsFunc(past, func(p pastLog) bool { return len(p.lines) > 0 }) && (len(past) == 0 || !appinfo.HasLog(i)) {
+	if _, err := c.ReachableReplicas(i, h); err != nil && !slices.ContainsFunc(past, func(p pastLog) bool { return len(p.lines) > 0 }) && (len(past) == 0 || !appinfo.HasLog(i)) {
 		return err
 	}
 	emit := func(l api.LogLine) error {
@@ -167,7 +167,7 @@ func readHeldLogs(ctx context.Context, c *client.Client, i api.Instance, holders
 func readHeldLog(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, o api.LogOptions) (logs []pastLog, err error) {
 	if r.Live == "dead" {
 		err = usererr.Errorf(api.ExitUnreachable, "the log is on node %s, which does not answer", c.NodeName(ctx, r.Node)).
-			Hint("start that node again; to check the instance: form status %s", i.Name)
+			Hint("start that node again; to check the instance: {form status %s}", i.Name)
 	} else {
 		o.Slot = r.Slot
 		logs, err = readPastLogs(ctx, c, r.Node, i.ID, o, new(atomic.Int64))

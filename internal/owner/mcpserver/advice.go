@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Agent has what the server needs to write commands that work when the person types them.
@@ -21,17 +21,15 @@ type Agent struct {
 	Kit     string
 	// PersonsKit is "" if form finds that kit by itself.
 	PersonsKit string
-	// Commands are the words that may follow "form".
-	Commands []string
 }
 
 // kitFor returns the kit that a command of form needs.
-func (a Agent) kitFor(command, subcommand string) string {
+func (a Agent) kitFor(c advice.Command) string {
 	switch {
-	case subcommand == "vouch", subcommand == "delegate", subcommand == "history": // these act as the instances' owner
-	case command == "pack", command == "base": // the agent has its own store
+	case c.Is("node vouch", "key delegate", "pack history"): // these act as the instances' owner
+	case c.Is("pack", "base"): // the agent has its own store
 		return a.Kit
-	case slices.Contains([]string{"mcp", "member", "net", "node", "key"}, command):
+	case c.Is("mcp", "member", "net", "node", "key"):
 		return a.PersonsKit
 	}
 	if a.Sandbox {
@@ -40,46 +38,25 @@ func (a Agent) kitFor(command, subcommand string) string {
 	return a.PersonsKit
 }
 
-// command returns a command line of form for the person. It needs at least two words.
+// command returns a command line of form for the person.
 func (a Agent) command(words ...string) string {
-	return phrase.FormWith(a.kitFor(words[0], words[1])) + " " + phrase.CommandLine(slices.Clone(words)...)
+	return a.render(advice.Textf("{form %s}", words))
 }
 
 // ownCommand is command with the agent's kit, and so with its packs.
 func (a Agent) ownCommand(words ...string) string {
-	return phrase.FormWith(a.Kit) + " " + phrase.CommandLine(slices.Clone(words)...)
+	return advice.Textf("{form %s}", words).Render(func(advice.Command) string { return a.Kit })
 }
 
-// addKits gives each command of form in a text the kit that it needs.
-func (a Agent) addKits(text string) string { return phrase.WithKits(text, a.Commands, a.kitFor) }
-
-// adviceFields are the fields of a result whose texts may name commands. An app's output is in none of them.
-var adviceFields = []string{"error", "hints", "notes", "reason", "undone"}
-
-// addKitsIn applies addKits to the adviceFields in decoded JSON. field is the one that v belongs to.
-func (a Agent) addKitsIn(v any, field string) any {
-	switch v := v.(type) {
-	case string:
-		if slices.Contains(adviceFields, field) {
-			return a.addKits(v)
-		}
-	case []any:
-		for n, item := range v {
-			v[n] = a.addKitsIn(item, field)
-		}
-	case map[string]any:
-		for k, item := range v { // any order: each is changed alone
-			v[k] = a.addKitsIn(item, k)
-		}
-	}
-	return v
-}
+// render gives each command in a text the kit that it needs.
+func (a Agent) render(t advice.Text) string { return t.Render(a.kitFor) }
 
 // explain is client.Explain for an agent. A refused agent must not look for a stronger key, as a person would.
 func (a Agent) explain(err error) (text string, hints []string) {
-	text, hints, exit := client.Explain(err)
+	text, advised, exit := client.Explain(err)
+	hints = advice.RenderAll(advised, a.kitFor)
 	if at := slices.Index(hints, client.TimeoutHint); at >= 0 { // from a step of the call
-		hints = slices.Replace(slices.Clone(hints), at, at+1, hintTimeout)
+		hints[at] = hintTimeout
 	}
 	_, byNode := errors.AsType[*api.Problem](err)
 	switch {

@@ -9,35 +9,34 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-var commands = []string{"base", "key", "member", "node", "pack", "rm", "start"}
-
 func TestEachCommandGetsTheKitThatItNeeds(t *testing.T) {
-	limited, sandbox := Agent{Kit: "A", PersonsKit: "P", Commands: commands}, Agent{Kit: "A", Sandbox: true, Commands: commands}
+	limited, sandbox := Agent{Kit: "A", PersonsKit: "P"}, Agent{Kit: "A", Sandbox: true}
 	for _, c := range []struct {
-		agent      Agent
-		text, want string
+		agent Agent
+		text  advice.Text
+		want  string
 	}{
-		{sandbox, "form start db", "form --config A start db"},
-		{sandbox, "find it with form pack ls, and run: form rm db", "find it with form --config A pack ls, and run: form --config A rm db"},
-		{sandbox, "ask for more: form member quota K", "ask for more: form member quota K"},
-		{sandbox, "form node vouch n1", "form --config A node vouch n1"},
-		{sandbox, "form key delegate db K", "form --config A key delegate db K"},
-		{limited, "form pack history db", "form --config P pack history db"},
-		{sandbox, "form keeps trying; perform rm; form --config A rm db", "form keeps trying; perform rm; form --config A rm db"},
-		{limited, "form base build; form rm db", "form --config A base build; form --config P rm db"},
+		{sandbox, advice.Textf("{form start db}"), "form --config A start db"},
+		{sandbox, advice.Textf("find it with {form pack ls}, and run: {form rm db}"), "find it with form --config A pack ls, and run: form --config A rm db"},
+		{sandbox, advice.Textf("ask for more: {form member quota K}"), "ask for more: form member quota K"},
+		{sandbox, advice.Textf("{form node vouch n1}"), "form --config A node vouch n1"},
+		{sandbox, advice.Textf("{form key delegate db K}"), "form --config A key delegate db K"},
+		{limited, advice.Textf("{form pack history db}"), "form --config P pack history db"},
+		{sandbox, advice.Textf("form keeps trying; perform rm; form --config A rm db"), "form keeps trying; perform rm; form --config A rm db"},
+		{limited, advice.Textf("{form base build}; {form rm db}"), "form --config A base build; form --config P rm db"},
 	} {
-		if got := c.agent.addKits(c.text); got != c.want {
+		if got := c.agent.render(c.text); got != c.want {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
 	const text = "form rm db"
-	result := map[string]any{"hints": []string{text}, "reason": text, "stdout": text}
-	got := textOf(sandbox.encodeResult(outcome{result: result, cut: text}, []string{text}, usererr.Errorf(api.ExitFailed, text).Hint(text)))
-	if strings.Count(got, "form --config A rm db") != 6 || !strings.Contains(got, `"stdout":"`+text) {
-		t.Errorf("all but the app's output should have the kit: %s", got)
+	got := textOf(sandbox.encodeResult(outcome{result: map[string]any{"stdout": text}}, nil, usererr.Errorf(api.ExitFailed, "no").Hint("%s, {form rm db}", text)))
+	if !strings.Contains(got, text+", form --config A rm db") || !strings.Contains(got, `"stdout":"`+text) {
+		t.Errorf("only the marked command should have the kit: %s", got)
 	}
 }
 

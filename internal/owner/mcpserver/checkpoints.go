@@ -90,7 +90,7 @@ func dropNeedless(ctx context.Context, c *client.Client, i api.Instance, replica
 		return
 	}
 	if err := checkpoints.Delete(ctx, c, i, replicas, name); err != nil {
-		progress.Warn(ctx, client.KindDisk, "the needless checkpoint %s remains: %v\nhint: form checkpoint rm %s %[1]s", name, err, wholeName(i))
+		progress.Warn(ctx, client.KindDisk, "the needless checkpoint %s remains: %v\nhint: {form checkpoint rm %s %[1]s}", name, err, wholeName(i))
 	}
 }
 
@@ -134,7 +134,7 @@ func surplusOf(prefix string, names []string, now time.Time) []string {
 // checkpointBeforeCommand makes sure that the replicas which may run a command have a recent checkpoint, as far
 // as the key and the replicas allow one.
 func (s *Server) checkpointBeforeCommand(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) error {
-	targets, err := client.ReachableReplicas(i, h)
+	targets, err := c.ReachableReplicas(i, h)
 	if err != nil {
 		return err
 	}

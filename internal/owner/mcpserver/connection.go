@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -73,7 +74,7 @@ func connected[In any](s *Server, f func(context.Context, *client.Client, In) (o
 		})
 		if isUnanswered(ctx, err) && !errors.Is(err, client.ErrUnchanged) {
 			text, hints, _ := client.Explain(err)
-			err = &usererr.Error{Code: api.ExitUnreachable, Text: text, Hints: append([]string{hintUncertain}, hints...), Err: err}
+			err = &usererr.Error{Code: api.ExitUnreachable, Text: text, Hints: append([]advice.Text{advice.Plain(hintUncertain)}, hints...), Err: err}
 		}
 		return out, err
 	}

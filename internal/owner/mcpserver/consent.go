@@ -93,7 +93,7 @@ func (s *Server) ask(req *mcp.CallToolRequest, call string, p *proposal, notes [
 	}}
 	return &mcp.CallToolResult{
 		RequestState:  state,
-		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{Mode: "form", Message: plainText(s.cfg.Agent.addKits(s.cfg.Agent.introduce(p.question))), RequestedSchema: form}},
+		InputRequests: mcp.InputRequestMap{consentField: &mcp.ElicitParams{Mode: "form", Message: plainText(s.cfg.Agent.introduce(p.question)), RequestedSchema: form}},
 	}, nil
 }
 

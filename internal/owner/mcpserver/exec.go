@@ -137,7 +137,7 @@ func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client
 	files, environment, complete := strings.Cut(stdout.String(), environmentMark)
 	if code != 0 || !complete {
 		return nil, usererr.Errorf(api.ExitFailed, "the command was not run, because the secrets of %s could not be read to hide them in its output", i.Name).
-			Hint("the person can use form exec %s", i.Name)
+			Hint("the person can use {form exec %s}", i.Name)
 	}
 	values := strings.Split(files, "\x00")
 	// The names in a bundle of variables are secret too, so any variable may come from there.

@@ -173,8 +173,8 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		if i.Desired.Replicas > 1 {
 			what, lost = "volumes", "Files outside the volumes"
 		}
-		p.explains = append(p.explains, fmt.Sprintf("Its %s, pack, settings and secrets are first saved in %s, from where form restore --new brings them back. "+
-			"%s are deleted for good, and so is what the app writes after the backup.", what, s.cfg.Backups, lost))
+		p.explains = append(p.explains, fmt.Sprintf("Its %s, pack, settings and secrets are first saved in %s, from where %s brings them back. "+
+			"%s are deleted for good, and so is what the app writes after the backup.", what, s.cfg.Backups, s.command("restore", "--new"), lost))
 	case len(removed) > 0:
 		scale := []string{"scale", name, strconv.Itoa(i.Desired.Replicas)}
 		p.explains = append(p.explains, "The removed replicas have data. Their nodes keep it for up to seven days, and a replica that returns to its node gets it back.")
@@ -192,7 +192,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 	if r.deletes && len(checkpointsOf(survey, func(string) bool { return true })) > 0 {
 		fate := "are deleted for good"
 		if hasVolumes {
-			fate = "only form restore --deleted " + name + " brings back, within seven days"
+			fate = "only " + s.command("restore", "--deleted", name) + " brings back, within seven days"
 		}
 		p.explains = append(p.explains, "No backup has its checkpoints, which "+fate+".")
 	}
@@ -204,7 +204,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		}
 		p.wayBack = append(p.wayBack, s.command(restore...))
 		p.explains = append(p.explains, "This replaces its disks, with all that the app has written outside its volumes. "+
-			"The nodes keep the old disks for up to seven days, and form disk restore "+name+" brings them back.")
+			"The nodes keep the old disks for up to seven days, and "+s.command("disk", "restore", name)+" brings them back.")
 		var sentence string
 		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
 		p.explains = append(p.explains, sentence)

@@ -16,16 +16,15 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/guests"
-	"github.com/formthefog/formation/internal/owner/hosting"
-	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/logs"
-	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/owner/usage"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/protocol/release"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
@@ -37,10 +36,10 @@ func (s *Server) readingTools() []tool {
 	return []tool{
 		newTool(s, "list", reads, mayRead, "List the instances, with their status and URLs.", connectedToRead(s, listInstances)),
 		newTool(s, "status", reads, mayRead, "Show one instance: PENDING, SUCCESS or FAILURE with the reason, its replicas, size and URLs, and the names of its variables.",
-			connectedToRead(s, showStatus)),
-		newTool(s, "explain", reads, mayRead, "Explain why each replica runs on its node, or why it does not run.", connectedToRead(s, explainPlacement)),
+			connectedToRead(s, s.showStatus)),
+		newTool(s, "explain", reads, mayRead, "Explain why each replica runs on its node, or why it does not run.", connectedToRead(s, s.explainPlacement)),
 		newTool(s, "events", reads, mayRead, "List what has happened, and why: releases, crashes, takeovers, nodes that died. The latest event comes last.", connectedToRead(s, listEvents)),
-		newTool(s, "logs", reads, mayRead, "Read the end of an app's output. The latest line comes last.", connectedToRead(s, readLogs)),
+		newTool(s, "logs", reads, mayRead, "Read the end of an app's output. The latest line comes last.", connectedToRead(s, s.readLogs)),
 		newTool(s, "history", reads, mayRead, "List an instance's checkpoints and disks, also the disks of earlier releases that rollback returns to; or its numbered releases.", connectedToRead(s, listHistory)),
 		newTool(s, "usage", reads, func(r client.Rights) bool { return r.Usage }, "Show the CPU, memory, disk and network that replicas use.", connectedToRead(s, showUsage)),
 		newTool(s, "validate", reads, func(client.Rights) bool { return true }, "Check the Formfile or Dockerfile of a folder, without building it. Mistakes have their line and a hint. "+
@@ -133,7 +132,7 @@ type replica struct {
 	Accel    *string `json:"accel,omitempty"`
 }
 
-func showStatus(ctx context.Context, c *client.Client, in statusInput) (outcome, error) {
+func (s *Server) showStatus(ctx context.Context, c *client.Client, in statusInput) (outcome, error) {
 	i, err := findInstance(ctx, c, in.Instance)
 	if err != nil {
 		return outcome{}, err
@@ -146,14 +145,14 @@ func showStatus(ctx context.Context, c *client.Client, in statusInput) (outcome,
 		i = list[0]
 	}
 	i = guests.WithReasons(ctx, c, i)
-	hints, err := hosting.RefusalHints(ctx, c, i)
+	hints, err := status.Hints(ctx, c, i)
 	if err != nil {
 		progress.Warn(ctx, client.KindHosts, "%v", err)
 	}
 	d := details{
 		summary: summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
 		Expose: i.Spec.Expose, Variables: slices.Sorted(maps.Keys(i.Spec.Env)), Protection: i.Protection, Simulated: i.Simulated,
-		Hints: slices.Concat(hints, packs.FetchHints(i), keyholder.Hints(ctx, c, i)),
+		Hints: advice.RenderAll(hints, s.cfg.Agent.kitFor),
 	}
 	for _, r := range i.Replicas {
 		d.Replicas = append(d.Replicas, replica{r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, r.Reason, r.ExitCode, r.Undone, r.Accel})
@@ -166,7 +165,7 @@ type instanceInput struct {
 	timeLimit
 }
 
-func explainPlacement(ctx context.Context, c *client.Client, in instanceInput) (outcome, error) {
+func (s *Server) explainPlacement(ctx context.Context, c *client.Client, in instanceInput) (outcome, error) {
 	i, err := findInstance(ctx, c, in.Instance)
 	if err != nil {
 		return outcome{}, err
@@ -178,7 +177,7 @@ func explainPlacement(ctx context.Context, c *client.Client, in instanceInput) (
 	const mostNodes = 20
 	var out outcome
 	if len(x.Eligible) > mostNodes || len(x.Excluded) > mostNodes {
-		out.cut = "Only the first 20 nodes of each list are shown; the person sees all with form explain."
+		out.cut = "Only the first 20 nodes of each list are shown; the person sees all with " + s.command("explain") + "."
 	}
 	x.Eligible, x.Excluded = x.Eligible[:min(len(x.Eligible), mostNodes)], x.Excluded[:min(len(x.Excluded), mostNodes)]
 	for n, slot := range x.Slots {
@@ -230,7 +229,7 @@ type logsInput struct {
 	timeLimit
 }
 
-func readLogs(ctx context.Context, c *client.Client, in logsInput) (outcome, error) {
+func (s *Server) readLogs(ctx context.Context, c *client.Client, in logsInput) (outcome, error) {
 	i, h, err := findReplica(ctx, c, in.Instance)
 	if err != nil {
 		return outcome{}, err
@@ -257,7 +256,7 @@ func readLogs(ctx context.Context, c *client.Client, in logsInput) (outcome, err
 	}
 	part, cut := lastPage(all, in.page)
 	if slices.ContainsFunc(part, func(l api.LogLine) bool { return len(l.Text) > maxLine }) {
-		cut = strings.TrimSpace(cut + " Long lines are shortened where they end with …; the person sees them whole with form logs.")
+		cut = strings.TrimSpace(cut + " Long lines are shortened where they end with …; the person sees them whole with " + s.command("logs") + ".")
 	}
 	return outcome{result: part, cut: cut}, nil
 }

@@ -21,6 +21,7 @@ const (
 
 // report collects the notes of one call, and passes its progress on to a client that has asked for that.
 type report struct {
+	agent   Agent
 	news    chan string
 	done    chan struct{}
 	sending sync.WaitGroup
@@ -29,8 +30,8 @@ type report struct {
 	notes []string
 }
 
-func startReport(ctx context.Context, req *mcp.CallToolRequest, log *slog.Logger) *report {
-	r := &report{news: make(chan string, 16), done: make(chan struct{})}
+func startReport(ctx context.Context, agent Agent, req *mcp.CallToolRequest, log *slog.Logger) *report {
+	r := &report{agent: agent, news: make(chan string, 16), done: make(chan struct{})}
 	token := req.Params.GetProgressToken()
 	if token == nil {
 		return r
@@ -59,9 +60,9 @@ func (r *report) observe(e progress.Event) {
 	case progress.TypeBytes, progress.TypeEnd, progress.TypeOutput:
 		return
 	case progress.TypeNote:
-		r.addNotes(e.Text)
+		r.addNotes(r.agent.render(e.Message()))
 	case progress.TypeWarning, progress.TypeDiagnostic:
-		r.addNotes("warning: " + e.Text)
+		r.addNotes("warning: " + r.agent.render(e.Message()))
 	}
 	select {
 	case r.news <- e.Text:

@@ -51,7 +51,7 @@ var codeShape = regexp.MustCompile(`^[a-z]{1,16}([-_][a-z]{1,16}){0,2}$`)
 // encodeResult returns the same answer as structured content and as text. In the text, the untrusted part is
 // one line between two marks. The marks have a random word that is chosen after that line is complete.
 func (agent Agent) encodeResult(out outcome, notes []string, err error) *mcp.CallToolResult {
-	a := answer{Cut: agent.addKits(out.cut), Warning: untrustedWarning}
+	a := answer{Cut: out.cut, Warning: untrustedWarning}
 	u := untrusted{Result: out.result, WayBack: out.wayBack, Notes: notes}
 	if err != nil {
 		u.Error, u.Hints = agent.explain(err)
@@ -59,7 +59,7 @@ func (agent Agent) encodeResult(out outcome, notes []string, err error) *mcp.Cal
 			a.Code = codes.Failed
 		}
 	}
-	line, shortened, encodeErr := agent.encodeBounded(u)
+	line, shortened, encodeErr := encodeBounded(u)
 	if encodeErr != nil {
 		return agent.encodeResult(outcome{wayBack: out.wayBack}, notes, fmt.Errorf("encode the result: %w", encodeErr))
 	}
@@ -78,7 +78,7 @@ func (agent Agent) encodeResult(out outcome, notes []string, err error) *mcp.Cal
 }
 
 // encodeBounded returns v as one line of JSON of at most maxResult bytes, with every string made plain.
-func (agent Agent) encodeBounded(v any) (line []byte, shortened bool, err error) {
+func encodeBounded(v any) (line []byte, shortened bool, err error) {
 	raw, err := json.Marshal(v)
 	if err != nil {
 		return nil, false, err
@@ -89,7 +89,6 @@ func (agent Agent) encodeBounded(v any) (line []byte, shortened bool, err error)
 	if err := decoder.Decode(&tree); err != nil {
 		return nil, false, err
 	}
-	tree = agent.addKitsIn(tree, "")
 	for t := (trimmer{text: maxText, items: maxItems}); t.text > 0; t.text, t.items = t.text/2, t.items*2/3 {
 		var b bytes.Buffer
 		encoder := json.NewEncoder(&b)

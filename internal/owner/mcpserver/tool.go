@@ -74,7 +74,7 @@ func newTool[In input](s *Server, name string, e effect, needs func(client.Right
 		ctx, cancel := context.WithTimeout(ctx, cmp.Or(in.timeout(), usual))
 		defer cancel()
 		defer context.AfterFunc(s.stopping, cancel)()
-		report := startReport(ctx, req, s.cfg.Logger)
+		report := startReport(ctx, s.cfg.Agent, req, s.cfg.Logger)
 		call := fmt.Sprintf("%s %#v", name, in)
 		var out outcome
 		err := panics.Contained(panics.Stream, func() (err error) {

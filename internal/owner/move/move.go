@@ -61,7 +61,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 		return Result{Slot: slot, From: from, To: to}, nil
 	}
 	if !i.HasCopies() {
-		progress.Warn(ctx, client.KindCopies, "%s has no copies, so the replica starts with an empty disk; its present disk is set aside\nhint: to let later moves keep the disk: form update %[1]s --replicate sync", i.Name)
+		progress.Warn(ctx, client.KindCopies, "%s has no copies, so the replica starts with an empty disk; its present disk is set aside\nhint: to let later moves keep the disk: {form update %[1]s --replicate sync}", i.Name)
 	}
 	order := crdt.Move{ID: strings.ToLower(rand.Text()[:10]), To: to}
 	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { edit.SetOrder(&s.Moves, slot, order) }); err != nil {
@@ -78,7 +78,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		err = usererr.Errorf(api.ExitTimeout, "timed out before %s/%d was ready on another node", i.Name, slot).
-			Hint("the move continues without form; to check it: form inspect %s", i.Name)
+			Hint("the move continues without form; to check it: {form inspect %s}", i.Name)
 	}
 	return done, err
 }
@@ -105,12 +105,12 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		return from, to, err
 	}
 	if why := plan.MoveRefusal(&spec); why != "" {
-		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s", i.Name, why).Hint("first give it copies: form update %s --replicate sync", i.Name)
+		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s", i.Name, why).Hint("first give it copies: {form update %s --replicate sync}", i.Name)
 	}
 	r, err := c.VolumeReplica(ctx, i, slot)
 	copies, _ := i.ProtectionOf(slot)
 	if e, ok := errors.AsType[*usererr.Error](err); ok && r.Live == "dead" && !copies.Successor.IsZero() {
-		e.Hint("or let a standby take over: form takeover %s/%d", i.Name, slot)
+		e.Hint("or let a standby take over: {form takeover %s/%d}", i.Name, slot)
 	}
 	if err != nil {
 		return from, to, err
@@ -125,7 +125,7 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 	}
 	if name == "" {
 		if !slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key != r.Node && whyNoTarget(spec, i, slot, n) == "" }) {
-			err = usererr.Errorf(api.ExitFailed, "no other node can run %s/%d", i.Name, slot).Hint("to see why: form explain %s", i.Name)
+			err = usererr.Errorf(api.ExitFailed, "no other node can run %s/%d", i.Name, slot).Hint("to see why: {form explain %s}", i.Name)
 		}
 		return r.Node, to, err
 	}
@@ -135,7 +135,7 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 	}
 	if why := whyNoTarget(spec, i, slot, n); why != "" && n.Key != r.Node {
 		return from, to, usererr.Errorf(api.ExitFailed, "%s/%d cannot move to %s: %s", i.Name, slot, c.NodeName(ctx, n.Key), why).
-			Hint("to list the nodes that may run it: form explain %s", i.Name)
+			Hint("to list the nodes that may run it: {form explain %s}", i.Name)
 	}
 	return r.Node, n.Key, nil
 }
@@ -162,9 +162,9 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		case at < 0 && !w.Passed(w.Begun, client.PropagationGrace):
 			return false, nil
 		case at < 0 || slot >= i.Desired.Replicas:
-			return false, usererr.Errorf(api.ExitFailed, "another command has moved or removed %s/%d in the meantime", i.Name, slot).Hint("form inspect %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "another command has moved or removed %s/%d in the meantime", i.Name, slot).Hint("{form inspect %s}", i.Name)
 		case i.Moves[at].State == plan.MoveFailed:
-			return false, usererr.Errorf(api.ExitFailed, "%s/%d did not move: %s", i.Name, slot, i.Moves[at].Failure).Hint("it stays on its node; to check it: form status %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s/%d did not move: %s", i.Name, slot, i.Moves[at].Failure).Hint("it stays on its node; to check it: {form status %s}", i.Name)
 		case i.Moves[at].State == plan.MovePending:
 			_, err := await.ResyncSecrets(ctx, c, i)
 			return false, err
@@ -172,7 +172,7 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		restarted = i.Moves[at].Restarted
 		r, err := c.VolumeReplica(ctx, i, slot)
 		if node = r.Node; err == nil && node != cmp.Or(order.To, node) {
-			err = usererr.Errorf(api.ExitFailed, "%s/%d went to %s instead", i.Name, slot, c.NodeName(ctx, node)).Hint("to see why: form events %s", i.Name)
+			err = usererr.Errorf(api.ExitFailed, "%s/%d went to %s instead", i.Name, slot, c.NodeName(ctx, node)).Hint("to see why: {form events %s}", i.Name)
 		}
 		return true, err
 	})

@@ -64,9 +64,9 @@ func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*Ta
 		return nil, usererr.Errorf(api.ExitFailed, "form is connected to a node with an older formd, which knows no copies").Hint("connect to another node with --peer, or upgrade that one")
 	case !known:
 		return nil, usererr.Errorf(api.ExitFailed, "%s has no copies, so no other node has its data", i.Name).
-			Hint("start its node again; to see which: form status %s", i.Name).Hint("for the future: form update %s --replicate sync", i.Name)
+			Hint("start its node again; to see which: {form status %s}", i.Name).Hint("for the future: {form update %s --replicate sync}", i.Name)
 	case first.Epoch == 0:
-		return nil, usererr.Errorf(api.ExitFailed, "%s has no copy yet", name).Hint("form status %s", i.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "%s has no copy yet", name).Hint("{form status %s}", i.Name)
 	}
 	if holderConfirms(ctx, c, i, first) {
 		return nil, holderAnswersError(ctx, c, i, first)
@@ -81,14 +81,14 @@ func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*Ta
 		return t, nil
 	}
 	if p.Successor.IsZero() {
-		return nil, usererr.Errorf(api.ExitFailed, "no node can take %s over: it %s", name, p.Text).Hint("start one of those nodes, or load a backup with form restore")
+		return nil, usererr.Errorf(api.ExitFailed, "no node can take %s over: it %s", name, p.Text).Hint("start one of those nodes, or load a backup with {form restore}")
 	}
 	t.order = crdt.Takeover{Node: p.Successor, Era: p.Era, After: p.Epoch, AcceptLoss: r.AcceptLoss}
 	var wasInStep bool
 	t.Loss, wasInStep = describeTakeoverLoss(i, p, c.NodeName(ctx, p.Holder))
 	if !wasInStep && !r.AcceptLoss {
 		return nil, usererr.Errorf(api.ExitFailed, "a takeover of %s by %s may lose %s; nothing was changed", name, c.NodeName(ctx, t.To), t.Loss).
-			Hint("to lose nothing, start %s again", c.NodeName(ctx, p.Holder)).Hint("to take over all the same: form takeover %s --accept-loss", name)
+			Hint("to lose nothing, start %s again", c.NodeName(ctx, p.Holder)).Hint("to take over all the same: {form takeover %s --accept-loss}", name)
 	}
 	progress.Warn(ctx, client.KindCopies, "a takeover of %s by %s may lose %s", name, c.NodeName(ctx, t.To), t.Loss)
 	return t, nil
@@ -115,7 +115,7 @@ func holderConfirms(ctx context.Context, c *client.Client, i api.Instance, p api
 
 func holderAnswersError(ctx context.Context, c *client.Client, i api.Instance, p api.Protection) error {
 	return usererr.Errorf(api.ExitFailed, "%s/%d needs no takeover, because its node %s answers", i.Name, p.Slot, c.NodeName(ctx, p.Holder)).
-		Hint("to run it on another node: form move %s/%d", i.Name, p.Slot)
+		Hint("to run it on another node: {form move %s/%d}", i.Name, p.Slot)
 }
 
 // awaitVerdict waits until the nodes have taken over by themselves, or cannot. An order would
@@ -127,7 +127,7 @@ func awaitVerdict(ctx context.Context, c *client.Client, i api.Instance, first a
 		var known bool
 		switch p, known = i.ProtectionOf(first.Slot); {
 		case !known:
-			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("{form status %s}", i.Name)
 		case isHeld(p) && p.Epoch > first.Epoch:
 			return true, nil
 		case isHeld(p) && (!isHeld(first) || w.Passed(w.Begun, verdictLimit)):
@@ -207,18 +207,18 @@ func awaitTakeover(ctx context.Context, c *client.Client, t *TakeoverPlan) error
 		case !known && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == t.Slot && r.Node == t.To }):
 			return true, nil // the owner has turned copies off, so only the claim shows the new holder
 		case isHeld(p) && known:
-			return false, usererr.Errorf(api.ExitFailed, "%s did not take %s over, because %s holds it now", node, name, c.NodeName(ctx, p.Holder)).Hint("form status %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s did not take %s over, because %s holds it now", node, name, c.NodeName(ctx, p.Holder)).Hint("{form status %s}", i.Name)
 		case known && (p.Holder == t.To && p.Epoch > t.order.After || p.Successor == t.To && !(p.NeedsOwner && w.Passed(w.Begun, orderLimit))):
 			return false, nil
 		}
-		e := usererr.Errorf(api.ExitFailed, "%s could not take %s over", node, name).Hint("to see why: form status %s", i.Name)
+		e := usererr.Errorf(api.ExitFailed, "%s could not take %s over", node, name).Hint("to see why: {form status %s}", i.Name)
 		if !t.order.AcceptLoss && p.Successor == t.To {
-			e.Hint("its copy may lack confirmed writes; to take it all the same: form takeover %s --accept-loss", name)
+			e.Hint("its copy may lack confirmed writes; to take it all the same: {form takeover %s --accept-loss}", name)
 		}
 		return false, e
 	})
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return usererr.Errorf(api.ExitTimeout, "timed out before %s had taken %s over", node, name).Hint("check it, and run the command again: form status %s", t.instance.Name)
+		return usererr.Errorf(api.ExitTimeout, "timed out before %s had taken %s over", node, name).Hint("check it, and run the command again: {form status %s}", t.instance.Name)
 	}
 	return err
 }
@@ -235,7 +235,7 @@ func withdrawTakeover(ctx context.Context, c *client.Client, p *TakeoverPlan, or
 	})
 	if err != nil {
 		return usererr.Errorf(client.ExitCode(err), "the order to take %s/%d over is not withdrawn, so %s may still carry it out: %w", p.instance.Name, p.Slot, c.NodeName(ctx, order.Node), err).
-			Hint("form status %s", p.instance.Name)
+			Hint("{form status %s}", p.instance.Name)
 	}
 	return nil
 }

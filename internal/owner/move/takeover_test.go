@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
@@ -197,7 +198,7 @@ func TestAMoveSuggestsATakeoverOnlyWithAStandby(t *testing.T) {
 			must(t, p.A.State.SetClaims(t.Context(), nil))
 		}
 		_, err := Run(t.Context(), p.Client, Request{Instance: p.Instance(p.Client, p.ID), Replica: client.Ref{Slot: -1}})
-		if _, hints, _ := client.Explain(err); strings.Contains(strings.Join(hints, "\n"), "form takeover") != hasStandby {
+		if _, hints, _ := client.Explain(err); strings.Contains(advice.Join(hints, "\n").String(), "form takeover") != hasStandby {
 			t.Errorf("with a standby: %v; the hints are %q", hasStandby, hints)
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Severity tells how grave a Concern is.
@@ -136,7 +137,7 @@ func (in *inspector) checkStatus(i api.Instance) {
 	if i.Reason != "" {
 		text += ": " + i.Reason
 	}
-	in.addApp(severity, kind, i, text, in.commands.remedies(i, func(i api.Instance) []client.Remedy { return status.Remedies(in.client, i) }))
+	in.addApp(severity, kind, i, text, in.commands.remedies(i, func(i api.Instance) []advice.Text { return status.Remedies(in.client, i) }))
 }
 
 // checkCopies reports data that is protected less than it should be. A replica without a holder has a status for that.
@@ -146,20 +147,20 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 	}
 	for _, p := range i.Protection {
 		name := replicaName(i, p.Slot)
-		inspect := func(i api.Instance) Remedy {
+		inspect := func(i api.Instance) advice.Text {
 			if p.OverQuota {
 				return edit.QuotaRemedy
 			}
 			if len(i.Spec.Operators) > 0 && len(p.Copies) == p.InStep { // no other host has begun a copy
-				return Remedy{Text: "only its named hosts may keep a copy; if they all run and have room, name more hosts with form update --on; to list them", Command: "form inspect " + i.Name}
+				return advice.Textf("only its named hosts may keep a copy; if they all run and have room, name more hosts with {form update --on}; to list them: {form inspect %s}", i.Name)
 			}
-			return Remedy{Text: "unless a standby is catching up, start its node, free space there, or add a node; to list the standbys", Command: "form inspect " + i.Name}
+			return advice.Textf("unless a standby is catching up, start its node, free space there, or add a node; to list the standbys: {form inspect %s}", i.Name)
 		}
 		switch {
 		case p.HolderAbsent, p.Waiting, p.Epoch == 0, p.InStep >= p.Wanted:
 		case nodes == 1:
 			in.addApp(Notice, "no-copies", i, "the data of "+name+" exists on one node only, because the swarm has no other",
-				[]Remedy{{Text: "to add a node", Command: "form member invite"}})
+				remediesOf(advice.Textf("to add a node: {form member invite}")))
 		case p.InStep == 0:
 			in.addApp(Critical, "no-copy-in-step", i, name+" has no copy in step: "+in.describeStandbys(p), in.commands.one(i, inspect))
 		case p.InStep < nodes-1:
@@ -189,40 +190,40 @@ func (in *inspector) describeStandbys(p api.Protection) string {
 
 func (in *inspector) checkSettings(i api.Instance) {
 	if i.Simulated {
-		in.addApp(Warning, "unprotected", i, i.Name+" is "+client.Unprotected, in.commands.one(i, func(i api.Instance) Remedy {
-			return Remedy{Text: "keep real secrets out of it; to see its conditions", Command: "form inspect " + i.Name}
+		in.addApp(Warning, "unprotected", i, i.Name+" is "+client.Unprotected, in.commands.one(i, func(i api.Instance) advice.Text {
+			return advice.Textf("keep real secrets out of it; to see its conditions: {form inspect %s}", i.Name)
 		}))
 	}
 	if i.Spec.Frozen {
-		in.addApp(Warning, "frozen", i, i.Name+" is frozen: two different statements were signed for one change", in.commands.one(i, func(i api.Instance) Remedy {
-			return Remedy{Text: "stop any other program that signs with its owner's key, and sign any change, such as", Command: "form restart " + i.Name}
+		in.addApp(Warning, "frozen", i, i.Name+" is frozen: two different statements were signed for one change", in.commands.one(i, func(i api.Instance) advice.Text {
+			return advice.Textf("stop any other program that signs with its owner's key, and sign any change, such as: {form restart %s}", i.Name)
 		}))
 	}
 	for _, k := range i.Spec.Leaving {
 		in.addApp(Notice, "leaving", i, fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, in.names.Show(k)),
-			[]Remedy{{Text: "to finish, repeat the form update that has changed its hosts"}})
+			remediesOf(advice.Textf("to finish, repeat the {form update} that has changed its hosts")))
 	}
 }
 
-func (in *inspector) addNode(severity Severity, kind string, node stmt.Key, words string, remedies ...Remedy) {
+func (in *inspector) addNode(severity Severity, kind string, node stmt.Key, words string, remedies ...advice.Text) {
 	name := in.names.Show(node)
-	in.found = append(in.found, Concern{Severity: severity, Kind: kind, Node: node, Name: name, Text: name + words, Remedies: remedies})
+	in.found = append(in.found, Concern{Severity: severity, Kind: kind, Node: node, Name: name, Text: name + words, Remedies: remediesOf(remedies...)})
 }
 
 func (in *inspector) checkSelf(self api.Self) {
-	doctor := Remedy{Text: "to check the node", Command: "form doctor"}
+	doctor := advice.Textf("to check the node: {form doctor}")
 	if self.Alone != "" {
 		in.addNode(Critical, "node-alone", self.Node.Key, " is cut off, so this picture may be out of date: "+self.Alone, doctor)
 	}
 	if !self.Node.Supports(plan.FeatureOverview) {
 		in.addNode(Notice, "node-outdated", self.Node.Key, " runs an older version of formd, which shows no copies and no forecasts, so this picture may lack concerns",
-			Remedy{Text: "upgrade formd, or connect to another node with --peer; to see the versions", Command: "form node ls"})
+			advice.Textf("upgrade formd, or connect to another node with --peer; to see the versions: {form node ls}"))
 	}
 	for _, warning := range self.Warnings {
 		detail, fix := api.SplitWarning(warning)
-		remedies := []Remedy{doctor}
+		remedies := []advice.Text{doctor}
 		if fix != "" {
-			remedies = []Remedy{{Text: fix}, doctor}
+			remedies = []advice.Text{advice.Plain(fix), doctor}
 		}
 		in.addNode(Notice, "node-warning", self.Node.Key, " warns: "+detail, remedies...)
 	}
@@ -231,20 +232,20 @@ func (in *inspector) checkSelf(self api.Self) {
 // checkNode suggests to forget a dead node only if no replica is left there, because that replica would start empty.
 func (in *inspector) checkNode(n api.Node, hasReplicas bool) {
 	word := nodeWord(n, in.names)
-	status := Remedy{Text: "to see its addresses and its latest events", Command: "form node status " + word}
+	status := advice.Textf("to see its addresses and its latest events: {form node status %s}", word)
 	if n.Live == "dead" {
-		remedies := []Remedy{{Text: "start formd on its host, or check the routes and firewalls"}, status}
+		remedies := []advice.Text{advice.Plain("start formd on its host, or check the routes and firewalls"), status}
 		if !hasReplicas && n.Instances == 0 && n.Copies == 0 {
-			remedies = append(remedies, Remedy{Text: "if it will not return", Command: "form node forget " + word})
+			remedies = append(remedies, advice.Textf("if it will not return: {form node forget %s}", word))
 		}
 		in.addNode(Warning, "node-dead", n.Key, " does not answer", remedies...)
 		return
 	}
 	if n.Twin != "" {
-		in.addNode(Warning, "node-twin", n.Key, " has a twin: two hosts run with its key", Remedy{Text: api.TwinFix}, status)
+		in.addNode(Warning, "node-twin", n.Key, " has a twin: two hosts run with its key", advice.Plain(api.TwinFix), status)
 	}
 	if plan.Unwritable(n.Labels) {
-		in.addNode(Warning, "node-disk-full", n.Key, " cannot write to its disk", Remedy{Text: "free some space on its host, or repair the disk under --data"}, status)
+		in.addNode(Warning, "node-disk-full", n.Key, " cannot write to its disk", advice.Plain("free some space on its host, or repair the disk under --data"), status)
 	}
 }
 

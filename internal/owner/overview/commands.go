@@ -3,18 +3,35 @@ package overview
 import (
 	"cmp"
 	"slices"
-	"strings"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
-// Remedy is a next step.
-type Remedy = client.Remedy
+// Remedy is a next step, as --json and the console show it. Its Command works when typed.
+type Remedy struct {
+	advice.Shown
+	Advice advice.Text `json:"-"`
+}
+
+func (r Remedy) String() string { return r.Advice.String() }
+
+// remediesOf leaves a command in its sentence if the user must first fill in a word, such as NODE.
+func remediesOf(list ...advice.Text) []Remedy {
+	out := make([]Remedy, len(list))
+	for n, t := range list {
+		if out[n] = (Remedy{t.Show(), t}); slices.ContainsFunc(t.FinalCommand(), isPlaceholder) {
+			out[n].Shown = advice.Shown{Text: t.String()}
+		}
+	}
+	return out
+}
+
+func isPlaceholder(word string) bool { return word == "NODE" || word == "FILE" }
 
 // commands keeps the commands of remedies fit for typing. Names come from a node, which may lie, and two apps may
 // have the same one.
@@ -33,7 +50,7 @@ func newCommands(list []api.Instance, keyless bool) commands {
 }
 
 // remedies calls find with an instance whose Name is a safe word for it in a command.
-func (c commands) remedies(i api.Instance, find func(api.Instance) []Remedy) []Remedy {
+func (c commands) remedies(i api.Instance, find func(api.Instance) []advice.Text) []Remedy {
 	byName := stmt.IsLabel(i.Name) && c.uses[i.Name] <= 1
 	if !byName {
 		if _, err := crdt.ParseDocID(i.ID); err != nil {
@@ -41,32 +58,23 @@ func (c commands) remedies(i api.Instance, find func(api.Instance) []Remedy) []R
 		}
 		i.Name = i.ID
 	}
-	out := append([]Remedy{}, find(i)...)
+	out := remediesOf(find(i)...)
 	if _, err := cid.Decode(i.Pack); err != nil || !byName { // form ship would create an instance with the ID as its name
-		out = slices.DeleteFunc(out, func(r Remedy) bool { return strings.HasPrefix(r.Command, "form ship ") })
+		out = slices.DeleteFunc(out, func(r Remedy) bool { return r.Advice.FinalCommand().Is("ship") })
 	}
 	isForeign := c.keyless || c.caller != nil && *c.caller != i.Owner
 	for n, r := range out {
-		if isForeign && r.Command != "" && !needsNoKey(r.Command) {
-			out[n] = Remedy{Text: forOwner + r.String()}
+		// The caller's kit does not fit another owner's command, so that becomes prose.
+		if isForeign && r.Command != "" && !r.Advice.FinalCommand().Is("explain", "inspect", "node", "member ls", "member invite") {
+			out[n] = remediesOf(advice.Plain("for its owner: " + r.String()))[0]
 		}
 	}
 	return out
 }
 
-const forOwner = "for its owner: "
-
-// IsForAnotherOwner reports whether a remedy needs another key than the caller's.
-func IsForAnotherOwner(r Remedy) bool { return strings.HasPrefix(r.Text, forOwner) }
-
 // one is remedies for a single remedy.
-func (c commands) one(i api.Instance, find func(api.Instance) Remedy) []Remedy {
-	return c.remedies(i, func(i api.Instance) []Remedy { return []Remedy{find(i)} })
-}
-
-func needsNoKey(command string) bool {
-	return slices.ContainsFunc([]string{"form explain ", "form inspect ", "form node ", "form member ls", "form member invite"},
-		func(verb string) bool { return strings.HasPrefix(command, verb) })
+func (c commands) one(i api.Instance, find func(api.Instance) advice.Text) []Remedy {
+	return c.remedies(i, func(i api.Instance) []advice.Text { return []advice.Text{find(i)} })
 }
 
 // wholeVM returns the instance that a compose service runs in.

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/jobs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 )
@@ -39,7 +40,7 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 			continue
 		}
 		if !backups.MayAskNodes(c, i) {
-			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: form jobs %[1]s; form backups ls %[1]s", i.Name)
+			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: {form jobs %[1]s}; {form backups ls %[1]s}", i.Name)
 			continue
 		}
 		asking.Go(func() error {
@@ -67,8 +68,8 @@ func WithDuties(attention, duties []Concern) []Concern {
 }
 
 func (in *inspector) checkBackups(i api.Instance, list []api.BackupStatus) {
-	remedies := in.commands.one(i, func(i api.Instance) Remedy {
-		return Remedy{Text: "to see its backups", Command: "form backups ls " + i.Name}
+	remedies := in.commands.one(i, func(i api.Instance) advice.Text {
+		return advice.Textf("to see its backups: {form backups ls %s}", i.Name)
 	})
 	for _, s := range list {
 		name := replicaName(i, s.Slot)
@@ -87,7 +88,7 @@ func (in *inspector) checkBackups(i api.Instance, list []api.BackupStatus) {
 }
 
 func (in *inspector) checkJobs(i api.Instance, list []api.JobStatus, unanswered error) {
-	remedies := in.commands.one(i, func(i api.Instance) Remedy { return Remedy{Text: "to see its runs", Command: "form jobs " + i.Name} })
+	remedies := in.commands.one(i, func(i api.Instance) advice.Text { return advice.Textf("to see its runs: {form jobs %s}", i.Name) })
 	if unanswered != nil {
 		in.addApp(Notice, "jobs-unknown", i, fmt.Sprintf("the state of the jobs of %s is unknown: %v", i.Name, unanswered), remedies)
 	}

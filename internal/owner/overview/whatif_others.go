@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
@@ -55,6 +56,6 @@ func (n narrator) describeOthers(t othersTally, word string) []NetworkFate {
 		return nil
 	}
 	f.Text = fmt.Sprintf("%s also serves other owners: %s", n.dying, strings.Join(parts, "; "))
-	f.Remedies = []Remedy{{Text: "to list their apps too", Command: "form node status " + word + " --what-if --all"}}
+	f.Remedies = remediesOf(advice.Textf("to list their apps too: {form node status %s --what-if --all}", word))
 	return []NetworkFate{f}
 }

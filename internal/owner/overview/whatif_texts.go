@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
@@ -66,10 +67,10 @@ func (n narrator) describeRootKey(forecast plan.Forecast) []NetworkFate {
 		f.Text = fmt.Sprintf("%s has the network's root key, and %s reports that it has the key too", n.dying, n.names.Show(others[0]))
 	case forecast.HasRootKey:
 		f.Severity, f.Text = Warning, n.dying+" has the network's root key; without a copy of it, nobody could admit or remove nodes and owners"
-		f.Remedies = []Remedy{{Text: n.beforeDeath() + "copy root.key from its data folder to a safe place"}}
+		f.Remedies = remediesOf(advice.Plain(n.beforeDeath() + "copy root.key from its data folder to a safe place"))
 	case forecast.IsOlder && len(others) == 0:
 		f.Kind, f.Text = KindRootKeyUnknown, n.dying+" runs an older version of formd, which does not report whether it has the network's root key"
-		f.Remedies = []Remedy{{Text: "if its data folder has the file root.key, copy that to a safe place"}}
+		f.Remedies = remediesOf(advice.Plain("if its data folder has the file root.key, copy that to a safe place"))
 	default:
 		return []NetworkFate{}
 	}
@@ -82,10 +83,10 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 		f.ToName = n.names.Show(r.To)
 	}
 	name, loss := replicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince}.DescribeLoss()
-	restart := Remedy{Text: "start " + n.dying + " again"}
+	restart := advice.Plain("start " + n.dying + " again")
 	protect := []Remedy{}
 	if !n.isDead {
-		restart.Text, protect = "if that happens, "+restart.Text, n.commands.remedies(i, protectData)
+		restart, protect = advice.Textf("if that happens, %s", restart), n.commands.remedies(i, protectData)
 	}
 	switch {
 	case r.Verdict == plan.Restarts && r.WithData:
@@ -97,24 +98,22 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 		f.Text = fmt.Sprintf("%s would restart on %s with an empty disk", name, f.ToName)
 	case r.Verdict == plan.NeedsOwner:
 		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait for its owner's order; %s could then take it over with its data, and lose %s", name, f.ToName, loss)
-		f.Remedies = n.commands.one(i, func(i api.Instance) Remedy { return status.TakeoverRemedy(i, r.Slot, r.NeedsAcceptLoss) })
+		f.Remedies = n.commands.one(i, func(i api.Instance) advice.Text { return status.TakeoverRemedy(i, r.Slot, r.NeedsAcceptLoss) })
 	case r.Verdict == plan.StaysOff:
 		f.Text = fmt.Sprintf("%s is stopped, and would lose %s if %s never returned", name, loss, n.dying)
 		if status.LacksCopies(i) {
 			if f.Severity, f.Remedies = Warning, protect; n.isDead {
-				f.Remedies = []Remedy{restart}
+				f.Remedies = remediesOf(restart)
 			}
 		}
 	case r.Obstacle == plan.OnlyCopy:
 		f.Severity, f.Text = Critical, fmt.Sprintf("%s would wait, and lose %s if %s never returned: %s", name, loss, n.dying, r.Why)
-		f.Remedies = append([]Remedy{restart}, protect...)
+		f.Remedies = append(remediesOf(restart), protect...)
 	default:
-		f.Severity, f.Text, f.Remedies = Critical, fmt.Sprintf("%s would wait: %s", name, r.Why), []Remedy{restart}
+		f.Severity, f.Text, f.Remedies = Critical, fmt.Sprintf("%s would wait: %s", name, r.Why), remediesOf(restart)
 		if r.Obstacle == plan.NoRoom {
-			f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy {
-				r := status.RoomRemedy(i)
-				r.Text = "or make room on a node that may run it; " + r.Text
-				return r
+			f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) advice.Text {
+				return advice.Textf("or make room on a node that may run it; %s", status.RoomRemedy(i))
 			})...)
 		}
 		if ready, _ := appinfo.Readiness(i); r.Obstacle == plan.NoRoom && ready > 1 && !i.HasCopies() { // the others go on serving
@@ -125,13 +124,13 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 		if r.Obstacle != plan.NoSecrets {
 			f.Text += "; no other node has its secrets"
 		}
-		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy {
-			return Remedy{Text: "once another node has claimed it, send the secrets", Command: "form secret sync " + i.Name}
+		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) advice.Text {
+			return advice.Textf("once another node has claimed it, send the secrets: {form secret sync %s}", i.Name)
 		})...)
 	}
 	if r.LacksPack && (r.Verdict == plan.Restarts || r.Obstacle == plan.NoSecrets) {
 		f.Severity, f.Text = Critical, f.Text+"; no other node reports that it has the pack"
-		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) Remedy { return packs.ResendRemedy(i.Name, i.Pack) })...)
+		f.Remedies = append(f.Remedies, n.commands.one(i, func(i api.Instance) advice.Text { return packs.ResendRemedy(i.Name, i.Pack) })...)
 	}
 	if r.Verdict == plan.Restarts && i.Confidential {
 		f.Remedies = append(f.Remedies, n.commands.one(i, keyholder.KeyRemedy)...)
@@ -140,8 +139,8 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 }
 
 // protectData returns what only helps while the node lives.
-func protectData(i api.Instance) []Remedy {
-	out := []Remedy{{Text: "before that happens, save its data", Command: "form backups create " + i.Name}}
+func protectData(i api.Instance) []advice.Text {
+	out := []advice.Text{advice.Textf("before that happens, save its data: {form backups create %s}", i.Name)}
 	if !i.HasCopies() {
 		out = append(out, status.CopiesRemedy(i))
 	}
@@ -184,7 +183,7 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 func (n narrator) describeCopyWithoutHolder(i api.Instance, c plan.CopyForecast) CopyFate {
 	f := CopyFate{Fate: newFate(i), Slot: c.Slot, Left: c.InStep, Automatic: c.Automatic, isLast: c.IsLast}
 	name, holder := replicaName(i, c.Slot), n.names.Show(c.Holder)
-	f.Severity, f.Remedies = Critical, []Remedy{{Text: n.beforeDeath() + "start " + holder + " again"}}
+	f.Severity, f.Remedies = Critical, remediesOf(advice.Plain(n.beforeDeath()+"start "+holder+" again"))
 	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step, because its holder %s does not answer", name, f.Left, max(f.Left, c.Wanted+1), holder)
 	switch {
 	case c.IsLast:
@@ -208,11 +207,11 @@ func (n narrator) describeVoters(i api.Instance, v plan.VoterForecast) VoterFate
 		return f
 	}
 	f.Severity, f.Text = Critical, fmt.Sprintf("%s would keep only %d of %d voters, so %s", name, v.Left, v.Voters, effect)
-	f.Remedies = n.commands.one(i, func(i api.Instance) Remedy {
+	f.Remedies = n.commands.one(i, func(i api.Instance) advice.Text {
 		if v.Slot >= 0 {
 			return status.TakeoverRemedy(i, v.Slot, false)
 		}
-		return Remedy{Text: "to choose other voters", Command: "form update " + i.Name + " --voters auto"}
+		return advice.Textf("to choose other voters: {form update %s --voters auto}", i.Name)
 	})
 	return f
 }
@@ -221,11 +220,11 @@ func (n narrator) describeSite(i api.Instance, url string, left int) SiteFate {
 	f := SiteFate{Fate: newFate(i), URL: url, Left: left}
 	if left == 0 {
 		f.Severity, f.Text = Critical, fmt.Sprintf("%s would lose the only ingress of %s", i.Name, url)
-		f.Remedies = []Remedy{{Text: "run formd with --ingress on another node, and add its address to DNS"}}
+		f.Remedies = remediesOf(advice.Plain("run formd with --ingress on another node, and add its address to DNS"))
 		return f
 	}
 	f.Text = fmt.Sprintf("%s would keep %d of the ingress nodes of %s", i.Name, left, url)
-	f.Remedies = []Remedy{{Text: "remove the address of " + n.dying + " from DNS"}}
+	f.Remedies = remediesOf(advice.Plain("remove the address of " + n.dying + " from DNS"))
 	return f
 }
 

@@ -44,7 +44,7 @@ type Edit struct {
 func ForRestore(ctx context.Context, domains []string, source, name string) Edit {
 	rules := domain.Rules(domains)
 	if name != source && len(rules) > 0 {
-		progress.Note(ctx, Kind, "%s does not get the domains of %s\nhint: to move one: form domain add %[1]s %[3]s --move", name, source, rules[0].Address())
+		progress.Note(ctx, Kind, "%s does not get the domains of %s\nhint: to move one: {form domain add %[1]s %[3]s --move}", name, source, rules[0].Address())
 		return Edit{}
 	}
 	return Edit{Restore: rules}
@@ -86,7 +86,7 @@ func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]st
 	}
 	for i, r := range slices.Concat(e.File, e.Restore) {
 		if other := d.findHolder(r); other != "" {
-			progress.Warn(ctx, Kind, "%s does not get the domain %s, because %s has it\nhint: to move it: form domain add %[1]s %[2]s --move", spec.Name, r.Address(), other)
+			progress.Warn(ctx, Kind, "%s does not get the domain %s, because %s has it\nhint: to move it: {form domain add %[1]s %[2]s --move}", spec.Name, r.Address(), other)
 			continue
 		}
 		if i < len(e.File) {
@@ -99,7 +99,7 @@ func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]st
 	}
 	for i, r := range slices.Concat(e.Ensure, e.Set) {
 		if other := d.findHolder(r); other != "" {
-			return nil, usererr.Errorf(api.ExitFailed, "%s belongs to your instance %s", r.Address(), other).Hint("to move it to an existing instance: form domain add %s %s --move", spec.Name, r.Address())
+			return nil, usererr.Errorf(api.ExitFailed, "%s belongs to your instance %s", r.Address(), other).Hint("to move it to an existing instance: {form domain add %s %s --move}", spec.Name, r.Address())
 		}
 		if i >= len(e.Ensure) || r.String() != r.Address() || domain.Index(d.rules, r.Address()) < 0 {
 			d.putRule(ctx, r)
@@ -107,7 +107,7 @@ func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]st
 	}
 	for _, r := range d.rules {
 		if err := d.checkRule(r); err != nil && slices.Contains(before, r) && !slices.Contains(e.Set, r) {
-			progress.Warn(ctx, Kind, "%v\nhint: to remove the domain: form domain rm %s", err, r.Address())
+			progress.Warn(ctx, Kind, "%v\nhint: to remove the domain: {form domain rm %s}", err, r.Address())
 		} else if err != nil {
 			return nil, err
 		}
@@ -160,7 +160,7 @@ func (d *draft) checkRule(r domain.Rule) error {
 		return refuse("only an ingress gives out names that contain an owner's key")
 	case r.Redirect == "" && policy.DomainPort(d.spec, r) == 0:
 		return refuse("it exposes no TCP port, or several and no usual one").
-			Hint("name the app's port: --port 8080 for form domain add, and elsewhere '%s port=8080'", r.Address())
+			Hint("name the app's port: --port 8080 for {form domain add}, and elsewhere '%s port=8080'", r.Address())
 	}
 	all := slices.Clone(d.rules)
 	for _, other := range d.others {
@@ -199,7 +199,7 @@ func (d *draft) encodeRules() (out []string, err error) {
 	encoded, err := stmt.Marshal(out)
 	if count := len(policy.CurrentDomains(out)); err == nil && (count > domain.MaxRules || len(encoded) > crdt.MaxValue) {
 		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d", d.spec.Name, count, len(encoded), domain.MaxRules, crdt.MaxValue).
-			Hint("see which it has: form domain ls %s", d.spec.Name)
+			Hint("see which it has: {form domain ls %s}", d.spec.Name)
 	}
 	return out, err
 }

@@ -3,7 +3,6 @@ package packs
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/ipfs/go-cid"
@@ -12,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 )
@@ -70,17 +70,14 @@ func pushMissingPack(ctx context.Context, c *client.Client, i api.Instance) erro
 
 // FetchHints returns what the owner can do about an instance whose node cannot fetch its pack. It is
 // empty for other instances.
-func FetchHints(i api.Instance) []string { return client.HintsOf(FetchRemedies(i)) }
-
-// FetchRemedies is FetchHints as remedies.
-func FetchRemedies(i api.Instance) []client.Remedy {
+func FetchHints(i api.Instance) []advice.Text {
 	if !i.HasCode(codes.FetchFailed) {
 		return nil
 	}
-	return []client.Remedy{ResendRemedy(i.Name, i.Pack), {Text: "or ship its files again, or restore a backup of this release: form restore FILE"}}
+	return []advice.Text{ResendRemedy(i.Name, i.Pack), advice.Textf("or ship its files again, or restore a backup of this release: {form restore FILE}")}
 }
 
 // ResendRemedy sends the pack of an instance again.
-func ResendRemedy(name, pack string) client.Remedy {
-	return client.Remedy{Text: "if no node has the pack any more, send it from the machine that shipped it", Command: fmt.Sprintf("form ship %s --name %s", pack, name)}
+func ResendRemedy(name, pack string) advice.Text {
+	return advice.Textf("if no node has the pack any more, send it from the machine that shipped it: {form ship %s --name %s}", pack, name)
 }

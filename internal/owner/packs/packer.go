@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -36,7 +37,7 @@ type baseSource struct {
 }
 
 func (b baseSource) Bases(ctx context.Context) ([]api.Base, error) { return Bases(ctx, b.c) }
-func (baseSource) Explain(err error) (string, []string, int)       { return client.Explain(err) }
+func (baseSource) Explain(err error) (string, []advice.Text, int)  { return client.Explain(err) }
 
 func (b baseSource) FetchPack(ctx context.Context, id cid.Cid) error {
 	return b.c.FetchPack(ctx, b.store, id)

@@ -51,7 +51,7 @@ func PushFor(ctx context.Context, c *client.Client, id cid.Cid, s crdt.Spec) (er
 		if err := hosting.Check(ctx, c, hosts); err != nil {
 			return err
 		}
-		return usererr.Errorf(api.ExitFailed, "none of the hosts of %s accepts its pack", s.Name).Hint("to see why: form explain %s", s.Name)
+		return usererr.Errorf(api.ExitFailed, "none of the hosts of %s accepts its pack", s.Name).Hint("to see why: {form explain %s}", s.Name)
 	}
 	c.Offer(id, targets)
 	return pushToFirst(ctx, c, targets, id, proof)

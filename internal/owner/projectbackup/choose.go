@@ -96,7 +96,7 @@ func chooseForInstance(l backups.List, first backups.Listed, isNamed func(backup
 		}
 	}
 	if len(ch.backups) == 0 {
-		return ch, usererr.Errorf(api.ExitFailed, "backup %s belongs to %s, which is no valid replica", first.ID, first.Replica()).Hint("delete it with form backups rm")
+		return ch, usererr.Errorf(api.ExitFailed, "backup %s belongs to %s, which is no valid replica", first.ID, first.Replica()).Hint("delete it with {form backups rm}")
 	}
 	return ch, nil
 }

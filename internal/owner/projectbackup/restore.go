@@ -177,7 +177,7 @@ func (p *RestorePlan) prepareService(ctx context.Context, s *service) (err error
 	}
 	for _, b := range s.todo {
 		if s.present.ID != "" && b.Manifest().HasData() && b.Slot >= s.present.Desired.Replicas {
-			return usererr.Errorf(api.ExitUsage, "%s has no replica %d for backup %s; nothing was changed", s.name(), b.Slot, b.ID).Hint("form scale %s %d", s.name(), b.Manifest().Replicas)
+			return usererr.Errorf(api.ExitUsage, "%s has no replica %d for backup %s; nothing was changed", s.name(), b.Slot, b.ID).Hint("{form scale %s %d}", s.name(), b.Manifest().Replicas)
 		}
 		d, err := p.request.From.Download(ctx, b, p.c.PackStore())
 		if err != nil {
@@ -240,7 +240,7 @@ func (p *RestorePlan) Apply(ctx context.Context) ([]Outcome, error) {
 	}
 	if len(p.lacking) > 0 {
 		failure.Text += fmt.Sprintf("\n%s has no backup of %s", p.request.From.Place, strings.Join(p.lacking, ", "))
-		failure.Hint("restore those from another place, or start them without data: form up -d")
+		failure.Hint("restore those from another place, or start them without data: {form up -d}")
 	}
 	if failure.Text == "" {
 		return done, nil
@@ -285,7 +285,7 @@ func (p *RestorePlan) awaitService(ctx context.Context, n need) error {
 			slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && (!n.mustEnd || r.Code == codes.Completed) }):
 			return true, nil
 		case w.HasFailed(i):
-			return false, usererr.Errorf(api.ExitFailed, "%s", appinfo.StatusText(i)).Hint("%s", p.c.LogHint(i))
+			return false, usererr.Errorf(api.ExitFailed, "%s", p.c.StatusText(i)).Hint("%s", p.c.LogHint(i))
 		}
 		_, err := await.ResyncSecrets(ctx, p.c, i)
 		return false, err

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -20,24 +21,24 @@ const KindPackName progress.Kind = "pack-name"
 
 // ChooseReleased returns the one of several packs that is the current release of the instance with their name.
 // If none is, it returns a hint instead. It fails if it cannot find such an instance.
-func ChooseReleased(ctx context.Context, c *client.Client, packs *packer.NameError) (id cid.Cid, hint string, err error) {
+func ChooseReleased(ctx context.Context, c *client.Client, packs *packer.NameError) (id cid.Cid, hint advice.Text, err error) {
 	ref, err := client.ParseWholeRef(packs.Name)
 	if err != nil {
-		return cid.Undef, "", err
+		return cid.Undef, nil, err
 	}
 	i, err := c.FindWhole(ctx, ref)
 	if err != nil {
-		return cid.Undef, "", err
+		return cid.Undef, nil, err
 	}
 	at := slices.IndexFunc(packs.Matches, func(id cid.Cid) bool { return id.String() == i.Pack })
 	switch {
 	case at < 0:
-		return cid.Undef, "the instance " + i.Name + " runs none of them; to fetch its pack: form pack pull " + i.Pack, nil
+		return cid.Undef, advice.Textf("the instance %s runs none of them; to fetch its pack: {form pack pull %s}", i.Name, i.Pack), nil
 	case appinfo.ServingPack(i) != i.Pack:
-		return cid.Undef, "nodes have undone the release " + i.Pack + " of the instance " + i.Name + "; see form status " + i.Name, nil
+		return cid.Undef, advice.Textf("nodes have undone the release %s of the instance %s; see {form status %s}", i.Pack, i.Name, i.Name), nil
 	}
 	progress.Note(ctx, KindPackName, "%d packs are named %s; taking %s, the current release of that instance", len(packs.Matches), packs.Name, i.Pack)
-	return packs.Matches[at], "", nil
+	return packs.Matches[at], nil, nil
 }
 
 // Find returns the caller's published pack that word names: by its CID, its name, or the start of a local

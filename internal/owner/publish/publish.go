@@ -28,7 +28,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-const listPublished = "to list your published packs: form pack publish"
+const listPublished = "to list your published packs: {form pack publish}"
 
 // Publication is a pack that the caller has published, as the connected node serves it.
 type Publication struct {
@@ -93,7 +93,7 @@ func loadSlots(ctx context.Context, c *client.Client) ([]crdt.Publication, error
 	slots, _ := client.ViewOf(network, stmt.Key{}, raws).PublicationsBy(owner)
 	if c.PackStore() != nil {
 		if err := notePublished(c.PackStore(), network, owner, slots); err != nil {
-			progress.Warn(ctx, client.KindPublish, "form pack ls cannot show which packs are published: %v", err)
+			progress.Warn(ctx, client.KindPublish, "{form pack ls} cannot show which packs are published: %v", err)
 		}
 	}
 	return slots, nil
@@ -115,7 +115,7 @@ func (p publisher) slotFor(pack cid.Cid) (crdt.Publication, error) {
 		return crdt.Publication{Slot: len(p.slots)}, nil
 	}
 	return crdt.Publication{}, usererr.Errorf(api.ExitFailed, "you have published %d packs, which is the limit", len(p.slots)).
-		Hint("to list them: form pack publish").Hint("to withdraw one: form pack publish %s --undo", p.slots[0].Pack)
+		Hint("to list them: {form pack publish}").Hint("to withdraw one: {form pack publish %s --undo}", p.slots[0].Pack)
 }
 
 func submitPublications(ctx context.Context, c *client.Client, p publisher, list ...crdt.Publication) error {
@@ -153,7 +153,7 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (Plan, error) {
 	err = c.WithStore(ctx, func(s *store.Store) (err error) {
 		if out.Root, err = packs.Ensure(ctx, c, s, pack); err != nil {
 			if _, notBase := s.Base(ctx, pack); notBase == nil {
-				return usererr.Errorf(api.ExitUsage, "%s is a base, and not a pack", pack).Hint("a base is published with each pack that uses it; to list the packs: form pack ls")
+				return usererr.Errorf(api.ExitUsage, "%s is a base, and not a pack", pack).Hint("a base is published with each pack that uses it; to list the packs: {form pack ls}")
 			}
 			return err
 		}
@@ -221,9 +221,9 @@ func Apply(ctx context.Context, c *client.Client, planned Plan) (Publication, er
 	case planned.Packages.Defined():
 		progress.Warn(ctx, client.KindPublish, "the connected node does not serve the packages, so nobody can rebuild the pack from it; it may have no more room for them\nhint: repeat the command, or try another node with --peer")
 	case slot.Packages != "":
-		progress.Note(ctx, client.KindPublish, "the connected node lacks the published packages\nhint: to send them: form pack publish %s --packages", planned.Pack)
+		progress.Note(ctx, client.KindPublish, "the connected node lacks the published packages\nhint: to send them: {form pack publish %s --packages}", planned.Pack)
 	default:
-		progress.Note(ctx, client.KindPublish, "the packages of INSTALL are not published, because they may come from a private archive; others need them to rebuild the pack\nhint: to publish them too: form pack publish %s --packages", planned.Pack)
+		progress.Note(ctx, client.KindPublish, "the packages of INSTALL are not published, because they may come from a private archive; others need them to rebuild the pack\nhint: to publish them too: {form pack publish %s --packages}", planned.Pack)
 	}
 	return list[at], nil
 }

@@ -269,6 +269,6 @@ func ListKeys(devices []crdt.Device, s crdt.Spec) (out []Reader) {
 func WarnPublicVariables(ctx context.Context, before, after crdt.Spec) {
 	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(after.Env)), func(k string) bool { return before.Env[k] == after.Env[k] })
 	if after.PublicChain && len(changed) > 0 {
-		progress.Warn(ctx, client.KindPublish, "the site of %s serves its chain, so anybody can read the value of %s\nhint: keep private values in secrets: form secret set %[1]s NAME --env", after.Name, strings.Join(changed, ", "))
+		progress.Warn(ctx, client.KindPublish, "the site of %s serves its chain, so anybody can read the value of %s\nhint: keep private values in secrets: {form secret set %[1]s NAME --env}", after.Name, strings.Join(changed, ", "))
 	}
 }

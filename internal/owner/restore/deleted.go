@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -56,7 +57,7 @@ func Deleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (Re
 	pending, err := findResumable(ctx, c, p)
 	if e, ok := errors.AsType[*usererr.Error](err); ok && p.Instance.ID != "" {
 		if left, _, _ := surveyDeleted(ctx, c); slices.ContainsFunc(left, func(v deletedVolumes) bool { return v.belongTo(h) }) { // an error only loses a hint
-			e.Hint("to restore under another name: form restore --deleted %s --name %s-old", cmp.Or(h.Text, h.Name), h.Name)
+			e.Hint("to restore under another name: {form restore --deleted %s --name %s-old}", cmp.Or(h.Text, h.Name), h.Name)
 		}
 	}
 	if err != nil {
@@ -216,7 +217,7 @@ func planDeleted(ctx context.Context, c *client.Client, p *Plan, h client.Ref, r
 		return err
 	}
 	if p.Source.Replicas > 1 && replicas == 1 {
-		progress.Warn(ctx, client.KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: form scale %[1]s %d", p.Name, p.Source.Replicas)
+		progress.Warn(ctx, client.KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: {form scale %[1]s %d}", p.Name, p.Source.Replicas)
 	}
 	if p.Source.Replicas = replicas; at < 0 {
 		return planWithoutRecord(ctx, c, p)
@@ -289,7 +290,7 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 		if len(p.further) > 0 && len(spec.Operators) == 1 {
 			return hosts, usererr.Errorf(api.ExitUsage, "the interrupted command had --on, and the other replicas of %s need those hosts", p.Name).Hint("%s", p.target.Command)
 		}
-		progress.Warn(ctx, client.KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\nhint: to name its hosts afterwards, use form update %[1]s --on", p.Name)
+		progress.Warn(ctx, client.KindHosts, "the interrupted command had --on, and this one has not, so %s stays on its present node\nhint: to name its hosts afterwards, use {form update %[1]s --on}", p.Name)
 		return hosting.Choice{Keys: spec.Operators}, nil
 	case saved.ID != "":
 		hosts = hosting.Choice{Keys: saved.Operators, IsAny: saved.AnyHost}
@@ -332,8 +333,8 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 		if n, _ := list.Find(v.node); !list.Allows(n) {
 			name := c.NodeName(ctx, n.Key)
 			return hosts, usererr.Errorf(api.ExitFailed, "the volumes are on %s, which is not one of the hosts; nothing was restored", name).
-				Hint("add --on %s; afterwards, form update %s --on NODE moves the instance", name, p.Name)
+				Hint("add --on %s; afterwards, {form update %s --on NODE} moves the instance", name, p.Name)
 		}
 	}
-	return hosts, hosting.CheckExposure(ctx, c, s, hosting.PrivateData(false, true), true, "run the command with")
+	return hosts, hosting.CheckExposure(ctx, c, s, hosting.PrivateData(false, true), true, advice.Plain("run the command with"))
 }

@@ -78,9 +78,9 @@ func PlanErase(ctx context.Context, c *client.Client, h client.Ref) (*ErasePlan,
 	}
 	e := usererr.Errorf(api.ExitNotFound, "no node has volumes of a deleted instance %s", h.Name)
 	if i, _, err := c.Find(ctx, h); err == nil { // an error only loses a hint
-		e.Hint("%s still exists; to erase its volumes, delete it first: form rm %[1]s", i.Name)
+		e.Hint("%s still exists; to erase its volumes, delete it first: {form rm %[1]s}", i.Name)
 	} else if vm, _, err := findDeletedRecords(progress.WithObserver(ctx, nil), c, h); err == nil && vm.Name != h.Name {
-		e.Hint("%s shared its volumes with other services; to erase those of all: form disk erase %s", h.Name, vm.Name)
+		e.Hint("%s shared its volumes with other services; to erase those of all: {form disk erase %s}", h.Name, vm.Name)
 	}
 	return nil, e
 }

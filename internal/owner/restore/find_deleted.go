@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -172,7 +173,7 @@ func acceptOlderCopy(ctx context.Context, c *client.Client, h client.Ref, v dele
 		e = usererr.Errorf(api.ExitUnreachable, "%s; %s may be on a node that does not answer: %s", text, later, strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again")
 	}
-	return e.Hint("to use the copy: form restore --deleted %s --accept-loss", cmp.Or(h.Text, h.Name))
+	return e.Hint("to use the copy: {form restore --deleted %s --accept-loss}", cmp.Or(h.Text, h.Name))
 }
 
 // rank puts the replicas of one instance first, in the order of their slots.
@@ -184,8 +185,8 @@ func (v deletedVolumes) rank(instance string) int {
 }
 
 // offer describes the volumes, with the command that restores them.
-func (v deletedVolumes) offer() string {
-	return fmt.Sprintf("to restore replica %d of the instance deleted at %s (%s): form restore --deleted %s/%[1]d --name %[5]s-old",
+func (v deletedVolumes) offer() advice.Text {
+	return advice.Textf("to restore replica %d of the instance deleted at %s (%s): {form restore --deleted %s/%[1]d --name %[5]s-old}",
 		v.Slot, phrase.Time(v.Since), phrase.Bytes(v.Used), v.instanceID(), v.Name)
 }
 
@@ -198,7 +199,7 @@ func noVolumesError(ctx context.Context, c *client.Client, h client.Ref, all []d
 	if len(others) > 0 {
 		e.Hint("the nodes have volumes of these deleted instances: %s", strings.Join(others, ", "))
 	}
-	return e.Hint("if you have a backup, pass its file to form restore instead")
+	return e.Hint("if you have a backup, pass its file to {form restore} instead")
 }
 
 // lastEventOfDeleted returns the latest event of the user's last deleted instance with this name or
@@ -275,7 +276,7 @@ func surveyVolumes(ctx context.Context, c *client.Client, list func(*api.Client,
 		}
 	}
 	if len(silent) > 0 && len(silent) == len(nodes) {
-		return nil, nil, usererr.Errorf(api.ExitUnreachable, "no node lists the volumes of deleted instances: %s", silent[0]).Hint("check the nodes with form node ls, and try again")
+		return nil, nil, usererr.Errorf(api.ExitUnreachable, "no node lists the volumes of deleted instances: %s", silent[0]).Hint("check the nodes with {form node ls}, and try again")
 	}
 	slices.SortFunc(all, func(x, y deletedVolumes) int { return -appinfo.CompareTimes(x.Since, y.Since) })
 	return all, silent, nil

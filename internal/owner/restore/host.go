@@ -34,23 +34,23 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 			w.CheckAgainAt(time.Now().Add(checkpoints.ConfirmPause))
 			return j.hostKnowsSecrets(ctx)
 		case err == nil && w.HasFailed(i), r.Node.IsZero() && i.Status == api.StatusFailure:
-			e := usererr.Errorf(api.ExitFailed, "%s; nothing was restored", appinfo.StatusText(i)).Hint("to see why: form explain %s", i.Name)
+			e := usererr.Errorf(api.ExitFailed, "%s; nothing was restored", j.StatusText(i)).Hint("to see why: {form explain %s}", i.Name)
 			if i.Code == codes.OverQuota {
 				e.Hint("%s", edit.QuotaRemedy)
 			} else if i.HasCode(codes.FetchFailed) && i.Pack != j.plan.Source.Pack {
 				e.Hint("%s", backupPackHint(i.Name, j.plan.Source.Pack))
 			} else if j.plan.deleted == nil && r.Node.IsZero() && len(i.StrandedOn) == 0 {
-				e.Hint("if no node has its labels or region, drop them, and run the command again: form update %s --label KEY- --region ''", i.Name)
+				e.Hint("if no node has its labels or region, drop them, and run the command again: {form update %s --label KEY- --region ''}", i.Name)
 			}
 			return false, e
 		case err == nil || i.Status == api.StatusPending:
 			return false, nil
 		case r.Live == "dead" && e != nil && i.Code == codes.NeedsTakeover:
-			return false, e.Hint("or let a standby take over, and then restore again: form takeover %s/%d", i.Name, r.Slot)
+			return false, e.Hint("or let a standby take over, and then restore again: {form takeover %s/%d}", i.Name, r.Slot)
 		case r.Live == "dead" && e != nil && j.plan.Replaces && j.plan.files == nil:
 			return false, e.Hint("or run the command again, to restore it on another node")
 		case r.Live == "dead" && e != nil:
-			return false, e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
+			return false, e.Hint("if the node is lost for good, give up its volumes and then restore again: {form node forget %s}", r.Node)
 		}
 		return false, err
 	})
@@ -117,7 +117,7 @@ func (j *restoreJob) hostReplica(ctx context.Context, i api.Instance) (api.Repli
 	if r.Node != j.host.Node || r.Live != "dead" && !appinfo.HoldsSlot(r) {
 		j.lostHost = true
 		return r, usererr.Errorf(api.ExitFailed, "%s/%d has left node %s, which got its data, so it may not be restored", i.Name, j.plan.Slot, j.NodeName(ctx, j.host.Node)).
-			Hint("to see why: form events %s", i.Name).Hint("then run the same command again")
+			Hint("to see why: {form events %s}", i.Name).Hint("then run the same command again")
 	}
 	j.lostHost = r.Live == "dead" && i.HasCopies()
 	return r, err
@@ -149,7 +149,7 @@ func (j *restoreJob) withdraw(ctx context.Context, cause error) error {
 	}
 	progress.Note(ctx, client.KindRestore, "the restore of %s/%d is withdrawn, so its node does not carry it out later", j.inst.Name, j.plan.Slot)
 	if j.disk.Change != nil && j.disk.To.Leaves != "" {
-		progress.Warn(ctx, client.KindDisk, "%s has changed to the backup's pack\nhint: unless you repeat the restore, return to its own: form update %[1]s %s --keep-disk", j.inst.Name, j.disk.To.Leaves)
+		progress.Warn(ctx, client.KindDisk, "%s has changed to the backup's pack\nhint: unless you repeat the restore, return to its own: {form update %[1]s %s --keep-disk}", j.inst.Name, j.disk.To.Leaves)
 	}
 	return cause
 }

@@ -23,11 +23,11 @@ func TestARefusalByTheQuotaGivesItsRemedy(t *testing.T) {
 	ctx, _ := clienttest.Listen(t)
 	restore := restoreJob{Client: c, plan: &Plan{}, inst: n.AddInstance("clone")}
 	for verb, err := range map[string]error{"ship": await.Ready(ctx, c, serving.ID, await.Release{Pack: clienttest.SomePack}), "restore": restore.awaitHost(ctx)} {
-		if _, hints, _ := client.Explain(err); len(hints) != 2 || !slices.Contains(hints, edit.QuotaRemedy.String()) { // and form explain
+		if _, hints, _ := client.Explain(err); len(hints) != 2 || !slices.ContainsFunc(hints, edit.QuotaRemedy.Equal) { // and form explain
 			t.Errorf("%s: the hints are %q", verb, hints)
 		}
 	}
-	if got := status.FailureHint(c, n.Instance(c, serving.ID)); got != edit.QuotaRemedy.String() {
+	if got := status.FailureHint(c, n.Instance(c, serving.ID)); !got.Equal(edit.QuotaRemedy) {
 		t.Errorf("status: the hint is %q", got)
 	}
 }

@@ -157,7 +157,7 @@ func (p *Plan) updatePassword(ctx context.Context, h *ship.Inheritance, r relati
 		return usererr.Errorf(api.ExitUsage, "the site of %s has a password, which the swarm no longer has; nothing was changed", all[at]).Hint("add --site-password with a file that has a password")
 	case saved < 0 || !slices.Equal(password.Value, p.Source.Secrets[saved].Value):
 		p.Source.Secrets = backup.WithPassword(slices.Clone(p.Source.Secrets), password.Value)
-		progress.Note(ctx, ship.KindInherited, "%s gets the site's password of %s\nhint: to open the site to everybody: form site password rm %[1]s", p.Name, all[at])
+		progress.Note(ctx, ship.KindInherited, "%s gets the site's password of %s\nhint: to open the site to everybody: {form site password rm %[1]s}", p.Name, all[at])
 	}
 	return nil
 }

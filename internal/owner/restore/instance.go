@@ -230,7 +230,7 @@ func (j *restoreJob) warnOtherReplicas(ctx context.Context) {
 	i, others := j.inst, appinfo.CountWantedSlots(j.inst)-1
 	if len(j.waiting) > 0 {
 		progress.Warn(ctx, client.KindRestore, "each replica has its own volumes; %s/%d and any others without data wait for theirs\n"+
-			"hint: restore a backup into each: form restore FILE --name %[1]s/%[2]d\nhint: or start them empty: form start %[1]s", i.Name, j.waiting[0])
+			"hint: restore a backup into each: {form restore FILE --name %[1]s/%[2]d}\nhint: or start them empty: {form start %[1]s}", i.Name, j.waiting[0])
 	}
 	if j.plan.Instance.ID == "" && j.plan.deleted == nil && len(j.waiting) < others {
 		progress.Warn(ctx, client.KindRestore, "only %s/%d has the data; %s started with empty volumes", i.Name, j.plan.Slot, phrase.Count(others-len(j.waiting), "other replica"))

@@ -101,8 +101,8 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 		if !w.Passed(w.Begun, claimLimit) {
 			return false, nil
 		}
-		return false, usererr.Errorf(api.ExitFailed, "no node takes %s/%d: %s; nothing was restored", i.Name, slot, appinfo.StatusText(i)).
-			Hint("to see why: form explain %s", i.Name).Hint("then run the same command again")
+		return false, usererr.Errorf(api.ExitFailed, "no node takes %s/%d: %s; nothing was restored", i.Name, slot, j.StatusText(i)).
+			Hint("to see why: {form explain %s}", i.Name).Hint("then run the same command again")
 	})
 }
 

@@ -78,7 +78,7 @@ func planWithoutRecord(ctx context.Context, c *client.Client, p *Plan) error {
 		p.HeldFor = []string{crdt.UnknownSecrets} // an older node does not record the names
 	} else if !known && len(p.target.Secrets) == 0 {
 		progress.Note(ctx, client.KindSecrets, "%s is a new instance, so its app starts without secrets, such as passwords\n"+
-			"hint: to set one, also while this command waits: form secret set %[1]s KEY (add --env for a variable), then form restart %[1]s", p.Name)
+			"hint: to set one, also while this command waits: {form secret set %[1]s KEY} (add --env for a variable), then {form restart %[1]s}", p.Name)
 	}
 	return nil
 }

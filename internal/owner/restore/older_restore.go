@@ -86,7 +86,7 @@ func (j *restoreJob) restoreStepByStep(ctx context.Context) (err error) {
 	}
 	if j.inst.Desired.Phase == string(crdt.PhaseStopped) {
 		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its node restores it only at a start", j.inst.Name).
-			Hint("start it, and run the same command again: form start %s", j.inst.Name)
+			Hint("start it, and run the same command again: {form start %s}", j.inst.Name)
 	}
 	return request(ctx, drop) // its data is in the volumes now
 }
@@ -145,11 +145,11 @@ func olderHostsError(s crdt.Spec, i api.Instance, slot int) error {
 		Hint("start that node again, or upgrade formd on another")
 	for _, r := range i.Replicas {
 		if r.Slot == slot && r.Live == "dead" {
-			e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
+			e.Hint("if the node is lost for good, give up its volumes and then restore again: {form node forget %s}", r.Node)
 		}
 	}
 	if s.HasCopies() {
-		e.Hint("once the nodes of all copies are removed, start it empty, and restore again: form update %s --replicate off", s.Name)
+		e.Hint("once the nodes of all copies are removed, start it empty, and restore again: {form update %s --replicate off}", s.Name)
 	}
 	return e
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -67,7 +68,7 @@ type Plan struct {
 	IsLost bool
 	// ReplacesDisk and ChangesPack say what an existing instance gets beyond the volumes.
 	ReplacesDisk, ChangesPack bool
-	LeftOut                   string // warns that the disk does not return; may be ""
+	LeftOut                   checkpoints.Omission // warns that the disk does not return
 	// HeldFor names the secrets that a new instance lacks. Its app does not start without them.
 	HeldFor []string
 
@@ -120,7 +121,7 @@ func explainBackupError(label string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, backup.ErrWrongOwner):
-		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", label, err).Hint("use the key that made the backup: restore it with form key import, or set FORM_CONFIG to its kit")
+		return usererr.Errorf(api.ExitNotAllowed, "%s: %w", label, err).Hint("use the key that made the backup: restore it with {form key import}, or set FORM_CONFIG to its kit")
 	}
 	return usererr.Errorf(api.ExitUsage, "%s: %w; nothing was changed", label, err).Hint("the file may be truncated; check its size, or use another backup")
 }
@@ -210,7 +211,7 @@ func importBackupPack(ctx context.Context, c *client.Client, s *store.Store, pac
 			return nil // the swarm has the pack
 		}
 		return usererr.Errorf(api.ExitNotFound, "the backup was made with --no-base, and this machine lacks the base of its pack; nothing was changed").
-			Hint("if the pack has the swarm's default base: form base import default").
+			Hint("if the pack has the swarm's default base: {form base import default}").
 			Hint("otherwise give that command the base's FILE.car, or restore a backup that contains the base")
 	}
 	if err == nil && id.String() != pack {
@@ -278,8 +279,8 @@ func findResumable(ctx context.Context, c *client.Client, p *Plan) (crdt.Restore
 		}
 	}
 	return crdt.Restore{}, usererr.Errorf(api.ExitUsage, "instance %s already exists", p.Name).
-		Hint("if a command that created it was interrupted, the nodes have finished it: form status %s", p.Name).
-		Hint("choose another name, or delete that one first: form rm %s", p.Name)
+		Hint("if a command that created it was interrupted, the nodes have finished it: {form status %s}", p.Name).
+		Hint("choose another name, or delete that one first: {form rm %s}", p.Name)
 }
 
 // planNewInstance sets the secrets of an instance that has no data yet, and those that it lacks.
@@ -296,7 +297,7 @@ func planNewInstance(ctx context.Context, c *client.Client, p *Plan) (err error)
 	if p.Replaces {
 		others := slices.DeleteFunc(slices.Clone(to.Secrets), isSitePassword)
 		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(others) > 0 || to.Region != nil || to.Replicate.Mode != "" {
-			progress.Warn(ctx, client.KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: form update %[1]s, form secret set %[1]s", p.Name)
+			progress.Warn(ctx, client.KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: {form update %[1]s}, {form secret set %[1]s}", p.Name)
 		}
 		return nil
 	}
@@ -427,6 +428,6 @@ func PlanScheduled(ctx context.Context, c *client.Client, d *backups.Downloaded,
 }
 
 // backupPackHint is for a restore into an instance whose own pack may be lost.
-func backupPackHint(name, pack string) string {
-	return fmt.Sprintf("if its pack is lost, give it the backup's pack, and restore again: form ship %s --name %s", pack, name)
+func backupPackHint(name, pack string) advice.Text {
+	return advice.Textf("if its pack is lost, give it the backup's pack, and restore again: {form ship %s --name %s}", pack, name)
 }

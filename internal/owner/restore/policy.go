@@ -69,7 +69,7 @@ func planProtection(ctx context.Context, c *client.Client, p *Plan) error {
 		p.password = &edit.Secret{Name: sitepass.SecretName, Value: p.Source.Secrets[saved].Value}
 	case p.Source.Settings != nil && slices.Contains(p.Source.Settings.SecretNames, sitepass.SecretName):
 		return usererr.Errorf(api.ExitUsage, "the site in the backup had a password, which the backup omits, and %s has none; nothing was restored", p.Name).
-			Hint("add --site-password with a file that has a password, or first run: form site password set %s", spec.Name)
+			Hint("add --site-password with a file that has a password, or first run: {form site password set %s}", spec.Name)
 	default:
 		return nil
 	}
@@ -77,7 +77,7 @@ func planProtection(ctx context.Context, c *client.Client, p *Plan) error {
 		return secrets.ConfidentialPasswordError(p.Name)
 	}
 	if _, err := sitepass.Parse(p.password.Value); err != nil {
-		return usererr.Errorf(api.ExitUsage, "the password for the site of %s cannot be read: %w; nothing was restored", p.Name, err).Hint("first set one: form site password set %s", spec.Name)
+		return usererr.Errorf(api.ExitUsage, "the password for the site of %s cannot be read: %w; nothing was restored", p.Name, err).Hint("first set one: {form site password set %s}", spec.Name)
 	}
 	return secrets.RequirePasswordHosts(ctx, c, p.Instance)
 }
@@ -92,7 +92,7 @@ func requireSavedHosts(ctx context.Context, c *client.Client, p *Plan, target cr
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "the backup's data was only for the hosts %s, and other nodes may run %s; nothing was restored", c.NodeNames(ctx, saved), p.Name).
-		Hint("if those hosts still exist, first run: form update %s --on %s", target.Name, joinHosts(saved)).
+		Hint("if those hosts still exist, first run: {form update %s --on %s}", target.Name, joinHosts(saved)).
 		Hint("to accept the present hosts of %s, add --on %s", p.Name, cmp.Or(joinHosts(target.Operators), client.AnyHost))
 }
 
@@ -119,7 +119,7 @@ func requireSameHosts(ctx context.Context, c *client.Client, i api.Instance, on 
 		return err
 	}
 	return usererr.Errorf(api.ExitUsage, "%s exists, and a restore does not change its hosts; nothing was restored", i.Name).
-		Hint("change them first, then restore: form update %s --on %s", i.Name, strings.Join(on, ",")).
+		Hint("change them first, then restore: {form update %s --on %s}", i.Name, strings.Join(on, ",")).
 		Hint("or restore a separate instance there: add --name %s-copy", i.Name)
 }
 
@@ -149,7 +149,7 @@ func (j *restoreJob) finishPolicy(ctx context.Context) error {
 	had, err := j.continueSchedule(ctx)
 	if had && err == nil {
 		if _, err := backups.RunNow(ctx, j.Client, j.inst, j.plan.Slot, false); err != nil {
-			progress.Warn(ctx, client.KindBackup, "the newest backup of %s does not have the restored data yet: %v\nhint: form backups now %[1]s", j.inst.Name, err)
+			progress.Warn(ctx, client.KindBackup, "the newest backup of %s does not have the restored data yet: %v\nhint: {form backups now %[1]s}", j.inst.Name, err)
 		}
 	}
 	return cmp.Or(err, ctx.Err())
@@ -222,7 +222,7 @@ func (j *restoreJob) continueSchedule(ctx context.Context) (had bool, _ error) {
 		return false, err
 	}
 	warnNone := func(why any) (bool, error) {
-		progress.Warn(ctx, client.KindBackup, "%s has no schedule of backups: %v\nhint: to set one, see form backups set --help", i.Name, why)
+		progress.Warn(ctx, client.KindBackup, "%s has no schedule of backups: %v\nhint: to set one, see {form backups set --help}", i.Name, why)
 		return false, ctx.Err()
 	}
 	switch {
@@ -243,7 +243,7 @@ func (j *restoreJob) continueSchedule(ctx context.Context) (had bool, _ error) {
 		if err := backups.CheckPlaceOn(ctx, j.Client, node, i, s.Place); errors.Is(err, client.ErrOutdated) {
 			return warnNone(err)
 		} else if err != nil { // with a schedule, the status and the alerts keep telling
-			progress.Warn(ctx, client.KindBackup, "the backups of %s will fail: %v\nhint: to change their place, see form backups set --help", i.Name, err)
+			progress.Warn(ctx, client.KindBackup, "the backups of %s will fail: %v\nhint: to change their place, see {form backups set --help}", i.Name, err)
 		}
 	}
 	if s.Restored = time.Now().UTC(); p.Source.Made.After(s.Restored) { // a clock may be wrong
@@ -268,10 +268,10 @@ func (j *restoreJob) warnNotReturned(ctx context.Context) error {
 		return err
 	}
 	if saved.PublicChain && !spec.PublicChain && p.isSameApp() {
-		progress.Warn(ctx, client.KindSettings, "visitors can no longer verify %s\nhint: to allow that again, see form verify --help", p.Name)
+		progress.Warn(ctx, client.KindSettings, "visitors can no longer verify %s\nhint: to allow that again, see {form verify --help}", p.Name)
 	}
 	if saved.Phase == crdt.PhaseStopped && p.Instance.ID == "" {
-		progress.Note(ctx, client.KindRestore, "%s was stopped, but a new instance starts; to stop it afterwards: form stop %s", saved.Name, p.Name)
+		progress.Note(ctx, client.KindRestore, "%s was stopped, but a new instance starts; to stop it afterwards: {form stop %s}", saved.Name, p.Name)
 	}
 	if len(saved.Unknown) > 0 {
 		progress.Warn(ctx, client.KindSettings, "%s does not get these settings, which need a newer form: %.60q", p.Name, slices.Sorted(maps.Keys(saved.Unknown)))
@@ -297,7 +297,7 @@ func (j *restoreJob) warnNotReturned(ctx context.Context) error {
 	}
 	if len(list) > 0 {
 		progress.Warn(ctx, client.KindSettings, "%s keeps its own settings, so these do not return from the backup: %s\n"+
-			"hint: a new instance gets them all; delete %[1]s with form rm, and restore again", p.Name, strings.Join(slices.Compact(list), ", "))
+			"hint: a new instance gets them all; delete %[1]s with {form rm}, and restore again", p.Name, strings.Join(slices.Compact(list), ", "))
 	}
 	return nil
 }

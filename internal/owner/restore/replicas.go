@@ -81,7 +81,7 @@ func (p *Plan) findFurther(ctx context.Context, c *client.Client, h client.Ref, 
 	}
 	if len(missing) > 0 && len(silent) > 0 && !p.target.AcceptLoss {
 		return usererr.Errorf(api.ExitUnreachable, "the volumes of %s/%d may be on a node that does not answer: %s", h.Name, missing[0], strings.Join(silent[:min(len(silent), 10)], ", ")).
-			Hint("start that node, and try again").Hint("to restore the other replicas: form restore --deleted %s --accept-loss", cmp.Or(h.Text, h.Name))
+			Hint("start that node, and try again").Hint("to restore the other replicas: {form restore --deleted %s --accept-loss}", cmp.Or(h.Text, h.Name))
 	}
 	for n, v := range p.further {
 		if err := acceptOlderCopy(ctx, c, h, v, silent, p.target.AcceptLoss); err != nil {
@@ -89,7 +89,7 @@ func (p *Plan) findFurther(ctx context.Context, c *client.Client, h client.Ref, 
 		}
 		if slices.ContainsFunc(p.listDeleted()[:n+1], func(o deletedVolumes) bool { return o.node == v.node }) {
 			return usererr.Errorf(api.ExitFailed, "%s has the volumes of two replicas of %s, and can run only one; nothing was restored", c.NodeName(ctx, v.node), h.Name).
-				Hint("restore each as an instance of its own, first: form restore --deleted %s/%d", r.Spec.ID, p.Slot).Hint("%s", v.offer())
+				Hint("restore each as an instance of its own, first: {form restore --deleted %s/%d}", r.Spec.ID, p.Slot).Hint("%s", v.offer())
 		}
 	}
 	return nil

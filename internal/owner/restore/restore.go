@@ -325,7 +325,7 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 		case i.Spec.Labels[plan.VolumesLabel] == "" && !j.plan.Source.NoVolumes: // a pack without volumes was shipped
 			return false, j.overtakenError()
 		case w.HasFailed(i) && w.Passed(w.Begun, client.RestartGrace): // the app may have been failing before
-			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", appinfo.StatusText(i)).Hint("to see why: form events %s", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s; its node keeps trying to restore it", j.StatusText(i)).Hint("to see why: {form events %s}", i.Name)
 		case w.Passed(lastBusy, checkpoints.ConfirmGrace):
 			return false, j.withdraw(ctx, usererr.Errorf(api.ExitFailed, "the node of %s/%d no longer has the upload, and runs on with its earlier data", i.Name, r.Slot).
 				Hint("run the same command again"))
@@ -345,7 +345,7 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 
 func (j *restoreJob) overtakenError() error {
 	return usererr.Errorf(api.ExitFailed, "another command has changed or restored %s in the meantime, so it may not have this data", j.inst.Name).
-		Hint("check it, and run the same command again: form events %s", j.inst.Name)
+		Hint("check it, and run the same command again: {form events %s}", j.inst.Name)
 }
 
 // awaitApp waits until the replica is ready, held or stopped under the latest spec, whatever its pack.
@@ -369,7 +369,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			return true, nil
 		case w.HasFailed(i) && (!isOtherLost || w.Passed(w.Begun, client.RestartGrace)): // a lost replica fails each change until this one has it
 			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, await.ReleaseFailure(cmp.Or(guests.WithReasons(ctx, j.Client, i).Reason, r.Reason))).
-				Hint("%s", status.NotReadyHint(j.Client, i)).Hint("to see why: form explain %s", i.Name)
+				Hint("%s", status.NotReadyHint(j.Client, i)).Hint("to see why: {form explain %s}", i.Name)
 		}
 		return false, nil
 	})
@@ -383,7 +383,7 @@ func (j *restoreJob) warnReplacedDisk(ctx context.Context) error {
 	_, spec, err := j.LoadSpec(ctx, j.inst)
 	if err == nil && plan.Incarnation(&spec, spec.Pack) != j.disk.To.Name {
 		progress.Warn(ctx, checkpoints.KindLeftOut, "a release has given %s another disk meanwhile, so the restored changes outside its volumes are set aside\n"+
-			"hint: to run with them: form disk restore %[1]s %s", j.inst.Name, j.disk.To.Name)
+			"hint: to run with them: {form disk restore %[1]s %s}", j.inst.Name, j.disk.To.Name)
 	}
 	return err
 }
@@ -393,7 +393,7 @@ func (j *restoreJob) report(ctx context.Context) (done Result, err error) {
 	p, i := j.plan, j.inst
 	if p.Instance.ID == "" { // two commands that create the same name at once both succeed
 		if _, err := j.FindWhole(ctx, client.Ref{Text: p.Name, Name: p.Name, Slot: -1}); err != nil {
-			return done, usererr.Errorf(api.ExitFailed, "%s has the data, but: %w", i.ID, err).Hint("delete the other instance by its ID, with form rm")
+			return done, usererr.Errorf(api.ExitFailed, "%s has the data, but: %w", i.ID, err).Hint("delete the other instance by its ID, with {form rm}")
 		}
 	}
 	if planned := cmp.Or(p.Instance.Pack, p.Source.Pack); i.Pack != planned {
@@ -406,9 +406,9 @@ func (j *restoreJob) report(ctx context.Context) (done Result, err error) {
 		return done, err
 	}
 	if j.hadData && j.disk.To != nil {
-		progress.Note(ctx, client.KindRestore, "the previous disk and volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
+		progress.Note(ctx, client.KindRestore, "the previous disk and volumes are saved as a checkpoint: {form checkpoint ls %s}", i.Name)
 	} else if j.hadData {
-		progress.Note(ctx, client.KindRestore, "the previous volumes are saved as a checkpoint: form checkpoint ls %s", i.Name)
+		progress.Note(ctx, client.KindRestore, "the previous volumes are saved as a checkpoint: {form checkpoint ls %s}", i.Name)
 	}
 	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {
 		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, i.Reason)

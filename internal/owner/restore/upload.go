@@ -93,13 +93,13 @@ func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
 		if e.Code = api.ExitUsage; j.plan.Replaces {
 			return e.Hint("use another backup")
 		}
-		return e.Hint("delete the instance, which has no data, and use another backup: form rm %s", name)
+		return e.Hint("delete the instance, which has no data, and use another backup: {form rm %s}", name)
 	case e.Code == api.ExitNotFound: // the node has no VM for the replica yet
-		return e.Hint("run the command again once the replica has started; to see what it waits for: form explain %s", name)
+		return e.Hint("run the command again once the replica has started; to see what it waits for: {form explain %s}", name)
 	case e.Code == api.ExitUnreachable:
 		return e.Hint("run the same command again")
 	}
-	e.Hint("if the data is larger than the instance, enlarge it with form ship and a larger DISK or VOLUME, and run the command again; to see its sizes: form disk ls %s", name)
+	e.Hint("if the data is larger than the instance, enlarge it with {form ship} and a larger DISK or VOLUME, and run the command again; to see its sizes: {form disk ls %s}", name)
 	if j.plan.Replaces {
 		e.Hint("or restore into a new instance, with --name")
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -186,10 +187,10 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 		}
 	}
 	if serves := appinfo.ServingPack(i); pack != serves {
-		progress.Note(ctx, client.KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: form update %s %s --keep-disk", i.Name, disk, i.Name, serves)
+		progress.Note(ctx, client.KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: {form update %s %s --keep-disk}", i.Name, disk, i.Name, serves)
 	}
 	if now := slices.IndexFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskInUse && d.HasData && d.Name != disk }); now >= 0 {
-		progress.Note(ctx, client.KindDisk, "the current disk is set aside; to go back to it: form disk restore %s %s", i.Name, disks.Disks[now].Name)
+		progress.Note(ctx, client.KindDisk, "the current disk is set aside; to go back to it: {form disk restore %s %s}", i.Name, disks.Disks[now].Name)
 	}
 	err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: o.leavesLatestRelease(pack), Change: func(s *crdt.Spec) {
 		change(s)
@@ -220,8 +221,8 @@ func packOfDisk(i api.Instance, back []client.NodeDisk) (string, error) {
 	known := slices.DeleteFunc(slices.Clone(back), func(d client.NodeDisk) bool { return d.Pack == "" })
 	if len(known) == 0 {
 		return "", usererr.Errorf(api.ExitFailed, "the pack that disk %s ran with is unknown, because an older version of formd did not record it", back[0].Name).
-			Hint("if %s does not run that pack, run form ship in the pack's folder", i.Name).
-			Hint("then restore only the disk: form disk restore %s %s --keep-pack", i.Name, back[0].Name)
+			Hint("if %s does not run that pack, run {form ship} in the pack's folder", i.Name).
+			Hint("then restore only the disk: {form disk restore %s %s --keep-pack}", i.Name, back[0].Name)
 	}
 	return slices.MaxFunc(known, func(x, y client.NodeDisk) int { return appinfo.CompareTimes(x.Since, y.Since) }).Pack, nil
 }
@@ -268,8 +269,8 @@ func lostPackError(i api.Instance, disk, pack string, cause error) error {
 	if cause != nil {
 		e = usererr.Errorf(api.ExitNotFound, "disk %s ran with pack %s, which is unavailable: %w", disk, pack, cause)
 	}
-	return e.Hint("build the same files again: run form ship in their folder").
-		Hint("then restore only the disk: form disk restore %s %s --keep-pack", i.Name, disk)
+	return e.Hint("build the same files again: run {form ship} in their folder").
+		Hint("then restore only the disk: {form disk restore %s %s --keep-pack}", i.Name, disk)
 }
 
 // listLeftVolumes returns the volumes of the release that serves which root lacks.
@@ -297,12 +298,12 @@ func warnOtherPack(ctx context.Context, c *client.Client, s *store.Store, i api.
 				continue
 			}
 		}
-		hint := fmt.Sprintf("the replicas ran different packs; to see which: form disk ls %s", i.Name)
+		hint := advice.Textf("the replicas ran different packs; to see which: {form disk ls %s}", i.Name)
 		switch {
 		case asked && d.Pack == "":
-			hint = fmt.Sprintf("the disk's pack is unknown; to be safe, first ship that pack to %s", i.Name)
+			hint = advice.Textf("the disk's pack is unknown; to be safe, first ship that pack to %s", i.Name)
 		case asked:
-			hint = "to be safe, restore the disk's own pack too: omit --keep-pack"
+			hint = advice.Textf("to be safe, restore the disk's own pack too: omit --keep-pack")
 		}
 		ship.WarnMixed(ctx, i.Name, "the current pack", hint)
 		break
@@ -333,14 +334,14 @@ func pickDisks(ctx context.Context, c *client.Client, all []client.NodeDisk, i a
 	case name != "" && len(aside) == 0 && len(names) > 0:
 		return nil, usererr.Errorf(api.ExitNotFound, "no disk %q of %s is set aside; these are: %s", name, i.Name, strings.Join(names, ", "))
 	case len(aside) == 0:
-		return nil, usererr.Errorf(api.ExitNotFound, "no disk of %s is set aside", i.Name).Hint("to list the disks: form disk ls %s", i.Name)
+		return nil, usererr.Errorf(api.ExitNotFound, "no disk of %s is set aside", i.Name).Hint("to list the disks: {form disk ls %s}", i.Name)
 	case len(here) == 0:
 		d := aside[0]
 		e := usererr.Errorf(api.ExitFailed, "disk %s of replica %d is on node %s, but the replica runs on another node", d.Name, d.Slot, c.NodeName(ctx, d.Node))
 		if i.HasCopies() {
 			return nil, hosting.HintMoveBack(ctx, c, e, i, d.Slot, d.Node, hosting.ThenRunAgain)
 		}
-		return nil, e.Hint("you can restore it once that node runs the replica again: form explain %s", i.Name)
+		return nil, e.Hint("you can restore it once that node runs the replica again: {form explain %s}", i.Name)
 	}
 	latest := slices.MaxFunc(here, func(x, y client.NodeDisk) int { return appinfo.CompareTimes(x.Since, y.Since) })
 	return slices.DeleteFunc(here, func(d client.NodeDisk) bool { return d.Name != latest.Name }), nil

@@ -104,7 +104,7 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 	}
 	switch p.step = steps[back-1]; {
 	case r.Pack != "" && r.Pack != p.step.Pack:
-		return p, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, edit.ErrStalePlan).Hint("to see its releases again: form pack history %s", i.Name)
+		return p, usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, edit.ErrStalePlan).Hint("to see its releases again: {form pack history %s}", i.Name)
 	case p.step.IsFallback:
 		p.checkpoints = checkpointsBefore(p.disks.Disks, p.spec)
 		if err = checkFallbackDisks(ctx, c, i, p.spec, p.disks); err == nil {
@@ -131,15 +131,15 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 func explainMissingRelease(ctx context.Context, c *client.Client, i api.Instance, disks client.DiskSurvey, back, found int) error {
 	err := c.RequireHostsAnswered(ctx, i, disks, "the disk of that release of "+i.Name)
 	if e, isSilent := errors.AsType[*usererr.Error](err); isSilent {
-		return e.Hint("or go back without that disk: find the earlier pack with form pack ls, and run: form update %s CID", i.Name)
+		return e.Hint("or go back without that disk: find the earlier pack with {form pack ls}, and run: {form update %s CID}", i.Name)
 	} else if err != nil {
 		return err
 	}
 	c.NoteSilentNodes(ctx, disks)
 	return usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
 		i.Name, phrase.Count(back, "release"), found).
-		Hint("to return to any release, also one that changed only settings: form rollback %s", i.Name).
-		Hint("to list the releases: form releases %s", i.Name)
+		Hint("to return to any release, also one that changed only settings: {form rollback %s}", i.Name).
+		Hint("to list the releases: {form releases %s}", i.Name)
 }
 
 // checkEarlierRelease fails if an instance may not run the pack of a step, or cannot get its latest disk.
@@ -198,14 +198,14 @@ func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollb
 	}
 	to := p.step.disk
 	if p.hasSecrets {
-		progress.Note(ctx, client.KindSecrets, "%s keeps its present secrets, which may be newer than that release\nhint: to change one: form secret set %[1]s KEY", i.Name)
+		progress.Note(ctx, client.KindSecrets, "%s keeps its present secrets, which may be newer than that release\nhint: to change one: {form secret set %[1]s KEY}", i.Name)
 	}
 	if p.step.Disks == DisksReturn {
 		progress.Note(ctx, client.KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
 		return restoreDisk(ctx, c, DiskRestoreRequest{Instance: i, Disk: to.Name, order: order, isRollback: true}, p.disks)
 	}
 	if to.Name != "" { // this disk contains the changes to undo
-		progress.Note(ctx, client.KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form disk restore %s %s", i.Name, to.Name)
+		progress.Note(ctx, client.KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: {form disk restore %s %s}", i.Name, to.Name)
 	}
 	return shipOnEmptyDisks(ctx, c, i, to.Pack, order)
 }
@@ -218,8 +218,8 @@ func checkFallbackDisks(ctx context.Context, c *client.Client, i api.Instance, s
 	for _, r := range i.Replicas {
 		if i.HasCopies() && !r.OnTrial && disk != plan.Incarnation(&spec, spec.Pack) && !client.HasDisk(disks.Disks, r, disk) {
 			return usererr.Errorf(api.ExitFailed, "%s/%d is on %s, which lacks the disk of the previous release; nothing was changed", i.Name, r.Slot, c.NodeName(ctx, r.Node)).
-				Hint("find the node with disk %s, and move the replica there: form disk ls %s", disk, i.Name).
-				Hint("or return to the pack with empty disks: form update %s %s --new-disk", i.Name, previous.Pack)
+				Hint("find the node with disk %s, and move the replica there: {form disk ls %s}", disk, i.Name).
+				Hint("or return to the pack with empty disks: {form update %s %s --new-disk}", i.Name, previous.Pack)
 		}
 	}
 	return nil
@@ -268,9 +268,9 @@ func checkDiskUsable(ctx context.Context, c *client.Client, i api.Instance, late
 		hosting.HintMoveBack(ctx, c, err, i, latest.Slot, latest.Node, hosting.ThenRunAgain)
 	}
 	if older != nil {
-		err.Hint("the current node has an older disk, set aside at %s: form disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
+		err.Hint("the current node has an older disk, set aside at %s: {form disk restore %s %s}", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
 	}
-	return err.Hint("or return to the pack with an empty disk; the current disk is kept for a week: form update %s %s --new-disk", i.Name, latest.Pack)
+	return err.Hint("or return to the pack with an empty disk; the current disk is kept for a week: {form update %s %s --new-disk}", i.Name, latest.Pack)
 }
 
 // latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran. It omits those of

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -49,7 +50,7 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 			continue
 		}
 		var told *usererr.Error
-		if !errors.As(err, &told) || !strings.Contains(strings.Join(told.Hints, "\n"), tt.hint) {
+		if !errors.As(err, &told) || !strings.Contains(advice.Join(told.Hints, "\n").String(), tt.hint) {
 			t.Errorf("%s: %v, %+v", tt.name, err, told)
 		}
 	}

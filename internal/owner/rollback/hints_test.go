@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -34,7 +35,7 @@ func TestRollbackHintsOnlyAMoveThatIsAllowed(t *testing.T) {
 	} {
 		db.Spec.Operators = tt.hosts
 		var told *usererr.Error
-		if err := checkDiskUsable(t.Context(), c, db, client.NodeDisk{Node: lima}, nil); !errors.As(err, &told) || told.Hints[0] != tt.first || !slices.Contains(told.Hints, move) {
+		if err := checkDiskUsable(t.Context(), c, db, client.NodeDisk{Node: lima}, nil); !errors.As(err, &told) || told.Hints[0].String() != tt.first || !slices.Contains(advice.RenderAll(told.Hints, nil), move) {
 			t.Errorf("with %d hosts: %v, %+v", len(tt.hosts), err, told)
 		}
 	}

@@ -113,9 +113,9 @@ func (p *ReleasePlan) report(ctx context.Context, name string) {
 	}
 	switch p.Disks {
 	case DisksReturn:
-		progress.Note(ctx, client.KindDisk, "the disk of that release returns, and the present one is set aside for seven days: form disk ls %s", name)
+		progress.Note(ctx, client.KindDisk, "the disk of that release returns, and the present one is set aside for seven days: {form disk ls %s}", name)
 	case DisksEmpty:
-		progress.Note(ctx, client.KindDisk, "outside its volumes, %s starts with only the pack's files; its present disk is set aside for seven days: form disk ls %[1]s", name)
+		progress.Note(ctx, client.KindDisk, "outside its volumes, %s starts with only the pack's files; its present disk is set aside for seven days: {form disk ls %[1]s}", name)
 	}
 }
 
@@ -140,12 +140,12 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	switch {
 	case at >= 0 && !isFallback && r.Release == 0 && checkpoints.OpensPort(st.Spec, st.History[at].Spec):
 		return nil, usererr.Errorf(api.ExitFailed, "release %d of %s has a public port that is private now; nothing was changed", st.History[at].Number, i.Name).
-			Hint("to make it public again, name the release: form rollback %s --release %d", i.Name, st.History[at].Number)
+			Hint("to make it public again, name the release: {form rollback %s --release %d}", i.Name, st.History[at].Number)
 	case at >= 0 || isFallback:
 	case r.Release == 0:
-		return nil, usererr.Errorf(api.ExitNotFound, "%s has no earlier release that has served", i.Name).Hint("to list its releases: form releases %s", i.Name)
+		return nil, usererr.Errorf(api.ExitNotFound, "%s has no earlier release that has served", i.Name).Hint("to list its releases: {form releases %s}", i.Name)
 	default:
-		return nil, usererr.Errorf(api.ExitNotFound, "%s has no release %d; the swarm keeps the last %d", i.Name, r.Release, crdt.MaxRecords).Hint("to list them: form releases %s", i.Name)
+		return nil, usererr.Errorf(api.ExitNotFound, "%s has no release %d; the swarm keeps the last %d", i.Name, r.Release, crdt.MaxRecords).Hint("to list them: {form releases %s}", i.Name)
 	}
 	if at >= 0 && !r.Volumes {
 		if err := ship.CheckUploadsStay(ctx, c, st.Instance, st.History[at].Spec.Pack); err != nil {
@@ -249,7 +249,7 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 		Restarts: len(release.ChangedSecrets(st.FormerSecrets, secrets)) > 0,
 		Check: func(now *edit.State) error {
 			if api.Revision(now.Spec, now.Secrets) != api.Revision(st.Spec, st.Secrets) {
-				return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, edit.ErrStalePlan).Hint("to see its releases again: form releases %s", i.Name)
+				return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", i.Name, edit.ErrStalePlan).Hint("to see its releases again: {form releases %s}", i.Name)
 			}
 			return nil
 		},
@@ -270,11 +270,11 @@ func checkReturnFits(st *edit.State, r crdt.Record, trusted, next crdt.Spec) err
 	}
 	switch {
 	case st.DescribeRelease(len(st.History)-1).State != edit.ReleaseCurrent && r.Number == st.History.Latest().Number:
-		return refuse("that is its latest release, which has not become ready").Hint("to keep the release that serves: form rollback %s", next.Name)
+		return refuse("that is its latest release, which has not become ready").Hint("to keep the release that serves: {form rollback %s}", next.Name)
 	case next.Partition != trusted.Partition && next.Partition != st.Spec.Partition:
-		return refuse("its pack has a partition contract that the owner did not sign").Hint("if you trust the pack: form update %s %s", next.Name, next.Pack)
+		return refuse("its pack has a partition contract that the owner did not sign").Hint("if you trust the pack: {form update %s %s}", next.Name, next.Pack)
 	case next.Env[names.ServicesVariable] != st.Serving.Spec.Env[names.ServicesVariable]:
-		return refuse("its VM ran other services then").Hint("check out the earlier compose file, and run form up, which moves the services")
+		return refuse("its VM ran other services then").Hint("check out the earlier compose file, and run {form up}, which moves the services")
 	}
 	return nil
 }
@@ -303,7 +303,7 @@ func findReleasePack(ctx context.Context, c *client.Client, s *store.Store, p *R
 		return root, nil
 	}
 	return nil, cmp.Or(ctx.Err(), error(usererr.Errorf(api.ExitNotFound, "release %d of %s has the pack %s, which neither this machine nor a reachable node has; nothing was changed", r.Number, st.Spec.Name, p.Pack).
-		Hint("run the command on the machine that built the pack, or when its nodes answer: form node ls")))
+		Hint("run the command on the machine that built the pack, or when its nodes answer: {form node ls}")))
 }
 
 // chooseReturnDisk gives next the disk of its release if the replicas' nodes still have that disk. Otherwise it
@@ -329,11 +329,11 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 		}
 	case slices.ContainsFunc(appinfo.LiveHosts(i), func(k stmt.Key) bool { return slices.Contains(disks.Silent, k) }):
 		return usererr.Errorf(api.ExitUnreachable, "a node of %s does not answer, and may have the disk of release %d; nothing was changed", i.Name, p.Release).
-			Hint("check its nodes, and run the command again: form status %s", i.Name)
+			Hint("check its nodes, and run the command again: {form status %s}", i.Name)
 	case next.HasCopies() && !appinfo.SpecHasVolumes(*next): // the disk is where such an instance keeps its data
 		return usererr.Errorf(api.ExitFailed, "the node of %s lacks disk %s, which has the data of release %d; nothing was changed", i.Name, name, p.Release).
-			Hint("find the node with that disk, and move the replica there: form disk ls %s", i.Name).
-			Hint("or return to the pack with an empty disk: form update %s %s --new-disk", i.Name, p.Pack)
+			Hint("find the node with that disk, and move the replica there: {form disk ls %s}", i.Name).
+			Hint("or return to the pack with an empty disk: {form update %s %s --new-disk}", i.Name, p.Pack)
 	default:
 		p.Disks, name = DisksEmpty, ship.NewDiskName()
 	}

@@ -212,7 +212,7 @@ func TestOneSecretTooManyDoesNotAdviseDeletingInstances(t *testing.T) {
 	}
 	r.Ship("one", ship.Request{Secrets: all[1:]}) // it adds one
 	_, err := secrets.Set(t.Context(), r.Client, r.Instance(), "more", []byte("x"), nil)
-	if _, hints, code := client.Explain(err); code != api.ExitUsage || len(hints) != 1 || !strings.Contains(hints[0], "form secret rm") {
+	if _, hints, code := client.Explain(err); code != api.ExitUsage || len(hints) != 1 || !strings.Contains(hints[0].String(), "form secret rm") {
 		t.Errorf("got %v, with exit code %d and the hints %q", err, code, hints)
 	}
 }

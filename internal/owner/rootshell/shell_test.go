@@ -104,7 +104,7 @@ func TestFailedLoginQuotesSSH(t *testing.T) {
 func TestOnlyAnUnknownHostKeyGetsItsHint(t *testing.T) {
 	for output, want := range map[string]bool{"Host key verification failed.": true, "Connection timed out": false} {
 		_, err := openLocal(t, "echo '"+output+"' >&2; exit 255")
-		if e, ok := errors.AsType[*usererr.Error](err); !ok || strings.Contains(e.Hints[0], "host key") != want {
+		if e, ok := errors.AsType[*usererr.Error](err); !ok || strings.Contains(e.Hints[0].String(), "host key") != want {
 			t.Errorf("%s: %#v", output, err)
 		}
 	}

@@ -65,7 +65,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, name string) (e
 		return all[at], nil
 	}
 	if _, isPlain := i.Spec.Env[name]; isPlain {
-		return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the variable %.80q of %s is no secret", name, i.Name).Hint("to see it: form inspect %s --json", i.Name)
+		return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the variable %.80q of %s is no secret", name, i.Name).Hint("to see it: {form inspect %s --json}", i.Name)
 	}
-	return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the app of %s gets no secret or variable %.80q", i.Name, name).Hint("to list them: form secret ls %s", i.Name)
+	return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the app of %s gets no secret or variable %.80q", i.Name, name).Hint("to list them: {form secret ls %s}", i.Name)
 }

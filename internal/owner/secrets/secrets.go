@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -64,7 +65,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, name string, val
 	if err := edit.CheckSecret(name, value, s.Env); err != nil {
 		return 0, err
 	}
-	if err := hosting.CheckExposure(ctx, c, spec, hosting.PrivateData(true, false), true, "form update "+i.Name); err != nil {
+	if err := hosting.CheckExposure(ctx, c, spec, hosting.PrivateData(true, false), true, advice.Textf("{form update %s}", i.Name)); err != nil {
 		return 0, err
 	}
 	setAt := time.Now()
@@ -86,7 +87,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, name string, val
 // Remove removes a secret, or stops holding the app for one that is missing.
 func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) error {
 	if !edit.IsGuestSecret(name) {
-		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: form backups off %s", i.Name)
+		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: {form backups off %s}", i.Name)
 	}
 	if err := cmp.Or(client.RefuseFurtherService(i, "its secrets"), RefusePasswordSecret(i, name)); err != nil {
 		return err
@@ -106,7 +107,7 @@ func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) 
 		return err
 	}
 	if bundle, err := edit.OpenBundle(c, p.Author.Secrets(i.ID)); err == nil && bundle[name] != "" {
-		progress.Note(ctx, client.KindSecrets, "at its next start, %s gets the %s of its last deployed file again\nhint: to see that value: form secret get %[1]s %[2]s", i.Name, name)
+		progress.Note(ctx, client.KindSecrets, "at its next start, %s gets the %s of its last deployed file again\nhint: to see that value: {form secret get %[1]s %[2]s}", i.Name, name)
 	}
 	return p.AfterSecretChange(ctx, name)
 }

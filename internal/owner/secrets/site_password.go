@@ -114,7 +114,7 @@ func RemoveSitePassword(ctx context.Context, c *client.Client, i api.Instance) e
 	}
 	isPassword := func(s crdt.Secret) bool { return s.Name == sitepass.SecretName }
 	if spec.Labels[sitepass.Label] == "" && !slices.ContainsFunc(w.Author.Secrets(i.ID), isPassword) {
-		return usererr.Errorf(api.ExitNotFound, "%s has no password", i.Name).Hint("to set one: form site password set %s", i.Name)
+		return usererr.Errorf(api.ExitNotFound, "%s has no password", i.Name).Hint("to set one: {form site password set %s}", i.Name)
 	}
 	err = edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Labels = client.Edits{Drop: []string{sitepass.Label}}.ApplyTo(s.Labels) })
 	if err == nil {
@@ -135,7 +135,7 @@ func RemoveSitePassword(ctx context.Context, c *client.Client, i api.Instance) e
 }
 
 func openSitePassword(ctx context.Context, c *client.Client, i api.Instance) (w *edit.SecretWriter, spec crdt.Spec, err error) {
-	if err := cmp.Or(c.RequireOwner(i), c.RequireOwnersKey("change of a site's password"), client.RequireWholeSite(i, "password", "form site password set")); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), c.RequireOwnersKey("change of a site's password"), client.RequireWholeSite(i, "password", "site", "password", "set")); err != nil {
 		return nil, spec, err
 	}
 	if w, err = edit.NewSecretWriter(ctx, c, i); err == nil {
@@ -168,7 +168,7 @@ func OpenVerifier(key ed25519.PrivateKey, secrets []crdt.Secret) (sitepass.Verif
 // ConfidentialPasswordError refuses a site password for a confidential instance.
 func ConfidentialPasswordError(name string) error {
 	return usererr.Errorf(api.ExitUsage, "%s cannot have a site password, because it is confidential: its hosts cannot read its requests", name).
-		Hint("let the app check a password, and give it one with form secret set")
+		Hint("let the app check a password, and give it one with {form secret set}")
 }
 
 // checkExceptedPorts makes the owner decide about further public TCP ports, which may not speak HTTP.
@@ -176,18 +176,18 @@ func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
 	site, _ := policy.SitePort(spec)
 	for _, n := range except {
 		if n == site.Number {
-			return usererr.Errorf(api.ExitUsage, "--except-port: %d is the port of the site of %s", n, spec.Name).Hint("to open the site: form site password rm %s", spec.Name)
+			return usererr.Errorf(api.ExitUsage, "--except-port: %d is the port of the site of %s", n, spec.Name).Hint("to open the site: {form site password rm %s}", spec.Name)
 		} else if slices.Contains(policy.DomainPorts(spec), n) {
-			return usererr.Errorf(api.ExitUsage, "--except-port: a domain of %s leads to port %d, and every domain needs the password", spec.Name, n).Hint("to see its domains: form domain ls %s", spec.Name)
+			return usererr.Errorf(api.ExitUsage, "--except-port: a domain of %s leads to port %d, and every domain needs the password", spec.Name, n).Hint("to see its domains: {form domain ls %s}", spec.Name)
 		} else if !policy.IsPublic(spec, "tcp", n) {
-			return usererr.Errorf(api.ExitUsage, "--except-port: %s has no public TCP port %d", spec.Name, n).Hint("to see its ports: form inspect %s", spec.Name)
+			return usererr.Errorf(api.ExitUsage, "--except-port: %s has no public TCP port %d", spec.Name, n).Hint("to see its ports: {form inspect %s}", spec.Name)
 		}
 	}
 	for _, p := range policy.PublicPorts(spec) {
 		if p.Proto == "tcp" && p != site && !slices.Contains(policy.DomainPorts(spec), p.Number) && except == nil && !wasDecided {
 			return usererr.Errorf(api.ExitUsage, "%s has the further public TCP port %d, which would then answer only HTTP requests with the password", spec.Name, p.Number).
-				Hint("to leave that port as it is: form site password set %s --except-port %d", spec.Name, p.Number).
-				Hint("to protect all ports: form site password set %s --except-port none", spec.Name)
+				Hint("to leave that port as it is: {form site password set %s --except-port %d}", spec.Name, p.Number).
+				Hint("to protect all ports: {form site password set %s --except-port none}", spec.Name)
 		}
 	}
 	return nil
@@ -233,7 +233,7 @@ func AwaitSitePassword(ctx context.Context, c *client.Client, i api.Instance, sa
 			}
 			if !wakeup.Sleep(limited, passwordPollPause) {
 				return cmp.Or[error](ctx.Err(), usererr.Errorf(api.ExitTimeout, "the change is signed, but node %s may still serve %s as before: %v", c.NodeName(ctx, r.Node), i.Name, err).
-					Hint("check that node with form node ls, and run the command again"))
+					Hint("check that node with {form node ls}, and run the command again"))
 			}
 		}
 	}
@@ -266,7 +266,7 @@ func RefusePasswordSecret(i api.Instance, name string) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "the secret %s has the password of the site", name).
-		Hint("to set the password: form site password set %s", i.Name).Hint("to open the site to everybody: form site password rm %s", i.Name)
+		Hint("to set the password: {form site password set %s}", i.Name).Hint("to open the site to everybody: {form site password rm %s}", i.Name)
 }
 
 // ParseExceptedPorts returns nil for no words, and an empty list for "none".

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -176,7 +177,7 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 	ports := portsOf(self.Node.Addrs)
 	blocked := fmt.Sprintf("the node on %s runs, but does not answer on %s; %s", p.host(), rootshell.Printable(strings.Join(ports, " or ")), blameFirewall(p.server.facts))
 	hints := firewallHints(p.server.facts, ports...)
-	again := "then repeat: form node add " + p.request.Target.String()
+	again := advice.Textf("then repeat: {form node add %s}", p.request.Target)
 	if addr == "" && p.others == 0 && p.isFounder() {
 		return "", &usererr.Error{Code: api.ExitUnreachable, Text: blocked, Hints: append(hints, again)}
 	}
@@ -191,10 +192,10 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 		return "", err
 	case !joined:
 		e := usererr.Errorf(api.ExitUnreachable, "the node on %s runs, but has not joined the others: %s", p.host(), rootshell.Printable(self.Alone))
-		e.Hints = append(hints, "check that the other nodes' ports are open to this server too", again)
+		e.Hints = append(hints, advice.Textf("check that the other nodes' ports are open to this server too"), again)
 		return "", e
 	case addr == "":
-		progress.Warn(ctx, KindServer, "%s", withHints(blocked+"; it has reached the other nodes, but commands for its replicas may fail", hints))
+		progress.Warn(ctx, KindServer, "%s", advice.WithHints(blocked+"; it has reached the other nodes, but commands for its replicas may fail", hints...))
 	}
 	err = p.enterNetwork(ctx, addr)
 	if addr != "" && self.Alone != "" && (err != nil || !p.isLastNode(ctx)) {
@@ -249,7 +250,7 @@ func (p *AddPlan) confirmOperator(ctx context.Context, key stmt.Key) (node api.N
 	})
 	if err == nil && !known {
 		err = usererr.Errorf(api.ExitTimeout, "the node on %s runs, but the network has not learned that you operate it", p.host()).
-			Hint("to see why: %s sudo form doctor", p.request.Target.LoginCommand()).Hint("then repeat the command")
+			Hint("to see why: %s sudo {form doctor}", p.request.Target.LoginCommand()).Hint("then repeat the command")
 	}
 	if err == nil && !isOpen {
 		_, _, err = admin.ConfirmOperator(ctx, p.swarm, key.String(), false)
@@ -264,9 +265,8 @@ func (p *AddPlan) warnOfNode(ctx context.Context, self api.Self, node api.Node, 
 			progress.Warn(ctx, KindServer, "formd on %s: %s", p.host(), rootshell.Printable(w))
 		}
 	}
-	again := "form node add " + p.request.Target.String()
 	if !plan.Welcomes(node.Labels, &crdt.Spec{Owner: p.owner}) {
-		progress.Warn(ctx, KindServer, "the node does not accept your apps\nhint: %s --set accept=operator", again)
+		progress.Warn(ctx, KindServer, "the node does not accept your apps\nhint: {form node add %s --set accept=operator}", p.request.Target)
 	}
 	if node.Draining {
 		progress.Warn(ctx, KindServer, "the node is draining, so it takes no replicas\nhint: %s sudo form node undrain", p.request.Target.LoginCommand())
@@ -276,6 +276,6 @@ func (p *AddPlan) warnOfNode(ctx context.Context, self api.Self, node api.Node, 
 	}
 	if closed := closedPorts(ctx, ip, ingressPorts(p.settings.Config)); len(closed) > 0 {
 		text := fmt.Sprintf("sites on %s do not answer on %s; %s", p.host(), strings.Join(closed, " or "), blameFirewall(p.server.facts))
-		progress.Warn(ctx, KindServer, "%s", withHints(text, firewallHints(p.server.facts, closed...)))
+		progress.Warn(ctx, KindServer, "%s", advice.WithHints(text, firewallHints(p.server.facts, closed...)...))
 	}
 }

@@ -73,7 +73,7 @@ func (p *AddPlan) planNetwork(ctx context.Context) error {
 	case p.founds:
 		p.addStep("found a network, whose root key is derived from your key")
 		if !p.owner.IsZero() {
-			progress.Note(ctx, KindServer, "the kit has no network, so %s founds one; if this key has nodes already, also run form node add for one of them", p.host())
+			progress.Note(ctx, KindServer, "the kit has no network, so %s founds one; if this key has nodes already, also run {form node add} for one of them", p.host())
 		}
 	case p.isNew:
 		p.addStep("join network %s", short)
@@ -107,7 +107,7 @@ func (p *AddPlan) chooseNetwork(ctx context.Context) error {
 		p.network = *given
 		if _, err := given.Join(given.Root, stmt.RoleOwner, time.Now()); err != nil && !given.Root.IsZero() && !p.isFounder() {
 			return usererr.Errorf(api.ExitNotAllowed, "the kit is in no network, and the ticket in --join-file does not admit its key").
-				Hint("ask for a ticket that admits nodes and owners: form member invite")
+				Hint("ask for a ticket that admits nodes and owners: {form member invite}")
 		}
 	case node != nil && !node.isLeaving && p.root != nil && node.network.Root == stmt.KeyOf(p.root):
 		p.network = node.network
@@ -186,11 +186,11 @@ func (p *AddPlan) explainOtherNetwork() error {
 	e := refuse(p.host(), "has a node of another network (%s)", node.network.Network().Short())
 	switch {
 	case p.adopts && node.hasRootKey:
-		e.Hint("to use that network, get a ticket with: %s sudo form member invite; then pass it to form kit init --ticket", p.request.Target.LoginCommand())
+		e.Hint("to use that network, get a ticket with: %s sudo {form member invite}; then pass it to {form kit init --ticket}", p.request.Target.LoginCommand())
 	case p.adopts:
-		e.Hint("if you have founded that network, restore your key from its recovery words, and repeat the command: form kit init --key import --words-file -")
+		e.Hint("if you have founded that network, restore your key from its recovery words, and repeat the command: {form kit init --key import --words-file -}")
 	}
-	return e.Hint("to move its apps away first, run form node rm with a kit of that network").
+	return e.Hint("to move its apps away first, run {form node rm} with a kit of that network").
 		Hint("to stop its VMs and make the server a new node, add --replace; its keys and disks stay on the server")
 }
 
@@ -202,7 +202,7 @@ func (p *AddPlan) chooseInvite(ctx context.Context) (func(context.Context) (stmt
 	}
 	if given := p.request.Ticket; given != nil {
 		if _, err := given.Join(given.Root, stmt.RoleNode, time.Now()); err != nil && !given.Root.IsZero() {
-			return nil, usererr.Errorf(api.ExitNotAllowed, "the ticket in --join-file does not admit a node: %w", err).Hint("ask for a new one: form member invite --role node")
+			return nil, usererr.Errorf(api.ExitNotAllowed, "the ticket in --join-file does not admit a node: %w", err).Hint("ask for a new one: {form member invite --role node}")
 		}
 		return passOn(*given), nil
 	}
@@ -224,8 +224,8 @@ func (p *AddPlan) chooseInvite(ctx context.Context) (func(context.Context) (stmt
 		return passOn(p.network), nil
 	}
 	return nil, usererr.Errorf(api.ExitNotAllowed, "your key is only a member of network %s, and its ticket admits no node; nothing was changed", p.network.Network().Short()).
-		Hint("ask the holder of the root key for a ticket: form member invite --role node").
-		Hint("save it to a file, and run: form node add %s --join-file FILE", p.request.Target).
+		Hint("ask the holder of the root key for a ticket: {form member invite --role node}").
+		Hint("save it to a file, and run: {form node add %s --join-file FILE}", p.request.Target).
 		Hint("or found a network of your own with another kit: --config FOLDER")
 }
 

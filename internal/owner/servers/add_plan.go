@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/p2p"
 )
@@ -91,7 +92,7 @@ func (l Laptop) PlanAdd(ctx context.Context, r AddRequest) (_ *AddPlan, err erro
 	return p, nil
 }
 
-func warnAll(ctx context.Context, warnings []string) {
+func warnAll[T string | advice.Text](ctx context.Context, warnings []T) {
 	for _, w := range warnings {
 		progress.Warn(ctx, KindServer, "%s", w)
 	}
@@ -169,7 +170,7 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 				ports = append(ports, tcpPort(port))
 			}
 		}
-		progress.Warn(ctx, KindServer, "%s", withHints(fmt.Sprintf("the firewall of %s (%s) has no rule for the node's port", p.host(), f.text("firewall")), firewallHints(f, ports...)))
+		progress.Warn(ctx, KindServer, "%s", advice.WithHints(fmt.Sprintf("the firewall of %s (%s) has no rule for the node's port", p.host(), f.text("firewall")), firewallHints(f, ports...)...))
 	}
 	return s.check()
 }
@@ -209,7 +210,7 @@ func (p *AddPlan) planIngress(ctx context.Context) error {
 		s.state("ingress")
 		if s.Ingress && len(taken) > 0 {
 			s.Ingress = false
-			progress.Warn(ctx, KindServer, "another program listens on port %d of %s, so the node will serve no sites\nhint: stop that program, and run: form node add %s --ingress",
+			progress.Warn(ctx, KindServer, "another program listens on port %d of %s, so the node will serve no sites\nhint: stop that program, and run: {form node add %s --ingress}",
 				taken[0], p.host(), p.request.Target)
 		}
 	}

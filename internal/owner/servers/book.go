@@ -32,7 +32,7 @@ func (b Book) load() (entries []bookEntry, err error) {
 		return nil, err
 	}
 	if err := json.Unmarshal(text, &entries); err != nil {
-		return nil, usererr.Errorf(api.ExitFailed, "%s is damaged: %w", b, err).Hint("delete it; form node rm then needs --ssh")
+		return nil, usererr.Errorf(api.ExitFailed, "%s is damaged: %w", b, err).Hint("delete it; {form node rm} then needs --ssh")
 	}
 	return entries, nil
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -89,7 +90,7 @@ func checkSpace(host string, f facts, data string, installs, isNew bool) (warnin
 }
 
 // firewallHints tell how to open ports, such as "80/tcp".
-func firewallHints(f facts, ports ...string) []string {
+func firewallHints(f facts, ports ...string) []advice.Text {
 	provider := "open " + strings.Join(ports, " and ") + " in the firewall or security group of the server's provider"
 	var commands []string
 	for _, p := range ports {
@@ -105,13 +106,14 @@ func firewallHints(f facts, ports ...string) []string {
 			commands = append(commands, fmt.Sprintf("%s dport %s accept", protocol, number))
 		}
 	}
+	also := advice.Textf("also %s, if it has one", provider)
 	switch f.text("firewall") {
 	case "":
-		return []string{provider}
+		return []advice.Text{advice.Plain(provider)}
 	case "nftables":
-		return []string{"add this to the input chain in /etc/nftables.conf, and reload nftables: " + strings.Join(commands, "; "), "also " + provider + ", if it has one"}
+		return []advice.Text{advice.Plain("add this to the input chain in /etc/nftables.conf, and reload nftables: " + strings.Join(commands, "; ")), also}
 	}
-	return []string{"on the server: " + strings.Join(commands, " && "), "also " + provider + ", if it has one"}
+	return []advice.Text{advice.Plain("on the server: " + strings.Join(commands, " && ")), also}
 }
 
 // blameFirewall ends a sentence about a port that does not answer.
@@ -120,8 +122,4 @@ func blameFirewall(f facts) string {
 		return "its firewall (" + name + ") probably blocks that"
 	}
 	return "the server shows no firewall of its own, so its provider or a router probably blocks that"
-}
-
-func withHints(text string, hints []string) string {
-	return text + "\nhint: " + strings.Join(hints, "\nhint: ")
 }

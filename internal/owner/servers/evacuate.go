@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -23,7 +24,10 @@ import (
 const stallLimit = 10 * time.Minute
 
 // loss is data or an app that would be gone with a node.
-type loss struct{ text, hint string }
+type loss struct {
+	text string
+	hint advice.Text
+}
 
 // slotOf is one replica of an instance.
 type slotOf struct {
@@ -39,7 +43,7 @@ type load struct {
 	takeovers []slotOf // of a dead node; a standby has their data
 	asking    []string // IDs of the owner's instances whose replicas wait for a key or for secrets
 	losses    []loss
-	warnings  []string
+	warnings  []advice.Text
 }
 
 // weigher judges instances for the removal of one node.
@@ -99,23 +103,23 @@ func (w *weigher) hasOnlyPack(i api.Instance) bool {
 	return holds(w.node) && !slices.ContainsFunc(w.nodes, holds)
 }
 
-func (w *weigher) lose(hint, format string, args ...any) {
+func (w *weigher) lose(hint advice.Text, format string, args ...any) {
 	w.losses = append(w.losses, loss{fmt.Sprintf(format, args...), hint})
 }
 
 func (w *weigher) warn(format string, args ...any) {
-	w.warnings = append(w.warnings, fmt.Sprintf(format, args...))
+	w.warnings = append(w.warnings, advice.Textf(format, args...))
 }
 
 // adviseOnRoom returns the hint for an instance that no other node can run.
-func (w *weigher) adviseOnRoom(i api.Instance, eligible []api.Node) string {
+func (w *weigher) adviseOnRoom(i api.Instance, eligible []api.Node) advice.Text {
 	switch {
 	case len(eligible) == len(w.nodes):
-		return "first add a server with room for it: form node add USER@HOST"
+		return advice.Textf("first add a server with room for it: {form node add USER@HOST}")
 	case len(i.Spec.Operators) > 0:
-		return fmt.Sprintf("%s may run only on the hosts that --on has named; first name others: form update %[1]s --on NODE,…", i.Name)
+		return advice.Textf("%s may run only on the hosts that --on has named; first name others: {form update %[1]s --on NODE,…}", i.Name)
 	}
-	return "to see why other nodes may not run it: form explain " + i.Name
+	return advice.Textf("to see why other nodes may not run it: {form explain %s}", i.Name)
 }
 
 // add judges one instance. eligible are the other live nodes that may run it.
@@ -136,9 +140,9 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 	switch {
 	case len(w.losses) > losses || w.isDead:
 	case slices.Contains(i.Spec.Voters, w.node.Key) && 2*len(voters) <= len(i.Spec.Voters):
-		w.lose("first give it other voters: form update "+i.Name+" --voters NODE,…", "%s would stop, because too few of its voters would be left", i.Name)
+		w.lose(advice.Textf("first give it other voters: {form update %s --voters NODE,…}", i.Name), "%s would stop, because too few of its voters would be left", i.Name)
 	case i.Spec.Replicate == crdt.ReplicateStrict && len(eligible) < 2:
-		w.lose("or let it go on with one copy: form update "+i.Name+" --replicate sync", "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
+		w.lose(advice.Textf("or let it go on with one copy: {form update %s --replicate sync}", i.Name), "%s would confirm no write, because its mode is strict, and one node would be left", i.Name)
 	case w.hasOnlyPack(i) && len(eligible) == 0:
 		w.lose(w.adviseOnRoom(i, eligible), "no other node has the pack of %s, or may run it", i.Name)
 	case w.hasOnlyPack(i):
@@ -153,7 +157,7 @@ func (w *weigher) add(i api.Instance, eligible []api.Node) {
 // addTakeover warns if two nodes are left, because neither of them has a majority without the other.
 func (w *weigher) addTakeover(i api.Instance) {
 	if len(w.nodes) == 2 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic }) {
-		w.warn("with two nodes left, a standby takes %s over only when you run form takeover\nhint: a third node makes that automatic again: form node add USER@HOST", i.Name)
+		w.warn("with two nodes left, a standby takes %s over only when you run {form takeover}\nhint: a third node makes that automatic again: {form node add USER@HOST}", i.Name)
 	}
 }
 
@@ -180,16 +184,16 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 	}
 	switch {
 	case p.Holder != w.node.Key && isStandby && !w.isDead && p.HolderAbsent && !hasOtherCopy:
-		w.lose("start its node again, or run: form takeover "+s.String(), "this node has the last copy of %s, whose own node does not answer", s)
+		w.lose(advice.Textf("start its node again, or run: {form takeover %s}", s), "this node has the last copy of %s, whose own node does not answer", s)
 	case p.Holder != w.node.Key && isStandby && !w.isDead && (p.HolderAbsent || p.Waiting):
 		w.moving = append(w.moving, s.String()+" ("+p.Text+")") // a takeover may need this node's vote
 	case p.Holder != w.node.Key:
 	case w.isDead && p.Successor.IsZero() && !hasOtherCopy:
-		w.lose("start the node again: form node add USER@HOST", "no node that answers has a copy of %s", s)
+		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "no node that answers has a copy of %s", s)
 	case w.isDead && s.instance.Owner == w.owner:
 		w.takeovers = append(w.takeovers, s)
 	case w.isDead:
-		w.lose("its owner can run: form takeover "+s.String(), "%s of another owner waits for this node", s)
+		w.lose(advice.Textf("its owner can run: {form takeover %s}", s), "%s of another owner waits for this node", s)
 	case !w.canMove(s, eligible) && hasOtherCopy:
 		w.lose(w.adviseOnRoom(s.instance, eligible), "no other node has room to run %s", s)
 	case !w.canMove(s, eligible):
@@ -204,10 +208,10 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 	i := s.instance
 	runsElsewhere := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Node != w.node.Key && o.Ready })
-	copies := "first give it copies: form update " + i.Name + " --replicate sync"
+	copies := advice.Textf("first give it copies: {form update %s --replicate sync}", i.Name)
 	switch {
 	case i.Spec.Labels[plan.VolumesLabel] != "" && w.isDead:
-		w.lose("start the node again: form node add USER@HOST", "the volumes of %s exist only on this node", s)
+		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "the volumes of %s exist only on this node", s)
 	case i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies():
 		w.lose(copies, "the volumes of %s exist only on this node", s)
 	case w.isDead:
@@ -227,7 +231,7 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 func refuseLosses(name string, losses []loss, outcome string) error {
 	e := usererr.Errorf(api.ExitFailed, "removing %s would lose apps or data; %s", name, outcome)
 	for _, l := range losses {
-		if e.Text += "\n  " + l.text; !slices.Contains(e.Hints, l.hint) {
+		if e.Text += "\n  " + l.text; !slices.ContainsFunc(e.Hints, l.hint.Equal) {
 			e.Hints = append(e.Hints, l.hint)
 		}
 	}
@@ -264,7 +268,7 @@ func (p *RemovePlan) drain(ctx context.Context) error {
 		return err // the drain continues, and the next run waits for it
 	case len(left.moving) > 0:
 		err = usererr.Errorf(api.ExitTimeout, "%s has made no progress for %s, so %s stays in the network", shown, stallLimit, p.Name).
-			Hint("to see why: form ls --all, form explain")
+			Hint("to see why: {form ls --all}, {form explain}")
 	case len(left.losses) > 0 && !p.request.AcceptLoss:
 		err = refuseLosses(p.Name, left.losses, "it stays in the network")
 	default:

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -136,7 +137,7 @@ func matchRemembered(entries []bookEntry, listed []api.Node, word string) (api.N
 		}
 		if remembered = append(remembered, n); word == e.SSH.String() || word == e.SSH.Host {
 			if name != word {
-				return n, usererr.Errorf(api.ExitUsage, "several nodes were added at %s", word).Hint("name one of them: form node ls")
+				return n, usererr.Errorf(api.ExitUsage, "several nodes were added at %s", word).Hint("name one of them: {form node ls}")
 			}
 			name = e.Node.String()
 		}
@@ -162,12 +163,12 @@ func (p *RemovePlan) checkAuthority(ctx context.Context) error {
 		return nil
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "your key has not founded this network, and is not an operator of %s; nothing was changed", p.Name).
-		Hint("if the server is yours, first become its operator: form node add USER@HOST")
+		Hint("if the server is yours, first become its operator: {form node add USER@HOST}")
 }
 
 // findServer logs in to the node's server, and decides whether the node is dead. A live node needs its server.
 func (p *RemovePlan) findServer(ctx context.Context) (err error) {
-	absent := error(usererr.Errorf(api.ExitUsage, "this kit does not know the server of %s", p.Name).Hint("name it: form node rm %s --ssh USER@HOST", p.Name))
+	absent := error(usererr.Errorf(api.ExitUsage, "this kit does not know the server of %s", p.Name).Hint("name it: {form node rm %s --ssh USER@HOST}", p.Name))
 	if p.request.Target.Host != "" {
 		absent = p.openServer(ctx)
 	}
@@ -178,7 +179,7 @@ func (p *RemovePlan) findServer(ctx context.Context) (err error) {
 		if p.isDead, err = p.awaitDeath(ctx); err != nil {
 			return err
 		} else if !p.isDead {
-			return cmp.Or(absent, error(refuse(p.Name, "answers, but its formd on %s does not run", p.request.Target.Host).Hint("another host may have a copy of its key: form doctor")))
+			return cmp.Or(absent, error(refuse(p.Name, "answers, but its formd on %s does not run", p.request.Target.Host).Hint("another host may have a copy of its key: {form doctor}")))
 		}
 	}
 	if absent != nil && client.ExitCode(absent) == api.ExitNotAllowed { // the server is there, so do not leave it half removed
@@ -206,9 +207,9 @@ func (p *RemovePlan) openServer(ctx context.Context) error {
 	switch host := p.request.Target.Host; {
 	case err != nil:
 	case s.node == nil || s.node.key != p.node.Key:
-		err = usererr.Errorf(api.ExitNotFound, "%s is not the server of %s", host, p.Name).Hint("name the right one: form node rm %s --ssh USER@HOST", p.Name)
+		err = usererr.Errorf(api.ExitNotFound, "%s is not the server of %s", host, p.Name).Hint("name the right one: {form node rm %s --ssh USER@HOST}", p.Name)
 	case s.has("own-unit") || s.has("by-hand"):
-		err = refuse(host, "runs a formd that is not from the package").Hint("on the server: form node drain --wait, then form node leave")
+		err = refuse(host, "runs a formd that is not from the package").Hint("on the server: {form node drain --wait}, then {form node leave}")
 	}
 	if err != nil {
 		s.Close()
@@ -242,14 +243,14 @@ func (p *RemovePlan) planMoves(ctx context.Context) (err error) {
 		}
 		l.weighSites(ctx, p.swarm)
 	} else if p.server == nil || p.server.node.hasDisks && !p.server.node.isLeaving {
-		l.losses = []loss{{"it is the network's only node, and cannot tell which apps it has, because it does not answer", "start the node again: form node add USER@HOST"}}
+		l.losses = []loss{{"it is the network's only node, and cannot tell which apps it has, because it does not answer", advice.Textf("start the node again: {form node add USER@HOST}")}}
 	}
 	if p.server != nil && p.server.node.hasRootKey && p.forgets {
-		l.losses = append(l.losses, loss{"it has the network's root key", "first move root.key into the data folder of another node, and restart both"})
+		l.losses = append(l.losses, loss{"it has the network's root key", advice.Textf("first move root.key into the data folder of another node, and restart both")})
 	}
 	if p.server != nil && p.server.has("backups") && !p.server.node.isLeaving {
 		l.losses = append(l.losses, loss{"it has scheduled backups in " + p.server.cfg.Data + "/backups, which form restore could no longer read from it",
-			"first end their schedules with form backups off; then copy that folder to another machine, where form restore reads it too, and delete it on the server"})
+			advice.Textf("first end their schedules with {form backups off}; then copy that folder to another machine, where {form restore} reads it too, and delete it on the server")})
 	}
 	if len(l.losses) > 0 && !p.request.AcceptLoss {
 		return refuseLosses(p.Name, l.losses, "nothing was changed")
@@ -382,7 +383,7 @@ func (p *RemovePlan) switchToOtherNodes(ctx context.Context) error {
 	other, err := p.laptop.Kit.Dial(ctx, &t)
 	if err != nil && isUnreachable(ctx, err) {
 		return usererr.Errorf(api.ExitUnreachable, "this machine reaches the network only through %s, so that node stays: %w", p.Name, err).
-			Hint("to find out why another node does not answer: form node add USER@HOST")
+			Hint("to find out why another node does not answer: {form node add USER@HOST}")
 	} else if err != nil {
 		return err
 	}

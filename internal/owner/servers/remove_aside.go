@@ -2,7 +2,6 @@ package servers
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"sync"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // weighSetAside finds the owner's data that a live node keeps for a restore or a rollback. No drain moves
@@ -20,7 +20,7 @@ func (w *weigher) weighSetAside(ctx context.Context, c *client.Client) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	} else if err != nil {
-		w.lose("to see why: form doctor", "it does not tell whether it has volumes of deleted instances: %v", err)
+		w.lose(advice.Textf("to see why: {form doctor}"), "it does not tell whether it has volumes of deleted instances: %v", err)
 		return nil
 	}
 	if len(here) > 0 {
@@ -84,9 +84,9 @@ func (w *weigher) addDeleted(here, elsewhere []api.LeftVolumes) {
 		switch {
 		case hasHolder, hasStandby && v.Standby:
 		case hasStandby:
-			w.warn("only a standby's copy of the deleted %s/%d will be left, and it may lack the last writes\nhint: if you need that data, first run: form restore --deleted %[1]s", name, v.Slot)
+			w.warn("only a standby's copy of the deleted %s/%d will be left, and it may lack the last writes\nhint: if you need that data, first run: {form restore --deleted %[1]s}", name, v.Slot)
 		default:
-			w.lose(fmt.Sprintf("first bring %s back: form restore --deleted %[1]s; or give its volumes up: form disk erase %[1]s", name),
+			w.lose(advice.Textf("first bring %s back: {form restore --deleted %[1]s}; or give its volumes up: {form disk erase %[1]s}", name),
 				"the volumes of the deleted %s/%d exist only on this node", name, v.Slot)
 		}
 	}
@@ -97,6 +97,6 @@ func (w *weigher) addEarlierDisks(i api.Instance, disks []client.NodeDisk) {
 	if slices.ContainsFunc(disks, func(d client.NodeDisk) bool {
 		return d.State == api.DiskAside || d.State == api.DiskCheckpoint || d.State == api.DiskVolumesLeft
 	}) {
-		w.warn("the set-aside disks and checkpoints of %s on this node do not move, so no rollback or restore can use them afterwards\nhint: to list them: form disk ls %[1]s", i.Name)
+		w.warn("the set-aside disks and checkpoints of %s on this node do not move, so no rollback or restore can use them afterwards\nhint: to list them: {form disk ls %[1]s}", i.Name)
 	}
 }

@@ -11,9 +11,10 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
-const addIngressHint = "first let another node serve sites, and point the DNS records at it: form node add USER@HOST --ingress"
+var addIngressHint = advice.Textf("first let another node serve sites, and point the DNS records at it: {form node add USER@HOST --ingress}")
 
 // weighSites finds the sites and public ports that the node serves as an ingress.
 func (w *weigher) weighSites(ctx context.Context, c *client.Client) {
@@ -77,14 +78,14 @@ func (w *weigher) addSites(i api.Instance, describe func(stmt.Key) string) {
 	case isRunning && !w.isDead && len(w.nodes) > 0: // a dead node serves nothing, and the last one has no successor
 		w.lose(addIngressHint, "no other ingress serves %s at %s", i.Name, names)
 	default:
-		w.warn("no other ingress serves %s at %s\nhint: to serve sites on another server: form node add USER@HOST --ingress; then point the DNS records at it", i.Name, names)
+		w.warn("no other ingress serves %s at %s\nhint: to serve sites on another server: {form node add USER@HOST --ingress}; then point the DNS records at it", i.Name, names)
 	}
 	if len(shared) > 0 {
 		w.warn("this node will no longer serve %s at %s, so visitors fail while a DNS record names this node\nhint: first point those records at %s",
 			i.Name, strings.Join(shared, ", "), strings.Join(successors, " or "))
 	}
 	if len(renamed) > 0 {
-		w.warn("%s will no longer answer at %s\nhint: to see its other URLs: form urls %[1]s", i.Name, strings.Join(renamed, ", "))
+		w.warn("%s will no longer answer at %s\nhint: to see its other URLs: {form urls %[1]s}", i.Name, strings.Join(renamed, ", "))
 	}
 }
 

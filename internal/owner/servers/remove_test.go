@@ -16,10 +16,10 @@ func requireVerdict(t *testing.T, name string, l load, wanted ...string) {
 	t.Helper()
 	got := ""
 	for _, lost := range l.losses {
-		got += "loses " + lost.text + "\nhint: " + lost.hint + "\n"
+		got += "loses " + lost.text + "\nhint: " + lost.hint.String() + "\n"
 	}
 	for _, warning := range l.warnings {
-		got += "warns " + warning + "\n"
+		got += "warns " + warning.String() + "\n"
 	}
 	if len(wanted) == 0 && got != "" || strings.Contains(got, "loses ") != strings.Contains(strings.Join(wanted, ""), "loses ") {
 		t.Errorf("%s: %q, want %q", name, got, wanted)

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -97,7 +98,7 @@ func (s *server) runStep(ctx context.Context, step rootshell.Step, what string) 
 	if failed, ok := errors.AsType[*rootshell.FailedError](err); ok {
 		return out, &usererr.Error{
 			Code: api.ExitFailed, Text: fmt.Sprintf("cannot %s on %s%s", what, s.Target, failed.Output), Err: failed,
-			Hints: []string{"correct that on the server, and repeat the command; to log in: " + s.Target.LoginCommand()},
+			Hints: []advice.Text{advice.Textf("correct that on the server, and repeat the command; to log in: %s", s.Target.LoginCommand())},
 		}
 	}
 	return out, err

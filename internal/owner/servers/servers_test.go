@@ -69,7 +69,7 @@ func TestFirewallsAreNamedWithTheirCommands(t *testing.T) {
 		"ufw": "sudo ufw allow 80/tcp", "firewalld": "--permanent --add-port=80/tcp", "iptables": "-p tcp --dport 80 -j ACCEPT", "nftables": "tcp dport 80 accept", "": "provider",
 	} {
 		f := facts{"firewall": firewall}
-		if hint := firewallHints(f, "80/tcp")[0]; !strings.Contains(hint, want) || !strings.Contains(blameFirewall(f), firewall) {
+		if hint := firewallHints(f, "80/tcp")[0].String(); !strings.Contains(hint, want) || !strings.Contains(blameFirewall(f), firewall) {
 			t.Errorf("%s: %s; %s", firewall, blameFirewall(f), hint)
 		}
 	}

@@ -54,7 +54,7 @@ func warnDiscardedCommits(ctx context.Context, c *client.Client, s *store.Store,
 		named = " (" + strings.Join(messages, ", ") + ")"
 	}
 	progress.Warn(ctx, client.KindCommit, "this release discards %s of %s%s: the new pack lacks the changes that were made by hand\n"+
-		"hint: to run the committed pack again: form update %[2]s %[4]s", phrase.Count(n, "commit"), old.Name, named, old.Pack)
+		"hint: to run the committed pack again: {form update %[2]s %[4]s}", phrase.Count(n, "commit"), old.Name, named, old.Pack)
 }
 
 // warnNoPrivateFiles warns if a committed pack goes to an instance that lacks the commit's secrets.
@@ -102,6 +102,6 @@ func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt
 			return next, err
 		}
 	}
-	progress.Note(ctx, client.KindCommit, "%s keeps what was committed, because its image and files are unchanged\nhint: to discard that: form update %[1]s %s", old.Name, next)
+	progress.Note(ctx, client.KindCommit, "%s keeps what was committed, because its image and files are unchanged\nhint: to discard that: {form update %[1]s %s}", old.Name, next)
 	return id, nil
 }

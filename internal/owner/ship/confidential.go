@@ -130,7 +130,7 @@ func (p *Plan) refuseHiddenVariables(name string) error {
 }
 
 func hintCopyFiles(e *usererr.Error, name string) error {
-	return e.Hint("to move its data, ship a new instance with --name %s-new, and copy the files: form cp %[1]s:PATH DIR, then form cp DIR %[1]s-new:PATH", name)
+	return e.Hint("to move its data, ship a new instance with --name %s-new, and copy the files: {form cp %[1]s:PATH DIR}, then {form cp DIR %[1]s-new:PATH}", name)
 }
 
 // checkConfidentialHosts refuses a new confidential instance that could get its key on no node.
@@ -159,7 +159,7 @@ func checkConfidentialHosts(ctx context.Context, c *client.Client, s crdt.Spec, 
 		return usererr.Errorf(api.ExitFailed, "%s is confidential, and no node runs confidential guests; nothing was changed", s.Name).
 			Hint("add a node with AMD SEV-SNP, or start one with: formd run --tee simulated")
 	case len(able) == 0:
-		e := usererr.Errorf(api.ExitFailed, "%s is confidential, and no node has AMD SEV-SNP; nothing was changed", s.Name).Hint("add such a node; to check a machine, run there: form doctor")
+		e := usererr.Errorf(api.ExitFailed, "%s is confidential, and no node has AMD SEV-SNP; nothing was changed", s.Name).Hint("add such a node; to check a machine, run there: {form doctor}")
 		if simulates {
 			return e.Hint("to try it on the simulated nodes, UNPROTECTED, add --allow-simulated")
 		}
@@ -167,7 +167,7 @@ func checkConfidentialHosts(ctx context.Context, c *client.Client, s crdt.Spec, 
 	case !hasHosts && len(s.Operators) == 0 && !s.AnyHost:
 		return usererr.Errorf(api.ExitUsage, "%s is confidential, so you must choose its hosts; nothing was changed", s.Name).
 			Hint("name the nodes that you trust not to attack their own processors: --on %s", strings.Join(able[:min(len(able), hosting.MaxShownNodes)], ",")).
-			Hint("check each on its own machine, with form node status").Hint("or accept every node: --on %s", client.AnyHost)
+			Hint("check each on its own machine, with {form node status}").Hint("or accept every node: --on %s", client.AnyHost)
 	}
 	return nil
 }
@@ -199,7 +199,7 @@ func noteGrant(ctx context.Context, before, after crdt.Spec) {
 	}
 	if before.ID == "" {
 		progress.Warn(ctx, client.KindConfidential, "%s is confidential, but its hosts can read its pack, and every member can read its settings and --env values\n"+
-			"hint: keep private values in secrets: form secret set %[1]s KEY", after.Name)
+			"hint: keep private values in secrets: {form secret set %[1]s KEY}", after.Name)
 	}
 	if after.Grant.Simulated && before.ID == "" {
 		progress.Warn(ctx, client.KindConfidential, "%s is %s", after.Name, client.Unprotected)

@@ -69,7 +69,7 @@ func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, 
 	case r.Swap != nil || r.IsRollback || written.Mode == "" || written == has:
 		return has, nil
 	case has.Mode != "" && !changesInstruction(ctx, c, s, p):
-		progress.Note(ctx, client.KindCopies, "%s keeps --replicate %s, although its pack has REPLICATE %s\nhint: to follow the pack: form update %[1]s --replicate %[4]s",
+		progress.Note(ctx, client.KindCopies, "%s keeps --replicate %s, although its pack has REPLICATE %s\nhint: to follow the pack: {form update %[1]s --replicate %[4]s}",
 			next.Name, flagValue(has), written, flagValue(written))
 		return has, nil
 	}
@@ -116,11 +116,11 @@ func checkCopies(ctx context.Context, c *client.Client, next crdt.Spec, now api.
 			return none, usererr.Errorf(api.ExitFailed, "%s cannot have copies, because all nodes that may run it have an older formd; nothing was changed", next.Name).
 				Hint("upgrade formd on those nodes, or pass --replicate off")
 		}
-		progress.Note(ctx, client.KindCopies, "%s gets no copies, because all nodes that may run it have an older formd\nhint: once they are upgraded: form update %[1]s --replicate %s", next.Name, flagValue(wanted))
+		progress.Note(ctx, client.KindCopies, "%s gets no copies, because all nodes that may run it have an older formd\nhint: once they are upgraded: {form update %[1]s --replicate %s}", next.Name, flagValue(wanted))
 		return none, nil
 	}
 	if wanted.Mode == storerun.ReplicateStrict && able < storerun.MinCopies {
-		progress.Warn(ctx, client.KindCopies, "%s confirms no write until a second node keeps a copy, because its mode is strict\nhint: add a node, or: form update %[1]s --replicate sync", next.Name)
+		progress.Warn(ctx, client.KindCopies, "%s confirms no write until a second node keeps a copy, because its mode is strict\nhint: add a node, or: {form update %[1]s --replicate sync}", next.Name)
 	}
 	return wanted, nil
 }
@@ -147,7 +147,7 @@ func WarnFarStandbys(ctx context.Context, c *client.Client, id string, before, a
 		c.Logger().Debug("cannot measure the way to the standbys", "err", err)
 	} else if trip >= farRoundTrip {
 		progress.Warn(ctx, client.KindCopies, "the nearest node that can keep a copy of %s is %s away from %s, so each fsync takes that much longer, and a database's commit about twice that\n"+
-			"hint: to avoid the wait, and risk the last 5 s of writes: write REPLICATE async in its Formfile, or run: form update %[1]s --replicate async",
+			"hint: to avoid the wait, and risk the last 5 s of writes: write REPLICATE async in its Formfile, or run: {form update %[1]s --replicate async}",
 			after.Name, trip.Round(time.Millisecond), c.NodeName(ctx, holder))
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -26,12 +27,12 @@ import (
 
 // DiskChoice is the disk that an instance's replicas use after a ship.
 type DiskChoice struct {
-	pack       cid.Cid // the current pack, if the new one differs only in its compression
-	Name       string  // of the disk
-	note       string  // printed before anything is signed; may be ""
-	replaces   bool    // a disk with data is set aside
-	mixesFiles bool    // a disk with data is kept under different files; see WarnMixed
-	dropsEmpty bool    // a disk is set aside that has no data so far
+	pack       cid.Cid     // the current pack, if the new one differs only in its compression
+	Name       string      // of the disk
+	note       advice.Text // printed before anything is signed; may be nil
+	replaces   bool        // a disk with data is set aside
+	mixesFiles bool        // a disk with data is kept under different files; see WarnMixed
+	dropsEmpty bool        // a disk is set aside that has no data so far
 	// The folders that stop being volumes, and those that become volumes over a disk that is kept.
 	leftVolumes, newVolumes []string
 	// size is that of the disk and the volumes afterwards, which never shrink; 0: as the pack asks.
@@ -132,16 +133,16 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 		choice.replaces = true
 		choice.note = replacedDiskNote(old.Name, !o.NewDisk, old.Pack != choice.pack.String())
 		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
-			choice.note = fmt.Sprintf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: form disk ls %[1]s", old.Name)
+			choice.note = advice.Textf("%s keeps its volumes; files that it wrote elsewhere stay on its old disk, which is set aside for seven days\nhint: to list such disks: {form disk ls %[1]s}", old.Name)
 			if old.Pack != choice.pack.String() {
-				choice.note += "\nhint: to undo this release: form rollback " + old.Name
+				choice.note = advice.Textf("%s\nhint: to undo this release: {form rollback %s}", choice.note, old.Name)
 			}
 		}
 		return choice, nil
 	}
 	choice.Name, choice.mixesFiles = present, files == packs.OtherFiles || files == packs.UnknownFiles
 	if files == packs.UnknownFiles && !o.KeepDisk {
-		choice.note = fmt.Sprintf("the current pack of %s cannot be found, so the files cannot be compared and the disk is kept; use --new-disk for an empty one", old.Name)
+		choice.note = advice.Textf("the current pack of %s cannot be found, so the files cannot be compared and the disk is kept; use --new-disk for an empty one", old.Name)
 	}
 	return choice, refuseSmallerDisk(old, oldVolumes, root.Run.DiskBytes, disks)
 }
@@ -167,7 +168,7 @@ func Recreate(ctx context.Context, c *client.Client, i api.Instance) error {
 
 // replacedDiskNote announces that a disk is replaced. files means that the cause is a pack with
 // different files, and otherPack that the pack changes too.
-func replacedDiskNote(name string, files, otherPack bool) string {
+func replacedDiskNote(name string, files, otherPack bool) advice.Text {
 	what, back, keep := "the disk of "+name+" is", "get it back", ""
 	if files {
 		what, keep = name+" has different files, so its disk is", "; to keep it next time: --keep-disk"
@@ -175,7 +176,7 @@ func replacedDiskNote(name string, files, otherPack bool) string {
 	if otherPack {
 		back = "undo this release and get the old disk back"
 	}
-	return fmt.Sprintf("%s replaced by an empty one; to %s: form disk restore %s%s", what, back, name, keep)
+	return advice.Textf("%s replaced by an empty one; to %s: {form disk restore %s}%s", what, back, name, keep)
 }
 
 // ErrDiskShrinks means that a ship would keep a disk that is larger than the pack allows.
@@ -208,6 +209,6 @@ func FormfileSize(n uint64) string {
 }
 
 // WarnMixed explains what happens to a disk under a pack with different files.
-func WarnMixed(ctx context.Context, name, whose, hint string) {
+func WarnMixed(ctx context.Context, name, whose string, hint advice.Text) {
 	progress.Warn(ctx, client.KindDisk, "files that %s has changed stay on its disk, and all others come from %s; if the pack contains a database's initial data, the database may end up mixed\nhint: %s", name, whose, hint)
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/packproof"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/store"
 )
 
@@ -33,7 +34,7 @@ func planHosts(ctx context.Context, c *client.Client, p *Plan, next crdt.Spec, n
 	if r.Swap == nil && !r.IsRollback {
 		newSecrets := edit.CountSecrets(r.Secrets) > 0 || p.IsNew() && len(next.HeldFor) > 0
 		what := hosting.PrivateData(newSecrets || len(p.had) > 0, appinfo.SpecHasVolumes(next))
-		if err := hosting.CheckExposure(ctx, c, next, what, newSecrets || appinfo.SpecHasVolumes(next) && !appinfo.SpecHasVolumes(p.Before), "run the command with"); err != nil {
+		if err := hosting.CheckExposure(ctx, c, next, what, newSecrets || appinfo.SpecHasVolumes(next) && !appinfo.SpecHasVolumes(p.Before), advice.Plain("run the command with")); err != nil {
 			return nil, err
 		}
 	}

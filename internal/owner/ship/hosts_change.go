@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -54,11 +55,11 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 		switch {
 		case leaveNow && !l.Allows(n):
 			if hasData {
-				progress.Warn(ctx, client.KindHosts, "%s leaves its data on %s; a replica without a copy on a remaining host starts empty\nhint: to bring a backup back: form restore FILE", s.Name, name)
+				progress.Warn(ctx, client.KindHosts, "%s leaves its data on %s; a replica without a copy on a remaining host starts empty\nhint: to bring a backup back: {form restore FILE}", s.Name, name)
 			}
 		case hasData && isOlder:
 			return nil, usererr.Errorf(api.ExitFailed, "the data of %s is on %s, whose formd is too old for named hosts; nothing was changed", s.Name, name).
-				Hint("upgrade formd on that node, or: form backups create %s, then form restore FILE --name NEW --on NODE", s.Name)
+				Hint("upgrade formd on that node, or: {form backups create %s}, then {form restore FILE --name NEW --on NODE}", s.Name)
 		case l.Allows(n):
 		case hasData && !withCopies:
 			return nil, usererr.Errorf(api.ExitFailed, "the volumes of %s exist only on %s, which would no longer be a host; nothing was changed", s.Name, name).
@@ -84,14 +85,14 @@ func checkStranded(ctx context.Context, c *client.Client, before crdt.Spec, l ho
 		n, isMember := l.Find(k)
 		keepsHosts := slices.Equal(before.Operators, l.Spec.Operators) && !slices.Contains(before.Leaving, k)
 		name := c.NodeName(ctx, k)
-		startEmpty := fmt.Sprintf("to start empty, for example to restore a backup: form update %s --on %s --leave-now", now.Name, strings.Join(hosts, ","))
+		startEmpty := advice.Textf("to start empty, for example to restore a backup: {form update %s --on %s --leave-now}", now.Name, strings.Join(hosts, ","))
 		switch {
 		case keepsHosts, l.Allows(n), !isMember && !l.Spec.HasCopies():
 		case leaveNow:
-			progress.Warn(ctx, client.KindHosts, "%s gives up its data on %s\nhint: to bring a backup back: form restore FILE", now.Name, name)
+			progress.Warn(ctx, client.KindHosts, "%s gives up its data on %s\nhint: to bring a backup back: {form restore FILE}", now.Name, name)
 		case isMember:
 			return usererr.Errorf(api.ExitFailed, "the data of %s is on %s, which has lost its vouch and cannot hand over; nothing was changed", now.Name, name).
-				Hint("to keep the data, first run: form update %s --on %s", now.Name, k).Hint("%s", startEmpty)
+				Hint("to keep the data, first run: {form update %s --on %s}", now.Name, k).Hint("%s", startEmpty)
 		default:
 			return usererr.Errorf(api.ExitFailed, "the data of %s was on %s, which was removed from the network; nothing was changed", now.Name, name).
 				Hint("%s", startEmpty)
@@ -119,8 +120,8 @@ func FinishLeaving(ctx context.Context, c *client.Client, of api.Instance) error
 	})
 	if err != nil {
 		return usererr.Errorf(client.ExitCode(err), "%s has its new hosts, but still needs %s: %w", signed.Name, names, err).
-			Hint("to see why: form explain %s", signed.Name).
-			Hint("run the command again to go on; to give up the data there: form update %s --on … --leave-now", signed.Name)
+			Hint("to see why: {form explain %s}", signed.Name).
+			Hint("run the command again to go on; to give up the data there: {form update %s --on … --leave-now}", signed.Name)
 	}
 	report.Done()
 	err = edit.Spec(ctx, c, i, func(s *crdt.Spec) {
@@ -146,7 +147,7 @@ func dropFormerRecipients(ctx context.Context, c *client.Client, id, former stri
 		return err
 	}
 	if g := p.Grant(); g == nil || g.Simulated {
-		progress.Note(ctx, client.KindHosts, "%s may have kept the secrets and the data of %s; if you distrust it, change them: form secret set %[2]s KEY", former, i.Name)
+		progress.Note(ctx, client.KindHosts, "%s may have kept the secrets and the data of %s; if you distrust it, change them: {form secret set %[2]s KEY}", former, i.Name)
 	}
 	_, err = p.Reencrypt(ctx, "")
 	return err

@@ -148,7 +148,7 @@ func (h *Inheritance) isConfidential() bool { return h.plan.Root.Run.Confidentia
 func (h *Inheritance) hintSeparation(e *usererr.Error, s Source) error {
 	switch {
 	case s.address != "":
-		return e.Hint("to use the domain without that protection, leave it out at first, and then run: form domain add %s %s --move", h.name, s.address)
+		return e.Hint("to use the domain without that protection, leave it out at first, and then run: {form domain add %s %s --move}", h.name, s.address)
 	case h.plan.Root.Run.Project != "":
 		return e.Hint("to begin anew, choose another project name with -p")
 	}
@@ -259,7 +259,7 @@ func (h *Inheritance) keepPassword(ctx context.Context) error {
 			e.Hint("to choose one password for all of %s, add --site-password %s", h.name, strings.TrimPrefix(service+"=FILE", "="))
 		}
 		if s.Deletion == nil {
-			return e.Hint("to do without that password, first run: form site password rm %s", s.Spec.Name)
+			return e.Hint("to do without that password, first run: {form site password rm %s}", s.Spec.Name)
 		}
 		return h.hintSeparation(e, s)
 	}
@@ -291,7 +291,7 @@ func (h *Inheritance) keepPassword(ctx context.Context) error {
 	}
 	if first.Spec.ID != p.Before.ID {
 		p.request.Secrets = append(p.request.Secrets, password)
-		progress.Note(ctx, KindInherited, "%s gets the site's password of %s\nhint: to open the site to everybody: form site password rm %[1]s", h.name, first)
+		progress.Note(ctx, KindInherited, "%s gets the site's password of %s\nhint: to open the site to everybody: {form site password rm %[1]s}", h.name, first)
 	}
 	return nil
 }

@@ -55,12 +55,12 @@ func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, n
 	}
 	for _, name := range slices.Sorted(maps.Keys(before.Jobs)) {
 		if was := before.Jobs[name]; !was.FromPack && after.Jobs[name].FromPack {
-			progress.Warn(ctx, KindJobs, "the file's job %s replaces the one that form jobs add gave %s, which ran at %q: %s\n"+
+			progress.Warn(ctx, KindJobs, "the file's job %s replaces the one that {form jobs add} gave %s, which ran at %q: %s\n"+
 				"hint: to have both, rename the job in the file, and add yours again", name, after.Name, was.Cron, phrase.CommandLine(was.Command...))
 		}
 	}
 	if after.JobsPaused {
-		progress.Note(ctx, KindJobs, "the scheduled jobs of %s are paused\nhint: to run them: form jobs resume %[1]s", after.Name)
+		progress.Note(ctx, KindJobs, "the scheduled jobs of %s are paused\nhint: to run them: {form jobs resume %[1]s}", after.Name)
 	}
 	return nil
 }

@@ -165,7 +165,7 @@ func findChangedSecrets(ctx context.Context, c *client.Client, p *Plan, values m
 		failures = append(failures, errors.New("no node has them"))
 	}
 	return nil, usererr.Errorf(api.ExitNotAllowed, "a limited key needs a node of %s to confirm that its secrets are unchanged: %v", i.Name, errors.Join(failures...)).
-		Hint("check its nodes: form status %s", i.Name).Hint(client.UseOwnersKey)
+		Hint("check its nodes: {form status %s}", i.Name).Hint(client.UseOwnersKey)
 }
 
 func askSalts(ctx context.Context, c *client.Client, node stmt.Key, instance string) ([]api.SecretSalt, error) {

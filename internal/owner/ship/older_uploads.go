@@ -39,8 +39,8 @@ func CheckUploadsStay(ctx context.Context, c *client.Client, i api.Instance, pac
 		node := c.NodeName(ctx, nodes[at].Key)
 		e := usererr.Errorf(api.ExitFailed, "the older formd of node %s would delete files that later releases of %s have brought: %s; nothing was changed", node, i.Name, appinfo.ListPaths(lost))
 		e.Err = client.ErrOutdated
-		return e.Hint("to keep them, check out the earlier sources, and run: form up").
-			Hint("or upgrade formd on %s, and first run: form restart %s", node, i.Name)
+		return e.Hint("to keep them, check out the earlier sources, and run: {form up}").
+			Hint("or upgrade formd on %s, and first run: {form restart %s}", node, i.Name)
 	})
 }
 

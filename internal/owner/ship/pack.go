@@ -157,14 +157,14 @@ func warnLostSettings(ctx context.Context, name string, present, next *store.Roo
 		return
 	}
 	if flags := packer.Label(present.Run, packer.FlagsLabel); flags != "" && packer.Label(next.Run, packer.FlagsLabel) == "" {
-		progress.Warn(ctx, client.KindSettings, "%s ran with flags that this pack does not have\nhint: to set them again: form update %s %s", name, name, flags)
+		progress.Warn(ctx, client.KindSettings, "%s ran with flags that this pack does not have\nhint: to set them again: {form update %s} %s", name, name, flags)
 		return
 	}
 	if next.Run.MemoryBytes < present.Run.MemoryBytes && next.Run.Image != "" && !o.Overrides.Has("memory") {
-		progress.Warn(ctx, client.KindSettings, "the memory of %s shrinks to %s\nhint: to keep it: form update %s --memory %s", name, phrase.Bytes(next.Run.MemoryBytes), name, FormfileSize(present.Run.MemoryBytes))
+		progress.Warn(ctx, client.KindSettings, "the memory of %s shrinks to %s\nhint: to keep it: {form update %s --memory %s}", name, phrase.Bytes(next.Run.MemoryBytes), name, FormfileSize(present.Run.MemoryBytes))
 	}
 	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && !o.Overrides.Has("cpus") {
-		progress.Warn(ctx, client.KindSettings, "%s shrinks to %s\nhint: to keep the current number: form update %s --cpus %d", name, phrase.Count(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
+		progress.Warn(ctx, client.KindSettings, "%s shrinks to %s\nhint: to keep the current number: {form update %s --cpus %d}", name, phrase.Count(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
 	}
 }
 
@@ -191,7 +191,7 @@ func findUpdateTarget(mine []crdt.Spec, id, name string) (none crdt.Spec, _ erro
 		b.WriteString("\n  " + s.ID)
 	}
 	return none, usererr.Errorf(api.ExitUsage, "%s", b.String()).
-		Hint("to update one, pass its ID and the pack to form update").Hint("or create another instance with --name")
+		Hint("to update one, pass its ID and the pack to {form update}").Hint("or create another instance with --name")
 }
 
 // PathsOf returns the paths of volumes.
@@ -211,7 +211,7 @@ func refuseServiceName(all []crdt.Spec, name string) error {
 		services := names.Services(spec.Name, spec.Env)
 		if len(services) > 1 && slices.ContainsFunc(services, func(s names.Service) bool { return s.Instance == name }) {
 			return usererr.Errorf(api.ExitUsage, "%s is a compose service that shares its VM with others; nothing was changed", name).
-				Hint("change it in the compose file, and run: form up -d").Hint("or ship under another name")
+				Hint("change it in the compose file, and run: {form up -d}").Hint("or ship under another name")
 		}
 	}
 	return nil

@@ -67,7 +67,7 @@ func warnProtectedPorts(ctx context.Context, p *Plan, next *crdt.Spec) {
 	for _, port := range policy.PublicPorts(next) {
 		if port.Proto == "tcp" && port != site && !slices.Contains(policy.DomainPorts(next), port.Number) && (p.Before.Labels[sitepass.Label] == "" || !policy.IsPublic(&p.Before, "tcp", port.Number)) {
 			progress.Warn(ctx, client.KindSecrets, "port %d of %s answers only HTTP requests with the site's password\n"+
-				"hint: to leave that port as it is: form site password set %[2]s --except-port %[1]d", port.Number, next.Name)
+				"hint: to leave that port as it is: {form site password set %[2]s --except-port %[1]d}", port.Number, next.Name)
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -158,7 +159,7 @@ func (pl *planner) planPlacement(ctx context.Context) (err error) {
 
 func (pl *planner) noteDisk(ctx context.Context) error {
 	p, r := pl.plan, pl.request
-	if pl.disk.note != "" && r.Swap == nil {
+	if pl.disk.note != nil && r.Swap == nil {
 		progress.Note(ctx, client.KindDisk, "%s", pl.disk.note)
 	}
 	if covered := strings.Join(p.CoveredFolders, ", "); covered != "" && r.Swap == nil && p.Root.Run.Project == "" {
@@ -166,7 +167,7 @@ func (pl *planner) noteDisk(ctx context.Context) error {
 			"hint: the present files stay on the disk; to see them again, ship without that volume", pl.name, covered)
 	}
 	if pl.disk.mixesFiles {
-		WarnMixed(ctx, pl.name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
+		WarnMixed(ctx, pl.name, "the new pack", advice.Textf("to be safe, export the data, ship with --new-disk, and import the data again"))
 	}
 	return nil
 }

@@ -57,7 +57,7 @@ func noteRotatedVariables(ctx context.Context, p *Plan, key ed25519.PrivateKey) 
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		hasOwn := slices.ContainsFunc(p.had, func(s crdt.Secret) bool { return s.Name == name && s.Env })
 		if hasOwn && !slices.Contains(p.Secrets, name) && !(edit.Secret{Name: name, Value: []byte(vars[name]), Env: true}).IsCurrent(p.had, key) {
-			progress.Note(ctx, KindInherited, "%s keeps the value that form secret set gave to %s\nhint: to use that of the file: form secret rm %[1]s %[2]s", p.Before.Name, name)
+			progress.Note(ctx, KindInherited, "%s keeps the value that {form secret set} gave to %s\nhint: to use that of the file: {form secret rm %[1]s %[2]s}", p.Before.Name, name)
 		}
 	}
 }
@@ -79,7 +79,7 @@ func keepBundledVariables(ctx context.Context, c *client.Client, p *Plan) ([]edi
 		delete(kept, name)
 	}
 	if len(kept) > 0 {
-		progress.Note(ctx, client.KindSecrets, "%s keeps variables that this ship does not name: %s\nhint: to drop them, remove all variables of the file, and ship again: form secret rm %[1]s %[3]s",
+		progress.Note(ctx, client.KindSecrets, "%s keeps variables that this ship does not name: %s\nhint: to drop them, remove all variables of the file, and ship again: {form secret rm %[1]s %[3]s}",
 			p.Before.Name, appinfo.ListPaths(slices.Sorted(maps.Keys(kept))), storerun.VariablesSecret(0))
 	}
 	bundle, err := BundleVariables(all)
@@ -97,7 +97,7 @@ func noteKeptVariables(ctx context.Context, name string, have []crdt.Secret, lis
 		}
 	}
 	if len(left) > 0 {
-		progress.Note(ctx, client.KindSecrets, "%s keeps variables that this ship does not name: %s\nhint: to remove one: form secret rm %s %s",
+		progress.Note(ctx, client.KindSecrets, "%s keeps variables that this ship does not name: %s\nhint: to remove one: {form secret rm %s %s}",
 			name, strings.Join(left, ", "), name, left[0])
 	}
 }

@@ -27,11 +27,11 @@ func CheckShownPlan(ctx context.Context, c *client.Client, p *Plan) error {
 	}
 	e := usererr.Errorf(api.ExitFailed, "%s was not shipped: its disk has got data since the plan was made, and would be replaced", i.Name)
 	e.Err = edit.ErrStalePlan
-	return e.Hint("check it, and ship again: form status %s", i.Name)
+	return e.Hint("check it, and ship again: {form status %s}", i.Name)
 }
 
 func (p *Plan) staleError() error {
-	return usererr.Errorf(api.ExitFailed, "%s was not shipped: %w", p.After.Name, edit.ErrStalePlan).Hint("check it, and ship again: form status %s", p.After.Name)
+	return usererr.Errorf(api.ExitFailed, "%s was not shipped: %w", p.After.Name, edit.ErrStalePlan).Hint("check it, and ship again: {form status %s}", p.After.Name)
 }
 
 // PlannedReaders is readers.List for the instance as a plan would leave it. It does not look for former hosts.

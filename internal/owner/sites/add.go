@@ -37,7 +37,7 @@ func Add(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, m
 	}
 	if err := Change(ctx, c, i, owndomain.Edit{Set: []domain.Rule{r}}, move); err != nil {
 		if e, ok := errors.AsType[*usererr.Error](err); ok && r != named && client.ExitCode(err) == api.ExitUsage {
-			e.Hint("its options move along; to move it without them, first run: form domain rm %s", r.Address())
+			e.Hint("its options move along; to move it without them, first run: {form domain rm %s}", r.Address())
 		}
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func Add(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, m
 		survey, err = Ask(ctx, c, now)
 	}
 	if err != nil {
-		progress.Warn(ctx, owndomain.Kind, "the domain is added, but its ingress nodes could not be asked: %v\nhint: form domain check %s", err, r.Host)
+		progress.Warn(ctx, owndomain.Kind, "the domain is added, but its ingress nodes could not be asked: %v\nhint: {form domain check %s}", err, r.Host)
 	} else {
 		survey.Advise(ctx, r)
 	}

@@ -111,7 +111,7 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 		return err
 	}
 	for _, address := range opened {
-		progress.Warn(ctx, owndomain.Kind, "%s now leads to %s, which has no password\nhint: to set one: form site password set %[2]s", address, before.Name)
+		progress.Warn(ctx, owndomain.Kind, "%s now leads to %s, which has no password\nhint: to set one: {form site password set %[2]s}", address, before.Name)
 	}
 	return c.LearnSigned(ctx, au, i.ID)
 }
@@ -124,7 +124,7 @@ func Remove(ctx context.Context, c *client.Client, address, instance string) ([]
 	}
 	found := slices.DeleteFunc(all, func(d Domain) bool { return d.Address() != address || instance != "" && d.Instance != instance })
 	if len(found) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "there is no domain %s to remove", address).Hint("list your domains: form domain ls")
+		return nil, usererr.Errorf(api.ExitNotFound, "there is no domain %s to remove", address).Hint("list your domains: {form domain ls}")
 	}
 	for _, d := range found {
 		i, err := c.API().Instance(ctx, d.Instance)

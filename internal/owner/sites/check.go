@@ -25,7 +25,7 @@ func Check(ctx context.Context, c *client.Client, instance string, only domain.R
 		return cmp.Or(instance, d.Instance) != d.Instance || cmp.Or(only.Host, d.Host) != d.Host || cmp.Or(only.Path, d.Path) != d.Path
 	})
 	if len(all) == 0 {
-		return nil, usererr.Errorf(api.ExitNotFound, "there is no domain %s", cmp.Or(only.Address(), "to check")).Hint("list your domains: form domain ls")
+		return nil, usererr.Errorf(api.ExitNotFound, "there is no domain %s", cmp.Or(only.Address(), "to check")).Hint("list your domains: {form domain ls}")
 	}
 	step := progress.Start(ctx, owndomain.Kind, "asking the ingress nodes")
 	defer step.Done()

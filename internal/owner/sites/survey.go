@@ -248,14 +248,14 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 				fmt.Fprintf(&text, "\nif the name already leads to the ingress %s, which gave no answer, keep its address", g.Name)
 			}
 		}
-		progress.Note(ctx, owndomain.Kind, "%s works once DNS has:%s\nhint: then check it: form domain check %s", f.URL, &text, r.Host)
+		progress.Note(ctx, owndomain.Kind, "%s works once DNS has:%s\nhint: then check it: {form domain check %s}", f.URL, &text, r.Host)
 		if f.PortProblem != "" {
 			progress.Warn(ctx, owndomain.Kind, "%s: %s", r.Address(), f.PortProblem)
 		}
 	case f.TakenByOwner: // as while form up swaps the domains of two services
-		progress.Note(ctx, owndomain.Kind, "%s leads to %s once your other instance has given up that name\nhint: to check it: form domain check %s", r.Address(), s.Instance.Name, r.Host)
+		progress.Note(ctx, owndomain.Kind, "%s leads to %s once your other instance has given up that name\nhint: to check it: {form domain check %s}", r.Address(), s.Instance.Name, r.Host)
 	case f.Problem != "" && f.Problem != problemOrdering:
-		progress.Warn(ctx, owndomain.Kind, "%s does not work at the ingress %s: %s\nhint: to see every ingress: form domain check %s", r.Address(), f.NodeName, f.Problem, r.Host)
+		progress.Warn(ctx, owndomain.Kind, "%s does not work at the ingress %s: %s\nhint: to see every ingress: {form domain check %s}", r.Address(), f.NodeName, f.Problem, r.Host)
 	}
 }
 

@@ -16,43 +16,45 @@ import (
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Remark is a note of form status.
 type Remark struct {
-	Text string `json:"text"`
-	Hint string `json:"hint,omitempty"`
+	Text string
+	Hint advice.Text // may be nil
 }
 
-func (r Remark) String() string {
-	if r.Hint == "" {
-		return r.Text
+// Message returns the remark with its hint.
+func (r Remark) Message() advice.Text {
+	if r.Hint == nil {
+		return advice.Plain(r.Text)
 	}
-	return r.Text + "\nhint: " + r.Hint
+	return advice.WithHints(r.Text, r.Hint)
 }
 
 // FailureHint tells how to find out why an instance has failed. It is empty unless it has.
-func FailureHint(c *client.Client, i api.Instance) string {
+func FailureHint(c *client.Client, i api.Instance) advice.Text {
 	switch {
 	case i.Status != api.StatusFailure:
-		return ""
+		return nil
 	case appinfo.HasLog(i), i.Code == codes.OverQuota:
 		return NotReadyHint(c, i)
 	}
-	return "to see why: form explain " + i.Name
+	return advice.Textf("to see why: {form explain %s}", i.Name)
 }
 
 // NotReadyHint is LogHint, unless the quota is the cause, of which the app's output tells nothing.
-func NotReadyHint(c *client.Client, i api.Instance) string {
+func NotReadyHint(c *client.Client, i api.Instance) advice.Text {
 	if i.Code == codes.OverQuota {
-		return edit.QuotaRemedy.String()
+		return edit.QuotaRemedy
 	}
 	return c.LogHint(i)
 }
 
 // Hints tell what to do about an instance that is refused, or lacks its pack or its key. They are valid
 // also beside an error.
-func Hints(ctx context.Context, c *client.Client, i api.Instance) ([]string, error) {
+func Hints(ctx context.Context, c *client.Client, i api.Instance) ([]advice.Text, error) {
 	hints, err := hosting.RefusalHints(ctx, c, i)
 	return slices.Concat(hints, packs.FetchHints(i), keyholder.Hints(ctx, c, i)), err
 }
@@ -66,12 +68,12 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	for _, r := range i.Replicas {
 		if appinfo.RunsWithoutRestore(i, r) {
 			all = append(all, Remark{fmt.Sprintf("the restore of %s/%d is not confirmed, so it may run with its earlier data", i.Name, r.Slot),
-				"if the restore was interrupted, repeat it, or withdraw it: form start " + i.Name})
+				advice.Textf("if the restore was interrupted, repeat it, or withdraw it: {form start %s}", i.Name)})
 		}
 	}
 	for _, k := range i.Spec.Leaving {
 		all = append(all, Remark{fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, nodeName(k)),
-			fmt.Sprintf("to finish, repeat: form update %s --on …", i.Name)})
+			advice.Textf("to finish, repeat: {form update %s --on …}", i.Name)})
 	}
 	return all
 }
@@ -83,7 +85,7 @@ func remarksOnCopies(i api.Instance) (all []Remark) {
 	case LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
 		return []Remark{{Text: i.Name + ": its copies are off, so its volumes exist on one node only"}}
 	case LacksCopies(i):
-		all = append(all, Remark{i.Name + ": its volumes exist on one node only", CopiesRemedy(i).String()})
+		all = append(all, Remark{i.Name + ": its volumes exist on one node only", CopiesRemedy(i)})
 	}
 	for _, p := range i.Protection {
 		name, text := i.Name, p.Text

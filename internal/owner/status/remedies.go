@@ -1,7 +1,6 @@
 package status
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
@@ -13,12 +12,13 @@ import (
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
 // Remedies returns what the owner can do about the status of an instance, by its codes. It asks no node.
-func Remedies(c *client.Client, i api.Instance) []client.Remedy {
-	out := slices.Concat(TakeoverRemedies(i), secretRemedies(i), packs.FetchRemedies(i), keyholder.OlderDiskRemedies(i))
+func Remedies(c *client.Client, i api.Instance) []advice.Text {
+	out := slices.Concat(TakeoverRemedies(i), secretRemedies(i), packs.FetchHints(i), keyholder.OlderDiskRemedies(i))
 	if i.HasCode(codes.Refused) {
 		out = append(out, hosting.RefusalRemedies(i)...)
 	}
@@ -29,10 +29,10 @@ func Remedies(c *client.Client, i api.Instance) []client.Remedy {
 		}
 		out = append(out, RoomRemedy(i))
 		if ready, _ := appinfo.Readiness(i); ready > 0 {
-			out = append(out, client.Remedy{Text: "to ask only for the replicas that run", Command: fmt.Sprintf("form scale %s %d", i.Name, ready)})
+			out = append(out, advice.Textf("to ask only for the replicas that run: {form scale %s %d}", i.Name, ready))
 		}
 	case codes.KeepsSize:
-		return append(out, client.Remedy{Text: "to end this notice, ship it with DISK and VOLUME at their present sizes; to list those", Command: "form disk ls " + i.Name})
+		return append(out, advice.Textf("to end this notice, ship it with DISK and VOLUME at their present sizes; to list those: {form disk ls %s}", i.Name))
 	case codes.OverQuota:
 		out = append(out, edit.QuotaRemedy)
 	case codes.NodeSilent, codes.NoMajority:
@@ -40,17 +40,17 @@ func Remedies(c *client.Client, i api.Instance) []client.Remedy {
 			out = append(out, startNodesRemedy)
 		}
 	case codes.Undone:
-		out = append(out, c.LogRemedy(i), KeepPreviousRemedy(i))
+		out = append(out, c.LogHint(i), KeepPreviousRemedy(i))
 	case codes.NeedsTakeover, codes.Held, codes.AwaitsSecrets, codes.AwaitsKey:
 	default:
 		if appinfo.HasLog(i) {
-			out = append(out, c.LogRemedy(i))
+			out = append(out, c.LogHint(i))
 		}
 	}
-	return append(out, client.Remedy{Text: "to see why", Command: "form explain " + i.Name})
+	return append(out, advice.Textf("to see why: {form explain %s}", i.Name))
 }
 
-var startNodesRemedy = client.Remedy{Text: "start the nodes that do not answer; to list them", Command: "form node ls"}
+var startNodesRemedy = advice.Textf("start the nodes that do not answer; to list them: {form node ls}")
 
 // HasDeadHost reports whether a replica is on a node that does not answer, and no other node has taken it over.
 func HasDeadHost(i api.Instance) bool {
@@ -58,15 +58,15 @@ func HasDeadHost(i api.Instance) bool {
 }
 
 // RoomRemedy lets a further node run an instance. A node that merely joins is not among its named hosts.
-func RoomRemedy(i api.Instance) client.Remedy {
+func RoomRemedy(i api.Instance) advice.Text {
 	if len(i.Spec.Operators) > 0 {
-		return client.Remedy{Text: fmt.Sprintf("only its named hosts may run it; to name others: form update %s --on NODE", i.Name)}
+		return advice.Textf("only its named hosts may run it; to name others: {form update %s --on NODE}", i.Name)
 	}
-	return client.Remedy{Text: "to add a node", Command: "form member invite"}
+	return advice.Textf("to add a node: {form member invite}")
 }
 
 // TakeoverRemedies returns an order for each replica that only its owner's takeover can start.
-func TakeoverRemedies(i api.Instance) (out []client.Remedy) {
+func TakeoverRemedies(i api.Instance) (out []advice.Text) {
 	for _, p := range i.Protection {
 		if p.NeedsOwner && !p.Successor.IsZero() {
 			out = append(out, TakeoverRemedy(i, p.Slot, p.NeedsAcceptLoss))
@@ -76,28 +76,27 @@ func TakeoverRemedies(i api.Instance) (out []client.Remedy) {
 }
 
 // TakeoverRemedy is the order to take one replica over.
-func TakeoverRemedy(i api.Instance, slot int, acceptLoss bool) client.Remedy {
-	r := client.Remedy{Text: "if the missing nodes will not return", Command: fmt.Sprintf("form takeover %s/%d", i.Name, slot)}
+func TakeoverRemedy(i api.Instance, slot int, acceptLoss bool) advice.Text {
 	if acceptLoss {
-		r.Text, r.Command = r.Text+", and confirmed writes may be lost", r.Command+" --accept-loss"
+		return advice.Textf("if the missing nodes will not return, and confirmed writes may be lost: {form takeover %s/%d --accept-loss}", i.Name, slot)
 	}
-	return r
+	return advice.Textf("if the missing nodes will not return: {form takeover %s/%d}", i.Name, slot)
 }
 
-func secretRemedies(i api.Instance) (out []client.Remedy) {
+func secretRemedies(i api.Instance) (out []advice.Text) {
 	for _, name := range i.Spec.HeldFor {
-		if up := (client.Remedy{Text: "to set its variables again, in the folder of its compose file", Command: "form up -d"}); storerun.IsVariablesSecret(name) {
-			if !slices.Contains(out, up) {
+		if up := advice.Textf("to set its variables again, in the folder of its compose file: {form up -d}"); storerun.IsVariablesSecret(name) {
+			if !slices.ContainsFunc(out, up.Equal) {
 				out = append(out, up)
 			}
 		} else if crdt.SecretName(name) {
-			out = append(out, client.Remedy{Text: "to set the secret " + name, Command: fmt.Sprintf("form secret set %s %s", i.Name, name)})
+			out = append(out, advice.Textf("to set the secret %s: {form secret set %s %[1]s}", name, i.Name))
 		} else {
-			out = append(out, client.Remedy{Text: "set its secrets; to list those that it has", Command: "form secret ls " + i.Name})
+			out = append(out, advice.Textf("set its secrets; to list those that it has: {form secret ls %s}", i.Name))
 		}
 	}
 	if i.HasCode(codes.AwaitsSecrets) {
-		out = append(out, client.Remedy{Text: "if no other node has its secrets", Command: "form secret sync " + i.Name})
+		out = append(out, advice.Textf("if no other node has its secrets: {form secret sync %s}", i.Name))
 	}
 	if i.HasCode(codes.AwaitsKey) {
 		out = append(out, keyholder.KeyRemedy(i))
@@ -106,14 +105,14 @@ func secretRemedies(i api.Instance) (out []client.Remedy) {
 }
 
 // KeepPreviousRemedy gives up an undone release.
-func KeepPreviousRemedy(i api.Instance) client.Remedy {
-	return client.Remedy{Text: "to keep the previous release for good", Command: "form disk rollback " + i.Name}
+func KeepPreviousRemedy(i api.Instance) advice.Text {
+	return advice.Textf("to keep the previous release for good: {form disk rollback %s}", i.Name)
 }
 
 // LacksCopies reports whether an instance has volumes, and only their own node keeps them.
 func LacksCopies(i api.Instance) bool { return appinfo.HasVolumes(i) && !i.HasCopies() }
 
 // CopiesRemedy turns an instance's copies on.
-func CopiesRemedy(i api.Instance) client.Remedy {
-	return client.Remedy{Text: "to keep copies on other nodes", Command: fmt.Sprintf("form update %s --replicate sync", i.Name)}
+func CopiesRemedy(i api.Instance) advice.Text {
+	return advice.Textf("to keep copies on other nodes: {form update %s --replicate sync}", i.Name)
 }

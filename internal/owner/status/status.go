@@ -53,7 +53,7 @@ func FindByRefOrPack(ctx context.Context, c *client.Client, arg string) ([]api.I
 	list := slices.DeleteFunc(all, func(i api.Instance) bool { return i.Pack != arg })
 	if len(list) == 0 {
 		return nil, usererr.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
-			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
+			Hint("to ship it: {form ship %s}", arg).Hint("to list your instances: {form ls}")
 	}
 	return list, c.VerifyInstances(ctx, list)
 }

@@ -140,8 +140,8 @@ func attemptBuilder(ctx context.Context, c *client.Client, s *store.Store, site 
 	i, err := awaitTask(ctx, c, t)
 	if errors.Is(err, errTaskNotStarted) {
 		return nil, usererr.Errorf(api.ExitFailed, "the builder did not start on %s: %s", node, i.Reason).
-			Hint("a build counts against your quota, and needs room on its node: form node ls").
-			Hint("to start again with an empty cache: form rm %s", t.spec.Name)
+			Hint("a build counts against your quota, and needs room on its node: {form node ls}").
+			Hint("to start again with an empty cache: {form rm %s}", t.spec.Name)
 	} else if err != nil {
 		return nil, err
 	}
@@ -201,7 +201,7 @@ func releaseBuilder(ctx context.Context, c *client.Client, t signedTask) (stoppe
 	defer cancel()
 	err := stopBuilder(ctx, c, t)
 	if err != nil {
-		progress.Warn(ctx, KindTask, "the builder was not stopped: %v\nhint: its node stops it within minutes; to stop it now: form stop %s", err, t.spec.Name)
+		progress.Warn(ctx, KindTask, "the builder was not stopped: %v\nhint: its node stops it within minutes; to stop it now: {form stop %s}", err, t.spec.Name)
 	}
 	return err == nil
 }

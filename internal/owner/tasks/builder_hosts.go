@@ -51,7 +51,7 @@ func hostsOrDefault(c *client.Client, h client.Hosts) client.Hosts {
 func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, instance crdt.Spec) ([]api.Node, error) {
 	if site.OnNode && slices.Contains(site.Hosts, client.AnyHost) {
 		return nil, usererr.Errorf(api.ExitUsage, "--on %s cannot build, because the node sees the source and can change the result", client.AnyHost).
-			Hint("name a node that you trust; to list the nodes: form node ls")
+			Hint("name a node that you trust; to list the nodes: {form node ls}")
 	}
 	hosts, err := hosting.Resolve(ctx, c, site.Hosts, instance.Operators, nil)
 	if len(site.Hosts) == 0 {
@@ -89,8 +89,8 @@ func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, ins
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return !isProven(n.Key) && (isNamed || !isOwn(n)) })
 	if err == nil && len(nodes) == 0 {
 		err = usererr.Errorf(api.ExitNotAllowed, "a node that builds sees the source and can change the result, and form knows of no node that you trust").
-			Hint("name one with --on NODE; to list the nodes: form node ls").
-			Hint("to trust your own node from now on: form node vouch NODE")
+			Hint("name one with --on NODE; to list the nodes: {form node ls}").
+			Hint("to trust your own node from now on: {form node vouch NODE}")
 	}
 	return nodes, err
 }
@@ -179,7 +179,7 @@ func placeBuilder(ctx context.Context, c *client.Client, au *crdt.Author, nodes 
 	}
 	if len(places) == 0 {
 		return best, usererr.Errorf(api.ExitFailed, "none of the nodes that you trust can build now\n  %s", strings.Join(problems, "\n  ")).
-			Hint("to see what uses their room: form ls; to name another node: --on NODE")
+			Hint("to see what uses their room: {form ls}; to name another node: --on NODE")
 	}
 	rank := func(p builderPlace) (n uint64) {
 		if p.idle != nil {

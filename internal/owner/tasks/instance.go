@@ -141,7 +141,7 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 	}
 	if !au.HasRoomForSecrets(id, secrets) {
 		return t, usererr.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
-			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")
+			Hint("wait for other tasks to end, or delete instances that you do not need: {form ls}")
 	}
 	raws, err := edit.SignSecrets(ctx, c, au, id, true, copies)
 	t.statements = append(t.statements, raws...)

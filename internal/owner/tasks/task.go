@@ -105,7 +105,7 @@ func pushTaskPack(ctx context.Context, c *client.Client, s *store.Store, r *task
 	}
 	if client.IsLocked(r.root) {
 		return usererr.Errorf(api.ExitNotAllowed, "this pack is locked, and a locked guest runs no task").
-			Hint("build one that is not, and pass its CID to --pack: form pack build --confidential=on")
+			Hint("build one that is not, and pass its CID to --pack: {form pack build --confidential=on}")
 	}
 	if err := inheritProject(ctx, c, s, r); err != nil {
 		return err
@@ -177,7 +177,7 @@ func attemptTask(ctx context.Context, c *client.Client, r taskRequest, reuse boo
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
 		defer cancel()
 		if err := releaseTask(ctx, c, t.spec.ID, t.ID, r.MaxDeletions); err != nil {
-			progress.Warn(ctx, KindTask, "the task's VM was not removed: %v\nhint: a later form run removes it; to remove it now: form rm %s", err, t.spec.Name)
+			progress.Warn(ctx, KindTask, "the task's VM was not removed: %v\nhint: a later {form run} removes it; to remove it now: {form rm %s}", err, t.spec.Name)
 		}
 	}()
 	if _, err := c.API().Submit(ctx, t.statements); err != nil {
@@ -197,7 +197,7 @@ func attemptTask(ctx context.Context, c *client.Client, r taskRequest, reuse boo
 		return exit, err
 	case codes.Of(err) == codes.NoProgram:
 		return 0, usererr.Errorf(guests.ExitNoProgram, "there is no program %q in the pack", r.Command.Argv[0]).
-			Hint("to run a shell command: form run %s -- sh -c '…'", i.Name)
+			Hint("to run a shell command: {form run %s -- sh -c '…'}", i.Name)
 	}
 	return 0, usererr.Errorf(client.ExitCode(err), "the task of %s did not finish: %w", r.Instance.Name, err).
 		Hint("form does not retry it; before you run it again, check whether it did part of its work")
@@ -232,7 +232,7 @@ func awaitTask(ctx context.Context, c *client.Client, t signedTask) (i api.Insta
 		reason := cmp.Or(i.Reason, "no node has started it")
 		if w.HasFailed(i) || w.Passed(w.Begun, taskStartLimit) {
 			return false, usererr.Errorf(api.ExitFailed, "%w: %s", errTaskNotStarted, reason).
-				Hint("a task needs free capacity on an up-to-date node; check form node ls, or ask for less with --memory and --disk")
+				Hint("a task needs free capacity on an up-to-date node; check {form node ls}, or ask for less with --memory and --disk")
 		}
 		step.Title("starting " + t.spec.Name + ": " + reason)
 		return false, nil

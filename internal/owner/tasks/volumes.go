@@ -9,7 +9,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 )
@@ -39,13 +38,10 @@ func noteNoVolumes(ctx context.Context, c *client.Client, r Request) {
 	if err != nil {
 		c.Logger().Debug("cannot name the volumes", "instance", i.ID, "err", err)
 	}
-	command := "form exec "
+	var flags []string
 	if r.Command.TTY {
-		command += "-it "
+		flags = []string{"-it"}
 	}
-	command += i.Name + " --"
-	for _, word := range r.Command.Argv {
-		command += " " + phrase.ShellWord(word)
-	}
-	progress.Note(ctx, KindTask, "the task does not see the volumes of %s%s, and whatever it writes there is discarded\nhint: to work on the real data: %s", i.Name, paths, command)
+	progress.Note(ctx, KindTask, "the task does not see the volumes of %s%s, and whatever it writes there is discarded\nhint: to work on the real data: {form exec %s %[1]s -- %[4]s}",
+		i.Name, paths, flags, r.Command.Argv)
 }

@@ -74,7 +74,7 @@ func Top(ctx context.Context, c *client.Client, scope Scope) (out Loads[NodeLoad
 // 0 gives about 24 of them. History also asks the other live nodes, where a replica may have run before.
 func History(ctx context.Context, c *client.Client, scope Scope, length, step time.Duration) (out Loads[NodeSeries], err error) {
 	if length < time.Minute || length > api.LoadHistoryLength {
-		return out, usererr.Errorf(api.ExitUsage, "nodes keep a history of 1m to 24h, not of %s", length).Hint("for longer periods: form usage --by day")
+		return out, usererr.Errorf(api.ExitUsage, "nodes keep a history of 1m to 24h, not of %s", length).Hint("for longer periods: {form usage --by day}")
 	}
 	if step = cmp.Or(step, max(time.Minute, (length/24).Round(time.Minute))); step < 0 || step > api.LoadHistoryLength || step%time.Minute != 0 {
 		return out, usererr.Errorf(api.ExitUsage, "the step %s is not a whole number of minutes up to 24h", step)

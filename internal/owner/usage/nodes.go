@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/usage/report"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/receipt"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -204,7 +205,7 @@ func (s source) problem(err error) report.Problem {
 	case errors.Is(err, client.ErrOutdated):
 		p.Code, p.Text = report.Outdated, "it runs an older version of formd, which measures no usage"
 	case exit != api.ExitUnreachable && exit != api.ExitTimeout:
-		p.Code, p.Text = report.Failed, report.Printable(fmt.Sprintf("%.300s", strings.Join(append([]string{text}, hints...), "; ")))
+		p.Code, p.Text = report.Failed, report.Printable(fmt.Sprintf("%.300s", strings.Join(append([]string{text}, advice.RenderAll(hints, nil)...), "; ")))
 	}
 	return p
 }
@@ -236,7 +237,7 @@ func Incomplete(problems []report.Problem) error {
 		e.Text += "\n  and " + phrase.Count(more, "more problem")
 	}
 	if has(report.Unreachable, report.Outdated, report.Gone) {
-		e.Hint("to see the state and the version of each node: form node ls")
+		e.Hint("to see the state and the version of each node: {form node ls}")
 	}
 	if has(receipt.Expired) {
 		e.Hint("choose a later start with --since")

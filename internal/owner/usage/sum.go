@@ -72,7 +72,7 @@ func Sum(ctx context.Context, c *client.Client, r SumRequest) (report.Report, er
 	sums, err := col.collect(ctx, q, r.MemoryDir)
 	if err == nil && notFound != nil && sums.Complete && len(sums.Rows) == 0 {
 		err = usererr.Errorf(api.ExitNotFound, "there is no instance %q, and no receipt of this period names it", q.Name).
-			Hint("to list the instances of the period: form usage; to look further back, add --since 400d")
+			Hint("to list the instances of the period: {form usage}; to look further back, add --since 400d")
 	}
 	return sums, err
 }
@@ -214,7 +214,7 @@ func Verify(data []byte, by []string, memoryDir string) (report.Report, error) {
 	e, err := report.Recheck(data)
 	if err != nil {
 		return report.Report{}, usererr.Errorf(api.ExitUsage, "the file is not a report of usage: %w", err).
-			Hint("to make one: form usage --json >usage.json")
+			Hint("to make one: {form usage --json >usage.json}")
 	}
 	if len(by) > 0 {
 		e.Query.By = by

@@ -170,7 +170,7 @@ func TestADamagedMemoryIsAnErrorWithAWayOut(t *testing.T) {
 	must(t, err)
 	must(t, os.WriteFile(files[0], []byte(`{"marks": [{"receipt": "AAAA"}]}`), 0o600))
 	_, err = loadMemory(k.dir, network, k.now)
-	if _, hints, code := client.Explain(err); code != api.ExitFailed || !strings.HasSuffix(hints[0], "rm "+files[0]) {
+	if _, hints, code := client.Explain(err); code != api.ExitFailed || !strings.HasSuffix(hints[0].String(), "rm "+files[0]) {
 		t.Errorf("%v, with %q", err, hints)
 	}
 }

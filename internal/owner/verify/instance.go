@@ -28,7 +28,7 @@ func (v Verifier) findInstance(ctx context.Context, target string) (*client.Clie
 	i, err := c.FindWhole(ctx, ref)
 	if client.ExitCode(err) == api.ExitNotFound {
 		if _, isChain, _ := readChainFile(target); isChain { // otherwise err says all
-			err = usererr.Errorf(api.ExitNotFound, "there is no instance %s", target).Hint("for the file of that name: form verify ./%s", target)
+			err = usererr.Errorf(api.ExitNotFound, "there is no instance %s", target).Hint("for the file of that name: {form verify ./%s}", target)
 		}
 	}
 	return c, i, err
@@ -130,7 +130,7 @@ func collectEvidence(ctx context.Context, c *client.Client, into *chain.Chain, p
 // It restarts nothing.
 func (v Verifier) Publish(ctx context.Context, target string, public bool) (isConfidential bool, err error) {
 	if isPath(target) {
-		return false, usererr.Errorf(api.ExitUsage, "only the chain of an instance can be published, and %s is none", target).Hint("to list your instances: form ls")
+		return false, usererr.Errorf(api.ExitUsage, "only the chain of an instance can be published, and %s is none", target).Hint("to list your instances: {form ls}")
 	}
 	c, i, err := v.findInstance(ctx, target)
 	if err != nil {
@@ -145,7 +145,7 @@ func (v Verifier) Publish(ctx context.Context, target string, public bool) (isCo
 	}
 	spec, _ := client.FindSpec(au, i.ID)
 	if _, hasSite := policy.SitePort(&spec); public && !hasSite && len(policy.DomainPorts(&spec)) == 0 {
-		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: form verify %s --export %[1]s.chain", i.Name)
+		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: {form verify %s --export %[1]s.chain}", i.Name)
 	}
 	raws, err := au.Set(i.ID, func(s *crdt.Spec) { s.PublicChain = public })
 	if err != nil {

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/confidential/chainfile"
 	"github.com/formthefog/formation/internal/owner/verify/recorded"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -83,12 +84,12 @@ func readChain(r io.Reader) (data []byte, isChain bool, err error) {
 func (v Verifier) fetchChain(ctx context.Context, address string) (data []byte, from chain.Expected, err error) {
 	u, err := url.Parse(address)
 	if err != nil || u.Scheme != "https" && u.Scheme != "http" || u.Hostname() == "" {
-		return nil, from, usererr.Errorf(api.ExitUsage, "%.200q is not an HTTP or HTTPS address", address).Hint("for example: form verify https://shop.example.org")
+		return nil, from, usererr.Errorf(api.ExitUsage, "%.200q is not an HTTP or HTTPS address", address).Hint("for example: {form verify https://shop.example.org}")
 	}
-	hint := "to check the site itself: form verify " + u.Scheme + "://" + u.Host
+	hint := advice.Textf("to check the site itself: {form verify %s://%s}", u.Scheme, u.Host)
 	if u.Path == "" || u.Path == "/" || u.Path == chainfile.Path {
 		u.Path, from.Site = chainfile.Path, strings.TrimSuffix(strings.ToLower(u.Hostname()), ".")
-		hint = "a site serves its chain after its owner has run: form verify INSTANCE --publish"
+		hint = advice.Textf("a site serves its chain after its owner has run: {form verify INSTANCE --publish}")
 	}
 	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
@@ -107,7 +108,7 @@ func (v Verifier) fetchChain(ctx context.Context, address string) (data []byte, 
 	case u.Scheme == "http" && last.Hostname() == u.Hostname():
 		// A verdict on the other address would seem to cover this one, whose redirect anybody can change.
 		return nil, from, usererr.Errorf(api.ExitUsage, "http://%s redirects to HTTPS, and form can check the site's key only there", u.Host).
-			Hint("form verify https://%s", last.Host)
+			Hint("{form verify https://%s}", last.Host)
 	}
 	// A guest's signature of its key needs no authority. The check of the chain compares that key with this
 	// connection's, which the handshake has proven. Any other chain still needs a trusted certificate.
@@ -136,7 +137,7 @@ func describeDistrust(e *tls.CertificateVerificationError) string {
 }
 
 // downloadChain also returns the TLS key of the connection, unless the answer came after a redirect.
-func downloadChain(ctx context.Context, c *http.Client, u *url.URL, hint string) (data, key []byte, err error) {
+func downloadChain(ctx context.Context, c *http.Client, u *url.URL, hint advice.Text) (data, key []byte, err error) {
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
 	if err != nil {
 		return nil, nil, err

@@ -155,7 +155,7 @@ func TestASelfSignedCertificateIsNotBlamedForOtherFaults(t *testing.T) {
 		if err == nil {
 			t.Fatalf("%s is verified", target)
 		}
-		if text, hints, code := client.Explain(err); code != want.code || !strings.HasSuffix(hints[0], want.hint) {
+		if text, hints, code := client.Explain(err); code != want.code || !strings.HasSuffix(hints[0].String(), want.hint) {
 			t.Errorf("%s: exit %d, %s, %q", target, code, text, hints)
 		}
 	}

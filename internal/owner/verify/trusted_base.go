@@ -29,7 +29,7 @@ func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *st
 		})
 	}
 	if err == nil && v.Base != "" && len(trusted) == 0 {
-		err = usererr.Errorf(api.ExitNotFound, "--base: %.80q is neither the pack's base nor a base on this machine", v.Base).Hint("import it first: form base import FILE.car")
+		err = usererr.Errorf(api.ExitNotFound, "--base: %.80q is neither the pack's base nor a base on this machine", v.Base).Hint("import it first: {form base import FILE.car}")
 	}
 	for _, t := range trusted {
 		is = is || bootsAlike(t, b)

@@ -182,7 +182,7 @@ func (v Verifier) verifyOtherFile(ctx context.Context, r Request) (Result, error
 
 func (v Verifier) verifyPackAt(ctx context.Context, r Request) (Result, error) {
 	if r.From != "" {
-		return Result{}, usererr.Errorf(api.ExitUsage, "%s is a pack already, so --from has no use", r.Target).Hint("to check that it is a certain pack: form verify CID --from %s", r.Target)
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is a pack already, so --from has no use", r.Target).Hint("to check that it is a certain pack: {form verify CID --from %s}", r.Target)
 	}
 	r.From = r.Target
 	return v.verifyPack(ctx, r, cid.Undef)
@@ -190,7 +190,7 @@ func (v Verifier) verifyPackAt(ctx context.Context, r Request) (Result, error) {
 
 func (v Verifier) verifyPack(ctx context.Context, r Request, id cid.Cid) (Result, error) {
 	if id.Defined() && store.CheckCID(id) != nil {
-		return Result{}, usererr.Errorf(api.ExitUsage, "%s is not the CID of a pack", id).Hint("to list the packs on this machine: form pack ls")
+		return Result{}, usererr.Errorf(api.ExitUsage, "%s is not the CID of a pack", id).Hint("to list the packs on this machine: {form pack ls}")
 	}
 	report := &chain.Report{}
 	err := v.withPack(ctx, r, id, func(p foundPack) error {

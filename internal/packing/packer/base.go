@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/spell"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -113,7 +114,7 @@ func (p *Packer) explainMissingBase(from string, ferr, missing error) error {
 	e := usererr.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
 		Hint("%s", buildBaseHint(from)).
 		Hint(importBaseHint).
-		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
+		Hint("or fetch it from a peer that has it: add --peer to {form base import %s}", from)
 	if release, ok := errors.AsType[*usererr.Error](missing); ok && p.Release != nil && len(p.Release.Sums) > 0 {
 		e.Text += "; " + release.Text
 		e.Hints = slices.Concat(release.Hints, e.Hints)
@@ -121,7 +122,7 @@ func (p *Packer) explainMissingBase(from string, ferr, missing error) error {
 	var u *swarm.UnreachableError
 	if !errors.As(ferr, &u) {
 		for _, h := range hints {
-			if !strings.Contains(h, "form base build") && h != importBaseHint { // both are given above
+			if !h.Names("base build") && !h.Equal(advice.Textf(importBaseHint)) { // both are given above
 				e.Hints = append(e.Hints, h)
 			}
 		}
@@ -175,7 +176,7 @@ func (p *Packer) resolveBase(ctx context.Context, name string) (api.Base, error)
 	}
 	if len(others) > 0 {
 		return api.Base{}, usererr.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
-			Hint("to trust that key: form base import %s --trust %s", name, others[0].Publisher).
+			Hint("to trust that key: {form base import %s --trust %s}", name, others[0].Publisher).
 			Hint("or pass the swarm's ticket, which lists its publishers, with --ticket")
 	}
 	e := usererr.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
@@ -185,11 +186,11 @@ func (p *Packer) resolveBase(ctx context.Context, name string) (api.Base, error)
 	return api.Base{}, e.Hint("%s", buildBaseHint(name)).Hint(importBaseHint)
 }
 
-func buildBaseHint(name string) string {
+func buildBaseHint(name string) advice.Text {
 	if parent, ok := strings.CutSuffix(name, ConfidentialSuffix); ok {
-		name = parent + " --confidential"
+		return advice.Textf("to build it: {form base build --name %s --confidential}", parent)
 	}
-	return "to build it: form base build --name " + name
+	return advice.Textf("to build it: {form base build --name %s}", name)
 }
 
-const importBaseHint = "or, if you have it as a .car file: form base import FILE"
+const importBaseHint = "or, if you have it as a .car file: {form base import FILE}"

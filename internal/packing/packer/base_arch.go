@@ -41,7 +41,7 @@ func (p *Packer) EnsureBase(ctx context.Context, from string) (cid.Cid, error) {
 	why, _, _ := p.Swarm.Explain(err)
 	return cid.Undef, usererr.Errorf(api.ExitNotFound, "base %s is for %s, and the pack needs one for %s: %s", from, has, p.arch(), why).
 		Hint("to build for %s instead: --platform linux/%[1]s", has).
-		Hint("or make a base on an %s machine, and import it here: form base build --name %s", p.arch(), beside)
+		Hint("or make a base on an %s machine, and import it here: {form base build --name %s}", p.arch(), beside)
 }
 
 // archOfBase counts a base that cannot be read as fitting, because its next reader has the better error.

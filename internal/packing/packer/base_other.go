@@ -13,5 +13,5 @@ import (
 
 func (p *Packer) buildBase(context.Context, BaseRequest) (cid.Cid, error) {
 	return cid.Undef, usererr.Errorf(api.ExitFailed, "a base can be built only on Linux").
-		Hint("to take the one of this release: form base import default --from-release")
+		Hint("to take the one of this release: {form base import default --from-release}")
 }

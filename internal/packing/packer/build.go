@@ -118,7 +118,7 @@ func explainBuildError(ctx context.Context, err error) error {
 	case errors.Is(err, nodebuild.ErrFull):
 		return usererr.Errorf(api.ExitFailed, "%w\n%v", err, nodebuild.ErrFull).
 			Hint("the next build frees the oldest parts of the cache").
-			Hint("a new builder takes a quarter of its node's free disk; find this one with form ls, and remove it with form rm")
+			Hint("a new builder takes a quarter of its node's free disk; find this one with {form ls}, and remove it with {form rm}")
 	case errors.As(err, &context):
 		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("%s", context.Hint())
 	case errors.As(err, &step):
@@ -141,7 +141,7 @@ func explainBuildError(ctx context.Context, err error) error {
 		return usererr.Errorf(api.ExitFailed, "%w", err).Hint("check the address and this machine's network; HTTPS_PROXY sets a proxy")
 	case errors.Is(err, build.ErrUnsupported):
 		return usererr.Errorf(api.ExitFailed, "%w", err).
-			Hint("build on another machine and ship from there, or copy the pack with form pack export and form pack import")
+			Hint("build on another machine and ship from there, or copy the pack with {form pack export} and {form pack import}")
 	}
 	return err
 }

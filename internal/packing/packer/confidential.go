@@ -68,7 +68,7 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 	parent, err := p.Store.Base(ctx, root.Base)
 	switch {
 	case err == nil && base.HasStockFirmware(parent):
-		return cid.Undef, usererr.Errorf(api.ExitFailed, "%s: %v", parent.Name, errStockFirmware).Hint("build it again: form base build --confidential")
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "%s: %v", parent.Name, errStockFirmware).Hint("build it again: {form base build --confidential}")
 	case err != nil || parent.Runtime != nil:
 		return root.Base, err
 	case parent.Arch != "" && parent.Arch != "amd64":
@@ -101,14 +101,14 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 	if !errors.Is(rerr, download.ErrMissing) && !errors.Is(rerr, errOtherParent) {
 		return id, rerr
 	}
-	command := "form base build --confidential"
+	var flags []string
 	if usual, err := p.Store.Resolve(formfile.DefaultFrom); err != nil || usual != root.Base {
-		command += " --name " + root.Base.String()
+		flags = []string{"--name", root.Base.String()}
 	}
 	why, _, _ := p.Swarm.Explain(err)
-	e := usererr.Errorf(api.ExitNotFound, "%s needs the base %s, which could not be fetched: %s", root.Name, name, why).Hint("to build it: %s", command)
+	e := usererr.Errorf(api.ExitNotFound, "%s needs the base %s, which could not be fetched: %s", root.Name, name, why).Hint("to build it: {form base build --confidential %s}", flags)
 	if errors.Is(rerr, errOtherParent) {
-		e.Hint("or switch to the released base, which has such a sibling, and build again: form base import default --from-release")
+		e.Hint("or switch to the released base, which has such a sibling, and build again: {form base import default --from-release}")
 	}
 	return cid.Undef, e
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -76,7 +77,7 @@ func TestImpossibleConfidentialPacksAreRefused(t *testing.T) {
 		t.Helper()
 		cfg.Confidential = run.ConfidentialOn
 		_, err := p.Sign(t.Context(), store.Root{Name: "web", Base: base, Run: cfg})
-		if e, ok := err.(*usererr.Error); !ok || e.Code != code || !strings.Contains(e.Text+strings.Join(e.Hints, ""), says) {
+		if e, ok := err.(*usererr.Error); !ok || e.Code != code || !strings.Contains(e.Text+advice.Join(e.Hints, "").String(), says) {
 			t.Errorf("got %v, want %q", err, says)
 		}
 	}

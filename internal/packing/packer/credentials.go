@@ -142,7 +142,7 @@ func WarnCredentials(ctx context.Context, root *store.Root) {
 	}
 	for _, e := range root.Run.Env {
 		if isCredentialName(e.Key) && e.Value != "" {
-			progress.Warn(ctx, KindCredentials, "ENV %s looks like a credential, and everybody who gets the pack can read it\nhint: remove it, and set it as a secret instead: form ship --secret-env %s", e.Key, e.Key)
+			progress.Warn(ctx, KindCredentials, "ENV %s looks like a credential, and everybody who gets the pack can read it\nhint: remove it, and set it as a secret instead: {form ship --secret-env %s}", e.Key, e.Key)
 		}
 	}
 }

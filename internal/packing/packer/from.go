@@ -110,7 +110,7 @@ func (p *Packer) pullUnlessBase(ctx context.Context, name string, policy image.P
 	}
 	img, err := p.PullImage(ctx, name, policy)
 	if why, _, code := p.Swarm.Explain(swarmErr); err == nil && code != api.ExitNotFound {
-		progress.Warn(ctx, KindSource, "FROM %s is treated as an image, not as a base: %s\nhint: if you mean a base: form base import %s", name, why, name)
+		progress.Warn(ctx, KindSource, "FROM %s is treated as an image, not as a base: %s\nhint: if you mean a base: {form base import %s}", name, why, name)
 	}
 	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || findNoBuilder(err) != nil || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
 		return img, err

@@ -144,7 +144,7 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to pull it from the registry, add --pull missing")
 	case errors.Is(err, image.ErrNotFound):
 		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("check the name and the tag").
-			Hint("for an image that only your Docker has: docker save %s | form ship -", ref)
+			Hint("for an image that only your Docker has: docker save %s | {form ship -}", ref)
 	case errors.Is(err, image.ErrDenied):
 		return usererr.Errorf(api.ExitNotAllowed, "%w", err).Hint("log in: %s", login).
 			Hint("check the name too: many registries refuse access to images that do not exist")

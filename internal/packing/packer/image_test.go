@@ -14,13 +14,14 @@ import (
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store/formfile"
 )
 
 func hintsOf(err error) string {
 	if e, ok := errors.AsType[*usererr.Error](err); ok {
-		return strings.Join(e.Hints, "\n")
+		return advice.Join(e.Hints, "\n").String()
 	}
 	return ""
 }

@@ -67,7 +67,7 @@ func Resolve(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 		if near := spell.Nearest(arg, all); near != "" {
 			e.Hint("did you mean %s?", near)
 		}
-		return cid.Undef, e.Hint("to list the packs and bases: form pack ls, form base ls")
+		return cid.Undef, e.Hint("to list the packs and bases: {form pack ls}, {form base ls}")
 	}
 	var b strings.Builder
 	SortNewestFirst(found)
@@ -84,7 +84,7 @@ func Resolve(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 		e.Err = cause
 	}
 	if len(found) > DefaultKeep {
-		e.Hint("to keep the newest %d of each name and remove the rest: form pack prune", DefaultKeep)
+		e.Hint("to keep the newest %d of each name and remove the rest: {form pack prune}", DefaultKeep)
 	}
 	return cid.Undef, e
 }
@@ -126,5 +126,5 @@ func namesLocalPack(ctx context.Context, s *store.Store, arg string) (bool, erro
 		return false, nil
 	}
 	return false, hintMeanings(usererr.Errorf(api.ExitNotFound, "%q is not a folder, a CID or a local pack", arg), arg, names).
-		Hint("to build a pack first, run this in its folder: form pack build").Hint("to list the local packs: form pack ls")
+		Hint("to build a pack first, run this in its folder: {form pack build}").Hint("to list the local packs: {form pack ls}")
 }

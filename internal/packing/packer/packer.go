@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/packing/nodebuild"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 )
@@ -50,7 +51,7 @@ type Swarm interface {
 	// FetchPack downloads a pack or a base into the Packer's store.
 	FetchPack(context.Context, cid.Cid) error
 	// Explain returns the text, hints and exit code for an error of the other methods.
-	Explain(error) (text string, hints []string, code int)
+	Explain(error) (text string, hints []advice.Text, code int)
 }
 
 // The kinds of a Packer's events.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -32,7 +33,7 @@ func (fakeSwarm) FetchPack(context.Context, cid.Cid) error    { return store.Err
 
 func (fakeSwarm) OwnBases(context.Context, string) ([]cid.Cid, error) { return nil, nil }
 
-func (fakeSwarm) Explain(err error) (string, []string, int) {
+func (fakeSwarm) Explain(err error) (string, []advice.Text, int) {
 	if e, ok := errors.AsType[*usererr.Error](err); ok {
 		return e.Text, e.Hints, e.Code
 	}

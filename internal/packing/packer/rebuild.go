@@ -114,7 +114,7 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 	if whole, err := s.Complete(ctx, id); err != nil {
 		return res, err
 	} else if !whole {
-		return res, usererr.Errorf(api.ExitNotFound, "a rebuild needs the layers and the base of %s: %w", id, store.ErrIncomplete).Hint("form pack pull %s", id)
+		return res, usererr.Errorf(api.ExitNotFound, "a rebuild needs the layers and the base of %s: %w", id, store.ErrIncomplete).Hint("{form pack pull %s}", id)
 	}
 	res = RebuildResult{Verdict: RebuildFailed, Pack: id.String(), Settings: []SettingDifference{}, Layers: []LayerDifference{}, Unchecked: listUnchecked(pack)}
 	if res.Failure = refuseRebuild(pack); res.Failure != nil {

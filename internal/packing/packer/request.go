@@ -115,7 +115,7 @@ func (r Request) refuseUnused(source string, dockerfile, hasSteps bool) error {
 			Hint("omit them, or name the Dockerfile: -f Dockerfile")
 	case !hasSteps && len(r.BuildSecrets) > 0:
 		return usererr.Errorf(api.ExitUsage, "%s is already built, so no step can use a build secret", source).
-			Hint("to give a secret to the running instance: form ship --secret token=token.txt")
+			Hint("to give a secret to the running instance: {form ship --secret token=token.txt}")
 	}
 	return nil
 }
@@ -174,7 +174,7 @@ func readBuildSecrets(list []string, env map[string]string) (map[string][]byte, 
 		if !ok { // do not print the argument: it may be the secret
 			return nil, usererr.Errorf(api.ExitUsage, "a build secret needs an id, and one file or variable to read it from").
 				Hint("for example: --build-secret id=token,src=token.txt, or --build-secret id=token,env=TOKEN").
-				Hint("to give a secret to the running instance: form ship --secret token=token.txt")
+				Hint("to give a secret to the running instance: {form ship --secret token=token.txt}")
 		}
 		if _, twice := secrets[id]; twice {
 			return nil, usererr.Errorf(api.ExitUsage, "build secret %s is given twice", id)

@@ -202,7 +202,7 @@ func (p *Packer) LayerWriter() (squashfs.Writer, error) {
 // RefuseConfidential returns the error for something confidential that form would have to build on a node.
 func RefuseConfidential(what string) error {
 	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, and a node that builds it could change it, so form chooses no node for that", what).
-		Hint("build it on a node that you trust with its content, and ship the CID: form pack build --on NODE").
+		Hint("build it on a node that you trust with its content, and ship the CID: {form pack build --on NODE}").
 		Hint("or work on a Linux machine with squashfs-tools; images and commits need only mksquashfs")
 }
 

@@ -15,7 +15,6 @@ import (
 
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/spell"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store/formfile"
@@ -60,7 +59,7 @@ func findSource(arg, file string) (packSource, error) {
 		return src, refuseCompose(api.ExitUsage, arg)
 	default:
 		return src, usererr.Errorf(api.ExitUsage, "%s is not a folder, a Dockerfile or an image file", arg).
-			Hint("for a Formfile with another name: form pack build -f %s", arg)
+			Hint("for a Formfile with another name: {form pack build -f %s}", arg)
 	}
 	if file != "" {
 		return src, usererr.Errorf(api.ExitUsage, "-f applies only to a folder, and %s is not a folder", arg).Hint("omit -f")
@@ -125,7 +124,7 @@ func isYAML(name string) bool { return filepath.Ext(name) == ".yaml" || filepath
 
 func refuseCompose(code int, file string) error {
 	return usererr.Errorf(code, "a pack is built from a Formfile or a Dockerfile, and not from a compose file such as %s", file).
-		Hint("to run its services: form up -f %s", phrase.ShellWord(file))
+		Hint("to run its services: {form up -f %s}", file)
 }
 
 // peekFile returns the first n bytes of a regular file, or nil. The code that later reads the whole

@@ -51,7 +51,7 @@ func splitURL(text string) (gateway *url.URL, name string, ok bool) {
 }
 
 func parseURL(text string) (*url.URL, cid.Cid, error) {
-	const example = "a pack's address looks like https://example.org/ipfs/bafyrei…; form pack publish prints it"
+	const example = "a pack's address looks like https://example.org/ipfs/bafyrei…; {form pack publish} prints it"
 	gateway, name, ok := splitURL(text)
 	if !ok {
 		return nil, cid.Undef, usererr.Errorf(api.ExitUsage, "the URL is not the address of a pack at an IPFS gateway").Hint(example)
@@ -128,7 +128,7 @@ func explain(ctx context.Context, gateway *url.URL, err error) error {
 		return ctx.Err()
 	case errors.Is(err, store.ErrUnsigned):
 		return failed(api.ExitUsage).Hint("IPFS keeps the signatures under the pack's IPFS root, so put that CID into the URL").
-			Hint("the publisher gets that CID from form pack inspect")
+			Hint("the publisher gets that CID from {form pack inspect}")
 	case errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrTooLarge), errors.Is(err, errWrongPack):
 		return failed(api.ExitUsage).Hint("check the CID, or " + tryAnother)
 	case isStatus && status.isAbsent():

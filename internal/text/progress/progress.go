@@ -4,9 +4,10 @@ package progress
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"sync/atomic"
+
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Type says how to show an event.
@@ -34,8 +35,17 @@ type Event struct {
 	Type        Type
 	Kind        Kind
 	Text        string
-	Step        uint64 // the same in all events of a step, and unique in the process; otherwise 0
-	Done, Total int64  // bytes; a Total of 0 means unknown
+	Advice      advice.Text // of a note or a warning: Text, with its commands as data
+	Step        uint64      // the same in all events of a step, and unique in the process; otherwise 0
+	Done, Total int64       // bytes; a Total of 0 means unknown
+}
+
+// Message returns the event's text, with the commands that it has as data.
+func (e Event) Message() advice.Text {
+	if e.Advice != nil {
+		return e.Advice
+	}
+	return advice.Plain(e.Text)
 }
 
 // Observer receives events. It must return quickly, and be safe for concurrent use.
@@ -55,14 +65,18 @@ func Emit(ctx context.Context, e Event) {
 	}
 }
 
-// Note emits a note.
+// Note emits a note. The format marks commands as for advice.Textf.
 func Note(ctx context.Context, kind Kind, format string, args ...any) {
-	Emit(ctx, Event{Type: TypeNote, Kind: kind, Text: fmt.Sprintf(format, args...)})
+	emitAdvice(ctx, TypeNote, kind, advice.Textf(format, args...))
 }
 
-// Warn emits a warning.
+// Warn emits a warning, which it formats like Note.
 func Warn(ctx context.Context, kind Kind, format string, args ...any) {
-	Emit(ctx, Event{Type: TypeWarning, Kind: kind, Text: fmt.Sprintf(format, args...)})
+	emitAdvice(ctx, TypeWarning, kind, advice.Textf(format, args...))
+}
+
+func emitAdvice(ctx context.Context, t Type, kind Kind, text advice.Text) {
+	Emit(ctx, Event{Type: t, Kind: kind, Text: text.String(), Advice: text})
 }
 
 // Output returns a writer that emits what is written to it.

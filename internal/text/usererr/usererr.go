@@ -3,14 +3,16 @@ package usererr
 
 import (
 	"fmt"
+
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Error is an error for the user to read.
 type Error struct {
-	Code  int      // exit code, one of api.Exit*
-	Text  string   // one sentence without a final stop; may have several lines
-	Hints []string // commands or changes that help, most likely first
-	Err   error    // the cause, may be nil; not printed
+	Code  int           // exit code, one of api.Exit*
+	Text  string        // one sentence without a final stop; may have several lines
+	Hints []advice.Text // commands or changes that help, most likely first
+	Err   error         // the cause, may be nil; not printed
 }
 
 func (e *Error) Error() string { return e.Text }
@@ -28,9 +30,9 @@ func Errorf(code int, format string, args ...any) *Error {
 	return e
 }
 
-// Hint adds a hint and returns e.
+// Hint adds a hint and returns e. The format marks commands as for advice.Textf.
 func (e *Error) Hint(format string, args ...any) *Error {
-	e.Hints = append(e.Hints, fmt.Sprintf(format, args...))
+	e.Hints = append(e.Hints, advice.Textf(format, args...))
 	return e
 }
 

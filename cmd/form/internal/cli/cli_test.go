@@ -7,6 +7,8 @@ import (
 	"io"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 func TestAnswer(t *testing.T) {
@@ -47,7 +49,7 @@ func TestMessagesGoToStderr(t *testing.T) {
 	p.Quiet = true
 	p.Note("two")
 	p.Warn("three")
-	p.Fail("four", []string{"five", "six"})
+	p.Fail("four", []advice.Text{advice.Plain("five"), advice.Plain("six")})
 	fmt.Fprint(p.MessageWriter(), "seven")
 	if want := "one\nwarning: three\nerror: four\nhint: five\nhint: six\n"; talk.String() != want {
 		t.Errorf("stderr %q, want %q", talk.String(), want)

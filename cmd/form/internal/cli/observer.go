@@ -12,9 +12,9 @@ func (p *Printer) Observe(e progress.Event) {
 	task, _ := stored.(*Task)
 	switch e.Type {
 	case progress.TypeNote:
-		p.Note("%s", e.Text)
+		p.Note("%s", e.Message())
 	case progress.TypeWarning:
-		p.Warn("%s", e.Text)
+		p.Warn("%s", e.Message())
 	case progress.TypeDiagnostic:
 		p.Raw(e.Text)
 	case progress.TypeOutput:

@@ -18,14 +18,16 @@ import (
 	"unicode"
 
 	"golang.org/x/term"
+
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Printer writes results and messages. It is safe for concurrent use.
 type Printer struct {
 	JSON  bool // print results as JSON
 	Quiet bool // print no messages except warnings and errors
-	// AdaptCommands, if set, rewrites the commands in notes, warnings and hints.
-	AdaptCommands func(text string) string
+	// KitFor, if set, chooses the kit of each command in notes, warnings and hints.
+	KitFor advice.KitChooser
 
 	mu   sync.Mutex
 	out  io.Writer
@@ -97,34 +99,21 @@ func (p *Printer) writeResult(s string) error {
 	return nil
 }
 
-// Note prints a progress message, unless Quiet is set.
+// Note prints a progress message, unless Quiet is set. The format marks commands as for advice.Textf.
 func (p *Printer) Note(format string, args ...any) {
 	if !p.Quiet {
-		p.printMessage(p.Adapt(fmt.Sprintf(format, args...)))
+		p.printMessage(advice.Textf(format, args...).Render(p.KitFor))
 	}
 }
 
 // Warn prints a warning, even if Quiet is set.
 func (p *Printer) Warn(format string, args ...any) {
-	p.printMessage("warning: " + p.Adapt(fmt.Sprintf(format, args...)))
+	p.printMessage("warning: " + advice.Textf(format, args...).Render(p.KitFor))
 }
 
 // Fail prints an error and its hints.
-func (p *Printer) Fail(text string, hints []string) {
-	var b strings.Builder
-	b.WriteString("error: " + text)
-	for _, h := range hints {
-		b.WriteString("\nhint: " + p.Adapt(h))
-	}
-	p.printMessage(b.String())
-}
-
-// Adapt applies AdaptCommands.
-func (p *Printer) Adapt(text string) string {
-	if p.AdaptCommands == nil {
-		return text
-	}
-	return p.AdaptCommands(text)
+func (p *Printer) Fail(text string, hints []advice.Text) {
+	p.printMessage(advice.WithHints("error: "+text, hints...).Render(p.KitFor))
 }
 
 // Raw prints preformatted messages, such as FILE:LINE:COL: message.

@@ -115,7 +115,7 @@ func incompleteError(all []*cursor) error {
 	if at < 0 {
 		return nil
 	}
-	return usererr.Errorf(api.ExitUnreachable, "the log is incomplete, because node %s did not answer", all[at].Name).Hint("form node ls")
+	return usererr.Errorf(api.ExitUnreachable, "the log is incomplete, because node %s did not answer", all[at].Name).Hint("{form node ls}")
 }
 
 // mergeTail is merge for the last entries of all nodes together.

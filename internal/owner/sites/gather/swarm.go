@@ -27,12 +27,12 @@ type swarmSource struct {
 
 // SourceOf returns the ingress nodes that serve an instance.
 func SourceOf(c *client.Client, i api.Instance) (Source, error) {
-	if err := cmp.Or(c.RequireOwner(i), client.RequireWholeSite(i, "access log", "form site log")); err != nil {
+	if err := cmp.Or(c.RequireOwner(i), client.RequireWholeSite(i, "access log", "site", "log")); err != nil {
 		return nil, err
 	}
 	if i.Confidential {
 		return nil, usererr.Errorf(api.ExitUsage, "%s is confidential, so no ingress sees its requests", i.Name).
-			Hint("let the app print them, and run: form logs %s", i.Name)
+			Hint("let the app print them, and run: {form logs %s}", i.Name)
 	}
 	return &swarmSource{c, i, map[stmt.Key]bool{}}, nil
 }

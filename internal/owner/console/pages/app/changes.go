@@ -49,7 +49,7 @@ type ScaleRequest struct {
 func scale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest) (route.None, error) {
 	if r.Replicas < 1 || r.Replicas > crdt.MaxReplicas {
 		return route.None{}, usererr.Errorf(api.ExitUsage, "%d is not a number of replicas between 1 and %d", r.Replicas, crdt.MaxReplicas).
-			Hint("to run no replicas: form stop %s", i.Name)
+			Hint("to run no replicas: {form stop %s}", i.Name)
 	}
 	return finish(ctx, c, i, await.Finish{}, lifecycle.Scale(ctx, c, i, r.Replicas))
 }

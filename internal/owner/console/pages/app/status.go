@@ -18,15 +18,16 @@ import (
 	"github.com/formthefog/formation/internal/owner/usage"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Status is what form status tells about an app.
 type Status struct {
-	Instance api.Instance    `json:"instance"`
-	Ready    int             `json:"ready"`
-	Wanted   int             `json:"wanted"`
-	Hints    []string        `json:"hints"`
-	Remarks  []status.Remark `json:"remarks"`
+	Instance api.Instance   `json:"instance"`
+	Ready    int            `json:"ready"`
+	Wanted   int            `json:"wanted"`
+	Hints    []advice.Shown `json:"hints"`
+	Remarks  []Remark       `json:"remarks"`
 	// Unprotected is the warning about simulated processors, or empty.
 	Unprotected string `json:"unprotected"`
 	// Undone tells why the nodes have undone the latest release, or is empty.
@@ -39,18 +40,26 @@ type Status struct {
 	NoURLs     string   `json:"no_urls"`  // why there is no URL, or empty
 }
 
+// Remark is a status.Remark.
+type Remark struct {
+	Text string       `json:"text"`
+	Hint advice.Shown `json:"hint,omitzero"`
+}
+
 func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Status, error) {
 	i = guests.WithReasons(ctx, c, s.describe(ctx, c, i))
-	out := Status{Instance: i, Hints: []string{}, Services: []string{}, Undone: appinfo.WhyUndone(i), HasLog: appinfo.HasLog(i) && !c.LacksLog(i),
+	out := Status{Instance: i, Remarks: []Remark{}, Services: []string{}, Undone: appinfo.WhyUndone(i), HasLog: appinfo.HasLog(i) && !c.LacksLog(i),
 		HasVolumes: appinfo.HasVolumes(i), HasCopies: i.HasCopies()}
 	out.Ready, out.Wanted = appinfo.Readiness(i)
-	out.Remarks = append([]status.Remark{}, status.Remarks(i, func(k stmt.Key) string { return c.NodeName(ctx, k) })...)
-	hints, err := status.Hints(ctx, c, i)
-	if out.Hints = append(out.Hints, hints...); err != nil { // as in form status, the rest is still worth showing
-		out.Remarks = append(out.Remarks, status.Remark{Text: err.Error()})
+	for _, r := range status.Remarks(i, func(k stmt.Key) string { return c.NodeName(ctx, k) }) {
+		out.Remarks = append(out.Remarks, Remark{r.Text, r.Hint.Show()})
 	}
-	if hint := status.FailureHint(c, i); hint != "" {
-		out.Hints = append(out.Hints, hint)
+	hints, err := status.Hints(ctx, c, i)
+	if out.Hints = advice.ShowAll(hints); err != nil { // as in form status, the rest is still worth showing
+		out.Remarks = append(out.Remarks, Remark{Text: err.Error()})
+	}
+	if hint := status.FailureHint(c, i); hint != nil {
+		out.Hints = append(out.Hints, hint.Show())
 	}
 	for _, service := range appinfo.ServicesOf(i) {
 		out.Services = append(out.Services, service.Instance)

@@ -87,7 +87,7 @@ func (r BackupRestore) plan(ctx context.Context, c *client.Client, i api.Instanc
 	if p.Instance.ID != i.ID { // the backup names its target
 		return nil, shown, usererr.Errorf(api.ExitFailed, "backup %s was made under the name %s; nothing was changed", r.ID, p.Name).Hint("to restore it here: %s --name %s", to.Command, i.Name)
 	}
-	return p, RestorePlan{p.ReplacesDisk, p.ChangesPack, p.LeftOut}, nil
+	return p, describeRestore(p.ReplacesDisk, p.ChangesPack, p.LeftOut), nil
 }
 
 func (h *heldDownload) planRestore(ctx context.Context, c *client.Client, i api.Instance, r BackupRestore) (RestorePlan, error) {

@@ -49,7 +49,7 @@ type FilePlan struct {
 }
 
 func describeFilePlan(p *restore.Plan) FilePlan {
-	return FilePlan{RestorePlan{p.ReplacesDisk, p.ChangesPack, p.LeftOut}, p.Source.Name, p.Source.Made, []string{}}
+	return FilePlan{describeRestore(p.ReplacesDisk, p.ChangesPack, p.LeftOut), p.Source.Name, p.Source.Made, []string{}}
 }
 
 func (f folder) planFileRestore(ctx context.Context, c *client.Client, r FileRestore) (shown FilePlan, err error) {
@@ -125,7 +125,7 @@ func (f folder) withRestorePlan(ctx context.Context, c *client.Client, r FileRes
 // openFile opens an ordinary file, and follows no link out of the folder.
 func (f folder) openFile(name string) (*os.File, error) {
 	refuse := func(why error) error {
-		return usererr.Errorf(api.ExitUsage, "cannot read %.80q: %w", name, why).Hint("name a backup below %s, or use form restore in a terminal", f)
+		return usererr.Errorf(api.ExitUsage, "cannot read %.80q: %w", name, why).Hint("name a backup below %s, or use {form restore} in a terminal", f)
 	}
 	if !filepath.IsLocal(name) {
 		return nil, refuse(errors.New("it is not below the console's folder"))

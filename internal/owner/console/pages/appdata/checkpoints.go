@@ -92,6 +92,12 @@ type RestorePlan struct {
 	ReplacesDisk bool   `json:"replaces_disk"`
 	ChangesPack  bool   `json:"changes_pack"`
 	LeftOut      string `json:"left_out"`
+	Hint         string `json:"hint"`       // how to get what is left out
+	NeedsPack    bool   `json:"needs_pack"` // it would return together with its release
+}
+
+func describeRestore(replacesDisk, changesPack bool, leftOut checkpoints.Omission) RestorePlan {
+	return RestorePlan{replacesDisk, changesPack, leftOut.Why, leftOut.Hint.String(), leftOut.NeedsPack}
 }
 
 // RestoreChoice says how much a restore brings back.
@@ -134,7 +140,7 @@ func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Ins
 	if p, err = checkpoints.PlanRestore(ctx, c, i, replicas, r.Name, scope); err != nil {
 		return nil, shown, err
 	}
-	return p, RestorePlan{p.ReplacesDisk, p.ChangesPack, p.LeftOut}, nil
+	return p, describeRestore(p.ReplacesDisk, p.ChangesPack, p.LeftOut), nil
 }
 
 func planCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRestore) (RestorePlan, error) {

@@ -84,7 +84,7 @@ func (s *server) setSource(ctx context.Context, build *packer.Request, in ShipRe
 		return err
 	case "cid":
 		if _, err := cid.Decode(in.Source); err != nil {
-			return usererr.Errorf(api.ExitUsage, "%.200q is not a whole CID", in.Source).Hint("to list the packs on this machine: form pack ls")
+			return usererr.Errorf(api.ExitUsage, "%.200q is not a whole CID", in.Source).Hint("to list the packs on this machine: {form pack ls}")
 		}
 		return nil
 	case "folder":

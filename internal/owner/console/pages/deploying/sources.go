@@ -149,5 +149,5 @@ func (s Sources) chooseImageFile(chosen string) (string, error) {
 
 func notOfferedError(chosen string) error {
 	return usererr.Errorf(api.ExitNotFound, "%.200q is not among the files that the console has found below its folder", chosen).
-		Hint("choose one from the list, or start the console in that file's folder: form ui")
+		Hint("choose one from the list, or start the console in that file's folder: {form ui}")
 }

@@ -148,7 +148,7 @@ func planOwnersRemoval(ctx context.Context, c *client.Client, key stmt.Key) (adm
 		return admin.RemovalPlan{}, err
 	}
 	if slices.Contains(m.Roles, string(stmt.RoleNode)) {
-		return admin.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, key)).Hint("forget it on its page, or run: form member rm %s", key)
+		return admin.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, key)).Hint("forget it on its page, or run: {form member rm %s}", key)
 	}
 	return admin.PlanRemoval(ctx, c, m)
 }

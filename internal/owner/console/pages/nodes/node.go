@@ -100,7 +100,7 @@ func requireSocketOf(ctx context.Context, c *client.Client, node stmt.Key) error
 		return err
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "the console does not use the socket of node %s, so it has changed nothing", c.NodeName(ctx, node)).
-		Hint("run this on that node's host: form ui")
+		Hint("run this on that node's host: {form ui}")
 }
 
 // DrainRequest starts or ends a drain.

@@ -19,7 +19,12 @@ export const exit = { failed: 1, notFound: 3, unreachable: 4, notAllowed: 5 };
 export const consoleGone = "console-gone";
 
 const goneError = () =>
-  new CallError({ text: "form ui does not answer", hints: ["start it again: form ui"], code: consoleGone, exit: exit.unreachable });
+  new CallError({
+    text: "form ui does not answer",
+    hints: [{ text: "start it again", command: "form ui" }],
+    code: consoleGone,
+    exit: exit.unreachable,
+  });
 
 /**
  * Returns anything that was thrown as a CallError.

@@ -7,6 +7,8 @@ import { Signal } from "./signal.js";
  * @typedef {object} Line
  * @property {"step" | "note" | "warning"} kind
  * @property {string} text
+ * @property {string} [lead] text without its hints
+ * @property {Go.advice.Shown[]} [hints]
  * @property {number} step
  * @property {boolean} ended
  * @property {number} done
@@ -43,11 +45,11 @@ let lastID = 0;
  * @param {Go.console.Progress} event
  * @returns {TaskState}
  */
-function withProgress(state, { type, text, step, done, total }) {
+function withProgress(state, { type, text, lead, hints, step, done, total }) {
   if (type === "output") return { ...state, output: (state.output + text).slice(-maxOutput) };
   if (step === 0 || type === "start") {
     const kind = type === "start" ? "step" : type === "note" ? "note" : "warning";
-    return { ...state, lines: [...state.lines.slice(1 - maxLines), { kind, text, step, ended: false, done, total }] };
+    return { ...state, lines: [...state.lines.slice(1 - maxLines), { kind, text, lead, hints, step, ended: false, done, total }] };
   }
   const change = type === "end" ? { ended: true } : type === "bytes" ? { done, total } : { text };
   return { ...state, lines: state.lines.map((line) => (line.step === step ? { ...line, ...change } : line)) };

@@ -42,15 +42,6 @@ export function Command({ text: given, compact, elsewhere }) {
   `;
 }
 
-/**
- * A hint of the command line. The command at its end, if any, can be copied.
- * @param {{ text: string }} props
- */
-export function Hint({ text }) {
-  const [, advice, command] = text.match(/^(.*?): (form (?:(?!, |; ).)+)$/) ?? [];
-  return html`<${Remedy} text=${advice ?? text} command=${command} />`;
-}
-
 /** @param {{ text: string, command?: string }} props */
 export function Remedy({ text, command }) {
   return html`<li class="remedy">${text && html`<span>${text}</span>`}${command && html`<${Command} text=${command} />`}</li>`;

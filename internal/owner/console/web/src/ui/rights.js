@@ -42,7 +42,7 @@ export function useWhyNot(need) {
   if (need === "nothing") return undefined;
   if (caller?.keyless) return "This console has no key to sign with";
   if (app?.owner && app.owner !== caller?.owner) return "This app has another owner";
-  if (error) return [error.message, ...error.hints].join("; ");
+  if (error) return [error.message, ...error.hints.map(({ text, command }) => (command ? `${text}: ${command}` : text))].join("; ");
   if (!may) return "The rights of this key are not known yet";
   return may.own ? undefined : whyLimitedKeyMayNot(need, may, app);
 }

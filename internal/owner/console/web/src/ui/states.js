@@ -1,6 +1,6 @@
 // The loading, empty and failed states of a page.
 import { html } from "../core/html.js";
-import { Hint } from "./command.js";
+import { Remedy } from "./command.js";
 import { Icon } from "./icon.js";
 
 /** @typedef {import("../core/html.js").Children} Children */
@@ -26,7 +26,7 @@ export function Failure({ error }) {
   return html`
     <${Notice} tone="bad">
       <p class="lines">${error.message}</p>
-      ${error.hints.length > 0 && html`<ul class="remedies">${error.hints.map((hint) => html`<${Hint} text=${hint} />`)}</ul>`}
+      ${error.hints.length > 0 && html`<ul class="remedies">${error.hints.map((hint) => html`<${Remedy} ...${hint} />`)}</ul>`}
     <//>
   `;
 }

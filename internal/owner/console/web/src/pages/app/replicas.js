@@ -4,7 +4,7 @@ import { bytes, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { nodeName } from "../../core/live.js";
 import { CommandButton } from "../../ui/action.js";
-import { Hint, Remedy } from "../../ui/command.js";
+import { Remedy } from "../../ui/command.js";
 import { Badge, Card, NodeLink, Time } from "../../ui/parts.js";
 import { Empty, Notice } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
@@ -83,7 +83,7 @@ export function ReplicasCard({ app, instance, status }) {
       ${instance.replicas.length > 0 ? rows : html`<${Empty} title="No node runs a replica"><p>“Why it runs there”, below, has the reasons.</p><//>`}
       <ul class="remedies app-remarks">
         ${moves.map((m) => html`<li class="remedy">Replica ${m.slot}: ${m.failure ? `its last move failed: ${m.failure}` : "a move is under way"}</li>`)}
-        ${status.remarks.map(({ text, hint }) => html`<${Remedy} text=${text} />${hint && html`<${Hint} text=${hint} />`}`)}
+        ${status.remarks.map(({ text, hint }) => html`<${Remedy} text=${text} />${hint && html`<${Remedy} ...${hint} />`}`)}
       </ul>
       ${asked && html`<${asked.Dialog} app=${app} status=${status} slot=${asked.slot} close=${() => ask(undefined)} />`}
     <//>

@@ -3,7 +3,7 @@ import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead } from "../../core/live.js";
 import { to } from "../../core/router.js";
-import { Hint, Remedy } from "../../ui/command.js";
+import { Remedy } from "../../ui/command.js";
 import { Notice, whenRead } from "../../ui/states.js";
 import { LogLine } from "./log-line.js";
 import { sentence } from "./words.js";
@@ -44,7 +44,7 @@ export function Trouble({ app, instance, status }) {
         ${showsLines && html`<${LastLines} key="${instance.generation} ${undone}" app=${app} undone=${!!undone} />`}
         ${undone && status.has_volumes && html`<p>Its volumes were not rolled back, so they have whatever the failed release wrote.</p>`}
         <ul class="remedies">
-          ${hints.map((hint) => html`<${Hint} text=${hint} />`)}
+          ${hints.map((hint) => html`<${Remedy} ...${hint} />`)}
           ${undone && html`<${Remedy} text="to keep the previous release for good" command=${form("disk", "rollback", app)} />`}
         </ul>
         ${

@@ -16,7 +16,7 @@ export function ScopeField({ scope, onChange }) {
 
 /** @param {{ plan: Go.appdata.RestorePlan, source: string, replica: string }} props source is "checkpoint" or "backup" */
 export function RestoreEffects({ plan, source, replica }) {
-  const [leftOut, hint] = plan.left_out.split("\nhint: ");
+  const { left_out: leftOut, hint } = plan;
   return html`
     <${Effects} effects=${[
       ["Volumes", `They get the content of the ${source}, without what was written since.`],
@@ -31,7 +31,7 @@ export function RestoreEffects({ plan, source, replica }) {
       leftOut &&
       html`<${Notice} tone="warn">
         <p>Note that ${leftOut}.</p>
-        ${hint && html`<small>${hint.includes("--with-pack") ? "To get those too, bring back the disk and its release." : hint}</small>`}
+        ${hint && html`<small>${plan.needs_pack ? "To get those too, bring back the disk and its release." : hint}</small>`}
       <//>`
     }
   `;

@@ -4,7 +4,7 @@ import { short } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useSignal } from "../../core/signal.js";
 import { CommandButton } from "../../ui/action.js";
-import { Hint } from "../../ui/command.js";
+import { Remedy } from "../../ui/command.js";
 import { Field } from "../../ui/fields.js";
 import { Badge, Card, NodeLink } from "../../ui/parts.js";
 import { Progress } from "../../ui/progress.js";
@@ -85,11 +85,10 @@ function AppPlan({ app: { name, action, settings, readers = [], urls } }) {
 
 /** @param {{ tone: "warn" | "info", lines: import("../../core/tasks.js").Line[] }} props */
 function Remarks({ tone, lines }) {
-  const show = (/** @type {string} */ remark) => {
-    const [text, ...hints] = remark.split("\nhint: ");
-    return html`<p class="lines">${text}</p>${hints.length > 0 && html`<ul class="remedies">${hints.map((hint) => html`<${Hint} text=${hint} />`)}</ul>`}`;
+  const show = (/** @type {import("../../core/tasks.js").Line} */ { text, lead = text, hints = [] }) => {
+    return html`<p class="lines">${lead}</p>${hints.length > 0 && html`<ul class="remedies">${hints.map((hint) => html`<${Remedy} ...${hint} />`)}</ul>`}`;
   };
-  return lines.length > 0 && html`<${Notice} tone=${tone}>${[...new Set(lines.map((line) => line.text))].map(show)}<//>`;
+  return lines.length > 0 && html`<${Notice} tone=${tone}>${[...new Map(lines.map((line) => [line.text, line])).values()].map(show)}<//>`;
 }
 
 /** @param {{ deployment: import("./deployment.js").Deployment }} props */

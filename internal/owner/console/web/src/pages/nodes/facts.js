@@ -3,7 +3,7 @@ import { count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead, useSwarm } from "../../core/live.js";
 import { to } from "../../core/router.js";
-import { Command, Hint } from "../../ui/command.js";
+import { Command, Remedy } from "../../ui/command.js";
 import { Badge, Card, Facts, Time } from "../../ui/parts.js";
 import { Notice, whenRead } from "../../ui/states.js";
 import { Key } from "./parts.js";
@@ -63,7 +63,7 @@ function CheckList({ checks }) {
       <${Badge} tone=${c.state === "ok" ? "good" : c.state === "warn" ? "warn" : "bad"}>${["ok", "warn"].includes(c.state) ? c.state : "fail"}<//>
       <div>
         <p class="lines"><strong>${c.name}</strong> ${c.detail}</p>
-        ${c.fix && c.state !== "ok" && html`<ul class="remedies"><${Hint} text=${c.fix} /></ul>`}
+        ${c.fix && c.state !== "ok" && html`<ul class="remedies"><${Remedy} text=${c.fix} /></ul>`}
       </div>
     </li>
   `;

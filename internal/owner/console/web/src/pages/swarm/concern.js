@@ -7,7 +7,7 @@ const looks = { critical: ["bad", "alert"], warning: ["warn", "alert"], notice: 
 
 /**
  * One thing that is wrong or would be, with its remedies.
- * @param {{ severity: string, text: string, remedies: Go.client.Remedy[], name: string, href?: string }} props
+ * @param {{ severity: string, text: string, remedies: Go.overview.Remedy[], name: string, href?: string }} props
  */
 export function Concern({ severity, text, remedies, name, href }) {
   const [tone, icon] = looks[severity] ?? looks.notice;
