@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
@@ -63,10 +64,6 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		labels = append(labels, k+"="+v)
 	}
 	slices.Sort(labels)
-	var voters []string
-	for _, k := range i.Spec.Voters {
-		voters = append(voters, a.nodeName(k))
-	}
 	cli.Pairs(w, append([][2]string{
 		{"name", i.Name}, {"id", i.ID}, {"owner", i.Owner.String()},
 		{"status", appinfo.StatusText(i)}, {"reason", reasonUnlessFailure(i)}, {"pack", i.Pack},
@@ -75,7 +72,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		{"vcpu", vcpu}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region},
 		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
-		{"voters", strings.Join(voters, " ")}, {"delegates", keysText(i.Spec.Delegates)},
+		{"voters", lists.Join(i.Spec.Voters, " ", a.nodeName)}, {"delegates", keysText(i.Spec.Delegates)},
 	}, append(grantPairs(g, i.Locked), a.publicPairs(i)...)...)...)
 	for _, o := range i.Omitted {
 		fmt.Fprintf(w, "left out: a change to %s by %s, signed %s, was not applied; you can make it again\n",

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -104,7 +105,7 @@ lost device that turns up needs a new key. KEY may also be a delegate that is no
 					Key       stmt.Key `json:"key"`
 					Done      string   `json:"done"`
 					Instances []string `json:"instances"` // those that had it as a delegate
-				}{key, "removed", orEmpty(ids)}
+				}{key, "removed", lists.OrEmpty(ids)}
 				return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: removed\n", key) })
 			})
 		},

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/status"
@@ -100,13 +101,8 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 }
 
 func (a *app) nodesOf(i api.Instance) string {
-	var out []string
-	for _, r := range i.Replicas {
-		if n := a.nodeName(r.Node); !slices.Contains(out, n) {
-			out = append(out, n)
-		}
-	}
-	return strings.Join(out, " ")
+	names := lists.Map(i.Replicas, func(r api.Replica) string { return a.nodeName(r.Node) })
+	return strings.Join(lists.Unique(names), " ")
 }
 
 // noteShortages prints the reason for each SUCCESS that has fewer ready replicas than desired.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
@@ -22,7 +23,7 @@ func newNetPeersCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.p.PrintResult(orEmpty(peers), func(w io.Writer) {
+				return a.p.PrintResult(lists.OrEmpty(peers), func(w io.Writer) {
 					var rows [][]string
 					for _, p := range peers {
 						path := "relayed"

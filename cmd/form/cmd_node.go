@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/logs"
@@ -42,7 +43,7 @@ operator reserves a part of the offer for itself, or limits each other owner.`,
 				if err != nil {
 					return err
 				}
-				return a.p.PrintResult(orEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
+				return a.p.PrintResult(lists.OrEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
 			})
 		},
 	}
@@ -189,10 +190,7 @@ func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 		copies = fmt.Sprintf("%d, as a standby", n.Copies)
 	}
 	reserve, perOwner := plan.LimitsIn(n.Labels)
-	var vouchers []stmt.Key
-	for _, v := range n.Vouches {
-		vouchers = append(vouchers, v.By)
-	}
+	vouchers := lists.Map(n.Vouches, func(v api.Vouch) stmt.Key { return v.By })
 	cli.Pairs(w, append([][2]string{
 		{"name", n.Name}, {"node", n.Key.String()}, {"state", client.NodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)}, {"copies", copies},

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/publish"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -56,7 +57,7 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 // answerRoot prints a base or a pack, whichever is not nil.
 func (a *app) answerRoot(id cid.Cid, base *store.Base, pack *store.Root) error {
 	if base != nil {
-		v := baseJSON{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: packer.AuthorOf(base.Author)}
+		v := baseJSON{CID: id.String(), Base: base, Packages: lists.OrEmpty(base.Packages), Author: packer.AuthorOf(base.Author)}
 		return a.p.PrintResult(v, func(w io.Writer) { writeBase(w, id, base) })
 	}
 	v := newPackJSON(id, pack)
@@ -189,18 +190,18 @@ func newPackJSON(id cid.Cid, pack *store.Root) packJSON {
 	p := packer.Redact(pack)
 	r := p.Run
 	w := packJSON{
-		CID: id.String(), Root: p, Layers: orEmpty(p.Layers), Author: packer.AuthorOf(p.Author),
+		CID: id.String(), Root: p, Layers: lists.OrEmpty(p.Layers), Author: packer.AuthorOf(p.Author),
 		Run: runJSON{
-			RunConfig: r, Users: []userJSON{}, Env: orEmpty(r.Env), Entrypoint: orEmpty(r.Entrypoint), Expose: orEmpty(r.Expose),
-			GPU: orEmpty(r.GPU), Labels: orEmpty(r.Labels),
+			RunConfig: r, Users: []userJSON{}, Env: lists.OrEmpty(r.Env), Entrypoint: lists.OrEmpty(r.Entrypoint), Expose: lists.OrEmpty(r.Expose),
+			GPU: lists.OrEmpty(r.GPU), Labels: lists.OrEmpty(r.Labels),
 		},
 	}
 	for _, u := range r.Users {
-		w.Run.Users = append(w.Run.Users, userJSON{u, orEmpty(u.SSHAuthorizedKeys), orEmpty(u.Groups)})
+		w.Run.Users = append(w.Run.Users, userJSON{u, lists.OrEmpty(u.SSHAuthorizedKeys), lists.OrEmpty(u.Groups)})
 	}
 	if h := r.Health; h != nil {
 		w.Run.Health = &healthJSON{
-			Kind: h.Kind, Command: orEmpty(h.Command), Port: h.Port, Path: h.Path, Host: h.Host,
+			Kind: h.Kind, Command: lists.OrEmpty(h.Command), Port: h.Port, Path: h.Path, Host: h.Host,
 			Interval: float64(h.Interval) / 1000, Timeout: float64(h.Timeout) / 1000, Retries: h.Retries,
 		}
 	}

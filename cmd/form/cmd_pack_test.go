@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/store"
@@ -87,8 +88,8 @@ func TestInspectJSON(t *testing.T) {
 	for name, v := range map[string]any{
 		"pack":     newPackJSON(id, full),
 		"bare":     newPackJSON(id, &store.Root{Base: id}),
-		"base":     baseJSON{Base: &store.Base{}, Packages: orEmpty[string](nil)},
-		"no lists": orEmpty[store.Port](nil),
+		"base":     baseJSON{Base: &store.Base{}, Packages: lists.OrEmpty[string](nil)},
+		"no lists": lists.OrEmpty[store.Port](nil),
 	} {
 		b, err := json.Marshal(v)
 		// A missing entry has a null root, which is not a list.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -57,10 +58,7 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	if n == 0 {
 		return err
 	}
-	var done []change
-	for _, i := range list[:n] {
-		done = append(done, change{i.ID, i.Name, "deleted", i.Simulated})
-	}
+	done := lists.Map(list[:n], func(i api.Instance) change { return change{i.ID, i.Name, "deleted", i.Simulated} })
 	return errors.Join(answerLines(a, done), err)
 }
 

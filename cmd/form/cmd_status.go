@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -108,10 +109,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 	}
 	out := make([]report, 0, len(list))
 	for _, i := range list {
-		var fake []int
-		for _, r := range status.FakeReplicas(i) {
-			fake = append(fake, r.Slot)
-		}
+		fake := lists.Map(status.FakeReplicas(i), func(r api.Replica) int { return r.Slot })
 		out = append(out, report{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
 	}
 	var v any = out

@@ -4,10 +4,10 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/sites"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -38,11 +38,7 @@ the addresses that the DNS names must point to.`,
 // publicPairs lists an instance's URLs with the nodes that serve them.
 func (a *app) publicPairs(i api.Instance) (out [][2]string) {
 	for _, u := range i.Public {
-		var nodes []string
-		for _, n := range u.Nodes {
-			nodes = append(nodes, a.nodeName(n))
-		}
-		out = append(out, [2]string{"public", u.URL + " by " + strings.Join(nodes, " ")})
+		out = append(out, [2]string{"public", u.URL + " by " + lists.Join(u.Nodes, " ", a.nodeName)})
 	}
 	return out
 }

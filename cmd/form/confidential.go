@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
@@ -99,11 +99,8 @@ func (a *app) runKeySync(ctx context.Context, c *client.Client, i api.Instance, 
 		if err != nil {
 			return err
 		}
-		var names []string
-		for _, slot := range slots {
-			names = append(names, fmt.Sprintf("%s/%d", i.Name, slot))
-		}
-		a.p.Warn("%s will use whichever disk its host offers next, even an old or empty one; later writes are then lost, and old data such as a former password counts again", strings.Join(names, ", "))
+		names := lists.Join(slots, ", ", func(slot int) string { return fmt.Sprintf("%s/%d", i.Name, slot) })
+		a.p.Warn("%s will use whichever disk its host offers next, even an old or empty one; later writes are then lost, and old data such as a former password counts again", names)
 		if yes, err := a.confirm(ctx, "Accept that disk?", "Accept", "Keep waiting", o.yes); err != nil || !yes {
 			return err
 		}

@@ -1,9 +1,8 @@
 package main
 
 import (
-	"strings"
-
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 func stringOrEmpty(s *string) string {
@@ -13,21 +12,7 @@ func stringOrEmpty(s *string) string {
 	return *s
 }
 
-// orEmpty turns nil into an empty slice, which JSON encodes as [] instead of null.
-func orEmpty[T any](s []T) []T {
-	if s == nil {
-		return []T{}
-	}
-	return s
-}
-
-func keysText(keys []stmt.Key) string {
-	var out []string
-	for _, k := range keys {
-		out = append(out, k.String())
-	}
-	return strings.Join(out, " ")
-}
+func keysText(keys []stmt.Key) string { return lists.Join(keys, " ", stmt.Key.String) }
 
 // ifGiven returns a flag's value, or nil if the flag was not given.
 func ifGiven[T any](given bool, value T) *T {

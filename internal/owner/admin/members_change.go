@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
@@ -237,11 +238,7 @@ func PlanRevocation(ctx context.Context, c *client.Client, name string, withMemb
 		return p, err
 	}
 	p.Removes = len(inv.Members)
-	var keys []string
-	for _, k := range inv.Members[:min(p.Removes, 50)] {
-		keys = append(keys, k.Short())
-	}
-	progress.Note(ctx, client.KindMembers, "%s joined with this ticket: %s", phrase.Count(p.Removes, "member"), strings.Join(keys, ", "))
+	progress.Note(ctx, client.KindMembers, "%s joined with this ticket: %s", phrase.Count(p.Removes, "member"), lists.Join(inv.Members[:min(p.Removes, 50)], ", ", stmt.Key.Short))
 	if inv.Public {
 		progress.Warn(ctx, client.KindMembers, "the network drops their instances for good; to keep a member, first run: {form member quota KEY --max-state 256K}")
 	}

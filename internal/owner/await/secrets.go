@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/keyholder"
@@ -145,10 +146,7 @@ func (k *SecretDelivery) Update(ctx context.Context, i api.Instance) (bool, erro
 		k.done = limited
 		return limited, err
 	}
-	var now []stmt.Key
-	for _, r := range i.Replicas {
-		now = append(now, r.Node)
-	}
+	now := lists.Map(i.Replicas, func(r api.Replica) stmt.Key { return r.Node })
 	slices.SortFunc(now, stmt.Key.Compare)
 	now = slices.Compact(now)
 	if len(now) == 0 || k.done && slices.Equal(now, k.seen) {

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -118,11 +119,7 @@ const HostTimeout = 5 * time.Second
 
 // NodeNames returns the names of nodes, separated by commas.
 func (c *Client) NodeNames(ctx context.Context, keys []stmt.Key) string {
-	var names []string
-	for _, k := range keys {
-		names = append(names, c.NodeName(ctx, k))
-	}
-	return strings.Join(names, ", ")
+	return lists.Join(keys, ", ", func(k stmt.Key) string { return c.NodeName(ctx, k) })
 }
 
 // IsLoopback reports whether an address works only on the node's own machine.

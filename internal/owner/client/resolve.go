@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/spell"
@@ -215,29 +216,21 @@ const minIDPrefix = 6
 // MatchInstances returns the instances that match name. An exact name or ID wins over a mesh
 // address, and an address over a prefix of an ID.
 func MatchInstances(all []api.Instance, name string) []api.Instance {
-	pick := func(ok func(api.Instance) bool) (out []api.Instance) {
-		for _, i := range all {
-			if ok(i) {
-				out = append(out, i)
-			}
-		}
-		return out
-	}
-	if f := matchServices(all, name); len(f) > 0 && len(pick(func(i api.Instance) bool { return i.Name == name })) < 2 {
+	if f := matchServices(all, name); len(f) > 0 && len(lists.Filter(all, func(i api.Instance) bool { return i.Name == name })) < 2 {
 		return f
 	}
-	if f := pick(func(i api.Instance) bool { return i.ID == name || i.Name == name }); len(f) > 0 {
+	if f := lists.Filter(all, func(i api.Instance) bool { return i.ID == name || i.Name == name }); len(f) > 0 {
 		return f
 	}
 	if _, err := netip.ParseAddr(name); err == nil {
-		return pick(func(i api.Instance) bool {
+		return lists.Filter(all, func(i api.Instance) bool {
 			return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return hasAddress(r, name) })
 		})
 	}
 	if len(name) < minIDPrefix {
 		return nil
 	}
-	return pick(func(i api.Instance) bool { return strings.HasPrefix(i.ID, name) })
+	return lists.Filter(all, func(i api.Instance) bool { return strings.HasPrefix(i.ID, name) })
 }
 
 func hasAddress(r api.Replica, text string) bool {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -86,12 +87,8 @@ type DiskSurvey struct {
 // SurveyDisks asks the nodes that run a replica for their disks. With everywhere, or if no node
 // runs one of the replicas, it also asks other live nodes, which may have run one before.
 func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere bool, limit time.Duration) (DiskSurvey, error) {
-	var nodes, down []stmt.Key
-	for _, r := range i.Replicas {
-		if !slices.Contains(nodes, r.Node) {
-			nodes = append(nodes, r.Node)
-		}
-	}
+	var down []stmt.Key
+	nodes := lists.Unique(lists.Map(i.Replicas, func(r api.Replica) stmt.Key { return r.Node }))
 	isVacant := appinfo.CountClaimedSlots(i) < appinfo.CountWantedSlots(i)
 	if everywhere || isVacant {
 		all, err := c.API().Nodes(ctx)

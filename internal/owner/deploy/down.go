@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
@@ -141,10 +142,7 @@ func (i projectInstance) listAdditions() (names []string) {
 // Apply signs all changes before it submits one. It signs nothing if an instance that the plan
 // deletes has got data since; the error then wraps edit.ErrStalePlan.
 func (p *DownPlan) Apply(ctx context.Context) error {
-	var ids []string
-	for _, i := range p.instances {
-		ids = append(ids, i.ID)
-	}
+	ids := lists.Map(p.instances, func(i projectInstance) string { return i.ID })
 	au, err := p.client.LoadAuthorFor(ctx, ids...)
 	if err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -203,10 +204,7 @@ func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what stri
 	if err != nil {
 		return err
 	}
-	var names []string
-	for _, n := range foreignNodes(c, nodes, s, self.Network.Public || self.Network.Open) {
-		names = append(names, c.NodeName(ctx, n.Key))
-	}
+	names := lists.Map(foreignNodes(c, nodes, s, self.Network.Public || self.Network.Open), func(n api.Node) string { return c.NodeName(ctx, n.Key) })
 	if len(names) > MaxShownNodes {
 		names = append(names[:MaxShownNodes], fmt.Sprintf("and %d more", len(names)-MaxShownNodes))
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -148,11 +149,7 @@ func pickVoters(nodes []api.Node, w Voters, name string) ([]stmt.Key, error) {
 // warnVoters prints the voters, and warns about the risks of that choice.
 func warnVoters(ctx context.Context, c *client.Client, hosts List, picked []stmt.Key, contract string) {
 	nodes, old, name := hosts.Nodes, hosts.Spec.Voters, hosts.Spec.Name
-	names := make([]string, 0, len(picked))
-	for _, k := range picked {
-		names = append(names, c.NodeName(ctx, k))
-	}
-	progress.Note(ctx, client.KindVoters, "voters: %s", strings.Join(names, " "))
+	progress.Note(ctx, client.KindVoters, "voters: %s", lists.Join(picked, " ", func(k stmt.Key) string { return c.NodeName(ctx, k) }))
 	if len(picked) < defaultVoters && len(hosts.Spec.Operators) > 0 {
 		progress.Warn(ctx, client.KindVoters, "only hosts vote, and %s has %s among its %s; while that voter is down, the instance does not run\n"+
 			"hint: name three or more hosts: {form update %[1]s --on NODE,… --voters auto}", name, phrase.Count(len(picked), "voter"), phrase.Count(len(hosts.Allowed()), "host"))

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -148,12 +149,8 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		return p, refuse("a node with an older formd would delete it at once")
 	}
 	hasVolumes := i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
-	var removed []int // slots with data that the change removes
-	for _, slot := range slotsWithData(i, survey) {
-		if r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas {
-			removed = append(removed, slot)
-		}
-	}
+	// The slots with data that the change removes:
+	removed := lists.Filter(slotsWithData(i, survey), func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas })
 	switch {
 	case r.deletes && hasDataElsewhere(i, survey), hasVolumes && slices.ContainsFunc(removed, func(slot int) bool { return slices.Contains(survey.Idle, slot) }):
 		return p, refuse("a replica with data does not run, so it cannot be backed up").Hint("or try again when status shows that it runs, or that it is gone")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
@@ -90,10 +91,7 @@ func listInstances(ctx context.Context, c *client.Client, in listInput) (outcome
 	} else if quota != (api.Quota{}) {
 		progress.Note(ctx, client.KindQuota, "all instances together may have %s", admin.LimitsText(stmt.Quota(quota)))
 	}
-	var all []summary
-	for _, i := range guests.ListServices(ctx, c, list) {
-		all = append(all, summarise(i))
-	}
+	all := lists.Map(guests.ListServices(ctx, c, list), summarise)
 	slices.SortStableFunc(all, func(x, y summary) int { return strings.Compare(x.Name, y.Name) })
 	part, cut := firstPage(all, in.page)
 	return outcome{result: part, cut: cut}, nil

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -96,13 +97,7 @@ func requireSavedHosts(ctx context.Context, c *client.Client, p *Plan, target cr
 		Hint("to accept the present hosts of %s, add --on %s", p.Name, cmp.Or(joinHosts(target.Operators), client.AnyHost))
 }
 
-func joinHosts(keys []stmt.Key) string {
-	var words []string
-	for _, k := range keys {
-		words = append(words, k.String())
-	}
-	return strings.Join(words, ",")
-}
+func joinHosts(keys []stmt.Key) string { return lists.Join(keys, ",", stmt.Key.String) }
 
 // requireSameHosts fails if on differs from the hosts of an existing instance, which a restore does not
 // move. Equal ones pass, so that an interrupted command can be repeated.

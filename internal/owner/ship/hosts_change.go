@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -77,10 +78,7 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 // checkStranded refuses new hosts that would start a replica empty, because its data is on nodes that
 // cannot hand over.
 func checkStranded(ctx context.Context, c *client.Client, before crdt.Spec, l hosting.List, now api.Instance, leaveNow bool) error {
-	var hosts []string
-	for _, k := range l.Spec.Operators {
-		hosts = append(hosts, k.String())
-	}
+	hosts := lists.Map(l.Spec.Operators, stmt.Key.String)
 	for _, k := range now.StrandedOn {
 		n, isMember := l.Find(k)
 		keepsHosts := slices.Equal(before.Operators, l.Spec.Operators) && !slices.Contains(before.Leaving, k)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -45,10 +46,7 @@ func warnIgnoredSettings(ctx context.Context, c *client.Client, name string, p *
 	if err != nil {
 		c.Logger().Debug("cannot look for older nodes", "err", err)
 	}
-	var older []string
-	for _, key := range nodes {
-		older = append(older, c.NodeName(ctx, key))
-	}
+	older := lists.Map(nodes, func(k stmt.Key) string { return c.NodeName(ctx, k) })
 	if slices.Sort(used); len(older) > 0 {
 		progress.Warn(ctx, KindIgnored, "on nodes with an older formd (%s), %s runs without its %s\nhint: upgrade formd on those nodes", appinfo.ListPaths(older), name, strings.Join(used, ", "))
 	}

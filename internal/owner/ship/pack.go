@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -170,12 +171,7 @@ func warnLostSettings(ctx context.Context, name string, present, next *store.Roo
 
 // findUpdateTarget returns the instance that a ship updates, or the zero spec if there is none.
 func findUpdateTarget(mine []crdt.Spec, id, name string) (none crdt.Spec, _ error) {
-	var found []crdt.Spec
-	for _, s := range mine {
-		if id != "" && s.ID == id || id == "" && s.Name == name {
-			found = append(found, s)
-		}
-	}
+	found := lists.Filter(mine, func(s crdt.Spec) bool { return id != "" && s.ID == id || id == "" && s.Name == name })
 	switch len(found) {
 	case 0:
 		if id != "" {

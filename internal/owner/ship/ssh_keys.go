@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/readers"
@@ -79,11 +80,5 @@ func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before c
 
 // joinKeys returns own followed by the other keys, without duplicates.
 func joinKeys(own string, others []string) []string {
-	keys := []string{own}
-	for _, k := range others {
-		if !slices.Contains(keys, k) {
-			keys = append(keys, k)
-		}
-	}
-	return keys
+	return lists.Unique(append([]string{own}, others...))
 }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/owner/rollback"
@@ -128,11 +129,7 @@ func readFailureLog(ctx context.Context, c *client.Client, i api.Instance, _ Req
 		return nil, err
 	}
 	lines, err := logs.OfFailure(ctx, c, i, failureLines)
-	clipped := []api.LogLine{}
-	for _, l := range lines {
-		clipped = append(clipped, clip(l))
-	}
-	return clipped, err
+	return lists.OrEmpty(lists.Map(lines, clip)), err
 }
 
 // listEarlierReleases returns the CIDs of the releases before the latest, newest first.

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
@@ -26,7 +27,7 @@ func readBackupStatus(ctx context.Context, c *client.Client, i api.Instance, _ R
 	if err := c.RequireOwner(i); err != nil {
 		return BackupStatus{}, err
 	}
-	s, replicas := i.Spec.Backups, orEmpty(backups.Statuses(ctx, c, i))
+	s, replicas := i.Spec.Backups, lists.OrEmpty(backups.Statuses(ctx, c, i))
 	for _, r := range replicas {
 		s = cmp.Or(r.Follows, s)
 	}
@@ -52,7 +53,7 @@ func listBackups(ctx context.Context, c *client.Client, i api.Instance, _ Reques
 		return BackupList{}, err
 	}
 	defer l.Close()
-	return BackupList{l.Place, orEmpty(l.Backups), warnings}, nil
+	return BackupList{l.Place, lists.OrEmpty(l.Backups), warnings}, nil
 }
 
 // ScheduleRequest has the flags of form backups set. An empty one keeps its value.

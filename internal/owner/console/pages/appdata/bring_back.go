@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -63,7 +64,7 @@ func (f folder) planFileRestore(ctx context.Context, c *client.Client, r FileRes
 		shown = describeFilePlan(p)
 		return nil
 	})
-	shown.Warnings = orEmpty(warnings)
+	shown.Warnings = lists.OrEmpty(warnings)
 	return shown, err
 }
 

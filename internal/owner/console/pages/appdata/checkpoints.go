@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
@@ -24,7 +25,7 @@ type Disks struct {
 
 func listDisks(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Disks, error) {
 	survey, err := rollback.Disks(ctx, c, i)
-	return Disks{orEmpty(survey.Disks), orEmpty(slices.Concat(survey.Silent, survey.Down))}, err
+	return Disks{lists.OrEmpty(survey.Disks), lists.OrEmpty(slices.Concat(survey.Silent, survey.Down))}, err
 }
 
 // listVolumes returns the volumes that the app's pack declares.
@@ -36,7 +37,7 @@ func listVolumes(ctx context.Context, c *client.Client, i api.Instance, _ Reques
 		}
 		return err
 	})
-	return orEmpty(list), err
+	return lists.OrEmpty(list), err
 }
 
 // DiskRequest names a disk that was set aside.

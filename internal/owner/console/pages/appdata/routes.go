@@ -76,6 +76,3 @@ func withApp[In interface{ app() string }, Out any](f func(context.Context, *cli
 		return f(ctx, c, i, in)
 	}
 }
-
-// orEmpty makes a list that JSON does not show as null.
-func orEmpty[T any](list []T) []T { return append([]T{}, list...) }

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
@@ -39,10 +40,10 @@ func listSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Reques
 		return Secrets{}, err
 	}
 	keepers, err := readers.FindSecretKeepers(ctx, c, i)
-	out := Secrets{List: []Secret{}, Missing: orEmpty(storerun.DescribeSecrets(i.Spec.HeldFor)), MaxBytes: crdt.MaxSecretValue}
+	out := Secrets{List: []Secret{}, Missing: lists.OrEmpty(storerun.DescribeSecrets(i.Spec.HeldFor)), MaxBytes: crdt.MaxSecretValue}
 	for _, s := range list {
 		shown := Secret{Secret: s, AwaitsRestart: secrets.AwaitsRestart(i, s), NeedsSync: len(s.Nodes) == 0}
-		shown.Nodes = orEmpty(keepers.Of(s))
+		shown.Nodes = lists.OrEmpty(keepers.Of(s))
 		if about := storerun.DescribeSecrets([]string{s.Name})[0]; about != s.Name {
 			shown.About = about
 		}

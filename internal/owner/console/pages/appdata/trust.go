@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/formthefog/formation/internal/confidential/chain"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/verify"
@@ -27,5 +28,5 @@ func verifyApp(ctx context.Context, c *client.Client, i api.Instance, _ Request)
 	if err != nil {
 		return Verification{}, err
 	}
-	return Verification{done.Holds(), orEmpty(done.Links), done.Conclusion()}, nil
+	return Verification{done.Holds(), lists.OrEmpty(done.Links), done.Conclusion()}, nil
 }

@@ -8,10 +8,12 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/deploy"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -117,10 +119,7 @@ func predictURLs(ctx context.Context, c *client.Client, spec crdt.Spec) (urls []
 	if err != nil {
 		return nil, err
 	}
-	var records []crdt.Node
-	for _, n := range nodes {
-		records = append(records, crdt.Node{Key: n.Key, Labels: n.Labels, Addrs: n.Addrs})
-	}
+	records := lists.Map(nodes, func(n api.Node) crdt.Node { return crdt.Node{Key: n.Key, Labels: n.Labels, Addrs: n.Addrs} })
 	zone := self.Network.Settings().Full().Zone
 	for _, u := range siteurls.OfSpecs(func() []crdt.Spec { return []crdt.Spec{spec} }, records, zone)[spec.ID] {
 		urls = append(urls, u.URL)

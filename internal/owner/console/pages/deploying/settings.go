@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -72,14 +73,6 @@ func pairUp(before, after [][2]string) (rows []Setting) {
 	return rows
 }
 
-func joinEach[T any](items []T, show func(T) string) string {
-	var texts []string
-	for _, item := range items {
-		texts = append(texts, show(item))
-	}
-	return strings.Join(texts, ", ")
-}
-
 func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 	if r.Pack == "" {
 		return nil
@@ -94,11 +87,11 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 	pairs := [][2]string{
 		{"Image", cfg.Image}, {"Pack", r.Pack}, {"Replicas", strconv.Itoa(r.Replicas)},
 		{"Memory", size(r.MemoryBytes)}, {"CPUs", strconv.Itoa(r.VCPU)}, {"Disk", size(cfg.DiskBytes)},
-		{"Volumes", joinEach(cfg.Volumes, func(v run.Volume) string { return v.Path + " (" + size(v.Bytes) + ")" })},
+		{"Volumes", lists.Join(cfg.Volumes, ", ", func(v run.Volume) string { return v.Path + " (" + size(v.Bytes) + ")" })},
 		{"Copies", run.Replication{Mode: r.Replicate, Copies: r.Copies}.String()},
-		{"Ports", strings.Join(r.Expose, ", ")}, {"Domains", joinEach(domain.Rules(r.Domains), domain.Rule.Address)},
+		{"Ports", strings.Join(r.Expose, ", ")}, {"Domains", lists.Join(domain.Rules(r.Domains), ", ", domain.Rule.Address)},
 		{"Command", showCommand(cfg.Entrypoint)},
-		{"Hosts", cmp.Or(joinEach(r.Operators, nameHost), "any node")}, {"Region", r.Region}, {"Confidential", cfg.Confidential},
+		{"Hosts", cmp.Or(lists.Join(r.Operators, ", ", nameHost), "any node")}, {"Region", r.Region}, {"Confidential", cfg.Confidential},
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Jobs)) {
 		pairs = append(pairs, [2]string{"Job " + name, r.Jobs[name].Cron + ": " + phrase.CommandLine(slices.Clone(r.Jobs[name].Command)...)})
@@ -126,7 +119,7 @@ func (r release) listDetails() [][2]string {
 	pairs := [][2]string{
 		{"State", string(r.Phase)}, {"SSH keys", strings.Join(r.SSHKeys, "\n")}, {"Partition", r.Partition}, {"GPU", r.GPU},
 		{"Domain rules", strings.Join(policy.CurrentDomains(r.Domains), "\n")}, {"Working folder", cfg.Workdir}, {"Restart", cfg.Restart}, {"Init", cfg.Init},
-		{"Users", joinEach(cfg.Users, func(u store.User) string { return u.Name })},
+		{"Users", lists.Join(cfg.Users, ", ", func(u store.User) string { return u.Name })},
 	}
 	if cfg.Health != nil {
 		pairs = append(pairs, [2]string{"Health check", packer.DescribeHealth(cfg.Health)})

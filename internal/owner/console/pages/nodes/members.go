@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
@@ -43,9 +44,9 @@ func readAccess(ctx context.Context, c *client.Client, _ route.None) (Access, er
 func listMembers(ctx context.Context, c *client.Client, _ route.None) ([]api.Member, error) {
 	list, err := c.API().Members(ctx)
 	for i, m := range list {
-		list[i].Roles, list[i].Admissions = orEmpty(m.Roles), orEmpty(m.Admissions)
+		list[i].Roles, list[i].Admissions = lists.OrEmpty(m.Roles), lists.OrEmpty(m.Admissions)
 	}
-	return orEmpty(list), err
+	return lists.OrEmpty(list), err
 }
 
 // AdmitRequest has the arguments of form member add. Unlike there, a limit that is not given stays as it was.
@@ -180,7 +181,7 @@ func listKeys(ctx context.Context, c *client.Client, _ route.None) ([]LimitedKey
 	devices, err := admin.Devices(ctx, c)
 	list := []LimitedKey{}
 	for _, d := range devices {
-		list = append(list, LimitedKey{Key: d.Key, Name: d.Name, May: orEmpty(d.May.Words()), Mesh: !d.MeshKey.IsZero()})
+		list = append(list, LimitedKey{Key: d.Key, Name: d.Name, May: lists.OrEmpty(d.May.Words()), Mesh: !d.MeshKey.IsZero()})
 	}
 	return list, err
 }

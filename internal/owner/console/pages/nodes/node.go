@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -53,11 +54,11 @@ func readDetails(ctx context.Context, c *client.Client, r Ref) (Details, error) 
 	labels := maps.Clone(n.Labels)
 	delete(labels, plan.AcceptLabel)
 	d := Details{
-		Version: n.Version, Accel: n.Accel, Addresses: orEmpty(n.Addrs), Operators: orEmpty(n.Operators), Assigned: n.Operator, Contact: n.Contact,
+		Version: n.Version, Accel: n.Accel, Addresses: lists.OrEmpty(n.Addrs), Operators: lists.OrEmpty(n.Operators), Assigned: n.Operator, Contact: n.Contact,
 		Accepts: api.DescribeAcceptLabel(n.Labels[plan.AcceptLabel]), Labels: admin.NodeLabelsText(labels), Packs: len(n.Holds),
 		Reserved: admin.LimitsText(stmt.Quota{CPUs: reserve.CPUs, Memory: reserve.Memory, Disk: reserve.Disk}), PerOwner: admin.LimitsText(perOwner),
 		Strangers: admin.StrangerLimitsText(n.StrangerLimits), Twin: n.Twin, Equivocations: admin.EquivocationsText(n.Equivocations),
-		Unwritable: plan.Unwritable(n.Labels), Vouches: orEmpty(n.Vouches), Events: logs.RecentEvents(ctx, c, api.HistoryOptions{Node: n.Key}),
+		Unwritable: plan.Unwritable(n.Labels), Vouches: lists.OrEmpty(n.Vouches), Events: logs.RecentEvents(ctx, c, api.HistoryOptions{Node: n.Key}),
 	}
 	me, err := c.OwnerFilter()
 	if me == nil {
@@ -89,7 +90,7 @@ func readChecks(ctx context.Context, c *client.Client, r Ref) ([]api.Check, erro
 		return nil, err
 	}
 	checks, err := node.Doctor(ctx)
-	return orEmpty(checks[:min(len(checks), maxChecks)]), err
+	return lists.OrEmpty(checks[:min(len(checks), maxChecks)]), err
 }
 
 // requireSocketOf fails unless the client uses this node's socket. The requests of an operator name no
@@ -123,7 +124,7 @@ func readRefusals(ctx context.Context, c *client.Client, r Ref) ([]api.Refusal, 
 		return nil, err
 	}
 	list, err := c.API().Refusals(ctx)
-	return orEmpty(list), err
+	return lists.OrEmpty(list), err
 }
 
 // RefuseRequest starts or ends the refusal of an owner or an instance.

@@ -64,5 +64,3 @@ func collectPlan(ctx context.Context, verb func(context.Context) error) (Plan, e
 	}))
 	return p, err
 }
-
-func orEmpty[T any](list []T) []T { return append([]T{}, list...) }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
@@ -14,9 +15,9 @@ import (
 func listTickets(ctx context.Context, c *client.Client, _ route.None) ([]api.InviteInfo, error) {
 	list, err := admin.Invites(ctx, c)
 	for i, t := range list {
-		list[i].Roles, list[i].Members = orEmpty(t.Roles), orEmpty(t.Members)
+		list[i].Roles, list[i].Members = lists.OrEmpty(t.Roles), lists.OrEmpty(t.Members)
 	}
-	return orEmpty(list), err
+	return lists.OrEmpty(list), err
 }
 
 // TicketRequest has the flags of form member invite.

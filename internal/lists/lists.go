@@ -1,0 +1,44 @@
+// Package lists has the functions on slices that package slices lacks. Map, Filter and Unique return nil
+// for an empty result, and none of the functions changes its argument.
+package lists
+
+import (
+	"slices"
+	"strings"
+)
+
+// Map returns the result of f for each item.
+func Map[T, U any](list []T, f func(T) U) (out []U) {
+	for _, item := range list {
+		out = append(out, f(item))
+	}
+	return out
+}
+
+// Join puts a separator between the texts of the items.
+func Join[T any](list []T, separator string, text func(T) string) string {
+	return strings.Join(Map(list, text), separator)
+}
+
+// Filter returns the items that keep accepts.
+func Filter[T any](list []T, keep func(T) bool) (out []T) {
+	for _, item := range list {
+		if keep(item) {
+			out = append(out, item)
+		}
+	}
+	return out
+}
+
+// Unique returns the first of each set of equal items, in their order. It suits short lists.
+func Unique[T comparable](list []T) (out []T) {
+	for _, item := range list {
+		if !slices.Contains(out, item) {
+			out = append(out, item)
+		}
+	}
+	return out
+}
+
+// OrEmpty returns a copy that is never nil, so that JSON shows [] instead of null.
+func OrEmpty[T any](list []T) []T { return append([]T{}, list...) }

@@ -1,0 +1,17 @@
+package lists
+
+import (
+	"fmt"
+	"strconv"
+	"testing"
+)
+
+func TestListsKeepTheirOrder(t *testing.T) {
+	list, isOdd := []int{3, 2, 3, 1}, func(n int) bool { return n%2 == 1 }
+	if got := fmt.Sprint(Join(list, "+", strconv.Itoa), Filter(list, isOdd), Unique(list), list); got != "3+2+3+1[3 3 1] [3 2 1] [3 2 3 1]" {
+		t.Error(got)
+	}
+	if Map([]int{}, strconv.Itoa) != nil || Filter([]int{2}, isOdd) != nil || OrEmpty([]int(nil)) == nil {
+		t.Error("only OrEmpty returns an empty list that is not nil")
+	}
+}
