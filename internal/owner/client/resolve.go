@@ -135,6 +135,15 @@ func (c *Client) FindWhole(ctx context.Context, h Ref) (api.Instance, error) {
 	return i, err
 }
 
+// FindNamed is FindWhole for a text that is not parsed yet.
+func (c *Client) FindNamed(ctx context.Context, text string) (api.Instance, error) {
+	h, err := ParseWholeRef(text)
+	if err != nil {
+		return api.Instance{}, err
+	}
+	return c.FindWhole(ctx, h)
+}
+
 // OwnerFilter returns the owner whose instances a command reads. On a node's own machine without a
 // kit or key, it returns nil for all owners: the local socket needs no key for reading.
 func (c *Client) OwnerFilter() (*stmt.Key, error) {

@@ -22,11 +22,7 @@ const KindPackName progress.Kind = "pack-name"
 // ChooseReleased returns the one of several packs that is the current release of the instance with their name.
 // If none is, it returns a hint instead. It fails if it cannot find such an instance.
 func ChooseReleased(ctx context.Context, c *client.Client, packs *packer.NameError) (id cid.Cid, hint advice.Text, err error) {
-	ref, err := client.ParseWholeRef(packs.Name)
-	if err != nil {
-		return cid.Undef, nil, err
-	}
-	i, err := c.FindWhole(ctx, ref)
+	i, err := c.FindNamed(ctx, packs.Name)
 	if err != nil {
 		return cid.Undef, nil, err
 	}

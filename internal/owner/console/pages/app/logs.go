@@ -96,7 +96,7 @@ func clip(l api.LogLine) api.LogLine {
 }
 
 func followLogs(ctx context.Context, c *client.Client, r LogsRequest, send func(LogBatch) error) error {
-	i, err := r.find(ctx, c)
+	i, err := r.Find(ctx, c)
 	if err != nil {
 		return err
 	}

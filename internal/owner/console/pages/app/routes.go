@@ -2,8 +2,6 @@
 package app
 
 import (
-	"context"
-
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
@@ -11,33 +9,7 @@ import (
 )
 
 // Request names an app as form does: by its name, its ID, or the name of a service that shares a VM.
-type Request struct {
-	App string `json:"app"`
-}
-
-func (r Request) find(ctx context.Context, c *client.Client) (api.Instance, error) {
-	h, err := client.ParseWholeRef(r.App)
-	if err != nil {
-		return api.Instance{}, err
-	}
-	return c.FindWhole(ctx, h)
-}
-
-// request is a Request, or embeds one.
-type request interface {
-	find(context.Context, *client.Client) (api.Instance, error)
-}
-
-// onApp makes the function of a route from one that needs the app's instance.
-func onApp[In request, Out any](f func(context.Context, *client.Client, api.Instance, In) (Out, error)) func(context.Context, *client.Client, In) (Out, error) {
-	return func(ctx context.Context, c *client.Client, r In) (none Out, _ error) {
-		i, err := r.find(ctx, c)
-		if err != nil {
-			return none, err
-		}
-		return f(ctx, c, i, r)
-	}
-}
+type Request = route.AppRequest
 
 // replicaOf returns the reference to one replica, or to any for a nil slot.
 func replicaOf(i api.Instance, slot *uint16) client.Ref {
@@ -52,35 +24,35 @@ func replicaOf(i api.Instance, slot *uint16) client.Ref {
 func Routes(route.Machine) []route.Route {
 	services := &serviceStates{known: map[string]serviceState{}}
 	return []route.Route{
-		route.Read("app.status", onApp(services.readStatus)),
-		route.Read("app.failure-log", onApp(readFailureLog)),
-		route.Read("app.explain", onApp(explain)),
+		route.Read("app.status", route.OnApp(services.readStatus)),
+		route.Read("app.failure-log", route.OnApp(readFailureLog)),
+		route.Read("app.explain", route.OnApp(explain)),
 		route.Read("app.events", readEvents),
 		route.Read("app.usage", readUsage),
 		route.Read("app.load", readLoad),
 
-		route.Action("app.restart", onApp(startWith(lifecycle.Restart))),
-		route.Action("app.start", onApp(startWith(lifecycle.Start))),
-		route.Action("app.stop", onApp(stop)),
-		route.Action("app.scale", onApp(scale)),
-		route.Action("app.delete", onApp(deleteApp)),
-		route.Action("app.move", onApp(moveReplica)),
-		route.Read("app.takeover-plan", onApp(planTakeover)),
-		route.Action("app.takeover", onApp(takeOver)),
+		route.Action("app.restart", route.OnApp(startWith(lifecycle.Restart))),
+		route.Action("app.start", route.OnApp(startWith(lifecycle.Start))),
+		route.Action("app.stop", route.OnApp(stop)),
+		route.Action("app.scale", route.OnApp(scale)),
+		route.Action("app.delete", route.OnApp(deleteApp)),
+		route.Action("app.move", route.OnApp(moveReplica)),
+		route.Read("app.takeover-plan", route.OnApp(planTakeover)),
+		route.Action("app.takeover", route.OnApp(takeOver)),
 
-		route.Read("app.domains", onApp(checkDomains)),
-		route.Action("app.domain-add", onApp(addDomain)),
-		route.Action("app.domain-remove", onApp(removeDomain)),
+		route.Read("app.domains", route.OnApp(checkDomains)),
+		route.Action("app.domain-add", route.OnApp(addDomain)),
+		route.Action("app.domain-remove", route.OnApp(removeDomain)),
 
 		route.Stream("app.logs", followLogs),
-		route.Read("app.earlier-releases", onApp(listEarlierReleases)),
+		route.Read("app.earlier-releases", route.OnApp(listEarlierReleases)),
 		route.Terminal("app.terminal", runTerminal),
 
-		route.Read("app.jobs", onApp(listJobs)),
-		route.Read("app.job-output", onApp(readJobOutput)),
-		route.Action("app.job-run", onApp(runJob)),
-		route.Action("app.job-add", onApp(addJob)),
-		route.Action("app.job-remove", onApp(removeJob)),
-		route.Action("app.jobs-pause", onApp(pauseJobs)),
+		route.Read("app.jobs", route.OnApp(listJobs)),
+		route.Read("app.job-output", route.OnApp(readJobOutput)),
+		route.Action("app.job-run", route.OnApp(runJob)),
+		route.Action("app.job-add", route.OnApp(addJob)),
+		route.Action("app.job-remove", route.OnApp(removeJob)),
+		route.Action("app.jobs-pause", route.OnApp(pauseJobs)),
 	}
 }

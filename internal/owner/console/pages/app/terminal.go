@@ -24,7 +24,7 @@ type Exit struct {
 }
 
 func runTerminal(ctx context.Context, c *client.Client, r TerminalRequest, screen route.Screen) (Exit, error) {
-	i, err := r.find(ctx, c)
+	i, err := r.Find(ctx, c)
 	if err == nil {
 		err = c.RequireOwner(i)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/store"
 )
 
@@ -22,12 +23,8 @@ type Present struct {
 	Settings []Setting `json:"settings"` // with only Before
 }
 
-func readPresent(ctx context.Context, c *client.Client, r AppRequest) (Present, error) {
-	ref, err := client.ParseWholeRef(r.App)
-	if err != nil {
-		return Present{}, err
-	}
-	i, _, err := c.Find(ctx, ref)
+func readPresent(ctx context.Context, c *client.Client, r route.AppRequest) (Present, error) {
+	i, err := r.Find(ctx, c)
 	if err != nil {
 		return Present{}, err
 	}

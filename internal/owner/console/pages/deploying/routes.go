@@ -54,18 +54,13 @@ func (s *server) apply(ctx context.Context, c *client.Client, r ApplyRequest) (r
 	return route.None{}, markStale(apply(ctx, c))
 }
 
-// AppRequest names an app.
-type AppRequest struct {
-	App string `json:"app"`
-}
-
 // The limits of readLastLines.
 const (
 	lastLines    = 20
 	maxLineRunes = 500
 )
 
-func readLastLines(ctx context.Context, c *client.Client, r AppRequest) ([]string, error) {
+func readLastLines(ctx context.Context, c *client.Client, r route.AppRequest) ([]string, error) {
 	ref, err := client.ParseWholeRef(r.App)
 	if err != nil {
 		return nil, err

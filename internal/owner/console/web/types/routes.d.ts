@@ -6,32 +6,32 @@ interface Reads {
   "swarm.rights": { input: Partial<Go.route.None>; result: Go.client.Rights };
   "swarm.history": { input: Partial<Go.overview.HistoryRequest>; result: Go.overview.Timeline };
   "swarm.what-if": { input: Partial<Go.swarm.NodeRequest>; result: Go.overview.Outcome };
-  "app.status": { input: Partial<Go.app.Request>; result: Go.app.Status };
-  "app.failure-log": { input: Partial<Go.app.Request>; result: Array<Go.api.LogLine> };
-  "app.explain": { input: Partial<Go.app.Request>; result: Go.api.Explain };
+  "app.status": { input: Partial<Go.route.AppRequest>; result: Go.app.Status };
+  "app.failure-log": { input: Partial<Go.route.AppRequest>; result: Array<Go.api.LogLine> };
+  "app.explain": { input: Partial<Go.route.AppRequest>; result: Go.api.Explain };
   "app.events": { input: Partial<Go.app.EventsRequest>; result: Array<Go.history.PastEvent> };
   "app.usage": { input: Partial<Go.app.UsageRequest>; result: Go.usage.LoadsNodeSeries };
-  "app.load": { input: Partial<Go.app.Request>; result: Go.usage.LoadsNodeLoad };
+  "app.load": { input: Partial<Go.route.AppRequest>; result: Go.usage.LoadsNodeLoad };
   "app.takeover-plan": { input: Partial<Go.app.TakeoverRequest>; result: Go.app.TakeoverPlan };
-  "app.domains": { input: Partial<Go.app.Request>; result: Array<Go.sites.Finding> };
-  "app.earlier-releases": { input: Partial<Go.app.Request>; result: Array<string> };
-  "app.jobs": { input: Partial<Go.app.Request>; result: Go.api.JobReport };
+  "app.domains": { input: Partial<Go.route.AppRequest>; result: Array<Go.sites.Finding> };
+  "app.earlier-releases": { input: Partial<Go.route.AppRequest>; result: Array<string> };
+  "app.jobs": { input: Partial<Go.route.AppRequest>; result: Go.api.JobReport };
   "app.job-output": { input: Partial<Go.app.JobRequest>; result: Go.app.JobOutput };
-  "releases.list": { input: Partial<Go.appdata.Request>; result: Array<Go.rollback.Release> };
+  "releases.list": { input: Partial<Go.route.AppRequest>; result: Array<Go.rollback.Release> };
   "releases.diff": { input: Partial<Go.appdata.DiffRequest>; result: Go.packer.Diff };
   "releases.plan": { input: Partial<Go.appdata.RollbackRequest>; result: Go.appdata.RollbackPlan };
-  "data.disks": { input: Partial<Go.appdata.Request>; result: Go.appdata.Disks };
-  "data.volumes": { input: Partial<Go.appdata.Request>; result: Array<Go.run.Volume> };
+  "data.disks": { input: Partial<Go.route.AppRequest>; result: Go.appdata.Disks };
+  "data.volumes": { input: Partial<Go.route.AppRequest>; result: Array<Go.run.Volume> };
   "data.check-disk": { input: Partial<Go.appdata.DiskRequest>; result: Go.route.None };
   "checkpoint.plan": { input: Partial<Go.appdata.CheckpointRestore>; result: Go.appdata.RestorePlan };
-  "backups.status": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupStatus };
-  "backups.list": { input: Partial<Go.appdata.Request>; result: Go.appdata.BackupList };
-  "secrets.list": { input: Partial<Go.appdata.Request>; result: Go.appdata.Secrets };
-  "trust.readers": { input: Partial<Go.appdata.Request>; result: Go.readers.Audience };
-  "trust.verify": { input: Partial<Go.appdata.Request>; result: Go.appdata.Verification };
+  "backups.status": { input: Partial<Go.route.AppRequest>; result: Go.appdata.BackupStatus };
+  "backups.list": { input: Partial<Go.route.AppRequest>; result: Go.appdata.BackupList };
+  "secrets.list": { input: Partial<Go.route.AppRequest>; result: Go.appdata.Secrets };
+  "trust.readers": { input: Partial<Go.route.AppRequest>; result: Go.readers.Audience };
+  "trust.verify": { input: Partial<Go.route.AppRequest>; result: Go.appdata.Verification };
   "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
-  "deploy.present": { input: Partial<Go.deploying.AppRequest>; result: Go.deploying.Present };
-  "deploy.last-lines": { input: Partial<Go.deploying.AppRequest>; result: Array<string> };
+  "deploy.present": { input: Partial<Go.route.AppRequest>; result: Go.deploying.Present };
+  "deploy.last-lines": { input: Partial<Go.route.AppRequest>; result: Array<string> };
   "node.details": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Details };
   "node.guests": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Guests };
   "node.checks": { input: Partial<Go.nodes.Ref>; result: Array<Go.api.Check> };
@@ -55,11 +55,11 @@ interface Streams {
 }
 
 interface Actions {
-  "app.restart": { input: Partial<Go.app.Request>; result: Go.route.None };
-  "app.start": { input: Partial<Go.app.Request>; result: Go.route.None };
-  "app.stop": { input: Partial<Go.app.Request>; result: Go.route.None };
+  "app.restart": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
+  "app.start": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
+  "app.stop": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
   "app.scale": { input: Partial<Go.app.ScaleRequest>; result: Go.route.None };
-  "app.delete": { input: Partial<Go.app.Request>; result: Go.route.None };
+  "app.delete": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
   "app.move": { input: Partial<Go.app.MoveRequest>; result: Go.route.None };
   "app.takeover": { input: Partial<Go.app.TakeoverOrder>; result: Go.route.None };
   "app.domain-add": { input: Partial<Go.app.DomainRequest>; result: Go.route.None };
@@ -74,20 +74,20 @@ interface Actions {
   "checkpoint.restore": { input: Partial<Go.appdata.CheckpointRestore>; result: Go.route.None };
   "checkpoint.delete": { input: Partial<Go.appdata.CheckpointRequest>; result: Go.route.None };
   "backups.set": { input: Partial<Go.appdata.ScheduleRequest>; result: Go.backups.ScheduleSet };
-  "backups.off": { input: Partial<Go.appdata.Request>; result: Go.route.None };
-  "backups.now": { input: Partial<Go.appdata.Request>; result: Array<Go.api.BackupStatus> };
+  "backups.off": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
+  "backups.now": { input: Partial<Go.route.AppRequest>; result: Array<Go.api.BackupStatus> };
   "backups.verify": { input: Partial<Go.appdata.BackupRequest>; result: Go.route.None };
   "backups.plan": { input: Partial<Go.appdata.BackupRestore>; result: Go.appdata.RestorePlan };
   "backups.restore": { input: Partial<Go.appdata.BackupRestore>; result: Go.route.None };
   "backups.to-file": { input: Partial<Go.appdata.FileRequest>; result: Go.appdata.WrittenFile };
   "restore.plan-file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.FilePlan };
   "restore.file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.BroughtBack };
-  "restore.deleted": { input: Partial<Go.appdata.Request>; result: Go.appdata.BroughtBack };
+  "restore.deleted": { input: Partial<Go.route.AppRequest>; result: Go.appdata.BroughtBack };
   "secrets.set": { input: Partial<Go.appdata.SetSecretRequest>; result: Go.route.None };
   "secrets.remove": { input: Partial<Go.appdata.SecretRequest>; result: Go.route.None };
-  "secrets.sync": { input: Partial<Go.appdata.Request>; result: Go.route.None };
+  "secrets.sync": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
   "site-password.set": { input: Partial<Go.appdata.PasswordRequest>; result: Go.secrets.SitePasswordSet };
-  "site-password.remove": { input: Partial<Go.appdata.Request>; result: Go.route.None };
+  "site-password.remove": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
   "deploy.plan-ship": { input: Partial<Go.deploying.ShipRequest>; result: Go.deploying.Plan };
   "deploy.plan-up": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
   "deploy.plan-down": { input: Partial<Go.deploying.ProjectRequest>; result: Go.deploying.Plan };
@@ -106,6 +106,13 @@ interface Actions {
 
 interface Terminals {
   "app.terminal": { input: Partial<Go.app.TerminalRequest>; result: Go.app.Exit };
+}
+
+declare namespace Go.advice {
+  interface Shown {
+    text: string;
+    command?: string;
+  }
 }
 
 declare namespace Go.api {
@@ -475,8 +482,9 @@ declare namespace Go.app {
     app: string;
     paused: boolean;
   }
-  interface Request {
-    app: string;
+  interface Remark {
+    text: string;
+    hint?: Go.advice.Shown;
   }
   interface ScaleRequest {
     app: string;
@@ -486,8 +494,8 @@ declare namespace Go.app {
     instance: Go.api.Instance;
     ready: number;
     wanted: number;
-    hints: Array<string>;
-    remarks: Array<Go.status.Remark>;
+    hints: Array<Go.advice.Shown>;
+    remarks: Array<Go.app.Remark>;
     unprotected: string;
     undone: string;
     has_log: boolean;
@@ -583,6 +591,8 @@ declare namespace Go.appdata {
     replaces_disk: boolean;
     changes_pack: boolean;
     left_out: string;
+    hint: string;
+    needs_pack: boolean;
     source: string;
     made: string;
     warnings: Array<string>;
@@ -606,13 +616,12 @@ declare namespace Go.appdata {
     password: string;
     except: string;
   }
-  interface Request {
-    app: string;
-  }
   interface RestorePlan {
     replaces_disk: boolean;
     changes_pack: boolean;
     left_out: string;
+    hint: string;
+    needs_pack: boolean;
   }
   interface RollbackPlan {
     release: number;
@@ -721,10 +730,6 @@ declare namespace Go.client {
     restored?: string;
     replaced_by?: string;
   }
-  interface Remedy {
-    text: string;
-    command?: string;
-  }
   interface Rights {
     read: boolean;
     usage: boolean;
@@ -740,7 +745,7 @@ declare namespace Go.client {
 declare namespace Go.console {
   interface Failure {
     text: string;
-    hints: Array<string>;
+    hints: Array<Go.advice.Shown>;
     code: string;
     exit: number;
   }
@@ -761,6 +766,8 @@ declare namespace Go.console {
     step: number;
     done: number;
     total: number;
+    lead?: string;
+    hints?: Array<Go.advice.Shown>;
   }
   interface SessionInfo {
     read_only: boolean;
@@ -776,9 +783,6 @@ declare namespace Go.deploying {
     settings?: Array<Go.deploying.Setting>;
     readers?: Array<Go.readers.Reader>;
     urls?: Array<string>;
-  }
-  interface AppRequest {
-    app: string;
   }
   interface ApplyRequest {
     plan: string;
@@ -1006,7 +1010,7 @@ declare namespace Go.overview {
     node?: string;
     name: string;
     text: string;
-    remedies: Array<Go.client.Remedy>;
+    remedies: Array<Go.overview.Remedy>;
   }
   interface Copy {
     slot: number;
@@ -1018,7 +1022,7 @@ declare namespace Go.overview {
     app: string;
     name: string;
     text: string;
-    remedies: Array<Go.client.Remedy>;
+    remedies: Array<Go.overview.Remedy>;
     slot: number;
     to?: string;
     to_name?: string;
@@ -1040,7 +1044,7 @@ declare namespace Go.overview {
     app: string;
     name: string;
     text: string;
-    remedies: Array<Go.client.Remedy>;
+    remedies: Array<Go.overview.Remedy>;
     kind: string;
   }
   interface Node {
@@ -1085,6 +1089,10 @@ declare namespace Go.overview {
     slot: number;
     node: string;
   }
+  interface Remedy {
+    text: string;
+    command?: string;
+  }
   interface Replica {
     slot: number;
     node: string;
@@ -1096,7 +1104,7 @@ declare namespace Go.overview {
     app: string;
     name: string;
     text: string;
-    remedies: Array<Go.client.Remedy>;
+    remedies: Array<Go.overview.Remedy>;
     slot: number;
     verdict: string;
     to?: string;
@@ -1110,7 +1118,7 @@ declare namespace Go.overview {
     app: string;
     name: string;
     text: string;
-    remedies: Array<Go.client.Remedy>;
+    remedies: Array<Go.overview.Remedy>;
     url: string;
     ingresses_left: number;
   }
@@ -1147,7 +1155,7 @@ declare namespace Go.overview {
     app: string;
     name: string;
     text: string;
-    remedies: Array<Go.client.Remedy>;
+    remedies: Array<Go.overview.Remedy>;
     slot: number;
     voters: number;
     left: number;
@@ -1249,6 +1257,9 @@ declare namespace Go.rollback {
 }
 
 declare namespace Go.route {
+  interface AppRequest {
+    app: string;
+  }
   interface None {
   }
   interface Size {
@@ -1297,13 +1308,6 @@ declare namespace Go.sites {
     name: string;
     type: string;
     value: string;
-  }
-}
-
-declare namespace Go.status {
-  interface Remark {
-    text: string;
-    hint?: string;
   }
 }
 
