@@ -246,13 +246,7 @@ func (in shipInput) sourceKind(source string) string {
 
 // applyShip never plans again, because another plan may lose data that the person was not asked about.
 func applyShip(ctx context.Context, c *client.Client, p *ship.Plan, wait bool) (outcome, error) {
-	var done ship.Result
-	err := c.WithStore(ctx, func(*store.Store) (err error) {
-		if done, err = ship.Apply(ctx, c, p); err != nil {
-			return err
-		}
-		return ship.Serve(ctx, c, done)
-	})
+	done, err := ship.ApplyAndServe(ctx, c, p)
 	if done.ID == "" {
 		return outcome{}, err
 	}

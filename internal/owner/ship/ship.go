@@ -171,6 +171,17 @@ type Result struct {
 	Plan *Plan  // as it was applied
 }
 
+// ApplyAndServe is Run for a plan that the user has seen, so it never plans again.
+func ApplyAndServe(ctx context.Context, c *client.Client, p *Plan) (done Result, err error) {
+	err = c.WithStore(ctx, func(*store.Store) error {
+		if done, err = Apply(ctx, c, p); err != nil {
+			return err
+		}
+		return Serve(ctx, c, done)
+	})
+	return done, err
+}
+
 // Run plans and applies a request. It then serves the pack until enough nodes have it, and gives
 // the secrets to the nodes that claim the replicas. If that fails, it returns the Result and the
 // error. It does not wait for the app; see [await.Ready].

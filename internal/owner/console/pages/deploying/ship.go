@@ -116,13 +116,7 @@ func applyShip(ctx context.Context, c *client.Client, p *ship.Plan) error {
 	if err := ship.CheckShownPlan(ctx, c, p); err != nil {
 		return err
 	}
-	var done ship.Result
-	err := c.WithStore(ctx, func(*store.Store) (err error) {
-		if done, err = ship.Apply(ctx, c, p); err != nil {
-			return err
-		}
-		return ship.Serve(ctx, c, done)
-	})
+	done, err := ship.ApplyAndServe(ctx, c, p)
 	if err != nil {
 		return err
 	}
