@@ -38,7 +38,8 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 		if berr != nil {
 			return fmt.Errorf("%s: %w", id, err)
 		}
-		return a.answerRoot(id, base, nil)
+		v := baseJSON{CID: id.String(), Base: base, Packages: lists.OrEmpty(base.Packages), Author: packer.AuthorOf(base.Author)}
+		return a.p.PrintResult(v, func(w io.Writer) { writeBase(w, id, base) })
 	}
 	published, err := publish.ListLocal(a.packStore())
 	if err != nil {
@@ -52,16 +53,6 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 		return err
 	}
 	return a.p.PrintResult(v, func(w io.Writer) { writePack(w, v, root) })
-}
-
-// answerRoot prints a base or a pack, whichever is not nil.
-func (a *app) answerRoot(id cid.Cid, base *store.Base, pack *store.Root) error {
-	if base != nil {
-		v := baseJSON{CID: id.String(), Base: base, Packages: lists.OrEmpty(base.Packages), Author: packer.AuthorOf(base.Author)}
-		return a.p.PrintResult(v, func(w io.Writer) { writeBase(w, id, base) })
-	}
-	v := newPackJSON(id, pack)
-	return a.p.PrintResult(v, func(w io.Writer) { writePack(w, v, pack) })
 }
 
 func writeBase(w io.Writer, id cid.Cid, b *store.Base) {

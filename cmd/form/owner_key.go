@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -309,7 +310,7 @@ func (a *app) newPassword(p keyProtection, beside string) (password, file string
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", "", err
 	}
-	password = kit.RandomPassword()
+	password = rand.Text() // at least 128 random bits
 	if err := kit.WriteFile(beside, []byte(password+"\n")); err != nil {
 		return "", "", err
 	}

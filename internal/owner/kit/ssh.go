@@ -3,7 +3,6 @@ package kit
 import (
 	"bytes"
 	"crypto/ed25519"
-	"crypto/rand"
 	"encoding/pem"
 	"errors"
 	"fmt"
@@ -55,6 +54,3 @@ func ParseAuthorizedKey(line string) (string, error) {
 	}
 	return out, nil
 }
-
-// RandomPassword returns a password of at least 128 random bits, for one that is never typed.
-func RandomPassword() string { return rand.Text() }

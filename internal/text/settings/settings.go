@@ -43,7 +43,7 @@ func Decode(file string, b []byte, into any) error {
 	}
 	dec := toml.NewDecoder(bytes.NewReader(doc))
 	dec.DisallowUnknownFields()
-	return f.describeError(doc, dec.Decode(into))
+	return f.describeError(dec.Decode(into))
 }
 
 // reader holds the state of one Decode call.
@@ -207,7 +207,7 @@ func parseBool(s string) (v, ok bool) {
 }
 
 // describeError adds the position and a readable message to an error of the decoder.
-func (f *reader) describeError(doc []byte, err error) error {
+func (f *reader) describeError(err error) error {
 	var strict *toml.StrictMissingError
 	var bad *toml.DecodeError
 	switch {
