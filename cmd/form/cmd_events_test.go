@@ -2,14 +2,19 @@ package main
 
 import (
 	"encoding/json"
+	"io"
+	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // Events are shown in local time, one per line, filtered by instance and by --since.
@@ -55,5 +60,37 @@ func TestEvents(t *testing.T) {
 	var e history.PastEvent
 	if err := json.Unmarshal([]byte(out), &e); err != nil || e.Kind != "took-over" || e.Instance != id {
 		t.Errorf("as JSON: %v, %s", err, out)
+	}
+}
+
+// firstLine keeps the first write, and ends a command that follows by refusing it.
+type firstLine struct{ text string }
+
+func (f *firstLine) Write(b []byte) (int, error) {
+	f.text = string(b)
+	return 0, io.ErrClosedPipe
+}
+
+func TestRawEventsFollowOnlyWhatIsNew(t *testing.T) {
+	newHome(t)
+	n := clienttest.NewNode(t) // the stream needs a session, which the home's daemon lacks
+	t.Setenv("FORM_API", "unix://"+filepath.Join(n.Dir, "s"))
+	old := n.AddInstance("old")
+
+	var out firstLine
+	var talk strings.Builder
+	var ended atomic.Bool
+	go func() {
+		defer ended.Store(true)
+		run(strings.Fields("events --raw --timeout 1m"), strings.NewReader(""), &out, &talk)
+	}()
+	testwait.Until(t, time.Minute, "an event", func() bool {
+		if n.Requests("/v1/events") > 0 { // the node may not be watching yet, so this repeats
+			n.AddInstance("new")
+		}
+		return ended.Load()
+	})
+	if !strings.Contains(out.text, "instance.created") || !strings.HasSuffix(out.text, "  new\n") || strings.Contains(out.text, old.ID) {
+		t.Errorf("the first event is %q, with the messages %q", out.text, talk.String())
 	}
 }
