@@ -94,3 +94,11 @@ func TestRawEventsFollowOnlyWhatIsNew(t *testing.T) {
 		t.Errorf("the first event is %q, with the messages %q", out.text, talk.String())
 	}
 }
+
+func TestFlagsThatExcludeEachOtherAreAUsageError(t *testing.T) {
+	newHome(t)
+	var out, talk strings.Builder
+	if code := run(strings.Fields("events --raw --since 1h"), strings.NewReader(""), &out, &talk); code != api.ExitUsage || strings.Contains(talk.String(), "doctor") {
+		t.Errorf("exit %d: %s", code, &talk)
+	}
+}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -62,6 +63,10 @@ func newRootCommand(a *app) *cobra.Command {
 	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
 		if a.flags.timeout < 0 {
 			return fmt.Errorf("--timeout: %s is negative", a.flags.timeout)
+		}
+		// Cobra would check these only later, when an error no longer counts as one of usage.
+		if err := cmp.Or(cmd.ValidateRequiredFlags(), cmd.ValidateFlagGroups()); err != nil {
+			return err
 		}
 		a.parsed, a.command = true, cmd.CommandPath()
 		a.p.JSON, a.p.Quiet = a.flags.json, a.flags.quiet
