@@ -41,7 +41,8 @@ func TestE2ELine(t *testing.T) {
 	})
 	f.step("build", func(t *testing.T) {
 		cid = lastLine(me.must("pack", "build", app))
-		if again := lastLine(me.must("pack", "build", "--no-cache", app)); again != cid {
+		// For every change, TestDebian in fogvm/build builds this app twice without a cache.
+		if again := lastLine(me.must("pack", "build", "--no-cache="+strconv.FormatBool(testtier.All()), app)); again != cid {
 			t.Errorf("two builds of the same app gave different CIDs: %s, %s", cid, again)
 		}
 	})
