@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -110,7 +111,7 @@ func (a *app) noteShortages(list []api.Instance) {
 	for _, i := range list {
 		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
 			i.Spec.Partition != crdt.PartitionFence && appinfo.CountReadySlots(i, i.Pack) < i.Desired.Replicas {
-			a.p.Note("%s: %s", i.Name, i.Reason)
+			a.p.Note("%s: %s", i.Name, advice.FromNode(i.Reason))
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -144,7 +145,7 @@ func (a *app) noteReasons(list []api.Instance) {
 	}
 	for _, i := range list {
 		if i.Reason != "" && (i.Status != api.StatusFailure || !cli.IsTerminal(a.stdout)) {
-			a.p.Note("%s: %s", i.Name, i.Reason)
+			a.p.Note("%s: %s", i.Name, advice.FromNode(i.Reason))
 		}
 		if hint := status.FailureHint(a.client, i); hint != nil {
 			a.p.Note("hint: %s", hint)

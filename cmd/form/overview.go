@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/overview"
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // runAttention is form ls --attention.
@@ -24,7 +25,7 @@ func (a *app) runAttention(ctx context.Context, c *client.Client) error {
 	}
 	return a.p.PrintResult(s.Attention, func(w io.Writer) {
 		for _, concern := range s.Attention {
-			a.writeFinding(w, concern.Severity, concern.Text, concern.Remedies)
+			a.writeFinding(w, concern.Severity, advice.FromNode(concern.Text).Render(a.p.KitFor), concern.Remedies)
 		}
 	})
 }

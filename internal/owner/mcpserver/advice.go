@@ -51,10 +51,13 @@ func (a Agent) ownCommand(words ...string) string {
 // render gives each command in a text the kit that it needs.
 func (a Agent) render(t advice.Text) string { return t.Render(a.kitFor) }
 
+// quoteNode is render for a text that a node has written, or that quotes one.
+func (a Agent) quoteNode(text string) string { return a.render(advice.FromNode(text)) }
+
 // explain is client.Explain for an agent. A refused agent must not look for a stronger key, as a person would.
 func (a Agent) explain(err error) (text string, hints []string) {
 	text, advised, exit := client.Explain(err)
-	hints = advice.RenderAll(advised, a.kitFor)
+	text, hints = a.quoteNode(text), advice.RenderAll(advised, a.kitFor)
 	if at := slices.Index(hints, client.TimeoutHint); at >= 0 { // from a step of the call
 		hints[at] = hintTimeout
 	}

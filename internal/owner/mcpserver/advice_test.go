@@ -38,6 +38,9 @@ func TestEachCommandGetsTheKitThatItNeeds(t *testing.T) {
 	if !strings.Contains(got, text+", form --config A rm db") || !strings.Contains(got, `"stdout":"`+text) {
 		t.Errorf("only the marked command should have the kit: %s", got)
 	}
+	if got := sandbox.summarise(api.Instance{Reason: "to start it: form start db"}).Reason; got != "to start it: form --config A start db" {
+		t.Errorf("a node's command would act on another owner's instance: %s", got)
+	}
 }
 
 func TestARefusedAgentIsSentToThePerson(t *testing.T) {

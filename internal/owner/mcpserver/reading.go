@@ -35,7 +35,7 @@ const maxLine = 2000
 func (s *Server) readingTools() []tool {
 	mayRead := func(r client.Rights) bool { return r.Read }
 	return []tool{
-		newTool(s, "list", reads, mayRead, "List the instances, with their status and URLs.", connectedToRead(s, listInstances)),
+		newTool(s, "list", reads, mayRead, "List the instances, with their status and URLs.", connectedToRead(s, s.listInstances)),
 		newTool(s, "status", reads, mayRead, "Show one instance: PENDING, SUCCESS or FAILURE with the reason, its replicas, size and URLs, and the names of its variables.",
 			connectedToRead(s, s.showStatus)),
 		newTool(s, "explain", reads, mayRead, "Explain why each replica runs on its node, or why it does not run.", connectedToRead(s, s.explainPlacement)),
@@ -61,8 +61,8 @@ type summary struct {
 	URLs   []string   `json:"urls,omitempty"`
 }
 
-func summarise(i api.Instance) summary {
-	s := summary{Name: i.Name, ID: i.ID, Status: i.Status, Reason: i.Reason, Code: i.Code, Ready: appinfo.ReadinessText(i), Pack: i.Pack}
+func (a Agent) summarise(i api.Instance) summary {
+	s := summary{Name: i.Name, ID: i.ID, Status: i.Status, Reason: a.quoteNode(i.Reason), Code: i.Code, Ready: appinfo.ReadinessText(i), Pack: i.Pack}
 	for _, u := range i.Public {
 		s.URLs = append(s.URLs, u.URL)
 	}
@@ -74,7 +74,7 @@ type listInput struct {
 	timeLimit
 }
 
-func listInstances(ctx context.Context, c *client.Client, in listInput) (outcome, error) {
+func (s *Server) listInstances(ctx context.Context, c *client.Client, in listInput) (outcome, error) {
 	owner, err := c.Owner()
 	if err != nil {
 		return outcome{}, err
@@ -91,7 +91,7 @@ func listInstances(ctx context.Context, c *client.Client, in listInput) (outcome
 	} else if quota != (api.Quota{}) {
 		progress.Note(ctx, client.KindQuota, "all instances together may have %s", admin.LimitsText(stmt.Quota(quota)))
 	}
-	all := lists.Map(guests.ListServices(ctx, c, list), summarise)
+	all := lists.Map(guests.ListServices(ctx, c, list), s.cfg.Agent.summarise)
 	slices.SortStableFunc(all, func(x, y summary) int { return strings.Compare(x.Name, y.Name) })
 	part, cut := firstPage(all, in.page)
 	return outcome{result: part, cut: cut}, nil
@@ -148,12 +148,12 @@ func (s *Server) showStatus(ctx context.Context, c *client.Client, in statusInpu
 		progress.Warn(ctx, client.KindHosts, "%v", err)
 	}
 	d := details{
-		summary: summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
+		summary: s.cfg.Agent.summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
 		Expose: i.Spec.Expose, Variables: slices.Sorted(maps.Keys(i.Spec.Env)), Protection: i.Protection, Simulated: i.Simulated,
 		Hints: advice.RenderAll(hints, s.cfg.Agent.kitFor),
 	}
 	for _, r := range i.Replicas {
-		d.Replicas = append(d.Replicas, replica{r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, r.Reason, r.ExitCode, r.Undone, r.Accel})
+		d.Replicas = append(d.Replicas, replica{r.Slot, c.NodeName(ctx, r.Node), r.Live, r.Phase, r.Ready, s.cfg.Agent.quoteNode(r.Reason), r.ExitCode, s.cfg.Agent.quoteNode(r.Undone), r.Accel})
 	}
 	return outcome{result: d}, nil
 }

@@ -161,7 +161,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 			max(0, p.Before.Replicas-p.After.Replicas), removesCopies, overQuota}}, nil
 	}
 	apply := func(ctx context.Context, c *client.Client) (outcome, error) {
-		out, err := applyShip(ctx, c, p, in.Wait)
+		out, err := s.applyShip(ctx, c, p, in.Wait)
 		for _, e := range p.Notices {
 			if out.result != nil && !out.isUndone && !out.hasCode(codes.OverQuota) && isAboutDisk(e) {
 				progress.Emit(ctx, e)
@@ -245,7 +245,7 @@ func (in shipInput) sourceKind(source string) string {
 }
 
 // applyShip never plans again, because another plan may lose data that the person was not asked about.
-func applyShip(ctx context.Context, c *client.Client, p *ship.Plan, wait bool) (outcome, error) {
+func (s *Server) applyShip(ctx context.Context, c *client.Client, p *ship.Plan, wait bool) (outcome, error) {
 	done, err := ship.ApplyAndServe(ctx, c, p)
 	if done.ID == "" {
 		return outcome{}, err
@@ -261,5 +261,5 @@ func applyShip(ctx context.Context, c *client.Client, p *ship.Plan, wait bool) (
 	if unread != nil {
 		return outcome{result: change{p.After.Name, done.ID, "shipped"}}, cmp.Or(err, unread)
 	}
-	return outcome{result: summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}, err
+	return outcome{result: s.cfg.Agent.summarise(i), isUndone: appinfo.IsUndoneEverywhere(i)}, err
 }

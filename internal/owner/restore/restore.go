@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -411,7 +412,7 @@ func (j *restoreJob) report(ctx context.Context) (done Result, err error) {
 		progress.Note(ctx, client.KindRestore, "the previous volumes are saved as a checkpoint: {form checkpoint ls %s}", i.Name)
 	}
 	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {
-		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, i.Reason)
+		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromNode(i.Reason))
 	}
 	j.warnOtherReplicas(ctx)
 	j.warnUnopened(ctx)

@@ -1,16 +1,17 @@
 // Package advice has the text of a hint or a note, with the commands of form in it as data. A front end can
 // so give each command the right kit, or show it apart, without searching a sentence.
 //
-// Only a format can mark a command. An argument stays text, whatever it contains, and so does a hint from a node.
+// Only a format can mark a command. An argument stays text, whatever it contains. FromNode reads what a node has written.
 package advice
 
 import (
 	"fmt"
-	"github.com/formthefog/formation/internal/text/phrase"
 	"slices"
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 // Command has the words that follow "form", as they are typed in a shell.
@@ -137,11 +138,13 @@ func (f *formatter) command(format string) (c Command) {
 	return c
 }
 
-// quote leaves a word as it is if a shell would. The short name of a node may have an ellipsis.
+// isSpecial reports whether a shell may interpret a character. The short name of a node may have an ellipsis.
+func isSpecial(r rune) bool {
+	return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_@%+=:,./-…", r)
+}
+
+// quote leaves a word as it is if a shell would.
 func quote(word string) string {
-	isSpecial := func(r rune) bool {
-		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("_@%+=:,./-…", r)
-	}
 	if word != "" && !strings.ContainsFunc(word, isSpecial) {
 		return word
 	}
