@@ -53,7 +53,7 @@ func run(args []string) error {
 			return printSummary(os.Stdout, args[1:])
 		}
 	}
-	return errors.New("usage: testcount go FILE [ARG]... | step FILE NAME CMD [ARG]... | left FILE... | sum FILE...")
+	return errors.New("usage: testcount go FILE [ARG]... | step FILE NAME CMD [ARG]... | left FILE [FILE] | sum FILE [FILE]")
 }
 
 // event is one line of go test -json.
