@@ -27,14 +27,8 @@ type baseReg struct {
 	cid string
 }
 
-func (s *State) applyBase(st *stmt.Statement) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	var b stmt.BaseBody
-	if err := stmt.Unmarshal(st.Body, &b); err != nil {
-		return false, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
+func (s *State) applyBase(st *stmt.Statement, read *Decoded) (bool, error) {
+	b := read.base
 	if b.Name == "" || len(b.Name) > stmt.MaxBaseName || b.CID == "" || len(b.CID) > stmt.MaxBaseName {
 		return false, fmt.Errorf("%w: base name or CID missing or too long", ErrInvalid)
 	}

@@ -147,11 +147,7 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 			return (c.class != chargeClaim || c.key == st.Author) && c.doc != DocID{} && slices.Contains(read.owner.Dead, c.doc)
 		}
 	case stmt.KindNode:
-		_, floor, err := decodeNode(st)
-		if err != nil {
-			return add, nil, false
-		}
-		add.class, replaces = chargeNode, func(c charge) bool { return c.class == chargeClaim && c.isBefore(floor) }
+		add.class, replaces = chargeNode, func(c charge) bool { return c.class == chargeClaim && c.isBefore(read.floor) }
 	case stmt.KindSpec:
 		add.doc = read.spec.instanceID(st.Author)
 		if add.class = s.rootClass(st.Author, add.doc); !read.spec.isRoot() {
@@ -163,31 +159,18 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 		}
 		replaces = func(c charge) bool { return c.class == chargeChange && c.doc == add.doc && c.index > add.index }
 	case stmt.KindSecret:
-		b, err := decodeSecret(st)
-		if err != nil || s.docs.get(b.instanceID(st.Author)) == nil {
+		add.class, add.doc, add.name = chargeSecret, read.secret.instanceID(st.Author), read.secret.Name
+		if s.docs.get(add.doc) == nil {
 			return add, nil, false
 		}
-		add.class, add.doc, add.name = chargeSecret, b.instanceID(st.Author), b.Name
 	case stmt.KindClaim:
 		add.class, add.doc, add.key, add.index = chargeClaim, read.claim.Instance, read.claim.Owner, read.claim.Slot
 	case stmt.KindVouch:
-		v, err := decodeVouch(st)
-		if err != nil {
-			return add, nil, false
-		}
-		add.class, add.key = chargeVouch, v.Node
+		add.class, add.key = chargeVouch, read.vouch.Node
 	case stmt.KindBase:
-		var b stmt.BaseBody
-		if stmt.Unmarshal(st.Body, &b) != nil {
-			return add, nil, false
-		}
-		add.class, add.name = chargeBase, b.Name
+		add.class, add.name = chargeBase, read.base.Name
 	case stmt.KindPublish:
-		p, err := decodePublication(st)
-		if err != nil {
-			return add, nil, false
-		}
-		add.class, add.index = chargePublication, p.Slot
+		add.class, add.index = chargePublication, read.publication.Slot
 	default:
 		return add, nil, false
 	}

@@ -231,14 +231,14 @@ func decodeClaim(st *stmt.Statement) (*claimBody, error) {
 	if len(st.Body) > MaxClaim {
 		return nil, fmt.Errorf("%w: claim of %d bytes", ErrInvalid, len(st.Body))
 	}
-	var b claimBody
-	if err := stmt.Unmarshal(st.Body, &b); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+	b, err := unmarshalBody[claimBody](st)
+	if err != nil {
+		return nil, err
 	}
 	if b.Slot < 0 || b.Slot >= MaxReplicas || b.Owner.IsZero() || b.Generation > MaxGeneration {
 		return nil, fmt.Errorf("%w: claim on slot %d with generation %d", ErrInvalid, b.Slot, b.Generation)
 	}
-	return &b, nil
+	return b, nil
 }
 
 func (b *claimBody) toClaim(r rec) Claim {
@@ -368,12 +368,6 @@ func (c *claimReg) toClaim() Claim {
 }
 
 func (s *State) applyClaim(st *stmt.Statement, read *Decoded) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	if read.err != nil {
-		return false, read.err
-	}
 	b := read.claim
 	if o := s.owners[b.Owner]; o != nil && o.dead[b.Instance] {
 		return false, fmt.Errorf("%w: claim on deleted instance %s", ErrStale, b.Instance)

@@ -125,9 +125,6 @@ func (d *document) checkAuthor(author stmt.Key) error {
 }
 
 func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
-	if read.err != nil {
-		return false, read.err
-	}
 	b, c := read.spec, read.change
 	owner := ownerOf(st.Author, b.Owner)
 	if err := s.checkRole(owner, st.Kind); err != nil {

@@ -41,14 +41,7 @@ func (n *nodeReg) hasBody(body []byte) bool {
 	return err == nil && string(st.Body) == string(body)
 }
 
-func (s *State) applyNode(st *stmt.Statement) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	n, floor, err := decodeNode(st)
-	if err != nil {
-		return false, err
-	}
+func (s *State) applyNode(st *stmt.Statement, read *Decoded) (bool, error) {
 	r := recOf(st)
 	if err := s.checkNotForgotten(r); err != nil {
 		return false, err
@@ -61,9 +54,9 @@ func (s *State) applyNode(st *stmt.Statement) (bool, error) {
 		}
 		s.ids.drop(old.id)
 	}
-	s.nodes.set(st.Author, &nodeReg{rec: r, node: n, floor: floor})
+	s.nodes.set(st.Author, &nodeReg{rec: r, node: read.node, floor: read.floor})
 	for _, c := range slices.Clone(s.byNode.get(st.Author)) {
-		if c.isBefore(floor) {
+		if c.isBefore(read.floor) {
 			s.dropClaim(c.key)
 		}
 	}

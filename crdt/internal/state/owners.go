@@ -39,12 +39,6 @@ type ownerStmt struct {
 }
 
 func (s *State) applyOwner(st *stmt.Statement, read *Decoded) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	if read.err != nil {
-		return false, read.err
-	}
 	body := read.owner
 	o := s.writableOwner(st.Author)
 	add := &ownerStmt{rec: recOf(st), body: body, pages: body.pageBits(), opaque: read.opaque}

@@ -52,9 +52,10 @@ func SignPublication(key ed25519.PrivateKey, network stmt.NetworkID, p Publicati
 	return stmt.Sign(key, stmt.Statement{Kind: stmt.KindPublish, Network: network, Epoch: 1, Seq: p.Seq, Body: body})
 }
 
-func decodePublication(st *stmt.Statement) (p Publication, err error) {
-	if err := stmt.Unmarshal(st.Body, &p); err != nil {
-		return p, fmt.Errorf("%w: %w", ErrInvalid, err)
+func decodePublication(st *stmt.Statement) (*Publication, error) {
+	p, err := unmarshalBody[Publication](st)
+	if err != nil {
+		return nil, err
 	}
 	p.Owner, p.Seq = st.Author, st.Seq
 	return p, p.validate()
@@ -67,14 +68,8 @@ type storedPublication struct {
 	rec rec
 }
 
-func (s *State) applyPublication(st *stmt.Statement) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	p, err := decodePublication(st)
-	if err != nil {
-		return false, err
-	}
+func (s *State) applyPublication(st *stmt.Statement, read *Decoded) (bool, error) {
+	p := *read.publication
 	old, _ := s.publications.get(st.Author)
 	next, r := slices.Clone(old), recOf(st)
 	switch at, known := slices.BinarySearchFunc(old, p.Slot, func(o storedPublication, slot int) int { return cmp.Compare(o.Slot, slot) }); {

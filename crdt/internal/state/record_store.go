@@ -85,11 +85,8 @@ func compareAges(a, b *recordPart) int {
 func compareParts(a, b *recordPart) int { return cmp.Or(compareSeries(a, b), compareAges(a, b)) }
 
 // applyRecord stores a part. The record of a release stays pending until its instance's document is stored.
-func (s *State) applyRecord(st *stmt.Statement) (bool, error) {
-	var b recordBody
-	if err := stmt.Unmarshal(st.Body, &b); err != nil {
-		return false, fmt.Errorf("%w: %w", ErrInvalid, err)
-	}
+func (s *State) applyRecord(st *stmt.Statement, read *Decoded) (bool, error) {
+	b := read.record
 	owner := ownerOf(st.Author, b.Owner)
 	if err := cmp.Or(b.validate(st), s.checkRole(owner, st.Kind)); err != nil {
 		return false, err

@@ -80,11 +80,11 @@ type secretReg struct {
 }
 
 func decodeSecret(st *stmt.Statement) (*secretBody, error) {
-	var b secretBody
-	if err := stmt.Unmarshal(st.Body, &b); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
+	b, err := unmarshalBody[secretBody](st)
+	if err != nil {
+		return nil, err
 	}
-	return &b, b.validate()
+	return b, b.validate()
 }
 
 func (b *secretBody) validate() error {
@@ -124,14 +124,8 @@ func (s *State) precheckSecret(st *stmt.Statement) error {
 
 // applySecret stores a secret. It stays pending until the instance's document is stored, which
 // limits the number of secrets.
-func (s *State) applySecret(st *stmt.Statement) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	b, err := decodeSecret(st)
-	if err != nil {
-		return false, err
-	}
+func (s *State) applySecret(st *stmt.Statement, read *Decoded) (bool, error) {
+	b := read.secret
 	id := b.instanceID(st.Author)
 	if o := s.owners[st.Author]; o != nil && o.dead[id] {
 		return false, fmt.Errorf("%w: instance %s is deleted", ErrStale, id)

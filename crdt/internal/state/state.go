@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -266,28 +267,7 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 	if err != nil {
 		return false, err
 	}
-	switch st.Kind {
-	case stmt.KindBase:
-		changed, err = s.applyBase(st)
-	case stmt.KindVouch:
-		changed, err = s.applyVouch(st)
-	case stmt.KindPublish:
-		changed, err = s.applyPublication(st)
-	case stmt.KindOwner:
-		changed, err = s.applyOwner(st, read)
-	case stmt.KindSpec:
-		changed, err = s.applySpec(st, read)
-	case stmt.KindSecret:
-		changed, err = s.applySecret(st)
-	case stmt.KindRecord:
-		changed, err = s.applyRecord(st)
-	case stmt.KindNode:
-		changed, err = s.applyNode(st)
-	case stmt.KindClaim:
-		changed, err = s.applyClaim(st, read)
-	default:
-		return false, fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
-	}
+	changed, err = s.mergeByKind(st, read)
 	if errors.Is(err, ErrNotMember) {
 		s.pending.add(waitAuthor(OwnerOf(st)), st, OwnerOf(st) != st.Author)
 	}
@@ -295,6 +275,36 @@ func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (chan
 		s.spend(OwnerOf(st), cost, st.ID)
 	}
 	return changed, err
+}
+
+// mergeRules has the function that stores each kind of statement, except member statements. mergeByKind
+// has checked the body.
+var mergeRules = map[stmt.Kind]func(*State, *stmt.Statement, *Decoded) (changed bool, err error){
+	stmt.KindBase:    (*State).applyBase,
+	stmt.KindVouch:   (*State).applyVouch,
+	stmt.KindPublish: (*State).applyPublication,
+	stmt.KindOwner:   (*State).applyOwner,
+	stmt.KindSpec:    (*State).applySpec,
+	stmt.KindSecret:  (*State).applySecret,
+	stmt.KindRecord:  (*State).applyRecord,
+	stmt.KindNode:    (*State).applyNode,
+	stmt.KindClaim:   (*State).applyClaim,
+}
+
+// mergeByKind checks the author's role and the body, and then calls the rule for st.
+func (s *State) mergeByKind(st *stmt.Statement, read *Decoded) (changed bool, err error) {
+	merge, known := mergeRules[st.Kind]
+	if !known {
+		return false, fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
+	}
+	// A delegate may sign a spec or a record, so their rules check the role of the owner in the body.
+	if st.Kind != stmt.KindSpec && st.Kind != stmt.KindRecord {
+		err = s.checkRole(st.Author, st.Kind)
+	}
+	if err = cmp.Or(err, read.err); err != nil {
+		return false, err
+	}
+	return merge(s, st, read)
 }
 
 // roleOf returns the role that an author needs for a kind of statement.
@@ -321,46 +331,6 @@ func (s *State) checkRole(author stmt.Key, kind stmt.Kind) error {
 		return fmt.Errorf("%w: %s is revoked", ErrStale, author)
 	}
 	return fmt.Errorf("%w: %s as %s", ErrNotMember, author, role)
-}
-
-// Decoded is the decoded body of an owner, spec or claim statement. Decoding needs no State, so a
-// replica that loads its log does it on all cores.
-type Decoded struct {
-	err error // the statement breaks the rules of its kind
-
-	owner  ownerBody
-	opaque bool
-
-	spec   *specBody
-	change Change
-	root   *Spec // the spec, if the statement is a root
-
-	claim *claimBody
-}
-
-// DecodeBody decodes st. The result is empty for other kinds of statement.
-func DecodeBody(st *stmt.Statement) *Decoded {
-	r := &Decoded{}
-	switch st.Kind {
-	case stmt.KindOwner:
-		r.owner, r.opaque, r.err = decodeOwner(st)
-	case stmt.KindClaim:
-		r.claim, r.err = decodeClaim(st)
-	case stmt.KindSpec:
-		if r.spec, r.change, r.err = decodeSpec(st); r.err == nil && r.spec.isRoot() {
-			r.root = &Spec{}
-			r.root.setValues(r.change.rootValues())
-		}
-	}
-	return r
-}
-
-// asDecoded is like DecodeBody for a statement whose body is known to be b.
-func (b *specBody) asDecoded(st *stmt.Statement) *Decoded {
-	if err := b.validate(st); err != nil {
-		return &Decoded{err: err}
-	}
-	return &Decoded{spec: b, change: b.toChange(st)}
 }
 
 // ApplyVerified is [State.Apply] for a statement whose signature is already checked. Many States

@@ -78,9 +78,10 @@ func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v Vouch) ([]byte,
 	return stmt.Sign(key, stmt.Statement{Kind: stmt.KindVouch, Network: network, Epoch: 1, Seq: v.Seq, Body: body})
 }
 
-func decodeVouch(st *stmt.Statement) (v Vouch, err error) {
-	if err := stmt.Unmarshal(st.Body, &v); err != nil {
-		return v, fmt.Errorf("%w: %w", ErrInvalid, err)
+func decodeVouch(st *stmt.Statement) (*Vouch, error) {
+	v, err := unmarshalBody[Vouch](st)
+	if err != nil {
+		return nil, err
 	}
 	v.Seq = st.Seq
 	return v, v.validate()
@@ -92,14 +93,8 @@ type voucher struct {
 	recs []rec // in the order of List
 }
 
-func (s *State) applyVouch(st *stmt.Statement) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	v, err := decodeVouch(st)
-	if err != nil {
-		return false, err
-	}
+func (s *State) applyVouch(st *stmt.Statement, read *Decoded) (bool, error) {
+	v := *read.vouch
 	old, _ := s.vouchers.get(st.Author)
 	next, r := voucher{Vouches{By: st.Author, List: slices.Clone(old.List)}, slices.Clone(old.recs)}, recOf(st)
 	at, known := slices.BinarySearchFunc(next.List, v, func(a, b Vouch) int { return a.Node.Compare(b.Node) })
