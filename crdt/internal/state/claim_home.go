@@ -43,7 +43,6 @@ type claimFlag bool
 
 // UnmarshalCBOR never fails.
 func (f *claimFlag) UnmarshalCBOR(b []byte) error {
-	const cborTrue = "\xf5"
 	*f = string(b) == cborTrue
 	return nil
 }

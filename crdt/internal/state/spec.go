@@ -181,6 +181,7 @@ const (
 
 func isValidPack(s string) bool     { return s == "" || stmt.IsCID(s) }
 func isValidReplicas(n int) bool    { return n >= 0 && n <= MaxReplicas }
+func isValidSlot(n int) bool        { return n >= 0 && n < MaxReplicas }
 func isValidVCPU(n int) bool        { return n >= 0 && n <= MaxVCPU }
 func isValidMemory(n uint64) bool   { return n <= MaxMemory }
 func isValidDisk(n uint64) bool     { return n <= MaxDisk }

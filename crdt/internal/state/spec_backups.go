@@ -1,11 +1,5 @@
 package state
 
-import (
-	"fmt"
-
-	"github.com/formthefog/formation/crdt/stmt"
-)
-
 // Backups is the public part of an instance's schedule of backups. The zero value means none. Nodes act
 // on the secret BackupsSecret, which repeats it beside the place: a delegate can change a spec, but no secret.
 type Backups struct {
@@ -29,10 +23,6 @@ func (d *differ) diffBackups(old, now Backups) {
 	case Backups{}:
 		d.addOp(keyBackups, nil)
 	default:
-		b, err := stmt.Marshal(now)
-		if d.err == nil && (err != nil || !now.isValid()) {
-			d.err = fmt.Errorf("%w: backups every %d seconds, keeping %.80q", ErrInvalid, now.Seconds, now.Keep)
-		}
-		d.addOp(keyBackups, b)
+		d.addStruct(keyBackups, now, now.isValid(), "backups every %d seconds, keeping %.80q", now.Seconds, now.Keep)
 	}
 }

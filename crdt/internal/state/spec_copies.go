@@ -1,7 +1,6 @@
 package state
 
 import (
-	"fmt"
 	"strconv"
 	"strings"
 
@@ -84,7 +83,7 @@ type slotOrder interface {
 func setOrder[T slotOrder](orders *map[int]T, prefix, key string, raw []byte) bool {
 	slot, err := strconv.Atoi(strings.TrimPrefix(key, prefix))
 	var order T
-	if err != nil || key != prefix+strconv.Itoa(slot) || slot < 0 || slot >= MaxReplicas || stmt.Unmarshal(raw, &order) != nil || !order.isValid() {
+	if err != nil || key != prefix+strconv.Itoa(slot) || !isValidSlot(slot) || stmt.Unmarshal(raw, &order) != nil || !order.isValid() {
 		return false
 	}
 	if *orders == nil {
@@ -96,18 +95,9 @@ func setOrder[T slotOrder](orders *map[int]T, prefix, key string, raw []byte) bo
 
 func diffOrders[T slotOrder](d *differ, prefix string, old, now map[int]T) {
 	for slot, order := range now { // any order: sorted at the end
-		if was, had := old[slot]; had && was == order {
-			continue
-		}
-		b, err := stmt.Marshal(order)
-		if d.err == nil && (err != nil || slot < 0 || slot >= MaxReplicas || !order.isValid()) {
-			d.err = fmt.Errorf("%w: %s of replica %d", ErrInvalid, strings.TrimSuffix(prefix, "/"), slot)
-		}
-		d.addOp(prefix+strconv.Itoa(slot), b)
-	}
-	for slot := range old { // any order: sorted at the end
-		if _, has := now[slot]; !has {
-			d.addOp(prefix+strconv.Itoa(slot), nil)
+		if was, had := old[slot]; !had || was != order {
+			d.addStruct(prefix+strconv.Itoa(slot), order, isValidSlot(slot) && order.isValid(), "%s of replica %d", strings.TrimSuffix(prefix, "/"), slot)
 		}
 	}
+	removeMissing(d, prefix, old, now)
 }

@@ -165,10 +165,6 @@ func (d *differ) diffFallback(old, now *Fallback) {
 	case now.From == 0:
 		d.addOp(keyFallback, nil)
 	case fmt.Sprint(*old) != fmt.Sprint(*now): // in print, an empty map or list equals nil
-		b, err := stmt.Marshal(now)
-		if d.err == nil && (err != nil || !now.isValid()) {
-			d.err = fmt.Errorf("%w: fallback to pack %.140q", ErrInvalid, now.Pack)
-		}
-		d.addOp(keyFallback, b)
+		d.addStruct(keyFallback, now, now.isValid(), "fallback to pack %.140q", now.Pack)
 	}
 }

@@ -106,11 +106,8 @@ func (d *differ) diffGrant(old, now *Grant) {
 	if now == nil || now.String() == old.String() {
 		return
 	}
-	b, err := stmt.Marshal(now)
-	if d.err == nil && (err != nil || !now.isValid()) {
-		d.err = fmt.Errorf("%w: the grant", ErrInvalid)
-	}
-	if d.addOp(keyGrant, b); old == nil {
+	d.addStruct(keyGrant, now, now.isValid(), "the grant")
+	if old == nil {
 		d.addOp(keyCritical, criticalGrant)
 	}
 }

@@ -1,7 +1,6 @@
 package state
 
 import (
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
@@ -50,21 +49,11 @@ func (s *Spec) readJob(key string, raw []byte) bool {
 
 func (d *differ) diffJobs(old, now map[string]Job) {
 	for _, name := range slices.Sorted(maps.Keys(now)) {
-		j := now[name]
-		if j.Equal(old[name]) {
-			continue
-		}
-		b, err := stmt.Marshal(j)
-		if d.err == nil && (err != nil || !stmt.IsLabel(name) || !j.isValid()) {
-			d.err = fmt.Errorf("%w: job %.80q", ErrInvalid, name)
-		}
-		d.addOp(prefixJob+name, b)
-	}
-	for name := range old { // any order: sorted at the end
-		if _, has := now[name]; !has {
-			d.addOp(prefixJob+name, nil)
+		if j := now[name]; !j.Equal(old[name]) {
+			d.addStruct(prefixJob+name, j, stmt.IsLabel(name) && j.isValid(), "job %.80q", name)
 		}
 	}
+	removeMissing(d, prefixJob, old, now)
 }
 
 // selectJobs returns a new map with the jobs that a pack has set, or with the others.

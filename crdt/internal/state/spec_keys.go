@@ -53,6 +53,8 @@ const (
 
 const maxKey = 160 // bytes of one key of a document
 
+const cborTrue = "\xf5"
+
 // plainKeys interns the common keys, so that decoding them does not allocate.
 var plainKeys = func() map[string]string {
 	m := map[string]string{}
@@ -124,13 +126,13 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyOperators:
 		return setIfValid(&s.Operators, raw, readKeys, anyValue)
 	case keyAnyHost:
-		s.AnyHost = bytes.Equal(raw, cborTrue)
+		s.AnyHost = string(raw) == cborTrue
 		return s.AnyHost
 	case keyPublicChain:
-		s.PublicChain = bytes.Equal(raw, cborTrue)
+		s.PublicChain = string(raw) == cborTrue
 		return s.PublicChain
 	case keyJobsPaused:
-		s.JobsPaused = bytes.Equal(raw, cborTrue)
+		s.JobsPaused = string(raw) == cborTrue
 		return s.JobsPaused
 	case keyGrant:
 		return setIfValid(&s.Grant, raw, readGrant, (*Grant).isValid)
@@ -222,39 +224,39 @@ func setText(m *map[string]string, key string, raw []byte, good func(k, v string
 // zero value removes its key.
 func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	var d differ
-	d.diffText(keyName, old.Name, s.Name)
-	d.diffText(keyPack, old.Pack, s.Pack)
-	d.diffUint(keyReplicas, uint64(old.Replicas), uint64(s.Replicas))
-	d.diffText(keyPhase, old.phaseValue(), s.phaseValue())
-	d.diffUint(keyRestart, old.Restart, s.Restart)
-	d.diffUint(keyRecreate, old.Recreate, s.Recreate)
-	d.diffUint(keyVCPU, uint64(old.VCPU), uint64(s.VCPU))
-	d.diffUint(keyMemory, old.MemoryBytes, s.MemoryBytes)
-	d.diffUint(keyDisk, old.DiskBytes, s.DiskBytes)
-	d.diffText(keyDiskName, old.Disk, s.Disk)
+	diffValue(&d, keyName, old.Name, s.Name)
+	diffValue(&d, keyPack, old.Pack, s.Pack)
+	diffValue(&d, keyReplicas, uint64(old.Replicas), uint64(s.Replicas))
+	diffValue(&d, keyPhase, old.phaseValue(), s.phaseValue())
+	diffValue(&d, keyRestart, old.Restart, s.Restart)
+	diffValue(&d, keyRecreate, old.Recreate, s.Recreate)
+	diffValue(&d, keyVCPU, uint64(old.VCPU), uint64(s.VCPU))
+	diffValue(&d, keyMemory, old.MemoryBytes, s.MemoryBytes)
+	diffValue(&d, keyDisk, old.DiskBytes, s.DiskBytes)
+	diffValue(&d, keyDiskName, old.Disk, s.Disk)
 	diffList(&d, keySSH, old.SSHKeys, s.SSHKeys)
 	diffList(&d, keyExpose, old.Expose, s.Expose)
-	d.diffText(keyRegion, old.Region, s.Region)
+	diffValue(&d, keyRegion, old.Region, s.Region)
 	diffList(&d, keyOperators, old.Operators, s.Operators)
-	d.diffBool(keyAnyHost, old.AnyHost, s.AnyHost)
-	d.diffBool(keyPublicChain, old.PublicChain, s.PublicChain)
+	diffValue(&d, keyAnyHost, old.AnyHost, s.AnyHost)
+	diffValue(&d, keyPublicChain, old.PublicChain, s.PublicChain)
 	d.diffGrant(old.Grant, s.Grant)
 	diffList(&d, keyDomains, old.Domains, s.Domains)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
 	diffList(&d, keyKitKeys, old.KitKeys, s.KitKeys)
 	diffList(&d, keyNeeds, old.Needs, s.Needs)
 	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
-	d.diffText(keyPartition, old.Partition, s.Partition)
+	diffValue(&d, keyPartition, old.Partition, s.Partition)
 	diffList(&d, keyVoters, old.Voters, s.Voters)
-	d.diffUint(keyTerm, old.Term, s.Term)
-	d.diffText(keyGPU, old.GPU, s.GPU)
+	diffValue(&d, keyTerm, old.Term, s.Term)
+	diffValue(&d, keyGPU, old.GPU, s.GPU)
 	diffList(&d, keyHeldFor, old.HeldFor, s.HeldFor)
-	d.diffText(keyReplicate, old.Replicate, s.Replicate)
-	d.diffUint(keyCopies, uint64(old.Copies), uint64(s.Copies))
+	diffValue(&d, keyReplicate, old.Replicate, s.Replicate)
+	diffValue(&d, keyCopies, uint64(old.Copies), uint64(s.Copies))
 	diffOrders(&d, prefixMove, old.Moves, s.Moves)
 	diffOrders(&d, prefixTakeover, old.Takeovers, s.Takeovers)
 	d.diffJobs(old.Jobs, s.Jobs)
-	d.diffBool(keyJobsPaused, old.JobsPaused, s.JobsPaused)
+	diffValue(&d, keyJobsPaused, old.JobsPaused, s.JobsPaused)
 	d.diffRestores(old.Restores, s.Restores)
 	d.diffFallback(&old.Fallback, &s.Fallback)
 	d.diffBackups(old.Backups, s.Backups)
@@ -317,35 +319,47 @@ func (d *differ) diffUnknown(key string, v []byte) {
 	d.addOp(key, v)
 }
 
-func (d *differ) diffUint(key string, old, now uint64) {
-	switch {
-	case old == now:
-	case now == 0:
-		d.addOp(key, nil)
-	default:
-		d.addOp(key, stmt.AppendUint(nil, now))
+// diffValue compares a number, a text or a flag.
+func diffValue[T comparable](d *differ, key string, old, now T) {
+	var zero T
+	if old != now {
+		d.setOrRemove(key, now, now == zero)
 	}
 }
 
-var cborTrue = []byte{0xf5}
-
-func (d *differ) diffBool(key string, old, now bool) {
-	switch {
-	case old == now:
-	case now:
-		d.addOp(key, cborTrue)
-	default:
-		d.addOp(key, nil)
+func diffList[T comparable](d *differ, key string, old, now []T) {
+	if !slices.Equal(old, now) {
+		d.setOrRemove(key, now, len(now) == 0)
 	}
 }
 
-func (d *differ) diffText(key, old, now string) {
-	switch {
-	case old == now:
-	case now == "":
+func (d *differ) setOrRemove(key string, v any, remove bool) {
+	if remove {
 		d.addOp(key, nil)
-	default:
-		d.addOp(key, stmt.AppendText(nil, now))
+		return
+	}
+	b, err := stmt.Marshal(v)
+	if d.err == nil && err != nil {
+		d.err = fmt.Errorf("%w: %s: %w", ErrInvalid, key, err)
+	}
+	d.addOp(key, b)
+}
+
+// addStruct adds an op that sets key to v. If v is not valid, format and args describe it in the error.
+func (d *differ) addStruct(key string, v any, isValid bool, format string, args ...any) {
+	b, err := stmt.Marshal(v)
+	if d.err == nil && (err != nil || !isValid) {
+		d.err = fmt.Errorf("%w: %s", ErrInvalid, fmt.Sprintf(format, args...))
+	}
+	d.addOp(key, b)
+}
+
+// removeMissing removes the keys of the entries that only old has.
+func removeMissing[K string | int, V any](d *differ, prefix string, old, now map[K]V) {
+	for k := range old { // any order: sorted at the end
+		if _, has := now[k]; !has {
+			d.addOp(prefix+fmt.Sprint(k), nil)
+		}
 	}
 }
 
@@ -356,33 +370,12 @@ func (d *differ) diffMap(prefix string, old, now map[string]string) {
 			d.addOp(prefix+k, stmt.AppendText(nil, v))
 		}
 	}
-	for k := range old { // any order: sorted at the end
-		if _, has := now[k]; !has {
-			d.addOp(prefix+k, nil)
-		}
-	}
-}
-
-func diffList[T comparable](d *differ, key string, old, now []T) {
-	switch {
-	case slices.Equal(old, now):
-	case len(now) == 0:
-		d.addOp(key, nil)
-	default:
-		b, err := stmt.Marshal(now)
-		if d.err == nil && err != nil {
-			d.err = fmt.Errorf("%w: %s: %w", ErrInvalid, key, err)
-		}
-		d.addOp(key, b)
-	}
+	removeMissing(d, prefix, old, now)
 }
 
 // compareOpKeys is the canonical order of keys: the shorter first.
 func compareOpKeys(a, b string) int {
-	if len(a) != len(b) {
-		return len(a) - len(b)
-	}
-	return strings.Compare(a, b)
+	return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b))
 }
 
 func sortOps(ops []Op) {

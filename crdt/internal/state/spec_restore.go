@@ -3,7 +3,6 @@ package state
 import (
 	"crypto/sha256"
 	"encoding/binary"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -61,22 +60,11 @@ func isValidHold(names []string) bool {
 	return len(names) <= MaxSecrets && !slices.ContainsFunc(names, func(n string) bool { return n != UnknownSecrets && !SecretName(strings.TrimPrefix(n, "$")) })
 }
 
-func restoreKey(slot int) string { return prefixRestore + strconv.Itoa(slot) }
-
 func (d *differ) diffRestores(old, now map[int]Restore) {
 	for slot, r := range now { // any order: sorted at the end
-		if old[slot] == r {
-			continue
-		}
-		b, err := stmt.Marshal(r)
-		if d.err == nil && (err != nil || slot < 0 || slot >= MaxReplicas || !r.isValid()) {
-			d.err = fmt.Errorf("%w: restore %.80q of replica %d", ErrInvalid, r.ID, slot)
-		}
-		d.addOp(restoreKey(slot), b)
-	}
-	for slot := range old { // any order: sorted at the end
-		if _, has := now[slot]; !has {
-			d.addOp(restoreKey(slot), nil)
+		if old[slot] != r {
+			d.addStruct(prefixRestore+strconv.Itoa(slot), r, isValidSlot(slot) && r.isValid(), "restore %.80q of replica %d", r.ID, slot)
 		}
 	}
+	removeMissing(d, prefixRestore, old, now)
 }
