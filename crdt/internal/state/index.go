@@ -118,28 +118,20 @@ func (s *State) buildIndex(old *index) *index {
 	ms := &s.members
 	for key, as := range ms.admitted {
 		for _, a := range as {
-			if !x.reuseItem(a.rec, rankMember) {
-				x.addItem(SubjectOf(stmt.KindMember, key[:]), classSet, rankMember, a.rec)
-			}
+			x.listStatement(a.rec, classSet, rankMember, stmt.KindMember, key[:])
 		}
 	}
 	for k, r := range ms.revokes {
-		if !x.reuseItem(r, rankMember) {
-			x.addItem(SubjectOf(stmt.KindMember, k.key[:]), classSet, rankMember, r)
-		}
+		x.listStatement(r, classSet, rankMember, stmt.KindMember, k.key[:])
 	}
 	for key, r := range ms.disowned {
-		if !x.reuseItem(r, rankMember) {
-			x.addItem(SubjectOf(stmt.KindMember, key[:]), classSet, rankMember, r)
-		}
+		x.listStatement(r, classSet, rankMember, stmt.KindMember, key[:])
 	}
-	if r := ms.wildcard; r.raw != nil && !x.reuseItem(r, rankMember) {
-		x.addItem(SubjectOf(stmt.KindMember), classRegister, rankMember, r)
+	if r := ms.wildcard; r.raw != nil {
+		x.listStatement(r, classRegister, rankMember, stmt.KindMember)
 	}
 	for k, b := range s.bases {
-		if !x.reuseItem(b.rec, rankBase) {
-			x.addItem(SubjectOf(stmt.KindBase, k.publisher[:], []byte(k.name)), classRegister, rankBase, b.rec)
-		}
+		x.listStatement(b.rec, classRegister, rankBase, stmt.KindBase, k.publisher[:], []byte(k.name))
 	}
 	for key, o := range s.owners {
 		s.indexOwner(x, key, o)
@@ -152,9 +144,7 @@ func (s *State) buildIndex(old *index) *index {
 	s.indexVouches(x)
 	s.indexPublications(x)
 	for key, n := range s.nodes.all() {
-		if !x.reuseItem(n.rec, rankNode) {
-			x.addItem(SubjectOf(stmt.KindNode, key[:]), classRegister, rankNode, n.rec)
-		}
+		x.listStatement(n.rec, classRegister, rankNode, stmt.KindNode, key[:])
 	}
 	for c := range s.allClaims() {
 		if !x.reuseItem(c.rec, rankClaim) {
@@ -177,6 +167,13 @@ func newIndexer(old *index) *indexer {
 		old = &index{}
 	}
 	return &indexer{old: old, ranks: make([]int, len(old.items))}
+}
+
+// listStatement puts r into the new index. It hashes kind and name to a subject only if r is new.
+func (x *indexer) listStatement(r rec, class uint8, rank int, kind stmt.Kind, name ...[]byte) {
+	if !x.reuseItem(r, rank) {
+		x.addItem(SubjectOf(kind, name...), class, rank, r)
+	}
 }
 
 // reuseItem keeps the old index's item for r, and reports whether there is one.
@@ -245,9 +242,7 @@ func (s *State) allClaims() iter.Seq[*claimReg] {
 func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 	if !o.closed {
 		for _, st := range o.stmts { // any order: the index is sorted
-			if !x.reuseItem(st.rec, rankOwner) {
-				x.addItem(SubjectOf(stmt.KindOwner, key[:]), classSet, rankOwner, st.rec)
-			}
+			x.listStatement(st.rec, classSet, rankOwner, stmt.KindOwner, key[:])
 		}
 		return
 	}
@@ -262,9 +257,7 @@ func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 func (s *State) indexDoc(x *indexer, id DocID, d *document) {
 	if d.proof == nil {
 		for i, c := range d.order {
-			if !x.reuseItem(c.rec, rankSpec+i) {
-				x.addItem(SubjectOf(stmt.KindSpec, id[:]), classDoc, rankSpec+i, c.rec)
-			}
+			x.listStatement(c.rec, classDoc, rankSpec+i, stmt.KindSpec, id[:])
 		}
 		return
 	}

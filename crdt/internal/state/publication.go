@@ -108,9 +108,7 @@ func (s *State) dropPublications(owner stmt.Key, matches func(slot int) bool) (r
 func (s *State) indexPublications(x *indexer) {
 	for owner, list := range s.publications.all() { // any order: the index is sorted
 		for _, p := range list {
-			if !x.reuseItem(p.rec, rankBase) {
-				x.addItem(SubjectOf(stmt.KindPublish, owner[:], []byte{byte(p.Slot)}), classRegister, rankBase, p.rec)
-			}
+			x.listStatement(p.rec, classRegister, rankBase, stmt.KindPublish, owner[:], []byte{byte(p.Slot)})
 		}
 	}
 }

@@ -212,9 +212,7 @@ func (s *State) fitRecords(owner stmt.Key) {
 func (s *State) indexRecords(x *indexer) {
 	for _, list := range s.records.all() { // any order: the index is sorted
 		for _, p := range list {
-			if !x.reuseItem(p.rec, rankSecret) {
-				x.addItem(SubjectOf(stmt.KindRecord, p.doc[:]), classSet, rankSecret, p.rec)
-			}
+			x.listStatement(p.rec, classSet, rankSecret, stmt.KindRecord, p.doc[:])
 		}
 	}
 }

@@ -232,9 +232,7 @@ func (s *State) secretsOf(id DocID, spec *Spec) (current, former []Secret) {
 func (s *State) indexSecrets(x *indexer) {
 	for id, held := range s.secrets { // any order: the index is sorted
 		for name, r := range held { // any order: the index is sorted
-			if !x.reuseItem(r.rec, rankSecret) {
-				x.addItem(SubjectOf(stmt.KindSecret, id[:], []byte(name)), classRegister, rankSecret, r.rec)
-			}
+			x.listStatement(r.rec, classRegister, rankSecret, stmt.KindSecret, id[:], []byte(name))
 		}
 	}
 }

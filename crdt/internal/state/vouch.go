@@ -171,9 +171,7 @@ func (s *State) vouchesFor(spec *Spec) (out []Vouches) {
 func (s *State) indexVouches(x *indexer) {
 	for by, v := range s.vouchers.all() { // any order: the index is sorted
 		for i, r := range v.recs {
-			if !x.reuseItem(r, rankBase) {
-				x.addItem(SubjectOf(stmt.KindVouch, by[:], v.List[i].Node[:]), classRegister, rankBase, r)
-			}
+			x.listStatement(r, classRegister, rankBase, stmt.KindVouch, by[:], v.List[i].Node[:])
 		}
 	}
 }
