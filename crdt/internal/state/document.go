@@ -116,6 +116,9 @@ func (d *document) storedRecords() []rec {
 	return append(out, d.proof...)
 }
 
+// rawStatements returns the raw form of storedRecords.
+func (d *document) rawStatements() [][]byte { return rawsOf(d.storedRecords()) }
+
 // checkAuthor returns an error unless author may change the document in this epoch.
 func (d *document) checkAuthor(author stmt.Key) error {
 	if author == d.owner || slices.Contains(d.delegates, author) {

@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"iter"
-	"maps"
 	"slices"
 	"sync"
 
@@ -248,9 +247,7 @@ func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 	}
 	h := sha256.Sum256(append([]byte("formation/closed/1\x00"), key[:]...))
 	it := indexItem{entry: entry{Subject: SubjectOf(stmt.KindOwner, key[:]), ID: shortID(h[:16]), Class: classClosed}, rank: rankOwner}
-	for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
-		it.raws = append(it.raws, o.stmts[id].raw)
-	}
+	it.raws = o.rawStatements()
 	x.fresh = append(x.fresh, it)
 }
 
@@ -264,9 +261,7 @@ func (s *State) indexDoc(x *indexer, id DocID, d *document) {
 	// A frozen document has one fixed entry, so that replicas agree even if their proofs differ.
 	h := sha256.Sum256(append([]byte("formation/frozen/1\x00"), d.root.id[:]...))
 	it := indexItem{entry: entry{Subject: SubjectOf(stmt.KindSpec, id[:]), ID: shortID(h[:16]), Class: classDoc, Epoch: d.epoch}, rank: rankSpec}
-	for _, r := range d.storedRecords() {
-		it.raws = append(it.raws, r.raw)
-	}
+	it.raws = d.rawStatements()
 	x.fresh = append(x.fresh, it)
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Membership describes one key's standing in the network.
@@ -141,13 +142,7 @@ func (s *State) inviteOf(a rec) (inv stmt.InviteBody, err error) {
 // MemberStatements returns what decides about one key's membership: the wildcard, the root's statements
 // about itself, the key's admissions and revocations, and the base names that it has published.
 func (s Local) MemberStatements(key stmt.Key) (out [][]byte) {
-	if raw := s.members.wildcard.raw; raw != nil {
-		out = append(out, raw)
-	}
-	if key != s.root {
-		out = append(out, s.members.statementsAbout(s.root)...)
-	}
-	out = append(out, s.members.statementsAbout(key)...)
+	out = s.members.membershipProof(lists.Unique([]stmt.Key{s.root, key})...)
 	for _, name := range s.baseNames[key] {
 		out = append(out, s.bases[baseKey{key, name}].raw)
 	}

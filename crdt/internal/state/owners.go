@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // maxOwnerStatements is the most owner statements stored for one owner. An Author's statements
@@ -266,21 +267,20 @@ func (s *State) removeOwner(owner stmt.Key) [][]byte {
 // OwnerStatements returns owner's raw statements in dependency order. An [Author] starts from them.
 // Do not modify the byte slices.
 func (s *State) OwnerStatements(owner stmt.Key) [][]byte {
-	var out [][]byte
-	if o := s.owners[owner]; o != nil {
-		for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
-			out = append(out, o.stmts[id].raw)
-		}
-	}
+	out := s.owners[owner].rawStatements()
 	for _, d := range slices.SortedFunc(maps.Keys(s.docsOf[owner]), compareDocs) {
-		for _, r := range s.docs.get(d).storedRecords() {
-			out = append(out, r.raw)
-		}
-		for _, r := range s.storedSecrets(d) {
-			out = append(out, r.raw)
-		}
+		out = append(out, s.docs.get(d).rawStatements()...)
+		out = append(out, s.secretStatements(d)...)
 	}
 	return out
+}
+
+// rawStatements returns the owner statements, sorted by ID. o may be nil.
+func (o *ownerState) rawStatements() [][]byte {
+	if o == nil {
+		return nil
+	}
+	return lists.Map(slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare), func(id stmt.ID) []byte { return o.stmts[id].raw })
 }
 
 // ClosedOwners returns, sorted, the owners that have signed more owner statements than a replica

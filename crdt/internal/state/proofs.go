@@ -14,12 +14,9 @@ import (
 func (s *State) ClaimStatements(id DocID) [][]byte {
 	claims, nodes := s.claimsOn(id)
 	vouches, signers := s.vouchStatements([]DocID{id}, nodes)
-	out := s.admissionsOf(nodes, stmt.RoleNode)
-	if r := s.members.wildcard; r.raw != nil && len(signers) > 0 {
-		out = append(out, r.raw)
-	}
-	for _, key := range signers {
-		out = append(out, s.members.statementsAbout(key)...)
+	out := s.nodeAdmissions(nodes)
+	if len(signers) > 0 {
+		out = append(out, s.members.membershipProof(signers...)...)
 	}
 	return slices.Concat(out, vouches, claims)
 }
@@ -41,26 +38,9 @@ func (s *State) ChainStatements(id DocID, keep func(Claim) bool) [][]byte {
 			claims, who = append(claims, r.raw), append(who, r.key.node)
 		}
 	}
-	var out [][]byte
-	if r := s.members.wildcard; r.raw != nil {
-		out = append(out, r.raw)
-	}
 	vouches, signers := s.vouchStatements([]DocID{id}, who)
-	who = append(who, signers...)
-	slices.SortFunc(who, stmt.Key.Compare)
-	for _, key := range slices.Compact(who) {
-		out = append(out, s.members.statementsAbout(key)...)
-	}
-	out = append(out, vouches...)
-	if o := s.owners[spec.Owner]; o != nil {
-		for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
-			out = append(out, o.stmts[id].raw)
-		}
-	}
-	for _, r := range s.docs.get(id).storedRecords() {
-		out = append(out, r.raw)
-	}
-	return append(out, claims...)
+	members := s.members.membershipProof(sortedKeys(append(who, signers...))...)
+	return slices.Concat(members, vouches, s.owners[spec.Owner].rawStatements(), s.docs.get(id).rawStatements(), claims)
 }
 
 // MeshStatements returns the statements that prove, given the network's root key, with whom an
@@ -77,9 +57,7 @@ func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 	var claims, specs [][]byte
 	who, instances := []stmt.Key{owner}, slices.SortedFunc(maps.Keys(s.docsOf[owner]), compareDocs)
 	for _, id := range instances {
-		for _, r := range s.docs.get(id).storedRecords() {
-			specs = append(specs, r.raw)
-		}
+		specs = append(specs, s.docs.get(id).rawStatements()...)
 		for _, c := range slices.SortedFunc(slices.Values(s.byDoc.get(id)), compareRegs) {
 			if c.key.owner == owner && !c.gone {
 				claims, who = append(claims, c.raw), append(who, c.key.node)
@@ -89,24 +67,9 @@ func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 			}
 		}
 	}
-	var out [][]byte
-	if r := s.members.wildcard; r.raw != nil {
-		out = append(out, r.raw)
-	}
 	vouches, signers := s.vouchStatements(instances, who)
-	who = append(who, signers...)
-	slices.SortFunc(who, stmt.Key.Compare)
-	who = slices.Compact(who)
-	for _, key := range who {
-		out = append(out, s.members.statementsAbout(key)...)
-	}
-	out = slices.Concat(out, s.members.nodeRevocations(who), vouches)
-	if o := s.owners[owner]; o != nil {
-		for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
-			out = append(out, o.stmts[id].raw)
-		}
-	}
-	return append(append(out, specs...), claims...)
+	who = sortedKeys(append(who, signers...))
+	return slices.Concat(s.members.membershipProof(who...), s.members.nodeRevocations(who), vouches, s.owners[owner].rawStatements(), specs, claims)
 }
 
 // DeviceStatements returns MeshStatements plus the admissions and records of the owner's nodes.
@@ -122,13 +85,23 @@ func (s *State) DeviceStatements(owner stmt.Key) [][]byte {
 			nodes = append(nodes, k)
 		}
 	}
-	slices.SortFunc(nodes, stmt.Key.Compare)
-	nodes = slices.Compact(nodes)
+	nodes = sortedKeys(nodes)
 	out := s.MeshStatements(owner)
 	for _, k := range nodes[:min(len(nodes), MaxOwnNodes)] {
 		if r := s.nodes.get(k); r != nil {
 			out = append(append(out, s.members.statementsAbout(k)...), r.raw)
 		}
+	}
+	return out
+}
+
+// membershipProof returns the root's wildcard, if there is one, and the member statements about keys.
+func (m *memberState) membershipProof(keys ...stmt.Key) (out [][]byte) {
+	if m.wildcard.raw != nil {
+		out = append(out, m.wildcard.raw)
+	}
+	for _, key := range keys {
+		out = append(out, m.statementsAbout(key)...)
 	}
 	return out
 }
@@ -214,12 +187,12 @@ func (s *State) claimsOn(id DocID) (claims [][]byte, nodes []stmt.Key) {
 	return claims, slices.Compact(nodes)
 }
 
-// admissionsOf returns the statements that admit keys to any of roles.
-func (s *State) admissionsOf(keys []stmt.Key, roles ...stmt.Role) [][]byte {
+// nodeAdmissions returns the statements that admit keys as nodes.
+func (s *State) nodeAdmissions(keys []stmt.Key) [][]byte {
 	var out [][]byte
 	for _, key := range keys {
 		for _, ak := range slices.SortedFunc(maps.Keys(s.members.admitted[key]), compareAdmits) {
-			if slices.Contains(roles, ak.role) {
+			if ak.role == stmt.RoleNode {
 				out = append(out, s.members.admitted[key][ak].raw)
 			}
 		}

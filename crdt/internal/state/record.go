@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Record is the signed, immutable description of one release of an instance, or of the instance at its deletion.
@@ -169,11 +170,8 @@ func (v *View) DeletedRecords(owner stmt.Key) []Record {
 }
 
 // RecordStatements returns the raw records of an instance's releases, or for "" those of the owner's deletions.
-func (v *View) RecordStatements(owner stmt.Key, id string) (raws [][]byte) {
-	for _, p := range v.recordParts(owner, id) {
-		raws = append(raws, p.raw)
-	}
-	return raws
+func (v *View) RecordStatements(owner stmt.Key, id string) [][]byte {
+	return lists.Map(v.recordParts(owner, id), func(p *recordPart) []byte { return p.raw })
 }
 
 // RecordOwners returns the owners that have records, sorted.

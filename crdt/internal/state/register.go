@@ -1,6 +1,9 @@
 package state
 
-import "github.com/formthefog/formation/crdt/stmt"
+import (
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
+)
 
 // rec is a stored statement: its bytes and the envelope fields that merging needs.
 type rec struct {
@@ -13,6 +16,10 @@ type rec struct {
 
 func recOf(st *stmt.Statement) rec {
 	return rec{id: st.ID, raw: st.Raw, author: st.Author, epoch: st.Epoch, seq: st.Seq}
+}
+
+func rawsOf(recs []rec) [][]byte {
+	return lists.Map(recs, func(r rec) []byte { return r.raw })
 }
 
 // supersedes reports whether the register statement r replaces old. The higher (epoch, seq) wins.

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Limits on the secrets of one instance.
@@ -213,6 +214,11 @@ func (s *State) storedSecrets(id DocID) []*secretReg {
 	}
 	slices.SortFunc(out, func(a, b *secretReg) int { return strings.Compare(a.secret.Name, b.secret.Name) })
 	return out
+}
+
+// secretStatements returns the raw form of storedSecrets.
+func (s *State) secretStatements(id DocID) [][]byte {
+	return lists.Map(s.storedSecrets(id), func(r *secretReg) []byte { return r.raw })
 }
 
 // secretsOf returns an instance's secrets within MaxSecrets, and its former ones. Both are sorted by name.

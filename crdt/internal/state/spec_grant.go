@@ -175,9 +175,5 @@ func (s *State) GrantStatements(id DocID, nodes []stmt.Key) [][]byte {
 	for _, key := range who {
 		members = append(members, s.members.statementsAbout(key)...)
 	}
-	out := slices.Concat(chain, members, s.members.nodeRevocations(who), vouches)
-	for _, r := range s.storedSecrets(id) {
-		out = append(out, r.raw)
-	}
-	return out
+	return slices.Concat(chain, members, s.members.nodeRevocations(who), vouches, s.secretStatements(id))
 }

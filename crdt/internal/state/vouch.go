@@ -217,10 +217,7 @@ func (v *View) Vouchers() (out []Vouches) {
 }
 
 // VouchStatements returns the raw form of VouchesBy.
-func (v *View) VouchStatements(key stmt.Key) (raws [][]byte) {
+func (v *View) VouchStatements(key stmt.Key) [][]byte {
 	list, _ := v.vouchers.get(key)
-	for _, r := range list.recs {
-		raws = append(raws, r.raw)
-	}
-	return raws
+	return rawsOf(list.recs)
 }
