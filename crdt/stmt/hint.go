@@ -21,7 +21,7 @@ type HintBody struct {
 
 // SignHint signs h with the node's key.
 func SignHint(node ed25519.PrivateKey, net NetworkID, h HintBody, epoch, seq uint64) ([]byte, error) {
-	return signBody(node, Statement{Kind: KindHint, Network: net, Epoch: epoch, Seq: seq}, h)
+	return SignBody(node, Statement{Kind: KindHint, Network: net, Epoch: epoch, Seq: seq}, h)
 }
 
 // PeekHint decodes a hint without checking its signature; use it as [Peek]. Errors

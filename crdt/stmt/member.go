@@ -177,14 +177,14 @@ func NewInvite(root ed25519.PrivateKey, net NetworkID, seed []byte, i InviteBody
 		return nil, fmt.Errorf("%w: invite seed of %d bytes", ErrShape, len(seed))
 	}
 	i.Invite = KeyOf(ed25519.NewKeyFromSeed(seed))
-	return signBody(root, Statement{Kind: KindInvite, Network: net}, i)
+	return SignBody(root, Statement{Kind: KindInvite, Network: net}, i)
 }
 
 // SignMember signs a member statement. priv is the root key, with a nil via, or an invite or
 // operator key, with its raw delegation in via. epoch and seq order the root's wildcards and
 // admissions.
 func SignMember(priv ed25519.PrivateKey, net NetworkID, m MemberBody, via []byte, epoch, seq uint64) ([]byte, error) {
-	return signBody(priv, Statement{Kind: KindMember, Network: net, Epoch: epoch, Seq: seq, Via: via}, m)
+	return SignBody(priv, Statement{Kind: KindMember, Network: net, Epoch: epoch, Seq: seq, Via: via}, m)
 }
 
 // CheckMember verifies a member statement offline, with only the network's root key. The caller
@@ -276,7 +276,7 @@ func SignOperators(node ed25519.PrivateKey, net NetworkID, keys []Key) ([]byte, 
 	if err := b.checkShape(); err != nil {
 		return nil, err
 	}
-	return signBody(node, Statement{Kind: KindOperator, Network: net}, b)
+	return SignBody(node, Statement{Kind: KindOperator, Network: net}, b)
 }
 
 // OperatorsOf checks that node signed a statement of SignOperators, and returns its keys.

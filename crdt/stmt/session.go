@@ -27,7 +27,7 @@ func SignSession(key ed25519.PrivateKey, net NetworkID, s SessionBody) ([]byte, 
 	if len(key) == ed25519.PrivateKeySize && s.Owner == KeyOf(key) {
 		s.Owner = Key{}
 	}
-	return signBody(key, Statement{Kind: KindSession, Network: net}, s)
+	return SignBody(key, Statement{Kind: KindSession, Network: net}, s)
 }
 
 // CheckSession verifies a session on the connection between client and server, and returns its
@@ -76,7 +76,7 @@ type BaseBody struct {
 // SignBase signs b with a publisher's key. epoch is usually 1 and seq the Unix time, so that the
 // latest statement wins.
 func SignBase(publisher ed25519.PrivateKey, net NetworkID, b BaseBody, epoch, seq uint64) ([]byte, error) {
-	return signBody(publisher, Statement{Kind: KindBase, Network: net, Epoch: epoch, Seq: seq}, b)
+	return SignBody(publisher, Statement{Kind: KindBase, Network: net, Epoch: epoch, Seq: seq}, b)
 }
 
 // MaxHello is the largest encoded [Hello] in bytes.

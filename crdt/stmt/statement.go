@@ -130,8 +130,8 @@ func Sign(priv ed25519.PrivateKey, s Statement) ([]byte, error) {
 	return st.Raw, nil
 }
 
-// signBody signs s with the encoding of body.
-func signBody(priv ed25519.PrivateKey, s Statement, body any) (raw []byte, err error) {
+// SignBody is like [Sign], with the result of [Marshal] for body in place of s.Body.
+func SignBody(priv ed25519.PrivateKey, s Statement, body any) (raw []byte, err error) {
 	if s.Body, err = Marshal(body); err != nil {
 		return nil, err
 	}

@@ -401,11 +401,5 @@ func (a *Author) applyOwn(raws ...[]byte) error {
 }
 
 func (a *Author) signOwner(b ownerBody) ([]byte, error) {
-	body, err := stmt.Marshal(b)
-	if err != nil {
-		return nil, err
-	}
-	return stmt.Sign(a.key, stmt.Statement{
-		Kind: stmt.KindOwner, Network: a.state.network, Time: a.Now().Unix(), Body: body,
-	})
+	return stmt.SignBody(a.key, stmt.Statement{Kind: stmt.KindOwner, Network: a.state.network, Time: a.Now().Unix()}, b)
 }

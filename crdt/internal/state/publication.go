@@ -45,11 +45,7 @@ func SignPublication(key ed25519.PrivateKey, network stmt.NetworkID, p Publicati
 	if err := p.validate(); err != nil {
 		return nil, err
 	}
-	body, err := stmt.Marshal(p)
-	if err != nil {
-		return nil, err
-	}
-	return stmt.Sign(key, stmt.Statement{Kind: stmt.KindPublish, Network: network, Epoch: 1, Seq: p.Seq, Body: body})
+	return stmt.SignBody(key, stmt.Statement{Kind: stmt.KindPublish, Network: network, Epoch: 1, Seq: p.Seq}, p)
 }
 
 func decodePublication(st *stmt.Statement) (*Publication, error) {

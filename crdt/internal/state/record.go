@@ -126,10 +126,7 @@ func (a *Author) SignRecord(r Record) (raws [][]byte, err error) {
 		if err := b.validate(&st); err != nil {
 			return nil, err
 		}
-		if st.Body, err = stmt.Marshal(b); err != nil {
-			return nil, err
-		}
-		raw, err := stmt.Sign(a.key, st)
+		raw, err := stmt.SignBody(a.key, st, b)
 		if err != nil {
 			return nil, err
 		}

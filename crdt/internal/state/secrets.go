@@ -326,18 +326,14 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	case old == nil && len(held) >= maxSecretNames:
 		return nil, fmt.Errorf("%w: the instance has used %d secret names, including removed ones", ErrQuota, maxSecretNames)
 	}
-	body, err := stmt.Marshal(b)
-	if err != nil {
-		return nil, err
-	}
-	st := stmt.Statement{Kind: stmt.KindSecret, Network: a.state.network, Seq: 1, Time: a.Now().Unix(), Body: body}
+	st := stmt.Statement{Kind: stmt.KindSecret, Network: a.state.network, Seq: 1, Time: a.Now().Unix()}
 	if old != nil {
 		st.Epoch, st.Seq = old.epoch, old.seq+1
 		if !b.Gone && old.secret.Sum == b.Sum { // an owner must not take new recipients for a new value
 			st.Time = old.secret.SetAt
 		}
 	}
-	raw, err := stmt.Sign(a.key, st)
+	raw, err := stmt.SignBody(a.key, st, b)
 	if err != nil {
 		return nil, err
 	}

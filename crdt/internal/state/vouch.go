@@ -71,11 +71,7 @@ func SignVouch(key ed25519.PrivateKey, network stmt.NetworkID, v Vouch) ([]byte,
 	if err := v.validate(); err != nil {
 		return nil, err
 	}
-	body, err := stmt.Marshal(v)
-	if err != nil {
-		return nil, err
-	}
-	return stmt.Sign(key, stmt.Statement{Kind: stmt.KindVouch, Network: network, Epoch: 1, Seq: v.Seq, Body: body})
+	return stmt.SignBody(key, stmt.Statement{Kind: stmt.KindVouch, Network: network, Epoch: 1, Seq: v.Seq}, v)
 }
 
 func decodeVouch(st *stmt.Statement) (*Vouch, error) {
