@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Copy is a node's part in the data of one slot: it runs the replica, keeps a copy of its disks, or
@@ -221,13 +222,7 @@ func (v *View) Copies(id string) []Claim {
 	if len(iv.spec.Operators) == 0 {
 		return iv.copies
 	}
-	var out []Claim
-	for _, c := range iv.copies {
-		if v.MayRun(iv.spec, c.Node) {
-			out = append(out, c)
-		}
-	}
-	return out
+	return lists.Filter(iv.copies, func(c Claim) bool { return v.MayRun(iv.spec, c.Node) })
 }
 
 // setCopies decodes the registers that have a Copy.

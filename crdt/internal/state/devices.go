@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // MaxDevices is the most devices of one owner. Beyond it, the lowest keys count.
@@ -70,6 +71,7 @@ func (d deviceBody) compare(o deviceBody) int {
 		cmp.Compare(d.May, o.May), d.ScopedMesh.Compare(o.ScopedMesh))
 }
 
+// compareBools sorts false before true.
 func compareBools(a, b bool) int {
 	switch {
 	case a == b:
@@ -97,7 +99,7 @@ func (b *ownerBody) checkDevices(owner stmt.Key) error {
 		case d.Number >= maxDeviceNumber:
 			return fmt.Errorf("%w: description %d of device %s", ErrInvalid, d.Number, d.Key)
 		}
-		if _, gone := slices.BinarySearchFunc(b.Gone, d.Key, stmt.Key.Compare); gone {
+		if b.removesDevice(d.Key) {
 			return fmt.Errorf("%w: device %s both listed and removed", ErrInvalid, d.Key)
 		}
 	}
@@ -109,21 +111,22 @@ func (b *ownerBody) checkDevices(owner stmt.Key) error {
 	return nil
 }
 
+func (b *ownerBody) removesDevice(key stmt.Key) bool {
+	_, gone := slices.BinarySearchFunc(b.Gone, key, stmt.Key.Compare)
+	return gone
+}
+
 // subsumesDevices reports whether b has all of o's removals, and has removed or describes at least
 // as recently every device that o lists.
 func (b ownerBody) subsumesDevices(o ownerBody) bool {
-	gone := func(k stmt.Key) bool {
-		_, ok := slices.BinarySearchFunc(b.Gone, k, stmt.Key.Compare)
-		return ok
-	}
 	for _, k := range o.Gone {
-		if !gone(k) {
+		if !b.removesDevice(k) {
 			return false
 		}
 	}
 	for _, d := range o.Devices {
 		at, ok := slices.BinarySearchFunc(b.Devices, d, func(x, y deviceBody) int { return x.Key.Compare(y.Key) })
-		if !gone(d.Key) && (!ok || b.Devices[at].compare(d) < 0) {
+		if !b.removesDevice(d.Key) && (!ok || b.Devices[at].compare(d) < 0) {
 			return false
 		}
 	}
@@ -200,6 +203,11 @@ func (v *View) SpeaksFor(key, owner stmt.Key) bool {
 
 // devicePage spreads devices over 64 pages, as pageOf does for instances.
 func devicePage(k stmt.Key) byte { return k[0] >> 2 }
+
+// keysOnPageOf returns the keys of m that share a page with key, sorted.
+func keysOnPageOf[V any](key stmt.Key, m map[stmt.Key]V) []stmt.Key {
+	return lists.Filter(slices.SortedFunc(maps.Keys(m), stmt.Key.Compare), func(k stmt.Key) bool { return devicePage(k) == devicePage(key) })
+}
 
 // Devices returns the owner's devices and nodes that this Author knows.
 func (a *Author) Devices() []Device { return a.state.devicesOf(a.owner) }
@@ -284,8 +292,7 @@ func (a *Author) Undelegate(key stmt.Key) (ids []string, raws [][]byte, err erro
 func (s *State) isDeviceRemoved(owner, key stmt.Key) bool {
 	o := s.owners[owner]
 	return o != nil && slices.ContainsFunc(slices.Collect(maps.Values(o.stmts)), func(st *ownerStmt) bool {
-		_, gone := slices.BinarySearchFunc(st.body.Gone, key, stmt.Key.Compare)
-		return gone
+		return st.body.removesDevice(key)
 	})
 }
 
@@ -305,16 +312,10 @@ func (a *Author) changeDevices(key stmt.Key, change func(map[stmt.Key]deviceBody
 		return fail(err)
 	}
 	var b ownerBody
-	for _, k := range slices.SortedFunc(maps.Keys(listed), stmt.Key.Compare) {
-		if devicePage(k) == devicePage(key) {
-			b.Devices = append(b.Devices, listed[k])
-		}
+	for _, k := range keysOnPageOf(key, listed) {
+		b.Devices = append(b.Devices, listed[k])
 	}
-	for _, k := range slices.SortedFunc(maps.Keys(gone), stmt.Key.Compare) {
-		if devicePage(k) == devicePage(key) {
-			b.Gone = append(b.Gone, k)
-		}
-	}
+	b.Gone = keysOnPageOf(key, gone)
 	if err := b.checkDevices(a.owner); err != nil {
 		return fail(err)
 	}

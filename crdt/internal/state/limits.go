@@ -108,13 +108,8 @@ func (s *State) makeDocRoom(id DocID, owner stmt.Key) error {
 		return nil
 	}
 	o := s.owners[owner]
-	unlisted := func(d DocID) int {
-		if o != nil && o.live[d] {
-			return 0
-		}
-		return 1
-	}
-	compare := func(a, b DocID) int { return cmp.Or(cmp.Compare(unlisted(a), unlisted(b)), compareDocs(a, b)) }
+	isUnlisted := func(d DocID) bool { return o == nil || !o.live[d] }
+	compare := func(a, b DocID) int { return cmp.Or(compareBools(isUnlisted(a), isUnlisted(b)), compareDocs(a, b)) }
 	last := id
 	for d := range docs { // any order: the last
 		if compare(d, last) > 0 {

@@ -168,14 +168,9 @@ func compareOwnerStmts(a, b *ownerStmt) int {
 	}
 	af, an := weigh(a.body)
 	bf, bn := weigh(b.body)
-	c := cmp.Or(cmp.Compare(bf, af), cmp.Compare(bn, an), slices.CompareFunc(b.body.Devices, a.body.Devices, deviceBody.compare))
-	if c == 0 && a.opaque != b.opaque { // an opaque statement covers its equal, and nothing covers it
-		c = -1
-		if b.opaque {
-			c = 1
-		}
-	}
-	return cmp.Or(c, a.id.Compare(b.id))
+	return cmp.Or(cmp.Compare(bf, af), cmp.Compare(bn, an), slices.CompareFunc(b.body.Devices, a.body.Devices, deviceBody.compare),
+		compareBools(b.opaque, a.opaque), // an opaque statement covers its equal, and nothing covers it
+		a.id.Compare(b.id))
 }
 
 // mergeInstances returns the instances that are listed and not deleted, and the deleted ones.

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // ClaimStatements returns the raw claims on an instance, and the admissions of their nodes and the
@@ -145,13 +146,11 @@ func (m *memberState) nodeRevocations(except []stmt.Key) (out [][]byte) {
 
 // Lasting returns all stored statements except claims. Claims describe the present, so a saved copy
 // would mislead the program that loads it later.
-func (s *State) Lasting() (out [][]byte) {
-	for _, raw := range s.Held() {
-		if st, err := stmt.Reread(raw); err == nil && st.Kind != stmt.KindClaim {
-			out = append(out, raw)
-		}
-	}
-	return out
+func (s *State) Lasting() [][]byte {
+	return lists.Filter(s.Held(), func(raw []byte) bool {
+		st, err := stmt.Reread(raw)
+		return err == nil && st.Kind != stmt.KindClaim
+	})
 }
 
 // Concerns reports whether st can be one of owner's MeshStatements, judging by its kind and its

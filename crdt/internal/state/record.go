@@ -179,18 +179,13 @@ func (v *View) RecordOwners() (owners []stmt.Key) {
 	return sortedKeys(owners)
 }
 
-func (v *View) recordParts(owner stmt.Key, id string) (parts []*recordPart) {
+func (v *View) recordParts(owner stmt.Key, id string) []*recordPart {
 	doc, err := ParseDocID(id)
 	if err != nil && id != "" {
 		return nil
 	}
 	all, _ := v.records.get(owner)
-	for _, p := range all {
-		if id == "" && p.deleted || !p.deleted && p.doc == doc {
-			parts = append(parts, p)
-		}
-	}
-	return parts
+	return lists.Filter(all, func(p *recordPart) bool { return id == "" && p.deleted || !p.deleted && p.doc == doc })
 }
 
 // joinRecords decodes each run of parts. It skips a record that is incomplete or unreadable.

@@ -65,13 +65,8 @@ func (p *recordPart) isOfRecord(o *recordPart) bool {
 }
 
 func compareSeries(a, b *recordPart) int {
-	switch {
-	case a.deleted && b.deleted:
-		return 0
-	case a.deleted:
-		return -1
-	case b.deleted:
-		return 1
+	if a.deleted || b.deleted { // deletions are one series, which comes first
+		return compareBools(b.deleted, a.deleted)
 	}
 	return cmp.Or(compareDocs(a.doc, b.doc), a.author.Compare(b.author))
 }

@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -183,11 +184,7 @@ func (s *State) makeSecretRoom(owner stmt.Key, id DocID, name string) error {
 }
 
 func lastSecret(held map[string]*secretReg) string {
-	last := ""
-	for n := range held { // any order: the highest
-		last = max(last, n)
-	}
-	return last
+	return slices.Max(slices.Collect(maps.Keys(held)))
 }
 
 func (s *State) dropSecret(id DocID, name string) {
@@ -276,9 +273,7 @@ func (a *Author) SetSecret(id string, c Secret) (raws [][]byte, err error) {
 	if err := a.requireOwnerKey(); err != nil {
 		return nil, err
 	}
-	to := slices.Clone(c.To)
-	slices.SortFunc(to, stmt.Key.Compare)
-	raws, err = a.signSecret(id, secretBody{Name: c.Name, Box: c.Box, Sum: c.Sum, To: slices.Compact(to), Env: c.Env})
+	raws, err = a.signSecret(id, secretBody{Name: c.Name, Box: c.Box, Sum: c.Sum, To: sortedKeys(c.To), Env: c.Env})
 	if err != nil {
 		return nil, fmt.Errorf("set secret %.80s of %s: %w", c.Name, id, err)
 	}

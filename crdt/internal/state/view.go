@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // View is the merged state at one moment. It is immutable, safe for concurrent use and cheap to
@@ -132,13 +133,7 @@ func (v *View) Instance(id string) (Spec, bool) {
 
 // InstancesOf returns owner's live instances, sorted by ID. The caller owns the slice.
 func (v *View) InstancesOf(owner stmt.Key) []Spec {
-	var out []Spec
-	for _, s := range v.Instances() {
-		if s.Owner == owner {
-			out = append(out, s)
-		}
-	}
-	return out
+	return lists.Filter(v.Instances(), func(s Spec) bool { return s.Owner == owner })
 }
 
 // Claims returns the claims on instance id, sorted by (Slot, Node). It includes only member nodes
@@ -151,13 +146,7 @@ func (v *View) Claims(id string) []Claim {
 	if iv.spec == nil || len(iv.spec.Operators) == 0 {
 		return iv.claims
 	}
-	var out []Claim
-	for _, c := range iv.claims {
-		if v.MayRun(iv.spec, c.Node) {
-			out = append(out, c)
-		}
-	}
-	return out
+	return lists.Filter(iv.claims, func(c Claim) bool { return v.MayRun(iv.spec, c.Node) })
 }
 
 // Unlisted returns the claims of member nodes on unknown instances, sorted by (Instance, Slot,

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // View returns the merged state. Its cost is proportional to the changes since the last call.
@@ -67,11 +68,7 @@ func (s *State) buildNode(key stmt.Key) {
 	if old == nil && nv.node != nil || old != nil && old.node != nv.node {
 		s.dirtyNodes = true
 	}
-	for _, c := range s.byNode.get(key) {
-		if !c.gone {
-			nv.claims = append(nv.claims, c)
-		}
-	}
+	nv.claims = lists.Filter(s.byNode.get(key), func(c *claimReg) bool { return !c.gone })
 	if nv.node == nil && nv.claims == nil {
 		s.nodeViews.delete(key)
 		return
