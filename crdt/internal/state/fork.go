@@ -117,15 +117,14 @@ func (m *memberState) unshareFromForks() {
 
 // clone returns a copy with the same order.
 func (p *pending) clone() pending {
-	c := pending{added: p.added, queue: slices.Clone(p.queue)}
-	c.byKey, c.order = map[waitKey]map[stmt.ID]*list.Element{}, list.New()
+	c := newPending()
+	c.added, c.queue = p.added, slices.Clone(p.queue)
 	for e := p.order.Front(); e != nil; e = e.Next() {
 		w := *e.Value.(*waiting)
 		if c.byKey[w.key] == nil {
 			c.byKey[w.key] = map[stmt.ID]*list.Element{}
 		}
 		c.byKey[w.key][w.st.ID] = c.order.PushBack(&w)
-		c.count++
 	}
 	return c
 }

@@ -31,7 +31,6 @@ func waitDoc(d DocID) waitKey       { return waitKey{doc: d} }
 // pending is a limited set of verified statements, grouped by what they wait for. When the set is
 // full, it drops the oldest statement. When one group is full, it refuses the newest.
 type pending struct {
-	count int
 	byKey map[waitKey]map[stmt.ID]*list.Element
 	order *list.List // of *waiting, oldest first
 	queue []*stmt.Statement
@@ -45,9 +44,8 @@ type waiting struct {
 	delegated bool
 }
 
-func (p *pending) init() {
-	p.byKey = map[waitKey]map[stmt.ID]*list.Element{}
-	p.order = list.New()
+func newPending() pending {
+	return pending{byKey: map[waitKey]map[stmt.ID]*list.Element{}, order: list.New()}
 }
 
 func (p *pending) add(key waitKey, st *stmt.Statement, delegated bool) {
@@ -64,8 +62,7 @@ func (p *pending) add(key waitKey, st *stmt.Statement, delegated bool) {
 	}
 	p.added++
 	m[st.ID] = p.order.PushBack(&waiting{key, st, p.added, delegated})
-	p.count++
-	if p.count > maxPending {
+	if p.order.Len() > maxPending {
 		p.remove(p.order.Front())
 	}
 }
@@ -82,7 +79,6 @@ func (p *pending) countDelegated(m map[stmt.ID]*list.Element) int {
 
 func (p *pending) remove(e *list.Element) {
 	w := p.order.Remove(e).(*waiting)
-	p.count--
 	delete(p.byKey[w.key], w.st.ID)
 	if len(p.byKey[w.key]) == 0 {
 		delete(p.byKey, w.key)
@@ -128,7 +124,7 @@ func (p *pending) nextReleased() *stmt.Statement {
 
 // PendingIDs returns the IDs of the pending statements.
 func (s Local) PendingIDs() map[stmt.ID]bool {
-	out := make(map[stmt.ID]bool, s.pending.count)
+	out := make(map[stmt.ID]bool, s.Pending())
 	for e := s.pending.order.Front(); e != nil; e = e.Next() {
 		out[e.Value.(*waiting).st.ID] = true
 	}

@@ -119,10 +119,9 @@ func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {
 		bases: map[baseKey]*baseReg{}, forgotten: map[stmt.Key]*forgottenNode{}, dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
 		baseNames: map[stmt.Key][]string{}, spent: map[stmt.Key]uint64{},
 		provenConflicts: map[conflictKey]bool{}, dirtyVouchers: map[stmt.Key]struct{}{},
-		dirty: true,
+		pending: newPending(), dirty: true,
 	}
 	s.members.init(root.IsZero())
-	s.pending.init()
 	return s
 }
 
@@ -181,7 +180,7 @@ func (s *State) applyDecoded(st *stmt.Statement, read *Decoded, now time.Time) (
 }
 
 // Pending returns the number of statements that wait for others.
-func (s *State) Pending() int { return s.pending.count }
+func (s *State) Pending() int { return s.pending.order.Len() }
 
 // precheck finds cheap reasons to refuse a statement before its signature is checked. It changes
 // nothing. read is the decoded body, or nil.
