@@ -34,7 +34,6 @@ const (
 	MaxGossip       = 64 << 10
 	gossipBatch     = 48 << 10
 	maxGossipStmts  = 64
-	topicShards     = 1
 	peerRate        = 1000 // messages per second from one neighbour
 	peerBurst       = 4000
 	stmtRate        = 2000 // statements per second from one neighbour
@@ -46,20 +45,10 @@ const (
 	maxRateCounters = 4096
 )
 
-// topicOf returns the topic for an author's statements. Topics are sharded by key hash.
-func topicOf(author stmt.Key) string {
-	return fmt.Sprintf("state/%d", state.SubjectOf("topic", author[:])%topicShards)
-}
+// stateTopic carries all statements. docs/reference/wire.md allows for more shards, and this version has one.
+const stateTopic = "state/0"
 
-func allTopics() []string {
-	out := make([]string, topicShards)
-	for i := range out {
-		out[i] = fmt.Sprintf("state/%d", i)
-	}
-	return out
-}
-
-// gossipMsg is a gossip message: raw statements of one topic.
+// gossipMsg is a gossip message: raw statements.
 type gossipMsg struct {
 	Raws [][]byte `cbor:"r"`
 }
@@ -84,23 +73,21 @@ func decodeGossip(msg []byte) ([][]byte, error) {
 	return m.Raws, nil
 }
 
-// batchByTopic splits statements into gossip messages. It keeps their order within each topic.
-func batchByTopic(sts []*stmt.Statement) map[string][][][]byte {
-	out := map[string][][][]byte{}
-	size := map[string]int{}
-	hasRecords := map[string]bool{} // an older node forwards no message that has a record
+// batchStatements splits statements into gossip messages, and keeps their order.
+func batchStatements(sts []*stmt.Statement) (batches [][][]byte) {
+	size := 0
+	hasRecords := false // an older node forwards no message that has a record
 	for _, st := range sts {
-		t := topicOf(st.Author)
-		n, isRecord := len(out[t]), st.Kind == stmt.KindRecord
-		if n == 0 || isRecord != hasRecords[t] || size[t]+len(st.Raw) > gossipBatch || len(out[t][n-1]) == maxGossipStmts {
-			out[t] = append(out[t], nil)
-			size[t], hasRecords[t] = 0, isRecord
+		n, isRecord := len(batches), st.Kind == stmt.KindRecord
+		if n == 0 || isRecord != hasRecords || size+len(st.Raw) > gossipBatch || len(batches[n-1]) == maxGossipStmts {
+			batches = append(batches, nil)
+			size, hasRecords = 0, isRecord
 			n++
 		}
-		out[t][n-1] = append(out[t][n-1], st.Raw)
-		size[t] += len(st.Raw) + 4
+		batches[n-1] = append(batches[n-1], st.Raw)
+		size += len(st.Raw) + 4
 	}
-	return out
+	return batches
 }
 
 // receiveGossip merges a member's gossip message and reports whether to forward it. It does so only
@@ -162,15 +149,13 @@ func (r *Replica) gossipStatements(ctx context.Context, sts []*stmt.Statement) {
 	if r.cfg.Gossip == nil || len(sts) == 0 {
 		return
 	}
-	for topic, msgs := range batchByTopic(sts) {
-		for _, raws := range msgs {
-			msg, err := encodeGossip(raws)
-			if err == nil {
-				err = r.cfg.Gossip.Publish(ctx, topic, msg)
-			}
-			if err != nil {
-				r.cfg.Logger.Debug("gossip", "topic", topic, "err", err)
-			}
+	for _, raws := range batchStatements(sts) {
+		msg, err := encodeGossip(raws)
+		if err == nil {
+			err = r.cfg.Gossip.Publish(ctx, stateTopic, msg)
+		}
+		if err != nil {
+			r.cfg.Logger.Debug("gossip", "topic", stateTopic, "err", err)
 		}
 	}
 }

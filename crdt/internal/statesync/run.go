@@ -38,12 +38,10 @@ func (r *Replica) Run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, r.Close()) }()
 	g, gctx := errgroup.WithContext(ctx)
 	if r.cfg.Gossip != nil {
-		for _, t := range allTopics() {
-			if err := r.cfg.Gossip.Subscribe(gctx, t, r.receiveGossip); ctx.Err() != nil {
-				return nil
-			} else if err != nil {
-				return fmt.Errorf("subscribe to %s: %w", t, err)
-			}
+		if err := r.cfg.Gossip.Subscribe(gctx, stateTopic, r.receiveGossip); ctx.Err() != nil {
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("subscribe to %s: %w", stateTopic, err)
 		}
 	}
 	if r.cfg.Streams != nil {
