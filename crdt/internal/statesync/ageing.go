@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // AgeAfter is how long a node must fail this node's probes, without interruption, before this node
@@ -22,11 +23,6 @@ const (
 	smallSwarm = 32
 )
 
-// ageing records how long each node has been dead. Only this node's own running time counts.
-type ageing struct {
-	dead map[stmt.Key]time.Duration
-}
-
 // Age adds elapsed to the time for which each node in dead has been dead, by this node's probes. It
 // resets the time of all other nodes. The times survive a restart.
 //
@@ -36,11 +32,11 @@ type ageing struct {
 func (r *Replica) Age(dead []stmt.Key, elapsed time.Duration) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	before := len(r.ageing.dead) + r.state.NumForgotten()
+	before := len(r.deadFor) + r.state.NumForgotten()
 	now := map[stmt.Key]time.Duration{}
 	for _, k := range dead {
 		if k != r.key && !r.state.IsForgotten(k) {
-			now[k] = r.ageing.dead[k]
+			now[k] = r.deadFor[k]
 		}
 	}
 	if n := r.state.NumNodes(); n <= smallSwarm || 2*len(now) <= n {
@@ -55,7 +51,7 @@ func (r *Replica) Age(dead []stmt.Key, elapsed time.Duration) error {
 			}
 		}
 	}
-	r.ageing.dead = now
+	r.deadFor = now
 	if before+len(now)+r.state.NumForgotten() == 0 {
 		return nil
 	}
@@ -66,19 +62,16 @@ func (r *Replica) Age(dead []stmt.Key, elapsed time.Duration) error {
 }
 
 // Forgotten returns the member nodes that this node has forgotten, sorted.
-func (r *Replica) Forgotten() (keys []stmt.Key) {
+func (r *Replica) Forgotten() []stmt.Key {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, n := range r.state.ForgottenNodes() {
-		keys = append(keys, n.Node)
-	}
-	return keys
+	return lists.Map(r.state.ForgottenNodes(), func(n state.AgedNode) stmt.Key { return n.Node })
 }
 
 // saveAgeing writes the ageing file. The caller holds mu.
 func (r *Replica) saveAgeing() error {
 	list := r.state.ForgottenNodes()
-	for k, d := range r.ageing.dead { // any order: sorted below
+	for k, d := range r.deadFor { // any order: sorted below
 		list = append(list, state.AgedNode{Node: k, Seconds: uint64(d / time.Second)})
 	}
 	slices.SortFunc(list, func(a, b state.AgedNode) int { return a.Node.Compare(b.Node) })
@@ -99,7 +92,7 @@ func (r *Replica) loadAgeing() error {
 	if err != nil {
 		return fmt.Errorf("read %s: %w", ageingName, err)
 	}
-	r.ageing.dead = map[stmt.Key]time.Duration{}
+	r.deadFor = map[stmt.Key]time.Duration{}
 	if len(b) == 0 {
 		return nil
 	}
@@ -110,7 +103,7 @@ func (r *Replica) loadAgeing() error {
 	}
 	for _, n := range list {
 		if len(n.ID) == 0 && len(n.Claims) == 0 {
-			r.ageing.dead[n.Node] = time.Duration(n.Seconds) * time.Second
+			r.deadFor[n.Node] = time.Duration(n.Seconds) * time.Second
 			continue
 		}
 		r.state.RestoreForgotten(n)

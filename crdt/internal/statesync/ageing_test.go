@@ -94,7 +94,7 @@ func TestAge(t *testing.T) {
 		t.Fatal("a revoked node is still listed as forgotten")
 	}
 	disk.dir[ageingName].data[7] ^= 1
-	if r = again(r); len(r.ageing.dead) != 0 {
+	if r = again(r); len(r.deadFor) != 0 {
 		t.Fatal("the entries of a damaged ageing file were loaded")
 	}
 }

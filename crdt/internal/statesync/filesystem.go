@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store/whole"
 )
 
 // fileSystem is the disk as the log uses it. Tests inject one that fails, tears writes and loses
@@ -51,13 +52,7 @@ func (d osDir) Rename(from, to string) error {
 	return os.Rename(filepath.Join(string(d), from), filepath.Join(string(d), to))
 }
 
-func (d osDir) SyncDir() error {
-	f, err := os.Open(string(d))
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
-}
+func (d osDir) SyncDir() error { return whole.SyncDir(string(d)) }
 
 // lockDir locks the directory against other processes.
 func lockDir(dir string) (io.Closer, error) {

@@ -321,10 +321,6 @@ type verified struct {
 	err  error
 }
 
-func newVerifier(net stmt.NetworkID, each func(*stmt.Statement, *state.Decoded, error)) *verifier {
-	return &verifier{net: net, each: each}
-}
-
 // add queues a statement, which must not change afterwards. It always returns nil; each gets the
 // errors.
 func (v *verifier) add(raw []byte) error {

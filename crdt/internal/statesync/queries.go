@@ -95,6 +95,13 @@ func (r *Replica) MeshStatements(owner stmt.Key) [][]byte {
 	return r.state.MeshStatements(owner)
 }
 
+// Usage is [state.Local.Usage].
+func (r *Replica) Usage(key stmt.Key) uint64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.Usage(key)
+}
+
 // Fingerprint is [state.State.Fingerprint].
 func (r *Replica) Fingerprint() stmt.ID {
 	r.mu.Lock()

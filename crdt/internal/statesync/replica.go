@@ -83,7 +83,6 @@ type Replica struct {
 	state         state.Local
 	own           state.Publisher
 	unpublishable string // the last logged error about claims that cannot be published
-	ageing        ageing
 	omissions     omissions
 	equivocations equivocations
 	log           *stateLog
@@ -92,6 +91,9 @@ type Replica struct {
 	liveSize      int64         // log bytes without superseded statements, at the last count; 0: not counted yet
 	compacted     time.Time     // zero if not compacted since Open
 	closed        bool
+
+	// deadFor records how long each node has been dead. Only this node's own running time counts.
+	deadFor map[stmt.Key]time.Duration
 
 	recovery Recovery    // how Open found the log
 	mustSync atomic.Bool // state was lost, and no session has restored it yet
@@ -181,14 +183,14 @@ func (r *Replica) loadFromDisk() (err error) {
 	}
 	r.mustSync.Store(len(marker) > 0)
 	bad := 0
-	read := newVerifier(r.cfg.Network, func(st *stmt.Statement, read *state.Decoded, err error) {
+	read := &verifier{net: r.cfg.Network, each: func(st *stmt.Statement, read *state.Decoded, err error) {
 		if err == nil {
 			err = r.state.ApplyTrusted(st, read, time.Time{})
 		}
 		if err != nil && !state.IsBenign(err) {
 			bad++
 		}
-	})
+	}}
 	r.log, err = openLog(r.fsys, read.add, func(how Recovery, cause error) error {
 		read.deliverAll()
 		return r.handleLostState(how, cause)

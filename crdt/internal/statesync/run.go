@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -180,11 +181,7 @@ var newcomerDelays = []time.Duration{2 * time.Second, 5 * time.Second}
 
 // duePeers returns the new peers that are due for a session, those with the fewest sessions first.
 func (n newcomers) duePeers(peers []peer.ID, now time.Time) []peer.ID {
-	for p := range n {
-		if !slices.Contains(peers, p) {
-			delete(n, p)
-		}
-	}
+	maps.DeleteFunc(n, func(p peer.ID, _ *newcomer) bool { return !slices.Contains(peers, p) })
 	var out []peer.ID
 	for _, p := range peers {
 		c := n[p]
@@ -269,7 +266,7 @@ func (r *Replica) runRound(ctx context.Context, p peer.ID, d *sessionSlot) (agai
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	s := r.newSession(ctx, c, d)
 	again, err = s.Initiate()
-	d.addMoved(s.BytesMoved)
+	d.moved += s.BytesMoved
 	r.recordRound(p, s, err)
 	return again && s.News > 0, errors.Join(err, c.Close())
 }

@@ -124,8 +124,6 @@ func (d *sessionSlots) removeSlot(s *sessionSlot, now time.Time) {
 	delete(d.running, s.peer)
 }
 
-func (s *sessionSlot) addMoved(moved int) { s.moved += moved }
-
 // frameDeadline returns the deadline of the next frame, after moved bytes in this round.
 func (s *sessionSlot) frameDeadline(moved int, now time.Time) time.Time {
 	earned := time.Duration(s.moved+moved) * (time.Second / sessionPace)

@@ -43,6 +43,12 @@ func (r *Replica) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error)
 	return ids, nil
 }
 
+func (r *Replica) checkRoom(sts []*stmt.Statement) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.CheckRoom(sts)
+}
+
 // commitStatements applies statements, syncs them to disk and gossips the new ones. It accepts an
 // expired invite for the key late.
 func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, late stmt.Key) error {
@@ -158,7 +164,7 @@ func (r *Replica) mergeFromPeer(from peer.ID, raws [][]byte, now time.Time) (new
 	return news, err
 }
 
-// applyAndRelease applies one statement whose signature was checked. The caller holds mu.
+// applyVerified applies one statement whose signature was checked. The caller holds mu.
 func (r *Replica) applyVerified(st *stmt.Statement, now time.Time) error {
 	err := r.state.ApplyTrusted(st, nil, now)
 	r.observeOwn(st, err)
