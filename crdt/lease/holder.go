@@ -107,7 +107,7 @@ func (h *Holder) Answer(now time.Duration, from stmt.Key, nonce uint64, a Answer
 	if a.Granted {
 		h.last[from] = nonce
 	}
-	granted := h.countGranted()
+	granted := h.countAnswers(func(a Answer) bool { return a.Granted })
 	switch {
 	case 2*granted > len(h.voters):
 		h.endRound()
@@ -120,9 +120,10 @@ func (h *Holder) Answer(now time.Duration, from stmt.Key, nonce uint64, a Answer
 	return nil
 }
 
-func (h *Holder) countGranted() (n int) {
+// countAnswers counts the answers of this round that match.
+func (h *Holder) countAnswers(matches func(Answer) bool) (n int) {
 	for _, a := range h.answers {
-		if a.Granted {
+		if matches(a) {
 			n++
 		}
 	}
@@ -160,12 +161,7 @@ func (h *Holder) surelyStopped(now time.Duration) bool {
 }
 
 func (h *Holder) isContended() bool {
-	for _, a := range h.answers { // any order: one is enough
-		if a.Busy {
-			return true
-		}
-	}
-	return false
+	return h.countAnswers(func(a Answer) bool { return a.Busy }) > 0
 }
 
 // backoffFactor returns 0 to 15, as a hash of the holder and the round.
@@ -192,12 +188,7 @@ func (h *Holder) Release() []Ask {
 // Outdated reports whether a voter knows a later claim on the slot, and has promised its vote to
 // nobody.
 func (h *Holder) Outdated() bool {
-	for _, a := range h.answers { // any order: one is enough
-		if a.Later {
-			return true
-		}
-	}
-	return false
+	return h.countAnswers(func(a Answer) bool { return a.Later }) > 0
 }
 
 // Missing describes how many voters granted in the last finished round, and the first refusal. It

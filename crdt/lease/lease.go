@@ -73,5 +73,3 @@ type Answer struct {
 	Later   bool   // a later claim on the slot is known, and nobody has the vote
 	Reason  string // the reason for a refusal, for display
 }
-
-func refusalWith(reason string) Answer { return Answer{Reason: reason} }

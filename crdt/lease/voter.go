@@ -1,11 +1,13 @@
 package lease
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Vote is a voter's promise about one instance.
@@ -99,12 +101,7 @@ func (v *Voter) Forget(instance string) (changed bool) {
 
 // Instances returns the IDs of the instances that the voter remembers, sorted.
 func (v *Voter) Instances() []string {
-	out := make([]string, 0, len(v.votes))
-	for id := range v.votes {
-		out = append(out, id)
-	}
-	slices.Sort(out)
-	return out
+	return lists.OrEmpty(slices.Sorted(maps.Keys(v.votes)))
 }
 
 // Ask answers the request of a holder whose claim counts. known is the highest generation among the
@@ -113,7 +110,7 @@ func (v *Voter) Ask(now time.Duration, r Request, known uint64) (a Answer, chang
 	changed = v.See(now, r.Instance, r.Set, r.Term)
 	o := v.votes[r.Instance]
 	if r.Set != o.Set {
-		return refusalWith("the voters were replaced"), changed
+		return Answer{Reason: "the voters were replaced"}, changed
 	}
 	key, reason := o.Holder == r.Holder && !o.Holder.IsZero(), "another node may still hold the lease"
 	mine := key && (o.Run == 0 || o.Run == r.Run)
@@ -122,7 +119,7 @@ func (v *Voter) Ask(now time.Duration, r Request, known uint64) (a Answer, chang
 	}
 	if r.Release {
 		if !mine || o.Nonce != r.Nonce {
-			return refusalWith("nothing is held by that request"), changed
+			return Answer{Reason: "nothing is held by that request"}, changed
 		}
 		o.Holder, o.Run, o.Until = stmt.Key{}, 0, now
 		return Answer{Granted: true}, true
@@ -132,7 +129,7 @@ func (v *Voter) Ask(now time.Duration, r Request, known uint64) (a Answer, chang
 	case running && !mine:
 		return Answer{Busy: true, Reason: reason}, changed
 	case now < o.Wait && !r.Held:
-		return refusalWith("a lease that this voter does not know of may still count"), changed
+		return Answer{Reason: "a lease that this voter does not know of may still count"}, changed
 	case r.Generation < known && !(mine && running):
 		return Answer{Later: true, Reason: "a later claim on the slot is known"}, changed
 	}
