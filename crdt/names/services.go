@@ -1,11 +1,11 @@
 package names
 
 import (
-	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // ServicesVariable is set in the spec of an instance whose VM runs several compose services. Its
@@ -25,10 +25,7 @@ func FormatServices(own string, services []string) string {
 
 const maxServices = 14 // as run.MaxServices
 
-var (
-	serviceLabel = strings.NewReplacer("_", "-", ".", "-")
-	dnsLabel     = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-)
+var serviceLabel = strings.NewReplacer("_", "-", ".", "-")
 
 // Services returns the services of an instance with this name and these variables, in the order of
 // its pack. Beside "shop-web" runs "shop-worker", and beside its clone "test" runs "test-worker". A
@@ -43,7 +40,7 @@ func Services(instance string, env map[string]string) (out []Service) {
 		s := Service{name, strings.TrimSuffix(instance, suffix(own)) + suffix(name)}
 		if suffix(name) == suffix(own) {
 			s.Instance = instance
-		} else if !dnsLabel.MatchString(s.Instance) {
+		} else if !stmt.IsLabel(s.Instance) {
 			s.Instance = ""
 		}
 		if out = append(out, s); len(out) == maxServices {

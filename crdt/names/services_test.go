@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func TestNamesOfServices(t *testing.T) {
@@ -32,7 +33,7 @@ func FuzzServices(f *testing.F) {
 	f.Fuzz(func(t *testing.T, instance, value string) {
 		all := Services(instance, map[string]string{ServicesVariable: value})
 		for _, s := range all {
-			if len(all) > maxServices || s.Instance != "" && s.Instance != instance && !dnsLabel.MatchString(s.Instance) {
+			if len(all) > maxServices || s.Instance != "" && s.Instance != instance && !stmt.IsLabel(s.Instance) {
 				t.Fatalf("%d services, with the name %q", len(all), s.Instance)
 			}
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Fleet is the input of the policy for nodes. *crdt.View implements it.
@@ -115,16 +116,10 @@ func meshNodes(f Fleet) []crdt.Node {
 // ConfirmedOperators returns the keys that a node names as operators, if the root names them too or
 // they list the node.
 func ConfirmedOperators(f Fleet, n crdt.Node) []stmt.Key {
-	lists := func(owner stmt.Key) bool {
+	listsNode := func(owner stmt.Key) bool {
 		return slices.ContainsFunc(f.Devices(owner), func(d crdt.Device) bool { return d.Node && d.Key == n.Key })
 	}
-	var out []stmt.Key
-	for _, k := range n.Named {
-		if !k.IsZero() && (k == n.Operator || lists(k)) {
-			out = append(out, k)
-		}
-	}
-	return out
+	return lists.Filter(n.Named, func(k stmt.Key) bool { return !k.IsZero() && (k == n.Operator || listsNode(k)) })
 }
 
 // meshDevices returns an owner's devices that have a mesh key and may reach nodes, sorted by device key.

@@ -67,10 +67,8 @@ func ServedAs(spec *crdt.Spec, p Port) Port {
 
 // PublicPorts returns an instance's public ports in the spec's order, without duplicates.
 func PublicPorts(spec *crdt.Spec) (out []Port) {
-	seen := map[Port]bool{}
 	for _, word := range spec.Expose[:min(len(spec.Expose), maxExposed)] {
-		if p, ok := ParsePort(word); ok && p.Public && !seen[p] {
-			seen[p] = true
+		if p, ok := ParsePort(word); ok && p.Public && !slices.Contains(out, p) {
 			out = append(out, p)
 		}
 	}
@@ -80,6 +78,36 @@ func PublicPorts(spec *crdt.Spec) (out []Port) {
 // IsPublic reports whether a port of an instance is public.
 func IsPublic(spec *crdt.Spec, proto string, number int) bool {
 	return slices.ContainsFunc(PublicPorts(spec), func(p Port) bool { return p.Proto == proto && p.Number == number })
+}
+
+// SiteTLSPort is the TCP port at which a confidential guest ends the TLS of its site.
+const SiteTLSPort = 65443
+
+// SitePort returns the port of an instance's site, which is its first public TCP port.
+func SitePort(spec *crdt.Spec) (Port, bool) {
+	ports := PublicPorts(spec)
+	if at := slices.IndexFunc(ports, func(p Port) bool { return p.Proto == "tcp" }); at >= 0 {
+		return ports[at], true
+	}
+	return Port{}, false
+}
+
+// RawPorts returns the public ports whose bytes reach the app unchanged. The site of a confidential instance is
+// not among them, because its hosts could then read plain HTTP.
+func RawPorts(spec *crdt.Spec) []Port {
+	site, _ := SitePort(spec)
+	return slices.DeleteFunc(PublicPorts(spec), func(p Port) bool { return p == site && spec.IsConfidential() })
+}
+
+// IngressPorts returns the ports of a guest that an ingress may connect to.
+func IngressPorts(spec *crdt.Spec) []Port {
+	if !spec.IsConfidential() {
+		return appendDomainPorts(RawPorts(spec), spec)
+	}
+	if _, hasSite := SitePort(spec); hasSite {
+		return append(RawPorts(spec), Port{Number: SiteTLSPort, Proto: "tcp", Public: true})
+	}
+	return RawPorts(spec)
 }
 
 // Place is where a replica runs.
