@@ -98,14 +98,6 @@ func (p *planner) hasLasted(key CopyTimer, d time.Duration) bool {
 	return p.isDue(p.copyTimer(key) + d)
 }
 
-// isDue reports whether a time has come, and otherwise plans again then.
-func (p *planner) isDue(at time.Duration) bool {
-	if p.Now < at {
-		p.wakeAt(at)
-	}
-	return p.Now >= at
-}
-
 // slotRole is this node's view of one slot of which it has a part or a claim.
 type slotRole struct {
 	Slot

@@ -39,8 +39,7 @@ func (p *planner) tryMove(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
 	if !ok || to != p.Self || !p.hasRoom(p.self, s) {
 		return false
 	}
-	if due := p.moveDue(s, from.Slot); p.Now < due {
-		p.wakeAt(due)
+	if !p.isDue(p.moveDue(s, from.Slot)) {
 		return false
 	}
 	delete(p.out.Timers.Preferred, Slot{s.ID, from.Slot})
@@ -136,8 +135,7 @@ func (p *planner) abandonFailedMove(s *crdt.Spec, c crdt.Claim, holders []crdt.C
 			continue
 		}
 		end := firstSeen(p.Timers.Trials, p.out.Timers.Trials, Slot{c.Instance, c.Slot}, p.Now) + trialTime
-		if p.Now < end {
-			p.wakeAt(end)
+		if !p.isDue(end) {
 			return false
 		}
 		p.recordReason(Decision{Slot: Slot{c.Instance, c.Slot}, Other: o.Node, Reason: "it did not become ready here"})

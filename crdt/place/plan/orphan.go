@@ -47,11 +47,10 @@ const strayTime = 24 * time.Hour
 
 func (p *planner) planStrayVM(id string) {
 	end := firstSeen(p.Timers.Stray, p.out.Timers.Stray, id, p.Now) + strayTime
-	if p.Now >= end {
+	if p.isDue(end) {
 		delete(p.out.Timers.Stray, id)
 		return
 	}
-	p.wakeAt(end)
 	p.out.VMs = append(p.out.VMs, unclaimedVM(id, p.VMs[id], true))
 }
 

@@ -283,6 +283,14 @@ func (p *planner) wakeAt(t time.Duration) {
 	}
 }
 
+// isDue reports whether a time has come, and otherwise plans again then.
+func (p *planner) isDue(at time.Duration) bool {
+	if p.Now < at {
+		p.wakeAt(at)
+	}
+	return p.Now >= at
+}
+
 // firstSeen returns the time at which key was first seen: its entry in before, or else now. It
 // stores that time in after.
 func firstSeen[K comparable](before, after map[K]time.Duration, key K, now time.Duration) time.Duration {

@@ -147,8 +147,7 @@ func (p *planner) failureOf(s *crdt.Spec, c crdt.Claim, vm VMStatus, within time
 		return ""
 	}
 	end := firstSeen(p.Timers.Attempts, p.out.Timers.Attempts, Attempt{VMID(c.Instance, c.Slot), s.ReleaseID()}, p.Now) + within
-	if p.Now < end {
-		p.wakeAt(end)
+	if !p.isDue(end) {
 		return ""
 	}
 	return fmt.Sprintf("not ready after %s%s", FormatDuration(within), withSeparator(": ", vm.Reason))

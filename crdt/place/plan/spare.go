@@ -31,9 +31,8 @@ func (p *planner) planSpare(s *crdt.Spec, claims []crdt.Claim, runs bool) {
 // takeover budget, because this node may be replacing the dead one as a spare.
 func (p *planner) fetchSparePack(pack string) {
 	if bytes, _ := p.fetchCost(pack); bytes > 0 && len(p.World.Dead) > 0 {
-		if due := p.repairDue(false, pack); p.Now < due {
+		if !p.isDue(p.repairDue(false, pack)) {
 			p.keep[pack] = true
-			p.wakeAt(due)
 			return
 		}
 		p.chargeRepair(false, pack)

@@ -94,8 +94,7 @@ func (p *planner) settleWhenDue(s *crdt.Spec, claims []crdt.Claim, c *crdt.Claim
 		return
 	}
 	end := firstSeen(p.Timers.Settling, p.out.Timers.Settling, slot, p.Now) + settleTime
-	if p.Now < end {
-		p.wakeAt(end)
+	if !p.isDue(end) {
 		return
 	}
 	delete(p.out.Timers.Settling, slot)

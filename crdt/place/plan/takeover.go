@@ -149,11 +149,9 @@ func (p *planner) claimVacancy(s *crdt.Spec, claims []crdt.Claim, busy bool) boo
 		if delay > 0 {
 			due = max(due, p.repairDue(true, s.Pack))
 		}
-		if p.Now < due {
-			p.wakeAt(due)
-			continue
+		if p.isDue(due) {
+			pick, isTakeover = &v, delay > 0
 		}
-		pick, isTakeover = &v, delay > 0
 	}
 	if pick == nil {
 		return false

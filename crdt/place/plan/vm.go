@@ -292,13 +292,12 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	if vm.Phase == VMLaunching && vm.StartedAt != 0 && !vm.Booted {
 		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}
 		end := firstSeen(p.Timers.Boots, p.out.Timers.Boots, boot, p.Now) + bootLimit
-		if p.Now >= end {
+		if p.isDue(end) {
 			if c.Phase = failurePhase(vm); vm.Reason == "" {
 				setReason(c, codes.BootFailed, fmt.Sprintf(reasonBootTimeout, bootLimit))
 			}
 			return
 		}
-		p.wakeAt(end)
 	}
 	switch vm.Phase {
 	case VMRunning:
