@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // A slot is copied once a node publishes a part of its data. From then on the voters' record decides
@@ -140,9 +141,7 @@ func (p *planner) roleIn(s *crdt.Spec, slot int) *slotRole {
 		r.part = &crdt.Copy{Origin: r.before.Origin, Epoch: r.before.Epoch, Holder: r.before.Holder, Generation: r.before.Generation}
 	}
 	r.want = newCopyWant(s, slot)
-	for _, c := range parts {
-		r.want.Known = append(r.want.Known, c.Node)
-	}
+	r.want.Known = lists.Map(parts, func(c crdt.Claim) stmt.Key { return c.Node })
 	slices.SortFunc(r.want.Known, stmt.Key.Compare)
 	if own.Copy = r.part; r.part != nil {
 		parts = append(parts, own)
@@ -198,11 +197,7 @@ func (p *planner) rolesIn(s *crdt.Spec, own []crdt.Claim) []*slotRole {
 		slots = append(slots, c.Slot)
 	}
 	slices.Sort(slots)
-	var out []*slotRole
-	for _, slot := range slices.Compact(slots) {
-		out = append(out, p.roleIn(s, slot))
-	}
-	return out
+	return lists.Map(slices.Compact(slots), func(slot int) *slotRole { return p.roleIn(s, slot) })
 }
 
 // planCopiedSlots plans the copied slots among roles. It returns the claims of own that are on other

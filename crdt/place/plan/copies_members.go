@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // ReplaceAfter is how long a standby or voter may be away before its holder replaces it. A reboot
@@ -63,30 +64,17 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 // presentMembers returns the other nodes that have a role, those that were wanted for it first. listed
 // are the record's nodes in that role.
 func (r *slotRole) presentMembers(self stmt.Key, role crdt.CopyRoles, listed []stmt.Key) []stmt.Key {
-	var out []stmt.Key
-	add := func(k stmt.Key) {
-		if k != self && !slices.Contains(out, k) {
-			out = append(out, k)
-		}
-	}
 	peers := r.before.Peers
 	if len(peers) == 0 {
 		peers = r.data.peers()
 	}
-	for _, peer := range peers {
-		if peer.Is(role) {
-			add(peer.Node)
-		}
-	}
-	for _, k := range listed {
-		add(k)
-	}
+	all := append(peersWith(peers, role), listed...)
 	for _, c := range r.data.parts {
 		if role == crdt.WantedStandby && c.Copy.HasCopy {
-			add(c.Node)
+			all = append(all, c.Node)
 		}
 	}
-	return out
+	return lists.Filter(lists.Unique(all), func(k stmt.Key) bool { return k != self })
 }
 
 func keepsCopies(n *crdt.Node) bool { return n != nil && n.Labels[CopiesLabel] == CopiesKept }

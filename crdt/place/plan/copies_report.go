@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
@@ -161,11 +162,7 @@ func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns
 			continue
 		}
 		r.Waiting, r.NeedsOwner = true, r.NeedsOwner || c.Copy.NeedsOwner
-		for _, k := range c.Copy.Missing {
-			if !slices.Contains(r.Missing, k) {
-				r.Missing = append(r.Missing, k)
-			}
-		}
+		r.Missing = lists.Unique(append(r.Missing, c.Copy.Missing...))
 	}
 	r.Takeover = crdt.Takeover{Era: max(copyrules.Epoch(d.epoch).Era(), s.Takeovers[d.slot].Era) + 1, After: d.epoch}
 	if !r.HolderAbsent && !holds {
@@ -268,7 +265,7 @@ const maxWaitsText = 200
 // waitingText names the nodes that must answer. If all do, it quotes the node that waits.
 func (w World) waitingText(r ReplicaCopies, d copiedSlot) string {
 	if len(r.Missing) > 0 {
-		return "waits for " + w.nodeNames(r.Missing)
+		return "waits for " + lists.Join(r.Missing, " and ", w.nodeName)
 	}
 	var waiter crdt.Claim
 	for _, c := range d.parts {
@@ -292,14 +289,6 @@ func (w World) whyNoTakeover(s *crdt.Spec, d copiedSlot) string {
 		return "no other node has a usable copy"
 	}
 	return "no standby can run it: " + strings.Join(why, "; ")
-}
-
-func (w World) nodeNames(keys []stmt.Key) string {
-	names := make([]string, len(keys))
-	for i, k := range keys {
-		names[i] = w.nodeName(k)
-	}
-	return strings.Join(names, " and ")
 }
 
 // MoveState is the progress of an owner's crdt.Move.

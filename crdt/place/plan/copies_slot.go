@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Nodes that can keep copies of a replica's disks set CopiesLabel to CopiesKept. A spec with copies
@@ -60,6 +61,16 @@ func (d copiedSlot) peers() []crdt.CopyPeer {
 	return last.Peers
 }
 
+// peersWith returns the nodes that have one of the roles.
+func peersWith(peers []crdt.CopyPeer, roles crdt.CopyRoles) (out []stmt.Key) {
+	for _, p := range peers {
+		if p.Is(roles) {
+			out = append(out, p.Node)
+		}
+	}
+	return out
+}
+
 // targetOf returns the node to which a holder moves its replica, or the zero key.
 func targetOf(holder *crdt.Copy) stmt.Key {
 	for _, peer := range holder.Peers {
@@ -87,11 +98,7 @@ func summarizeParts(parts, claims []crdt.Claim, slot int) copiedSlot {
 			d.generation, d.origin = c.Copy.Generation, c.Copy.Origin
 		}
 	}
-	for _, c := range parts {
-		if c.Slot == slot && c.Copy.Origin == d.origin {
-			d.parts = append(d.parts, c)
-		}
-	}
+	d.parts = lists.Filter(parts, func(c crdt.Claim) bool { return c.Slot == slot && c.Copy.Origin == d.origin })
 	slices.SortFunc(d.parts, func(a, b crdt.Claim) int { return a.Node.Compare(b.Node) })
 	for _, c := range d.parts {
 		if c.Copy.Epoch > d.epoch {

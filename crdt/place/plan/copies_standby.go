@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // planStandby plans a copied slot that this node does not hold, and reports whether it tries a
@@ -90,26 +91,16 @@ func (p *planner) isTakeoverDue(r *slotRole, mayRun bool) bool {
 // CopyStandbys returns the nodes that keep a copy of a slot's disks, or are to get one. They may have
 // the instance's secrets and the slot's SSH host key. While the holder answers, only it names them.
 func (w World) CopyStandbys(s *crdt.Spec, slot int) []stmt.Key {
-	var out []stmt.Key
 	d := w.copiedSlot(s, slot)
-	add := func(k stmt.Key) {
-		if n := w.nodeRecord(k); n != nil && w.MayRun(s, k) && !slices.Contains(out, k) {
-			out = append(out, k)
-		}
-	}
-	for _, peer := range d.peers() {
-		if peer.Is(crdt.WantedStandby | crdt.ListedStandby) {
-			add(peer.Node)
-		}
-	}
+	all := peersWith(d.peers(), crdt.WantedStandby|crdt.ListedStandby)
 	if _, live := w.liveHolder(d); !live {
 		for _, c := range d.parts {
 			if c.Copy.HasCopy {
-				add(c.Node)
+				all = append(all, c.Node)
 			}
 		}
 	}
-	return out
+	return lists.Filter(lists.Unique(all), func(k stmt.Key) bool { return w.nodeRecord(k) != nil && w.MayRun(s, k) })
 }
 
 // allCopyStandbys returns the CopyStandbys of all slots of s, each once.

@@ -4,6 +4,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Lease is the right to run the one active replica of a fenced instance. A majority of the
@@ -77,12 +78,7 @@ func (p *planner) raiseGeneration(s *crdt.Spec, claims []crdt.Claim, c *crdt.Cla
 	if !p.Leases[s.ID].Outdated {
 		return
 	}
-	var later []crdt.Claim
-	for _, o := range claims {
-		if o.Slot == c.Slot && o.Node != c.Node && o.Generation > c.Generation {
-			later = append(later, o)
-		}
-	}
+	later := lists.Filter(claims, func(o crdt.Claim) bool { return o.Slot == c.Slot && o.Node != c.Node && o.Generation > c.Generation })
 	if len(later) > 0 {
 		c.Generation = generationAbove(*c, later)
 	}

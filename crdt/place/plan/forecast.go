@@ -265,12 +265,3 @@ func (w World) forecastVoters(dead stmt.Key) []VoterForecast {
 	slices.SortFunc(out, func(a, b VoterForecast) int { return Slot{a.Instance, a.Slot}.compare(Slot{b.Instance, b.Slot}) })
 	return out
 }
-
-func peersWith(peers []crdt.CopyPeer, role crdt.CopyRoles) (out []stmt.Key) {
-	for _, p := range peers {
-		if p.Is(role) {
-			out = append(out, p.Node)
-		}
-	}
-	return out
-}

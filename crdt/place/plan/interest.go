@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -19,40 +18,34 @@ const interestDepth = 3
 // that self runs, and the nodes that share a copied instance with self. In a small swarm it returns all
 // other nodes.
 func Interest(w World, self stmt.Key) []stmt.Key {
-	set := map[stmt.Key]bool{}
+	out := []stmt.Key{}
 	if w.Ranks == nil {
 		w.Ranks = &Ranks{}
 	}
 	if len(w.Nodes) <= smallSwarm {
 		for i := range w.Nodes {
-			set[w.Nodes[i].Key] = true
+			out = append(out, w.Nodes[i].Key)
 		}
 	} else {
 		for i := range w.watchedInstances(self) {
 			s := &w.Instances[i]
 			if members := w.copyMembers(s); slices.Contains(members, self) {
-				for _, k := range members {
-					set[k] = true
-				}
+				out = append(out, members...)
 			}
 			ranks := w.isAmong(firstN(w.rankedNodes(s, w.isAvailable), interestDepth+s.Replicas), self)
 			if countsVoters(s) && (ranks || w.hasClaim(s, self)) {
-				for _, k := range s.Voters {
-					set[k] = true
-				}
+				out = append(out, s.Voters...)
 			}
 			if !ranks {
 				continue
 			}
 			for _, c := range w.Claims[s.ID] {
 				if c.Slot < activeSpec(s).Replicas {
-					set[c.Node] = true
+					out = append(out, c.Node)
 				}
 			}
 		}
 	}
-	delete(set, self)
-	out := slices.AppendSeq(make([]stmt.Key, 0, len(set)), maps.Keys(set))
 	slices.SortFunc(out, stmt.Key.Compare)
-	return out
+	return slices.DeleteFunc(slices.Compact(out), func(k stmt.Key) bool { return k == self })
 }

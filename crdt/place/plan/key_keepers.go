@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // KeyKeeperMemory is the memory of a key keeper, in bytes. That small VM holds the keys of one owner's
@@ -84,12 +85,7 @@ func (w World) votersWithoutKeys(s *crdt.Spec) cause {
 	if s.Grant == nil || !s.HasCopies() || len(s.Voters) == 0 {
 		return cause{}
 	}
-	able := 0
-	for _, k := range s.Voters {
-		if w.MayKeepKeys(s, k) {
-			able++
-		}
-	}
+	able := len(lists.Filter(s.Voters, func(k stmt.Key) bool { return w.MayKeepKeys(s, k) }))
 	if 2*able > len(s.Voters) {
 		return cause{}
 	}

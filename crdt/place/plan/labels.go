@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Nodes that can run packs of container images set ImagesLabel to ImagesRun. Such an instance
@@ -62,10 +63,7 @@ func AcceptLabelOf(anybody bool, owners []stmt.Key) string {
 	if anybody {
 		return "any"
 	}
-	words := make([]string, 0, len(owners))
-	for _, k := range owners[:min(len(owners), MaxAcceptKeys)] {
-		words = append(words, hex.EncodeToString(k[:8]))
-	}
+	words := lists.Map(owners[:min(len(owners), MaxAcceptKeys)], func(k stmt.Key) string { return hex.EncodeToString(k[:8]) })
 	slices.Sort(words)
 	return "keys:" + strings.Join(words, ",")
 }

@@ -158,13 +158,3 @@ func (t Timers) liveTries(w World) map[string]int {
 	}
 	return out
 }
-
-func (t Timers) recentMoves(now, window time.Duration) []time.Duration {
-	var out []time.Duration
-	for _, at := range t.Moves {
-		if now-at < window {
-			out = append(out, at)
-		}
-	}
-	return out
-}

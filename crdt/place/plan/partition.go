@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // countsVoters reports whether the partition contract of s depends on a majority of voters.
@@ -34,13 +35,8 @@ func (w World) minorityReason(s *crdt.Spec) string {
 	if !countsVoters(s) {
 		return ""
 	}
-	n := 0
-	for _, k := range s.Voters {
-		if w.Seen[k] {
-			n++
-		}
-	}
-	return tooFewVotersReason(n, s)
+	seen := lists.Filter(s.Voters, func(k stmt.Key) bool { return w.Seen[k] })
+	return tooFewVotersReason(len(seen), s)
 }
 
 // lostMajorityReason is not empty if at least half of the voters of s are known to be dead or gone.
@@ -50,13 +46,8 @@ func (w World) lostMajorityReason(s *crdt.Spec) string {
 	if !countsVoters(s) {
 		return ""
 	}
-	n := 0
-	for _, k := range s.Voters {
-		if !w.isDead(k) && w.nodeRecord(k) != nil {
-			n++
-		}
-	}
-	return tooFewVotersReason(n, s)
+	absent := lists.Filter(s.Voters, w.isAbsent)
+	return tooFewVotersReason(len(s.Voters)-len(absent), s)
 }
 
 func tooFewVotersReason(seen int, s *crdt.Spec) string {

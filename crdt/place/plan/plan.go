@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Input is everything a decision depends on. Plan does not modify it.
@@ -242,10 +243,11 @@ func newPlanner(in Input) *planner {
 			Empty: map[Slot]time.Duration{}, Failed: map[Slot]time.Duration{},
 			Boots: map[Boot]time.Duration{}, Stray: map[string]time.Duration{},
 			Known:     in.Timers.knownVMs(in.World, in.Self, in.VMs),
-			Repairs:   recentRepairs(in.Timers.Repairs, in.Now),
+			Repairs:   lists.Filter(in.Timers.Repairs, func(r Repair) bool { return in.Now-r.At < time.Minute }),
 			Preferred: map[Slot]time.Duration{}, Trials: map[Slot]time.Duration{}, Settling: map[Slot]time.Duration{},
 			Attempts: map[Attempt]time.Duration{},
-			Tries:    in.Timers.liveTries(in.World), Moves: in.Timers.recentMoves(in.Now, in.Hysteresis),
+			Tries:    in.Timers.liveTries(in.World),
+			Moves:    lists.Filter(in.Timers.Moves, func(at time.Duration) bool { return in.Now-at < in.Hysteresis }),
 		}},
 		wanted: map[string]bool{}, keep: map[string]bool{}, memberOf: slotsByInstance(in.Copies),
 	}
@@ -320,12 +322,7 @@ func (p *planner) planInstance(s *crdt.Spec) {
 	all := s
 	s = activeSpec(s)
 	claims := p.World.Claims[s.ID]
-	var own []crdt.Claim
-	for _, c := range claims {
-		if c.Node == p.Self {
-			own = append(own, c)
-		}
-	}
+	own := lists.Filter(claims, func(c crdt.Claim) bool { return c.Node == p.Self })
 	busy, firstClaim, roles := len(own) > 0, len(p.out.Claims), p.rolesIn(s, own)
 	own, kept := p.planCopiedSlots(roles, own)
 	runs := kept && len(p.out.Claims) > firstClaim

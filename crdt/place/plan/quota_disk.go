@@ -54,11 +54,8 @@ func (w World) diskOf(sh quotaShare) diskquota.Replica {
 		Asks: place.Need(*sh.spec).Disk, Has: ReportedDisk(w.Claims[sh.spec.ID], sh.slot), IsNew: sh.class == shareNew,
 		WantedStandbys: sh.spec.WantedCopies() - 1,
 	}
-	for _, peer := range w.copiedSlot(sh.spec, sh.slot).peers() {
-		if peer.Is(crdt.ListedStandby | crdt.WantedStandby) { // one that is down for a while is not listed
-			r.Standbys++
-		}
-	}
+	// A standby that is down for a while is not listed.
+	r.Standbys = len(peersWith(w.copiedSlot(sh.spec, sh.slot).peers(), crdt.ListedStandby|crdt.WantedStandby))
 	return r
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 func (w World) nodeRecord(k stmt.Key) *crdt.Node {
@@ -46,20 +47,12 @@ func (w World) holdsSlot(s *crdt.Spec, c crdt.Claim) bool {
 // node was away. If a node claims several slots of an instance, only its lowest counts. For a copied
 // slot, only the claim of the newest record's holder counts.
 func (w World) slotHolders(s *crdt.Spec, claims []crdt.Claim, slot int) []crdt.Claim {
-	var out []crdt.Claim
 	if d := w.copiedSlot(s, slot); d.exists() {
-		for _, c := range claims {
-			if c.Slot == slot && c.Node == d.holder && !w.isDead(c.Node) && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining {
-				out = append(out, c)
-			}
-		}
-		return out
+		return lists.Filter(claims, func(c crdt.Claim) bool {
+			return c.Slot == slot && c.Node == d.holder && !w.isDead(c.Node) && c.Phase != crdt.ClaimFailed && c.Phase != crdt.ClaimDraining
+		})
 	}
-	for _, c := range claims {
-		if c.Slot == slot && w.holdsSlot(s, c) && !w.holdsLowerSlot(s, claims, c) {
-			out = append(out, c)
-		}
-	}
+	out := lists.Filter(claims, func(c crdt.Claim) bool { return c.Slot == slot && w.holdsSlot(s, c) && !w.holdsLowerSlot(s, claims, c) })
 	if out = preferReturnedData(s, out); len(out) < 2 {
 		return out
 	}

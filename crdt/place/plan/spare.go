@@ -15,14 +15,11 @@ func (p *planner) planSpare(s *crdt.Spec, claims []crdt.Claim, runs bool) {
 	if p.planStandbyNeeds(s) {
 		return
 	}
-	for _, k := range p.World.spareNodes(s, claims) {
-		if k == p.Self {
-			p.fetchSparePack(s.Pack)
-			p.out.Spare = append(p.out.Spare, s.ID)
-			if activeSpec(s).Replicas == 1 {
-				p.out.Standby = append(p.out.Standby, s.ID)
-			}
-			return
+	if slices.Contains(p.World.spareNodes(s, claims), p.Self) {
+		p.fetchSparePack(s.Pack)
+		p.out.Spare = append(p.out.Spare, s.ID)
+		if activeSpec(s).Replicas == 1 {
+			p.out.Standby = append(p.out.Standby, s.ID)
 		}
 	}
 }

@@ -29,16 +29,6 @@ type Repair struct {
 	Guess bool   // Bytes is a guess
 }
 
-func recentRepairs(rs []Repair, now time.Duration) []Repair {
-	var out []Repair
-	for _, r := range rs {
-		if now-r.At < time.Minute {
-			out = append(out, r)
-		}
-	}
-	return out
-}
-
 // fetchCost returns the bytes to charge for fetching pack, and whether that number is a guess.
 func (p *planner) fetchCost(pack string) (bytes int64, guess bool) {
 	s := p.Packs[pack]
