@@ -55,43 +55,41 @@ func (d Decision) Text(replica string, now time.Duration, name func(stmt.Key) st
 	} else if d.Silent != 0 {
 		reason = fmt.Sprintf("%s had not answered for %s", name(d.Other), FormatDuration(now-d.Silent))
 	}
-	withReason := func(text string) string {
-		if reason == "" {
-			return text
-		}
-		return text + ": " + reason
-	}
+	return d.describeChange(replica, name) + withSeparator(": ", reason)
+}
+
+func (d Decision) describeChange(replica string, name func(stmt.Key) string) string {
 	switch {
 	case d.Change == Started:
-		return withReason("started " + replica)
+		return "started " + replica
 	case d.Change == Asked:
-		return withReason("asked the voters for the lease of " + replica + ", and starts it once a majority agrees")
+		return "asked the voters for the lease of " + replica + ", and starts it once a majority agrees"
 	case d.Change == TookOver && d.Silent == 0 && !d.Other.IsZero():
-		return withReason(fmt.Sprintf("took over %s from %s", replica, name(d.Other)))
+		return fmt.Sprintf("took over %s from %s", replica, name(d.Other))
 	case d.Change == TookOver:
-		return withReason("took over " + replica)
+		return "took over " + replica
 	case d.Change == Moved:
-		return withReason(fmt.Sprintf("is taking over %s from %s", replica, name(d.Other)))
+		return fmt.Sprintf("is taking over %s from %s", replica, name(d.Other))
 	case d.Change == TookBack:
-		return withReason(fmt.Sprintf("took %s back from %s", replica, name(d.Other)))
+		return fmt.Sprintf("took %s back from %s", replica, name(d.Other))
 	case d.Change == GaveBack:
-		return withReason(fmt.Sprintf("gave %s back to %s", replica, name(d.Other)))
+		return fmt.Sprintf("gave %s back to %s", replica, name(d.Other))
 	case d.Change == HandedOver:
-		return withReason(fmt.Sprintf("handed %s over to %s", replica, name(d.Other)))
+		return fmt.Sprintf("handed %s over to %s", replica, name(d.Other))
 	case d.Change == Trimmed:
-		return withReason(fmt.Sprintf("stopped a surplus replica %s, which %s runs", replica, name(d.Other)))
+		return fmt.Sprintf("stopped a surplus replica %s, which %s runs", replica, name(d.Other))
 	case d.Change == Released && !d.Other.IsZero():
-		return withReason(fmt.Sprintf("left %s to %s", replica, name(d.Other)))
+		return fmt.Sprintf("left %s to %s", replica, name(d.Other))
 	case d.Change == Released:
-		return withReason("gave up " + replica)
+		return "gave up " + replica
 	case d.Change == Stopped:
-		return withReason("stopped " + replica)
+		return "stopped " + replica
 	case d.Change == Undid:
-		return withReason("returned " + replica + " to its previous release")
+		return "returned " + replica + " to its previous release"
 	case d.Change == Resumed:
-		return withReason("started " + replica + " again")
+		return "started " + replica + " again"
 	}
-	return withReason("restarted " + replica)
+	return "restarted " + replica
 }
 
 // FormatDuration formats a duration in whole seconds, minutes or hours.

@@ -50,7 +50,7 @@ func (in *Input) Digest() (s InputDigest, known bool) {
 	for _, id := range b.strays[in.Self] {
 		for _, c := range in.World.Claims[id] {
 			if c.Node == in.Self {
-				stray := claimDigest(c)
+				stray := digestOf(c)
 				t.addBytes(stray[:])
 			}
 		}
@@ -164,16 +164,16 @@ func nodesDigest(nodes []crdt.Node) InputDigest {
 	return InputDigest(h.Sum(nil))
 }
 
-func instanceDigest(s *crdt.Spec, claims []crdt.Claim) InputDigest {
+// digestOf covers the whole of each value. Values from a View were decoded from CBOR, so they can be encoded.
+func digestOf(values ...any) InputDigest {
 	var t digestBuffer
-	t.addCBOR(*s)
-	t.addCBOR(claims)
-	return t.sum()
-}
-
-func claimDigest(c crdt.Claim) InputDigest {
-	var t digestBuffer
-	t.addCBOR(c)
+	for _, v := range values {
+		b, err := stmt.Marshal(v)
+		if err != nil {
+			b = fmt.Appendf(nil, "%#v", v)
+		}
+		t.addString(string(b))
+	}
 	return t.sum()
 }
 
@@ -203,15 +203,6 @@ func (t *digestBuffer) addResources(r crdt.Resources) {
 	*t = binary.AppendVarint(*t, int64(r.CPUs))
 	*t = binary.AppendUvarint(*t, r.Memory)
 	*t = binary.AppendUvarint(*t, r.Disk)
-}
-
-// addCBOR adds the whole of v. Values from a View were decoded from CBOR, so they can be encoded.
-func (t *digestBuffer) addCBOR(v any) {
-	b, err := stmt.Marshal(v)
-	if err != nil {
-		b = fmt.Appendf(nil, "%#v", v)
-	}
-	t.addString(string(b))
 }
 
 func (t *digestBuffer) sum() InputDigest {

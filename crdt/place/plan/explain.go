@@ -61,12 +61,7 @@ func Explain(in Input, s *crdt.Spec) Explanation {
 	}
 	claims := p.World.WithoutStale(p.World.Claims[s.ID])
 	candidates := p.World.candidateNodes(s)
-	held := map[stmt.Key]int{}
-	for slot := range s.Replicas {
-		for _, c := range p.World.slotHolders(s, claims, slot) {
-			held[c.Node] = slot
-		}
-	}
+	_, held := p.findVacantSlots(s, claims)
 	turns := map[int][]stmt.Key{}
 	for _, v := range p.findVacancies(s, claims) {
 		turns[v.slot] = v.turns

@@ -86,7 +86,7 @@ func (w World) WithIndex(before World) World {
 		case known && before.Stamped:
 			c.digest = old.digest
 		default:
-			c.digest = instanceDigest(s, w.Claims[s.ID])
+			c.digest = digestOf(*s, w.Claims[s.ID])
 		}
 		for _, k := range c.relevantTo {
 			addPosition(b.relevant, k, i)
@@ -264,7 +264,7 @@ func (w *World) watchedInstances(k stmt.Key) func(func(int) bool) {
 	if w.index == nil {
 		return upTo(len(w.Instances))
 	}
-	return mergeSorted(w.index.watched[k], nil)
+	return slices.Values(w.index.watched[k])
 }
 
 // instanceExists returns a function that reports whether an instance is in w. Without an index,

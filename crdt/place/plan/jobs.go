@@ -60,7 +60,7 @@ func (w World) JobRoles(s *crdt.Spec) (r JobRoles) {
 	for _, i := range firstN(w.rankedNodes(s, func(n *crdt.Node) bool { return !w.isDead(n.Key) && runsJobs(n.Key) }), jobWitnesses) {
 		add(w.Nodes[i].Key)
 	}
-	if s.Partition == crdt.PartitionFence || s.Partition == crdt.PartitionStopMinority {
+	if countsVoters(s) {
 		for _, k := range s.Voters {
 			if add(k); runsJobs(k) {
 				r.Voters = append(r.Voters, k)

@@ -364,10 +364,7 @@ func (t Timers) Awake() Timers {
 func (p *planner) finishOutput() {
 	o := &p.out
 	for _, pack := range p.laterFetches {
-		if !p.wanted[pack] {
-			p.wanted[pack] = true
-			o.Fetch = append(o.Fetch, pack)
-		}
+		p.fetchPack(pack, true)
 	}
 	o.Keep = slices.Sorted(maps.Keys(p.keep))
 	slices.Sort(o.Standby)

@@ -37,6 +37,13 @@ type quotaExcess struct {
 
 func (e quotaExcess) stops() bool { return e.why != "" && !e.change }
 
+func (w World) quotaOf(owner stmt.Key) (q stmt.Quota, bounded bool) {
+	if w.Quota == nil {
+		return q, false
+	}
+	return w.Quota(owner)
+}
+
 // overQuota returns the slots of an owner that may not run, and why. It returns nil if the owner
 // has no quota. Claimed slots count first, so a new instance, another replica or a larger size
 // never stops a running replica. Ties go to the lower instance ID, then to the lower slot. Liveness
@@ -48,10 +55,7 @@ func (w World) overQuota(owner stmt.Key) map[Slot]quotaExcess {
 
 // judgeQuota is overQuota, and also returns the account of an owner with a quota of disk.
 func (w World) judgeQuota(owner stmt.Key) (over map[Slot]quotaExcess, disks diskquota.Account) {
-	if w.Quota == nil {
-		return nil, disks
-	}
-	quota, bounded := w.Quota(owner)
+	quota, bounded := w.quotaOf(owner)
 	if !bounded {
 		return nil, disks
 	}

@@ -13,10 +13,7 @@ import (
 
 // diskLimit returns an owner's quota of disk, or 0 if there is none.
 func (w World) diskLimit(owner stmt.Key) uint64 {
-	if w.Quota == nil {
-		return 0
-	}
-	if quota, bounded := w.Quota(owner); bounded {
+	if quota, bounded := w.quotaOf(owner); bounded {
 		return quota.Disk
 	}
 	return 0

@@ -164,10 +164,7 @@ func (p *planner) mayRunPrevious(s *crdt.Spec) bool {
 // fitsQuota reports whether an owner would be within the quota if an instance had the size of s. The
 // owner's other instances count with their fallbacks, if they run those.
 func (w World) fitsQuota(s *crdt.Spec) bool {
-	if w.Quota == nil {
-		return true
-	}
-	if _, bounded := w.Quota(s.Owner); !bounded {
+	if _, bounded := w.quotaOf(s.Owner); !bounded {
 		return true
 	}
 	w.Instances = slices.Clone(w.Instances)

@@ -30,9 +30,7 @@ func (w World) mustLeave(s *crdt.Spec, c crdt.Claim) bool {
 		return true
 	}
 	if c.StartedAt != 0 || c.Phase == crdt.ClaimLaunching {
-		with := *n
-		with.Total = maxResources(with.Total, place.Need(*s))
-		n = &with
+		return w.isExcluded(s, n)
 	}
 	return w.ineligibleReason(n, s) != ""
 }

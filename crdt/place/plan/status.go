@@ -263,10 +263,7 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 		case best.Phase == crdt.ClaimUnhealthy:
 			first(&t.broken, cmp.Or(code, codes.Other), "replica %d is unhealthy: %s%s", slot, cmp.Or(best.Reason, "no reason given"), w.whyNotUndone(s, best))
 		default:
-			text := fmt.Sprintf("replica %d is %s on %s", slot, best.Phase, w.nodeName(best.Node))
-			if best.Reason != "" {
-				text += ": " + best.Reason
-			}
+			text := fmt.Sprintf("replica %d is %s on %s", slot, best.Phase, w.nodeName(best.Node)) + withSeparator(": ", best.Reason)
 			first(&t.busy, orIfVague(code, codes.Starting), "%s%s", text, w.whyNotUndone(s, best))
 		}
 	}

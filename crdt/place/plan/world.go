@@ -207,8 +207,7 @@ func isRunnable(s *crdt.Spec) bool {
 
 // unsupportedReason explains why no node of this version may run s. It is empty if they may.
 func unsupportedReason(s *crdt.Spec) string {
-	switch {
-	case len(s.Critical) > 0:
+	if len(s.Critical) > 0 {
 		return "it needs what this version does not know: " + strings.Join(s.Critical, ", ")
 	}
 	return contractRefusal(s)
