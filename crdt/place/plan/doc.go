@@ -31,9 +31,8 @@
 //	fence.go            PARTITION fence: the replica needs a lease to run; see also lease_*.go
 //	hosts.go            the owner names other hosts, a vouch ends, or the operator refuses the replica
 //	terms.go            the operator's limits leave no room
-//	quota.go            the owner is over its quota
+//	quota.go            the owner is over its quota, or a release would be
 //	quota_disk.go       kept disks and standbys use that quota up
-//	quota_undo.go       that quota refuses the release of a replica with copies
 //	capacity.go         the node has no room
 //	volumes.go          why a replica with volumes stays where it is
 //	copies*.go          the replica has copies: standbys, takeovers with the data, and moves

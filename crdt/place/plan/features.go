@@ -23,6 +23,13 @@ const (
 // FeatureUsage means that a node measures what replicas use, and signs receipts.
 const FeatureUsage = "usage"
 
+// FeatureBackups means that a node makes scheduled backups.
+const FeatureBackups = "backups"
+
+// FeatureProjectBackups means that a node's backups have the whole spec and the schedule, and that it also backs up a
+// project's services without data.
+const FeatureProjectBackups = "project-backups"
+
 // FeatureUploads means that a node's guests keep the uploads of a writable mount under a pack that lacks them.
 const FeatureUploads = "uploads"
 

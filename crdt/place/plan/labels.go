@@ -38,6 +38,13 @@ const (
 	TasksRun   = "run"
 )
 
+// Nodes that make scheduled backups set BackupsLabel to BackupsMade. An instance with a schedule requires
+// the label: an older node would make no backups, and would give their credentials to the guest.
+const (
+	BackupsLabel = "formd.backups"
+	BackupsMade  = "made"
+)
+
 // Nodes that can run confidential guests set ConfidentialLabel to ConfidentialRun, and TEELabel to the kind
 // of their processor. A confidential instance requires the first label. Unless its grant accepts simulated
 // evidence, it also requires TEESNP. The labels only guide placement: guests check the evidence.
