@@ -218,7 +218,7 @@ func (n *Node) sendHello(ctx context.Context, c network.Conn, pr *connState) err
 		n.log.Warn("refused by peer", "peer", p, "reason", reason)
 		record := func(code codes.Code) error {
 			err := &RefusedError{Peer: p, Reason: reason, ByPeer: true, Code: code.Or(reason)}
-			n.refusals.add(err)
+			n.refusals.record(p, err)
 			n.gate.recordRefusal(c, err)
 			return err
 		}
@@ -228,7 +228,7 @@ func (n *Node) sendHello(ctx context.Context, c network.Conn, pr *connState) err
 		}
 		return err
 	}
-	n.refusals.remove(p)
+	n.refusals.record(p, nil)
 	n.recordAdmission(c, false, false)
 	return nil
 }

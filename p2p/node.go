@@ -41,7 +41,7 @@ type Node struct {
 	rtts           *rttTable
 	stalls         stalledAddrs
 	streamsRefused atomic.Uint64
-	refusals       refusals
+	refusals       lastFailures[*RefusedError] // of this node, by its peers
 	loggedMu       sync.Mutex
 	loggedAt       map[peer.ID]time.Time // when each peer was last logged; guarded by loggedMu
 	inner          host.Host             // unguarded; only for libp2p itself and the hello

@@ -34,7 +34,7 @@ type redialer struct {
 	book    *addressBook
 	changed chan struct{} // wake-up: the book changed
 
-	failures dialErrors
+	failures lastFailures[error] // of dials
 }
 
 // updateBook runs f on the book and wakes the loop.
