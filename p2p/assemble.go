@@ -38,7 +38,7 @@ type hostParts struct {
 	gater     connmgr.ConnectionGater // nil: allow all connections
 	bytes     metrics.Reporter        // nil: do not count traffic
 	cfg       *Config                 // for the sockets
-	rank      network.DialRanker      // nil: rankDials
+	rank      network.DialRanker
 	options   basichost.HostOpts
 
 	reachable bool               // detect whether others can reach this host
@@ -78,11 +78,7 @@ func (p *hostParts) assembleHost() (_ host.Host, err error) {
 		}
 	}()
 	bus := eventbus.NewBus()
-	rank := p.rank
-	if rank == nil {
-		rank = rankDials
-	}
-	network, up, err := p.newSwarm(&parts, p.cfg, p.key, bus, swarm.WithDialRanker(rank))
+	network, up, err := p.newSwarm(&parts, p.cfg, p.key, bus, swarm.WithDialRanker(p.rank))
 	if err != nil {
 		return nil, err
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/control"
 	"github.com/libp2p/go-libp2p/core/crypto"
 	"github.com/libp2p/go-libp2p/core/host"
-	"github.com/libp2p/go-libp2p/core/metrics"
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/libp2p/go-libp2p/p2p/host/autorelay"
@@ -40,48 +39,27 @@ const (
 	perIPBurst = 128
 )
 
-type hostOptions struct {
-	rank    network.DialRanker
-	gate    *gate
-	gater   *connGater
-	bytes   metrics.Reporter
-	relays  autorelay.PeerSource
-	refused func(p peer.ID, err error) // called for a stream that exceeds a limit
-}
-
 // newHost creates a libp2p host without listeners.
-func newHost(cfg *Config, p parsedAddrs, o hostOptions) (host.Host, error) {
-	parts, err := partsOf(cfg, p, o)
-	if err != nil {
-		return nil, err
-	}
-	h, err := parts.assembleHost()
-	if err != nil {
-		return nil, fmt.Errorf("p2p: start host: %w", err)
-	}
-	return h, nil
-}
-
-func partsOf(cfg *Config, p parsedAddrs, o hostOptions) (*hostParts, error) {
+func (n *Node) newHost(p parsedAddrs) (host.Host, error) {
+	cfg := &n.cfg
 	key, err := crypto.UnmarshalEd25519PrivateKey(cfg.Key)
 	if err != nil {
 		return nil, fmt.Errorf("p2p: key: %w", err)
 	}
-	trim := cfg.tune.withDefaults()
-	conns, err := connmgr.NewConnManager(trim.connLow, trim.connHigh, connmgr.WithGracePeriod(trim.connGrace))
+	conns, err := connmgr.NewConnManager(n.tune.connLow, n.tune.connHigh, connmgr.WithGracePeriod(n.tune.connGrace))
 	if err != nil {
 		return nil, fmt.Errorf("p2p: connection manager: %w", err)
 	}
-	resources, err := newResources(cfg, o, newActivePeers(conns, trim.connLow/2))
+	resources, err := newResources(cfg, n.gate, n.streamRefused, newActivePeers(conns, n.tune.connLow/2))
 	if err != nil {
 		return nil, err
 	}
 	parts := &hostParts{
 		key:       key,
 		resources: resources,
-		gater:     o.gater,
-		bytes:     o.bytes,
-		rank:      o.rank,
+		gater:     &connGater{open: n.isOpen, refused: n.penalties.remainingBan, allowed: cfg.allowed, avoid: cfg.Avoid, inner: cfg.Inner},
+		bytes:     n.bytes,
+		rank:      n.stalls.rankDials,
 		cfg:       cfg,
 		reachable: true,
 		relayed:   true, // members relay for each other
@@ -100,17 +78,22 @@ func partsOf(cfg *Config, p parsedAddrs, o hostOptions) (*hostParts, error) {
 	}
 	if !cfg.ClientOnly {
 		parts.options.EnableHolePunching = true
-		parts.relays = []autorelay.Option{autorelay.WithPeerSource(o.relays), autorelay.WithMinCandidates(1), autorelay.WithNumRelays(2), autorelay.WithBootDelay(10 * time.Second)}
+		parts.relays = []autorelay.Option{autorelay.WithPeerSource(n.relayCandidates), autorelay.WithMinCandidates(1), autorelay.WithNumRelays(2), autorelay.WithBootDelay(10 * time.Second)}
 		if cfg.Portmap {
 			parts.options.NATManager = basichost.NewNATManager
 		}
 		parts.dialsBack = !cfg.Simulated // needs real sockets
 	}
-	return parts, nil
+	h, err := parts.assembleHost()
+	if err != nil {
+		return nil, fmt.Errorf("p2p: start host: %w", err)
+	}
+	return h, nil
 }
 
-// newResources limits the resources that peers can use on this host.
-func newResources(cfg *Config, o hostOptions, used *activePeers) (network.ResourceManager, error) {
+// newResources limits the resources that peers can use on this host. It calls refused for a stream that
+// exceeds a limit.
+func newResources(cfg *Config, g *gate, refused func(peer.ID, error), used *activePeers) (network.ResourceManager, error) {
 	scaling := rcmgr.DefaultLimits
 	limitServices(&scaling)
 	limits := liftProtocolLimits(limitsFor(scaling.AutoScale(), cfg.Network), cfg.Numerous, cfg.Network)
@@ -136,7 +119,7 @@ func newResources(cfg *Config, o hostOptions, used *activePeers) (network.Resour
 	if err != nil {
 		return nil, fmt.Errorf("p2p: resource manager: %w", err)
 	}
-	return &gatedResources{ResourceManager: rm, gate: o.gate, refused: o.refused, hello: helloID(cfg.Network), used: used, uses: cfg.protectsPeer}, nil
+	return &gatedResources{ResourceManager: rm, gate: g, refused: refused, hello: helloID(cfg.Network), used: used, uses: cfg.protectsPeer}, nil
 }
 
 // relayResources removes the time and byte limit of a circuit, because the library's 128 KiB in two

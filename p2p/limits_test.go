@@ -55,7 +55,7 @@ func TestLibrarySeesTheLimit(t *testing.T) {
 	conns, err := trimmer.NewConnManager(connLow, connHigh)
 	check(t, err)
 	defer conns.Close()
-	rm, err := newResources(cfg, hostOptions{gate: newGate()}, newActivePeers(conns, 1))
+	rm, err := newResources(cfg, newGate(), nil, newActivePeers(conns, 1))
 	check(t, err)
 	defer rm.Close()
 	l, ok := rm.(connmgr.GetConnLimiter)

@@ -92,15 +92,7 @@ func New(cfg Config) (*Node, error) {
 		ready: make(chan struct{}), joined: make(chan struct{}, 1), gate: newGate(), penalties: newPenalties(time.Now), rtts: newRTTTable(), loggedAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
-	n.inner, err = newHost(&cfg, parsed, hostOptions{
-		gate:    n.gate,
-		rank:    n.stalls.rankDials,
-		gater:   &connGater{open: n.isOpen, refused: n.penalties.remainingBan, allowed: cfg.allowed, avoid: cfg.Avoid, inner: cfg.Inner},
-		bytes:   n.bytes,
-		relays:  n.relayCandidates,
-		refused: n.streamRefused,
-	})
-	if err != nil {
+	if n.inner, err = n.newHost(parsed); err != nil {
 		n.cancel()
 		return nil, err
 	}
