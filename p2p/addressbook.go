@@ -80,10 +80,7 @@ func (b *addressBook) addPeer(pi peer.AddrInfo) *bookEntry {
 
 // mergeAddrs puts new addresses first and keeps at most maxAddrs. It reports any change.
 func (e *bookEntry) mergeAddrs(addrs []ma.Multiaddr) bool {
-	if len(addrs) > maxAddrs {
-		addrs = addrs[:maxAddrs]
-	}
-	all := slices.Clone(addrs)
+	all := slices.Clone(addrs[:min(len(addrs), maxAddrs)])
 	for _, a := range e.addrs {
 		if !ma.Contains(all, a) {
 			all = append(all, a)

@@ -1,6 +1,7 @@
 package p2p
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -199,27 +200,18 @@ type tuning struct {
 }
 
 func (t tuning) withDefaults() tuning {
-	set := func(d *time.Duration, v time.Duration) {
-		if *d <= 0 {
-			*d = v
-		}
-	}
-	set(&t.hello, HelloTimeout)
-	set(&t.backoffMin, 500*time.Millisecond)
-	set(&t.backoffMax, 30*time.Second)
-	set(&t.explore, 20*time.Second)
-	set(&t.save, 10*time.Second)
-	set(&t.pingTimeout, 3*time.Second)
-	set(&t.connGrace, connGrace)
+	t.hello = cmp.Or(t.hello, HelloTimeout)
+	t.backoffMin = cmp.Or(t.backoffMin, 500*time.Millisecond)
+	t.backoffMax = cmp.Or(t.backoffMax, 30*time.Second)
+	t.explore = cmp.Or(t.explore, 20*time.Second)
+	t.save = cmp.Or(t.save, 10*time.Second)
+	t.pingTimeout = cmp.Or(t.pingTimeout, 3*time.Second)
+	t.connGrace = cmp.Or(t.connGrace, connGrace)
 	if t.connHigh == 0 {
 		t.connLow, t.connHigh = connLow, connHigh
 	}
-	if t.relayEach == (budget{}) {
-		t.relayEach = budget{relayRate, relayBurst}
-	}
-	if t.relayAll == (budget{}) {
-		t.relayAll = budget{relayAllRate, relayAllBurst}
-	}
+	t.relayEach = cmp.Or(t.relayEach, budget{relayRate, relayBurst})
+	t.relayAll = cmp.Or(t.relayAll, budget{relayAllRate, relayAllBurst})
 	return t
 }
 

@@ -1,6 +1,7 @@
 package p2p
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -120,15 +121,12 @@ func (g *gate) addConn(c network.Conn) *connState {
 func (g *gate) removeConn(c network.Conn) (down, wasIn bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	p := c.RemotePeer()
-	gp := g.peers[p]
-	if gp == nil {
-		return false, false
-	}
-	pr := gp.conns[c.ID()]
+	pr := g.findConn(c)
 	if pr == nil {
 		return false, false
 	}
+	p := c.RemotePeer()
+	gp := g.peers[p]
 	was := pr.isAdmitted()
 	if pr.failed == nil && !was {
 		if pr.failed = pr.refusal; pr.failed == nil {
@@ -290,10 +288,7 @@ func (g *gate) waitForConn(ctx context.Context, p peer.ID, limited bool) (networ
 		last, changed := gp.last, gp.changed
 		g.mu.Unlock()
 		if !pending {
-			if last != nil {
-				return nil, last
-			}
-			return nil, network.ErrNoConn
+			return nil, cmp.Or(last, network.ErrNoConn)
 		}
 		select {
 		case <-changed:

@@ -278,25 +278,15 @@ func (s *gatedScope) protectPeer(pid protocol.ID) {
 }
 
 func (s *gatedScope) SetProtocol(pid protocol.ID) error {
-	if !s.inbound {
-		err := s.StreamManagementScope.SetProtocol(pid)
-		if err == nil {
-			s.protectPeer(pid)
-		}
-		return err
-	}
-	switch pid {
-	case identify.ID, identify.IDPush, ping.ID, s.r.hello:
-	default:
-		if !s.r.gate.hasAdmitted(s.peer) {
-			return fmt.Errorf("protocol %s for %s: %w", pid, s.peer, ErrRefused)
-		}
+	needsAdmission := s.inbound && !slices.Contains([]protocol.ID{identify.ID, identify.IDPush, ping.ID, s.r.hello}, pid)
+	if needsAdmission && !s.r.gate.hasAdmitted(s.peer) {
+		return fmt.Errorf("protocol %s for %s: %w", pid, s.peer, ErrRefused)
 	}
 	err := s.StreamManagementScope.SetProtocol(pid)
-	if err != nil {
+	if err == nil {
+		s.protectPeer(pid)
+	} else if s.inbound {
 		s.r.refused(s.peer, err)
-		return err
 	}
-	s.protectPeer(pid)
-	return nil
+	return err
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -50,11 +51,7 @@ func (b *addressBook) exportPeers(now time.Time) []peerJSON {
 	slices.SortFunc(met, func(x, y *bookEntry) int { return -cmpWorth(x, y) })
 	out := make([]peerJSON, 0, len(met))
 	for _, e := range met {
-		p := peerJSON{ID: e.id, Seen: e.seen.UTC().Truncate(time.Second)}
-		for _, a := range e.addrs {
-			p.Addrs = append(p.Addrs, a.String())
-		}
-		out = append(out, p)
+		out = append(out, peerJSON{ID: e.id, Addrs: lists.Map(e.addrs, ma.Multiaddr.String), Seen: e.seen.UTC().Truncate(time.Second)})
 	}
 	return out
 }

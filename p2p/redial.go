@@ -3,6 +3,7 @@ package p2p
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -90,7 +91,7 @@ func (r *redialer) run(ctx context.Context) error {
 		// Look for more peers only after the number of peers has changed.
 		if !r.n.cfg.ClientOnly && connected > 0 && connected < wantPeers && connected != filledFor {
 			wait := fillDelay
-			if connected == filledFor || !lastFill.IsZero() && now.Sub(lastFill) < fillDelay {
+			if !lastFill.IsZero() && now.Sub(lastFill) < fillDelay {
 				wait = fillEvery
 			}
 			switch due := lastFill.Add(wait); {
@@ -162,9 +163,7 @@ func (r *redialer) saveBook() {
 
 // watchIdentify records the listen addresses that connected peers report.
 func (n *Node) watchIdentify(ctx context.Context) error {
-	sub, err := n.inner.EventBus().Subscribe([]any{
-		new(event.EvtPeerIdentificationCompleted),
-	})
+	sub, err := n.inner.EventBus().Subscribe(new(event.EvtPeerIdentificationCompleted))
 	if err != nil {
 		return err
 	}
@@ -187,13 +186,8 @@ func (n *Node) watchIdentify(ctx context.Context) error {
 
 // stableAddrs returns up to maxAddrs addresses. It omits relay addresses, which change often.
 func stableAddrs(addrs []ma.Multiaddr) []ma.Multiaddr {
-	out := make([]ma.Multiaddr, 0, maxAddrs)
-	for _, a := range addrs {
-		if len(out) < maxAddrs && !isRelayAddr(a) {
-			out = append(out, a)
-		}
-	}
-	return out
+	direct := slices.DeleteFunc(slices.Clone(addrs), isRelayAddr)
+	return direct[:min(len(direct), maxAddrs)]
 }
 
 // peerUp is called when a peer becomes admitted, peerDown when its last admitted connection closes.
@@ -245,13 +239,8 @@ func (f notifiee) Disconnected(_ network.Network, c network.Conn) {
 	p := c.RemotePeer()
 	if wasIn {
 		// Release in another goroutine, because Admit may be running for another connection.
-		if !f.n.tasks.tryAdd() {
+		if !f.n.tasks.run(func() { f.n.releaseAdmission(p) }) {
 			f.n.releaseAdmission(p)
-		} else {
-			go func() {
-				defer f.n.tasks.done()
-				f.n.releaseAdmission(p)
-			}()
 		}
 	}
 	if down {

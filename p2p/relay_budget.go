@@ -110,20 +110,16 @@ func (m *relayMeter) snapshot() RelayStats {
 	return out
 }
 
-// countStatus counts the outcome of a request if it is a refusal.
+// countStatus counts the outcome of a request if it is a refusal, except those that relayACL counts.
 func (m *relayMeter) countStatus(s pb.Status) {
-	var reason string
 	switch s {
 	case pb.Status_RESERVATION_REFUSED:
-		reason = "reservations"
+		m.countRefusal("reservations")
 	case pb.Status_RESOURCE_LIMIT_EXCEEDED:
-		reason = "circuits"
+		m.countRefusal("circuits")
 	case pb.Status_MALFORMED_MESSAGE, pb.Status_UNEXPECTED_MESSAGE:
-		reason = "shape"
-	default:
-		return // granted, failed, or counted by relayACL
+		m.countRefusal("shape")
 	}
-	m.countRefusal(reason)
 }
 
 func (m *relayMeter) countRefusal(reason string) {

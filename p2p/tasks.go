@@ -22,13 +22,15 @@ func (t *taskGroup) tryAdd() bool {
 func (t *taskGroup) done() { t.running.Done() }
 
 // run starts f in a goroutine, unless the group is closed.
-func (t *taskGroup) run(f func()) {
-	if t.tryAdd() {
-		go func() {
-			defer t.done()
-			f()
-		}()
+func (t *taskGroup) run(f func()) (started bool) {
+	if !t.tryAdd() {
+		return false
 	}
+	go func() {
+		defer t.done()
+		f()
+	}()
+	return true
 }
 
 // close refuses new tasks.

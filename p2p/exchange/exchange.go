@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -19,7 +20,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/libp2p/go-libp2p/core/protocol"
 	"github.com/libp2p/go-libp2p/core/routing"
-	"golang.org/x/sync/errgroup"
 )
 
 // Errors to be tested with errors.Is.
@@ -172,18 +172,15 @@ func (e *Exchange) Session(ctx context.Context, from []peer.ID) (exchange.Fetche
 	if bs == nil {
 		return nil, ErrNotRunning
 	}
-	var dials errgroup.Group
+	var dials sync.WaitGroup
 	for _, p := range from[:min(len(from), maxSessionFrom)] {
-		dials.Go(func() error {
-			if err := e.ensureConnected(ctx, p); err != nil {
+		dials.Go(func() {
+			if err := e.ensureConnected(ctx, p); err != nil { // a session needs only one of them
 				e.log.Debug("cannot connect to a bitswap peer", "peer", p, "err", err)
 			}
-			return nil // a session needs only one of them
 		})
 	}
-	if err := dials.Wait(); err != nil {
-		return nil, err
-	}
+	dials.Wait()
 	return bs.NewSession(ctx), nil
 }
 
@@ -213,10 +210,7 @@ func (e *Exchange) ensureConnected(ctx context.Context, p peer.ID) error {
 
 // rememberAddrs stores a peer's addresses for long enough to dial them.
 func (e *Exchange) rememberAddrs(info peer.AddrInfo) {
-	if len(info.Addrs) > maxAddrs {
-		info.Addrs = info.Addrs[:maxAddrs]
-	}
-	e.cfg.Host.Peerstore().AddAddrs(info.ID, info.Addrs, addrTTL)
+	e.cfg.Host.Peerstore().AddAddrs(info.ID, info.Addrs[:min(len(info.Addrs), maxAddrs)], addrTTL)
 }
 
 // Prefix returns the prefix of bitswap's protocol IDs.

@@ -17,7 +17,7 @@ const (
 	maxPeersPerEntry = 32
 )
 
-// maxPeersPerEntry remembers which peers recently asked for each entry, so that downloaders of one pack
+// recentPeers remembers which peers recently asked for each entry, so that downloaders of one pack
 // find each other without the DHT. It stores only entries that this node knows, so a peer cannot
 // fill it with made-up ones.
 type recentPeers struct {
