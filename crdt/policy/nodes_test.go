@@ -43,8 +43,8 @@ func nodeNames(ps []Party) string {
 	return strings.Join(out, " ")
 }
 
-// lists makes an owner list nodes as its own.
-func lists(owner stmt.Key, nodes ...int) func(*fleet) {
+// listNodes makes an owner list nodes as its own.
+func listNodes(owner stmt.Key, nodes ...int) func(*fleet) {
 	return func(f *fleet) {
 		for _, n := range nodes {
 			f.devices[owner] = append(f.devices[owner], crdt.Device{Key: id('n', n), Node: true})
@@ -68,11 +68,11 @@ func TestWhoReachesNodes(t *testing.T) {
 		{"one operator", []crdt.Node{agreed(node(1), a), agreed(node(2), a), agreed(node(3), b), node(4)}, nil, "laptop1 2", "1 2"},
 		{"only the root names the operator", []crdt.Node{operated(node(1), a), operated(node(2), a)}, nil, "2", ""},
 		{"only the nodes name the operator", []crdt.Node{naming(node(1), a), naming(node(2), a), node(3)}, nil, "", ""},
-		{"the nodes name the owner and the owner lists them", []crdt.Node{naming(node(1), a), naming(node(2), a), naming(node(3), a)}, lists(a, 1, 2), "laptop1", "1 2"},
-		{"the owner lists nodes that do not name the owner", []crdt.Node{node(1), naming(node(2), b)}, lists(a, 1, 2), "", ""},
-		{"a different owner lists the node", []crdt.Node{naming(node(1), a)}, lists(b, 1), "", ""},
+		{"the nodes name the owner and the owner lists them", []crdt.Node{naming(node(1), a), naming(node(2), a), naming(node(3), a)}, listNodes(a, 1, 2), "laptop1", "1 2"},
+		{"the owner lists nodes that do not name the owner", []crdt.Node{node(1), naming(node(2), b)}, listNodes(a, 1, 2), "", ""},
+		{"a different owner lists the node", []crdt.Node{naming(node(1), a)}, listNodes(b, 1), "", ""},
 		{"as a device", []crdt.Node{naming(node(1), a)}, func(f *fleet) { f.devices[a] = append(f.devices[a], crdt.Device{Key: id('n', 1)}) }, "", ""},
-		{"the node names the root's operator and an owner who lists it", []crdt.Node{naming(operated(node(1), b), a, b), operated(node(2), b)}, lists(a, 1), "laptop1 laptop2 2", "1"},
+		{"the node names the root's operator and an owner who lists it", []crdt.Node{naming(operated(node(1), b), a, b), operated(node(2), b)}, listNodes(a, 1), "laptop1 laptop2 2", "1"},
 		{"the root names a different operator", []crdt.Node{naming(operated(node(1), b), a), operated(node(2), b)}, nil, "2", ""},
 		{"an unreadable operators list", []crdt.Node{{Key: id('n', 1), MeshKey: mesh('n', 1), Operators: []byte{1}}, node(2)}, nil, "", ""},
 		{"no device", []crdt.Node{{Key: id('n', 1), Operator: a}, agreed(node(2), a)}, nil, "", "2"},
@@ -125,7 +125,7 @@ func TestNodePeersMatchTheModel(t *testing.T) {
 				v.MeshKey = mesh('n', 0)
 			}
 			if rapid.Bool().Draw(t, "listed") {
-				lists(rapid.SampledFrom(owners[1:]).Draw(t, "by"), n)(f)
+				listNodes(rapid.SampledFrom(owners[1:]).Draw(t, "by"), n)(f)
 			}
 			f.rank[v.Key] = uint64(rapid.IntRange(0, 1).Draw(t, "rank"))
 			f.nodes = append(f.nodes, v)
