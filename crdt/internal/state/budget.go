@@ -203,13 +203,7 @@ func (s *State) claimRoom(node stmt.Key) int {
 	if budget == 0 {
 		return math.MaxInt
 	}
-	room := ClaimsWithin(budget)
-	for _, c := range s.byNode.get(node) {
-		if !c.isTombstone() {
-			room--
-		}
-	}
-	return room
+	return ClaimsWithin(budget) - countMatches(slices.Values(s.byNode.get(node)), func(c *claimReg) bool { return !c.isTombstone() })
 }
 
 func (s *State) tombstoneLimit(node stmt.Key) int {

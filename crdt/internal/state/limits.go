@@ -3,6 +3,7 @@ package state
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 	"time"
 
@@ -65,6 +66,15 @@ func (q stateLimits) inviteLimit(own int, now time.Time) int {
 		return cmp.Or(2*own, q.relayed)
 	}
 	return cmp.Or(own, q.invited)
+}
+
+func countMatches[T any](items iter.Seq[T], matches func(T) bool) (n int) {
+	for item := range items {
+		if matches(item) {
+			n++
+		}
+	}
+	return n
 }
 
 // compareNames orders the claims of one node.

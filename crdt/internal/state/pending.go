@@ -68,13 +68,7 @@ func (p *pending) add(key waitKey, st *stmt.Statement, delegated bool) {
 }
 
 func (p *pending) countDelegated(m map[stmt.ID]*list.Element) int {
-	n := 0
-	for _, e := range m { // any order: only counted
-		if e.Value.(*waiting).delegated {
-			n++
-		}
-	}
-	return n
+	return countMatches(maps.Values(m), func(e *list.Element) bool { return e.Value.(*waiting).delegated })
 }
 
 func (p *pending) remove(e *list.Element) {

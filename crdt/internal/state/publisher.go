@@ -176,13 +176,7 @@ func (o *Publisher) PruneTombstones(s *State, self stmt.Key, sign Signer) (out [
 }
 
 func (o *Publisher) countTombstones(s *State, self stmt.Key) int {
-	n := 0
-	for _, c := range s.byNode.get(self) {
-		if c.isTombstone() {
-			n++
-		}
-	}
-	return n
+	return countMatches(slices.Values(s.byNode.get(self)), (*claimReg).isTombstone)
 }
 
 // SignClaimChanges signs the differences between the wanted and the published claims. With anew, it

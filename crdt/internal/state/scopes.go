@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -133,13 +134,7 @@ func checkDeployers(listed map[stmt.Key]deviceBody) error {
 		}
 	}
 	for _, app := range apps {
-		n := 0
-		for _, d := range listed { // any order: a count
-			if d.toDevice().MayDeploy(app) {
-				n++
-			}
-		}
-		if n > MaxDelegates {
+		if countMatches(maps.Values(listed), func(d deviceBody) bool { return d.toDevice().MayDeploy(app) }) > MaxDelegates {
 			return fmt.Errorf("%w: at most %d keys may deploy one instance", ErrInvalid, MaxDelegates)
 		}
 	}
