@@ -39,8 +39,8 @@ func TestFloor(t *testing.T) {
 }
 
 func heldClaims(s *State) (n int) {
-	for range s.allClaims() {
-		n++
+	for _, claims := range s.byNode.all() {
+		n += len(claims)
 	}
 	return n
 }

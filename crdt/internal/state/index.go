@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
-	"iter"
 	"slices"
 	"sync"
 
@@ -145,9 +144,11 @@ func (s *State) buildIndex(old *index) *index {
 	for key, n := range s.nodes.all() {
 		x.listStatement(n.rec, classRegister, rankNode, stmt.KindNode, key[:])
 	}
-	for c := range s.allClaims() {
-		if !x.reuseItem(c.rec, rankClaim) {
-			x.addItem(claimSubject(c.key), classRegister, rankClaim, c.rec)
+	for _, claims := range s.byNode.all() {
+		for _, c := range claims {
+			if !x.reuseItem(c.rec, rankClaim) {
+				x.addItem(claimSubject(c.key), classRegister, rankClaim, c.rec)
+			}
 		}
 	}
 	s.indexForgotten(x)
@@ -223,19 +224,6 @@ func (x *indexer) mergeItems() *index {
 	return out
 }
 
-// allClaims yields all stored claims in any order.
-func (s *State) allClaims() iter.Seq[*claimReg] {
-	return func(yield func(*claimReg) bool) {
-		for _, l := range s.byNode.all() { // any order: as documented
-			for _, c := range l {
-				if !yield(c) {
-					return
-				}
-			}
-		}
-	}
-}
-
 // indexOwner adds an owner's statements. A closed owner has one fixed entry, so that replicas agree
 // even if different statements closed it.
 func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
@@ -297,9 +285,6 @@ func (x *index) itemsFrom(bits, n int) []indexItem {
 }
 
 func bucketOf(subject uint64, bits int) int {
-	if bits == 0 {
-		return 0
-	}
 	return int(subject >> (64 - bits))
 }
 

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Spec is the desired state of one instance, merged from its owner's statements. The maps and
@@ -190,11 +191,7 @@ func isValidWord(s string) bool     { return len(s) <= MaxWord }
 func isValidLabel(k, v string) bool { return k != "" && isValidWord(k) && isValidWord(v) }
 func anyValue[T any](T) bool        { return true }
 func isValidVoters(v []stmt.Key) bool {
-	seen := map[stmt.Key]bool{}
-	for _, k := range v {
-		seen[k] = true
-	}
-	return len(v)%2 == 1 && len(v) <= MaxVoters && len(seen) == len(v) && !seen[stmt.Key{}]
+	return len(v)%2 == 1 && len(v) <= MaxVoters && len(lists.Unique(v)) == len(v) && !slices.Contains(v, stmt.Key{})
 }
 func anyPair(_, _ string) bool { return true }
 

@@ -167,23 +167,19 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyFallback:
 		return setIfValid(&s.Fallback, raw, readStruct[Fallback], func(f Fallback) bool { return f.isValid() })
 	}
-	if strings.HasPrefix(k, prefixRestore) {
+	switch {
+	case strings.HasPrefix(k, prefixRestore):
 		return setOrder(&s.Restores, prefixRestore, k, raw)
-	}
-	if strings.HasPrefix(k, prefixJob) {
+	case strings.HasPrefix(k, prefixJob):
 		return s.readJob(k, raw)
-	}
-	if strings.HasPrefix(k, prefixMove) {
+	case strings.HasPrefix(k, prefixMove):
 		return setOrder(&s.Moves, prefixMove, k, raw)
-	}
-	if strings.HasPrefix(k, prefixTakeover) {
+	case strings.HasPrefix(k, prefixTakeover):
 		return setOrder(&s.Takeovers, prefixTakeover, k, raw)
-	}
-	if name, ok := strings.CutPrefix(k, prefixEnv); ok {
-		return setText(&s.Env, name, raw, anyPair)
-	}
-	if name, ok := strings.CutPrefix(k, prefixLabel); ok {
-		return setText(&s.Labels, name, raw, isValidLabel)
+	case strings.HasPrefix(k, prefixEnv):
+		return setText(&s.Env, k[len(prefixEnv):], raw, anyPair)
+	case strings.HasPrefix(k, prefixLabel):
+		return setText(&s.Labels, k[len(prefixLabel):], raw, isValidLabel)
 	}
 	return false
 }

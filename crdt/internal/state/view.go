@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -82,7 +83,7 @@ type memberView struct {
 	anyOwner bool
 	public   int                      // the number of stored statements that show that the network is public
 	anyQuota stmt.Quota               // for owners that only anyOwner admits
-	roles    map[stmt.Key][]stmt.Role // sorted; empty when revoked
+	roles    map[stmt.Key][]stmt.Role // sorted; only keys that have a role
 	revoked  map[stmt.Key]bool        // any revocation known
 	operator map[stmt.Key]stmt.Key
 	quota    map[stmt.Key]stmt.Quota // only owners that have a quota
@@ -100,7 +101,8 @@ func (v *View) Root() stmt.Key { return v.root }
 // Version rises with every View of one State. It cannot be compared between nodes.
 func (v *View) Version() uint64 { return v.version }
 
-func (v *View) sortSpecs() {
+// Instances returns every live instance, sorted by ID.
+func (v *View) Instances() []Spec {
 	v.sorted.Do(func() {
 		var order []*Spec // a Spec is large: sort pointers, and copy each Spec once
 		for _, iv := range v.insts.all() {
@@ -114,11 +116,6 @@ func (v *View) sortSpecs() {
 			v.specs = append(v.specs, *spec)
 		}
 	})
-}
-
-// Instances returns every live instance, sorted by ID.
-func (v *View) Instances() []Spec {
-	v.sortSpecs()
 	return v.specs
 }
 
@@ -217,14 +214,7 @@ func (v *View) Roles(key stmt.Key) []stmt.Role { return v.members.roles[key] }
 
 // Members returns every admitted key, sorted.
 func (v *View) Members() []stmt.Key {
-	out := make([]stmt.Key, 0, len(v.members.roles))
-	for k, r := range v.members.roles {
-		if len(r) > 0 {
-			out = append(out, k)
-		}
-	}
-	slices.SortFunc(out, stmt.Key.Compare)
-	return out
+	return lists.OrEmpty(slices.SortedFunc(maps.Keys(v.members.roles), stmt.Key.Compare))
 }
 
 // Revoked reports whether key, or one of its roles, was revoked.
