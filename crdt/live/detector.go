@@ -61,24 +61,23 @@ type Config struct {
 }
 
 func (c *Config) setDefaults() {
-	def := func(d *time.Duration, v time.Duration) {
-		if *d <= 0 {
-			*d = v
-		}
-	}
-	def(&c.Interval, time.Second)
-	def(&c.Indirect, time.Second)
-	def(&c.Timeout, 2*time.Second)
-	def(&c.DeadInterval, 10*time.Second)
-	def(&c.Stall, 1500*time.Millisecond)
-	def(&c.Sleep, 5*time.Second)
-	for _, f := range []struct {
-		n *int
-		v int
-	}{{&c.DeadRounds, 3}, {&c.DoubtFactor, 3}, {&c.TellRounds, 2}, {&c.Helpers, 3}, {&c.MaxInterest, 32}, {&c.MaxSuspects, 16}} {
-		if *f.n <= 0 {
-			*f.n = f.v
-		}
+	setDefault(&c.Interval, time.Second)
+	setDefault(&c.Indirect, time.Second)
+	setDefault(&c.Timeout, 2*time.Second)
+	setDefault(&c.DeadRounds, 3)
+	setDefault(&c.DoubtFactor, 3)
+	setDefault(&c.TellRounds, 2)
+	setDefault(&c.Helpers, 3)
+	setDefault(&c.MaxInterest, 32)
+	setDefault(&c.MaxSuspects, 16)
+	setDefault(&c.DeadInterval, 10*time.Second)
+	setDefault(&c.Stall, 1500*time.Millisecond)
+	setDefault(&c.Sleep, 5*time.Second)
+}
+
+func setDefault[T int | time.Duration](field *T, value T) {
+	if *field <= 0 {
+		*field = value
 	}
 }
 
