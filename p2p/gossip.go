@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"sync"
 	"time"
 
@@ -246,12 +248,7 @@ func (r *reputation) evictIfFull() {
 	if len(r.peers) < maxReputations {
 		return
 	}
-	var oldest peer.ID
-	for p, rec := range r.peers {
-		if oldest == "" || rec.at.Before(r.peers[oldest].at) {
-			oldest = p
-		}
-	}
+	oldest := slices.MinFunc(slices.Collect(maps.Keys(r.peers)), func(a, b peer.ID) int { return r.peers[a].at.Compare(r.peers[b].at) })
 	delete(r.peers, oldest)
 }
 

@@ -1,6 +1,9 @@
 package statesync
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -63,12 +66,7 @@ func (c *syncHistory) evictOldest() {
 	if len(c.peers) < maxCompared {
 		return
 	}
-	var oldest peer.ID
-	for p, e := range c.peers { // any order: one of the oldest
-		if oldest == "" || e.last < c.peers[oldest].last {
-			oldest = p
-		}
-	}
+	oldest := slices.MinFunc(slices.Collect(maps.Keys(c.peers)), func(a, b peer.ID) int { return cmp.Compare(c.peers[a].last, c.peers[b].last) })
 	delete(c.peers, oldest)
 }
 
