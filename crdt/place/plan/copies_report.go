@@ -162,8 +162,9 @@ func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns
 			continue
 		}
 		r.Waiting, r.NeedsOwner = true, r.NeedsOwner || c.Copy.NeedsOwner
-		r.Missing = lists.Unique(append(r.Missing, c.Copy.Missing...))
+		r.Missing = append(r.Missing, c.Copy.Missing...)
 	}
+	r.Missing = lists.Unique(r.Missing)
 	r.Takeover = crdt.Takeover{Era: max(copyrules.Epoch(d.epoch).Era(), s.Takeovers[d.slot].Era) + 1, After: d.epoch}
 	if !r.HolderAbsent && !holds {
 		r.Takeover.Node = d.holder
