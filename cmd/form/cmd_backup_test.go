@@ -79,7 +79,7 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	must(t, edit.Spec(t.Context(), c, api.Instance{ID: id, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = pack }))
 	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
 		export := func(w io.Writer) error { return s.Export(t.Context(), cid.MustParse(pack), w) }
-		return backup.Write(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db", Pack: pack}, export, int64(len(disk)), bytes.NewReader(disk))
+		return backup.WriteDisks(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db", Pack: pack}, export, 0, int64(len(disk)), bytes.NewReader(disk))
 	}))
 	b, err := backup.Open(&file, h.owner)
 	must(t, err)
@@ -93,7 +93,7 @@ func TestBackupOpensOnlyWithItsOwnersKey(t *testing.T) {
 	other := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, ed25519.SeedSize))
 	file := filepath.Join(t.TempDir(), "db.backup")
 	var b bytes.Buffer
-	must(t, backup.Write(&b, stmt.KeyOf(other), backup.Manifest{Name: "db"}, func(io.Writer) error { return nil }, 4, strings.NewReader("disk")))
+	must(t, backup.WriteDisks(&b, stmt.KeyOf(other), backup.Manifest{Name: "db"}, func(io.Writer) error { return nil }, 0, 4, strings.NewReader("disk")))
 	must(t, os.WriteFile(file, b.Bytes(), 0o600))
 	if code, _, talk := h.form("restore", file); code != api.ExitNotAllowed || !strings.Contains(talk, "another owner's key") {
 		t.Errorf("%d %s", code, talk)

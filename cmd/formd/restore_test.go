@@ -128,8 +128,9 @@ func (r *dataRig) withoutSettings(file []byte) []byte {
 	r.must(err)
 	r.must(b.Disk(&disk))
 	b.Manifest.Settings, b.Manifest.Secrets = nil, nil
+	b.Manifest.DiskBytes, b.Manifest.NoVolumes = 0, false
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
-		return backup.Write(&out, stmt.KeyOf(r.key), b.Manifest, func(w io.Writer) error { return s.Export(r.ctx, r.pack, w) }, int64(disk.Len()), &disk)
+		return backup.WriteDisks(&out, stmt.KeyOf(r.key), b.Manifest, func(w io.Writer) error { return s.Export(r.ctx, r.pack, w) }, 0, int64(disk.Len()), &disk)
 	}))
 	return out.Bytes()
 }

@@ -41,7 +41,7 @@ const (
 
 // Manifest describes the instance in a backup.
 type Manifest struct {
-	Version  int               `json:"version"`            // set by Write
+	Version  int               `json:"version"`            // set by WriteDisks
 	Name     string            `json:"name"`               // of the instance
 	Instance string            `json:"instance,omitempty"` // its ID; older versions did not record it
 	Slot     int               `json:"slot"`
@@ -122,15 +122,8 @@ var (
 	ErrDamaged    = errors.New("it is not a complete backup")
 )
 
-// Write writes a backup to w. pack is called twice, and must write the same bytes each time. disk
-// supplies the size bytes of the volumes' disk, as a node sends it.
-func Write(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) error, size int64, disk io.Reader) error {
-	m.DiskBytes, m.NoVolumes = 0, false
-	return WriteDisks(w, owner, m, pack, 0, size, disk)
-}
-
-// WriteDisks is Write for a manifest that may have DiskBytes. from then supplies systemSize bytes of
-// the replica's disk before those of the volumes.
+// WriteDisks writes a backup to w. pack is called twice, and must write the same bytes each time. from supplies the
+// replica's disk if the manifest has DiskBytes, and then the disk with the volumes, both as a node sends them.
 func WriteDisks(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) error, systemSize, volumesSize int64, from io.Reader) error {
 	if m.Version = VersionDisk; m.DiskBytes > 0 {
 		m.Version = VersionSystem
@@ -356,8 +349,7 @@ func (f *File) Pack() (io.Reader, error) { return f.in, f.expectEntry(packName) 
 // Volumes writes a VersionFiles backup's volumes to w as tar. An error means they are incomplete.
 func (f *File) Volumes(w io.Writer) error {
 	to := tar.NewWriter(w)
-	_, err := copyRenamed(to, f.in, func(name string) (string, bool) { return strings.CutPrefix(name, volumesName+"/") })
-	if err != nil {
+	if err := copyRenamed(to, f.in, func(name string) (string, bool) { return strings.CutPrefix(name, volumesName+"/") }); err != nil {
 		return err
 	}
 	if _, err := io.Copy(io.Discard, f.all); err != nil {
@@ -367,22 +359,14 @@ func (f *File) Volumes(w io.Writer) error {
 }
 
 // copyRenamed copies tar entries under new names, and rejects names that leave their folder.
-func copyRenamed(to *tar.Writer, from io.Reader, rename func(name string) (string, bool)) (sum int64, err error) {
-	in, own := from.(*tar.Reader)
-	if !own {
-		in = tar.NewReader(from)
-	}
+func copyRenamed(to *tar.Writer, in *tar.Reader, rename func(name string) (string, bool)) error {
 	for ok := true; ; {
 		h, err := in.Next()
 		if errors.Is(err, io.EOF) {
-			if !own {
-				_, err = io.Copy(io.Discard, from) // read the padding, so that the writer does not fail
-				return sum, err
-			}
-			return sum, nil
+			return nil
 		}
 		if err != nil {
-			return sum, fmt.Errorf("%w: %w", ErrDamaged, err)
+			return fmt.Errorf("%w: %w", ErrDamaged, err)
 		}
 		n := *h
 		n.Format = tar.FormatPAX
@@ -396,18 +380,16 @@ func copyRenamed(to *tar.Writer, from io.Reader, rename func(name string) (strin
 			n.Linkname, ok = place(h.Linkname)
 		}
 		if !ok {
-			return sum, fmt.Errorf("%w: %q is outside the volumes", ErrDamaged, h.Name)
+			return fmt.Errorf("%w: %q is outside the volumes", ErrDamaged, h.Name)
 		}
 		if h.Typeflag == tar.TypeDir {
 			n.Name += "/"
 		}
 		if err := to.WriteHeader(&n); err != nil {
-			return sum, fmt.Errorf("%s: %w", h.Name, err)
+			return fmt.Errorf("%s: %w", h.Name, err)
 		}
-		written, err := io.Copy(to, in)
-		sum += written
-		if err != nil {
-			return sum, fmt.Errorf("%s: %w", h.Name, err)
+		if _, err := io.Copy(to, in); err != nil {
+			return fmt.Errorf("%s: %w", h.Name, err)
 		}
 	}
 }

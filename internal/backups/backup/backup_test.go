@@ -51,8 +51,7 @@ func write(t testing.TB, m Manifest, volumes []byte) []byte {
 	var b bytes.Buffer
 	m.Version = VersionFiles
 	if err := writeParts(&b, stmt.KeyOf(owner), m, thePack, func(to *tar.Writer) error {
-		_, err := copyRenamed(to, bytes.NewReader(volumes), func(name string) (string, bool) { return volumesName + "/" + name, true })
-		return err
+		return copyRenamed(to, tar.NewReader(bytes.NewReader(volumes)), func(name string) (string, bool) { return volumesName + "/" + name, true })
 	}); err != nil {
 		t.Fatal(err)
 	}
@@ -122,7 +121,7 @@ func TestVersion1RoundTrip(t *testing.T) {
 func writeDisk(t testing.TB, m Manifest, disk string) []byte {
 	t.Helper()
 	var b bytes.Buffer
-	if err := Write(&b, stmt.KeyOf(owner), m, thePack, int64(len(disk)), strings.NewReader(disk+"more")); err != nil {
+	if err := WriteDisks(&b, stmt.KeyOf(owner), m, thePack, 0, int64(len(disk)), strings.NewReader(disk+"more")); err != nil {
 		t.Fatal(err)
 	}
 	return b.Bytes()
@@ -146,7 +145,7 @@ func TestDiskRoundTrip(t *testing.T) {
 	if err := f.Disk(&disk); err != nil || disk.String() != "the disk" {
 		t.Errorf("%q, %v", disk.String(), err)
 	}
-	if err := Write(io.Discard, stmt.KeyOf(owner), m, thePack, 9, strings.NewReader("the disk")); err == nil {
+	if err := WriteDisks(io.Discard, stmt.KeyOf(owner), m, thePack, 0, 9, strings.NewReader("the disk")); err == nil {
 		t.Error("Write accepted a truncated disk")
 	}
 	for n := range file {
@@ -212,7 +211,7 @@ func TestVolumesStayInside(t *testing.T) {
 		{tar.Header{Name: "a", Typeflag: tar.TypeLink, Linkname: "../../etc/passwd"}, ""},
 	} {
 		to := tar.NewWriter(io.Discard)
-		if _, err := copyRenamed(to, bytes.NewReader(stream(t, e)), func(name string) (string, bool) { return volumesName + "/" + name, true }); err == nil {
+		if err := copyRenamed(to, tar.NewReader(bytes.NewReader(stream(t, e))), func(name string) (string, bool) { return volumesName + "/" + name, true }); err == nil {
 			t.Errorf("%s -> %s is taken", e.header.Name, e.header.Linkname)
 		}
 	}
