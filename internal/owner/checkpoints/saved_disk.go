@@ -224,9 +224,7 @@ func OfferPack(ctx context.Context, c *client.Client, i api.Instance, d DiskRetu
 	}
 	return c.WithStore(ctx, func(s *store.Store) error {
 		id := cid.MustParse(d.Pack) // PlanDiskReturn has read its root
-		if has, err := s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) || err == nil && !has {
-			return nil
-		} else if err != nil {
+		if has, err := s.Complete(ctx, id); err != nil || !has {
 			return err
 		}
 		return packs.PushForInstance(ctx, c, id, i)

@@ -56,15 +56,15 @@ func pushMissingPack(ctx context.Context, c *client.Client, i api.Instance) erro
 		return err
 	}
 	return c.WithStore(ctx, func(s *store.Store) error {
-		if has, err := s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) || err == nil && !has {
-			if len(holders.Nodes) > 0 {
-				return nil
-			}
-			return errors.New("this machine lacks it too")
-		} else if err != nil {
+		switch has, err := s.Complete(ctx, id); {
+		case err != nil:
 			return err
+		case has:
+			return PushFor(ctx, c, id, spec)
+		case len(holders.Nodes) > 0:
+			return nil
 		}
-		return PushFor(ctx, c, id, spec)
+		return errors.New("this machine lacks it too")
 	})
 }
 

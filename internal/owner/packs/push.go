@@ -158,7 +158,7 @@ func WarnNoHost(ctx context.Context, c *client.Client) {
 
 // Ensure returns a pack's root, after fetching whatever s lacks of the pack.
 func Ensure(ctx context.Context, c *client.Client, s *store.Store, id cid.Cid) (*store.Root, error) {
-	if ok, err := s.Complete(ctx, id); err != nil && !errors.Is(err, store.ErrNotFound) {
+	if ok, err := s.Complete(ctx, id); err != nil {
 		return nil, err
 	} else if !ok {
 		if err := c.FetchPack(ctx, s, id); err != nil {

@@ -3,7 +3,6 @@ package rollback
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -239,10 +238,7 @@ func findPack(ctx context.Context, c *client.Client, s *store.Store, i api.Insta
 		return nil, false, err
 	}
 	if !slices.ContainsFunc(back, func(d client.NodeDisk) bool { return slices.Contains(holders.Nodes, d.Node) }) {
-		if handed, err = s.Complete(ctx, id); errors.Is(err, store.ErrNotFound) {
-			err = nil
-		}
-		if err != nil {
+		if handed, err = s.Complete(ctx, id); err != nil {
 			return nil, false, err
 		}
 	}

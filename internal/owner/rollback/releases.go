@@ -2,7 +2,6 @@ package rollback
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -152,7 +151,7 @@ func DiffPacks(ctx context.Context, c *client.Client, from, to string) (d packer
 				return usererr.Errorf(api.ExitNotFound, "neither this machine nor a reachable node has the pack %s", pack).Hint("compare it on the machine that built it")
 			}
 			complete, err := s.Complete(ctx, ids[n])
-			if err != nil && !errors.Is(err, store.ErrNotFound) {
+			if err != nil {
 				return err
 			}
 			hasBoth = hasBoth && complete

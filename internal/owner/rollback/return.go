@@ -7,7 +7,6 @@ package rollback
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -295,7 +294,7 @@ func findReleasePack(ctx context.Context, c *client.Client, s *store.Store, p *R
 		return nil, err
 	}
 	if !slices.ContainsFunc(appinfo.LiveHosts(st.Instance), func(k stmt.Key) bool { return slices.Contains(holders.Nodes, k) }) {
-		if p.sendsPack, err = s.Complete(ctx, id); err != nil && !errors.Is(err, store.ErrNotFound) {
+		if p.sendsPack, err = s.Complete(ctx, id); err != nil {
 			return nil, err
 		}
 	}
