@@ -99,7 +99,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %w", i.Name, i.Code.Wrap(errors.New(i.Reason)))
 		}
 		if i.Status == api.StatusPending {
-			if _, err := ResyncSecrets(ctx, c, i); err != nil {
+			if err := ResyncSecrets(ctx, c, i); err != nil {
 				return false, err
 			}
 		}

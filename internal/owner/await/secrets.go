@@ -37,7 +37,7 @@ func Secret(ctx context.Context, c *client.Client, id, name string, value []byte
 	has := map[place]bool{}
 	var missing error
 	i, err := Until(ctx, c, id, func(w *client.Waiting, i api.Instance) (bool, error) {
-		if _, err := ResyncSecrets(ctx, c, i); err != nil {
+		if err := ResyncSecrets(ctx, c, i); err != nil {
 			return false, err
 		}
 		var problem error
@@ -81,29 +81,29 @@ func Secret(ctx context.Context, c *client.Client, id, name string, value []byte
 }
 
 // ResyncSecrets re-encrypts an instance's secrets if a replica waits for them.
-// It reports whether it encrypted any. It fails if a confidential replica cannot start without its owner.
-func ResyncSecrets(ctx context.Context, c *client.Client, i api.Instance) (bool, error) {
+// It fails if a confidential replica cannot start without its owner.
+func ResyncSecrets(ctx context.Context, c *client.Client, i api.Instance) error {
 	if !i.HasCode(codes.AwaitsSecrets) {
 		client.State[secretWaits](c).Delete(i.ID)
-		return false, keyholder.CheckReplicas(c, i)
+		return keyholder.CheckReplicas(c, i)
 	}
 	if limited, err := c.HasLimitedKey(); err != nil {
-		return false, err
+		return err
 	} else if limited {
-		return false, limitWaitForSecrets(c, i)
+		return limitWaitForSecrets(c, i)
 	}
 	p, err := edit.NewSecretWriter(ctx, c, i)
 	if err != nil {
-		return false, err
+		return err
 	}
 	n, err := p.Reencrypt(ctx, "")
 	if err != nil {
-		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
+		return errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
 	}
 	if n > 0 {
 		progress.Note(ctx, client.KindSecrets, "re-encrypted %s of %s for %s", phrase.Count(n, "secret"), i.Name, phrase.Count(len(p.Nodes), "node"))
 	}
-	return n > 0, nil
+	return nil
 }
 
 // secretsGrace is how long a limited key waits for nodes to get an instance's secrets from each other.

@@ -185,8 +185,7 @@ func (o *dataOrder) confirm(ctx context.Context) error {
 		if isOver {
 			return true, nil
 		}
-		_, err := await.ResyncSecrets(ctx, o.c, i)
-		return false, err
+		return false, await.ResyncSecrets(ctx, o.c, i)
 	})
 	if report.Done(); err == nil && o.id != "" {
 		err = edit.Spec(ctx, o.c, i, func(s *crdt.Spec) {

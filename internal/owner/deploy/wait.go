@@ -106,7 +106,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		if err != nil {
 			return false, err
 		}
-		if _, err := await.ResyncSecrets(ctx, d.client, i); err != nil {
+		if err := await.ResyncSecrets(ctx, d.client, i); err != nil {
 			return false, err
 		}
 		if !told.isRepeated(i) {
@@ -190,7 +190,7 @@ func Watch(ctx context.Context, c *client.Client, services []Running) error {
 				continue
 			}
 			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {
-				_, err = await.ResyncSecrets(ctx, c, i)
+				err = await.ResyncSecrets(ctx, c, i)
 			}
 			failure = cmp.Or(err, failure)
 		}

@@ -166,8 +166,7 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		case i.Moves[at].State == plan.MoveFailed:
 			return false, usererr.Errorf(api.ExitFailed, "%s/%d did not move: %s", i.Name, slot, i.Moves[at].Failure).Hint("it stays on its node; to check it: {form status %s}", i.Name)
 		case i.Moves[at].State == plan.MovePending:
-			_, err := await.ResyncSecrets(ctx, c, i)
-			return false, err
+			return false, await.ResyncSecrets(ctx, c, i)
 		}
 		restarted = i.Moves[at].Restarted
 		r, err := c.VolumeReplica(ctx, i, slot)
@@ -193,8 +192,7 @@ func awaitReplica(ctx context.Context, c *client.Client, i api.Instance, slot in
 		if w.HasFailed(i) || appinfo.IsInCrashLoop(i) {
 			return false, usererr.Errorf(api.ExitFailed, "%s/%d is on its new node, but is not ready: %s", i.Name, slot, i.Reason).Hint("%s", c.LogHint(i))
 		}
-		_, err := await.ResyncSecrets(ctx, c, i)
-		return false, err
+		return false, await.ResyncSecrets(ctx, c, i)
 	})
 	return err
 }

@@ -287,8 +287,7 @@ func (p *RestorePlan) awaitService(ctx context.Context, n need) error {
 		case w.HasFailed(i):
 			return false, usererr.Errorf(api.ExitFailed, "%s", p.c.StatusText(i)).Hint("%s", p.c.LogHint(i))
 		}
-		_, err := await.ResyncSecrets(ctx, p.c, i)
-		return false, err
+		return false, await.ResyncSecrets(ctx, p.c, i)
 	})
 	return err
 }

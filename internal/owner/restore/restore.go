@@ -176,8 +176,7 @@ func (j *restoreJob) follow(ctx context.Context, goal await.Goal) error {
 			return done, err
 		}
 		report.Report(ctx, i)
-		_, err := await.ResyncSecrets(ctx, j.Client, i)
-		return false, err
+		return false, await.ResyncSecrets(ctx, j.Client, i)
 	})
 	return err
 }

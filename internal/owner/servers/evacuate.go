@@ -289,8 +289,7 @@ func answerReplicas(ctx context.Context, c *client.Client, id string) error {
 		return err
 	}
 	_, err = await.Until(ctx, c, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) { // a wait answers requests for the key
-		_, err := await.ResyncSecrets(ctx, c, i)
-		return true, err
+		return true, await.ResyncSecrets(ctx, c, i)
 	})
 	return err
 }

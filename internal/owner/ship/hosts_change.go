@@ -111,7 +111,7 @@ func FinishLeaving(ctx context.Context, c *client.Client, of api.Instance) error
 	defer report.Done()
 	i, err := await.Until(ctx, c, signed.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
 		report.Report(ctx, i)
-		if _, err := await.ResyncSecrets(ctx, c, i); err != nil {
+		if err := await.ResyncSecrets(ctx, c, i); err != nil {
 			return false, err
 		}
 		return i.Generation >= signed.Generation && (i.HandedOver || len(i.Spec.Leaving) == 0), nil
