@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/keyholder"
@@ -146,9 +147,7 @@ func (k *SecretDelivery) Update(ctx context.Context, i api.Instance) (bool, erro
 		k.done = limited
 		return limited, err
 	}
-	now := lists.Map(i.Replicas, func(r api.Replica) stmt.Key { return r.Node })
-	slices.SortFunc(now, stmt.Key.Compare)
-	now = slices.Compact(now)
+	now := appinfo.SortedKeys(lists.Map(i.Replicas, func(r api.Replica) stmt.Key { return r.Node }))
 	if len(now) == 0 || k.done && slices.Equal(now, k.seen) {
 		return k.done && len(now) > 0, nil
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -208,13 +209,8 @@ func backedUpReplicas(ctx context.Context, c *client.Client, i api.Instance, onl
 }
 
 // NodesOfReplicas returns the nodes of some replicas, each once.
-func NodesOfReplicas(replicas []api.Replica) (nodes []stmt.Key) {
-	for _, r := range replicas {
-		if !slices.Contains(nodes, r.Node) {
-			nodes = append(nodes, r.Node)
-		}
-	}
-	return nodes
+func NodesOfReplicas(replicas []api.Replica) []stmt.Key {
+	return lists.Unique(lists.Map(replicas, func(r api.Replica) stmt.Key { return r.Node }))
 }
 
 // backupsAPI is APIOf for a node that must be able to make scheduled backups.

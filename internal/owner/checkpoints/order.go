@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -104,10 +105,7 @@ func AllObeyOrders(ctx context.Context, c *client.Client) (bool, error) {
 
 // bindAndSign does steps 1 and 2.
 func (o *dataOrder) bindAndSign(ctx context.Context, sign signOrder) error {
-	var replicas []api.Replica
-	for _, q := range o.returns {
-		replicas = append(replicas, q.replica)
-	}
+	replicas := lists.Map(o.returns, func(q checkpointReturn) api.Replica { return q.replica })
 	able, err := NodesWithOrders(ctx, o.c)
 	if err = cmp.Or(err, CheckStaying(ctx, o.c, o.inst.ID, replicas...)); err != nil {
 		return err

@@ -260,10 +260,6 @@ func LooksLikeID(s string) bool {
 
 // AmbiguousInstanceError lists the instances that match a reference which must name only one.
 func AmbiguousInstanceError(what string, found []api.Instance) error {
-	var b strings.Builder
-	fmt.Fprintf(&b, "%q matches %d instances:", what, len(found))
-	for _, i := range found {
-		fmt.Fprintf(&b, "\n  %s  %s  %s", i.ID, i.Name, i.Status)
-	}
-	return usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the ID")
+	rows := lists.Join(found, "\n  ", func(i api.Instance) string { return fmt.Sprintf("%s  %s  %s", i.ID, i.Name, i.Status) })
+	return usererr.Errorf(api.ExitUsage, "%q matches %d instances:\n  %s", what, len(found), rows).Hint("use the ID")
 }

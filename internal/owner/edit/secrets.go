@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -95,13 +96,8 @@ type Secret struct {
 }
 
 // CountSecrets counts the secrets that list sets, not those that it removes.
-func CountSecrets(list []Secret) (n int) {
-	for _, c := range list {
-		if !c.Remove {
-			n++
-		}
-	}
-	return n
+func CountSecrets(list []Secret) int {
+	return len(lists.Filter(list, func(s Secret) bool { return !s.Remove }))
 }
 
 // SealAll signs the secrets that differ from the instance's. A new instance has no recipients yet;

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -76,10 +77,7 @@ func KeepServiceSecrets(ctx context.Context, c *client.Client, i api.Instance, a
 	}); err != nil {
 		return nil, err
 	}
-	var opened []guestwire.Secret
-	for _, s := range all {
-		opened = append(opened, guestwire.Secret{Name: s.Name, Value: s.Value, Env: s.Env})
-	}
+	opened := lists.Map(all, func(s Secret) guestwire.Secret { return guestwire.Secret{Name: s.Name, Value: s.Value, Env: s.Env} })
 	own, err := guestwire.SecretsOfService(opened, i.Service, false, files)
 	for _, s := range own {
 		out = append(out, Secret{Name: s.Name, Value: s.Value, Env: s.Env})

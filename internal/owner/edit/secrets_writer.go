@@ -1,7 +1,6 @@
 package edit
 
 import (
-	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -11,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -71,26 +71,19 @@ func (p *SecretWriter) findRecipients(ctx context.Context) ([]stmt.Key, error) {
 		return nil, fmt.Errorf("%s: %w", p.Instance.Name, crdt.ErrNotFound)
 	}
 	v := client.ViewOf(network, self.Network.Root, raws)
-	claims := slices.DeleteFunc(slices.Clone(v.Claims(p.Instance.ID)), func(c crdt.Claim) bool {
-		return c.Owner != p.Instance.Owner || c.Slot >= spec.Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining ||
-			!v.MayRun(&spec, c.Node) || p.isDead(c.Node)
-	})
-	slices.SortStableFunc(claims, func(a, b crdt.Claim) int {
-		unready := func(c crdt.Claim) int {
-			if c.Ready {
-				return 0
-			}
-			return 1
-		}
-		return cmp.Compare(unready(a), unready(b))
-	})
-	var out []stmt.Key
-	for _, c := range claims {
-		if !slices.Contains(out, c.Node) && len(out) < crdt.MaxRecipients {
-			out = append(out, c.Node)
+	var ready, others []stmt.Key
+	for _, c := range v.Claims(p.Instance.ID) {
+		switch {
+		case c.Owner != p.Instance.Owner || c.Slot >= spec.Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining:
+		case !v.MayRun(&spec, c.Node) || p.isDead(c.Node):
+		case c.Ready:
+			ready = append(ready, c.Node)
+		default:
+			others = append(others, c.Node)
 		}
 	}
-	return out, nil
+	nodes := lists.Unique(append(ready, others...))
+	return nodes[:min(len(nodes), crdt.MaxRecipients)], nil
 }
 
 func (p *SecretWriter) isDead(node stmt.Key) bool {

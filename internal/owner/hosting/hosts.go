@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -137,11 +138,9 @@ func Resolve(ctx context.Context, c *client.Client, h client.Hosts, has []stmt.K
 		if err != nil {
 			return out, err
 		}
-		if !slices.Contains(out.Keys, key) {
-			out.Keys = append(out.Keys, key)
-		}
+		out.Keys = append(out.Keys, key)
 	}
-	slices.SortFunc(out.Keys, stmt.Key.Compare)
+	out.Keys = appinfo.SortedKeys(out.Keys)
 	return out, nil
 }
 

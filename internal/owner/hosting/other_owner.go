@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -35,11 +36,7 @@ func ForOtherOwner(ctx context.Context, c *client.Client, other stmt.Key) (clien
 	if choice.IsAny {
 		return client.Hosts{client.AnyHost}, nil
 	}
-	var hosts client.Hosts
-	for _, k := range choice.Keys {
-		hosts = append(hosts, k.String())
-	}
-	return hosts, nil
+	return lists.Map(choice.Keys, stmt.Key.String), nil
 }
 
 // The two steps by which an operator makes a node accept members.

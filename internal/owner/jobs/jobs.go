@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -129,14 +130,9 @@ func Pause(ctx context.Context, c *client.Client, i api.Instance, paused bool) e
 	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.JobsPaused = paused }); err != nil {
 		return err
 	}
-	var others []string
-	for _, j := range i.Spec.Jobs {
-		if i.Service != "" && j.Service != i.Service {
-			others = append(others, j.Name)
-		}
-	}
-	if len(others) > 0 {
-		progress.Warn(ctx, client.KindSharedVM, "this also applies to the jobs of the services that share the VM of %s: %s", i.Name, strings.Join(others, ", "))
+	if others := lists.Filter(i.Spec.Jobs, func(j api.Job) bool { return i.Service != "" && j.Service != i.Service }); len(others) > 0 {
+		names := lists.Join(others, ", ", func(j api.Job) string { return j.Name })
+		progress.Warn(ctx, client.KindSharedVM, "this also applies to the jobs of the services that share the VM of %s: %s", i.Name, names)
 	}
 	return nil
 }

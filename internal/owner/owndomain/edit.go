@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -188,9 +189,7 @@ func (d *draft) checkRule(r domain.Rule) error {
 
 // encodeRules keeps the former domains, and the entries that only a newer version can read.
 func (d *draft) encodeRules() (out []string, err error) {
-	for _, r := range d.rules {
-		out = append(out, r.String())
-	}
+	out = lists.Map(d.rules, domain.Rule.String)
 	for _, text := range d.spec.Domains {
 		if _, ok := domain.Parse(text); !ok {
 			out = append(out, text)

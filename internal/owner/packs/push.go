@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -136,11 +137,7 @@ func AcceptingNodes(nodes []api.Node, s crdt.Spec, without stmt.Key) []stmt.Key 
 		return n.Key == without || !plan.Welcomes(n.Labels, &s)
 	})
 	slices.SortStableFunc(nodes, func(x, y api.Node) int { return cmp.Compare(likely(x), likely(y)) })
-	var out []stmt.Key
-	for _, n := range nodes {
-		out = append(out, n.Key)
-	}
-	return out
+	return lists.Map(nodes, func(n api.Node) stmt.Key { return n.Key })
 }
 
 // WarnNoHost warns if no node would run a new owner's instances. The ticket is valid either way, so

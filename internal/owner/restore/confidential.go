@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/diskcheck"
@@ -69,10 +70,7 @@ func verifyConfidentialSource(ctx context.Context, c *client.Client, p *Plan) er
 	if m.Settings != nil {       // further names can only hold the app
 		signed.Settings.SecretNames = slices.Compact(slices.Sorted(slices.Values(slices.Concat(signed.Settings.SecretNames, m.Settings.SecretNames))))
 	}
-	var values []backup.Secret
-	for _, s := range secrets {
-		values = append(values, backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value})
-	}
+	values := lists.Map(secrets, func(s edit.Secret) backup.Secret { return backup.Secret{Name: s.Name, Env: s.Env, Value: s.Value} })
 	if err := signed.AddSecrets(values, true); err != nil {
 		progress.Warn(ctx, client.KindRestore, "the backup cannot name the secret variables of %s: %v", spec.Name, err)
 	} else if len(values) == 0 && m.Settings != nil {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
@@ -310,24 +311,14 @@ func warnOtherPack(ctx context.Context, c *client.Client, s *store.Store, i api.
 // pickDisks returns the set-aside disks with the given name, or with the latest one's name if name
 // is empty. It considers only disks on the node that runs their replica.
 func pickDisks(ctx context.Context, c *client.Client, all []client.NodeDisk, i api.Instance, name string) ([]client.NodeDisk, error) {
-	var aside, here []client.NodeDisk
-	var names []string
-	for _, d := range all {
-		if d.State != api.DiskAside || name != "" && d.Name != name {
-			if !slices.Contains(names, d.Name) && d.State == api.DiskAside {
-				names = append(names, d.Name)
-			}
-			continue
-		}
-		aside = append(aside, d)
-		if d.IsUsable(i) {
-			here = append(here, d)
-		}
-	}
+	allAside := lists.Filter(all, func(d client.NodeDisk) bool { return d.State == api.DiskAside })
+	aside := lists.Filter(allAside, func(d client.NodeDisk) bool { return name == "" || d.Name == name })
+	here := lists.Filter(aside, func(d client.NodeDisk) bool { return d.IsUsable(i) })
 	switch {
 	case name != "" && len(aside) == 0 && slices.ContainsFunc(all, func(d client.NodeDisk) bool { return d.Name == name }):
 		return pickDisksInUse(ctx, c, all, i, name)
-	case name != "" && len(aside) == 0 && len(names) > 0:
+	case name != "" && len(aside) == 0 && len(allAside) > 0:
+		names := lists.Unique(lists.Map(allAside, func(d client.NodeDisk) string { return d.Name }))
 		return nil, usererr.Errorf(api.ExitNotFound, "no disk %q of %s is set aside; these are: %s", name, i.Name, strings.Join(names, ", "))
 	case len(aside) == 0:
 		return nil, usererr.Errorf(api.ExitNotFound, "no disk of %s is set aside", i.Name).Hint("to list the disks: {form disk ls %s}", i.Name)

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -206,11 +207,8 @@ func (h *Inheritance) keepHosts(ctx context.Context) error {
 }
 
 // HostsOf returns the Hosts that name these keys.
-func HostsOf(keys []stmt.Key) (h client.Hosts) {
-	for _, k := range keys {
-		h = append(h, k.String())
-	}
-	return h
+func HostsOf(keys []stmt.Key) client.Hosts {
+	return lists.Map(keys, stmt.Key.String)
 }
 
 // HasPassword asks as a host does, because a delegate can remove the label.

@@ -181,21 +181,14 @@ func findUpdateTarget(mine []crdt.Spec, id, name string) (none crdt.Spec, _ erro
 	case 1:
 		return found[0], nil
 	}
-	var b strings.Builder
-	fmt.Fprintf(&b, "%d of your instances are called %q:", len(found), name)
-	for _, s := range found {
-		b.WriteString("\n  " + s.ID)
-	}
-	return none, usererr.Errorf(api.ExitUsage, "%s", b.String()).
+	ids := lists.Join(found, "\n  ", func(s crdt.Spec) string { return s.ID })
+	return none, usererr.Errorf(api.ExitUsage, "%d of your instances are called %q:\n  %s", len(found), name, ids).
 		Hint("to update one, pass its ID and the pack to {form update}").Hint("or create another instance with --name")
 }
 
 // PathsOf returns the paths of volumes.
-func PathsOf(volumes []storerun.Volume) (paths []string) {
-	for _, v := range volumes {
-		paths = append(paths, v.Path)
-	}
-	return paths
+func PathsOf(volumes []storerun.Volume) []string {
+	return lists.Map(volumes, func(v storerun.Volume) string { return v.Path })
 }
 
 // refuseServiceName fails if a ship would take the traffic of a service in a shared VM, or replace that whole VM.

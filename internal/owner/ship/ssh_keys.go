@@ -34,9 +34,7 @@ func (w *Settings) ChooseSSHKeys(ctx context.Context, c *client.Client, before c
 		if _, isUp := w.Env.Set[appinfo.ProjectVariable]; isUp { // form up adds no keys of such a kit
 			listed = nil
 		}
-		if w.SSHKeys, w.kitKeys = slices.Concat(before.SSHKeys, listed, w.SSHKeys), before.KitKeys; len(w.SSHKeys) > 0 {
-			w.SSHKeys = joinKeys(w.SSHKeys[0], w.SSHKeys)
-		}
+		w.SSHKeys, w.kitKeys = lists.Unique(slices.Concat(before.SSHKeys, listed, w.SSHKeys)), before.KitKeys
 		return nil
 	}
 	derived, err := keystore.SSHKey(key)
