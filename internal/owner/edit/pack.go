@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
@@ -20,18 +21,19 @@ import (
 
 // setSpecServices marks a spec whose pack has services, and unmarks any other. It changes s.Labels in place.
 func setSpecServices(s *crdt.Spec, root *store.Root) {
-	var list []string
-	for _, service := range root.Run.Services {
-		list = append(list, service.Name)
-	}
-	if len(list) > 0 {
+	if list := lists.Map(root.Run.Services, func(s store.Service) string { return s.Name }); len(list) > 0 {
 		value := names.FormatServices(strings.TrimPrefix(root.Name, root.Run.Project+"-"), list)
 		s.Env = client.Edits{Set: map[string]string{names.ServicesVariable: value}}.ApplyTo(s.Env)
 	} else if s.Env[names.ServicesVariable] != "" {
 		s.Env = client.Edits{Drop: []string{names.ServicesVariable, guestwire.StoppedVariable}}.ApplyTo(s.Env)
 	}
-	if delete(s.Labels, plan.ServicesLabel); root.Run.NeedsServices() {
-		s.Labels = client.Edits{Set: map[string]string{plan.ServicesLabel: plan.ServicesRun}}.ApplyTo(s.Labels)
+	setLabelIf(root.Run.NeedsServices(), s, plan.ServicesLabel, plan.ServicesRun)
+}
+
+// setLabelIf gives a spec a label that its pack needs, and otherwise removes the label. It changes s.Labels in place.
+func setLabelIf(isNeeded bool, s *crdt.Spec, label, value string) {
+	if delete(s.Labels, label); isNeeded {
+		s.Labels = client.Edits{Set: map[string]string{label: value}}.ApplyTo(s.Labels)
 	}
 }
 
@@ -49,22 +51,10 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	s.Pack = id.String()
 	s.VCPU, s.MemoryBytes, s.DiskBytes = root.Run.VCPU, root.Run.MemoryBytes, root.Run.HostDisk()
 	s.Labels = maps.Clone(s.Labels)
-	delete(s.Labels, plan.VolumesLabel)
-	if len(root.Run.Volumes) > 0 {
-		s.Labels = client.Edits{Set: map[string]string{plan.VolumesLabel: plan.VolumesKept}}.ApplyTo(s.Labels)
-	}
-	delete(s.Labels, plan.ImagesLabel)
-	if root.Run.Image != "" {
-		s.Labels = client.Edits{Set: map[string]string{plan.ImagesLabel: plan.ImagesRun}}.ApplyTo(s.Labels)
-	}
-	delete(s.Labels, plan.MountsLabel)
-	if root.Run.NeedsMerging() {
-		s.Labels = client.Edits{Set: map[string]string{plan.MountsLabel: plan.MountsMerged}}.ApplyTo(s.Labels)
-	}
-	delete(s.Labels, place.ArchLabel)
-	if root.Arch != "" {
-		s.Labels = client.Edits{Set: map[string]string{place.ArchLabel: root.Arch}}.ApplyTo(s.Labels)
-	}
+	setLabelIf(len(root.Run.Volumes) > 0, s, plan.VolumesLabel, plan.VolumesKept)
+	setLabelIf(root.Run.Image != "", s, plan.ImagesLabel, plan.ImagesRun)
+	setLabelIf(root.Run.NeedsMerging(), s, plan.MountsLabel, plan.MountsMerged)
+	setLabelIf(root.Arch != "", s, place.ArchLabel, root.Arch)
 	setSpecServices(s, root)
 	s.Partition = root.Run.Partition
 	var options []string
@@ -80,9 +70,5 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 		}
 	}
 	s.Expose = append(s.Expose, options...)
-	var gpus []string
-	for _, g := range root.Run.GPU {
-		gpus = append(gpus, fmt.Sprintf("%s:%d", g.Model, g.Count))
-	}
-	s.GPU = strings.Join(gpus, ",")
+	s.GPU = lists.Join(root.Run.GPU, ",", func(g store.GPU) string { return fmt.Sprintf("%s:%d", g.Model, g.Count) })
 }
