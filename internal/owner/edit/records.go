@@ -207,15 +207,8 @@ func ReadDeletedRecords(ctx context.Context, c *client.Client, au *crdt.Author) 
 
 // OpenRecordSecrets decrypts the values in a record, including a site's password and the schedule of backups. It needs
 // the owner's own key.
-func OpenRecordSecrets(c *client.Client, r crdt.Record) (secrets []Secret, err error) {
-	for _, s := range release.KeptValues([]crdt.Record{r}) {
-		opened, err := OpenSecret(c, s)
-		if err != nil {
-			return nil, err
-		}
-		secrets = append(secrets, opened)
-	}
-	return secrets, nil
+func OpenRecordSecrets(c *client.Client, r crdt.Record) ([]Secret, error) {
+	return openEach(c, release.KeptValues([]crdt.Record{r}))
 }
 
 // EraseRecords replaces records of DeletedRecords by empty ones.

@@ -86,11 +86,12 @@ func KeepServiceSecrets(ctx context.Context, c *client.Client, i api.Instance, a
 }
 
 // OpenSecrets decrypts the secrets that an instance's guests receive.
-func OpenSecrets(c *client.Client, secrets []crdt.Secret) (out []Secret, err error) {
+func OpenSecrets(c *client.Client, secrets []crdt.Secret) ([]Secret, error) {
+	return openEach(c, lists.Filter(secrets, func(s crdt.Secret) bool { return IsGuestSecret(s.Name) }))
+}
+
+func openEach(c *client.Client, secrets []crdt.Secret) (out []Secret, err error) {
 	for _, s := range secrets {
-		if !IsGuestSecret(s.Name) {
-			continue
-		}
 		opened, err := OpenSecret(c, s)
 		if err != nil {
 			return nil, err

@@ -282,11 +282,8 @@ func (j *restoreJob) resumeInstance(ctx context.Context, mark func(*crdt.Spec)) 
 }
 
 func (j *restoreJob) nameRestore(s *crdt.Spec) {
-	if s.Restores == nil {
-		s.Restores = map[int]crdt.Restore{}
-	}
 	if begun := s.Restores[j.plan.Slot]; begun.ID == j.entry.ID {
 		j.entry.On = cmp.Or(j.entry.On, begun.On)
 	}
-	s.Restores[j.plan.Slot] = j.entry
+	edit.SetOrder(&s.Restores, j.plan.Slot, j.entry)
 }

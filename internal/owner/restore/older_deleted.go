@@ -2,16 +2,13 @@ package restore
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io/fs"
-	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -36,13 +33,7 @@ func recallHosts(c *client.Client, id string) (hosting.Choice, error) {
 		return hosting.Choice{}, nil
 	}
 	var saved rememberedHosts
-	data, err := os.ReadFile(filepath.Join(c.PackStore().Dir+"-deleted-hosts", id))
-	if errors.Is(err, fs.ErrNotExist) {
-		return hosting.Choice{}, nil
-	} else if err == nil {
-		err = json.Unmarshal(data, &saved)
-	}
-	if err != nil {
+	if err := jsonfile.ReadIfExists(filepath.Join(c.PackStore().Dir+"-deleted-hosts", id), &saved); err != nil {
 		return hosting.Choice{}, usererr.Errorf(api.ExitFailed, "read the hosts of the deleted instance %s: %w", id, err).Hint("name the hosts with --on")
 	}
 	return hosting.Choice{Keys: saved.Hosts, IsAny: saved.Any}, nil

@@ -287,13 +287,8 @@ func warnLeftVolumes(ctx context.Context, name string, left []string) {
 // that cannot be compared.
 func warnOtherPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string, asked bool) error {
 	for _, d := range back {
-		if d.Pack == pack {
+		if packs.HaveSameFiles(ctx, c, s, d.Pack, pack) {
 			continue
-		}
-		if root := c.FindRoot(ctx, s, pack); root != nil && d.Pack != "" {
-			if files, err := packs.Compare(ctx, c, s, d.Pack, cid.MustParse(pack), root); err == nil && (files == packs.SameFiles || files == packs.SamePack) {
-				continue
-			}
 		}
 		hint := advice.Textf("the replicas ran different packs; to see which: {form disk ls %s}", i.Name)
 		switch {

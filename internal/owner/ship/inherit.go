@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -231,7 +232,7 @@ func (h *Inheritance) OpenSecret(s Source, name string) (edit.Secret, error) {
 	all := h.Author.Secrets(s.Spec.ID)
 	if s.Deletion != nil {
 		for _, c := range s.Deletion.Secrets {
-			all = append(all, crdt.Secret{Name: c.Was.Name, Env: c.Was.Env, Box: c.Was.Box, Sum: c.Was.Sum})
+			all = append(all, release.AsSecret(c.Was))
 		}
 	}
 	if at := slices.IndexFunc(all, func(o crdt.Secret) bool { return o.Name == name && len(o.Box) > 0 }); at >= 0 {

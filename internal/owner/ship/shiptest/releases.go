@@ -42,9 +42,7 @@ func (r *Releases) Spec() crdt.Spec { return r.Instances()[0] }
 
 // Instance reads the instance through the API.
 func (r *Releases) Instance() api.Instance {
-	i, err := r.Client.API().Instance(r.T.Context(), r.Spec().ID)
-	must(r.T, err)
-	return i
+	return r.Node.Instance(r.Client, r.Spec().ID)
 }
 
 // Ship signs a release with these files.
