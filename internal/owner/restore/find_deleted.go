@@ -206,10 +206,6 @@ func noVolumesError(ctx context.Context, c *client.Client, h client.Ref, all []d
 // ID, and the IDs of all such instances that have events. Every node records the events of all
 // instances. last is zero if this node has none.
 func lastEventOfDeleted(ctx context.Context, c *client.Client, name string) (last history.PastEvent, recorded map[string]bool, err error) {
-	owner, err := c.Owner()
-	if err != nil {
-		return last, nil, err
-	}
 	author, err := c.LoadAuthorFor(ctx)
 	if err != nil {
 		return last, nil, err
@@ -220,7 +216,7 @@ func lastEventOfDeleted(ctx context.Context, c *client.Client, name string) (las
 	}
 	err = c.API().History(ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
 		// A replica may report its end long after the deletion, so only events of the whole instance count.
-		if e.Owner != owner || e.Slot >= 0 || alive[e.Instance] || e.Name != name && e.Instance != name {
+		if e.Owner != author.Owner() || e.Slot >= 0 || alive[e.Instance] || e.Name != name && e.Instance != name {
 			return nil
 		}
 		// A node records the changes of one second in any order, so a deletion may follow the

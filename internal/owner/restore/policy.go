@@ -51,7 +51,7 @@ func (p *Plan) isSameApp() bool {
 func planProtection(ctx context.Context, c *client.Client, p *Plan) error {
 	_, spec, err := c.LoadSpec(ctx, p.Instance)
 	if err == nil && p.Replaces && !p.mayChangeHosts() {
-		err = requireSameHosts(ctx, c, p.Instance, p.target.On)
+		err = requireSameHosts(ctx, c, p.Instance, spec, p.target.On)
 	}
 	if err == nil {
 		err = requireSavedHosts(ctx, c, p, spec)
@@ -101,13 +101,9 @@ func joinHosts(keys []stmt.Key) string { return lists.Join(keys, ",", stmt.Key.S
 
 // requireSameHosts fails if on differs from the hosts of an existing instance, which a restore does not
 // move. Equal ones pass, so that an interrupted command can be repeated.
-func requireSameHosts(ctx context.Context, c *client.Client, i api.Instance, on client.Hosts) error {
+func requireSameHosts(ctx context.Context, c *client.Client, i api.Instance, spec crdt.Spec, on client.Hosts) error {
 	if on == nil {
 		return nil
-	}
-	_, spec, err := c.LoadSpec(ctx, i)
-	if err != nil {
-		return err
 	}
 	hosts, err := hosting.Resolve(ctx, c, on, spec.Operators, spec.Grant)
 	if err != nil || slices.Equal(hosts.Keys, spec.Operators) {

@@ -139,10 +139,7 @@ func sizeBuilder(n api.Node, owner stmt.Key, idle *crdt.Spec) (size crdt.Resourc
 
 // placeBuilder prefers a node that has a cache, then one with KVM, then the one with the most memory.
 func placeBuilder(ctx context.Context, c *client.Client, au *crdt.Author, nodes []api.Node, arch string) (best builderPlace, err error) {
-	owner, err := c.Owner()
-	if err != nil {
-		return best, err
-	}
+	owner := au.Owner()
 	instances, err := c.API().Instances(ctx, &owner)
 	if err != nil {
 		return best, err
