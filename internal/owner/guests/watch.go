@@ -3,7 +3,6 @@ package guests
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"net"
 	"slices"
 	"strings"
@@ -36,9 +35,9 @@ func (g *Conn) CloseWrite() error {
 // sends no reset, and a restarted VM has a new mesh key, so packets on an old connection are
 // neither answered nor refused.
 type Watch struct {
-	getInstance func(context.Context) (api.Instance, error)
-	interval    time.Duration
-	log         *slog.Logger
+	c        *client.Client
+	id       string
+	interval time.Duration
 
 	mu    sync.Mutex
 	conns map[*Conn]context.CancelCauseFunc
@@ -46,10 +45,7 @@ type Watch struct {
 
 // NewWatch checks the replicas of an instance at each interval, while it tracks a connection.
 func NewWatch(ctx context.Context, c *client.Client, id string, interval time.Duration) *Watch {
-	w := &Watch{
-		getInstance: func(ctx context.Context) (api.Instance, error) { return c.API().Instance(ctx, id) },
-		interval:    interval, log: c.Logger(), conns: map[*Conn]context.CancelCauseFunc{},
-	}
+	w := &Watch{c: c, id: id, interval: interval, conns: map[*Conn]context.CancelCauseFunc{}}
 	go w.run(ctx)
 	return w
 }
@@ -76,7 +72,7 @@ func (w *Watch) run(ctx context.Context) {
 		}
 		i, err := w.pollInstance(ctx)
 		if err != nil && api.ExitCode(err) != api.ExitNotFound {
-			w.log.Debug("cannot read the state of the replicas", "err", err) // keep the connections
+			w.c.Logger().Debug("cannot read the state of the replicas", "err", err) // keep the connections
 			continue
 		}
 		w.cancelDeadConns(i)
@@ -92,7 +88,7 @@ func (w *Watch) isIdle() bool {
 func (w *Watch) pollInstance(ctx context.Context) (api.Instance, error) {
 	ctx, cancel := context.WithTimeout(ctx, 3*w.interval)
 	defer cancel()
-	return w.getInstance(ctx)
+	return w.c.API().Instance(ctx, w.id)
 }
 
 func (w *Watch) cancelDeadConns(i api.Instance) {
