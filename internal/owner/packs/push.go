@@ -23,11 +23,8 @@ import (
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
-	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 )
-
-var _ store.Fetcher = (*p2p.Node)(nil)
 
 // maxPushTries limits the other nodes that are asked to fetch a pack when the entry node refuses
 // it.
