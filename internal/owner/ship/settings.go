@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
 	"fmt"
 	"maps"
 	"strings"
@@ -68,22 +67,14 @@ func (w Settings) Check(name string) error {
 	if err := (storerun.Settings{Replicate: w.Replicate}).Check(); err != nil {
 		return usererr.Errorf(api.ExitUsage, "%w", err)
 	}
-	what := "--name, --env, --label, --ssh-key"
-	if name == "" {
-		name = "x"
-	}
-	_, key, err := ed25519.GenerateKey(rand.Reader)
+	au, err := crdt.NewAuthor(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), stmt.NetworkID{}, nil)
 	if err != nil {
 		return fmt.Errorf("validate the flags: %w", err)
 	}
-	au, err := crdt.NewAuthor(key, stmt.NetworkID{}, nil)
-	if err != nil {
-		return fmt.Errorf("validate the flags: %w", err)
-	}
-	spec := crdt.Spec{Name: name}
+	spec := crdt.Spec{Name: cmp.Or(name, "x")}
 	w.Change(&spec)
 	if _, _, err = au.Create(spec); err != nil {
-		return fmt.Errorf("%s: %w", what, err)
+		return fmt.Errorf("--name, --env, --label, --ssh-key: %w", err)
 	}
 	return nil
 }
