@@ -43,7 +43,7 @@ func WarnDisksLeftBehind(ctx context.Context, c *client.Client, now api.Instance
 func HintMoveBack(ctx context.Context, c *client.Client, e *usererr.Error, i api.Instance, slot int, node stmt.Key, then string) *usererr.Error {
 	name := c.NodeName(ctx, node)
 	if len(i.Spec.Operators) > 0 {
-		l, err := Load(ctx, c, hostsSpec(i))
+		l, err := Load(ctx, c, PlacementOf(i))
 		if n, _ := l.Find(node); err != nil {
 			progress.Warn(ctx, client.KindHosts, "cannot tell whether %s is still a host of %s: %v", name, i.Name, err)
 		} else if !l.Allows(n) {

@@ -23,7 +23,7 @@ func RefusalHints(ctx context.Context, c *client.Client, i api.Instance) (hints 
 		return nil, nil
 	}
 	kept := keptByRefusers(i)
-	l, err := Load(ctx, c, hostsSpec(i))
+	l, err := Load(ctx, c, PlacementOf(i))
 	if err != nil {
 		return nil, fmt.Errorf("look up the operators that refuse %s: %w", i.Name, err)
 	}
@@ -53,9 +53,4 @@ func RefusalRemedies(i api.Instance) []advice.Text {
 		move = advice.Textf("to run it on other nodes: {form update %s --on NODE --replicate sync}", i.Name)
 	}
 	return []advice.Text{move, advice.Textf("to save its data: {form backups create %s}", i.Name)}
-}
-
-// hostsSpec returns a spec with the fields that decide which nodes may host an instance.
-func hostsSpec(i api.Instance) crdt.Spec {
-	return crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 }

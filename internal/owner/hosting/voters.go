@@ -60,9 +60,9 @@ func ParseVoters(text string) (Voters, error) {
 	return w, nil
 }
 
-// PlacementOf returns the part of an instance's spec that ChooseVoters reads.
+// PlacementOf returns the part of an instance's spec that decides which nodes may host it, and vote for it.
 func PlacementOf(i api.Instance) crdt.Spec {
-	return crdt.Spec{Name: i.Name, Owner: i.Owner, Voters: i.Spec.Voters, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
+	return crdt.Spec{ID: i.ID, Name: i.Name, Owner: i.Owner, Voters: i.Spec.Voters, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 }
 
 // ChooseVoters returns an instance's voters under a partition contract. s has its name, its hosts and its
