@@ -178,6 +178,14 @@ func ExitCode(err error) int {
 	return cmp.Or(code, api.ExitFailed)
 }
 
+// Code returns the code of an error of this package, or "" for nil.
+func Code(err error) codes.Code {
+	if code := codes.Of(err); code != codes.Other {
+		return code
+	}
+	return api.CodeOfExit(ExitCode(err))
+}
+
 var revokedKeyHints = []advice.Text{
 	advice.Textf("replace the revoked key: run {form key new --out new.key}, and set FORM_KEY_FILE=new.key"),
 	advice.Textf("then the owner adds the new key's ID: {form key device add KEY --may SCOPES}"),
