@@ -4,22 +4,21 @@
 package await
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"io"
-	"path"
 	"slices"
 	"time"
+
+	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -73,17 +72,6 @@ func Stopped(ctx context.Context, c *client.Client, i api.Instance) error {
 	return err
 }
 
-// secretRetry is the time between two checks of a guest's secret.
-const secretRetry = 500 * time.Millisecond
-
-// compareSecret returns the exit code of cmp. A paused guest does not answer, so it gives up early.
-func compareSecret(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name string, value []byte) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
-	stdio := guestwire.ExecIO{Stdin: bytes.NewReader(value), Stdout: io.Discard, Stderr: io.Discard}
-	return guests.RunMaintenance(ctx, c, i, r, []string{"/usr/bin/cmp", "-s", "-", path.Join(guestwire.SecretsDir, name)}, stdio)
-}
-
 // hasStoppedAlone reports whether all replicas of a shared VM run without a service.
 func hasStoppedAlone(i api.Instance, service string) bool {
 	return slices.Contains(appinfo.ListStoppedServices(i.Spec.Env), service) &&
@@ -108,6 +96,64 @@ func Service(ctx context.Context, c *client.Client, i api.Instance) error {
 		return now.Status == api.StatusSuccess, nil
 	})
 	return err
+}
+
+// Finish says what follows a signed change of an instance's replicas.
+type Finish struct {
+	Wait, All bool // wait until a replica is ready, or with All every one
+	Starts    bool // the change also starts a stopped instance
+}
+
+// FinishChange follows Stop, Start, Restart and Scale. It gives confidential guests their key, and waits or else
+// warns about the quota. i is the instance before the change. isReady is true after a successful wait.
+func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finish) (isReady bool, err error) {
+	if _, err := SpreadKey(ctx, c, i.ID, DefaultHold); err != nil {
+		return false, err
+	}
+	switch {
+	case !f.Wait:
+		edit.WarnQuota(ctx, c, i.ID)
+	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
+		progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for\nhint: {form start %[1]s --wait}", i.Name)
+	default:
+		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: true}); err == nil {
+			err = Service(ctx, c, i)
+		}
+		return err == nil, err
+	}
+	return false, nil
+}
+
+// Change waits until an instance whose pack stays is ready again, and also the service that i names.
+func Change(ctx context.Context, c *client.Client, i api.Instance, all bool) error {
+	if err := Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: all}); err != nil {
+		return err
+	}
+	return Service(ctx, c, i)
+}
+
+// Status waits until none of the instances in list, from status.FindByRefOrPack, is pending. It
+// returns their latest states.
+func Status(ctx context.Context, c *client.Client, arg string, list []api.Instance) ([]api.Instance, error) {
+	report := NewReporter(ctx, c, "waiting")
+	defer report.Done()
+	only := list[0].ID
+	if _, err := cid.Decode(arg); err == nil {
+		only = ""
+	}
+	err := c.Watch(ctx, only, func(w *client.Waiting) (bool, error) {
+		var err error
+		if list, err = status.FindByRefOrPack(ctx, c, arg); err != nil {
+			return false, err
+		}
+		decided := true
+		for _, i := range list {
+			decided = decided && i.Status != api.StatusPending && !w.MayBeMended(i)
+			report.reportCheck(ctx, i, decided && len(list) == 1)
+		}
+		return decided, nil
+	})
+	return list, err
 }
 
 // Goal reports whether a wait is over. An error ends the wait too.

@@ -1,9 +1,12 @@
 package await
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"path"
 	"slices"
 	"sync"
 	"time"
@@ -15,8 +18,10 @@ import (
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -79,6 +84,17 @@ func Secret(ctx context.Context, c *client.Client, id, name string, value []byte
 		return usererr.Errorf(api.ExitTimeout, "timed out: %v", missing).Hint("to check each replica: {form inspect %s}", i.Name)
 	}
 	return err
+}
+
+// secretRetry is the time between two checks of a guest's secret.
+const secretRetry = 500 * time.Millisecond
+
+// compareSecret returns the exit code of cmp. A paused guest does not answer, so it gives up early.
+func compareSecret(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name string, value []byte) (int, error) {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	stdio := guestwire.ExecIO{Stdin: bytes.NewReader(value), Stdout: io.Discard, Stderr: io.Discard}
+	return guests.RunMaintenance(ctx, c, i, r, []string{"/usr/bin/cmp", "-s", "-", path.Join(guestwire.SecretsDir, name)}, stdio)
 }
 
 // ResyncSecrets re-encrypts an instance's secrets if a replica waits for them.
