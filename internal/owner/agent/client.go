@@ -17,7 +17,7 @@ type Path struct{ conn net.Conn }
 // Reach asks the agent at socket for a replica, and returns when the replica answers over the mesh.
 // If hasty is true and the replica recently did not answer, Reach returns ErrSilent at once.
 func Reach(ctx context.Context, socket string, t Target, hasty bool) (*Path, error) {
-	c, err := callAgent(ctx, socket, request{Version: Version, Op: opReach, Target: t, Hasty: hasty}, nil)
+	c, err := callAgent(ctx, socket, request{Version: Version, Op: opReach, Target: t, Hasty: hasty}, &reply{})
 	if err != nil {
 		return nil, err
 	}
@@ -52,7 +52,7 @@ func StatusOf(ctx context.Context, socket string) (Status, error) {
 // Stop stops an agent of any version, with all its connections. It returns when the agent has
 // closed the control connection.
 func Stop(ctx context.Context, socket string) error {
-	c, err := callAgent(ctx, socket, request{Version: Version, Op: opStop}, nil)
+	c, err := callAgent(ctx, socket, request{Version: Version, Op: opStop}, &reply{})
 	if err != nil {
 		return err
 	}
@@ -70,9 +70,6 @@ func callAgent(ctx context.Context, socket string, r request, into *reply) (net.
 	c, err := d.DialContext(ctx, "unix", socket)
 	if err != nil {
 		return nil, fmt.Errorf("agent: %w", err)
-	}
-	if into == nil {
-		into = &reply{}
 	}
 	if err := exchangeMessage(ctx, c, r, into); err != nil {
 		return nil, errors.Join(err, c.Close())

@@ -82,7 +82,7 @@ type Mesh struct {
 	device          *embedded.Device
 	mesh            *wg.Mesh
 	stack           *userStack // nil with a TUN
-	refreshRequests chan chan struct{}
+	refreshRequests chan struct{}
 	peersChanged    chan struct{} // capacity 1; see News
 	retry           chan Peer     // silent peers to ping again
 
@@ -102,7 +102,7 @@ func New(cfg Config) (*Mesh, error) {
 	}
 	m := &Mesh{
 		cfg: cfg, space: space, address: cfg.Identity.Address(space),
-		refreshRequests: make(chan chan struct{}), peersChanged: make(chan struct{}, 1), retry: make(chan Peer, maxRetries), uses: map[wg.Key]int{},
+		refreshRequests: make(chan struct{}), peersChanged: make(chan struct{}, 1), retry: make(chan Peer, maxRetries), uses: map[wg.Key]int{},
 	}
 	if m.socket, err = carrier.Listen(0, netip.Addr{}); err != nil {
 		return nil, err
@@ -135,7 +135,7 @@ func (m *Mesh) openDevice() (err error) {
 	if m.cfg.TUN != nil {
 		dev, err = m.cfg.TUN(m.Addresses())
 	} else {
-		m.stack, err = newStack(m.Addresses(), MTU)
+		m.stack, err = newStack(m.Addresses())
 		dev = m.stack
 	}
 	if err != nil {
@@ -168,9 +168,6 @@ func (m *Mesh) localAddresses() []netip.AddrPort {
 	}
 	return out
 }
-
-// Address returns the device's IPv6 address.
-func (m *Mesh) Address() netip.Addr { return m.address }
 
 // Addresses returns the device's IPv6 and IPv4 addresses.
 func (m *Mesh) Addresses() []netip.Addr {
@@ -320,9 +317,8 @@ func (m *Mesh) lookupPeer(ctx context.Context, t Target) (Peer, error) {
 func (m *Mesh) Refresh(ctx context.Context) error {
 	// The first of the two rounds may have started before this call.
 	for range 2 {
-		done := make(chan struct{})
 		select {
-		case m.refreshRequests <- done:
+		case m.refreshRequests <- struct{}{}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -377,7 +373,7 @@ func (r *ReachedPeer) Dial(ctx context.Context, port uint16) (net.Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("port %d of %s: %w", port, r.peer, err)
 	}
-	return &pathConn{halfCloser: c, done: r.m.holdPath(wg.Key(r.peer.Key))}, nil
+	return &pathConn{TCPConn: c, done: r.m.holdPath(wg.Key(r.peer.Key))}, nil
 }
 
 // dial4 connects over IPv4. The timeout is short, because a peer that has assigned the address to
@@ -391,20 +387,15 @@ func (r *ReachedPeer) dial4(ctx context.Context, port uint16) (*gonet.TCPConn, e
 	return r.m.stack.dial(ctx, netip.AddrPortFrom(r.peer.Address4, port))
 }
 
-type halfCloser interface {
-	net.Conn
-	CloseWrite() error
-}
-
 // pathConn is a connection that keeps its peer's path alive.
 type pathConn struct {
-	halfCloser
+	*gonet.TCPConn
 	done func()
 }
 
 func (u *pathConn) Close() error {
 	u.done()
-	return u.halfCloser.Close()
+	return u.TCPConn.Close()
 }
 
 // pingUntilAnswered sends ICMPv6 echo requests until one is answered, and returns how many it sent.

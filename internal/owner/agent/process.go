@@ -133,7 +133,7 @@ func (p Location) Listen() (net.Listener, error) {
 
 // WaitForExit waits until no process is the device's agent.
 func (p Location) WaitForExit(ctx context.Context) error {
-	unlock, err := lockFile(ctx, p.File("lock"))
+	unlock, err := p.Lock(ctx, "lock")
 	if err != nil {
 		return err
 	}
@@ -141,9 +141,24 @@ func (p Location) WaitForExit(ctx context.Context) error {
 	return nil
 }
 
-// Lock waits for an exclusive lock on the agent's file with the extension end.
+// Lock creates the agent's file with the extension end, and waits for an exclusive lock on it.
 func (p Location) Lock(ctx context.Context, end string) (unlock func(), err error) {
-	return lockFile(ctx, p.File(end))
+	f, err := os.OpenFile(p.File(end), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("agent: %w", err)
+	}
+	got := make(chan error, 1)
+	go func() { got <- syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }()
+	select {
+	case err := <-got:
+		if err != nil {
+			return nil, errors.Join(fmt.Errorf("agent: lock: %w", err), f.Close())
+		}
+		return func() { f.Close() }, nil
+	case <-ctx.Done():
+		go func() { <-got; f.Close() }() // Flock cannot be cancelled; process exit ends it at the latest
+		return nil, ctx.Err()
+	}
 }
 
 // ErrAlreadyRunning means that another process is the device's agent.
@@ -163,7 +178,7 @@ func (p Location) EnsureRunning(ctx context.Context, start func(context.Context)
 	if _, err := StatusOf(ctx, p.Socket()); err == nil {
 		return nil
 	}
-	unlock, err := lockFile(ctx, p.File("start")) // only one process starts an agent
+	unlock, err := p.Lock(ctx, "start") // only one process starts an agent
 	if err != nil {
 		return err
 	}
@@ -180,26 +195,6 @@ func (p Location) EnsureRunning(ctx context.Context, start func(context.Context)
 		}
 	}
 	return start(ctx)
-}
-
-// lockFile creates a file and waits for an exclusive lock on it.
-func lockFile(ctx context.Context, path string) (unlock func(), err error) {
-	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, fmt.Errorf("agent: %w", err)
-	}
-	got := make(chan error, 1)
-	go func() { got <- syscall.Flock(int(f.Fd()), syscall.LOCK_EX) }()
-	select {
-	case err := <-got:
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("agent: lock: %w", err), f.Close())
-		}
-		return func() { f.Close() }, nil
-	case <-ctx.Done():
-		go func() { <-got; f.Close() }() // Flock cannot be cancelled; process exit ends it at the latest
-		return nil, ctx.Err()
-	}
 }
 
 // maxLaunch limits an agent's launch parameters, in bytes.

@@ -32,7 +32,6 @@ type userStack struct {
 	stack     *stack.Stack
 	link      *channel.Endpoint
 	events    chan tun.Event
-	mtu       int
 	keepAlive keepAlive
 	ctx       context.Context // cancelled by Close
 	cancel    context.CancelFunc
@@ -53,14 +52,14 @@ const (
 	stackQueue = 1024 // packets that wait for the device
 )
 
-func newStack(addresses []netip.Addr, mtu int) (*userStack, error) {
+func newStack(addresses []netip.Addr) (*userStack, error) {
 	s := &userStack{
 		stack: stack.New(stack.Options{
 			NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
 			TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, icmp.NewProtocol6, icmp.NewProtocol4},
 			HandleLocal:        true,
 		}),
-		link: channel.New(stackQueue, uint32(mtu), ""), events: make(chan tun.Event, 1), mtu: mtu, keepAlive: defaultKeepAlive,
+		link: channel.New(stackQueue, MTU, ""), events: make(chan tun.Event, 1), keepAlive: defaultKeepAlive,
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	if err := s.configureNIC(addresses); err != nil {
@@ -209,7 +208,7 @@ func (s *userStack) Close() error {
 }
 
 func (s *userStack) File() *os.File           { return nil }
-func (s *userStack) MTU() (int, error)        { return s.mtu, nil }
+func (s *userStack) MTU() (int, error)        { return MTU, nil }
 func (s *userStack) Name() (string, error)    { return "go", nil }
 func (s *userStack) Events() <-chan tun.Event { return s.events }
 func (s *userStack) BatchSize() int           { return 1 }

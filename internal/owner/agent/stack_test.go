@@ -19,7 +19,7 @@ func linkedStacks(t *testing.T) (a, b *userStack, cut func()) {
 	t.Helper()
 	var isCut atomic.Bool
 	open := func(address string) *userStack {
-		s, err := newStack([]netip.Addr{netip.MustParseAddr(address)}, MTU)
+		s, err := newStack([]netip.Addr{netip.MustParseAddr(address)})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -56,8 +56,7 @@ func (m *Mesh) awaitRefresh(ctx context.Context, stalls *stallDetector, least, l
 			return
 		case <-due:
 			return
-		case done := <-m.refreshRequests:
-			close(done)
+		case <-m.refreshRequests:
 			return
 		case <-looks.C:
 			peers, err := m.device.Peers()
