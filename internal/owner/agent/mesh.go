@@ -17,6 +17,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/mesh"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg"
@@ -243,10 +244,7 @@ func (m *Mesh) updatePeers(ctx context.Context) error {
 
 // programPeers passes the peers to the device. The caller holds m.mu.
 func (m *Mesh) programPeers() {
-	peers := make([]mesh.Peer, len(m.known.Peers))
-	for i, p := range m.known.Peers {
-		peers[i] = p.Peer
-	}
+	peers := lists.Map(m.known.Peers, func(p Peer) mesh.Peer { return p.Peer })
 	want := mesh.WireGuardPeers(peers)
 	for i, w := range want {
 		if m.uses[w.Key] > 0 {

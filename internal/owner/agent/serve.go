@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -57,9 +58,7 @@ type server struct {
 	since        time.Time
 	connsChanged chan struct{} // capacity 1: the number of connections has changed
 	open         sync.WaitGroup
-
-	mu    sync.Mutex
-	conns int
+	conns        atomic.Int64
 }
 
 func (s *server) acceptLoop(ctx context.Context, l net.Listener) error {
@@ -100,18 +99,10 @@ func (s *server) tryAddConn() bool {
 
 func (s *server) removeConn() { s.addConns(-1) }
 
-func (s *server) addConns(by int) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.conns += by
+func (s *server) addConns(by int64) int {
+	count := s.conns.Add(by)
 	wakeup.Send(s.connsChanged)
-	return s.conns
-}
-
-func (s *server) isIdle() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.conns == 0
+	return int(count)
 }
 
 func (s *server) stopWhenIdle(ctx context.Context, idle time.Duration) {
@@ -122,7 +113,7 @@ func (s *server) stopWhenIdle(ctx context.Context, idle time.Duration) {
 		case <-ctx.Done():
 			return
 		case <-s.connsChanged:
-			if timer.Stop(); s.isIdle() {
+			if timer.Stop(); s.conns.Load() == 0 {
 				timer.Reset(idle)
 			}
 		case <-timer.C:

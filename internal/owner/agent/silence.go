@@ -1,8 +1,11 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,13 +42,8 @@ func (s *silenceTracker) markSilent(key wg.Key, now time.Duration, handshake tim
 		s.peers = map[wg.Key]silentPeer{}
 	}
 	if _, known := s.peers[key]; !known && len(s.peers) >= maxSilent {
-		oldest, first := wg.Key{}, true
-		for k, o := range s.peers { // any order: any of the equally old entries may go
-			if first || o.since < s.peers[oldest].since {
-				oldest, first = k, false
-			}
-		}
-		delete(s.peers, oldest)
+		byAge := func(a, b wg.Key) int { return cmp.Compare(s.peers[a].since, s.peers[b].since) }
+		delete(s.peers, slices.MinFunc(slices.Collect(maps.Keys(s.peers)), byAge)) // any of the equally old entries may go
 	}
 	s.peers[key] = silentPeer{now, handshake}
 }
