@@ -84,7 +84,7 @@ type Mesh struct {
 	mesh            *wg.Mesh
 	stack           *userStack // nil with a TUN
 	refreshRequests chan struct{}
-	peersChanged    chan struct{} // capacity 1; see News
+	peersChanged    chan struct{} // capacity 1; see PeersChanged
 	retry           chan Peer     // silent peers to ping again
 
 	mu      sync.Mutex

@@ -251,7 +251,7 @@ func Start(ctx context.Context, argv []string, launch any, logFile string) error
 	}
 }
 
-// awaitReady waits for the line that Ready writes.
+// awaitReady waits for the line that ReportReady writes.
 func awaitReady(r io.Reader, logFile string) error {
 	line, err := bufio.NewReader(io.LimitReader(r, maxLine)).ReadString('\n')
 	switch word := strings.TrimSpace(line); {

@@ -75,7 +75,7 @@ func (t NodeReport) WithPermanent(r VerifiedPeers) NodeReport {
 
 // Verify returns the nodes and replicas that the statements prove to be the device's peers. It
 // ignores invalid statements. If a node and a replica have the same key, the node wins, because the
-// owner operates it. Judge is pure.
+// owner operates it. Verify is pure.
 func Verify(id Identity, key wg.Key, space wg.Space, t NodeReport) (VerifiedPeers, error) {
 	if id.NetworkID(t.Name, t.Root) != id.Network {
 		return VerifiedPeers{}, ErrWrongRoot

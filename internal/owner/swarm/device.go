@@ -89,7 +89,7 @@ func (d *Device) recordResult(c *Conn, err error) error {
 	return err
 }
 
-// Testimony implements [agent.Swarm].
+// FetchReport implements [agent.Swarm].
 func (d *Device) FetchReport(ctx context.Context) (agent.NodeReport, error) {
 	c, err := d.ensureConn(ctx)
 	if err != nil {
@@ -132,7 +132,7 @@ func (d *Device) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteClos
 	return s, nil
 }
 
-// Seen implements [agent.Swarm].
+// ConnectedAddrs implements [agent.Swarm].
 func (d *Device) ConnectedAddrs(host peer.ID) []netip.AddrPort {
 	n := d.currentNode()
 	if n == nil {
@@ -146,7 +146,7 @@ func (d *Device) ConnectedAddrs(host peer.ID) []netip.AddrPort {
 	return nil
 }
 
-// Outside implements [agent.Swarm].
+// Witnesses implements [agent.Swarm].
 func (d *Device) Witnesses() []peer.ID {
 	if n := d.currentNode(); n != nil {
 		return n.Outside()
