@@ -251,8 +251,7 @@ func (c *Conn) dialPeers(ctx context.Context) error {
 
 // isFinalError reports whether every other peer would fail with err too.
 func isFinalError(err error) bool {
-	var key *KeyError
-	return errors.Is(err, p2p.ErrRefused) || errors.As(err, &key) || errors.Is(err, ErrNetwork)
+	return errors.Is(err, p2p.ErrRefused) || errors.As(err, new(*KeyError)) || errors.Is(err, ErrNetwork)
 }
 
 func (c *Conn) dialPeer(ctx context.Context, addr string) error {

@@ -82,10 +82,10 @@ func (c *Conn) openGuestStream(ctx context.Context, node stmt.Key, proto string,
 	}
 	var reply api.StreamReply
 	if err := api.WriteHeader(conn, request); err != nil {
-		return nil, c.streamErr(ctx, node, err)
+		return nil, streamErr(ctx, node, err)
 	}
 	if err := api.ReadHeader(conn, &reply); err != nil {
-		return nil, c.streamErr(ctx, node, err)
+		return nil, streamErr(ctx, node, err)
 	}
 	if err := reply.Err(); err != nil {
 		return nil, err
@@ -96,12 +96,11 @@ func (c *Conn) openGuestStream(ctx context.Context, node stmt.Key, proto string,
 	return conn, conn.SetDeadline(time.Time{})
 }
 
-func (c *Conn) streamErr(ctx context.Context, node stmt.Key, err error) error {
-	var p *api.Problem
+func streamErr(ctx context.Context, node stmt.Key, err error) error {
 	switch {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case errors.As(err, &p):
+	case errors.As(err, new(*api.Problem)):
 		return err
 	}
 	return &UnreachableError{Err: fmt.Errorf("node %s: %w", node, err)}
@@ -109,13 +108,11 @@ func (c *Conn) streamErr(ctx context.Context, node stmt.Key, err error) error {
 
 // connectNode connects to a node of the swarm, and looks up its addresses if needed.
 func (c *Conn) connectNode(ctx context.Context, node stmt.Key) (peer.ID, error) {
-	if err := c.connectEntry(ctx); err != nil {
+	n, entry, err := c.EntryPeer(ctx)
+	if err != nil {
 		return "", err
 	}
 	want := peer.ID(node.PeerID())
-	c.mu.Lock()
-	n, entry := c.node, c.entry
-	c.mu.Unlock()
 	if entry == want || slices.ContainsFunc(n.PeerInfo(), func(i p2p.PeerInfo) bool { return i.ID == want }) {
 		return want, nil
 	}
