@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -45,13 +44,9 @@ func RecallQuota(ctx context.Context, c *client.Client, owner stmt.Key) (q api.Q
 	if c.Config().QuotasDir == "" {
 		return q, false
 	}
-	var text []byte
 	file, err := quotaFile(ctx, c, owner)
 	if err == nil {
-		text, err = os.ReadFile(file)
-	}
-	if err == nil {
-		err = json.Unmarshal(text, &q)
+		err = jsonfile.Read(file, &q)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		progress.Warn(ctx, client.KindMembers, "cannot read the earlier limits of %s: %v", owner.Short(), err)

@@ -14,18 +14,17 @@
 package meshjoin
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net"
 	"net/netip"
-	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/agent"
 )
 
@@ -103,13 +102,10 @@ func Running() (all []Status, err error) {
 		return nil, err
 	}
 	for _, file := range files {
-		b, err := os.ReadFile(file)
+		var s Status
+		err := jsonfile.Read(file, &s)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue // the interface has just ended
-		}
-		var s Status
-		if err == nil {
-			err = json.Unmarshal(b, &s)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("read %s: %w", file, err)
