@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
@@ -141,10 +142,8 @@ func Invites(ctx context.Context, c *client.Client) ([]api.InviteInfo, error) {
 			at, list = len(list), append(list, api.InviteInfo{Invite: b.Invite, Members: []stmt.Key{}})
 		}
 		i := &list[at]
-		i.Roles, i.Expires, i.Quota, i.Public, i.Limit = nil, new(time.Unix(b.Expires, 0).UTC()), api.Quota(b.Quota), b.Public, int(b.Limit)
-		for _, role := range b.Roles {
-			i.Roles = append(i.Roles, string(role))
-		}
+		i.Expires, i.Quota, i.Public, i.Limit = new(time.Unix(b.Expires, 0).UTC()), api.Quota(b.Quota), b.Public, int(b.Limit)
+		i.Roles = lists.Map(b.Roles, func(role stmt.Role) string { return string(role) })
 	}
 	slices.SortFunc(list, func(a, b api.InviteInfo) int { return a.Invite.Compare(b.Invite) })
 	return list, err

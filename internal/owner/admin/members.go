@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -27,18 +28,20 @@ func MemberNodeName(ctx context.Context, c *client.Client, m api.Member) string 
 	return ""
 }
 
+// matchesKey reports whether a user's word is a key, or the end of that key.
+func matchesKey(word string, key stmt.Key) bool {
+	return len(word) >= 4 && strings.HasSuffix(key.String(), strings.TrimPrefix(word, "…"))
+}
+
 // FindMember returns the member with this peer ID, end of a peer ID, or node name.
 func FindMember(ctx context.Context, c *client.Client, name string) (api.Member, error) {
 	list, err := c.API().Members(ctx)
 	if err != nil {
 		return api.Member{}, err
 	}
-	var found []api.Member
-	for _, m := range list {
-		if id := m.Key.String(); id == name || len(name) >= 4 && strings.HasSuffix(id, strings.TrimPrefix(name, "…")) || name != "" && name == MemberNodeName(ctx, c, m) {
-			found = append(found, m)
-		}
-	}
+	found := lists.Filter(list, func(m api.Member) bool {
+		return matchesKey(name, m.Key) || name != "" && name == MemberNodeName(ctx, c, m)
+	})
 	switch len(found) {
 	case 0:
 		return api.Member{}, usererr.Errorf(api.ExitNotFound, "%q is not a member of this network", name).Hint("to list the members: {form member ls}")
@@ -115,12 +118,7 @@ func findInvite(ctx context.Context, c *client.Client, name string) (api.InviteI
 		}
 		name = stmt.KeyOf(ed25519.NewKeyFromSeed(t.InviteSeed)).String()
 	}
-	var found []api.InviteInfo
-	for _, i := range list {
-		if id := i.Invite.String(); id == name || len(name) >= 4 && strings.HasSuffix(id, strings.TrimPrefix(name, "…")) {
-			found = append(found, i)
-		}
-	}
+	found := lists.Filter(list, func(i api.InviteInfo) bool { return matchesKey(name, i.Invite) })
 	if len(found) == 1 {
 		return found[0], nil
 	}

@@ -134,10 +134,7 @@ type RemovalPlan struct {
 // PlanRemoval names the instances that would stop. For a node, use PlanForget first.
 func PlanRemoval(ctx context.Context, c *client.Client, m api.Member) (RemovalPlan, error) {
 	list, err := c.API().Instances(ctx, &m.Key)
-	var names []string
-	for _, i := range list {
-		names = append(names, i.Name)
-	}
+	names := lists.Map(list, func(i api.Instance) string { return i.Name })
 	if len(names) > 0 {
 		progress.Note(ctx, client.KindMembers, "%s of this owner will stop: %s", phrase.Count(len(names), "instance"), strings.Join(names, ", "))
 	}
@@ -172,22 +169,16 @@ func ApplyRemoval(ctx context.Context, c *client.Client, p RemovalPlan) (api.Mem
 
 // QuotaArgs returns the flags that set these limits.
 func QuotaArgs(q api.Quota) (words []string) {
-	for _, n := range []struct {
-		flag  string
-		bound int
-	}{{"instances", q.Instances}, {"replicas", q.Replicas}, {"cpus", q.CPUs}} {
-		if n.bound > 0 {
-			words = append(words, "--max-"+n.flag, strconv.Itoa(n.bound))
+	add := func(isSet bool, flag, value string) {
+		if isSet {
+			words = append(words, flag, value)
 		}
 	}
-	for _, n := range []struct {
-		flag  string
-		bound uint64
-	}{{"memory", q.Memory}, {"disk", q.Disk}} {
-		if n.bound > 0 {
-			words = append(words, "--max-"+n.flag, phrase.ExactSize(n.bound))
-		}
-	}
+	add(q.Instances > 0, "--max-instances", strconv.Itoa(q.Instances))
+	add(q.Replicas > 0, "--max-replicas", strconv.Itoa(q.Replicas))
+	add(q.CPUs > 0, "--max-cpus", strconv.Itoa(q.CPUs))
+	add(q.Memory > 0, "--max-memory", phrase.ExactSize(q.Memory))
+	add(q.Disk > 0, "--max-disk", phrase.ExactSize(q.Disk))
 	return words
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
@@ -141,12 +142,7 @@ func basesToKeep(ctx context.Context, c *client.Client, node stmt.Key, drop bool
 		if err != nil {
 			return nil, err
 		}
-		others := 0
-		for _, k := range holders.Nodes {
-			if k != node {
-				others++
-			}
-		}
+		others := len(lists.Filter(holders.Nodes, func(k stmt.Key) bool { return k != node }))
 		again := advice.Textf("publish it again from another node: {form base build --publish --name %s}", b.Name)
 		switch {
 		case drop && named[b.Name] == 1:

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -15,9 +16,8 @@ import (
 // NodeLabelsText formats the labels that the operator set, and whose instances the node accepts.
 // formd's own labels appear in other columns, or are internal.
 func NodeLabelsText(m map[string]string) string {
-	own := maps.Clone(m)
-	maps.DeleteFunc(own, func(k, _ string) bool { return strings.HasPrefix(k, "formd.") })
-	text := labelsText(own)
+	own := lists.Filter(slices.Sorted(maps.Keys(m)), func(k string) bool { return !strings.HasPrefix(k, "formd.") })
+	text := lists.Join(own, " ", func(k string) string { return k + "=" + m[k] })
 	if label, says := m[plan.AcceptLabel]; says {
 		text = strings.TrimSpace("accept=" + api.DescribeAcceptLabel(label) + " " + text)
 	}
@@ -26,11 +26,9 @@ func NodeLabelsText(m map[string]string) string {
 
 // EquivocationsText lists the versions for which a node has signed two different statements.
 func EquivocationsText(list []api.Equivocation) string {
-	var out []string
-	for _, e := range list {
-		out = append(out, fmt.Sprintf("two %s statements under epoch %d, seq %d", e.Kind, e.Epoch, e.Seq))
-	}
-	return strings.Join(out, "; ")
+	return lists.Join(list, "; ", func(e api.Equivocation) string {
+		return fmt.Sprintf("two %s statements under epoch %d, seq %d", e.Kind, e.Epoch, e.Seq)
+	})
 }
 
 // LimitsText lists the limits of q that are set.
@@ -46,15 +44,6 @@ func LimitsText(q stmt.Quota) string {
 	add(q.Memory > 0, phrase.Bytes(q.Memory)+" of memory")
 	add(q.Disk > 0, phrase.Bytes(q.Disk)+" of disk")
 	return strings.Join(out, ", ")
-}
-
-// labelsText formats labels as K=V, sorted.
-func labelsText(m map[string]string) string {
-	var out []string
-	for _, k := range slices.Sorted(maps.Keys(m)) {
-		out = append(out, k+"="+m[k])
-	}
-	return strings.Join(out, " ")
 }
 
 // StrangerLimitsText describes the limits that a node publishes; "" for an older node, which has none.

@@ -153,10 +153,7 @@ func (p *WithdrawalPlan) addInstance(i api.Instance, caller stmt.Key) {
 		return
 	}
 	copies, _ := i.ProtectionOf(i.Replicas[at].Slot)
-	hasStandby := false
-	for _, standby := range copies.Copies {
-		hasStandby = hasStandby || standby.Node != p.Node
-	}
+	hasStandby := slices.ContainsFunc(copies.Copies, func(c api.Copy) bool { return c.Node != p.Node })
 	if (i.HasCopies() || appinfo.HasVolumes(i)) && !hasStandby {
 		p.Waits = append(p.Waits, name)
 	} else {
