@@ -8,6 +8,9 @@ import (
 	"strings"
 	"time"
 
+	ma "github.com/multiformats/go-multiaddr"
+	"github.com/multiformats/go-multiaddr/net"
+
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -15,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
+	"github.com/formthefog/formation/internal/text/progress"
 )
 
 // invite returns a ticket. The founder signs it, and any other caller asks the node at its socket.
@@ -52,6 +56,35 @@ func invite(ctx context.Context, c *client.Client, r api.InviteRequest) (api.Inv
 		}
 	}
 	return api.Invite{Ticket: t.String(), Expires: time.Unix(body.Expires, 0).UTC(), Budget: body.Budget, Limit: int(body.Limit)}, nil
+}
+
+// PublicQuota is what a public ticket gives each owner unless its maker chooses otherwise.
+var PublicQuota = api.Quota{Instances: 4, Replicas: 8, CPUs: 16, Memory: 16 << 30, Disk: 200 << 30}
+
+// InvitePublic makes a ticket to publish, and warns of what newcomers would lack.
+func InvitePublic(ctx context.Context, c *client.Client, r api.InviteRequest) (api.Invite, error) {
+	r.Public = true
+	inv, err := invite(ctx, c, r)
+	if err != nil {
+		return inv, err
+	}
+	t, err := stmt.ParseTicket(inv.Ticket)
+	if err != nil {
+		return inv, err
+	}
+	if !slices.ContainsFunc(t.Bootstrap, isPublicAddr) {
+		progress.Warn(ctx, client.KindMembers, "the ticket has no address on the internet, so only machines that reach this network can join: %s", strings.Join(t.Bootstrap[:min(len(t.Bootstrap), 1)], ""))
+	}
+	bases, err := c.API().Bases(ctx)
+	if err == nil && !slices.ContainsFunc(bases, func(b api.Base) bool { return slices.Contains(t.BasePublishers, b.Publisher) }) {
+		progress.Warn(ctx, client.KindMembers, "this node publishes no base, so each newcomer must build one\nhint: {form base build --publish}")
+	}
+	return inv, nil // the ticket exists, so a failed check is no error
+}
+
+func isPublicAddr(addr string) bool {
+	a, err := ma.NewMultiaddr(addr)
+	return err == nil && manet.IsPublicAddr(a)
 }
 
 func (f *Founder) makePublic(ctx context.Context, r api.InviteRequest) error {

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
 	"github.com/formthefog/formation/internal/text/advice"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -158,6 +159,33 @@ func basesToKeep(ctx context.Context, c *client.Client, node stmt.Key, drop bool
 		}
 	}
 	return out, nil
+}
+
+// PlanLeave checks that the local node can leave its network, and warns about what would be lost. Without
+// force, the node must have no replicas and no copies.
+func PlanLeave(ctx context.Context, c *client.Client, force bool) (ForgetPlan, error) {
+	if !c.IsLocal() {
+		return ForgetPlan{}, usererr.Errorf(api.ExitUsage, "form is not connected to a node on this machine").
+			Hint("run the command on the node, with sudo if formd runs as root").Hint("or remove the node as its operator: {form node forget NODE}")
+	}
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return ForgetPlan{}, err
+	}
+	n := self.Node
+	if self.HasRoot || self.Network.Open {
+		return ForgetPlan{Node: n, Name: c.NodeName(ctx, n.Key)}, nil // the node will refuse, and say why
+	}
+	if n.Instances+n.Copies > 0 && !force {
+		return ForgetPlan{}, usererr.Errorf(api.ExitFailed, "this node still runs or keeps copies of %s", phrase.Count(n.Instances+n.Copies, "replica")).
+			Hint("first move them to other nodes: {form node drain --wait}").Hint("to stop them and leave anyway, add --force")
+	}
+	return PlanForget(ctx, c, ForgetRequest{Node: n.Key.String(), Force: true})
+}
+
+// Leave removes the local node from its network permanently. It needs no key.
+func Leave(ctx context.Context, c *client.Client, p ForgetPlan) (api.Forgotten, error) {
+	return c.API().Forget(ctx, p.Node.Key, api.ForgetRequest{Leave: true})
 }
 
 // AssignOperator makes the root key assign a node's operator. The zero key removes the assignment.
