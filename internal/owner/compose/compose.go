@@ -105,9 +105,7 @@ type Service struct {
 
 	project   string
 	config    types.ServiceConfig
-	system    systemSettings
-	replicate run.Replication
-	jobs      []run.Job
+	settings  run.Settings // only those that no image has; see NewRelease
 	siblings  types.Services
 	sources   *sources
 	variables map[string]string

@@ -48,7 +48,7 @@ func (t *translator) translateJobs(s *Service, value any) {
 		if s.Job {
 			t.addFinding(Refusal, at, "another service waits for this one to complete, so it would not be there to run the job")
 		}
-		s.jobs = append(s.jobs, job)
+		s.settings.Jobs = append(s.settings.Jobs, job)
 	}
-	t.checkSettings(s.key(extension, "jobs"), run.Settings{Jobs: s.jobs})
+	t.checkSettings(s.key(extension, "jobs"), run.Settings{Jobs: s.settings.Jobs})
 }

@@ -53,8 +53,8 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	}
 	cfg.VCPU, cfg.MemoryBytes, cfg.DiskBytes = s.VCPU, s.MemoryBytes, s.DiskBytes
 	cfg.Restart, cfg.Project, cfg.Aliases = s.Restart, s.project, s.Aliases
-	s.system.applyTo(&cfg.Settings)
-	cfg.Replicate, cfg.Jobs = s.replicate, s.jobs
+	cfg.StopTimeout, cfg.Hosts, cfg.Sysctls = s.settings.StopTimeout, s.settings.Hosts, s.settings.Sysctls
+	cfg.Replicate, cfg.Jobs = s.settings.Replicate, s.settings.Jobs
 	r := &Release{Run: cfg, Variables: maps.Clone(s.variables), service: s}
 	for _, text := range notes {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))

@@ -316,7 +316,7 @@ func (t *translator) translateExtension(s *Service) {
 	t.translateJobs(s, values["jobs"])
 	if value := values["replicate"]; value != nil {
 		var err error
-		if s.replicate, err = run.ParseReplication(fmt.Sprint(value)); err != nil {
+		if s.settings.Replicate, err = run.ParseReplication(fmt.Sprint(value)); err != nil {
 			t.addFinding(Refusal, s.key(extension, "replicate"), "%v", err)
 		}
 	}

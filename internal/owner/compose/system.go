@@ -7,22 +7,12 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// systemSettings are a service's stop_grace_period, extra_hosts and sysctls.
-type systemSettings struct {
-	stopTimeout int
-	hosts       []run.Host
-	sysctls     []run.Sysctl
-}
-
-func (y systemSettings) applyTo(to *run.Settings) {
-	to.StopTimeout, to.Hosts, to.Sysctls = y.stopTimeout, y.hosts, y.sysctls
-}
-
 // dockerHost stands for the address of Docker's host in extra_hosts.
 const dockerHost = "host-gateway"
 
+// translateSystem reads a service's stop_grace_period, extra_hosts and sysctls.
 func (t *translator) translateSystem(s *Service) {
-	c, y := s.config, &s.system
+	c, y := s.config, &s.settings
 	if c.StopGracePeriod != nil {
 		d, at := time.Duration(*c.StopGracePeriod), s.key("stop_grace_period")
 		if d < 0 {
@@ -30,7 +20,7 @@ func (t *translator) translateSystem(s *Service) {
 		} else if d > run.MaxStopTimeout*time.Second {
 			t.addFinding(Warning, at, "the limit is 1h; a program that needs longer to stop is killed")
 		}
-		y.stopTimeout = int((min(max(d, time.Second), run.MaxStopTimeout*time.Second) + time.Second - 1) / time.Second)
+		y.StopTimeout = int((min(max(d, time.Second), run.MaxStopTimeout*time.Second) + time.Second - 1) / time.Second)
 	}
 	for _, name := range sortedKeys(c.ExtraHosts) {
 		for _, address := range slices.Sorted(slices.Values(c.ExtraHosts[name])) {
@@ -38,12 +28,12 @@ func (t *translator) translateSystem(s *Service) {
 				t.addFinding(Warning, s.key("extra_hosts"), "%s is ignored: a service cannot reach the node that runs it; write an address instead of %s", name, dockerHost)
 				continue
 			}
-			y.hosts = append(y.hosts, run.Host{Name: name, Address: address})
+			y.Hosts = append(y.Hosts, run.Host{Name: name, Address: address})
 		}
 	}
 	for _, name := range sortedKeys(c.Sysctls) {
-		y.sysctls = append(y.sysctls, run.Sysctl{Name: name, Value: c.Sysctls[name]})
+		y.Sysctls = append(y.Sysctls, run.Sysctl{Name: name, Value: c.Sysctls[name]})
 	}
-	t.checkSettings(s.key("extra_hosts"), run.Settings{Hosts: y.hosts})
-	t.checkSettings(s.key("sysctls"), run.Settings{Sysctls: y.sysctls})
+	t.checkSettings(s.key("extra_hosts"), run.Settings{Hosts: y.Hosts})
+	t.checkSettings(s.key("sysctls"), run.Settings{Sysctls: y.Sysctls})
 }

@@ -9,18 +9,18 @@ import (
 
 func TestSystemSettingsReachThePack(t *testing.T) {
 	for text, want := range map[string]struct {
-		settings systemSettings
+		settings run.Settings
 		finding  string
 	}{
-		"stop_grace_period: 5m":     {systemSettings{stopTimeout: 300}, ""},
-		"stop_grace_period: 1500ms": {systemSettings{stopTimeout: 2}, ""},
-		"stop_grace_period: 0s":     {systemSettings{stopTimeout: 1}, ""},
-		"stop_grace_period: 3h":     {systemSettings{stopTimeout: 3600}, "compose.yaml:4: warning: …the limit is 1h"},
+		"stop_grace_period: 5m":     {run.Settings{StopTimeout: 300}, ""},
+		"stop_grace_period: 1500ms": {run.Settings{StopTimeout: 2}, ""},
+		"stop_grace_period: 0s":     {run.Settings{StopTimeout: 1}, ""},
+		"stop_grace_period: 3h":     {run.Settings{StopTimeout: 3600}, "compose.yaml:4: warning: …the limit is 1h"},
 		`extra_hosts: ["old:10.1.2.3", "a.example=[::1]", "old=10.1.2.2"]`: {
-			systemSettings{hosts: []run.Host{{Name: "a.example", Address: "::1"}, {Name: "old", Address: "10.1.2.2"}, {Name: "old", Address: "10.1.2.3"}}}, ""},
-		"extra_hosts: {host.docker.internal: host-gateway}": {systemSettings{}, "compose.yaml:4: warning: …host.docker.internal is ignored"},
+			run.Settings{Hosts: []run.Host{{Name: "a.example", Address: "::1"}, {Name: "old", Address: "10.1.2.2"}, {Name: "old", Address: "10.1.2.3"}}}, ""},
+		"extra_hosts: {host.docker.internal: host-gateway}": {run.Settings{}, "compose.yaml:4: warning: …host.docker.internal is ignored"},
 		"sysctls: {net.core.somaxconn: 1024, kernel.sem: 1 2 3 4}": {
-			systemSettings{sysctls: []run.Sysctl{{Name: "kernel.sem", Value: "1 2 3 4"}, {Name: "net.core.somaxconn", Value: "1024"}}}, ""},
+			run.Settings{Sysctls: []run.Sysctl{{Name: "kernel.sem", Value: "1 2 3 4"}, {Name: "net.core.somaxconn", Value: "1024"}}}, ""},
 	} {
 		t.Run(text, func(t *testing.T) {
 			p := loadProject(t, "services:\n  web:\n    image: web\n    "+text+"\n", nil)
@@ -31,7 +31,7 @@ func TestSystemSettingsReachThePack(t *testing.T) {
 			}
 			r, err := p.Services[0].NewRelease(&image.Image{})
 			check(t, err)
-			expectEqual(t, "settings", systemSettings{r.Run.StopTimeout, r.Run.Hosts, r.Run.Sysctls}, want.settings)
+			expectEqual(t, "settings", run.Settings{StopTimeout: r.Run.StopTimeout, Hosts: r.Run.Hosts, Sysctls: r.Run.Sysctls}, want.settings)
 		})
 	}
 }
