@@ -7,8 +7,10 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/consts"
 	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/google/go-containerregistry/pkg/name"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/store"
 )
@@ -24,11 +26,8 @@ func (t *translator) namesFiles() bool {
 	return len(t.options.Files) > 0 || t.details.Environment[consts.ComposeFilePath] != ""
 }
 
-func (t *translator) listFiles() (names []string) {
-	for _, f := range t.details.ConfigFiles {
-		names = append(names, t.nameFile(f.Filename))
-	}
-	return names
+func (t *translator) listFiles() []string {
+	return lists.Map(t.details.ConfigFiles, func(f types.ConfigFile) string { return t.nameFile(f.Filename) })
 }
 
 // recordChoice notes what an env file has chosen. The same choice by flags leaves the pack as it is.

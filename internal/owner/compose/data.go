@@ -9,6 +9,9 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store/run"
 )
@@ -57,11 +60,8 @@ func (t *translator) matchHomes(s *Service) map[*home][]sourceMount {
 }
 
 // listTargets returns the paths of the entries under the service's key volumes.
-func (s *Service) listTargets() (targets []string) {
-	for _, v := range s.config.Volumes {
-		targets = append(targets, path.Join("/", v.Target))
-	}
-	return targets
+func (s *Service) listTargets() []string {
+	return lists.Map(s.config.Volumes, func(v types.ServiceVolumeConfig) string { return path.Join("/", v.Target) })
 }
 
 // narrowMount returns the part of a mount that shows a home inside it, unless another mount covers

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -207,13 +208,10 @@ func (t *translator) checkOverrides(s *Service) {
 }
 
 // listRunningMembers returns the services of the file that run in shared VMs.
-func (t *translator) listRunningMembers() (names []string) {
-	for _, name := range sortedKeys(t.all) {
-		if len(t.previous[t.stored[run.ServiceInstance(t.out.Name, name)].instance].Services) > 0 {
-			names = append(names, name)
-		}
-	}
-	return names
+func (t *translator) listRunningMembers() []string {
+	return lists.Filter(sortedKeys(t.all), func(name string) bool {
+		return len(t.previous[t.stored[run.ServiceInstance(t.out.Name, name)].instance].Services) > 0
+	})
 }
 
 // addInputs records the service's inputs in its release.

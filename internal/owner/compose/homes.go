@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/run"
@@ -196,12 +197,7 @@ func (h *home) listTargets(cfg store.RunConfig) (targets []string) {
 func (t *translator) addHome(s *Service, m sourceMount) *home {
 	h := &home{Place: run.Place{Volume: m.target}, name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
 	isTaken := func() bool { return slices.ContainsFunc(s.homes, func(o *home) bool { return o.Place == h.Place }) }
-	count := len(s.Volumes)
-	for _, o := range s.homes {
-		if o.Sub == "" {
-			count++
-		}
-	}
+	count := len(s.Volumes) + len(lists.Filter(s.homes, func(o *home) bool { return o.Sub == "" }))
 	own := run.Settings{Volumes: []run.Volume{{Path: m.target, Bytes: run.MinVolumeBytes}}}
 	switch {
 	case !m.local && isTaken():

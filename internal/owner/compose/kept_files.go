@@ -16,6 +16,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -32,16 +33,12 @@ type keptFiles struct {
 	paths []string
 }
 
-func (t *translator) openShipped(s storedService, name string) (shipped checkout.Shipped, err error) {
-	all, err := t.deployed.FetchLayers(s.instance)
-	if shipped.Path = name; err != nil || s.layers == nil {
-		shipped.Layers = all
-		return shipped, err
+func (t *translator) openShipped(s storedService, name string) (checkout.Shipped, error) {
+	layers, err := t.deployed.FetchLayers(s.instance)
+	if err == nil && s.layers != nil {
+		layers = lists.Map(s.layers, func(n int) string { return layers[n] })
 	}
-	for _, n := range s.layers {
-		shipped.Layers = append(shipped.Layers, all[n])
-	}
-	return shipped, nil
+	return checkout.Shipped{Layers: layers, Path: name}, err
 }
 
 // comparison is a mount beside its files in the previous release.
@@ -326,9 +323,7 @@ func (t *translator) writeNotes(f *seedFiles, m checkout.Mount, c comparison, pr
 			next.Uploads = append(next.Uploads, []byte(rel))
 		}
 	}
-	for _, rel := range slices.Sorted(maps.Keys(removed)) {
-		next.Removed = append(next.Removed, []byte(rel))
-	}
+	next.Removed = lists.Map(sortedKeys(removed), func(rel string) []byte { return []byte(rel) })
 	if len(next.Uploads)+len(next.Removed)+len(next.Handover) > 0 {
 		f.notes, err = json.Marshal(next)
 	}

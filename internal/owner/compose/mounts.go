@@ -12,6 +12,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/run"
@@ -57,11 +58,8 @@ func (t *translator) translateMounts(s *Service) {
 	}
 	t.addCredentials(s)
 	slices.SortFunc(s.Mounts, func(a, b run.Mount) int { return cmp.Compare(a.Path, b.Path) })
-	all := run.Settings{Mounts: s.Mounts, Data: s.collectData()}
-	for _, v := range s.Volumes {
-		all.Volumes = append(all.Volumes, v.Volume)
-	}
-	t.checkSettings(s.key("volumes"), all)
+	volumes := lists.Map(s.Volumes, func(v Volume) run.Volume { return v.Volume })
+	t.checkSettings(s.key("volumes"), run.Settings{Mounts: s.Mounts, Data: s.collectData(), Volumes: volumes})
 	if s.vm == nil && s.Replicas > 1 && len(s.Volumes) > 0 {
 		t.addFinding(Warning, s.key("volumes"), "each of the %d replicas has volumes of its own", s.Replicas)
 	}

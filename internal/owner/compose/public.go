@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -118,10 +119,7 @@ func (s *Service) addPublic(text string) bool {
 
 // findFirstPort returns the first port in ports, expose or the image's EXPOSE; TCP before UDP.
 func (r *Release) findFirstPort() (store.Port, bool) {
-	var all []store.Port
-	for _, p := range r.service.Ports {
-		all = append(all, store.Port{Port: p.Target, Proto: "tcp"})
-	}
+	all := lists.Map(r.service.Ports, func(p Port) store.Port { return store.Port{Port: p.Target, Proto: "tcp"} })
 	for _, text := range r.service.config.Expose {
 		if number, proto, _ := strings.Cut(text, "/"); parsePort(number) != 0 {
 			all = append(all, store.Port{Port: parsePort(number), Proto: cmp.Or(proto, "tcp")})

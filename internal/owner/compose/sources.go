@@ -210,10 +210,7 @@ func (s *sources) findInherited(docs []document, d document, k key, followed map
 	if len(k) < 3 || k[0] != "services" {
 		return keyLocation{}
 	}
-	n := d.root
-	for _, name := range k[:2].with("extends") {
-		_, n = findChild(n, name)
-	}
+	n := findPath(d.root, "services", k[1], "extends")
 	if n == nil || followed[n] {
 		return keyLocation{}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/google/shlex"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -173,10 +174,7 @@ func (s *sources) findExtended(docs []document, d document, n *yaml.Node) ([]doc
 }
 
 func joinWords(n *yaml.Node) string {
-	var words []string
-	for _, item := range listItems(n) {
-		words = append(words, item.Value)
-	}
+	words := lists.Map(listItems(n), textOf)
 	if split, err := shlex.Split(textOf(n)); err == nil && len(split) > 0 {
 		words = split
 	}
