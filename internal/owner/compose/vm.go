@@ -161,6 +161,23 @@ func (t *translator) shareData(some, others []sourceMount) bool {
 	})
 }
 
+// sharesData reports whether two mounts of different services must show the same writes. It looks
+// only at paths, never into a folder.
+func (t *translator) sharesData(a, b sourceMount) bool {
+	outer, inner := a, b
+	if len(a.source) > len(b.source) {
+		outer, inner = b, a
+	}
+	switch {
+	case !isWithin(inner.source, outer.source) || a.local && a.readOnly && b.readOnly:
+		return false
+	case inner.source == outer.source || !a.local:
+		return true
+	}
+	// A mount of the whole project brings its sources, and does not aim at the data of other services.
+	return !isWithin(t.resolveName("./"), outer.source) && !(inner.file && inner.readOnly)
+}
+
 // findDataOf returns the present shared VMs that a service cannot leave: those that have its data,
 // and the one with its name if that has any data.
 func (t *translator) findDataOf(service string, mounts []sourceMount) (instances []string) {
