@@ -3,6 +3,7 @@ package deploy
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/packing/image"
@@ -47,13 +48,43 @@ func checkService(ctx context.Context, p *compose.Project, s *compose.Service) (
 	if err != nil {
 		return append(findings, s.Refuse(err))
 	}
-	d := Plan{request: UpRequest{Project: p}}
-	if _, err := d.makeShipRequest(&service{Service: s}, r); err != nil {
-		text := err.Error()
-		if e, ok := errors.AsType[*usererr.Error](err); ok && len(e.Hints) > 0 {
-			text = e.Text + "; " + e.Hints[0].String()
-		}
-		findings = append(findings, s.Finding(compose.Refusal, "environment", text))
+	if err := checkShipRequest(p, s, r); err != nil {
+		findings = append(findings, s.Finding(compose.Refusal, "environment", err.Error()))
 	}
 	return findings
+}
+
+// checkSharedVM is checkService for the limits of a shared VM. It assumes the best of the images.
+func checkSharedVM(p *compose.Project, s *compose.Service) []compose.Finding {
+	var parts []compose.Part
+	members := s.SharedVM().Members
+	for n, m := range members {
+		img := &image.Image{Name: "unknown"}
+		img.Config.Cmd, img.Config.ExposedPorts = []string{"/program"}, map[string]struct{}{fmt.Sprintf("%d/tcp", 65535-n): {}}
+		r, err := m.NewRelease(img)
+		if err != nil {
+			return nil // checkService reports it
+		}
+		if m.Replicas > 0 {
+			parts = append(parts, compose.Part{Release: r})
+		}
+	}
+	r, _, err := s.Combine(parts)
+	if err == nil {
+		err = checkShipRequest(p, s, r)
+	}
+	if err != nil {
+		return []compose.Finding{members[0].Refuse(err)}
+	}
+	return nil
+}
+
+// checkShipRequest returns the error of makeShipRequest with its first hint, because a finding has only a text.
+func checkShipRequest(p *compose.Project, s *compose.Service, r *compose.Release) error {
+	d := Plan{request: UpRequest{Project: p}}
+	_, err := d.makeShipRequest(&service{Service: s}, r)
+	if e, ok := errors.AsType[*usererr.Error](err); ok && len(e.Hints) > 0 {
+		return errors.New(e.Text + "; " + e.Hints[0].String())
+	}
+	return err
 }

@@ -3,7 +3,6 @@ package deploy
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -11,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/compose"
@@ -32,11 +32,8 @@ func (i projectInstance) listServices() []names.Service {
 }
 
 // listNames returns the names that form rm needs to delete an instance.
-func (i projectInstance) listNames() (all []string) {
-	for _, s := range i.listServices() {
-		all = append(all, s.Instance)
-	}
-	return all
+func (i projectInstance) listNames() []string {
+	return lists.Map(i.listServices(), func(s names.Service) string { return s.Instance })
 }
 
 // isDeclared reports whether the file has a service that an instance runs, or is named after.
@@ -145,35 +142,6 @@ func (d *Plan) combineMembers(ctx context.Context, s *service) (*compose.Release
 	}
 	r.Findings = append(r.Findings, findings...)
 	return r, img, nil, nil
-}
-
-// checkSharedVM is checkService for the limits of a shared VM. It assumes the best of the images.
-func checkSharedVM(p *compose.Project, s *compose.Service) []compose.Finding {
-	var parts []compose.Part
-	members := s.SharedVM().Members
-	for n, m := range members {
-		img := &image.Image{Name: "unknown"}
-		img.Config.Cmd, img.Config.ExposedPorts = []string{"/program"}, map[string]struct{}{fmt.Sprintf("%d/tcp", 65535-n): {}}
-		r, err := m.NewRelease(img)
-		if err != nil {
-			return nil // checkService reports it
-		}
-		if m.Replicas > 0 {
-			parts = append(parts, compose.Part{Release: r})
-		}
-	}
-	r, _, err := s.Combine(parts)
-	if err == nil {
-		d := Plan{request: UpRequest{Project: p}}
-		_, err = d.makeShipRequest(&service{Service: s}, r)
-	}
-	if e, ok := errors.AsType[*usererr.Error](err); ok && len(e.Hints) > 0 {
-		err = errors.New(e.Text + "; " + e.Hints[0].String())
-	}
-	if err != nil {
-		return []compose.Finding{members[0].Refuse(err)}
-	}
-	return nil
 }
 
 // listSecretFiles returns the instance's names for the secret files of a pack.
