@@ -23,6 +23,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/agent"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -165,14 +166,12 @@ func (s *Swarm) dial(ctx context.Context) (*swarm.Conn, error) {
 	if s.cfg.Socket != "" {
 		routes = append(routes, swarm.Route{Socket: s.cfg.Socket})
 	}
-	var addrs []string
 	s.mu.Lock()
-	for _, a := range slices.Concat(s.cfg.Peers, s.known) {
-		if !slices.Contains(addrs, a) {
-			addrs, routes = append(addrs, a), append(routes, swarm.Route{Peers: []string{a}})
-		}
-	}
+	addrs := lists.Unique(slices.Concat(s.cfg.Peers, s.known))
 	s.mu.Unlock()
+	for _, a := range addrs {
+		routes = append(routes, swarm.Route{Peers: []string{a}})
+	}
 	conn, errs := s.dialFirst(ctx, routes)
 	if conn == nil {
 		if i := slices.IndexFunc(errs, func(err error) bool { return errors.Is(err, p2p.ErrRefused) }); i >= 0 {

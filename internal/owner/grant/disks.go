@@ -15,10 +15,8 @@ func hasMarks(s *crdt.Spec) bool { return s.Grant != nil && (hasVolumes(s) || s.
 // spec unchanged.
 func AllowOlder(s *crdt.Spec, slots ...int) {
 	for _, slot := range slots {
-		if s.Grant != nil {
-			s.Grant = custody.Rewind(s.Grant, slot)
-			RequireData(s, slot)
-		}
+		AllowEmpty(s, slot)
+		RequireData(s, slot)
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Options change the conditions of a grant. The zero value changes nothing.
@@ -133,14 +134,9 @@ func (o Options) Apply(g *crdt.Grant) (*crdt.Grant, error) {
 			next.Firmware[family] = *levels
 		}
 	}
-	var chips []string
-	for _, id := range g.Chips {
-		chips = append(chips, string(id))
-	}
-	next.Chips, next.PlainPeers = nil, applyEdits(g.PlainPeers, o.plainPeers)
-	for _, id := range applyEdits(chips, o.chips) {
-		next.Chips = append(next.Chips, []byte(id))
-	}
+	chips := lists.Map(g.Chips, func(id []byte) string { return string(id) })
+	next.Chips = lists.Map(applyEdits(chips, o.chips), func(id string) []byte { return []byte(id) })
+	next.PlainPeers = applyEdits(g.PlainPeers, o.plainPeers)
 	switch {
 	case len(next.Firmware) == 0:
 		return nil, fmt.Errorf("--min-firmware leaves no family of processors; keep one of %s", strings.Join(families, ", "))
@@ -164,14 +160,12 @@ func Conditions(g *crdt.Grant) *crdt.Grant {
 
 // Describe returns the conditions of g as pairs of a title and a text, with values as the flags take them.
 func Describe(g *crdt.Grant) [][2]string {
-	var firmware, chips []string
+	var firmware []string
 	for _, family := range slices.Sorted(maps.Keys(g.Firmware)) {
 		l := g.Firmware[family]
 		firmware = append(firmware, fmt.Sprintf("%s=%d.%d.%d.%d", family, l.Boot, l.TEE, l.SNP, l.Microcode))
 	}
-	for _, id := range slices.SortedFunc(slices.Values(g.Chips), bytes.Compare) {
-		chips = append(chips, hex.EncodeToString(id))
-	}
+	chips := lists.Map(slices.SortedFunc(slices.Values(g.Chips), bytes.Compare), hex.EncodeToString)
 	return [][2]string{{"min firmware", strings.Join(firmware, " ")}, {"chips", strings.Join(chips, " ")}, {"plain peers", strings.Join(g.PlainPeers, " ")}}
 }
 

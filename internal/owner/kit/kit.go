@@ -9,6 +9,7 @@
 package kit
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -43,15 +44,11 @@ func DefaultDir(config string, getenv func(string) string) Dir {
 		}
 		return filepath.Join(getenv("HOME"), home, "form")
 	}
-	d := Dir{
-		Config: under("XDG_CONFIG_HOME", ".config"),
+	return Dir{
+		Config: cmp.Or(config, under("XDG_CONFIG_HOME", ".config")),
 		Data:   under("XDG_DATA_HOME", ".local/share"),
 		Cache:  under("XDG_CACHE_HOME", ".cache"),
 	}
-	if config != "" {
-		d.Config = config
-	}
-	return d
 }
 
 // Key returns the default path of the owner's key.

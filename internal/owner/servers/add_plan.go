@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/owner/rootshell"
@@ -166,9 +167,7 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 	if ports := []string{tcpPort(config.DefaultPort), strconv.Itoa(config.DefaultPort) + "/udp"}; p.isNew && f.has("firewall") && len(s.Listen) == 0 &&
 		!strings.Contains(f["rules"], strconv.Itoa(config.DefaultPort)) {
 		if s.Ingress {
-			for _, port := range ingressPorts(s.Config) {
-				ports = append(ports, tcpPort(port))
-			}
+			ports = append(ports, lists.Map(ingressPorts(s.Config), tcpPort)...)
 		}
 		progress.Warn(ctx, KindServer, "%s", advice.WithHints(fmt.Sprintf("the firewall of %s (%s) has no rule for the node's port", p.host(), f.text("firewall")), firewallHints(f, ports...)...))
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -48,11 +49,7 @@ func describeIngress(ctx context.Context, c *client.Client, node stmt.Key, insta
 // addSites judges one instance's public names. describe names another ingress for a message.
 func (w *weigher) addSites(i api.Instance, describe func(stmt.Key) string) {
 	var unserved, renamed, shared, successors []string
-	add := func(list *[]string, text string) {
-		if !slices.Contains(*list, text) {
-			*list = append(*list, text)
-		}
-	}
+	join := func(texts []string, separator string) string { return strings.Join(lists.Unique(texts), separator) }
 	for _, u := range i.Public {
 		if !slices.Contains(u.Nodes, w.node.Key) {
 			continue
@@ -62,18 +59,16 @@ func (w *weigher) addSites(i api.Instance, describe func(stmt.Key) string) {
 		isReplacement := func(o api.PublicURL) bool { return !u.Own && !o.Own && len(w.findOtherIngresses(o)) > 0 }
 		switch {
 		case len(others) > 0:
-			add(&shared, hostOf(u))
-			for _, node := range others[:min(len(others), 3)] {
-				add(&successors, describe(node))
-			}
+			shared = append(shared, hostOf(u))
+			successors = append(successors, lists.Map(others[:min(len(others), 3)], describe)...)
 		case slices.ContainsFunc(i.Public, isReplacement):
-			add(&renamed, u.URL)
+			renamed = append(renamed, u.URL)
 		default:
-			add(&unserved, hostOf(u))
+			unserved = append(unserved, hostOf(u))
 		}
 	}
 	isRunning := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return !isIdle(r) })
-	switch names := strings.Join(unserved, ", "); {
+	switch names := join(unserved, ", "); {
 	case len(unserved) == 0:
 	case isRunning && !w.isDead && len(w.nodes) > 0: // a dead node serves nothing, and the last one has no successor
 		w.lose(addIngressHint, "no other ingress serves %s at %s", i.Name, names)
@@ -82,10 +77,10 @@ func (w *weigher) addSites(i api.Instance, describe func(stmt.Key) string) {
 	}
 	if len(shared) > 0 {
 		w.warn("this node will no longer serve %s at %s, so visitors fail while a DNS record names this node\nhint: first point those records at %s",
-			i.Name, strings.Join(shared, ", "), strings.Join(successors, " or "))
+			i.Name, join(shared, ", "), join(successors, " or "))
 	}
 	if len(renamed) > 0 {
-		w.warn("%s will no longer answer at %s\nhint: to see its other URLs: {form urls %[1]s}", i.Name, strings.Join(renamed, ", "))
+		w.warn("%s will no longer answer at %s\nhint: to see its other URLs: {form urls %[1]s}", i.Name, join(renamed, ", "))
 	}
 }
 

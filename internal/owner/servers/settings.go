@@ -9,6 +9,7 @@ import (
 	"github.com/pelletier/go-toml/v2/unstable"
 	"github.com/spf13/pflag"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/spell"
@@ -28,11 +29,7 @@ type settings struct {
 }
 
 func (s *settings) state(keys ...string) {
-	for _, key := range keys {
-		if !slices.Contains(s.keys, key) {
-			s.keys = append(s.keys, key)
-		}
-	}
+	s.keys = lists.Unique(append(s.keys, keys...))
 }
 
 // applySettings applies words of the form KEY=VALUE. The values of a list replace the present ones, and an
