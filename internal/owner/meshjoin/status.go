@@ -14,6 +14,7 @@
 package meshjoin
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -71,6 +72,16 @@ func (j Join) Location() (agent.Location, error) {
 // ownName is a name for this machine, relative to the zone. It exists even without instances, and
 // only this interface knows it, so it can test the resolver.
 func (j Join) ownName() string { return names.Label(j.Device) + ".device" }
+
+// Config configures [Run].
+type Config struct {
+	Join
+	Agent   agent.Config // Log must be set; Run sets TUN
+	Program string       // see [Status]
+	// Up is called once, in a goroutine of its own, when the interface and its Status exist. A node
+	// need not have answered yet. An error ends the interface.
+	Up func(ctx context.Context) error
+}
 
 // Status is the state of a running interface.
 type Status struct {

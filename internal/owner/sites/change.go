@@ -3,7 +3,9 @@ package sites
 
 import (
 	"context"
+	"errors"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
@@ -114,6 +116,52 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 		progress.Warn(ctx, owndomain.Kind, "%s now leads to %s, which has no password\nhint: to set one: {form site password set %[2]s}", address, before.Name)
 	}
 	return c.LearnSigned(ctx, au, i.ID)
+}
+
+// Add gives an instance a domain, or replaces its options, and emits the DNS records that it lacks. With move,
+// it takes the domain from another instance, with the options that isNamed denies. Otherwise isNamed may be nil.
+func Add(ctx context.Context, c *client.Client, i api.Instance, r domain.Rule, move bool, isNamed func(option string) bool) ([]Finding, error) {
+	named := r
+	if move {
+		all, err := List(ctx, c)
+		if err != nil {
+			return nil, err
+		}
+		if at := slices.IndexFunc(all, func(d Domain) bool { return d.Address() == r.Address() }); at >= 0 {
+			r = owndomain.KeepOptions(r, all[at].Rule, isNamed)
+		}
+	}
+	if named.Port == 0 && r.Redirect == "" { // a port that moves along may be that of another service
+		if err := client.RefuseFurtherService(i, "its web port"); err != nil {
+			return nil, usererr.Errorf(api.ExitUsage, "%s shares the VM of %s, so its port must be named", i.Name, i.RunsIn).
+				Hint("repeat the command with --port and the port on which the service %s listens", i.Service)
+		}
+	}
+	if err := Change(ctx, c, i, owndomain.Edit{Set: []domain.Rule{r}}, move); err != nil {
+		if e, ok := errors.AsType[*usererr.Error](err); ok && r != named && client.ExitCode(err) == api.ExitUsage {
+			e.Hint("its options move along; to move it without them, first run: {form domain rm %s}", r.Address())
+		}
+		return nil, err
+	}
+	if r != named {
+		progress.Note(ctx, owndomain.Kind, "%s keeps its options: %s", r.Address(), strings.Join(owndomain.ListOptions(r), " "))
+	}
+	var survey Survey
+	now, err := c.API().Instance(ctx, i.ID)
+	if err == nil {
+		survey, err = Ask(ctx, c, now)
+	}
+	if err != nil {
+		progress.Warn(ctx, owndomain.Kind, "the domain is added, but its ingress nodes could not be asked: %v\nhint: {form domain check %s}", err, r.Host)
+	} else {
+		survey.Advise(ctx, r)
+	}
+	findings := survey.Findings(r)
+	best, _ := Best(findings)
+	if best.State == api.SiteServed && len(best.Records) == 0 && !i.Confidential {
+		progress.Note(ctx, owndomain.Kind, "the ingress %s reads the site's traffic", best.NodeName)
+	}
+	return findings, nil
 }
 
 // Remove removes the rule for an address from every instance that has it, and returns those rules.

@@ -314,4 +314,12 @@ func Announce(ctx context.Context, c *client.Client, i api.Instance) error {
 	return nil
 }
 
+// ExplainNoURLs tells why an instance has no public URL.
+func ExplainNoURLs(i api.Instance) string {
+	if len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) == 0 && len(i.Spec.Domains) == 0 {
+		return i.Name + " has no public port; EXPOSE a port as public in a Formfile, or use --public with form ship or form up"
+	}
+	return i.Name + " has no URL: no known ingress node serves it, or another instance competes for the same name or port"
+}
+
 func isSiteURL(u api.PublicURL) bool { return strings.HasPrefix(u.URL, "http") }
