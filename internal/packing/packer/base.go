@@ -9,6 +9,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -119,8 +120,7 @@ func (p *Packer) explainMissingBase(from string, ferr, missing error) error {
 		e.Text += "; " + release.Text
 		e.Hints = slices.Concat(release.Hints, e.Hints)
 	}
-	var u *swarm.UnreachableError
-	if !errors.As(ferr, &u) {
+	if !errors.As(ferr, new(*swarm.UnreachableError)) {
 		for _, h := range hints {
 			if !h.Names("base build") && !h.Equal(advice.Textf(importBaseHint)) { // both are given above
 				e.Hints = append(e.Hints, h)
@@ -162,25 +162,17 @@ func (p *Packer) resolveBase(ctx context.Context, name string) (api.Base, error)
 	if err != nil {
 		return api.Base{}, err
 	}
-	var others []api.Base
-	var published []string
-	for _, b := range all {
-		published = append(published, b.Name)
-		if b.Name != name {
-			continue
-		}
-		if b.Trusted {
-			return b, nil
-		}
-		others = append(others, b)
+	named := lists.Filter(all, func(b api.Base) bool { return b.Name == name })
+	if at := slices.IndexFunc(named, func(b api.Base) bool { return b.Trusted }); at >= 0 {
+		return named[at], nil
 	}
-	if len(others) > 0 {
-		return api.Base{}, usererr.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
-			Hint("to trust that key: {form base import %s --trust %s}", name, others[0].Publisher).
+	if len(named) > 0 {
+		return api.Base{}, usererr.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, named[0].Publisher).
+			Hint("to trust that key: {form base import %s --trust %s}", name, named[0].Publisher).
 			Hint("or pass the swarm's ticket, which lists its publishers, with --ticket")
 	}
 	e := usererr.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
-	if near := spell.Nearest(name, published); near != "" {
+	if near := spell.Nearest(name, lists.Map(all, func(b api.Base) string { return b.Name })); near != "" {
 		e.Hint("did you mean %s?", near)
 	}
 	return api.Base{}, e.Hint("%s", buildBaseHint(name)).Hint(importBaseHint)

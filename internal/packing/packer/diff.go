@@ -3,11 +3,12 @@ package packer
 import (
 	"fmt"
 	"slices"
-	"strings"
+	"strconv"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/store"
 )
@@ -71,10 +72,7 @@ func DiffRoots(from, to cid.Cid, x, y *store.Root) Diff {
 // packFields returns the fields that form pack diff compares, in display order.
 func packFields(p *store.Root) [][2]string {
 	r := Redact(p).Run
-	var users []string
-	for _, u := range r.Users {
-		users = append(users, fmt.Sprintf("%+v", u))
-	}
+	users := lists.Join(r.Users, " ", func(u store.User) string { return fmt.Sprintf("%+v", u) })
 	health := ""
 	if r.Health != nil {
 		health = fmt.Sprintf("%+v", *r.Health)
@@ -86,7 +84,7 @@ func packFields(p *store.Root) [][2]string {
 	return append([][2]string{
 		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", AuthorOf(p.Author)},
 		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)}, {"disk", phrase.Bytes(r.DiskBytes)},
-		{"users", strings.Join(users, " ")}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
+		{"users", users}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
 		{"entrypoint", QuoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
 		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},
 		{"gpu", fmt.Sprintf("%v", r.GPU)}, {"labels", LabelsOf(r)}, {"source", source},
@@ -109,11 +107,7 @@ func Redact(p *store.Root) *store.Root {
 
 // LabelsOf returns the labels of a pack on one line.
 func LabelsOf(r store.RunConfig) string {
-	out := make([]string, len(r.Labels))
-	for i, l := range r.Labels {
-		out[i] = l.Key + "=" + l.Value
-	}
-	return QuoteArgs(out)
+	return QuoteArgs(lists.Map(r.Labels, func(l store.EnvVar) string { return l.Key + "=" + l.Value }))
 }
 
 // AuthorOf returns the peer ID of a pack's author, or "".
@@ -126,9 +120,5 @@ func AuthorOf(pub []byte) string {
 
 // QuoteArgs quotes each word, and joins them with spaces.
 func QuoteArgs(argv []string) string {
-	out := make([]string, len(argv))
-	for i, s := range argv {
-		out[i] = fmt.Sprintf("%q", s)
-	}
-	return strings.Join(out, " ")
+	return lists.Join(argv, " ", strconv.Quote)
 }

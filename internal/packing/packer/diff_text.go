@@ -5,6 +5,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 )
 
@@ -12,25 +13,17 @@ import (
 func describeField(p *store.Root, field [2]string) string {
 	switch r := Redact(p).Run; field[0] {
 	case "env":
-		return describeEach(r.Env, describeVariable)
+		return lists.Join(r.Env, ", ", describeVariable)
 	case "expose":
-		return describeEach(r.Expose, describePort)
+		return lists.Join(r.Expose, ", ", describePort)
 	case "health":
 		return DescribeHealth(r.Health)
 	case "users":
-		return describeEach(r.Users, describeUser)
+		return lists.Join(r.Users, ", ", describeUser)
 	case "gpu":
-		return describeEach(r.GPU, func(g store.GPU) string { return fmt.Sprintf("%d × %s", g.Count, g.Model) })
+		return lists.Join(r.GPU, ", ", func(g store.GPU) string { return fmt.Sprintf("%d × %s", g.Count, g.Model) })
 	}
 	return field[1]
-}
-
-func describeEach[T any](list []T, describe func(T) string) string {
-	out := make([]string, len(list))
-	for i, v := range list {
-		out[i] = describe(v)
-	}
-	return strings.Join(out, ", ")
 }
 
 // details are the remarks in brackets after a value.

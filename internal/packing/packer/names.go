@@ -10,6 +10,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/spell"
@@ -17,16 +19,14 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-var instanceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-
 // CheckName fails unless name is empty, or valid for a pack and an instance.
 func CheckName(name string) error {
-	if name == "" || instanceName.MatchString(name) {
+	if name == "" || stmt.IsLabel(name) {
 		return nil
 	}
 	e := usererr.Errorf(api.ExitUsage, "--name: %.80q is not a valid name; use at most 63 lower-case letters, digits and hyphens", name)
 	like := strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(name), "-"), "-")
-	if instanceName.MatchString(like) {
+	if stmt.IsLabel(like) {
 		e.Hint("--name %s", like)
 	}
 	return e
@@ -51,20 +51,13 @@ func Resolve(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 	if err != nil {
 		return cid.Undef, err
 	}
-	var found []store.Info
-	var all []string
-	for _, i := range list {
-		all = append(all, i.Name)
-		if i.Name == arg || len(arg) >= 8 && strings.HasPrefix(i.CID.String(), arg) {
-			found = append(found, i)
-		}
-	}
+	found := lists.Filter(list, func(i store.Info) bool { return i.Name == arg || abbreviatesCID(arg, i.CID) })
 	switch len(found) {
 	case 1:
 		return found[0].CID, nil
 	case 0:
 		e := usererr.Errorf(api.ExitNotFound, "no pack %q on this machine", arg)
-		if near := spell.Nearest(arg, all); near != "" {
+		if near := spell.Nearest(arg, lists.Map(list, func(i store.Info) string { return i.Name })); near != "" {
 			e.Hint("did you mean %s?", near)
 		}
 		return cid.Undef, e.Hint("to list the packs and bases: {form pack ls}, {form base ls}")
@@ -77,16 +70,16 @@ func Resolve(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 	}
 	e := usererr.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the CID")
 	if !slices.ContainsFunc(found, func(i store.Info) bool { return i.Name != arg || i.Kind != "pack" }) {
-		cause := &NameError{Name: arg}
-		for _, i := range found {
-			cause.Matches = append(cause.Matches, i.CID)
-		}
-		e.Err = cause
+		e.Err = &NameError{Name: arg, Matches: lists.Map(found, func(i store.Info) cid.Cid { return i.CID })}
 	}
 	if len(found) > DefaultKeep {
 		e.Hint("to keep the newest %d of each name and remove the rest: {form pack prune}", DefaultKeep)
 	}
 	return cid.Undef, e
+}
+
+func abbreviatesCID(arg string, id cid.Cid) bool {
+	return len(arg) >= 8 && strings.HasPrefix(id.String(), arg)
 }
 
 // DefaultKeep is how many packs of each name form pack prune keeps by default.
@@ -109,7 +102,7 @@ func namesLocalPack(ctx context.Context, s *store.Store, arg string) (bool, erro
 	var names []string
 	for _, i := range list {
 		names = append(names, i.Name)
-		if len(arg) >= 8 && strings.HasPrefix(i.CID.String(), arg) {
+		if abbreviatesCID(arg, i.CID) {
 			return true, nil
 		}
 	}
