@@ -146,15 +146,6 @@ func explainBuildError(ctx context.Context, err error) error {
 	return err
 }
 
-// checkContext returns the errors that a build would find in its folder.
-func checkContext(in buildInput) (out formfile.ErrorList, err error) {
-	bad, err := build.CheckContext(in.dir, in.inContext(), in.file)
-	for _, e := range bad {
-		out = append(out, &formfile.Error{File: e.File, Line: e.Pos.Line, Col: e.Pos.Col, Msg: e.Msg})
-	}
-	return out, err
-}
-
 // LoadExcluder returns a function that reports whether a build omits a file of dir.
 func LoadExcluder(dir string) (func(path string, isDir bool) bool, error) {
 	out, err := build.Excluder(dir)

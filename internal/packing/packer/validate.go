@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -70,7 +71,7 @@ func validateSource(src packSource) ([]*formfile.Warning, error) {
 	warnings := append(f.Warnings, missing...)
 	from, err := findFromFile(src.dir, f)
 	if absent := formfile.ErrorList(nil); errors.As(err, &absent) {
-		return append(warnings, neededByBuild(absent)...), nil
+		return append(warnings, neededByBuild(f.Source, f.FromPos, absent[0].Msg)), nil
 	}
 	if from.kind == sourceDockerfile {
 		err = checkDockerfile(from.name)
@@ -85,20 +86,20 @@ func contextWarnings(dir, file string, f *formfile.File) (out []*formfile.Warnin
 	if err != nil || !info.Mode().IsRegular() {
 		return nil, err
 	}
-	in := buildInput{file: f}
+	var in buildInput
 	if in.dir, err = filepath.Abs(dir); err == nil {
 		in.formfile, err = filepath.Abs(file)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("validate: %w", err)
 	}
-	missing, err := checkContext(in)
-	return neededByBuild(missing), err
+	missing, err := build.CheckContext(in.dir, in.inContext(), f)
+	for _, e := range missing {
+		out = append(out, neededByBuild(e.File, e.Pos, e.Msg))
+	}
+	return out, err
 }
 
-func neededByBuild(missing formfile.ErrorList) (out []*formfile.Warning) {
-	for _, e := range missing {
-		out = append(out, &formfile.Warning{File: e.File, Line: e.Line, Col: e.Col, Msg: e.Msg + "; the build needs it"})
-	}
-	return out
+func neededByBuild(file string, at formfile.Pos, problem string) *formfile.Warning {
+	return &formfile.Warning{File: file, Line: at.Line, Col: at.Col, Msg: problem + "; the build needs it"}
 }
