@@ -1,9 +1,12 @@
 package packer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os"
 	"slices"
 	"strings"
 
@@ -14,11 +17,13 @@ import (
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/spell"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 )
 
 // BaseRequest describes a base to build from the Debian archive. Only Name is required.
@@ -49,6 +54,49 @@ func (p *Packer) BuildBase(ctx context.Context, r BaseRequest) (cid.Cid, error) 
 		return cid.Undef, fmt.Errorf("name the base: %w", err)
 	}
 	return id, nil
+}
+
+// EnsureBase returns the base that FROM names, after fetching whatever the store lacks of it. At a Site,
+// the base is for the site's architecture. If the local base of that name is for another one, the swarm's
+// base is kept beside it, as NAME-ARCH.
+func (p *Packer) EnsureBase(ctx context.Context, from string) (cid.Cid, error) {
+	id, err := p.ensureNamedBase(ctx, from)
+	if err != nil || p.site == nil {
+		return id, err
+	}
+	has, fits := p.archOfBase(ctx, id)
+	if fits {
+		return id, nil
+	}
+	beside := from + "-" + p.arch()
+	if id, err := p.Store.Resolve(beside); err == nil && p.EnsurePack(ctx, id) == nil {
+		if _, fits := p.archOfBase(ctx, id); fits {
+			return id, nil
+		}
+	}
+	id, err = p.fetchBaseAs(ctx, from, beside, func(id cid.Cid) error {
+		if arch, fits := p.archOfBase(ctx, id); !fits {
+			return fmt.Errorf("the swarm's base of that name is for %s", arch)
+		}
+		return nil
+	})
+	if err == nil || ctx.Err() != nil {
+		return id, err
+	}
+	why, _, _ := p.Swarm.Explain(err)
+	return cid.Undef, usererr.Errorf(api.ExitNotFound, "base %s is for %s, and the pack needs one for %s: %s", from, has, p.arch(), why).
+		Hint("to build for %s instead: --platform linux/%[1]s", has).
+		Hint("or make a base on an %s machine, and import it here: {form base build --name %s}", p.arch(), beside)
+}
+
+// archOfBase counts a base that cannot be read as fitting, because its next reader has the better error.
+func (p *Packer) archOfBase(ctx context.Context, id cid.Cid) (arch string, fits bool) {
+	b, err := p.Store.Base(ctx, id)
+	if err != nil {
+		return "", true
+	}
+	arch = cmp.Or(b.Arch, DefaultArch)
+	return arch, arch == p.arch()
 }
 
 // ensureNamedBase returns the base that FROM names, after fetching whatever the store lacks of it. The
@@ -186,3 +234,50 @@ func buildBaseHint(name string) advice.Text {
 }
 
 const importBaseHint = "or, if you have it as a .car file: {form base import FILE}"
+
+// releasedBases are the bases in a release, by name.
+var releasedBases = map[string]download.Item{
+	formfile.DefaultFrom:                      download.Base,
+	formfile.DefaultFrom + ConfidentialSuffix: download.ConfidentialBase,
+}
+
+// ImportReleasedBase puts a base of form's own release into the store, and gives it its name. If the
+// release has no such base, or there is no release, the error wraps download.ErrMissing.
+func (p *Packer) ImportReleasedBase(ctx context.Context, name string) (cid.Cid, error) {
+	return p.importReleasedBaseIf(ctx, name, func(cid.Cid) error { return nil })
+}
+
+// importReleasedBaseIf is ImportReleasedBase, but gives the base its name only if check accepts it.
+func (p *Packer) importReleasedBaseIf(ctx context.Context, name string, check func(cid.Cid) error) (cid.Cid, error) {
+	item, ok := releasedBases[name]
+	if !ok || p.Release == nil {
+		e := usererr.Errorf(api.ExitNotFound, "the release of form has no base %q", name).
+			Hint("a release has %s", strings.Join(slices.Sorted(maps.Keys(releasedBases)), " and "))
+		e.Err = download.ErrMissing
+		return cid.Undef, e
+	}
+	file, err := p.Release.Fetch(ctx, item)
+	if err != nil {
+		return cid.Undef, err
+	}
+	f, err := os.Open(file.Path)
+	if err != nil {
+		return cid.Undef, err
+	}
+	defer f.Close()
+	task := progress.Start(ctx, KindBase, "importing base "+name)
+	defer task.Done()
+	id, err := p.Store.Import(ctx, f)
+	if err == nil {
+		_, err = p.Store.Base(ctx, id)
+	}
+	if err != nil {
+		return cid.Undef, fmt.Errorf("import %s: %w", file.Path, err)
+	}
+	if err := check(id); err != nil {
+		return cid.Undef, err
+	}
+	task.Done()
+	progress.Note(ctx, KindBase, "took base %s (%s) from the release of form", name, phrase.ShortCID(id.String()))
+	return id, p.Store.SetName(name, id, nil)
+}
