@@ -14,6 +14,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
 )
 
@@ -30,7 +31,6 @@ type sourceLayer struct {
 // conversion is one import of an image's layers.
 type conversion struct {
 	*Importer
-	name    string
 	budget  *budget
 	inputs  map[string]*layerInput // by diff ID
 	outputs []*layerOutput         // lowest first
@@ -58,11 +58,8 @@ type layerOutput struct {
 }
 
 // importLayers converts layers, given lowest first, and returns them topmost first.
-func (im *Importer) importLayers(ctx context.Context, name string, layers []sourceLayer) ([]store.Entry, error) {
-	var diffIDs []string
-	for _, l := range layers {
-		diffIDs = append(diffIDs, l.diffID)
-	}
+func (im *Importer) importLayers(ctx context.Context, layers []sourceLayer) ([]store.Entry, error) {
+	diffIDs := lists.Map(layers, func(l sourceLayer) string { return l.diffID })
 	key := "stack " + strings.Join(diffIDs, " ")
 	if stack, ok := im.loadRecord(key); ok {
 		return stack.Layers, nil
@@ -70,7 +67,7 @@ func (im *Importer) importLayers(ctx context.Context, name string, layers []sour
 	if _, err := im.removeCacheFiles(isAbandoned); err != nil {
 		return nil, err
 	}
-	c := &conversion{Importer: im, name: name, budget: im.limits.newBudget(), inputs: map[string]*layerInput{}}
+	c := &conversion{Importer: im, budget: im.limits.newBudget(), inputs: map[string]*layerInput{}}
 	defer c.closeSpools()
 	stop := c.startDownloads(ctx, layers)
 	err := c.convertLayers(ctx, layers)
@@ -123,7 +120,7 @@ func (c *conversion) reportProgress(done, total int64) {
 	defer c.progress.Unlock()
 	c.done, c.total = c.done+done, c.total+total
 	if c.Progress != nil {
-		c.Progress(c.name, c.done, c.total)
+		c.Progress(c.done, c.total)
 	}
 }
 

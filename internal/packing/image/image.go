@@ -76,7 +76,7 @@ type Importer struct {
 	// out. Calls may overlap.
 	Notify func(text string)
 	// Progress, if not nil, receives the bytes read so far. Calls for one image never overlap.
-	Progress func(name string, done, total int64)
+	Progress func(done, total int64)
 	// Squash, if not nil, writes the layers. Calls may overlap.
 	Squash squashfs.Writer
 

@@ -256,7 +256,7 @@ func (im *Importer) importSaved(ctx context.Context, tag string, src sourceImage
 	if !savedName.MatchString(tag) {
 		tag = "image"
 	}
-	img, err := im.importImage(ctx, tag, src)
+	img, err := im.importImage(ctx, src)
 	if err != nil {
 		return nil, err
 	}

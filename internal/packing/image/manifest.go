@@ -148,7 +148,7 @@ func describeImage(ctx context.Context, src blobSource, m manifest) (img sourceI
 }
 
 // importImage first runs the checks that need no layers, and then converts the layers.
-func (im *Importer) importImage(ctx context.Context, label string, src sourceImage) (*Image, error) {
+func (im *Importer) importImage(ctx context.Context, src sourceImage) (*Image, error) {
 	var c configFile
 	if err := json.Unmarshal(src.config, &c); err != nil {
 		return nil, wrapReadError("its configuration", err)
@@ -169,7 +169,7 @@ func (im *Importer) importImage(ctx context.Context, label string, src sourceIma
 		}
 		src.layers[i].diffID = id.String()
 	}
-	layers, err := im.importLayers(ctx, label, src.layers)
+	layers, err := im.importLayers(ctx, src.layers)
 	if err != nil {
 		return nil, err
 	}

@@ -18,11 +18,11 @@ func (im *Importer) Pull(ctx context.Context, ref string, policy PullPolicy) (*I
 	if err != nil {
 		return nil, invalidf("%.200q is not an image name such as node:22 or ghcr.io/owner/app:1.0", ref)
 	}
-	img, err := im.pullImage(ctx, ref, parsed, cmp.Or(policy, PullMissing))
+	img, err := im.pullImage(ctx, parsed, cmp.Or(policy, PullMissing))
 	return img, wrapWithName(ctx, ref, err)
 }
 
-func (im *Importer) pullImage(ctx context.Context, label string, ref name.Reference, policy PullPolicy) (*Image, error) {
+func (im *Importer) pullImage(ctx context.Context, ref name.Reference, policy PullPolicy) (*Image, error) {
 	if policy != PullMissing && policy != PullAlways && policy != PullNever {
 		return nil, fmt.Errorf("unknown pull policy %q; use missing, always or never", policy)
 	}
@@ -58,7 +58,7 @@ func (im *Importer) pullImage(ctx context.Context, label string, ref name.Refere
 		return nil, err
 	}
 	if !known && !lookUp(digestOf(top)) {
-		if r, err = im.downloadImage(ctx, label, reg, top); err != nil {
+		if r, err = im.downloadImage(ctx, reg, top); err != nil {
 			return nil, err
 		}
 		if err := im.writeCache(im.nameKey(ref.Context().Digest(r.Digest)), r); err != nil {
@@ -71,13 +71,13 @@ func (im *Importer) pullImage(ctx context.Context, label string, ref name.Refere
 	return r.makeImage(ref)
 }
 
-func (im *Importer) downloadImage(ctx context.Context, label string, reg *registry, top []byte) (cacheRecord, error) {
+func (im *Importer) downloadImage(ctx context.Context, reg *registry, top []byte) (cacheRecord, error) {
 	src, err := im.resolveManifest(ctx, reg, top)
 	if err != nil {
 		return cacheRecord{}, err
 	}
 	kept := im.keepLayers(src.layers)
-	img, err := im.importImage(ctx, label, src)
+	img, err := im.importImage(ctx, src)
 	if err := errors.Join(err, kept.finish(err)); err != nil {
 		return cacheRecord{}, err
 	}

@@ -44,7 +44,7 @@ func TestPullPolicies(t *testing.T) {
 	expectRefusal(t, im, err, ErrNotFound, "never")
 
 	var done, total int64
-	im.Progress = func(_ string, d, all int64) { done, total = d, all }
+	im.Progress = func(d, all int64) { done, total = d, all }
 	first := pull(t, im, "web:1", PullMissing)
 	if first.Name != "docker.io/library/web:1@"+must(source.Digest()).String() || first.Config.Cmd[0] != "/app" || done == 0 || done != total {
 		t.Errorf("got %+v after %d of %d bytes", first, done, total)

@@ -79,7 +79,7 @@ func (p *Packer) importImage(ctx context.Context, title string, read func(*image
 		return nil, err
 	}
 	task := progress.Start(ctx, KindImage, title)
-	im.Progress = func(_ string, done, total int64) { task.Progress(done, total) }
+	im.Progress = task.Progress
 	im.Notify = func(text string) { progress.Note(ctx, KindImage, "%s", text) }
 	img, err := read(im)
 	task.Done()
