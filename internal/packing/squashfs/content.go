@@ -2,8 +2,12 @@ package squashfs
 
 import (
 	"archive/tar"
+	"bytes"
+	"context"
 	"errors"
+	"fmt"
 	"io"
+	"os/exec"
 )
 
 // File is an entry of an image. It is valid only while Walk visits it.
@@ -54,4 +58,13 @@ func (f *File) WriteTo(w io.Writer) (written int64, err error) {
 		}
 	}
 	return written, c.err
+}
+
+// Extract unpacks an image that has no devices into an empty folder.
+func Extract(ctx context.Context, image, dir string) error {
+	out, err := exec.CommandContext(ctx, "unsquashfs", "-force", "-no-xattrs", "-no-progress", "-quiet", "-dest", dir, image).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("unsquashfs: %w: %s", err, bytes.TrimSpace(out))
+	}
+	return nil
 }
