@@ -33,7 +33,7 @@ func (h *composeHome) shipWritableCopy() {
 		cfg.VCPU, cfg.MemoryBytes, cfg.DiskBytes = 1, 1<<30, 5<<30
 		cfg.Project, cfg.Mounts = "shop", []storerun.Mount{{Kind: storerun.MountCopy, Path: "/src", Source: "/.compose/1"}}
 		r := ship.Request{Pack: imagetest.Must(p.PutImage(ctx, "shop-web", img, cfg))}
-		r.Replicas, r.Env.Set = 1, map[string]string{deploy.ProjectVariable: "shop", appinfo.ServiceVariable: "web", "FORM_KEEP_DISK": "1"}
+		r.Replicas, r.Env.Set = 1, map[string]string{appinfo.ProjectVariable: "shop", appinfo.ServiceVariable: "web", "FORM_KEEP_DISK": "1"}
 		_, err = ship.Run(ctx, c, r)
 		return err
 	}))

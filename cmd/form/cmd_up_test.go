@@ -238,8 +238,8 @@ func TestUpGivesASiteItsPasswordBeforeItsFirstStart(t *testing.T) {
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
 	h.addInstance(crdt.Spec{Name: "shop-web"})
-	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{deploy.ProjectVariable: "shop", appinfo.ServiceVariable: "db"}})
-	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{deploy.ProjectVariable: "shop-a", appinfo.ServiceVariable: "b"}})
+	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{appinfo.ProjectVariable: "shop", appinfo.ServiceVariable: "db"}})
+	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{appinfo.ProjectVariable: "shop-a", appinfo.ServiceVariable: "b"}})
 	for _, name := range []string{"web", "clone", "a-b"} {
 		h.setServices(dbService, name+": {image: app:1}")
 		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")

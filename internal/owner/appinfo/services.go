@@ -13,7 +13,8 @@ import (
 // ServiceVariable names the compose service of an instance, in its environment.
 const ServiceVariable = "FORM_SERVICE"
 
-// ProjectVariable names the compose project of an instance, in its environment.
+// ProjectVariable names the compose project of an instance, in its environment. Every node has the spec, so
+// form down works even while the nodes that have the pack are down.
 const ProjectVariable = "FORM_PROJECT"
 
 // ServicesOf returns the services that share the VM of an instance, or nil.

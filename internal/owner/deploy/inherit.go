@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
@@ -137,7 +138,7 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 		}
 	}
 	for _, r := range d.deleted {
-		if r.Spec.Env[ProjectVariable] != p.DockerName || isSettled[r.Spec.Name] || !p.Declares(r.Spec.Name) {
+		if r.Spec.Env[appinfo.ProjectVariable] != p.DockerName || isSettled[r.Spec.Name] || !p.Declares(r.Spec.Name) {
 			continue
 		}
 		isSettled[r.Spec.Name] = true

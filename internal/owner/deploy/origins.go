@@ -153,7 +153,7 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	}
 	last := d.deleted[deleted].Spec
 	o := origin{from: projectInstance{Spec: last}, was: m.Name, ran: last, member: m}
-	if last.Env[ProjectVariable] != d.request.Project.DockerName {
+	if last.Env[appinfo.ProjectVariable] != d.request.Project.DockerName {
 		return nil
 	} else if err := d.keepPublic(ctx, s, o); err != nil || s.id != "" || last.Name != s.Instance || o.from.hasData() { // --volumes begins anew
 		return err
@@ -308,7 +308,7 @@ func (d *Plan) listDeletedRelatives(s *service, cfg *store.RunConfig) (ids []str
 	seen := map[string]bool{}
 	for _, r := range d.deleted {
 		i := projectInstance{Spec: r.Spec, service: r.Spec.Env[appinfo.ServiceVariable]}
-		if p := d.request.Project; seen[i.Name] || i.Env[ProjectVariable] != p.DockerName || i.Name != storerun.ServiceInstance(p.Name, i.service) {
+		if p := d.request.Project; seen[i.Name] || i.Env[appinfo.ProjectVariable] != p.DockerName || i.Name != storerun.ServiceInstance(p.Name, i.service) {
 			continue
 		}
 		seen[i.Name] = true

@@ -413,7 +413,7 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, 
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
 		w.Replicate = d.request.Replicate
 	}
-	w.Env = client.Edits{Set: map[string]string{ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guestwire.StoppedVariable}}
+	w.Env = client.Edits{Set: map[string]string{appinfo.ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guestwire.StoppedVariable}}
 	if err := cmp.Or(d.setGrant(s, &w), w.Check()); err != nil {
 		return w, err
 	}

@@ -76,10 +76,6 @@ func (c Change) String() string {
 	return c.Name + ": " + string(c.Done)
 }
 
-// ProjectVariable in a spec marks an instance as a service. Every node has the spec, so form down
-// works even while the nodes that have the pack are down.
-const ProjectVariable = appinfo.ProjectVariable
-
 // Load reads a project. The caller sets o.Stdin and o.Environ. Mistakes that have a line in a file
 // are among the project's findings; see ReportFindings.
 func Load(ctx context.Context, o compose.Options) (*compose.Project, error) {
@@ -151,7 +147,7 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 	project := p.Name
 	for _, spec := range mine {
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
-		switch marked, service := spec.Env[ProjectVariable], spec.Env[appinfo.ServiceVariable]; {
+		switch marked, service := spec.Env[appinfo.ProjectVariable], spec.Env[appinfo.ServiceVariable]; {
 		case !ok:
 		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{Spec: spec, service: service})
@@ -170,13 +166,13 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 
 // compareOtherProjects returns the findings about a project without instances that may only have lost its name.
 func (d *Plan) compareOtherProjects(ctx context.Context, mine []crdt.Spec, p *compose.Project) (all []compose.Finding) {
-	wasDeployed := slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return r.Spec.Env[ProjectVariable] == p.DockerName })
+	wasDeployed := slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return r.Spec.Env[appinfo.ProjectVariable] == p.DockerName })
 	if len(d.present) > 0 || wasDeployed || !p.IsNamedByDefault() {
 		return nil
 	}
 	others := map[string][]crdt.Spec{}
 	for _, spec := range mine {
-		project, i := spec.Env[ProjectVariable], projectInstance{Spec: spec, service: spec.Env[appinfo.ServiceVariable]}
+		project, i := spec.Env[appinfo.ProjectVariable], projectInstance{Spec: spec, service: spec.Env[appinfo.ServiceVariable]}
 		if project != "" && project != p.DockerName && slices.ContainsFunc(i.listServices(), func(s names.Service) bool { return p.Declares(storerun.ServiceInstance(p.Name, s.Name)) }) {
 			others[project] = append(others[project], spec)
 		}
