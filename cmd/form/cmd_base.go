@@ -48,9 +48,9 @@ With --confidential, derives the base of confidential packs from the base --name
 files, with firmware, kernel and agent for AMD SEV-SNP. Its name ends with -confidential.
 This needs apt and form-guest-confidential, takes less than a minute, and downloads about 70 MiB.`,
 		Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runBaseBuild(cmd.Context(), s, o) })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, _ []string) error {
+			return a.runBaseBuild(ctx, s, o)
+		}),
 	}
 	f := c.Flags()
 	f.StringVar(&o.Name, "name", formfile.DefaultFrom, "name of the base")
@@ -156,9 +156,9 @@ func (a *app) prepareBase(ctx context.Context) error {
 func newBaseLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "list the bases on this machine", Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.listStore(cmd.Context(), s, "base") })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, _ []string) error {
+			return a.listStore(ctx, s, "base")
+		}),
 	}
 }
 
@@ -171,9 +171,9 @@ func newBaseImportCommand(a *app) *cobra.Command {
 local formd or --trust. With --from-release, the base comes from the release that this form
 belongs to, and replaces the base of that name on this machine.`,
 		Args: argsBetween(1, 1, "a FILE.car, \"default\" or a NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runBaseImport(cmd.Context(), s, args[0], o) })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			return a.runBaseImport(ctx, s, args[0], o)
+		}),
 	}
 	f := c.Flags()
 	f.StringVar(&o.Name, "name", "", "name for a base from a file (default: the name in the file)")

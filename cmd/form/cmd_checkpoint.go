@@ -62,32 +62,30 @@ func partsOf(d api.Disk) string {
 func newCheckpointLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls INSTANCE", Short: "list the checkpoints of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := c.RequireOwner(i); err != nil {
-					return err
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			if err := c.RequireOwner(i); err != nil {
+				return err
+			}
+			if err := c.RequireReader(ctx, cmp.Or(i.RunsIn, i.Name)); err != nil {
+				return err
+			}
+			all, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
+			if err != nil {
+				return err
+			}
+			c.NoteSilentNodes(ctx, all)
+			if err := checkpoints.NoteAbsentHosts(ctx, c, i, all); err != nil {
+				return err
+			}
+			list := slices.DeleteFunc(all.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint })
+			return a.p.PrintResult(append([]client.NodeDisk{}, list...), func(w io.Writer) {
+				rows := [][]string{}
+				for _, d := range list {
+					rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), partsOf(d.Disk), d.Reason})
 				}
-				if err := c.RequireReader(cmd.Context(), cmp.Or(i.RunsIn, i.Name)); err != nil {
-					return err
-				}
-				all, err := c.SurveyDisks(cmd.Context(), i, false, client.SurveyTimeout)
-				if err != nil {
-					return err
-				}
-				c.NoteSilentNodes(cmd.Context(), all)
-				if err := checkpoints.NoteAbsentHosts(cmd.Context(), c, i, all); err != nil {
-					return err
-				}
-				list := slices.DeleteFunc(all.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint })
-				return a.p.PrintResult(append([]client.NodeDisk{}, list...), func(w io.Writer) {
-					rows := [][]string{}
-					for _, d := range list {
-						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), partsOf(d.Disk), d.Reason})
-					}
-					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "HAS", "WHY"}, rows)
-				})
+				cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "HAS", "WHY"}, rows)
 			})
-		},
+		}),
 	}
 }
 

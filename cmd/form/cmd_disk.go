@@ -28,16 +28,14 @@ it needs the space. PACK is the last pack that ran on the disk; form disk restor
 restores that pack too. A disk gets a name that starts with old- once another node has run
 its replica, and is then used only if you restore it.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				disks, err := rollback.Disks(cmd.Context(), c, i)
-				if err != nil {
-					return err
-				}
-				c.NoteSilentNodes(cmd.Context(), disks)
-				return a.p.PrintResult(append([]client.NodeDisk{}, disks.Disks...), func(w io.Writer) { a.writeDisks(w, disks.Disks) })
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			disks, err := rollback.Disks(ctx, c, i)
+			if err != nil {
+				return err
+			}
+			c.NoteSilentNodes(ctx, disks)
+			return a.p.PrintResult(append([]client.NodeDisk{}, disks.Disks...), func(w io.Writer) { a.writeDisks(w, disks.Disks) })
+		}),
 	}
 }
 

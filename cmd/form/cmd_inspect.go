@@ -25,26 +25,24 @@ import (
 func newInspectCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "inspect INSTANCE", Short: "show the details of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				i, err := c.API().Instance(cmd.Context(), i.ID) // has more details than the list
-				if err != nil {
-					return err
-				}
-				i = guests.WithReasons(cmd.Context(), c, c.WithVerifiedFields(i))
-				all, err := a.inspectInstance(cmd.Context(), c, i)
-				if err != nil {
-					return err
-				}
-				return a.p.PrintResult(all, func(w io.Writer) {
-					a.writeInstance(w, i, all.Grant)
-					a.writeCopies(w, i)
-					a.writeSetAsideDisks(w, all)
-					writeReaders(w, "who can read it:", all.Readers)
-					fmt.Fprintf(w, "\n%s\n", all.summary)
-				})
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			i, err := c.API().Instance(ctx, i.ID) // has more details than the list
+			if err != nil {
+				return err
+			}
+			i = guests.WithReasons(ctx, c, c.WithVerifiedFields(i))
+			all, err := a.inspectInstance(ctx, c, i)
+			if err != nil {
+				return err
+			}
+			return a.p.PrintResult(all, func(w io.Writer) {
+				a.writeInstance(w, i, all.Grant)
+				a.writeCopies(w, i)
+				a.writeSetAsideDisks(w, all)
+				writeReaders(w, "who can read it:", all.Readers)
+				fmt.Fprintf(w, "\n%s\n", all.summary)
 			})
-		},
+		}),
 	}
 }
 

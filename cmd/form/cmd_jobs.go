@@ -25,22 +25,20 @@ func newJobsCommand(a *app) *cobra.Command {
 	list := func(use string) *cobra.Command {
 		return &cobra.Command{
 			Use: use + " INSTANCE", Short: "show an instance's scheduled jobs and their last runs", Args: argsBetween(1, 1, "one INSTANCE"),
-			RunE: func(cmd *cobra.Command, args []string) error {
-				return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error { return a.printJobs(cmd.Context(), c, i) })
-			},
+			RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+				return a.printJobs(ctx, c, i)
+			}),
 		}
 	}
 	pause := func(use, short, done string) *cobra.Command {
 		return &cobra.Command{
 			Use: use + " INSTANCE", Short: short, Args: argsBetween(1, 1, "one INSTANCE"),
-			RunE: func(cmd *cobra.Command, args []string) error {
-				return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-					if err := jobs.Pause(cmd.Context(), c, i, use == "pause"); err != nil {
-						return err
-					}
-					return a.answerChange(i, done)
-				})
-			},
+			RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+				if err := jobs.Pause(ctx, c, i, use == "pause"); err != nil {
+					return err
+				}
+				return a.answerChange(i, done)
+			}),
 		}
 	}
 	c := list("jobs")
@@ -91,15 +89,13 @@ the command, so pass passwords as secrets.`,
 func newJobsRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE JOB", Short: "remove a job and the record of its runs", Args: argsBetween(2, 2, "an INSTANCE and a JOB"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				name := jobs.ResolveName(i, args[1])
-				if err := jobs.Remove(cmd.Context(), c, i, name); err != nil {
-					return err
-				}
-				return a.answerChange(i, "removed the job "+name)
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
+			name := jobs.ResolveName(i, args[1])
+			if err := jobs.Remove(ctx, c, i, name); err != nil {
+				return err
+			}
+			return a.answerChange(i, "removed the job "+name)
+		}),
 	}
 }
 
@@ -108,29 +104,26 @@ func newJobsRunCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "run INSTANCE JOB", Short: "run a job now, and show its output", Args: argsBetween(2, 2, "an INSTANCE and a JOB"),
 		Long: "Waits for the end of the run, and exits with its exit code. The run goes on if you interrupt this command.",
-		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx := cmd.Context()
-			return a.withWholeInstance(ctx, args[0], func(c *client.Client, i api.Instance) error {
-				r, err := jobs.Start(ctx, c, i, jobs.ResolveName(i, args[1]))
-				if err != nil {
-					return err
-				}
-				if detach {
-					return a.p.PrintResult(r, func(w io.Writer) { fmt.Fprintln(w, r.ID) })
-				}
-				a.p.Note("started the run %s in %s/%d", r.ID, i.Name, r.Slot)
-				if r, err = jobs.Await(ctx, c, i, r); err != nil {
-					return err
-				}
-				if r.ExitCode == nil {
-					return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason).Hint("to see the job's command and its other runs: {form jobs %s}", i.Name)
-				}
-				if err := a.printJobOutput(ctx, c, i, r); err != nil || r.State == "succeeded" {
-					return err
-				}
-				return usererr.ExitStatus(cmp.Or(*r.ExitCode, api.ExitFailed))
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
+			r, err := jobs.Start(ctx, c, i, jobs.ResolveName(i, args[1]))
+			if err != nil {
+				return err
+			}
+			if detach {
+				return a.p.PrintResult(r, func(w io.Writer) { fmt.Fprintln(w, r.ID) })
+			}
+			a.p.Note("started the run %s in %s/%d", r.ID, i.Name, r.Slot)
+			if r, err = jobs.Await(ctx, c, i, r); err != nil {
+				return err
+			}
+			if r.ExitCode == nil {
+				return usererr.Errorf(api.ExitFailed, "the run %s has no exit code: %s", r.ID, r.Reason).Hint("to see the job's command and its other runs: {form jobs %s}", i.Name)
+			}
+			if err := a.printJobOutput(ctx, c, i, r); err != nil || r.State == "succeeded" {
+				return err
+			}
+			return usererr.ExitStatus(cmp.Or(*r.ExitCode, api.ExitFailed))
+		}),
 	}
 	c.Flags().BoolVarP(&detach, "detach", "d", false, "print the run's ID, and do not wait")
 	return c
@@ -139,19 +132,17 @@ func newJobsRunCommand(a *app) *cobra.Command {
 func newJobsLogsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "logs INSTANCE [JOB|RUN]", Short: "show the output of a run; by default, of the last one", Args: argsBetween(1, 2, "an INSTANCE, and optionally a JOB or a RUN"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				report, err := jobs.Report(cmd.Context(), c, i)
-				if err != nil {
-					return err
-				}
-				r, err := jobs.FindRun(i, report, jobs.ResolveName(i, argOr(args, 1, "")))
-				if err != nil {
-					return err
-				}
-				return a.printJobOutput(cmd.Context(), c, i, r)
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
+			report, err := jobs.Report(ctx, c, i)
+			if err != nil {
+				return err
+			}
+			r, err := jobs.FindRun(i, report, jobs.ResolveName(i, argOr(args, 1, "")))
+			if err != nil {
+				return err
+			}
+			return a.printJobOutput(ctx, c, i, r)
+		}),
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -115,37 +116,35 @@ lost device that turns up needs a new key. KEY may also be a delegate that is no
 func newKeyDeviceLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "list your devices", Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				devices, err := admin.Devices(cmd.Context(), c)
-				if err != nil {
-					return err
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			devices, err := admin.Devices(ctx, c)
+			if err != nil {
+				return err
+			}
+			list := []deviceRow{}
+			self, err := a.deviceKeys()
+			if err != nil {
+				return err
+			}
+			for _, d := range devices {
+				v := deviceRow{Key: d.Key, Name: d.Name, May: d.May.Words(), This: slices.Contains(self, d.Key)}
+				if !d.MeshKey.IsZero() {
+					v.MeshKey = fmt.Sprintf("%x", d.MeshKey[:])
 				}
-				list := []deviceRow{}
-				self, err := a.deviceKeys()
-				if err != nil {
-					return err
-				}
-				for _, d := range devices {
-					v := deviceRow{Key: d.Key, Name: d.Name, May: d.May.Words(), This: slices.Contains(self, d.Key)}
-					if !d.MeshKey.IsZero() {
-						v.MeshKey = fmt.Sprintf("%x", d.MeshKey[:])
+				list = append(list, v)
+			}
+			return a.p.PrintResult(list, func(w io.Writer) {
+				var rows [][]string
+				for _, d := range list {
+					this := ""
+					if d.This {
+						this = "this machine"
 					}
-					list = append(list, v)
+					rows = append(rows, []string{d.Key.String(), d.Name, d.MeshKey, cmp.Or(strings.Join(d.May, ","), crdt.ScopeRead), this})
 				}
-				return a.p.PrintResult(list, func(w io.Writer) {
-					var rows [][]string
-					for _, d := range list {
-						this := ""
-						if d.This {
-							this = "this machine"
-						}
-						rows = append(rows, []string{d.Key.String(), d.Name, d.MeshKey, cmp.Or(strings.Join(d.May, ","), crdt.ScopeRead), this})
-					}
-					cli.Table(w, []string{"DEVICE", "NAME", "MESH KEY", "MAY", ""}, rows)
-				})
+				cli.Table(w, []string{"DEVICE", "NAME", "MESH KEY", "MAY", ""}, rows)
 			})
-		},
+		}),
 	}
 }
 

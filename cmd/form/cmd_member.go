@@ -29,15 +29,13 @@ func newMemberLsCommand(a *app) *cobra.Command {
 expires, and the resources that its instances use next to its quota. A member stays after its
 ticket expires. Removed keys are listed too.`,
 		Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				list, err := c.API().Members(cmd.Context())
-				if err != nil {
-					return err
-				}
-				return a.p.PrintResult(list, func(w io.Writer) { writeMembers(cmd.Context(), c, w, list) })
-			})
-		},
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			list, err := c.API().Members(ctx)
+			if err != nil {
+				return err
+			}
+			return a.p.PrintResult(list, func(w io.Writer) { writeMembers(ctx, c, w, list) })
+		}),
 	}
 }
 
@@ -241,9 +239,9 @@ KEY is a peer ID or the end of one.
 This command needs the root key: use the kit that has founded the network, or the local socket
 of a node that has the key.`,
 		Args: argsBetween(1, 1, "one KEY"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runMemberRm(cmd.Context(), c, args[0], o) })
-		},
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, args []string) error {
+			return a.runMemberRm(ctx, c, args[0], o)
+		}),
 	}
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	c.Flags().BoolVar(&o.force, "force", false, "remove a node even if it is alive")

@@ -26,27 +26,25 @@ func newMemberInviteLsCommand(a *app) *cobra.Command {
 		Long: `Lists the tickets that this node or this kit created, those that members joined with, and those that
 were revoked. Each ticket is identified by the key of its invite.`,
 		Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				list, err := admin.Invites(cmd.Context(), c)
-				if err != nil {
-					return err
-				}
-				return a.p.PrintResult(list, func(w io.Writer) {
-					var rows [][]string
-					for _, i := range list {
-						state := ""
-						if i.Revoked {
-							state = "revoked"
-						} else if i.Public {
-							state = fmt.Sprintf("public, for %d", i.Limit)
-						}
-						rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), phrase.Time(i.Expires), fmt.Sprint(len(i.Members)), state})
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			list, err := admin.Invites(ctx, c)
+			if err != nil {
+				return err
+			}
+			return a.p.PrintResult(list, func(w io.Writer) {
+				var rows [][]string
+				for _, i := range list {
+					state := ""
+					if i.Revoked {
+						state = "revoked"
+					} else if i.Public {
+						state = fmt.Sprintf("public, for %d", i.Limit)
 					}
-					cli.Table(w, []string{"TICKET", "ROLES", "ENDS", "JOINED", ""}, rows)
-				})
+					rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), phrase.Time(i.Expires), fmt.Sprint(len(i.Members)), state})
+				}
+				cli.Table(w, []string{"TICKET", "ROLES", "ENDS", "JOINED", ""}, rows)
 			})
-		},
+		}),
 	}
 }
 
@@ -64,9 +62,9 @@ of a node that has the key.
 Nodes of the first version ignore a plain revocation, and admit newcomers until the ticket
 expires. They do obey a revocation with --members.`,
 		Args: argsBetween(1, 1, "one TICKET"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runInviteRm(cmd.Context(), c, args[0], members, yes) })
-		},
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, args []string) error {
+			return a.runInviteRm(ctx, c, args[0], members, yes)
+		}),
 	}
 	c.Flags().BoolVar(&members, "members", false, "also remove the members that joined with the ticket")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")

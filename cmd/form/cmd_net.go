@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -22,20 +24,16 @@ func newNetCommand(a *app) *cobra.Command {
 func newNetStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "show the network and the node's connections", Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) (err error) {
-			c, err := a.connect(cmd.Context())
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			self, err := c.API().Node(ctx)
 			if err != nil {
 				return err
 			}
-			self, err := c.API().Node(cmd.Context())
+			peers, err := c.API().Peers(ctx)
 			if err != nil {
 				return err
 			}
-			peers, err := c.API().Peers(cmd.Context())
-			if err != nil {
-				return err
-			}
-			mesh, err := c.API().Mesh(cmd.Context())
+			mesh, err := c.API().Mesh(ctx)
 			if err != nil {
 				return err
 			}
@@ -58,7 +56,7 @@ func newNetStatusCommand(a *app) *cobra.Command {
 					[2]string{"addresses", strings.Join(self.Node.Addrs, "\n            ")}, [2]string{"formnet", meshText(mesh)})
 				writeMesh(w, mesh)
 			})
-		},
+		}),
 	}
 }
 

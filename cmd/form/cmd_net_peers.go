@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -17,29 +18,27 @@ import (
 func newNetPeersCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "peers", Short: "list the node's connections to its peers", Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				peers, err := c.API().Peers(cmd.Context())
-				if err != nil {
-					return err
-				}
-				return a.p.PrintResult(lists.OrEmpty(peers), func(w io.Writer) {
-					var rows [][]string
-					for _, p := range peers {
-						path := "relayed"
-						if p.Direct {
-							path = "direct"
-						}
-						rtt := ""
-						if p.Latency > 0 {
-							rtt = fmt.Sprintf("%.1f ms", p.Latency*1000)
-						}
-						rows = append(rows, []string{a.peerName(p), p.Role, path, p.Transport, rtt, strings.Join(p.Addrs[:min(len(p.Addrs), 1)], " ")})
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			peers, err := c.API().Peers(ctx)
+			if err != nil {
+				return err
+			}
+			return a.p.PrintResult(lists.OrEmpty(peers), func(w io.Writer) {
+				var rows [][]string
+				for _, p := range peers {
+					path := "relayed"
+					if p.Direct {
+						path = "direct"
 					}
-					cli.Table(w, []string{"PEER", "ROLE", "PATH", "TRANSPORT", "RTT", "ADDRESS"}, rows)
-				})
+					rtt := ""
+					if p.Latency > 0 {
+						rtt = fmt.Sprintf("%.1f ms", p.Latency*1000)
+					}
+					rows = append(rows, []string{a.peerName(p), p.Role, path, p.Transport, rtt, strings.Join(p.Addrs[:min(len(p.Addrs), 1)], " ")})
+				}
+				cli.Table(w, []string{"PEER", "ROLE", "PATH", "TRANSPORT", "RTT", "ADDRESS"}, rows)
 			})
-		},
+		}),
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"slices"
@@ -37,15 +38,13 @@ func newNodeLsCommand(a *app) *cobra.Command {
 apart. STATE is "here" for the node that form is connected to. MEMORY and DISK show how much of a
 node's offer is free. COPIES appears if a node keeps any as a standby. LIMITS appears if an
 operator reserves a part of the offer for itself, or limits each other owner.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				nodes, err := c.API().Nodes(cmd.Context())
-				if err != nil {
-					return err
-				}
-				return a.p.PrintResult(lists.OrEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
-			})
-		},
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			nodes, err := c.API().Nodes(ctx)
+			if err != nil {
+				return err
+			}
+			return a.p.PrintResult(lists.OrEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
+		}),
 	}
 	c.Flags().BoolVarP(&wide, "wide", "w", false, "also show peer IDs and addresses")
 	return c

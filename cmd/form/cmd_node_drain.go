@@ -22,9 +22,9 @@ form node undrain, even after a restart.
 
 --wait returns when no replica runs here any more; stopped replicas do not count. Replicas
 with volumes move only if they have copies. If only others are left, --wait names them and fails.`,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runDrain(cmd.Context(), c, on, wait) })
-		},
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			return a.runDrain(ctx, c, on, wait)
+		}),
 	}
 	if on {
 		c.Flags().BoolVar(&wait, "wait", false, "wait until no replica runs on this node")

@@ -34,9 +34,9 @@ as named by formd run --operator or by the node's ticket.
 Base names that the node published stay valid, because other nodes have the files. If you no
 longer trust the node, add --drop-bases to withdraw those names too.`,
 		Args: argsBetween(1, 1, "one NODE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.runForget(cmd.Context(), c, args[0], o) })
-		},
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, args []string) error {
+			return a.runForget(ctx, c, args[0], o)
+		}),
 	}
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	c.Flags().BoolVar(&o.force, "force", false, "forget the node even if it is alive")

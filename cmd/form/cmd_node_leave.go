@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"fmt"
 	"io"
 
@@ -18,24 +19,21 @@ func newNodeLeaveCommand(a *app) *cobra.Command {
 root key nor a kit. Run form node drain first, so that the replicas move to other nodes. To join
 again, the machine needs an empty --data folder.`,
 		Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			ctx := cmd.Context()
-			return a.withSwarm(ctx, func(c *client.Client) error {
-				p, err := admin.PlanLeave(ctx, c, force)
-				if err != nil {
-					return err
-				}
-				if ok, err := a.confirm(ctx, fmt.Sprintf("Take %s out of the network permanently?", p.Name), "Leave", "Stay", yes); err != nil || !ok {
-					return err
-				}
-				done, err := admin.Leave(ctx, c, p)
-				if err != nil {
-					return err
-				}
-				a.p.Note("node %s has left the network; you can stop formd, and the disks of its VMs stay in its data folder", p.Name)
-				return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
-			})
-		},
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			p, err := admin.PlanLeave(ctx, c, force)
+			if err != nil {
+				return err
+			}
+			if ok, err := a.confirm(ctx, fmt.Sprintf("Take %s out of the network permanently?", p.Name), "Leave", "Stay", yes); err != nil || !ok {
+				return err
+			}
+			done, err := admin.Leave(ctx, c, p)
+			if err != nil {
+				return err
+			}
+			a.p.Note("node %s has left the network; you can stop formd, and the disks of its VMs stay in its data folder", p.Name)
+			return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
+		}),
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	c.Flags().BoolVar(&force, "force", false, "leave even if the node has replicas or copies")

@@ -58,9 +58,9 @@ func (a *app) resolvePack(ctx context.Context, s *store.Store, arg string) (cid.
 func newPackLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Short: "list the packs on this machine", Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.listStore(cmd.Context(), s, "pack") })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, _ []string) error {
+			return a.listStore(ctx, s, "pack")
+		}),
 	}
 }
 
@@ -151,9 +151,9 @@ func newPackRmCommand(a *app) *cobra.Command {
 copies. A base that a local pack needs is removed only together with that pack, or with
 --force.`,
 		Args: argsBetween(1, -1, "one or more CIDs or NAMEs"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackRm(cmd.Context(), s, args, force) })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			return a.runPackRm(ctx, s, args, force)
+		}),
 	}
 	c.Flags().BoolVar(&force, "force", false, "remove a base even if local packs need it; those packs become incomplete")
 	return c
@@ -273,15 +273,13 @@ func pullWithPackages(ctx context.Context, s *store.Store, address string) (cid.
 func newPackImportCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "import FILE.car", Short: "import a pack from a CAR file", Args: argsBetween(1, 1, "one FILE.car, or -"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error {
-				id, err := a.importCAR(cmd.Context(), s, args[0])
-				if err != nil {
-					return err
-				}
-				return a.answerCID(id)
-			})
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			id, err := a.importCAR(ctx, s, args[0])
+			if err != nil {
+				return err
+			}
+			return a.answerCID(id)
+		}),
 	}
 }
 

@@ -20,9 +20,9 @@ func newPackDiffCommand(a *app) *cobra.Command {
 		Long: `Compares the settings, base and layers of two local packs. It exits 0 whether or not they
 differ.`,
 		Args: argsBetween(2, 2, "two CIDs or NAMEs"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackDiff(cmd.Context(), s, args[0], args[1], withFiles) })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			return a.runPackDiff(ctx, s, args[0], args[1], withFiles)
+		}),
 	}
 	c.Flags().BoolVar(&withFiles, "files", false, "also list the files that differ, apart from those of the base")
 	return c

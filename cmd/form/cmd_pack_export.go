@@ -39,9 +39,9 @@ For IPFS, add --ipfs. The file's root is then the pack's IPFS root, which also l
 signatures, so that IPFS keeps them. The command then prints that CID. With --packages, that
 root also links to the packages, and so is another CID.`,
 		Args: argsBetween(1, 1, "one CID or NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runExport(cmd.Context(), s, args[0], o) })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			return a.runExport(ctx, s, args[0], o)
+		}),
 	}
 	c.Flags().StringVarP(&o.out, "output", "o", "", "the CAR file to write, or - for standard output")
 	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the base; form pack import then needs the base to be present")

@@ -26,41 +26,35 @@ were made on this machine, or if a replica ran them within the last week.
 Below the table, the command names the packs that form disk rollback can return to: those
 whose disks a later release replaced. form releases lists all releases.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				return a.runHistory(cmd.Context(), c, i)
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			h, err := rollback.ReadHistory(ctx, c, i)
+			if err != nil {
+				return err
+			}
+			steps := h.Commits
+			var rows [][]string
+			for _, st := range steps {
+				for _, other := range st.Others {
+					rows = append(rows, []string{other.Pack, "kept", other.Name, other.Message})
+				}
+				state := ""
+				if st.Running {
+					state = "running"
+				}
+				rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
+			}
+			err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
+			for _, s := range h.Steps {
+				if s.RanUntil != nil {
+					a.p.Note("to go back to %s, which ran until %s: {form disk rollback %s %d}", phrase.ShortCID(s.Pack), phrase.Time(s.RanUntil), i.Name, s.Back)
+				} else if s.IsFallback {
+					a.p.Note("to give up the latest release, and stay with %s: {form disk rollback %s}", phrase.ShortCID(s.Pack), i.Name)
+				}
+			}
+			if n := slices.IndexFunc(steps, func(st rollback.HistoryEntry) bool { return len(st.Others) > 0 }); n >= 0 {
+				a.p.Note("to run a kept commit instead: {form update %s %s}", i.Name, steps[n].Others[0].Pack)
+			}
+			return err
+		}),
 	}
-}
-
-func (a *app) runHistory(ctx context.Context, c *client.Client, i api.Instance) error {
-	h, err := rollback.ReadHistory(ctx, c, i)
-	if err != nil {
-		return err
-	}
-	steps := h.Commits
-	var rows [][]string
-	for _, st := range steps {
-		for _, other := range st.Others {
-			rows = append(rows, []string{other.Pack, "kept", other.Name, other.Message})
-		}
-		state := ""
-		if st.Running {
-			state = "running"
-		}
-		rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
-	}
-	err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
-	for _, s := range h.Steps {
-		if s.RanUntil != nil {
-			a.p.Note("to go back to %s, which ran until %s: {form disk rollback %s %d}", phrase.ShortCID(s.Pack), phrase.Time(s.RanUntil), i.Name, s.Back)
-		} else if s.IsFallback {
-			a.p.Note("to give up the latest release, and stay with %s: {form disk rollback %s}", phrase.ShortCID(s.Pack), i.Name)
-		}
-	}
-	if n := slices.IndexFunc(steps, func(st rollback.HistoryEntry) bool { return len(st.Others) > 0 }); n >= 0 {
-		a.p.Note("to run a kept commit instead: {form update %s %s}", i.Name, steps[n].Others[0].Pack)
-	}
-	return err
 }

@@ -21,9 +21,9 @@ import (
 func newPackInspectCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "inspect CID|NAME", Short: "show the settings and layers of a pack or base", Args: argsBetween(1, 1, "one CID or NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackInspect(cmd.Context(), s, args[0]) })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			return a.runPackInspect(ctx, s, args[0])
+		}),
 	}
 }
 

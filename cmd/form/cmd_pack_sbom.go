@@ -19,22 +19,18 @@ func newPackSBOMCommand(a *app) *cobra.Command {
 Debian or Alpine packages that the layers of a local pack contain. Files from COPY, pip or
 npm are not listed.`,
 		Args: argsBetween(1, 1, "one CID or NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackSBOM(cmd.Context(), s, args[0]) })
-		},
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			id, err := a.resolvePack(ctx, s, args[0])
+			if err != nil {
+				return err
+			}
+			bom, err := sbom.Describe(ctx, s, id)
+			if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
+				return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to fetch a pack: {form pack pull %s}", id)
+			} else if err != nil {
+				return err
+			}
+			return sbom.Write(a.stdout, bom)
+		}),
 	}
-}
-
-func (a *app) runPackSBOM(ctx context.Context, s *store.Store, arg string) error {
-	id, err := a.resolvePack(ctx, s, arg)
-	if err != nil {
-		return err
-	}
-	bom, err := sbom.Describe(ctx, s, id)
-	if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
-		return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to fetch a pack: {form pack pull %s}", id)
-	} else if err != nil {
-		return err
-	}
-	return sbom.Write(a.stdout, bom)
 }

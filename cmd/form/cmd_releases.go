@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"io"
 	"strconv"
 
@@ -22,26 +23,24 @@ func newReleasesCommand(a *app) *cobra.Command {
 CHANGES compares a release with the one below it; --json has all changes in full.
 form rollback returns to a release.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				list, err := edit.ListReleases(cmd.Context(), c, i)
-				if err != nil {
-					return err
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			list, err := edit.ListReleases(ctx, c, i)
+			if err != nil {
+				return err
+			}
+			var rows [][]string
+			for _, r := range list {
+				author := cmp.Or(r.AuthorName, r.Author.String())
+				if r.Author == i.Owner {
+					author = "owner"
+				} else if r.Author.IsZero() {
+					author = "-"
 				}
-				var rows [][]string
-				for _, r := range list {
-					author := cmp.Or(r.AuthorName, r.Author.String())
-					if r.Author == i.Owner {
-						author = "owner"
-					} else if r.Author.IsZero() {
-						author = "-"
-					}
-					rows = append(rows, []string{strconv.Itoa(r.Number), r.State, phrase.Time(r.Time), author, cmp.Or(r.Verb, "-"), phrase.ShortCID(r.Pack), release.Summarize(r.Changes)})
-				}
-				return a.p.PrintResult(list, func(w io.Writer) {
-					cli.Table(w, []string{"RELEASE", "STATE", "TIME", "AUTHOR", "KIND", "PACK", "CHANGES"}, rows)
-				})
+				rows = append(rows, []string{strconv.Itoa(r.Number), r.State, phrase.Time(r.Time), author, cmp.Or(r.Verb, "-"), phrase.ShortCID(r.Pack), release.Summarize(r.Changes)})
+			}
+			return a.p.PrintResult(list, func(w io.Writer) {
+				cli.Table(w, []string{"RELEASE", "STATE", "TIME", "AUTHOR", "KIND", "PACK", "CHANGES"}, rows)
 			})
-		},
+		}),
 	}
 }

@@ -96,22 +96,20 @@ func newSecretGetCommand(a *app) *cobra.Command {
 is the value byte for byte; only a terminal gets a line break after it.`,
 		Example: "  form secret get shop-web APP_KEY\n  form secret get web tls.key > tls.key",
 		Args:    argsBetween(2, 2, "an INSTANCE and a NAME"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				s, err := secrets.Read(cmd.Context(), c, i, args[1])
-				if err != nil {
-					return err
-				}
-				if a.p.JSON { // JSON cannot have every byte in a string
-					return a.p.PrintResult(map[string]any{"name": s.Name, "env": s.Env, "value": string(s.Value), "base64": base64.StdEncoding.EncodeToString(s.Value)}, nil)
-				}
-				if cli.IsTerminal(a.stdout) {
-					s.Value = append(bytes.TrimSuffix(s.Value, []byte("\n")), '\n')
-				}
-				_, err = a.stdout.Write(s.Value)
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
+			s, err := secrets.Read(ctx, c, i, args[1])
+			if err != nil {
 				return err
-			})
-		},
+			}
+			if a.p.JSON { // JSON cannot have every byte in a string
+				return a.p.PrintResult(map[string]any{"name": s.Name, "env": s.Env, "value": string(s.Value), "base64": base64.StdEncoding.EncodeToString(s.Value)}, nil)
+			}
+			if cli.IsTerminal(a.stdout) {
+				s.Value = append(bytes.TrimSuffix(s.Value, []byte("\n")), '\n')
+			}
+			_, err = a.stdout.Write(s.Value)
+			return err
+		}),
 	}
 }
 
@@ -138,25 +136,21 @@ func (a *app) addBundledVariables(ctx context.Context, c *client.Client, i api.I
 func newSecretLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls INSTANCE", Short: "list an instance's secrets, without their values", Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				return a.runSecretLs(cmd.Context(), c, i)
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			return a.runSecretLs(ctx, c, i)
+		}),
 	}
 }
 
 func newSecretRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE KEY", Short: "remove a secret from an instance", Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := secrets.Remove(cmd.Context(), c, i, args[1]); err != nil {
-					return err
-				}
-				return a.answerChange(i, "secret "+args[1]+" is removed")
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
+			if err := secrets.Remove(ctx, c, i, args[1]); err != nil {
+				return err
+			}
+			return a.answerChange(i, "secret "+args[1]+" is removed")
+		}),
 	}
 }
 

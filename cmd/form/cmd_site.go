@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"io"
 	"strconv"
@@ -120,14 +121,12 @@ func (a *app) readServicePasswords(values []string) (_ map[string]edit.Secret, e
 func newSitePasswordRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE", Short: "open a site to everybody again", Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
-				if err := secrets.RemoveSitePassword(cmd.Context(), c, i); err != nil {
-					return err
-				}
-				return a.answerChange(i, "its site needs no password")
-			})
-		},
+		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			if err := secrets.RemoveSitePassword(ctx, c, i); err != nil {
+				return err
+			}
+			return a.answerChange(i, "its site needs no password")
+		}),
 	}
 }
 

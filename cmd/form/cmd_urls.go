@@ -20,18 +20,16 @@ func newURLsCommand(a *app) *cobra.Command {
 tcp or udp. The URLs come from the swarm's ingress nodes. --json also lists those nodes, and
 the addresses that the DNS names must point to.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWholeInstance(cmd.Context(), args[0], func(_ *client.Client, i api.Instance) error {
-				if len(i.Public) == 0 {
-					a.p.Note("%s", sites.ExplainNoURLs(i))
+		RunE: a.onInstance(func(_ context.Context, _ *client.Client, i api.Instance, _ []string) error {
+			if len(i.Public) == 0 {
+				a.p.Note("%s", sites.ExplainNoURLs(i))
+			}
+			return a.p.PrintResult(i.Public, func(w io.Writer) {
+				for _, u := range i.Public {
+					fmt.Fprintln(w, u.URL)
 				}
-				return a.p.PrintResult(i.Public, func(w io.Writer) {
-					for _, u := range i.Public {
-						fmt.Fprintln(w, u.URL)
-					}
-				})
 			})
-		},
+		}),
 	}
 }
 

@@ -9,9 +9,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/tree"
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
 )
 
 const rootLong = `form builds packs, ships them to a swarm and manages the instances that run there.
@@ -126,6 +128,30 @@ func newGroupCommand(use, short string, subs ...*cobra.Command) *cobra.Command {
 	c := &cobra.Command{Use: use, Short: short}
 	c.AddCommand(subs...)
 	return tree.Group(c)
+}
+
+// runFunc is the RunE of a command.
+type runFunc = func(cmd *cobra.Command, args []string) error
+
+// onSwarm runs f with the connection to the swarm.
+func (a *app) onSwarm(f func(context.Context, *client.Client, []string) error) runFunc {
+	return func(cmd *cobra.Command, args []string) error {
+		return a.withSwarm(cmd.Context(), func(c *client.Client) error { return f(cmd.Context(), c, args) })
+	}
+}
+
+// onInstance runs f with the whole instance that the first argument names.
+func (a *app) onInstance(f func(context.Context, *client.Client, api.Instance, []string) error) runFunc {
+	return func(cmd *cobra.Command, args []string) error {
+		return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error { return f(cmd.Context(), c, i, args) })
+	}
+}
+
+// onStore runs f with this machine's pack store.
+func (a *app) onStore(f func(context.Context, *store.Store, []string) error) runFunc {
+	return func(cmd *cobra.Command, args []string) error {
+		return a.withStore(cmd.Context(), func(s *store.Store) error { return f(cmd.Context(), s, args) })
+	}
 }
 
 // argsBetween accepts low to high arguments; high < 0 means no limit. what describes them in
