@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"slices"
 	"strings"
 
@@ -99,14 +97,5 @@ func (c change) String() string { return c.Name + ": " + c.Done }
 
 func (a *app) answerChange(i api.Instance, done string) error {
 	v := change{i.ID, i.Name, done, i.Simulated}
-	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, v) })
-}
-
-// answerLines prints a list, with one line for each item.
-func answerLines[T fmt.Stringer](a *app, list []T) error {
-	return a.p.PrintResult(list, func(w io.Writer) {
-		for _, v := range list {
-			fmt.Fprintln(w, v)
-		}
-	})
+	return a.p.PrintLine(v, v)
 }

@@ -73,9 +73,7 @@ later form up adds.`,
 					return err
 				}
 				defer a.p.Note(keepWordsHint)
-				return a.p.PrintResult(set, func(w io.Writer) {
-					fmt.Fprintln(w, projectbackup.Scheduled{Name: i.Name, ScheduleSet: set})
-				})
+				return a.p.PrintLine(set, projectbackup.Scheduled{Name: i.Name, ScheduleSet: set})
 			})
 		},
 	}
@@ -126,11 +124,7 @@ func newBackupsNowCommand(a *app) *cobra.Command {
 					return err
 				}
 				defer a.noteBackups(i, made)
-				return a.p.PrintResult(made, func(w io.Writer) {
-					for _, s := range made {
-						fmt.Fprintln(w, s.Requested)
-					}
-				})
+				return answerEach(a, made, func(s api.BackupStatus) string { return s.Requested })
 			})
 		},
 	}

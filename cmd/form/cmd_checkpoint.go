@@ -40,7 +40,7 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backups
 				if err := checkpoints.Create(cmd.Context(), c, i, slots, name, volumesOnly); err != nil {
 					return err
 				}
-				return a.p.PrintResult(map[string]string{"checkpoint": name}, func(w io.Writer) { fmt.Fprintln(w, name) })
+				return a.p.PrintLine(map[string]string{"checkpoint": name}, name)
 			})
 		},
 	}

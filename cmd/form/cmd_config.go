@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 
@@ -42,7 +41,7 @@ func (a *app) runConfigCheck(file string) error {
 		File string `json:"file"`
 		OK   bool   `json:"ok"`
 	}{file, true}
-	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: ok\n", file) })
+	return a.p.PrintLine(v, file+": ok")
 }
 
 // checkConfig validates a kit's configuration and the files that it names. It does not open the

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -56,9 +55,5 @@ func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, 
 	if len(erased) == 0 {
 		return err
 	}
-	return errors.Join(a.p.PrintResult(erased, func(w io.Writer) {
-		for _, v := range erased {
-			fmt.Fprintln(w, "erased the volumes of "+describe(v))
-		}
-	}), err)
+	return errors.Join(answerEach(a, erased, func(v restore.NodeVolumes) string { return "erased the volumes of " + describe(v) }), err)
 }

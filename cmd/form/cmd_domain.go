@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"io"
 	"slices"
 	"strconv"
@@ -93,7 +92,7 @@ func (a *app) addDomain(ctx context.Context, c *client.Client, i api.Instance, r
 	if best.State != api.SiteServed { // the URL may show the site of another owner
 		best.URL = ""
 	}
-	return a.p.PrintResult(findings, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(best.URL, r.Address())) })
+	return a.p.PrintLine(findings, cmp.Or(best.URL, r.Address()))
 }
 
 func newDomainLsCommand(a *app) *cobra.Command {
@@ -166,11 +165,7 @@ func newDomainRmCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.p.PrintResult(removed, func(w io.Writer) {
-					for _, d := range removed {
-						fmt.Fprintf(w, "removed %s from %s\n", d.Address(), d.Name)
-					}
-				})
+				return answerEach(a, removed, func(d sites.Domain) string { return "removed " + d.Address() + " from " + d.Name })
 			})
 		},
 	}

@@ -110,7 +110,7 @@ func newJobsRunCommand(a *app) *cobra.Command {
 				return err
 			}
 			if detach {
-				return a.p.PrintResult(r, func(w io.Writer) { fmt.Fprintln(w, r.ID) })
+				return a.p.PrintLine(r, r.ID)
 			}
 			a.p.Note("started the run %s in %s/%d", r.ID, i.Name, r.Slot)
 			if r, err = jobs.Await(ctx, c, i, r); err != nil {

@@ -75,7 +75,7 @@ to it with form key delegate. With --mesh, it reaches every port of your instanc
 					Key  stmt.Key `json:"key"`
 					Done string   `json:"done"`
 				}{d.Key, "listed"}
-				return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: listed\n", d.Key) })
+				return a.p.PrintLine(v, d.Key.String()+": listed")
 			})
 		},
 	}
@@ -107,7 +107,7 @@ lost device that turns up needs a new key. KEY may also be a delegate that is no
 					Done      string   `json:"done"`
 					Instances []string `json:"instances"` // those that had it as a delegate
 				}{key, "removed", lists.OrEmpty(ids)}
-				return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: removed\n", key) })
+				return a.p.PrintLine(v, key.String()+": removed")
 			})
 		},
 	}

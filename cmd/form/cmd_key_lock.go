@@ -5,8 +5,6 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
-	"fmt"
-	"io"
 	"os"
 	"time"
 
@@ -41,7 +39,7 @@ unlocks nothing for later commands.`,
 			if count == 0 {
 				text = "no key was unlocked"
 			}
-			return a.p.PrintResult(map[string]int{"locked": count}, func(w io.Writer) { fmt.Fprintln(w, text) })
+			return a.p.PrintLine(map[string]int{"locked": count}, text)
 		},
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -324,5 +323,5 @@ func (a *app) printMCPConfig(dir kit.Dir, o mcpInitOptions) error {
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s\n", text) })
+	return a.p.PrintLine(v, string(text))
 }

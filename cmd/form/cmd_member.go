@@ -260,7 +260,7 @@ func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o 
 	}
 	if len(m.Roles) == 0 {
 		a.p.Note("%s is already removed", m.Key)
-		return a.p.PrintResult(m, func(w io.Writer) { fmt.Fprintln(w, m.Key) })
+		return a.p.PrintLine(m, m.Key)
 	}
 	p, err := admin.PlanRemoval(ctx, c, m)
 	if err != nil {
@@ -277,5 +277,5 @@ func (a *app) runMemberRm(ctx context.Context, c *client.Client, name string, o 
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Key) })
+	return a.p.PrintLine(done, done.Key)
 }

@@ -85,7 +85,7 @@ func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, me
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
+	return a.p.PrintLine(done, done.Invite)
 }
 
 type inviteOptions struct {
@@ -185,7 +185,7 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
+	return a.p.PrintLine(inv, inv.Ticket)
 }
 
 func (a *app) runPublicInvite(ctx context.Context, c *client.Client, r api.InviteRequest) error {
@@ -199,7 +199,7 @@ func (a *app) runPublicInvite(ctx context.Context, c *client.Client, r api.Invit
 	} else {
 		a.p.Note("publish it on a web server as %s; others then join with: formd run --join example.org, or {form kit init --ticket example.org}", wellknown.Address("example.org").URL())
 	}
-	return a.p.PrintResult(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
+	return a.p.PrintLine(inv, inv.Ticket)
 }
 
 // byteSize is a flag for a size, written as a whole number and a unit.

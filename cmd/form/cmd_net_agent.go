@@ -73,10 +73,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 				if err := agent.Stop(cmd.Context(), p.Socket()); err != nil {
 					return err
 				}
-				v := struct {
-					Stopped bool `json:"stopped"`
-				}{true}
-				return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, "the agent has stopped") })
+				return a.p.PrintLine(map[string]bool{"stopped": true}, "the agent has stopped")
 			})
 		},
 	}

@@ -3,8 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -131,10 +129,7 @@ next time; form key device rm revokes it.`,
 			if os.Geteuid() != 0 {
 				return nil // form has answered under sudo
 			}
-			v := struct {
-				Left bool `json:"left"`
-			}{true}
-			return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, "left") })
+			return a.p.PrintLine(map[string]bool{"left": true}, "left")
 		},
 	}
 	c.Flags().StringVar(&name, "interface", "", "the interface to remove, of any kit (default: this kit's)")

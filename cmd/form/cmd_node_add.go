@@ -190,7 +190,7 @@ func (a *app) runNodeRm(ctx context.Context, o loginOptions, r servers.RemoveReq
 	if a.p.Note("node %s is removed", done.Name); done.Uninstalled {
 		a.p.Note("its keys, disks and backups are still in %s on the server; delete that folder before you give the server away", done.Data)
 	}
-	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
+	return a.p.PrintLine(done, done.Node)
 }
 
 // answerSteps is the output of --dry-run.

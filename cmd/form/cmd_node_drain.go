@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -43,14 +41,11 @@ func (a *app) runDrain(ctx context.Context, c *client.Client, on, wait bool) err
 		Draining bool `json:"draining"`
 		Left     int  `json:"left"` // replicas that still run here
 	}{on, left}
-	return a.p.PrintResult(v, func(w io.Writer) {
-		switch {
-		case !on:
-			fmt.Fprintln(w, "not draining")
-		case v.Left == 0:
-			fmt.Fprintln(w, "drained")
-		default:
-			fmt.Fprintln(w, "draining")
-		}
-	})
+	switch {
+	case !on:
+		return a.p.PrintLine(v, "not draining")
+	case left == 0:
+		return a.p.PrintLine(v, "drained")
+	}
+	return a.p.PrintLine(v, "draining")
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -61,5 +60,5 @@ func (a *app) runForget(ctx context.Context, c *client.Client, name string, o fo
 		return err
 	}
 	a.p.Note("node %s is permanently removed from the network", p.Name)
-	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
+	return a.p.PrintLine(done, done.Node)
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -32,7 +31,7 @@ again, the machine needs an empty --data folder.`,
 				return err
 			}
 			a.p.Note("node %s has left the network; you can stop formd, and the disks of its VMs stay in its data folder", p.Name)
-			return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
+			return a.p.PrintLine(done, done.Node)
 		}),
 	}
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")

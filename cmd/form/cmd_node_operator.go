@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -59,9 +58,7 @@ type nodeOperator struct {
 }
 
 func (a *app) answerOperator(v nodeOperator) error {
-	return a.p.PrintResult(v, func(w io.Writer) {
-		fmt.Fprintf(w, "%s: operator %s, signed by the %s\n", v.Node, operatorText(v.Operator), v.By)
-	})
+	return a.p.PrintLine(v, fmt.Sprintf("%s: operator %s, signed by the %s", v.Node, operatorText(v.Operator), v.By))
 }
 
 func operatorText(k stmt.Key) string {

@@ -189,7 +189,7 @@ func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, forc
 	if err := a.freeSpace(ctx, s); err != nil {
 		return err
 	}
-	return a.p.PrintResult(ids, func(w io.Writer) { fmt.Fprintln(w, strings.Join(ids, "\n")) })
+	return a.p.PrintLine(ids, strings.Join(ids, "\n"))
 }
 
 func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
@@ -314,8 +314,5 @@ func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.C
 }
 
 func (a *app) answerCID(id cid.Cid) error {
-	v := struct {
-		CID string `json:"cid"`
-	}{id.String()}
-	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, id) })
+	return a.p.PrintLine(map[string]string{"cid": id.String()}, id)
 }

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -92,7 +91,7 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	}
 	task.Done()
 	a.p.Note("%s: %s", o.out, phrase.Bytes(uint64(size)))
-	return a.p.PrintResult(answer, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(answer.IPFSRoot, answer.CID)) })
+	return a.p.PrintLine(answer, cmp.Or(answer.IPFSRoot, answer.CID))
 }
 
 type exportJSON struct {

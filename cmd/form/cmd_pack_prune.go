@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"time"
 
@@ -86,11 +85,7 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 			return err
 		}
 	}
-	return a.p.PrintResult(out, func(w io.Writer) {
-		for _, p := range out {
-			fmt.Fprintf(w, "%s  %s\n", p.CID, p.Name)
-		}
-	})
+	return answerEach(a, out, func(p prunedPack) string { return p.CID + "  " + p.Name })
 }
 
 // surplusPacks lists all but the newest keep packs of each name. The parent of a commit gets no

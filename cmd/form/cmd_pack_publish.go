@@ -84,7 +84,7 @@ func (a *app) runPublish(ctx context.Context, c *client.Client, r publish.Reques
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(p, func(w io.Writer) { fmt.Fprintln(w, cmp.Or(p.URL, p.Pack)) })
+	return a.p.PrintLine(p, cmp.Or(p.URL, p.Pack))
 }
 
 func (a *app) runUnpublish(ctx context.Context, s *store.Store, c *client.Client, arg string) error {

@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"strings"
 	"time"
@@ -211,7 +210,7 @@ func (a *app) answerInstance(ctx context.Context, c *client.Client, inst string)
 	defer cancel()
 	if !a.p.JSON {
 		a.notePublicURLs(ctx, c, inst)
-		return a.p.PrintResult(nil, func(w io.Writer) { fmt.Fprintln(w, inst) })
+		return a.p.PrintLine(nil, inst)
 	}
 	i, err := c.API().Instance(ctx, inst)
 	if err != nil {

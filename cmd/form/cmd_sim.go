@@ -43,11 +43,7 @@ func newSimListCommand(a *app) *cobra.Command {
 			for _, s := range sim.Library() {
 				all = append(all, line{s.Name, s.Nodes, s.About})
 			}
-			return a.p.PrintResult(all, func(w io.Writer) {
-				for _, l := range all {
-					fmt.Fprintf(w, "%-20s %5d nodes  %s\n", l.Name, l.Nodes, l.About)
-				}
-			})
+			return answerEach(a, all, func(l line) string { return fmt.Sprintf("%-20s %5d nodes  %s", l.Name, l.Nodes, l.About) })
 		},
 	}
 }
@@ -309,7 +305,7 @@ func (a *app) reportSimulation(r any, cut bool, line string, notes []string, bad
 	if len(bad) > 0 {
 		word = "failed"
 	}
-	err := a.p.PrintResult(r, func(w io.Writer) { fmt.Fprintln(w, word, line) })
+	err := a.p.PrintLine(r, word+" "+line)
 	for _, n := range notes {
 		a.p.Note("%s", n)
 	}

@@ -78,9 +78,7 @@ func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 		user, port := a.findLogin(ctx, c, i)
 		b.WriteString(sshBlock(sshTarget{self: self, global: global, name: i.Name, id: i.ID, user: user, port: port, replicas: i.Desired.Replicas, key: a.kitDir().SSHKey()}))
 	}
-	return a.p.PrintResult(struct {
-		Config string `json:"config"`
-	}{b.String()}, func(w io.Writer) { fmt.Fprint(w, b.String()) })
+	return a.p.PrintResult(map[string]string{"config": b.String()}, func(w io.Writer) { fmt.Fprint(w, b.String()) })
 }
 
 // namedOrAllInstances returns the named instances, or all of the caller's if names is empty.

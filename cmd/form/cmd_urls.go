@@ -2,8 +2,6 @@ package main
 
 import (
 	"context"
-	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
@@ -24,11 +22,7 @@ the addresses that the DNS names must point to.`,
 			if len(i.Public) == 0 {
 				a.p.Note("%s", sites.ExplainNoURLs(i))
 			}
-			return a.p.PrintResult(i.Public, func(w io.Writer) {
-				for _, u := range i.Public {
-					fmt.Fprintln(w, u.URL)
-				}
-			})
+			return answerEach(a, i.Public, func(u api.PublicURL) string { return u.URL })
 		}),
 	}
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"io"
 	"runtime"
 	"runtime/debug"
 
@@ -35,9 +34,7 @@ func newVersionCommand(a *app) *cobra.Command {
 			if v.Version == "" || v.Version == "(devel)" {
 				v.Version = "devel"
 			}
-			return a.p.PrintResult(v, func(w io.Writer) {
-				fmt.Fprintf(w, "form %s %s %s/%s %s\n", v.Version, v.Go, v.OS, v.Arch, v.Commit)
-			})
+			return a.p.PrintLine(v, fmt.Sprintf("form %s %s %s/%s %s", v.Version, v.Go, v.OS, v.Arch, v.Commit))
 		},
 	}
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -43,13 +42,10 @@ after --timeout.`,
 				if err != nil {
 					return err
 				}
-				return a.p.PrintResult(i, func(w io.Writer) {
-					if goal == "stopped" {
-						fmt.Fprintf(w, "%s: stopped\n", i.Name)
-					} else {
-						fmt.Fprintf(w, "%s: %s, %s ready\n", i.Name, i.Status, appinfo.ReadinessText(i))
-					}
-				})
+				if goal == "stopped" {
+					return a.p.PrintLine(i, i.Name+": stopped")
+				}
+				return a.p.PrintLine(i, fmt.Sprintf("%s: %s, %s ready", i.Name, i.Status, appinfo.ReadinessText(i)))
 			})
 		},
 	}

@@ -1,6 +1,9 @@
 package main
 
 import (
+	"fmt"
+	"io"
+
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -21,3 +24,15 @@ func ifGiven[T any](given bool, value T) *T {
 	}
 	return &value
 }
+
+// answerEach prints a list, with one line for each item.
+func answerEach[T any](a *app, list []T, line func(T) string) error {
+	return a.p.PrintResult(list, func(w io.Writer) {
+		for _, item := range list {
+			fmt.Fprintln(w, line(item))
+		}
+	})
+}
+
+// answerLines is answerEach for items that have their own text.
+func answerLines[T fmt.Stringer](a *app, list []T) error { return answerEach(a, list, T.String) }

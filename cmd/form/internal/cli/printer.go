@@ -52,18 +52,22 @@ func IsTerminal(v any) bool {
 // PrintResult prints a result: v with --json, otherwise the output of text. Lists in v must not be nil.
 func (p *Printer) PrintResult(v any, text func(w io.Writer)) error {
 	var b strings.Builder
-	if p.JSON {
-		enc := json.NewEncoder(&b)
-		enc.SetIndent("", "  ")
-		enc.SetEscapeHTML(false)
-		if err := enc.Encode(v); err != nil {
-			return fmt.Errorf("encode the answer: %w", err)
-		}
-	} else {
+	if !p.JSON {
 		text(&b)
 		return p.writeResult(withoutControls(b.String()))
 	}
+	enc := json.NewEncoder(&b)
+	enc.SetIndent("", "  ")
+	enc.SetEscapeHTML(false)
+	if err := enc.Encode(v); err != nil {
+		return fmt.Errorf("encode the answer: %w", err)
+	}
 	return p.writeResult(b.String())
+}
+
+// PrintLine is PrintResult for a result whose text is one line.
+func (p *Printer) PrintLine(v, line any) error {
+	return p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, line) })
 }
 
 // withoutControls replaces the characters that control a terminal. Strangers' nodes choose many of the
