@@ -4,13 +4,12 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/projectbackup"
@@ -217,20 +216,16 @@ func (a *app) printBackups(list []backups.Listed, fine string) error {
 		}
 		instanceOf[b.Name] = b.Instance
 	}
-	return a.p.PrintResult(append([]backups.Listed{}, list...), func(w io.Writer) {
-		var rows [][]string
-		for _, b := range list {
-			node := ""
-			if !b.Node.IsZero() {
-				node = a.nodeName(b.Node)
-			}
-			replica := b.Replica()
-			if sharedNames[b.Name] {
-				replica += " (" + b.Instance + ")"
-			}
-			rows = append(rows, []string{b.ID, replica, phrase.Time(&b.Made), node, phrase.Bytes(uint64(b.Bytes)), phrase.Bytes(uint64(b.StoredBytes)), cmp.Or(b.Problem, fine)})
+	return answerTable(a, lists.OrEmpty(list), []string{"BACKUP", "REPLICA", "MADE", "BY", "SIZE", "ADDED", "STATE"}, func(b backups.Listed) []string {
+		node := ""
+		if !b.Node.IsZero() {
+			node = a.nodeName(b.Node)
 		}
-		cli.Table(w, []string{"BACKUP", "REPLICA", "MADE", "BY", "SIZE", "ADDED", "STATE"}, rows)
+		replica := b.Replica()
+		if sharedNames[b.Name] {
+			replica += " (" + b.Instance + ")"
+		}
+		return []string{b.ID, replica, phrase.Time(&b.Made), node, phrase.Bytes(uint64(b.Bytes)), phrase.Bytes(uint64(b.StoredBytes)), cmp.Or(b.Problem, fine)}
 	})
 }
 

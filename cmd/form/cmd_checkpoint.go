@@ -5,14 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"slices"
 	"strconv"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -78,12 +77,8 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 				return err
 			}
 			list := slices.DeleteFunc(all.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint })
-			return a.p.PrintResult(append([]client.NodeDisk{}, list...), func(w io.Writer) {
-				rows := [][]string{}
-				for _, d := range list {
-					rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), partsOf(d.Disk), d.Reason})
-				}
-				cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "HAS", "WHY"}, rows)
+			return answerTable(a, lists.OrEmpty(list), []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "HAS", "WHY"}, func(d client.NodeDisk) []string {
+				return []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), partsOf(d.Disk), d.Reason}
 			})
 		}),
 	}

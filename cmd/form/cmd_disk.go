@@ -40,15 +40,10 @@ its replica, and is then used only if you restore it.`,
 }
 
 func (a *app) writeDisks(w io.Writer, disks []client.NodeDisk) {
-	rows := [][]string{}
-	for _, d := range disks {
-		used := ""
-		if d.Used > 0 {
-			used = phrase.Bytes(d.Used)
-		}
-		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, phrase.Bytes(d.Bytes), used, phrase.ShortCID(d.Pack), a.nodeName(d.Node), phrase.Time(d.Since), phrase.Time(d.Until), d.Reason})
-	}
-	cli.Table(w, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, rows)
+	cli.TableOf(w, disks, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, func(d client.NodeDisk) []string {
+		used := textIf(d.Used > 0, phrase.Bytes(d.Used))
+		return []string{d.Name, strconv.Itoa(d.Slot), d.State, phrase.Bytes(d.Bytes), used, phrase.ShortCID(d.Pack), a.nodeName(d.Node), phrase.Time(d.Since), phrase.Time(d.Until), d.Reason}
+	})
 }
 
 func newDiskRestoreCommand(a *app) *cobra.Command {

@@ -47,16 +47,7 @@ func newInspectCommand(a *app) *cobra.Command {
 }
 
 func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
-	size := func(n uint64) string {
-		if n == 0 {
-			return ""
-		}
-		return phrase.Bytes(n)
-	}
-	vcpu := ""
-	if i.Spec.VCPU > 0 {
-		vcpu = strconv.Itoa(i.Spec.VCPU)
-	}
+	size := func(n uint64) string { return textIf(n > 0, phrase.Bytes(n)) }
 	var labels []string
 	for k, v := range i.Spec.Labels {
 		labels = append(labels, k+"="+v)
@@ -64,10 +55,10 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 	slices.Sort(labels)
 	cli.Pairs(w, append([][2]string{
 		{"name", i.Name}, {"id", i.ID}, {"owner", i.Owner.String()},
-		{"status", appinfo.StatusText(i)}, {"reason", reasonUnlessFailure(i)}, {"pack", i.Pack},
+		{"status", appinfo.StatusText(i)}, {"reason", textIf(i.Status != api.StatusFailure, i.Reason)}, {"pack", i.Pack},
 		{"generation", strconv.FormatUint(i.Generation, 10)},
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
-		{"vcpu", vcpu}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
+		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region},
 		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", lists.Join(i.Spec.Voters, " ", a.nodeName)}, {"delegates", keysText(i.Spec.Delegates)},
@@ -80,22 +71,9 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		return
 	}
 	fmt.Fprintln(w)
-	var rows [][]string
-	for _, r := range i.Replicas {
-		ready := "no"
-		if r.Ready {
-			ready = "yes"
-		}
-		rows = append(rows, []string{strconv.Itoa(r.Slot), r.Phase, ready, a.nodeName(r.Node), stringOrEmpty(r.Accel), phrase.Time(r.StartedAt), stringOrEmpty(r.Address), r.Reason})
-	}
-	cli.Table(w, []string{"REPLICA", "PHASE", "READY", "NODE", "ACCEL", "STARTED", "ADDRESS", "REASON"}, rows)
-}
-
-func reasonUnlessFailure(i api.Instance) string {
-	if i.Status == api.StatusFailure {
-		return ""
-	}
-	return i.Reason
+	cli.TableOf(w, i.Replicas, []string{"REPLICA", "PHASE", "READY", "NODE", "ACCEL", "STARTED", "ADDRESS", "REASON"}, func(r api.Replica) []string {
+		return []string{strconv.Itoa(r.Slot), r.Phase, yesOrNo(r.Ready), a.nodeName(r.Node), stringOrEmpty(r.Accel), phrase.Time(r.StartedAt), stringOrEmpty(r.Address), r.Reason}
+	})
 }
 
 // inspectedInstance adds the readers, and the disks, which only the owner may see.

@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -133,16 +131,8 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 				}
 				list = append(list, v)
 			}
-			return a.p.PrintResult(list, func(w io.Writer) {
-				var rows [][]string
-				for _, d := range list {
-					this := ""
-					if d.This {
-						this = "this machine"
-					}
-					rows = append(rows, []string{d.Key.String(), d.Name, d.MeshKey, cmp.Or(strings.Join(d.May, ","), crdt.ScopeRead), this})
-				}
-				cli.Table(w, []string{"DEVICE", "NAME", "MESH KEY", "MAY", ""}, rows)
+			return answerTable(a, list, []string{"DEVICE", "NAME", "MESH KEY", "MAY", ""}, func(d deviceRow) []string {
+				return []string{d.Key.String(), d.Name, d.MeshKey, cmp.Or(strings.Join(d.May, ","), crdt.ScopeRead), textIf(d.This, "this machine")}
 			})
 		}),
 	}

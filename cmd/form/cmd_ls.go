@@ -2,13 +2,11 @@ package main
 
 import (
 	"context"
-	"io"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -70,34 +68,30 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 	if !a.p.JSON {
 		defer a.noteShortages(list)
 	}
-	return a.p.PrintResult(list, func(w io.Writer) {
-		header := []string{"NAME", "ID", "STATUS", "READY", "PACK", "NODES"}
+	header := []string{"NAME", "ID", "STATUS", "READY", "PACK", "NODES"}
+	if o.all {
+		header = append(header, "OWNER")
+	}
+	withCopies := slices.ContainsFunc(list, func(i api.Instance) bool { return len(i.Protection) > 0 })
+	if withCopies {
+		header = append(header, copiesHeader...)
+	}
+	withConfidential := slices.ContainsFunc(list, func(i api.Instance) bool { return i.Confidential })
+	if withConfidential {
+		header = append(header, "CONFIDENTIAL")
+	}
+	return answerTable(a, list, header, func(i api.Instance) []string {
+		row := []string{i.Name, i.ID, i.Status, appinfo.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
 		if o.all {
-			header = append(header, "OWNER")
+			row = append(row, i.Owner.Short())
 		}
-		withCopies := slices.ContainsFunc(list, func(i api.Instance) bool { return len(i.Protection) > 0 })
 		if withCopies {
-			header = append(header, copiesHeader...)
+			row = append(row, copiesCells(i)...)
 		}
-		withConfidential := slices.ContainsFunc(list, func(i api.Instance) bool { return i.Confidential })
 		if withConfidential {
-			header = append(header, "CONFIDENTIAL")
+			row = append(row, confidentialText(i))
 		}
-		var rows [][]string
-		for _, i := range list {
-			row := []string{i.Name, i.ID, i.Status, appinfo.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
-			if o.all {
-				row = append(row, i.Owner.Short())
-			}
-			if withCopies {
-				row = append(row, copiesCells(i)...)
-			}
-			if withConfidential {
-				row = append(row, confidentialText(i))
-			}
-			rows = append(rows, row)
-		}
-		cli.Table(w, header, rows)
+		return row
 	})
 }
 

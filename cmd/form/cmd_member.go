@@ -44,20 +44,18 @@ func writeMembers(ctx context.Context, c *client.Client, w io.Writer, list []api
 	if slices.ContainsFunc(list, func(m api.Member) bool { return m.Budget > 0 }) {
 		header = append(header, "STATE")
 	}
-	var rows [][]string
-	for _, m := range list {
+	cli.TableOf(w, list, header, func(m api.Member) []string {
 		state := ""
 		if m.State > 0 {
 			state = byteUsageText(m.State, m.Budget)
 		} else if m.Budget > 0 {
 			state = "at most " + phrase.Bytes(m.Budget)
 		}
-		rows = append(rows, []string{
+		return []string{
 			m.Key.String(), admin.MemberNodeName(ctx, c, m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
 			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk), state,
-		}[:len(header)])
-	}
-	cli.Table(w, header, rows)
+		}[:len(header)]
+	})
 }
 
 func rolesText(m api.Member) string {

@@ -3,14 +3,12 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -31,18 +29,14 @@ were revoked. Each ticket is identified by the key of its invite.`,
 			if err != nil {
 				return err
 			}
-			return a.p.PrintResult(list, func(w io.Writer) {
-				var rows [][]string
-				for _, i := range list {
-					state := ""
-					if i.Revoked {
-						state = "revoked"
-					} else if i.Public {
-						state = fmt.Sprintf("public, for %d", i.Limit)
-					}
-					rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), phrase.Time(i.Expires), fmt.Sprint(len(i.Members)), state})
+			return answerTable(a, list, []string{"TICKET", "ROLES", "ENDS", "JOINED", ""}, func(i api.InviteInfo) []string {
+				state := ""
+				if i.Revoked {
+					state = "revoked"
+				} else if i.Public {
+					state = fmt.Sprintf("public, for %d", i.Limit)
 				}
-				cli.Table(w, []string{"TICKET", "ROLES", "ENDS", "JOINED", ""}, rows)
+				return []string{i.Invite.String(), strings.Join(i.Roles, ", "), phrase.Time(i.Expires), fmt.Sprint(len(i.Members)), state}
 			})
 		}),
 	}

@@ -54,15 +54,13 @@ func writeAgentStatus(w io.Writer, s agent.Status) {
 	if s.Error != "" {
 		cli.Pairs(w, [2]string{"problem", s.Error})
 	}
-	var rows [][]string
-	for _, p := range s.Peers {
+	cli.TableOf(w, s.Peers, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, func(p agent.PeerStatus) []string {
 		name := fmt.Sprintf("%s/%d", p.Name, p.Slot)
 		if p.Instance == "" {
 			name = "node " + p.Node.String()
 		}
-		rows = append(rows, []string{name, p.Address6, p.Address, phrase.Time(p.Handshake), phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))})
-	}
-	cli.Table(w, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, rows)
+		return []string{name, p.Address6, p.Address, phrase.Time(p.Handshake), phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))}
+	})
 }
 
 func newNetAgentStopCommand(a *app) *cobra.Command {

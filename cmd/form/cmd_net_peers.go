@@ -3,12 +3,10 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"strings"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -23,20 +21,13 @@ func newNetPeersCommand(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return a.p.PrintResult(lists.OrEmpty(peers), func(w io.Writer) {
-				var rows [][]string
-				for _, p := range peers {
-					path := "relayed"
-					if p.Direct {
-						path = "direct"
-					}
-					rtt := ""
-					if p.Latency > 0 {
-						rtt = fmt.Sprintf("%.1f ms", p.Latency*1000)
-					}
-					rows = append(rows, []string{a.peerName(p), p.Role, path, p.Transport, rtt, strings.Join(p.Addrs[:min(len(p.Addrs), 1)], " ")})
+			return answerTable(a, lists.OrEmpty(peers), []string{"PEER", "ROLE", "PATH", "TRANSPORT", "RTT", "ADDRESS"}, func(p api.Peer) []string {
+				path := "relayed"
+				if p.Direct {
+					path = "direct"
 				}
-				cli.Table(w, []string{"PEER", "ROLE", "PATH", "TRANSPORT", "RTT", "ADDRESS"}, rows)
+				rtt := textIf(p.Latency > 0, fmt.Sprintf("%.1f ms", p.Latency*1000))
+				return []string{a.peerName(p), p.Role, path, p.Transport, rtt, strings.Join(p.Addrs[:min(len(p.Addrs), 1)], " ")}
 			})
 		}),
 	}

@@ -184,10 +184,7 @@ func networkName(n api.Network) string {
 func networkText(n api.Network) string { return networkName(n) + " (" + n.Short + ")" }
 
 func writeNode(w io.Writer, n api.Node, more ...[2]string) {
-	copies := ""
-	if n.Copies > 0 {
-		copies = fmt.Sprintf("%d, as a standby", n.Copies)
-	}
+	copies := textIf(n.Copies > 0, fmt.Sprintf("%d, as a standby", n.Copies))
 	reserve, perOwner := plan.LimitsIn(n.Labels)
 	vouchers := lists.Map(n.Vouches, func(v api.Vouch) stmt.Key { return v.By })
 	cli.Pairs(w, append([][2]string{

@@ -128,7 +128,7 @@ func (a *app) runNodeAdd(ctx context.Context, o nodeAddOptions) error {
 	}
 	return a.p.PrintResult(done, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"name", done.Name}, [2]string{"node", done.Node.String()}, [2]string{"address", done.Address}, [2]string{"version", done.Version},
-			[2]string{"acceleration", done.Accel}, [2]string{"serves sites", map[bool]string{true: "yes", false: "no"}[done.Ingress]})
+			[2]string{"acceleration", done.Accel}, [2]string{"serves sites", yesOrNo(done.Ingress)})
 	})
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -75,14 +74,10 @@ func (a *app) listRefusals(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(list, func(w io.Writer) {
-		var rows [][]string
-		for _, r := range list {
-			if r.Instance == "" {
-				r.Name = "(all)"
-			}
-			rows = append(rows, []string{r.Owner.String(), r.Name, r.Instance, phrase.Time(&r.Since), r.Reason})
+	return answerTable(a, list, []string{"OWNER", "INSTANCE", "ID", "SINCE", "REASON"}, func(r api.Refusal) []string {
+		if r.Instance == "" {
+			r.Name = "(all)"
 		}
-		cli.Table(w, []string{"OWNER", "INSTANCE", "ID", "SINCE", "REASON"}, rows)
+		return []string{r.Owner.String(), r.Name, r.Instance, phrase.Time(&r.Since), r.Reason}
 	})
 }

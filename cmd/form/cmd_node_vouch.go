@@ -105,9 +105,7 @@ func (a *app) listVouches(ctx context.Context, c *client.Client) error {
 }
 
 func (a *app) writeVouches(w io.Writer, list ...api.Vouch) {
-	var rows [][]string
-	for _, v := range list {
-		rows = append(rows, []string{a.nodeName(v.Node), fmt.Sprint(v.CPUs), phrase.Bytes(v.Memory), v.Region, v.Domain, v.Node.String()})
-	}
-	cli.Table(w, []string{"NODE", "CPUS", "MEMORY", "REGION", "DOMAIN", "PEER ID"}, rows)
+	cli.TableOf(w, list, []string{"NODE", "CPUS", "MEMORY", "REGION", "DOMAIN", "PEER ID"}, func(v api.Vouch) []string {
+		return []string{a.nodeName(v.Node), fmt.Sprint(v.CPUs), phrase.Bytes(v.Memory), v.Region, v.Domain, v.Node.String()}
+	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"slices"
 	"strings"
@@ -12,7 +11,6 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/publish"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -119,27 +117,23 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 		}
 		out = append(out, st)
 	}
-	return a.p.PrintResult(out, func(w io.Writer) {
-		header := []string{"NAME", "CID", "SIZE", "STATE", "AGE"}
-		if slices.ContainsFunc(out, func(st storeRow) bool { return st.Image != "" }) {
-			header = append(header, "IMAGE")
+	header := []string{"NAME", "CID", "SIZE", "STATE", "AGE"}
+	if slices.ContainsFunc(out, func(st storeRow) bool { return st.Image != "" }) {
+		header = append(header, "IMAGE")
+	}
+	return answerTable(a, out, header, func(st storeRow) []string {
+		state := "complete"
+		if !st.Complete {
+			state = "incomplete"
+		} else if st.Published {
+			state = "published"
 		}
-		var rows [][]string
-		for _, st := range out {
-			state := "complete"
-			if !st.Complete {
-				state = "incomplete"
-			} else if st.Published {
-				state = "published"
-			}
-			name := st.Name
-			if kind == "base" && len(st.Names) > 0 {
-				name = strings.Join(st.Names, " ")
-			}
-			image, _, _ := strings.Cut(st.Image, "@")
-			rows = append(rows, []string{name, st.CID, phrase.Bytes(uint64(st.Size)), state, st.age, image}[:len(header)])
+		name := st.Name
+		if kind == "base" && len(st.Names) > 0 {
+			name = strings.Join(st.Names, " ")
 		}
-		cli.Table(w, header, rows)
+		image, _, _ := strings.Cut(st.Image, "@")
+		return []string{name, st.CID, phrase.Bytes(uint64(st.Size)), state, st.age, image}[:len(header)]
 	})
 }
 

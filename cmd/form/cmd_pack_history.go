@@ -37,11 +37,7 @@ whose disks a later release replaced. form releases lists all releases.`,
 				for _, other := range st.Others {
 					rows = append(rows, []string{other.Pack, "kept", other.Name, other.Message})
 				}
-				state := ""
-				if st.Running {
-					state = "running"
-				}
-				rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
+				rows = append(rows, []string{st.Pack, textIf(st.Running, "running"), st.Name, st.Message})
 			}
 			err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
 			for _, s := range h.Steps {

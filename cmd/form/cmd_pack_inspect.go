@@ -87,14 +87,8 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 	if p.Parent != nil {
 		parent = p.Parent.String()
 	}
-	replicas := ""
-	if r.Replicas > 0 {
-		replicas = fmt.Sprint(r.Replicas)
-	}
-	published := ""
-	if v.Published {
-		published = "yes, anybody can download it"
-	}
+	replicas := textIf(r.Replicas > 0, fmt.Sprint(r.Replicas))
+	published := textIf(v.Published, "yes, anybody can download it")
 	cli.Pairs(w, append([][2]string{
 		{"cid", v.CID}, {"kind", "pack"}, {"name", p.Name}, {"published", published}, {"ipfs root", v.IPFSRoot},
 		{"description", p.Description}, {"author", packer.AuthorOf(p.Author)},
@@ -107,12 +101,10 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 		{"init", r.Init}, {"partition", r.Partition}, {"labels", packer.LabelsOf(r)},
 	}, r.Settings.Pairs()...)...)
 	if len(r.Services) > 0 {
-		var rows [][]string
-		for _, s := range r.Services {
-			rows = append(rows, []string{s.Name, s.Run.Image, packer.QuoteArgs(s.Run.Entrypoint)})
-		}
 		fmt.Fprintln(w)
-		cli.Table(w, []string{"SERVICE", "IMAGE", "ENTRYPOINT"}, rows)
+		cli.TableOf(w, r.Services, []string{"SERVICE", "IMAGE", "ENTRYPOINT"}, func(s store.Service) []string {
+			return []string{s.Name, s.Run.Image, packer.QuoteArgs(s.Run.Entrypoint)}
+		})
 	}
 	if len(p.Layers) > 0 {
 		fmt.Fprintln(w)
@@ -121,11 +113,9 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 }
 
 func writeEntries(w io.Writer, entries ...store.Entry) {
-	var rows [][]string
-	for _, e := range entries {
-		rows = append(rows, []string{e.Kind, e.Root.String(), phrase.Bytes(uint64(e.Size)), e.Format})
-	}
-	cli.Table(w, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, rows)
+	cli.TableOf(w, entries, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, func(e store.Entry) []string {
+		return []string{e.Kind, e.Root.String(), phrase.Bytes(uint64(e.Size)), e.Format}
+	})
 }
 
 // packJSON is a pack as --json shows it: the stored form, with the author as a peer ID, durations

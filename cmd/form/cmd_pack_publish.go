@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/publish"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -104,11 +102,7 @@ func (a *app) listPublications(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(list, func(w io.Writer) {
-		var rows [][]string
-		for _, p := range list {
-			rows = append(rows, []string{p.Name, p.Pack, cmp.Or(p.URL, "none at this node")})
-		}
-		cli.Table(w, []string{"NAME", "CID", "URL"}, rows)
+	return answerTable(a, list, []string{"NAME", "CID", "URL"}, func(p publish.Publication) []string {
+		return []string{p.Name, p.Pack, cmp.Or(p.URL, "none at this node")}
 	})
 }

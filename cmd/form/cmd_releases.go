@@ -3,12 +3,10 @@ package main
 import (
 	"cmp"
 	"context"
-	"io"
 	"strconv"
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -28,18 +26,14 @@ form rollback returns to a release.`,
 			if err != nil {
 				return err
 			}
-			var rows [][]string
-			for _, r := range list {
+			return answerTable(a, list, []string{"RELEASE", "STATE", "TIME", "AUTHOR", "KIND", "PACK", "CHANGES"}, func(r edit.ReleaseRecord) []string {
 				author := cmp.Or(r.AuthorName, r.Author.String())
 				if r.Author == i.Owner {
 					author = "owner"
 				} else if r.Author.IsZero() {
 					author = "-"
 				}
-				rows = append(rows, []string{strconv.Itoa(r.Number), r.State, phrase.Time(r.Time), author, cmp.Or(r.Verb, "-"), phrase.ShortCID(r.Pack), release.Summarize(r.Changes)})
-			}
-			return a.p.PrintResult(list, func(w io.Writer) {
-				cli.Table(w, []string{"RELEASE", "STATE", "TIME", "AUTHOR", "KIND", "PACK", "CHANGES"}, rows)
+				return []string{strconv.Itoa(r.Number), r.State, phrase.Time(r.Time), author, cmp.Or(r.Verb, "-"), phrase.ShortCID(r.Pack), release.Summarize(r.Changes)}
 			})
 		}),
 	}

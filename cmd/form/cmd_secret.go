@@ -278,19 +278,11 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 		writeReaders(&text, "who can read them:", parties)
 		defer a.p.Note("%s", strings.TrimSuffix(text.String()+audience.Gap, "\n"))
 	}
-	return a.p.PrintResult(out, func(w io.Writer) {
-		var rows [][]string
-		for _, s := range list {
-			env := "no"
-			if s.Env {
-				env = "yes"
-			}
-			readers := phrase.Count(len(keepers.Of(s)), "node")
-			if i.Confidential && s.Name != crdt.BackupsSecret {
-				readers = "its guests"
-			}
-			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), readers, env})
+	return answerTable(a, out, []string{"NAME", "SET", "FOR", "ENV"}, func(s listed) []string {
+		readers := phrase.Count(len(keepers.Of(s.Secret)), "node")
+		if i.Confidential && s.Name != crdt.BackupsSecret {
+			readers = "its guests"
 		}
-		cli.Table(w, []string{"NAME", "SET", "FOR", "ENV"}, rows)
+		return []string{s.Name, s.SetAt.Format(time.RFC3339), readers, yesOrNo(s.Env)}
 	})
 }

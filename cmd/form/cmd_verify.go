@@ -103,11 +103,9 @@ func (a *app) runVerify(ctx context.Context, o verifyOptions) (err error) {
 		return err
 	}
 	err = a.p.PrintResult(verifyAnswer{done.Holds(), done.Protection(), done.Report, done.Conclusion()}, func(w io.Writer) {
-		var rows [][]string
-		for _, l := range done.Links {
-			rows = append(rows, []string{string(l.Kind), string(l.Verdict), strings.Join(strings.Fields(l.Text), " ")})
-		}
-		cli.Table(w, []string{"LINK", "VERDICT", "FINDING"}, rows)
+		cli.TableOf(w, done.Links, []string{"LINK", "VERDICT", "FINDING"}, func(l chain.Link) []string {
+			return []string{string(l.Kind), string(l.Verdict), strings.Join(strings.Fields(l.Text), " ")}
+		})
 		fmt.Fprintf(w, "\n%s\n", done.Conclusion())
 	})
 	if err == nil && o.export != "" {

@@ -64,10 +64,8 @@ func confidentialText(i api.Instance) string {
 		return "UNPROTECTED"
 	case i.Locked:
 		return "locked"
-	case i.Confidential:
-		return "yes"
 	}
-	return "no"
+	return yesOrNo(i.Confidential)
 }
 
 // grantPairs describes the grant of a confidential instance, and is empty for nil.
@@ -79,10 +77,7 @@ func grantPairs(g *crdt.Grant, isLocked bool) [][2]string {
 	if g.Simulated {
 		text = client.Unprotected
 	}
-	lock := ""
-	if isLocked {
-		lock = "yes: " + client.WhatALockForbids
-	}
+	lock := textIf(isLocked, "yes: "+client.WhatALockForbids)
 	signed := time.Unix(int64(g.Time), 0)
 	return append([][2]string{{"confidential", text}, {"locked", lock}, {"grant signed", phrase.Time(&signed)}}, grant.Describe(g)...)
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -36,3 +37,23 @@ func answerEach[T any](a *app, list []T, line func(T) string) error {
 
 // answerLines is answerEach for items that have their own text.
 func answerLines[T fmt.Stringer](a *app, list []T) error { return answerEach(a, list, T.String) }
+
+// answerTable prints a list, with one row for each item.
+func answerTable[T any](a *app, list []T, header []string, row func(T) []string) error {
+	return a.p.PrintResult(list, func(w io.Writer) { cli.TableOf(w, list, header, row) })
+}
+
+// textIf returns text, or "" for a cell or a pair that does not apply.
+func textIf(applies bool, text string) string {
+	if !applies {
+		return ""
+	}
+	return text
+}
+
+func yesOrNo(yes bool) string {
+	if yes {
+		return "yes"
+	}
+	return "no"
+}

@@ -88,18 +88,10 @@ func (a *app) hostsText(i api.Instance) string {
 	return strings.Join(names, ", ")
 }
 
-func writeReaders(w io.Writer, title string, readers []readers.Reader) {
-	var rows [][]string
-	for _, r := range readers {
-		key, why := "", r.Why
-		if r.Reported {
-			why += " (not proven)"
-		}
-		if !r.Key.IsZero() {
-			key = r.Key.String()
-		}
-		rows = append(rows, []string{r.Kind, cmp.Or(r.Name, key), why, cmp.Or(strings.Join(r.Reads, ","), "-")})
-	}
+func writeReaders(w io.Writer, title string, list []readers.Reader) {
 	fmt.Fprintf(w, "\n%s\n", title)
-	cli.Table(w, []string{"PARTY", "WHO", "WHY", "READS"}, rows)
+	cli.TableOf(w, list, []string{"PARTY", "WHO", "WHY", "READS"}, func(r readers.Reader) []string {
+		who := cmp.Or(r.Name, textIf(!r.Key.IsZero(), r.Key.String()))
+		return []string{r.Kind, who, r.Why + textIf(r.Reported, " (not proven)"), strings.Join(r.Reads, ",")}
+	})
 }

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/text/advice"
 )
 
@@ -163,6 +164,11 @@ func Table(w io.Writer, header []string, rows [][]string) {
 	}
 	// Callers pass a memory buffer, which cannot fail.
 	_ = t.Flush()
+}
+
+// TableOf writes a Table with one row for each item.
+func TableOf[T any](w io.Writer, list []T, header []string, row func(T) []string) {
+	Table(w, header, lists.Map(list, row))
 }
 
 // Pairs writes "name: value" lines with aligned values. It omits empty values.
