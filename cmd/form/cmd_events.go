@@ -16,15 +16,9 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-type eventsOptions struct {
-	since  time.Duration
-	follow bool
-	raw    bool
-	nodes  []string
-}
-
 func newEventsCommand(a *app) *cobra.Command {
-	var o eventsOptions
+	var r logs.EventsRequest
+	var raw bool
 	c := &cobra.Command{
 		Use: "events [INSTANCE]", Short: "show what has happened, and why",
 		Long: `Prints past events, one per line and in local time: nodes that died or came back, replicas
@@ -37,26 +31,26 @@ deleted. A node's local socket shows all events; from elsewhere you see the even
 instances and of nodes.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.raw {
+			if raw {
 				return newManageEventsCommand(a).RunE(cmd, args)
 			}
-			if o.since < 0 {
-				return usererr.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
+			if r.Since < 0 {
+				return usererr.Errorf(api.ExitUsage, "--since: %s is negative", r.Since)
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				ask := logs.EventsRequest{Instance: argOr(args, 0, ""), Since: o.since, Follow: o.follow, Nodes: o.nodes}
-				err := logs.Events(cmd.Context(), c, ask, func(e history.PastEvent) error { return a.p.Event(e, formatEvent(e, time.Now())) })
-				if o.follow {
+				r.Instance = argOr(args, 0, "")
+				err := logs.Events(cmd.Context(), c, r, func(e history.PastEvent) error { return a.p.Event(e, formatEvent(e, time.Now())) })
+				if r.Follow {
 					return ignoreInterrupt(cmd.Context(), err)
 				}
 				return err
 			})
 		},
 	}
-	c.Flags().DurationVar(&o.since, "since", 24*time.Hour, "how far to look back (0: no limit)")
-	c.Flags().StringSliceVar(&o.nodes, "node", nil, "also ask these nodes, such as former hosts")
-	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "keep printing new events")
-	c.Flags().BoolVar(&o.raw, "raw", false, "follow only the new events of your instances, in a raw form that suits programs")
+	c.Flags().DurationVar(&r.Since, "since", 24*time.Hour, "how far to look back (0: no limit)")
+	c.Flags().StringSliceVar(&r.Nodes, "node", nil, "also ask these nodes, such as former hosts")
+	c.Flags().BoolVarP(&r.Follow, "follow", "f", false, "keep printing new events")
+	c.Flags().BoolVar(&raw, "raw", false, "follow only the new events of your instances, in a raw form that suits programs")
 	c.MarkFlagsMutuallyExclusive("raw", "since")
 	c.MarkFlagsMutuallyExclusive("raw", "node")
 	return c

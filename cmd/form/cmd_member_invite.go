@@ -83,19 +83,14 @@ func (a *app) runInviteRm(ctx context.Context, c *client.Client, name string, me
 }
 
 type inviteOptions struct {
-	roles []string
-	ttl   time.Duration // 0 if not given
-	quota api.Quota
-
+	request   api.InviteRequest
+	ttl       time.Duration // 0 if not given
 	operators []string
-
-	public bool
-	budget byteSize
-	limit  int
 }
 
 func newMemberInviteCommand(a *app) *cobra.Command {
 	var o inviteOptions
+	r := &o.request
 	c := &cobra.Command{
 		Use: "invite", Short: "print a ticket that lets others join",
 		Long: `Prints a ticket: the network's ID, addresses of nodes, and an invite that
@@ -125,54 +120,54 @@ again. See docs/how-to/use-a-public-network.md.`,
 			} else if err := admin.CheckTicketLifetime(o.ttl); err != nil {
 				return err
 			}
-			if o.public {
-				o.quota = (&quotaFlags{o.quota}).change(cmd.Flags().Changed).ApplyTo(admin.PublicQuota)
+			if r.Public {
+				r.Quota = (&quotaFlags{r.Quota}).change(cmd.Flags().Changed).ApplyTo(admin.PublicQuota)
 			}
-			if cmd.Flags().Changed("max-members") && o.limit < 1 {
-				return usererr.Errorf(api.ExitUsage, "--max-members: %d is less than 1", o.limit)
+			if cmd.Flags().Changed("max-members") && r.Limit < 1 {
+				return usererr.Errorf(api.ExitUsage, "--max-members: %d is less than 1", r.Limit)
 			}
 			return a.runInvite(cmd.Context(), o)
 		},
 	}
 	f := c.Flags()
-	f.StringSliceVar(&o.roles, "role", nil, "roles that the ticket admits: node, operator, owner (default: node and owner)")
+	f.StringSliceVar(&r.Roles, "role", nil, "roles that the ticket admits: node, operator, owner (default: node and owner)")
 	f.StringSliceVar(&o.operators, "operator", nil, "key of the operator of the nodes that join with the ticket")
 	f.DurationVar(&o.ttl, "ttl", 24*time.Hour, "how long the ticket is valid")
-	f.IntVar(&o.quota.Instances, "max-instances", 0, "maximum number of instances per owner (0: no limit)")
-	f.IntVar(&o.quota.Replicas, "max-replicas", 0, "maximum number of replicas per owner (0: no limit)")
-	f.IntVar(&o.quota.CPUs, "max-cpus", 0, "maximum number of virtual CPUs per owner (0: no limit)")
-	f.Var((*limitSize)(&o.quota.Memory), "max-memory", "maximum memory per owner, such as 8G")
-	f.Var((*limitSize)(&o.quota.Disk), "max-disk", "maximum disk space per owner, such as 100G")
-	f.BoolVar(&o.public, "public", false, "make a ticket that anybody may use, and the network public")
-	f.Var(&o.budget, "max-state", "with --public: the budget of state per member (default 256K)")
-	f.IntVar(&o.limit, "max-members", 0, "with --public: how many nodes and owners may join (default 1000)")
+	f.IntVar(&r.Quota.Instances, "max-instances", 0, "maximum number of instances per owner (0: no limit)")
+	f.IntVar(&r.Quota.Replicas, "max-replicas", 0, "maximum number of replicas per owner (0: no limit)")
+	f.IntVar(&r.Quota.CPUs, "max-cpus", 0, "maximum number of virtual CPUs per owner (0: no limit)")
+	f.Var((*limitSize)(&r.Quota.Memory), "max-memory", "maximum memory per owner, such as 8G")
+	f.Var((*limitSize)(&r.Quota.Disk), "max-disk", "maximum disk space per owner, such as 100G")
+	f.BoolVar(&r.Public, "public", false, "make a ticket that anybody may use, and the network public")
+	f.Var((*byteSize)(&r.Budget), "max-state", "with --public: the budget of state per member (default 256K)")
+	f.IntVar(&r.Limit, "max-members", 0, "with --public: how many nodes and owners may join (default 1000)")
 	c.AddCommand(newMemberInviteLsCommand(a), newMemberInviteRmCommand(a))
 	return c
 }
 
 func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
-	for _, r := range o.roles {
-		if !slices.Contains([]stmt.Role{stmt.RoleNode, stmt.RoleOperator, stmt.RoleOwner}, stmt.Role(r)) {
-			return usererr.Errorf(api.ExitUsage, "--role: %q is not node, operator or owner", r)
+	r := o.request
+	for _, role := range r.Roles {
+		if !slices.Contains([]stmt.Role{stmt.RoleNode, stmt.RoleOperator, stmt.RoleOwner}, stmt.Role(role)) {
+			return usererr.Errorf(api.ExitUsage, "--role: %q is not node, operator or owner", role)
 		}
 	}
-	var operators []stmt.Key
 	for _, word := range o.operators {
 		k, err := stmt.ParseKey(word)
 		if err != nil {
 			return usererr.Errorf(api.ExitUsage, "--operator: %w", err).Hint("use a peer ID, as {form key show} prints it")
 		}
-		operators = append(operators, k)
+		r.Operators = append(r.Operators, k)
 	}
-	if q := o.quota; q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0 {
+	if q := r.Quota; q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0 {
 		return usererr.Errorf(api.ExitUsage, "a --max flag must not be negative")
 	}
 	c, err := a.connect(ctx)
 	if err != nil {
 		return err
 	}
-	r := api.InviteRequest{Roles: o.roles, Seconds: int64(o.ttl / time.Second), Quota: o.quota, Operators: operators, Budget: uint64(o.budget), Limit: o.limit}
-	if o.public {
+	r.Seconds = int64(o.ttl / time.Second)
+	if r.Public {
 		return a.runPublicInvite(ctx, c, r)
 	}
 	inv, err := admin.CreateTicket(ctx, c, r)

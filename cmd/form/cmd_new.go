@@ -12,24 +12,20 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store/formfile"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 type serverOptions struct {
 	memory, disk, home string // sizes, as typed
 	cpus               int
 	install            []string
-	replicate          storerun.Replication
-	on                 client.Hosts
+	settings           ship.Settings
 	confidential       bool
-	grant              grant.Options
 	noBus              bool // without D-Bus, which timedatectl, hostnamectl and reboot use
 }
 
@@ -57,10 +53,10 @@ and form clone cover the whole server. After poweroff, the server stays off unti
 	f.StringVar(&o.home, "home", "5G", "size of /home")
 	f.IntVar(&o.cpus, "cpus", 1, "number of virtual CPUs")
 	f.StringSliceVar(&o.install, "install", nil, "Debian packages to install, separated by commas (repeatable)")
-	(*replicateFlag)(&o.replicate).addFlag(f, " (default: sync)")
-	(*hostsFlag)(&o.on).addFlag(f, " (default: the kit's)")
+	(*replicateFlag)(&o.settings.Replicate).addFlag(f, " (default: sync)")
+	(*hostsFlag)(&o.settings.On).addFlag(f, " (default: the kit's)")
 	f.BoolVar(&o.confidential, "confidential", false, "hide the server from its host")
-	addGrantFlags(f, &o.grant)
+	addGrantFlags(f, &o.settings.Grant)
 	return c
 }
 
@@ -87,7 +83,7 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 		if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 			return err
 		}
-		return a.runShip(ctx, dir, packer.Request{Generated: true}, ship.Request{Settings: ship.Settings{Replicate: o.replicate, On: o.on, Grant: o.grant}}, waitReady)
+		return a.runShip(ctx, dir, packer.Request{Generated: true}, ship.Request{Settings: o.settings}, waitReady)
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {

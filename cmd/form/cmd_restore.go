@@ -15,13 +15,11 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 type restoreOptions struct {
@@ -70,28 +68,27 @@ func restoredParts(disk, pack bool) string {
 
 // targetFlags change an instance that a restore or a clone creates.
 type targetFlags struct {
+	target      restore.Target // has the flags that need no parsing
 	env, labels []string
 	region      string
-	on          client.Hosts
-	replicate   storerun.Replication
 	secrets     secretFlags
-	grant       grant.Options
 }
 
 func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVarP(&o.env, "env", "e", nil, "change a variable of a new instance: K=V to set it, K- to remove it (repeatable)")
 	f.StringArrayVar(&o.labels, "label", nil, "label that the node of a new instance must have: K=V to require it, K- to remove the requirement (repeatable)")
 	f.StringVar(&o.region, "region", "", "run a new instance only on nodes in this region (empty: any region)")
-	(*replicateFlag)(&o.replicate).addFlag(f, "; applies to a new instance (default: as in its source)")
-	(*hostsFlag)(&o.on).addFlag(f, "; applies to a new instance (default: as in its source, or the kit's)")
+	(*replicateFlag)(&o.target.Replicate).addFlag(f, "; applies to a new instance (default: as in its source)")
+	(*hostsFlag)(&o.target.On).addFlag(f, "; applies to a new instance (default: as in its source, or the kit's)")
 	o.secrets.addFlags(f)
-	addGrantFlags(f, &o.grant)
+	addGrantFlags(f, &o.target.Grant)
 }
 
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
 func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to restore.Target, err error) {
-	to = restore.Target{Name: name, Region: ifGiven(cmd.Flags().Changed("region"), o.region), Command: phrase.CommandLine(append([]string{"form"}, words...)...)}
-	to.AllVariables, to.Replicate, to.On, to.Grant = len(o.secrets.envFiles) > 0, o.replicate, o.on, o.grant
+	to = o.target
+	to.Name, to.Command = name, phrase.CommandLine(append([]string{"form"}, words...)...)
+	to.Region, to.AllVariables = ifGiven(cmd.Flags().Changed("region"), o.region), len(o.secrets.envFiles) > 0
 	if to.Env, err = ship.ParseEdits("--env", o.env); err != nil {
 		return to, err
 	}

@@ -14,24 +14,22 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-type deleteOptions struct{ yes bool }
-
 func newRmCommand(a *app) *cobra.Command {
-	var o deleteOptions
+	var yes bool
 	c := &cobra.Command{
 		Use: "rm INSTANCE...", Short: "delete instances and their disks",
 		Long: `Deletes instances and their disks. Nodes keep the volumes for seven days, and
 form restore --deleted brings them back. form disk erase erases them at once.`,
 		Args: argsBetween(1, -1, "one INSTANCE or more"),
-		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, o) },
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, yes) },
 	}
-	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
-	c.Flags().BoolVarP(&o.yes, "force", "f", false, "the same as --yes")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().BoolVarP(&yes, "force", "f", false, "the same as --yes")
 	c.Flags().Lookup("force").Hidden = true
 	return c
 }
 
-func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (err error) {
+func (a *app) runDelete(ctx context.Context, args []string, yes bool) (err error) {
 	var hosts []client.Ref
 	for _, arg := range args {
 		h, err := client.ParseWholeRef(arg)
@@ -51,7 +49,7 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 		}
 		return err
 	}
-	if ok, err := a.confirmDelete(ctx, list, o); err != nil || !ok {
+	if ok, err := a.confirmDelete(ctx, list, yes); err != nil || !ok {
 		return err
 	}
 	n, err := lifecycle.Delete(ctx, c, list...)
@@ -80,10 +78,10 @@ func (a *app) findOwnInstances(ctx context.Context, c *client.Client, hosts []cl
 	return list, client.RequireWholeVMs(named)
 }
 
-func (a *app) confirmDelete(ctx context.Context, list []api.Instance, o deleteOptions) (bool, error) {
+func (a *app) confirmDelete(ctx context.Context, list []api.Instance, yes bool) (bool, error) {
 	title := fmt.Sprintf("Delete %s and its disks?", list[0].Name)
 	if len(list) > 1 {
 		title = fmt.Sprintf("Delete %d instances and their disks?", len(list))
 	}
-	return a.confirm(ctx, title, "Delete", "Keep", o.yes)
+	return a.confirm(ctx, title, "Delete", "Keep", yes)
 }

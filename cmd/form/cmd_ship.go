@@ -12,12 +12,10 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/gateway"
 	"github.com/formthefog/formation/store"
-	storerun "github.com/formthefog/formation/store/run"
 )
 
 const (
@@ -26,26 +24,17 @@ const (
 )
 
 type shipOptions struct {
-	build     packer.Request
-	name      string
-	replicas  int
-	wait      waitFlag
-	hold      time.Duration
-	sshKeys   []string
-	env       []string
-	labels    []string
-	domains   []string
-	region    string
-	voters    string
-	on        client.Hosts
-	leaveNow  bool
-	replicate storerun.Replication
-	secrets   secretFlags
-	grant     grant.Options
-	keepDisk  bool
-	newDisk   bool
-	undo      undoFlags
-	reset     bool // drop the overrides of earlier ships
+	request ship.Request // has the flags that need no parsing
+	build   packer.Request
+	wait    waitFlag
+	hold    time.Duration
+	sshKeys []string
+	env     []string
+	labels  []string
+	domains []string
+	region  string
+	voters  string
+	secrets secretFlags
 
 	update      bool              // form update: the instance exists and keeps its name
 	mayRecreate bool              // an update without a change empties the disks
@@ -53,21 +42,23 @@ type shipOptions struct {
 }
 
 func (o *shipOptions) addFlags(f *pflag.FlagSet) {
+	r := &o.request
 	addBuildFlags(f, &o.build)
 	if !o.update {
-		f.StringVar(&o.name, "name", "", "name of the instance (default: the pack's)")
+		f.StringVar(&r.Name, "name", "", "name of the instance (default: the pack's)")
 		o.secrets.addFlags(f)
 	} else {
-		f.BoolVar(&o.leaveNow, "leave-now", false, "with --on: drop the former hosts at once, and give up the data that only they have")
+		f.BoolVar(&r.LeaveNow, "leave-now", false, "with --on: drop the former hosts at once, and give up the data that only they have")
 	}
-	(*hostsFlag)(&o.on).addFlag(f, " (default: as before, or the kit's)")
-	f.IntVar(&o.replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
-	(*replicateFlag)(&o.replicate).addFlag(f, " (default: as before, or the Formfile's, else sync with a VOLUME)")
-	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
-	f.BoolVar(&o.newDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
-	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
-	addGrantFlags(f, &o.grant)
-	o.undo.addFlags(f)
+	(*hostsFlag)(&r.On).addFlag(f, " (default: as before, or the kit's)")
+	f.IntVar(&r.Replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
+	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync with a VOLUME)")
+	f.BoolVar(&r.KeepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
+	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
+	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
+	addGrantFlags(f, &r.Grant)
+	f.BoolVar(&r.NoRollback, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
+	f.DurationVar(&r.ReadyWithin, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 	o.wait.addFlag(f)
 	f.DurationVar(&o.hold, "hold", await.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
@@ -76,17 +67,6 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
 	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
-}
-
-// undoFlags decide when the nodes undo a release.
-type undoFlags struct {
-	never  bool
-	within time.Duration
-}
-
-func (u *undoFlags) addFlags(f *pflag.FlagSet) {
-	f.BoolVar(&u.never, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
-	f.DurationVar(&u.within, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 }
 
 func newShipCommand(a *app) *cobra.Command {

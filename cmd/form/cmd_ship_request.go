@@ -20,20 +20,18 @@ import (
 
 // readShipRequest validates every flag, before anything is built or dialled.
 func (a *app) readShipRequest(o shipOptions) (r ship.Request, err error) {
-	if o.given("replicas") && o.replicas == 0 {
+	r = o.request
+	if o.given("replicas") && r.Replicas == 0 {
 		return r, usererr.Errorf(api.ExitUsage, "--replicas: 0 is not between 1 and %d", crdt.MaxReplicas)
 	}
-	if o.leaveNow && o.on == nil {
+	if r.LeaveNow && r.On == nil {
 		return r, usererr.Errorf(api.ExitUsage, "--leave-now needs --on")
 	}
 	if err := o.wait.check(); err != nil {
 		return r, err
 	}
-	r = ship.Request{
-		Overrides: o.build.Overrides, Reset: o.reset, Name: o.name, AllVariables: len(o.secrets.envFiles) > 0,
-		KeepDisk: o.keepDisk, NewDisk: o.newDisk, Hold: &o.hold, NoRollback: o.undo.never, ReadyWithin: o.undo.within,
-		Settings: ship.Settings{Replicas: o.replicas, Replicate: o.replicate, On: o.on, Grant: o.grant, LeaveNow: o.leaveNow, Region: ifGiven(o.given("region"), o.region)},
-	}
+	r.Overrides, r.AllVariables = o.build.Overrides, len(o.secrets.envFiles) > 0
+	r.Hold, r.Region = &o.hold, ifGiven(o.given("region"), o.region)
 	if r.Env, err = ship.ParseEdits("--env", o.env); err != nil {
 		return r, err
 	}

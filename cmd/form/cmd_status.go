@@ -25,10 +25,8 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-type statusOptions struct{ watch bool }
-
 func newStatusCommand(a *app) *cobra.Command {
-	var o statusOptions
+	var watch bool
 	c := &cobra.Command{
 		Use: "status [INSTANCE|CID]", Short: "print the status of an instance, or of the swarm",
 		Long: `Prints the status of an instance: PENDING, SUCCESS or FAILURE { reason: … }.
@@ -44,10 +42,10 @@ SUCCESS or FAILURE, and exits 1 on FAILURE.`,
 			if len(args) == 0 {
 				return a.runSwarmStatus(cmd.Context())
 			}
-			return a.runGetStatus(cmd.Context(), args[0], o)
+			return a.runGetStatus(cmd.Context(), args[0], watch)
 		},
 	}
-	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
+	c.Flags().BoolVarP(&watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
 	return c
 }
 
@@ -58,7 +56,7 @@ func newManageGetStatusCommand(a *app) *cobra.Command {
 	return c
 }
 
-func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (err error) {
+func (a *app) runGetStatus(ctx context.Context, arg string, watch bool) (err error) {
 	c, err := a.connect(ctx)
 	if err != nil {
 		return err
@@ -67,7 +65,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	if err != nil {
 		return err
 	}
-	if o.watch {
+	if watch {
 		if list, err = await.Status(ctx, c, arg, list); err != nil {
 			return err
 		}
@@ -79,7 +77,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), a.askJobStatuses(ctx, c, list), err == nil); err != nil {
 		return err
 	}
-	if a.noteRemedies(ctx, c, list); !o.watch {
+	if a.noteRemedies(ctx, c, list); !watch {
 		return nil
 	}
 	for _, i := range list {
