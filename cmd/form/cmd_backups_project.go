@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/projectbackup"
@@ -91,13 +92,10 @@ type madeBackup struct {
 func (b madeBackup) String() string { return fmt.Sprintf("%s/%d: %s", b.Name, b.Slot, b.Requested) }
 
 func (a *app) backUpProject(ctx context.Context, project projectFlag, full bool) error {
-	return forScheduled(ctx, a, project, answerLines, func(c *client.Client, i api.Instance) (list []madeBackup, err error) {
+	return forScheduled(ctx, a, project, answerLines, func(c *client.Client, i api.Instance) ([]madeBackup, error) {
 		made, err := backups.RunNow(ctx, c, i, -1, full)
 		a.noteBackups(i, made)
-		for _, s := range made {
-			list = append(list, madeBackup{i.Name, s})
-		}
-		return list, err
+		return lists.Map(made, func(s api.BackupStatus) madeBackup { return madeBackup{i.Name, s} }), err
 	})
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -79,14 +80,9 @@ func (a *app) runDoctor(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	failed := 0
-	for _, c := range checks {
-		if c.State == checkFail {
-			failed++
-		}
-	}
-	if failed > 0 {
-		return usererr.Errorf(api.ExitFailed, "%s failed", phrase.Count(failed, "check")).Hint("apply the fixes above, starting with the first")
+	failed := lists.Filter(checks, func(c api.Check) bool { return c.State == checkFail })
+	if len(failed) > 0 {
+		return usererr.Errorf(api.ExitFailed, "%s failed", phrase.Count(len(failed), "check")).Hint("apply the fixes above, starting with the first")
 	}
 	return nil
 }

@@ -209,18 +209,13 @@ func (o *kitOptions) applyTo(c *kit.Config, given func(string) bool, p *cli.Prin
 	if o.join || given("join-formnet") {
 		c.JoinFormnet = o.join
 	}
-	for _, s := range o.sshKeys {
-		lines, err := readSSHKeys(s)
-		if err != nil {
-			return err
-		}
-		for _, l := range lines {
-			if !slices.Contains(c.SSHKeys, l) {
-				c.SSHKeys = append(c.SSHKeys, l)
-			}
+	lines, err := readAllSSHKeys(o.sshKeys)
+	for _, l := range lines {
+		if !slices.Contains(c.SSHKeys, l) {
+			c.SSHKeys = append(c.SSHKeys, l)
 		}
 	}
-	return nil
+	return err
 }
 
 // askKit runs the wizard. The flags provide its initial answers.

@@ -147,8 +147,7 @@ func (a *app) defaultOperator(o *operatorOptions) error {
 		return err
 	}
 	owner, err := a.ownerKey()
-	var userErr *usererr.Error
-	if errors.As(err, &userErr) && userErr.Code == api.ExitNotFound && a.getenv("FORM_KEY_FILE") == "" {
+	if e, ok := errors.AsType[*usererr.Error](err); ok && e.Code == api.ExitNotFound && a.getenv("FORM_KEY_FILE") == "" {
 		words, key, kerr := generateKey(24)
 		if kerr != nil {
 			return kerr

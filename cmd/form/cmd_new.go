@@ -165,8 +165,7 @@ func (o serverOptions) renderFormfile(name string) (text string, err error) {
 		text += l[0] + "\n"
 	}
 	_, err = formfile.Parse("Formfile", []byte(text))
-	var bad formfile.ErrorList
-	if errors.As(err, &bad) && len(bad) > 0 {
+	if bad, _ := errors.AsType[formfile.ErrorList](err); len(bad) > 0 {
 		e := bad[0]
 		wrong := usererr.Errorf(api.ExitUsage, "%s: %s", lines[e.Line-1][1], e.Msg)
 		if e.Hint != "" {

@@ -104,14 +104,10 @@ func freeOf(free *uint64, total uint64) string {
 }
 
 func hostAddrs(addrs []string) []string {
-	var out []string
-	for _, addr := range addrs {
+	return lists.Unique(lists.Map(addrs, func(addr string) string {
 		host, _, _ := strings.Cut(addr, "/p2p/")
-		if !slices.Contains(out, host) {
-			out = append(out, host)
-		}
-	}
-	return out
+		return host
+	}))
 }
 
 func newNodeStatusCommand(a *app) *cobra.Command {

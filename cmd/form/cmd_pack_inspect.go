@@ -66,10 +66,7 @@ func writeBase(w io.Writer, id cid.Cid, b *store.Base) {
 
 func writePack(w io.Writer, v packJSON, p *store.Root) {
 	r := p.Run
-	var users, expose, env []string
-	for _, u := range r.Users {
-		users = append(users, u.Name)
-	}
+	var expose []string
 	for _, x := range r.Expose {
 		text := fmt.Sprintf("%d/%s", x.Port, x.Proto)
 		if x.Public {
@@ -80,9 +77,8 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 		}
 		expose = append(expose, text)
 	}
-	for _, e := range r.Env {
-		env = append(env, e.Key)
-	}
+	users := lists.Join(r.Users, " ", func(u store.User) string { return u.Name })
+	env := lists.Join(r.Env, " ", func(e store.EnvVar) string { return e.Key })
 	parent := ""
 	if p.Parent != nil {
 		parent = p.Parent.String()
@@ -95,7 +91,7 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 		{"base", p.Base.String()}, {"parent", parent}, {"message", p.Message},
 		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)},
 		{"disk", phrase.Bytes(r.DiskBytes)}, {"replicas", replicas},
-		{"users", strings.Join(users, " ")}, {"env", strings.Join(env, " ")},
+		{"users", users}, {"env", env},
 		{"workdir", r.Workdir}, {"entrypoint", packer.QuoteArgs(r.Entrypoint)},
 		{"expose", strings.Join(expose, " ")}, {"restart", r.Restart},
 		{"init", r.Init}, {"partition", r.Partition}, {"labels", packer.LabelsOf(r)},

@@ -13,12 +13,12 @@ import (
 	"os/exec"
 	"os/signal"
 	"strconv"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/sim/live"
@@ -115,13 +115,10 @@ func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.
 		return nil, err
 	}
 	defer func() { _ = result.Close() }() // read-only
-	keep := make([]string, len(p.Steps))
-	for i, s := range p.Steps {
-		keep[i] = strconv.Itoa(s.N)
-	}
+	keep := lists.Join(p.Steps, ",", func(s scenario.Step) string { return strconv.Itoa(s.N) })
 	c := exec.Command(exe, "sim", liveVerb, p.Name,
 		"--nodes", strconv.Itoa(p.Nodes), "--seed", strconv.FormatUint(p.Seed, 10),
-		"--for", span.String(), "--only", cmp.Or(strings.Join(keep, ","), "none"))
+		"--for", span.String(), "--only", cmp.Or(keep, "none"))
 	c.Args[0] = os.Args[0]
 	c.Env = append(os.Environ(), "GOGC=400") // most allocations are short-lived
 	c.ExtraFiles = []*os.File{theirs}

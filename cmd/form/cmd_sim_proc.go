@@ -6,13 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/tools"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/proc"
 	"github.com/formthefog/formation/sim/scenario"
@@ -109,15 +109,7 @@ func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base s
 }
 
 func findFormd() (string, error) {
-	self, err := os.Executable()
-	if err != nil {
-		return "", err
-	}
-	beside := filepath.Join(filepath.Dir(self), "formd")
-	if _, err := os.Stat(beside); err == nil {
-		return beside, nil
-	}
-	path, err := exec.LookPath("formd")
+	path, err := tools.FindBesideSelf("formd")
 	if err != nil {
 		return "", usererr.Errorf(api.ExitNotFound, "formd is neither next to form nor on PATH").Hint("make build")
 	}

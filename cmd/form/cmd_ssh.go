@@ -361,11 +361,8 @@ func (a *app) runProgram(ctx context.Context, path string, argv []string) error 
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 2 * time.Second
 	err := cmd.Run()
-	var exit *exec.ExitError
-	if errors.As(err, &exit) && ctx.Err() == nil {
-		if code := exit.ExitCode(); code >= 0 {
-			return usererr.ExitStatus(code)
-		}
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && ctx.Err() == nil && exit.ExitCode() >= 0 {
+		return usererr.ExitStatus(exit.ExitCode())
 	}
 	if err != nil && ctx.Err() != nil {
 		return ctx.Err()

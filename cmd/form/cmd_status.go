@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -77,13 +78,9 @@ func (a *app) runGetStatus(ctx context.Context, arg string, watch bool) (err err
 	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), a.askJobStatuses(ctx, c, list), err == nil); err != nil {
 		return err
 	}
-	if a.noteRemedies(ctx, c, list); !watch {
-		return nil
-	}
-	for _, i := range list {
-		if i.Status == api.StatusFailure {
-			return usererr.ExitStatus(api.ExitFailed)
-		}
+	a.noteRemedies(ctx, c, list)
+	if watch && slices.ContainsFunc(list, func(i api.Instance) bool { return i.Status == api.StatusFailure }) {
+		return usererr.ExitStatus(api.ExitFailed)
 	}
 	return nil
 }
@@ -196,8 +193,5 @@ func tallyText(m map[string]int) string {
 			out = append(out, fmt.Sprintf("%d %s", m[k], k))
 		}
 	}
-	if len(out) == 0 {
-		return "none"
-	}
-	return strings.Join(out, ", ")
+	return cmp.Or(strings.Join(out, ", "), "none")
 }

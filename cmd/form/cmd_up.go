@@ -15,6 +15,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
@@ -182,7 +183,7 @@ func writeProject(w io.Writer, p *compose.Project) {
 		if s.Build != nil {
 			from = s.Build.Dockerfile
 		}
-		var ports, after []string
+		var ports []string
 		for _, port := range s.Ports {
 			ports = append(ports, strings.TrimPrefix(fmt.Sprintf("%d:%d", port.Local, port.Target), "0:"))
 		}
@@ -195,9 +196,7 @@ func writeProject(w io.Writer, p *compose.Project) {
 		for _, r := range s.Domains {
 			ports = append(ports, r.Address())
 		}
-		for _, dep := range s.DependsOn {
-			after = append(after, dep.Service)
-		}
+		after := lists.Map(s.DependsOn, func(d compose.Dependency) string { return d.Service })
 		cell := func(list ...string) string { return cmp.Or(strings.Join(list, ","), "-") }
 		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports...), cell(s.DataPaths()...), cell(after...)})
 	}

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
@@ -144,11 +143,10 @@ func (a *app) printUsage(r report.Report, asCSV bool) (err error) {
 		a.p.Warn("%s", p)
 	}
 	if r.Complete {
-		receipts, nodes := 0, []stmt.Key{}
+		receipts, nodes := 0, map[stmt.Key]bool{}
 		for _, c := range r.Chains {
-			if receipts += len(c.Receipts); !slices.Contains(nodes, c.Node) {
-				nodes = append(nodes, c.Node)
-			}
+			receipts += len(c.Receipts)
+			nodes[c.Node] = true
 		}
 		a.p.Note("verified %s of %s; a receipt proves what a node claimed, not that it did the work", phrase.Count(receipts, "receipt"), phrase.Count(len(nodes), "node"))
 	}

@@ -27,8 +27,7 @@ func (a *app) reportError(err error) int {
 	if err == nil {
 		return api.ExitOK
 	}
-	var status usererr.ExitStatus
-	if errors.As(err, &status) {
+	if status, ok := errors.AsType[usererr.ExitStatus](err); ok {
 		return int(status)
 	}
 	text, hints, code := a.explainError(err)

@@ -322,8 +322,7 @@ func (a *app) dialReplica(ctx context.Context, c *client.Client, i api.Instance,
 }
 
 func meshError(i api.Instance, r api.Replica, err error) error {
-	var known *usererr.Error
-	if errors.As(err, &known) {
+	if _, known := errors.AsType[*usererr.Error](err); known {
 		return err
 	}
 	e := usererr.Errorf(api.ExitUnreachable, "cannot reach %s/%d over the mesh: %w", i.Name, r.Slot, err)

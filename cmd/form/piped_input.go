@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // inputPatience is how long input may be silent before form says so. The input stays open: a pipe
@@ -54,10 +55,8 @@ func (p *pipedInput) Invite() { p.invited.Store(true) }
 func (p *pipedInput) Peek(done <-chan struct{}) []byte {
 	noteSilence := sync.OnceFunc(p.onSilent)
 	for end := time.Now().Add(p.patience); !p.isReadable(100 * time.Millisecond); {
-		select {
-		case <-done:
+		if wakeup.IsClosed(done) {
 			return nil
-		default:
 		}
 		if time.Now().After(end) {
 			noteSilence()
