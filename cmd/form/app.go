@@ -15,7 +15,6 @@ import (
 	"github.com/charmbracelet/huh"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -346,17 +345,6 @@ func closeKeepingError(c io.Closer, err *error) {
 	if e := c.Close(); e != nil && *err == nil {
 		*err = e
 	}
-}
-
-// withAuthor connects and calls f with the Author that signs for the owner.
-func (a *app) withAuthor(ctx context.Context, f func(*client.Client, *crdt.Author) error) error {
-	return a.withSwarm(ctx, func(c *client.Client) error {
-		au, err := c.LoadAuthor(ctx)
-		if err != nil {
-			return err
-		}
-		return f(c, au)
-	})
 }
 
 // confirm asks the question in title. It returns true without asking if yes is set or there is no

@@ -40,8 +40,7 @@ variable points to a queue or another service that only one instance may use, ov
 				to.Scope = checkpoints.ScopeVolumes
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				done, err := restore.Clone(cmd.Context(), c, from, to, noSecrets)
-				return a.answerRestored(done, err)
+				return a.answerRestored(restore.Clone(cmd.Context(), c, from, to, noSecrets))
 			})
 		},
 	}

@@ -29,7 +29,7 @@ prove that the name is yours. A change of domains restarts no VM.`
 	return c
 }
 
-// parseDomainFlags reads the values of --domain.
+// parseDomainAddress reads HOST[/PATH].
 func parseDomainAddress(text string) (domain.Rule, error) {
 	r, err := typed.ParseAddress(text)
 	if err != nil {
@@ -143,7 +143,7 @@ func printDomains(w io.Writer, all []sites.Domain) {
 			from = "file"
 		}
 		options := strings.TrimSpace(domain.Rule{HSTS: d.HSTS, AllowHTTP: d.AllowHTTP}.String())
-		rows = append(rows, []string{d.Address(), d.Name, to, cmp.Or(options, "-"), from})
+		rows = append(rows, []string{d.Address(), d.Name, to, options, from})
 	}
 	if len(rows) > 0 {
 		cli.Table(w, []string{"DOMAIN", "INSTANCE", "LEADS TO", "OPTIONS", "SET BY"}, rows)
@@ -215,7 +215,7 @@ func printFindings(w io.Writer, findings []sites.Finding) {
 		} else if f.State == api.SiteServed {
 			dns = "not here"
 		}
-		rows = append(rows, []string{f.Host + f.Path, f.NodeName, proof, dns, cmp.Or(f.Certificate, "-"), cmp.Or(f.Problem, "ok: "+f.URL)})
+		rows = append(rows, []string{f.Host + f.Path, f.NodeName, proof, dns, f.Certificate, cmp.Or(f.Problem, "ok: "+f.URL)})
 	}
 	if len(rows) > 0 {
 		cli.Table(w, []string{"DOMAIN", "INGRESS", "PROOF", "DNS", "CERTIFICATE", "RESULT"}, rows)

@@ -124,7 +124,7 @@ func (a *app) runKeyImport(file string, o keyOptions) error {
 	if o.bytes {
 		key, err = a.keyFromBytes(words)
 	} else {
-		key, err = a.keyFromWordsOrWarn(words, o.legacyImportFlags(file))
+		key, err = a.keyFromWords(words, o.legacyImportFlags(file))
 	}
 	if err != nil {
 		return err
@@ -158,14 +158,9 @@ func (o keyOptions) legacyImportFlags(file string) (words []string) {
 	return words
 }
 
-// keyFromWords derives the key from the words and FORM_PASSPHRASE.
-func (a *app) keyFromWords(words string) (ed25519.PrivateKey, error) {
-	return a.keyFromWordsOrWarn(words, nil)
-}
-
-// keyFromWordsOrWarn is keyFromWords. If early versions of form derived a different key from the
-// same input, it warns and names the command, with flags, that gets that key.
-func (a *app) keyFromWordsOrWarn(words string, flags []string) (ed25519.PrivateKey, error) {
+// keyFromWords derives the key from the words and FORM_PASSPHRASE. If early versions of form derived a
+// different key from the same input, it warns and names the command, with flags, that gets that key.
+func (a *app) keyFromWords(words string, flags []string) (ed25519.PrivateKey, error) {
 	passphrase := a.getenv("FORM_PASSPHRASE")
 	key, err := keystore.Import(words, passphrase)
 	if err != nil {

@@ -280,7 +280,7 @@ func (a *app) writeKit(o kitOptions, c kit.Config) error {
 			text, err = a.readWords(o.wordFile)
 		}
 		if err == nil {
-			key, err = a.keyFromWords(strings.Join(strings.Fields(text), " "))
+			key, err = a.keyFromWords(strings.Join(strings.Fields(text), " "), nil)
 		}
 	}
 	switch {

@@ -60,7 +60,11 @@ old one after 15 seconds at the latest.`,
 			if rotated != "" && (name != "" || peersOf != "") {
 				return usererr.Errorf(api.ExitUsage, "--rotate cannot be combined with --device or --peers")
 			}
-			return a.withAuthor(cmd.Context(), func(c *client.Client, au *crdt.Author) error {
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				au, err := c.LoadAuthor(cmd.Context())
+				if err != nil {
+					return err
+				}
 				if peersOf != "" {
 					return a.runNetPeers(cmd.Context(), c, au, peersOf)
 				}

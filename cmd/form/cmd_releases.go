@@ -33,7 +33,7 @@ form rollback returns to a release.`,
 				} else if r.Author.IsZero() {
 					author = "-"
 				}
-				return []string{strconv.Itoa(r.Number), r.State, phrase.Time(r.Time), author, cmp.Or(r.Verb, "-"), phrase.ShortCID(r.Pack), release.Summarize(r.Changes)}
+				return []string{strconv.Itoa(r.Number), r.State, phrase.Time(r.Time), author, r.Verb, phrase.ShortCID(r.Pack), release.Summarize(r.Changes)}
 			})
 		}),
 	}

@@ -16,23 +16,19 @@ func newStopCommand(a *app) *cobra.Command {
 }
 
 func newStartCommand(a *app) *cobra.Command {
-	var wait waitFlag
-	c := &cobra.Command{
-		Use: "start INSTANCE...", Short: "start a stopped instance", Args: argsBetween(1, -1, "one INSTANCE or more"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeInstances(cmd.Context(), args, "starting", wait, true, lifecycle.Start)
-		},
-	}
-	wait.addFlag(c.Flags())
-	return c
+	return newStartingCommand(a, "start", "start a stopped instance", "starting", lifecycle.Start)
 }
 
 func newRestartCommand(a *app) *cobra.Command {
+	return newStartingCommand(a, "restart", "reboot an instance's VMs and keep their disks", "restarting", lifecycle.Restart)
+}
+
+func newStartingCommand(a *app, name, short, doing string, verb changeVerb) *cobra.Command {
 	var wait waitFlag
 	c := &cobra.Command{
-		Use: "restart INSTANCE...", Short: "reboot an instance's VMs and keep their disks", Args: argsBetween(1, -1, "one INSTANCE or more"),
+		Use: name + " INSTANCE...", Short: short, Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.changeInstances(cmd.Context(), args, "restarting", wait, true, lifecycle.Restart)
+			return a.changeInstances(cmd.Context(), args, doing, wait, true, verb)
 		},
 	}
 	wait.addFlag(c.Flags())

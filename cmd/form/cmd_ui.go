@@ -51,7 +51,7 @@ func (a *app) serveConsole(ctx context.Context, cfg console.Config, instance str
 	if cfg.LockAfter < 0 {
 		return usererr.Errorf(api.ExitUsage, "--lock-after: %s is negative", cfg.LockAfter)
 	}
-	machine, err := a.describeMachine()
+	folder, err := os.Getwd()
 	if err != nil {
 		return err
 	}
@@ -66,7 +66,7 @@ func (a *app) serveConsole(ctx context.Context, cfg console.Config, instance str
 	if err := swarm.Use(ctx, func(c *client.Client) error { return checkConsoleStart(ctx, c, instance) }); err != nil {
 		return err
 	}
-	cfg.Swarm, cfg.Routes, cfg.Logger = swarm, console.Pages(machine), a.logger()
+	cfg.Swarm, cfg.Routes, cfg.Logger = swarm, console.Pages(route.Machine{Folder: folder, Environ: os.Environ()}), a.logger()
 	server, err := console.New(cfg)
 	if err != nil {
 		return err
@@ -107,13 +107,6 @@ func (a *app) listFlagsToCopy() (flags []console.Flag, err error) {
 	}
 	add("ticket", ticket)
 	return flags, nil
-}
-
-// describeMachine returns what the console's pages need from this machine.
-func (a *app) describeMachine() (m route.Machine, err error) {
-	m.Environ = os.Environ()
-	m.Folder, err = os.Getwd()
-	return m, err
 }
 
 // checkConsoleStart fails in the terminal, where the user still looks, if the instance does not exist.

@@ -197,8 +197,8 @@ func writeProject(w io.Writer, p *compose.Project) {
 			ports = append(ports, r.Address())
 		}
 		after := lists.Map(s.DependsOn, func(d compose.Dependency) string { return d.Service })
-		cell := func(list ...string) string { return cmp.Or(strings.Join(list, ","), "-") }
-		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports...), cell(s.DataPaths()...), cell(after...)})
+		cell := func(list []string) string { return strings.Join(list, ",") }
+		rows = append(rows, []string{s.Instance, from, strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), phrase.Bytes(s.MemoryBytes), cell(ports), cell(s.DataPaths()), cell(after)})
 	}
 	if len(rows) > 0 {
 		cli.Table(w, []string{"INSTANCE", "FROM", "REPLICAS", "VCPU", "MEMORY", "PORTS", "VOLUMES", "AFTER"}, rows)

@@ -107,24 +107,22 @@ func (p *Printer) writeResult(s string) error {
 // Note prints a progress message, unless Quiet is set. The format marks commands as for advice.Textf.
 func (p *Printer) Note(format string, args ...any) {
 	if !p.Quiet {
-		p.printMessage(advice.Textf(format, args...).Render(p.KitFor))
+		p.Raw(advice.Textf(format, args...).Render(p.KitFor))
 	}
 }
 
 // Warn prints a warning, even if Quiet is set.
 func (p *Printer) Warn(format string, args ...any) {
-	p.printMessage("warning: " + advice.Textf(format, args...).Render(p.KitFor))
+	p.Raw("warning: " + advice.Textf(format, args...).Render(p.KitFor))
 }
 
 // Fail prints an error and its hints.
 func (p *Printer) Fail(text string, hints []advice.Text) {
-	p.printMessage(advice.WithHints("error: "+text, hints...).Render(p.KitFor))
+	p.Raw(advice.WithHints("error: "+text, hints...).Render(p.KitFor))
 }
 
-// Raw prints preformatted messages, such as FILE:LINE:COL: message.
-func (p *Printer) Raw(text string) { p.printMessage(text) }
-
-func (p *Printer) printMessage(s string) {
+// Raw prints a preformatted message, such as FILE:LINE:COL: message.
+func (p *Printer) Raw(s string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.clearProgress()
