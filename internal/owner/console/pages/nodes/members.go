@@ -115,7 +115,7 @@ type QuotaRequest struct {
 	StopReplicas bool   `json:"stop_replicas"` // the user has seen that replicas would stop
 }
 
-func (r QuotaRequest) plan(ctx context.Context, c *client.Client) (admin.QuotaPlan, error) {
+func planQuota(ctx context.Context, c *client.Client, r QuotaRequest) (admin.QuotaPlan, error) {
 	var f flags
 	q := admin.QuotaRequest{Member: r.Key.String(), Limits: f.limits(r.Limits), Budget: f.sizeLimit("max-state", r.Budget)}
 	if f.err != nil {
@@ -124,15 +124,8 @@ func (r QuotaRequest) plan(ctx context.Context, c *client.Client) (admin.QuotaPl
 	return admin.PlanQuota(ctx, c, q)
 }
 
-func planQuota(ctx context.Context, c *client.Client, r QuotaRequest) (Plan, error) {
-	return collectPlan(ctx, func(ctx context.Context) error {
-		_, err := r.plan(ctx, c)
-		return err
-	})
-}
-
 func setQuota(ctx context.Context, c *client.Client, r QuotaRequest) (api.Member, error) {
-	p, err := r.plan(ctx, c)
+	p, err := planQuota(ctx, c, r)
 	if err != nil {
 		return api.Member{}, err
 	}
@@ -142,27 +135,20 @@ func setQuota(ctx context.Context, c *client.Client, r QuotaRequest) (api.Member
 	return admin.ApplyQuota(ctx, c, p)
 }
 
-// planOwnersRemoval refuses a node, whose removal has its own plan.
-func planOwnersRemoval(ctx context.Context, c *client.Client, key stmt.Key) (admin.RemovalPlan, error) {
-	m, err := admin.FindMember(ctx, c, key.String())
+// planRemoval refuses a node, whose removal has its own plan.
+func planRemoval(ctx context.Context, c *client.Client, r KeyRef) (admin.RemovalPlan, error) {
+	m, err := admin.FindMember(ctx, c, r.Key.String())
 	if err != nil {
 		return admin.RemovalPlan{}, err
 	}
 	if slices.Contains(m.Roles, string(stmt.RoleNode)) {
-		return admin.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, key)).Hint("forget it on its page, or run: {form member rm %s}", key)
+		return admin.RemovalPlan{}, usererr.Errorf(api.ExitUsage, "%s is a node", c.NodeName(ctx, r.Key)).Hint("forget it on its page, or run: {form member rm %s}", r.Key)
 	}
 	return admin.PlanRemoval(ctx, c, m)
 }
 
-func planRemoval(ctx context.Context, c *client.Client, r KeyRef) (Plan, error) {
-	return collectPlan(ctx, func(ctx context.Context) error {
-		_, err := planOwnersRemoval(ctx, c, r.Key)
-		return err
-	})
-}
-
 func removeMember(ctx context.Context, c *client.Client, r KeyRef) (api.Member, error) {
-	p, err := planOwnersRemoval(ctx, c, r.Key)
+	p, err := planRemoval(ctx, c, r)
 	if err != nil {
 		return api.Member{}, err
 	}

@@ -164,11 +164,8 @@ func vouch(ctx context.Context, c *client.Client, r VouchRequest) (api.Vouch, er
 	return admin.Vouch(ctx, c, v)
 }
 
-func planWithdrawal(ctx context.Context, c *client.Client, r Ref) (Plan, error) {
-	return collectPlan(ctx, func(ctx context.Context) error {
-		_, err := admin.PlanWithdrawal(ctx, c, r.Node.String())
-		return err
-	})
+func planWithdrawal(ctx context.Context, c *client.Client, r Ref) (admin.WithdrawalPlan, error) {
+	return admin.PlanWithdrawal(ctx, c, r.Node.String())
 }
 
 // ForgetRequest names a node that is not alive.
@@ -177,19 +174,12 @@ type ForgetRequest struct {
 	DropBases bool `json:"drop_bases"`
 }
 
-func (r ForgetRequest) plan(ctx context.Context, c *client.Client) (admin.ForgetPlan, error) {
+func planForget(ctx context.Context, c *client.Client, r ForgetRequest) (admin.ForgetPlan, error) {
 	return admin.PlanForget(ctx, c, admin.ForgetRequest{Node: r.Node.String(), DropBases: r.DropBases})
 }
 
-func planForget(ctx context.Context, c *client.Client, r ForgetRequest) (Plan, error) {
-	return collectPlan(ctx, func(ctx context.Context) error {
-		_, err := r.plan(ctx, c)
-		return err
-	})
-}
-
 func forget(ctx context.Context, c *client.Client, r ForgetRequest) (api.Forgotten, error) {
-	p, err := r.plan(ctx, c)
+	p, err := planForget(ctx, c, r)
 	if err != nil {
 		return api.Forgotten{}, err
 	}

@@ -7,6 +7,7 @@ package nodes
 import (
 	"context"
 
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/text/progress"
 )
@@ -18,8 +19,8 @@ func Routes(route.Machine) []route.Route {
 		route.Read("node.guests", readGuests),
 		route.Read("node.checks", readChecks),
 		route.Read("node.refusals", readRefusals),
-		route.Read("node.plan-forget", planForget),
-		route.Read("node.plan-withdrawal", planWithdrawal),
+		route.Read("node.plan-forget", showPlan(planForget)),
+		route.Read("node.plan-withdrawal", showPlan(planWithdrawal)),
 		route.Action("node.drain", drain),
 		route.Action("node.refuse", refuse),
 		route.Action("node.vouch", vouch),
@@ -29,14 +30,14 @@ func Routes(route.Machine) []route.Route {
 		route.Read("members.list", listMembers),
 		route.Read("members.earlier-quota", readEarlierQuota),
 		route.Read("members.plan-admission", planAdmission),
-		route.Read("members.plan-quota", planQuota),
-		route.Read("members.plan-removal", planRemoval),
+		route.Read("members.plan-quota", showPlan(planQuota)),
+		route.Read("members.plan-removal", showPlan(planRemoval)),
 		route.Action("members.admit", admit),
 		route.Action("members.set-quota", setQuota),
 		route.Action("members.remove", removeMember),
 
 		route.Read("tickets.list", listTickets),
-		route.Read("tickets.plan-revocation", planRevocation),
+		route.Read("tickets.plan-revocation", showPlan(planRevocation)),
 		route.Action("tickets.create", createTicket),
 		route.Action("tickets.revoke", revokeTicket),
 
@@ -49,6 +50,16 @@ func Routes(route.Machine) []route.Route {
 type Plan struct {
 	Notes    []string `json:"notes"`
 	Warnings []string `json:"warnings"`
+}
+
+// showPlan turns a verb that only plans into a call that returns its notes and warnings.
+func showPlan[In, Out any](verb func(context.Context, *client.Client, In) (Out, error)) func(context.Context, *client.Client, In) (Plan, error) {
+	return func(ctx context.Context, c *client.Client, in In) (Plan, error) {
+		return collectPlan(ctx, func(ctx context.Context) error {
+			_, err := verb(ctx, c, in)
+			return err
+		})
+	}
 }
 
 // collectPlan returns the notes and warnings of a verb that only plans.

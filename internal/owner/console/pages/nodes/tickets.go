@@ -45,15 +45,12 @@ type RevokeRequest struct {
 	Members bool     `json:"members"`
 }
 
-func planRevocation(ctx context.Context, c *client.Client, r RevokeRequest) (Plan, error) {
-	return collectPlan(ctx, func(ctx context.Context) error {
-		_, err := admin.PlanRevocation(ctx, c, r.Ticket.String(), r.Members)
-		return err
-	})
+func planRevocation(ctx context.Context, c *client.Client, r RevokeRequest) (admin.RevocationPlan, error) {
+	return admin.PlanRevocation(ctx, c, r.Ticket.String(), r.Members)
 }
 
 func revokeTicket(ctx context.Context, c *client.Client, r RevokeRequest) (api.InviteInfo, error) {
-	p, err := admin.PlanRevocation(ctx, c, r.Ticket.String(), r.Members)
+	p, err := planRevocation(ctx, c, r)
 	if err != nil {
 		return api.InviteInfo{}, err
 	}
