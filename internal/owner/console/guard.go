@@ -61,16 +61,16 @@ func (c *Console) guard(w http.ResponseWriter, r *http.Request) {
 	e, exists := c.table[r.URL.Path]
 	switch {
 	case r.Host != c.host: // another name that resolves to this machine
-		refuse(w, http.StatusMisdirectedRequest, "use the address that form ui has printed; a tunnel needs the same port at both ends")
+		http.Error(w, "use the address that form ui has printed; a tunnel needs the same port at both ends", http.StatusMisdirectedRequest)
 		return
 	case !exists:
-		refuse(w, http.StatusNotFound, "the console has no such page")
+		http.Error(w, "the console has no such page", http.StatusNotFound)
 		return
 	case !c.isFromOwnPage(r, e):
-		refuse(w, http.StatusForbidden, "the console answers only its own page")
+		http.Error(w, "the console answers only its own page", http.StatusForbidden)
 		return
 	case r.Method != e.method:
-		refuse(w, http.StatusMethodNotAllowed, "this address needs the method "+e.method)
+		http.Error(w, "this address needs the method "+e.method, http.StatusMethodNotAllowed)
 		return
 	case e.access == anybody:
 		e.serve(w, r, nil)
@@ -84,11 +84,11 @@ func (c *Console) guard(w http.ResponseWriter, r *http.Request) {
 	}
 	switch s := c.sessions.find(token); {
 	case s == nil:
-		refuse(w, http.StatusUnauthorized, "this needs a new link; press Enter in the terminal in which form ui runs")
+		http.Error(w, "this needs a new link; press Enter in the terminal in which form ui runs", http.StatusUnauthorized)
 	case e.access == linkCode, e.access == reads, e.access == changes && !c.cfg.ReadOnly:
 		e.serve(w, r, s)
 	default:
-		refuse(w, http.StatusForbidden, "this console is read-only")
+		http.Error(w, "this console is read-only", http.StatusForbidden)
 	}
 }
 
@@ -133,5 +133,3 @@ func (c *Console) setPolicy(h http.Header) {
 	h.Set("X-Frame-Options", "DENY")
 	h.Set("Cache-Control", "no-store")
 }
-
-func refuse(w http.ResponseWriter, status int, text string) { http.Error(w, text, status) }

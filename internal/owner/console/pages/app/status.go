@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
@@ -48,8 +49,8 @@ type Remark struct {
 
 func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Status, error) {
 	i = guests.WithReasons(ctx, c, s.describe(ctx, c, i))
-	out := Status{Instance: i, Remarks: []Remark{}, Services: []string{}, Undone: appinfo.WhyUndone(i), HasLog: appinfo.HasLog(i) && !c.LacksLog(i),
-		HasVolumes: appinfo.HasVolumes(i), HasCopies: i.HasCopies()}
+	out := Status{Instance: i, Remarks: []Remark{}, Services: lists.OrEmpty(appinfo.ListServiceInstances(i)), Undone: appinfo.WhyUndone(i),
+		HasLog: appinfo.HasLog(i) && !c.LacksLog(i), HasVolumes: appinfo.HasVolumes(i), HasCopies: i.HasCopies()}
 	out.Ready, out.Wanted = appinfo.Readiness(i)
 	for _, r := range status.Remarks(i, func(k stmt.Key) string { return c.NodeName(ctx, k) }) {
 		out.Remarks = append(out.Remarks, Remark{r.Text, r.Hint.Show()})
@@ -60,9 +61,6 @@ func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.
 	}
 	if hint := status.FailureHint(c, i); hint != nil {
 		out.Hints = append(out.Hints, hint.Show())
-	}
-	for _, service := range appinfo.ServicesOf(i) {
-		out.Services = append(out.Services, service.Instance)
 	}
 	if i.Simulated {
 		out.Unprotected = client.Unprotected

@@ -3,11 +3,13 @@ package appdata
 import (
 	"context"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/release"
 )
 
 func listReleases(ctx context.Context, c *client.Client, i api.Instance, _ Request) ([]rollback.Release, error) {
@@ -42,11 +44,7 @@ func planRollback(ctx context.Context, c *client.Client, i api.Instance, r Rollb
 	if err != nil {
 		return RollbackPlan{}, err
 	}
-	out := RollbackPlan{*p, []string{}}
-	for _, change := range p.Changes {
-		out.Lines = append(out.Lines, change.String())
-	}
-	return out, nil
+	return RollbackPlan{*p, lists.OrEmpty(lists.Map(p.Changes, release.Change.String))}, nil
 }
 
 func rollBack(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (route.None, error) {

@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
-	"github.com/formthefog/formation/store"
 )
 
 // Plan is what a deployment would change. Its warnings are among the events of the planning.
@@ -63,11 +62,7 @@ func describeChange(c deploy.Change, losesVolumes bool) App {
 func describeShip(ctx context.Context, c *client.Client, p *ship.Plan, action deploy.Action) (app App, err error) {
 	before := release{Spec: p.Serving}
 	if !p.IsNew() {
-		err := c.WithStore(ctx, func(s *store.Store) (err error) {
-			before.root, err = c.ReadPackRoot(ctx, s, before.Pack)
-			return err
-		})
-		if err != nil {
+		if err := before.readRoot(ctx, c); err != nil {
 			progress.Warn(ctx, client.KindSettings, "the present pack of %s cannot be read, so the plan lacks some of the present settings: %v", p.After.Name, err)
 		}
 	}

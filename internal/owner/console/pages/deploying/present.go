@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/console/route"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // Present is what a new release of an app starts from.
@@ -23,20 +23,12 @@ type Present struct {
 	Settings []Setting `json:"settings"` // with only Before
 }
 
-func readPresent(ctx context.Context, c *client.Client, r route.AppRequest) (Present, error) {
-	i, err := r.Find(ctx, c)
-	if err != nil {
-		return Present{}, err
-	}
+func readPresent(ctx context.Context, c *client.Client, i api.Instance, _ route.AppRequest) (_ Present, err error) {
 	var now release
 	if now.Spec, err = c.VerifiedSpec(ctx, i.ID); err != nil {
 		return Present{}, err
 	}
-	err = c.WithStore(ctx, func(s *store.Store) (err error) {
-		now.root, err = c.ReadPackRoot(ctx, s, now.Pack)
-		return err
-	})
-	if err != nil {
+	if err := now.readRoot(ctx, c); err != nil {
 		return Present{}, err
 	}
 	p := Present{Name: i.Name, Project: now.Env[appinfo.ProjectVariable], Pack: now.Pack, Undone: appinfo.WhyUndone(i) != "", Settings: pairUp(now.listMain(hostNamer(ctx, c)), nil)}

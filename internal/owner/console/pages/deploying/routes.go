@@ -34,7 +34,7 @@ func Routes(m route.Machine) []route.Route {
 		route.Action("deploy.plan-up", s.planUp),
 		route.Action("deploy.plan-down", s.planDown),
 		route.Action("deploy.apply", s.apply),
-		route.Read("deploy.present", readPresent),
+		route.Read("deploy.present", route.OnApp(readPresent)),
 		route.Read("deploy.last-lines", readLastLines),
 	}
 }

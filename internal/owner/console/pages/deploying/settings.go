@@ -35,6 +35,13 @@ type release struct {
 	root *store.Root
 }
 
+func (r *release) readRoot(ctx context.Context, c *client.Client) error {
+	return c.WithStore(ctx, func(s *store.Store) (err error) {
+		r.root, err = c.ReadPackRoot(ctx, s, r.Pack)
+		return err
+	})
+}
+
 // hostNamer returns a function that names the hosts of a spec.
 func hostNamer(ctx context.Context, c *client.Client) func(stmt.Key) string {
 	return func(k stmt.Key) string {
