@@ -47,13 +47,18 @@ func HasLog(i api.Instance) bool {
 
 // Readiness counts the slots that are ready, and those that should be.
 func Readiness(i api.Instance) (ready, wanted int) {
+	return countSlots(i, func(r api.Replica) bool { return r.Ready }), CountWantedSlots(i)
+}
+
+// countSlots counts the slots that have such a replica.
+func countSlots(i api.Instance, counts func(api.Replica) bool) int {
 	slots := map[int]bool{}
 	for _, r := range i.Replicas {
-		if r.Ready {
+		if counts(r) {
 			slots[r.Slot] = true
 		}
 	}
-	return len(slots), CountWantedSlots(i)
+	return len(slots)
 }
 
 // ReadinessText returns "ready/desired", and marks a stopped instance.
@@ -84,22 +89,12 @@ func CountWantedSlots(i api.Instance) int {
 
 // CountClaimedSlots counts the slots that have a replica, in any state.
 func CountClaimedSlots(i api.Instance) int {
-	slots := map[int]bool{}
-	for _, r := range i.Replicas {
-		slots[r.Slot] = true
-	}
-	return len(slots)
+	return countSlots(i, func(api.Replica) bool { return true })
 }
 
 // CountReadySlots counts the slots with a ready replica of this pack.
 func CountReadySlots(i api.Instance, pack string) int {
-	var slots []int
-	for _, r := range i.Replicas {
-		if r.Ready && r.Pack == pack && !slices.Contains(slots, r.Slot) {
-			slots = append(slots, r.Slot)
-		}
-	}
-	return len(slots)
+	return countSlots(i, func(r api.Replica) bool { return r.Ready && r.Pack == pack })
 }
 
 // HoldsSlot reports whether a replica is on a live node, and is neither failed nor draining.
@@ -133,8 +128,7 @@ func PresentHosts(i api.Instance) (nodes []stmt.Key) {
 			nodes = append(nodes, copy.Node)
 		}
 	}
-	slices.SortFunc(nodes, stmt.Key.Compare)
-	return slices.DeleteFunc(slices.Compact(nodes), stmt.Key.IsZero)
+	return slices.DeleteFunc(SortedKeys(nodes), stmt.Key.IsZero)
 }
 
 // IsInCrashLoop reports whether an instance has failed because its app ends at every start.

@@ -107,8 +107,7 @@ func listOwnHosts(ctx context.Context, c *client.Client) (hosts []stmt.Key, err 
 	for _, i := range mine {
 		hosts = append(hosts, appinfo.PresentHosts(i)...)
 	}
-	slices.SortFunc(hosts, stmt.Key.Compare)
-	if hosts = slices.Compact(hosts); len(hosts) > client.MaxSurveyNodes {
+	if hosts = appinfo.SortedKeys(hosts); len(hosts) > client.MaxSurveyNodes {
 		progress.Note(ctx, client.KindSilent, "only %d of %d hosts are asked; to get all events of an instance, name it", client.MaxSurveyNodes, len(hosts))
 	}
 	return hosts[:min(len(hosts), client.MaxSurveyNodes)], err
@@ -177,9 +176,7 @@ func (p *eventReader) addSources(ctx context.Context, c *client.Client, hosts []
 		}
 		required = append(required, n.Key)
 	}
-	keys := slices.Concat(required, hosts)
-	slices.SortFunc(keys, stmt.Key.Compare)
-	keys = slices.DeleteFunc(slices.Compact(keys), func(k stmt.Key) bool { return k == self.Node.Key })
+	keys := slices.DeleteFunc(appinfo.SortedKeys(required, hosts), func(k stmt.Key) bool { return k == self.Node.Key })
 	nodes, errs := make([]*api.Client, len(keys)), make([]error, len(keys))
 	dial, cancel := context.WithTimeout(ctx, client.HostTimeout)
 	defer cancel()

@@ -71,8 +71,7 @@ func (f nodeFacts) listReaders() (out []Reader) {
 	for _, n := range f.hosts.Nodes {
 		keys = append(keys, n.Key)
 	}
-	slices.SortFunc(keys, stmt.Key.Compare)
-	for _, key := range slices.Compact(keys) {
+	for _, key := range appinfo.SortedKeys(keys) {
 		if spec.Grant != nil && key == spec.Grant.Key { // the guests' key, to which the secrets are encrypted
 			continue
 		}
