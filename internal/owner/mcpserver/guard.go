@@ -149,8 +149,8 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		return p, refuse("a node with an older formd would delete it at once")
 	}
 	hasVolumes := i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
-	// The slots with data that the change removes:
-	removed := lists.Filter(slotsWithData(i, survey), func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas })
+	isRemoved := func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas }
+	removed := lists.Filter(slotsWithData(i, survey), isRemoved)
 	switch {
 	case r.deletes && hasDataElsewhere(i, survey), hasVolumes && slices.ContainsFunc(removed, func(slot int) bool { return slices.Contains(survey.Idle, slot) }):
 		return p, refuse("a replica with data does not run, so it cannot be backed up").Hint("or try again when status shows that it runs, or that it is gone")
@@ -158,7 +158,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		return slices.Contains(removed, r.Slot) && (r.Live == "dead" || slices.Contains(survey.Silent, r.Node))
 	}):
 		return p, refuse("the node of a replica does not answer").Hint("or start that node, and try again")
-	case hasHiddenVolumes(i, survey, func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas }):
+	case hasHiddenVolumes(i, survey, isRemoved):
 		return p, refuse("its release has no volumes, so a backup would lack those of an earlier one").Hint("or ship it with its volumes again first")
 	case r.deletes && len(removed) == 0:
 		p.explains = append(p.explains, "No replica has data now. Its settings, its secrets and all disks that are set aside are deleted for good.")

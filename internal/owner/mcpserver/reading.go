@@ -62,11 +62,10 @@ type summary struct {
 }
 
 func (a Agent) summarise(i api.Instance) summary {
-	s := summary{Name: i.Name, ID: i.ID, Status: i.Status, Reason: a.quoteNode(i.Reason), Code: i.Code, Ready: appinfo.ReadinessText(i), Pack: i.Pack}
-	for _, u := range i.Public {
-		s.URLs = append(s.URLs, u.URL)
+	return summary{
+		Name: i.Name, ID: i.ID, Status: i.Status, Reason: a.quoteNode(i.Reason), Code: i.Code, Ready: appinfo.ReadinessText(i), Pack: i.Pack,
+		URLs: lists.Map(i.Public, func(u api.PublicURL) string { return u.URL }),
 	}
-	return s
 }
 
 type listInput struct {

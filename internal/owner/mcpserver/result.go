@@ -2,6 +2,7 @@ package mcpserver
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/rand"
 	"encoding/json"
 	"fmt"
@@ -161,10 +162,7 @@ type page struct {
 }
 
 func (p page) limit() int {
-	if p.Limit == 0 {
-		return 100
-	}
-	return p.Limit
+	return cmp.Or(p.Limit, 100)
 }
 
 // firstPage returns a page of list that fits into a result, and says how to get the next.

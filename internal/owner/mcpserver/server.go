@@ -24,7 +24,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
-	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -167,5 +166,3 @@ func (s *Server) whyUnlisted(name string) error {
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "this key may not use the tool %s", name).Hint("%s", s.cfg.Agent.hintMoreRights())
 }
-
-func (s *Server) recheckRights() { wakeup.Send(s.recheck) }

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -93,7 +94,7 @@ func newTool[In input](s *Server, name string, e effect, needs func(client.Right
 			}
 		}
 		if client.ExitCode(err) == api.ExitNotAllowed {
-			s.recheckRights()
+			wakeup.Send(s.recheck)
 		}
 		return s.cfg.Agent.encodeResult(out, notes, explainTimeout(ctx, e, err)), nil
 	}

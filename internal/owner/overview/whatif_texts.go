@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/packs"
@@ -235,25 +236,13 @@ func summarize(o Outcome) string {
 			parts = append(parts, phrase.Count(n, noun)+" "+words)
 		}
 	}
-	verdicts, lastCopies, majorities, sites := map[plan.Verdict]int{}, 0, 0, 0
-	for _, c := range o.Copies {
-		if c.isLast {
-			lastCopies++
-		}
-	}
+	verdicts := map[plan.Verdict]int{}
 	for _, r := range o.Replicas {
 		verdicts[r.Verdict]++
 	}
-	for _, v := range o.Voters {
-		if !v.Majority {
-			majorities++
-		}
-	}
-	for _, s := range o.Sites {
-		if s.Left == 0 {
-			sites++
-		}
-	}
+	lastCopies := len(lists.Filter(o.Copies, func(c CopyFate) bool { return c.isLast }))
+	majorities := len(lists.Filter(o.Voters, func(v VoterFate) bool { return !v.Majority }))
+	sites := len(lists.Filter(o.Sites, func(s SiteFate) bool { return s.Left == 0 }))
 	add(verdicts[plan.Restarts], "replica", "would restart on other nodes")
 	add(verdicts[plan.NeedsOwner], "replica", "would need a takeover by the owner")
 	add(verdicts[plan.Waits], "replica", "would wait")

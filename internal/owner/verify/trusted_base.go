@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"os"
+	"slices"
 
 	"github.com/ipfs/go-cid"
 
@@ -15,7 +16,7 @@ import (
 
 // isTrustedBoot reports whether b has the firmware, kernel, initramfs and modules of a base that the user trusts: the
 // one that Verifier.Base names, or else any that was built or imported from a file on this machine. checked has b.
-func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *store.Base) (is bool, err error) {
+func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *store.Base) (_ bool, err error) {
 	if id, err := cid.Decode(v.Base); err == nil {
 		if named, err := checked.Base(ctx, id); err == nil {
 			return bootsAlike(named, b), nil
@@ -31,10 +32,7 @@ func (v Verifier) isTrustedBoot(ctx context.Context, checked *store.Store, b *st
 	if err == nil && v.Base != "" && len(trusted) == 0 {
 		err = usererr.Errorf(api.ExitNotFound, "--base: %.80q is neither the pack's base nor a base on this machine", v.Base).Hint("import it first: {form base import FILE.car}")
 	}
-	for _, t := range trusted {
-		is = is || bootsAlike(t, b)
-	}
-	return is, err
+	return slices.ContainsFunc(trusted, func(t *store.Base) bool { return bootsAlike(t, b) }), err
 }
 
 // hasStore keeps a visitor's check from creating a store.

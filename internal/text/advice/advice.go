@@ -11,6 +11,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
@@ -216,11 +217,7 @@ func (t Text) Names(path string) bool {
 
 // RenderAll renders each text. The result is not nil.
 func RenderAll(texts []Text, kitFor KitChooser) []string {
-	out := make([]string, len(texts))
-	for n, t := range texts {
-		out[n] = t.Render(kitFor)
-	}
-	return out
+	return lists.OrEmpty(lists.Map(texts, func(t Text) string { return t.Render(kitFor) }))
 }
 
 // FinalCommand returns the command that ends the text after a colon, or nil.
@@ -247,9 +244,5 @@ func (t Text) Show() Shown {
 
 // ShowAll is Show for each text. The result is not nil.
 func ShowAll(texts []Text) []Shown {
-	out := make([]Shown, len(texts))
-	for n, t := range texts {
-		out[n] = t.Show()
-	}
-	return out
+	return lists.OrEmpty(lists.Map(texts, Text.Show))
 }

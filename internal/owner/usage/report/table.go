@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/receipt"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -40,16 +41,11 @@ func (r Report) Table() (header []string, rows [][]string) {
 		{"NODE", []string{"node"}, func(row Row) string { return cmp.Or(row.NodeName, row.Node.Short()) }},
 		{"PACK", []string{"pack"}, func(row Row) string { return phrase.ShortCID(row.Pack) }},
 	}, func(c column) bool { return !r.groupsBy(c.groups...) })
-	for _, c := range labels {
-		header = append(header, c.name)
-	}
+	header = lists.Map(labels, func(c column) string { return c.name })
 	header = append(header, "RUNNING", "READY", "CPU", "MEMORY", "DISK", "RETAINED", "READ", "WRITTEN", "NET IN", "NET OUT", "SOURCE")
 	total := Row{Totals: r.Total}
 	for _, row := range r.Rows {
-		var cells []string
-		for _, c := range labels {
-			cells = append(cells, c.cell(row))
-		}
+		cells := lists.Map(labels, func(c column) string { return c.cell(row) })
 		rows, total.Source = append(rows, append(cells, formatFigures(row)...)), total.Source.Worse(row.Source)
 	}
 	if total.Source == receipt.Fake && slices.ContainsFunc(r.Rows, func(row Row) bool { return row.Source != receipt.Fake }) {
