@@ -131,8 +131,10 @@ func (a *app) withOptionalInstance(ctx context.Context, args []string, f func(c 
 }
 
 func printDomains(w io.Writer, all []sites.Domain) {
-	var rows [][]string
-	for _, d := range all {
+	if len(all) == 0 {
+		return
+	}
+	cli.TableOf(w, all, []string{"DOMAIN", "INSTANCE", "LEADS TO", "OPTIONS", "SET BY"}, func(d sites.Domain) []string {
 		to, from := "port "+strconv.Itoa(d.AppPort), "command"
 		if d.Redirect != "" {
 			to = "redirect to " + d.Redirect
@@ -143,11 +145,8 @@ func printDomains(w io.Writer, all []sites.Domain) {
 			from = "file"
 		}
 		options := strings.TrimSpace(domain.Rule{HSTS: d.HSTS, AllowHTTP: d.AllowHTTP}.String())
-		rows = append(rows, []string{d.Address(), d.Name, to, options, from})
-	}
-	if len(rows) > 0 {
-		cli.Table(w, []string{"DOMAIN", "INSTANCE", "LEADS TO", "OPTIONS", "SET BY"}, rows)
-	}
+		return []string{d.Address(), d.Name, to, options, from}
+	})
 }
 
 func newDomainRmCommand(a *app) *cobra.Command {
@@ -198,8 +197,10 @@ domain works at one ingress at least, and a ready replica answers on its port.`,
 }
 
 func printFindings(w io.Writer, findings []sites.Finding) {
-	var rows [][]string
-	for _, f := range findings {
+	if len(findings) == 0 {
+		return
+	}
+	cli.TableOf(w, findings, []string{"DOMAIN", "INGRESS", "PROOF", "DNS", "CERTIFICATE", "RESULT"}, func(f sites.Finding) []string {
 		proof, dns := "-", "-"
 		switch {
 		case f.State == api.SiteUnproven:
@@ -215,11 +216,8 @@ func printFindings(w io.Writer, findings []sites.Finding) {
 		} else if f.State == api.SiteServed {
 			dns = "not here"
 		}
-		rows = append(rows, []string{f.Host + f.Path, f.NodeName, proof, dns, f.Certificate, cmp.Or(f.Problem, "ok: "+f.URL)})
-	}
-	if len(rows) > 0 {
-		cli.Table(w, []string{"DOMAIN", "INGRESS", "PROOF", "DNS", "CERTIFICATE", "RESULT"}, rows)
-	}
+		return []string{f.Host + f.Path, f.NodeName, proof, dns, f.Certificate, cmp.Or(f.Problem, "ok: "+f.URL)}
+	})
 }
 
 // ensureDomains applies --domain to an instance whose pack stays.

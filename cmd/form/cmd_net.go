@@ -77,26 +77,22 @@ func meshText(m api.Mesh) string {
 
 // writeMesh lists the peers of the node's own interface, and the hosts that its guests talk to.
 func writeMesh(w io.Writer, m api.Mesh) {
-	var rows [][]string
-	for _, p := range m.Peers {
-		name := p.Name
-		if p.Kind == "node" {
-			name = p.Node.String()
-		}
-		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), phrase.Time(p.Handshake),
-			phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))})
-	}
-	if len(rows) > 0 {
+	if len(m.Peers) > 0 {
 		fmt.Fprintln(w)
-		cli.Table(w, []string{"PEER", "ADDRESS", "IPV4", "PATH", "ENDPOINT", "LATENCY", "HANDSHAKE", "RECEIVED", "SENT"}, rows)
+		cli.TableOf(w, m.Peers, []string{"PEER", "ADDRESS", "IPV4", "PATH", "ENDPOINT", "LATENCY", "HANDSHAKE", "RECEIVED", "SENT"}, func(p api.MeshPeer) []string {
+			name := p.Name
+			if p.Kind == "node" {
+				name = p.Node.String()
+			}
+			return []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), phrase.Time(p.Handshake),
+				phrase.Bytes(uint64(p.Received)), phrase.Bytes(uint64(p.Sent))}
+		})
 	}
-	rows = nil
-	for _, h := range m.Hosts {
-		rows = append(rows, []string{h.Host.String(), h.Path, h.Endpoint, latencyText(h.Latency), time.Duration(h.Idle * float64(time.Second)).Round(time.Second).String()})
-	}
-	if len(rows) > 0 {
+	if len(m.Hosts) > 0 {
 		fmt.Fprintln(w)
-		cli.Table(w, []string{"HOST", "PATH", "ENDPOINT", "LATENCY", "IDLE"}, rows)
+		cli.TableOf(w, m.Hosts, []string{"HOST", "PATH", "ENDPOINT", "LATENCY", "IDLE"}, func(h api.MeshHost) []string {
+			return []string{h.Host.String(), h.Path, h.Endpoint, latencyText(h.Latency), time.Duration(h.Idle * float64(time.Second)).Round(time.Second).String()}
+		})
 	}
 }
 

@@ -105,15 +105,13 @@ func writeFlowMatches(w io.Writer, matches []api.FlowMatch) {
 		}
 		cli.Pairs(w, [2]string{"replica", fmt.Sprintf("%s/%d", m.Guest.Name, m.Guest.Slot)}, [2]string{"instance", m.Guest.Instance},
 			[2]string{"owner", m.Guest.Owner}, [2]string{"match", match})
-		var rows [][]string
-		for _, f := range m.Flows {
-			if f.Refused {
-				f.Source = "none: this node refused it"
-			}
-			rows = append(rows, []string{f.Start.Format(time.RFC3339), f.LastSeen.Format(time.RFC3339), f.Protocol, f.Source, f.Destination})
-		}
-		if len(rows) > 0 {
-			cli.Table(w, []string{"START", "LAST SEEN", "PROTOCOL", "SOURCE", "DESTINATION"}, rows)
+		if len(m.Flows) > 0 {
+			cli.TableOf(w, m.Flows, []string{"START", "LAST SEEN", "PROTOCOL", "SOURCE", "DESTINATION"}, func(f api.Flow) []string {
+				if f.Refused {
+					f.Source = "none: this node refused it"
+				}
+				return []string{f.Start.Format(time.RFC3339), f.LastSeen.Format(time.RFC3339), f.Protocol, f.Source, f.Destination}
+			})
 		}
 	}
 }
