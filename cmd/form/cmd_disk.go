@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strconv"
 
@@ -10,9 +11,11 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 func newDiskCommand(a *app) *cobra.Command {
@@ -88,4 +91,93 @@ func (a *app) answerReverted(ctx context.Context, c *client.Client, i api.Instan
 		return a.answerChange(i, "restored disk "+done.Disk)
 	}
 	return errors.Join(a.answerChange(i, "restoring disk "+done.Disk), err)
+}
+
+func newDiskRollbackCommand(a *app) *cobra.Command {
+	var r rollback.PackRequest
+	var wait waitFlag
+	c := &cobra.Command{
+		Use: "rollback INSTANCE [N]", Short: "return to the previous disk and the pack that ran on it",
+		Long: `Undoes the last release that replaced the disks, or the last N such releases. The replicas get
+their earlier disks back, with the last pack that ran on them. The current disks are set aside
+for a week, so a second rollback undoes the first. Rolling back a commit uses empty disks,
+because the old disks contain the committed changes.
+
+form pack history shows where each N leads. Variables and secrets go back only from a release
+that is undone or not yet ready. To return to a whole release, use form rollback.
+
+Volumes do not change, unless you add --volumes. They then return to their content at the end
+of that release, if the node still has it. Their current content becomes a checkpoint.`,
+		Example: `  form disk rollback web --wait
+  form disk rollback web 2
+  form disk rollback db --volumes`,
+		Args: argsBetween(1, 2, "an INSTANCE and at most one N"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 2 {
+				n, err := strconv.Atoi(args[1])
+				if err != nil || n < 1 {
+					return usererr.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: {form disk rollback %s}", args[0])
+				}
+				r.Back = n
+			}
+			if err := wait.check(); err != nil {
+				return err
+			}
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				client.NoteWholeVM(cmd.Context(), i)
+				r.Instance, r.Wait, r.All = i, wait != "", wait == waitAll
+				done, err := rollback.ToPack(cmd.Context(), c, r)
+				return a.answerReverted(cmd.Context(), c, i, done, r.Wait, err)
+			})
+		},
+	}
+	wait.addFlag(c.Flags())
+	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the volumes too")
+	return c
+}
+
+func newDiskEraseCommand(a *app) *cobra.Command {
+	var yes bool
+	c := &cobra.Command{
+		Use: "erase INSTANCE[/N]", Short: "erase the volumes of a deleted instance now",
+		Long: `Erases the volumes that deleted instances of this name or ID have left, with their checkpoints,
+on all nodes. Afterwards form restore --deleted cannot bring them back. An instance that
+exists is never touched, even if it has the same name.
+
+The nodes delete the files, and do not overwrite them.`,
+		Example: `  form rm db
+  form disk erase db`,
+		Args: argsBetween(1, 1, "one deleted INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			h, err := client.ParseRef(args[0])
+			if err != nil {
+				return err
+			}
+			return a.withSwarm(cmd.Context(), func(c *client.Client) error { return a.eraseVolumes(cmd.Context(), c, h, yes) })
+		},
+	}
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	return c
+}
+
+func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, yes bool) error {
+	p, err := restore.PlanErase(ctx, c, h)
+	if err != nil {
+		return err
+	}
+	describe := func(v restore.NodeVolumes) string {
+		return fmt.Sprintf("%s/%d on %s (%s, ID %s)", v.Name, v.Slot, a.nodeName(v.Node), phrase.Bytes(v.Used), v.ID)
+	}
+	question := "Erase these volumes and their checkpoints for good?"
+	for _, v := range p.Volumes {
+		question += "\n  " + describe(v)
+	}
+	if ok, err := a.confirm(ctx, question, "Erase", "Keep", yes); err != nil || !ok {
+		return err
+	}
+	erased, err := restore.Erase(ctx, c, p)
+	if len(erased) == 0 {
+		return err
+	}
+	return errors.Join(answerEach(a, erased, func(v restore.NodeVolumes) string { return "erased the volumes of " + describe(v) }), err)
 }

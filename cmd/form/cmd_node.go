@@ -204,3 +204,73 @@ func (a *app) nodeName(k stmt.Key) string {
 	}
 	return a.nodeNames(k)
 }
+
+func newNodeDrainCommand(a *app, on bool) *cobra.Command {
+	var wait bool
+	c := &cobra.Command{
+		Use: "drain", Short: "move the local node's replicas elsewhere, and accept no new ones", Args: noArgs(),
+		Long: `Moves the local node's replicas to other nodes, one at a time. Each replica serves here until
+its replacement is ready; one with copies stops first, and takes its data along. A replica
+that fits nowhere else keeps running here. The node accepts no new replicas until
+form node undrain, even after a restart.
+
+--wait returns when no replica runs here any more; stopped replicas do not count. Replicas
+with volumes move only if they have copies. If only others are left, --wait names them and fails.`,
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			return a.runDrain(ctx, c, on, wait)
+		}),
+	}
+	if on {
+		c.Flags().BoolVar(&wait, "wait", false, "wait until no replica runs on this node")
+		return c
+	}
+	c.Use, c.Short, c.Long = "undrain", "let the local node accept replicas again", ""
+	return c
+}
+
+func (a *app) runDrain(ctx context.Context, c *client.Client, on, wait bool) error {
+	left, err := admin.Drain(ctx, c, on, wait)
+	if err != nil {
+		return err
+	}
+	v := struct {
+		Draining bool `json:"draining"`
+		Left     int  `json:"left"` // replicas that still run here
+	}{on, left}
+	switch {
+	case !on:
+		return a.p.PrintLine(v, "not draining")
+	case left == 0:
+		return a.p.PrintLine(v, "drained")
+	}
+	return a.p.PrintLine(v, "draining")
+}
+
+func newNodeLeaveCommand(a *app) *cobra.Command {
+	yes, force := false, false
+	c := &cobra.Command{
+		Use: "leave", Short: "take this machine's node out of its network permanently",
+		Long: `Removes the node on this machine from its network. It needs the node's socket, but neither the
+root key nor a kit. Run form node drain first, so that the replicas move to other nodes. To join
+again, the machine needs an empty --data folder.`,
+		Args: noArgs(),
+		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, _ []string) error {
+			p, err := admin.PlanLeave(ctx, c, force)
+			if err != nil {
+				return err
+			}
+			if ok, err := a.confirm(ctx, fmt.Sprintf("Take %s out of the network permanently?", p.Name), "Leave", "Stay", yes); err != nil || !ok {
+				return err
+			}
+			done, err := admin.Leave(ctx, c, p)
+			if err != nil {
+				return err
+			}
+			a.p.Note("node %s has left the network; you can stop formd, and the disks of its VMs stay in its data folder", p.Name)
+			return a.p.PrintLine(done, done.Node)
+		}),
+	}
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().BoolVar(&force, "force", false, "leave even if the node has replicas or copies")
+	return c
+}

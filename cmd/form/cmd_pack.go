@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/publish"
 	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/packing/sbom"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/gateway"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -309,4 +310,27 @@ func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.C
 
 func (a *app) answerCID(id cid.Cid) error {
 	return a.p.PrintLine(map[string]string{"cid": id.String()}, id)
+}
+
+func newPackSBOMCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "sbom CID|NAME", Short: "list the packages of a pack, as CycloneDX",
+		Long: `Prints a software bill of materials in CycloneDX JSON: the kernel, the distribution, and the
+Debian or Alpine packages that the layers of a local pack contain. Files from COPY, pip or
+npm are not listed.`,
+		Args: argsBetween(1, 1, "one CID or NAME"),
+		RunE: a.onStore(func(ctx context.Context, s *store.Store, args []string) error {
+			id, err := a.resolvePack(ctx, s, args[0])
+			if err != nil {
+				return err
+			}
+			bom, err := sbom.Describe(ctx, s, id)
+			if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
+				return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to fetch a pack: {form pack pull %s}", id)
+			} else if err != nil {
+				return err
+			}
+			return sbom.Write(a.stdout, bom)
+		}),
+	}
 }

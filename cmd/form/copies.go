@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/spf13/pflag"
+
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -93,3 +95,20 @@ func (a *app) writeCopies(w io.Writer, i api.Instance) {
 		fmt.Fprintf(w, "\n%s\n", strings.Join(lines, "\n"))
 	}
 }
+
+// replicateFlag is --replicate.
+type replicateFlag storerun.Replication
+
+// addFlag adds the flag. scope ends its description.
+func (r *replicateFlag) addFlag(f *pflag.FlagSet, scope string) {
+	f.Var(r, "replicate", "keep copies of the data on other nodes: sync, strict, async or off; sync,copies=2 also sets their number"+scope)
+}
+
+func (r *replicateFlag) Set(text string) error {
+	parsed, err := storerun.ParseReplication(text)
+	*r = replicateFlag(parsed)
+	return err
+}
+
+func (r *replicateFlag) String() string { return storerun.Replication(*r).String() }
+func (r *replicateFlag) Type() string   { return "MODE" }
