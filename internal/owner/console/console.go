@@ -15,11 +15,17 @@ import (
 	"net/http"
 	"net/netip"
 	"net/url"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/app"
+	"github.com/formthefog/formation/internal/owner/console/pages/appdata"
+	"github.com/formthefog/formation/internal/owner/console/pages/deploying"
+	"github.com/formthefog/formation/internal/owner/console/pages/nodes"
+	"github.com/formthefog/formation/internal/owner/console/pages/swarm"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/console/web"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -140,4 +146,9 @@ func (c *Console) Run(ctx context.Context) error {
 		return nil
 	}
 	return err
+}
+
+// Pages returns the routes of all pages.
+func Pages(m route.Machine) []route.Route {
+	return slices.Concat(swarm.Routes(m), app.Routes(m), appdata.Routes(m), deploying.Routes(m), nodes.Routes(m))
 }

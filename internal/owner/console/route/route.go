@@ -109,3 +109,12 @@ func define[In, Out any](name string, kind Kind, f func(context.Context, *client
 			return f(ctx, c, in, call)
 		}}
 }
+
+// Machine has what routes need from the user's machine, besides the client. Routes read neither
+// the environment nor the working directory.
+type Machine struct {
+	// Folder is the absolute path in which form ui started. Pages use only files below it.
+	Folder string
+	// Environ is the environment of form ui, as K=V. Compose files and builds may refer to it.
+	Environ []string
+}
