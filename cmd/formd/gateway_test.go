@@ -196,9 +196,9 @@ func TestNothingBecomesPublicUnannounced(t *testing.T) {
 
 	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[0])})
 	anybodyReads := func() string {
-		parties, err := readers.List(r.ctx, r.c, r.instance("db"))
+		audience, err := readers.FindAudience(r.ctx, r.c, r.instance("db"))
 		r.must(err)
-		return fmt.Sprint(slices.DeleteFunc(parties, func(r readers.Reader) bool { return r.Kind != readers.ReaderAnybody }))
+		return fmt.Sprint(slices.DeleteFunc(audience.Readers, func(r readers.Reader) bool { return r.Kind != readers.ReaderAnybody }))
 	}
 	if got := anybodyReads(); got != "[]" {
 		t.Errorf("anybody reads a private app: %s", got)

@@ -156,9 +156,9 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	owner.dial()
 	r.must(owner.c.WithStore(r.ctx, func(s *store.Store) error { return owner.c.FetchPack(r.ctx, s, owner.pack) }))
 
-	parties, err := readers.List(r.ctx, owner.c, i)
+	audience, err := readers.FindAudience(r.ctx, owner.c, i)
 	r.must(err)
-	if nodes := slices.DeleteFunc(parties, func(r readers.Reader) bool { return r.Kind != readers.ReaderNode }); len(nodes) != len(hosts) {
+	if nodes := slices.DeleteFunc(audience.Readers, func(r readers.Reader) bool { return r.Kind != readers.ReaderNode }); len(nodes) != len(hosts) {
 		t.Errorf("the nodes that can read it are %+v", nodes)
 	}
 	haveNothing := func(strangers []*proc) {

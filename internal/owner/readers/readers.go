@@ -102,12 +102,6 @@ type Audience struct {
 	Gap string `json:"-"`
 }
 
-// List returns the Readers of the Audience.
-func List(ctx context.Context, c *client.Client, i api.Instance) ([]Reader, error) {
-	a, err := FindAudience(ctx, c, i)
-	return a.Readers, err
-}
-
 // FindAudience lists every party that can read an instance. The owner's keys, the hosts, the vouches, the replicas,
 // the copies and the recipients of secrets come from verified statements, so the connected node can withhold
 // a statement, but cannot deny one that it has passed on. Its own word only ever adds a reader, which is then

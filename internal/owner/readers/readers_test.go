@@ -38,8 +38,9 @@ func TestANodesWordCanAddAReaderButCannotHideOne(t *testing.T) {
 	host.Publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
 	i.Replicas = []api.Replica{{Node: other.Key}} // the connected node lies about where it runs
 
-	readers, err := List(t.Context(), c, i)
+	audience, err := FindAudience(t.Context(), c, i)
 	must(t, err)
+	readers := audience.Readers
 	var got []string
 	for _, r := range readers {
 		if r.Kind == ReaderNode {
@@ -67,8 +68,9 @@ func TestAStandbyIsProvenByItsOwnStatement(t *testing.T) {
 	c, i := n.Dial(), n.AddInstance("web")
 	n.Join("standby", clienttest.Key(7), false).Publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: clienttest.FirstEpoch, HasCopy: true, Whole: true}})
 
-	readers, err := List(t.Context(), c, i)
+	audience, err := FindAudience(t.Context(), c, i)
 	must(t, err)
+	readers := audience.Readers
 	at := slices.IndexFunc(readers, func(r Reader) bool { return r.Name == "standby" })
 	if at < 0 || readers[at].Why != "keeps a copy" || readers[at].Reported {
 		t.Errorf("the readers are %+v", readers)
@@ -140,8 +142,9 @@ func TestAVoterKeepsNoCopy(t *testing.T) {
 	c, i := n.Dial(), n.AddInstance("web")
 	n.Join("voter", clienttest.Key(7), false).Publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: clienttest.FirstEpoch}})
 
-	readers, err := List(t.Context(), c, i)
+	audience, err := FindAudience(t.Context(), c, i)
 	must(t, err)
+	readers := audience.Readers
 	at := slices.IndexFunc(readers, func(r Reader) bool { return r.Name == "voter" })
 	if at < 0 || readers[at].Why != "votes on takeovers" || hasData(readers[at].Reads) {
 		t.Errorf("the readers are %+v", readers)

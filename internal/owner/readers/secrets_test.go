@@ -24,9 +24,9 @@ import (
 // secretReaders returns the sorted names of the nodes that the audience of an instance shows with its secrets.
 func secretReaders(t *testing.T, c *client.Client, i api.Instance) (names []string) {
 	t.Helper()
-	parties, err := readers.List(t.Context(), c, i)
+	audience, err := readers.FindAudience(t.Context(), c, i)
 	must(t, err)
-	for _, r := range parties {
+	for _, r := range audience.Readers {
 		if r.Kind == readers.ReaderNode && slices.Contains(r.Reads, readers.PartSecrets) {
 			names = append(names, r.Name)
 		}
@@ -90,11 +90,11 @@ func TestAFormerHostKnowsTheSecretsUntilTheyAreReplaced(t *testing.T) {
 	waits := crdt.Claim{Slot: 2, Generation: 1, Phase: crdt.ClaimClaimed}
 	waits.SetReason(codes.Why{Code: codes.AwaitsSecrets}, crdt.AwaitsSecrets)
 	n.Join("waits", clienttest.Key(10), false).Publish(i.ID, waits)
-	parties, err := readers.List(t.Context(), n.Dial(), n.Instance(c, i.ID))
+	audience, err := readers.FindAudience(t.Context(), n.Dial(), n.Instance(c, i.ID))
 	must(t, err)
 	for name, want := range map[string]string{"later": "runs a replica, has its secrets", "waits": "runs a replica, can get its secrets"} {
-		if !slices.ContainsFunc(parties, func(r readers.Reader) bool { return r.Name == name && r.Why == want }) {
-			t.Errorf("want %s with %q in %+v", name, want, parties)
+		if !slices.ContainsFunc(audience.Readers, func(r readers.Reader) bool { return r.Name == name && r.Why == want }) {
+			t.Errorf("want %s with %q in %+v", name, want, audience.Readers)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func (p *Plan) staleError() error {
 	return usererr.Errorf(api.ExitFailed, "%s was not shipped: %w", p.After.Name, edit.ErrStalePlan).Hint("check it, and ship again: {form status %s}", p.After.Name)
 }
 
-// PlannedReaders is readers.List for the instance as a plan would leave it. It does not look for former hosts.
+// PlannedReaders lists the readers of the instance as a plan would leave it. It does not look for former hosts.
 func PlannedReaders(ctx context.Context, c *client.Client, p *Plan) ([]readers.Reader, error) {
 	owner, err := c.Owner()
 	if err != nil {
