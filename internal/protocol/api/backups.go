@@ -103,19 +103,11 @@ func (s *server) listBackupStatuses(_ *http.Request, spec crdt.Spec) (any, error
 	return append([]BackupStatus{}, s.Backups.Statuses(spec.ID)...), nil
 }
 
-func (s *server) checkBackupPlace(r *http.Request, spec crdt.Spec) (any, error) {
-	p, err := decodeBody[BackupPlace](r)
-	if err != nil {
-		return nil, err
-	}
+func (s *server) checkBackupPlace(r *http.Request, spec crdt.Spec, p BackupPlace) (any, error) {
 	return s.Backups.CheckPlace(r.Context(), spec, p)
 }
 
-func (s *server) requestBackup(r *http.Request, spec crdt.Spec) (any, error) {
-	req, err := decodeBody[BackupRequest](r)
-	if err != nil {
-		return nil, err
-	}
+func (s *server) requestBackup(r *http.Request, spec crdt.Spec, req BackupRequest) (any, error) {
 	return req, s.Backups.Request(spec.ID, req)
 }
 

@@ -46,11 +46,7 @@ type DiskTarget struct {
 
 const maxCheckpointNote = 200 // bytes
 
-func (s *server) handleCheckpoint(r *http.Request, spec crdt.Spec) (any, error) {
-	req, err := decodeBody[CheckpointRequest](r)
-	if err != nil {
-		return nil, err
-	}
+func (s *server) handleCheckpoint(r *http.Request, spec crdt.Spec, req CheckpointRequest) (any, error) {
 	if len(req.Why) > maxCheckpointNote {
 		return nil, Problemf(ExitUsage, "the note (why) has %d bytes; at most %d are allowed", len(req.Why), maxCheckpointNote)
 	}

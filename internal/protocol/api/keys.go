@@ -117,11 +117,7 @@ func (s *server) handleKeyRequests(r *http.Request, spec crdt.Spec) (any, error)
 	return out, nil
 }
 
-func (s *server) handleKeyAnswer(r *http.Request, spec crdt.Spec) (any, error) {
-	answer, err := decodeBody[custody.Answer](r)
-	if err != nil {
-		return nil, err
-	}
+func (s *server) handleKeyAnswer(r *http.Request, spec crdt.Spec, answer custody.Answer) (any, error) {
 	return KeyAnswered{answer.GuestKey}, s.Keys.Answer(r.Context(), spec.ID, answer)
 }
 

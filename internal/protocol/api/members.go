@@ -216,11 +216,7 @@ func (s *server) findMember(key stmt.Key) (any, error) {
 	return nil, Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("to list the members: form member ls")
 }
 
-func (s *server) handleAdmitMember(r *http.Request, key stmt.Key) (any, error) {
-	req, err := decodeBody[AdmitRequest](r)
-	if err != nil {
-		return nil, err
-	}
+func (s *server) handleAdmitMember(r *http.Request, key stmt.Key, req AdmitRequest) (any, error) {
 	if err := s.Admissions.AdmitOwner(r.Context(), key, req); err != nil {
 		return nil, err
 	}
@@ -265,11 +261,7 @@ func (s *server) listInvites() ([]InviteInfo, error) {
 	return out, nil
 }
 
-func (s *server) handleRevokeInvite(r *http.Request, key stmt.Key) (any, error) {
-	req, err := decodeBody[RevokeRequest](r)
-	if err != nil {
-		return nil, err
-	}
+func (s *server) handleRevokeInvite(r *http.Request, key stmt.Key, req RevokeRequest) (any, error) {
 	if err := s.Admissions.RevokeInvite(r.Context(), key, req.Members); err != nil {
 		return nil, err
 	}
@@ -283,14 +275,6 @@ func (s *server) handleRevokeInvite(r *http.Request, key stmt.Key) (any, error) 
 		}
 	}
 	return nil, Problemf(ExitNotFound, "no invite %s", key)
-}
-
-// decodeForgetRequest reads the optional body of POST /v1/nodes/{key}/forget.
-func decodeForgetRequest(r *http.Request) (ForgetRequest, error) {
-	if r.ContentLength == 0 {
-		return ForgetRequest{}, nil
-	}
-	return decodeBody[ForgetRequest](r)
 }
 
 // Members lists the members of the network.

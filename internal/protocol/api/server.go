@@ -261,10 +261,10 @@ func (s *server) routes() []route {
 		{"GET", "/v1/nodes/names", public, s.handleNodeNames},
 		{"GET", "/v1/nodes/{key}/what-if", member, withPathKey(s.handleWhatIf)},
 		{"POST", "/v1/nodes/{key}/forget", local, withPathKey(s.handleForget)},
-		{"POST", "/v1/nodes/{key}/operator", local, withPathKey(s.handleNameOperator)},
+		{"POST", "/v1/nodes/{key}/operator", local, withPathKey(andBody(s.handleNameOperator))},
 		{"GET", "/v1/members", public, s.handleMembers},
 		{"GET", "/v1/members/{key}/statements", member, withPathKey(s.handleMemberStatements)},
-		{"POST", "/v1/members/{key}/admit", local, withPathKey(s.handleAdmitMember)},
+		{"POST", "/v1/members/{key}/admit", local, withPathKey(andBody(s.handleAdmitMember))},
 		{"POST", "/v1/members/{key}/remove", local, withPathKey(s.handleRemoveMember)},
 		{"GET", "/v1/peers", member, s.handlePeers},
 		{"GET", "/v1/mesh", member, s.handleMesh},
@@ -276,14 +276,14 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
 		{"GET", "/v1/instances/{id}/secrets/salts", deployer, s.withOwnInstance(s.handleSecretSalts)},
 		{"GET", "/v1/instances/{id}/keys", reader, s.withKeys(s.handleKeyRequests)},
-		{"POST", "/v1/instances/{id}/keys", keyGiver, s.withKeys(s.handleKeyAnswer)},
+		{"POST", "/v1/instances/{id}/keys", keyGiver, s.withKeys(andBody(s.handleKeyAnswer))},
 		{"GET", "/v1/instances/{id}/evidence", public, s.withKeys(s.handleEvidence)},
 		{"GET", "/v1/instances/{id}/sites", reader, s.withOwnInstance(s.handleSites)},
 		{"GET", "/v1/instances/{id}/disks", reader, s.withOwnInstance(s.handleDisks)},
-		{"POST", "/v1/instances/{id}/checkpoints", owner, s.withOwnInstance(s.handleCheckpoint)},
+		{"POST", "/v1/instances/{id}/checkpoints", owner, s.withOwnInstance(andBody(s.handleCheckpoint))},
 		{"GET", "/v1/instances/{id}/backups", reader, s.withBackups(s.listBackupStatuses)},
-		{"POST", "/v1/instances/{id}/backups", owner, s.withBackups(s.requestBackup)},
-		{"POST", "/v1/instances/{id}/backups/check-place", owner, s.withBackups(s.checkBackupPlace)},
+		{"POST", "/v1/instances/{id}/backups", owner, s.withBackups(andBody(s.requestBackup))},
+		{"POST", "/v1/instances/{id}/backups/check-place", owner, s.withBackups(andBody(s.checkBackupPlace))},
 		{"GET", "/v1/instances/{id}/jobs", reader, s.withJobs(s.reportJobs)},
 		{"POST", "/v1/instances/{id}/jobs/{job}/runs", commands, s.withJobs(s.startJob)},
 		{"GET", "/v1/instances/{id}/runs/{run}/output", reader, s.withJobs(s.readJobOutput)},
@@ -312,7 +312,7 @@ func (s *server) routes() []route {
 		{"POST", "/v1/bases", local, withBody(s.handleNameBase)},
 		{"GET", "/v1/invites", member, s.handleInvites},
 		{"POST", "/v1/invites", local, withBody(s.handleInvite)},
-		{"POST", "/v1/invites/{key}/revoke", local, withPathKey(s.handleRevokeInvite)},
+		{"POST", "/v1/invites/{key}/revoke", local, withPathKey(andBody(s.handleRevokeInvite))},
 	}
 }
 
@@ -346,6 +346,17 @@ func withBody[T any](handle handlerOf[T]) handler {
 			return nil, err
 		}
 		return handle(r, body)
+	}
+}
+
+// andBody passes the request's JSON body to a handler, after another part of the request.
+func andBody[P, T any](handle func(*http.Request, P, T) (any, error)) handlerOf[P] {
+	return func(r *http.Request, part P) (any, error) {
+		body, err := decodeBody[T](r)
+		if err != nil {
+			return nil, err
+		}
+		return handle(r, part, body)
 	}
 }
 

@@ -127,10 +127,12 @@ func (s *server) handleDrain(r *http.Request, req DrainRequest) (any, error) {
 	return req, s.Operator.Drain(r.Context(), req.Draining)
 }
 
-func (s *server) handleForget(r *http.Request, key stmt.Key) (any, error) {
-	req, err := decodeForgetRequest(r)
-	if err != nil {
-		return nil, err
+func (s *server) handleForget(r *http.Request, key stmt.Key) (_ any, err error) {
+	var req ForgetRequest
+	if r.ContentLength != 0 { // the body is optional
+		if req, err = decodeBody[ForgetRequest](r); err != nil {
+			return nil, err
+		}
 	}
 	switch {
 	case !req.Leave:
@@ -143,10 +145,6 @@ func (s *server) handleForget(r *http.Request, key stmt.Key) (any, error) {
 	return Forgotten{Node: key}, err
 }
 
-func (s *server) handleNameOperator(r *http.Request, key stmt.Key) (any, error) {
-	req, err := decodeBody[NodeOperator](r)
-	if err != nil {
-		return nil, err
-	}
+func (s *server) handleNameOperator(r *http.Request, key stmt.Key, req NodeOperator) (any, error) {
 	return req, s.Root.NameOperator(r.Context(), key, req.Operator)
 }
