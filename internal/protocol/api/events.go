@@ -94,27 +94,17 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) error {
 	watch := s.State.Watch(ctx)
 	last := takeSnapshot(v, owner, only)
 	e := newEventWriter(w)
-	idle := time.NewTicker(keepAlive)
-	defer idle.Stop()
 	for {
-		select {
-		case <-ctx.Done():
+		v, err := awaitNext(ctx, e, watch)
+		if err != nil || v == nil { // nil: the watch has ended
 			return nil
-		case v, ok := <-watch:
-			if !ok {
-				return nil
-			}
-			next := takeSnapshot(v, owner, only)
-			for _, ev := range diffSnapshots(last, next, s.Now().UTC()) {
-				if err := e.send("", ev); err != nil {
-					return nil // the peer is gone
-				}
-			}
-			last = next
-		case <-idle.C:
-			if err := e.sendKeepAlive(); err != nil {
+		}
+		next := takeSnapshot(v, owner, only)
+		for _, ev := range diffSnapshots(last, next, s.Now().UTC()) {
+			if err := e.send("", ev); err != nil {
 				return nil // the peer is gone
 			}
 		}
+		last = next
 	}
 }

@@ -77,8 +77,6 @@ func (s *server) handleHistory(w http.ResponseWriter, r *http.Request) error {
 		found = found[len(found)-o.Last:]
 	}
 	out := newEventWriter(w)
-	idle := time.NewTicker(keepAlive)
-	defer idle.Stop()
 	for {
 		for _, e := range found {
 			if err := out.send("", e); err != nil {
@@ -88,18 +86,11 @@ func (s *server) handleHistory(w http.ResponseWriter, r *http.Request) error {
 		if !o.Follow {
 			return nil
 		}
-		found = nil
-		select {
-		case <-r.Context().Done():
-			return nil
-		case <-more:
-			view = s.State.View()
-			found, next, more = log.Select(next, match)
-		case <-idle.C:
-			if err := out.sendKeepAlive(); err != nil {
-				return nil // the peer is gone
-			}
+		if _, err := awaitNext(r.Context(), out, more); err != nil {
+			return nil // the peer is gone
 		}
+		view = s.State.View()
+		found, next, more = log.Select(next, match)
 	}
 }
 

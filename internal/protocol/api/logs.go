@@ -122,8 +122,6 @@ func sendLines(ctx context.Context, e *eventWriter, src iter.Seq2[LogLine, error
 			return nil
 		}()
 	}()
-	idle := time.NewTicker(keepAlive)
-	defer idle.Stop()
 	for {
 		select {
 		case l := <-lines:
@@ -132,7 +130,7 @@ func sendLines(ctx context.Context, e *eventWriter, src iter.Seq2[LogLine, error
 			}
 		case err := <-failed:
 			return err
-		case <-idle.C:
+		case <-e.idle:
 			if err := e.sendKeepAlive(); err != nil {
 				return err
 			}

@@ -3,6 +3,7 @@ package api
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,13 +22,15 @@ type eventWriter struct {
 	mu sync.Mutex
 	w  http.ResponseWriter
 	rc *http.ResponseController
+
+	idle <-chan time.Time // ticks when a comment is due
 }
 
 func newEventWriter(w http.ResponseWriter) *eventWriter {
 	w.Header().Set("Content-Type", "text/event-stream")
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(http.StatusOK)
-	e := &eventWriter{w: w, rc: http.NewResponseController(w)}
+	e := &eventWriter{w: w, rc: http.NewResponseController(w), idle: time.Tick(keepAlive)}
 	// If the flush fails, the next write fails too.
 	_ = e.rc.Flush()
 	return e
@@ -48,6 +51,21 @@ func (e *eventWriter) send(name string, v any) error {
 }
 
 func (e *eventWriter) sendKeepAlive() error { return e.write([]byte(":\n\n")) }
+
+// awaitNext receives from c, and keeps e alive meanwhile. It fails if ctx ends, or if the peer is gone.
+func awaitNext[T any](ctx context.Context, e *eventWriter, c <-chan T) (next T, err error) {
+	for err == nil {
+		select {
+		case next = <-c:
+			return next, nil
+		case <-ctx.Done():
+			err = ctx.Err()
+		case <-e.idle:
+			err = e.sendKeepAlive()
+		}
+	}
+	return next, err
+}
 
 func (e *eventWriter) write(b []byte) error {
 	e.mu.Lock()

@@ -32,9 +32,8 @@ type statusQuery struct {
 func (s *server) handleStatusEvents(w http.ResponseWriter, r *http.Request) error {
 	q := statusQuery{instance: r.URL.Query().Get("instance"), nodes: r.URL.Query().Get("nodes") == "true"}
 	e := newEventWriter(w)
-	glance, idle := time.NewTicker(glancePause), time.NewTicker(keepAlive)
+	glance := time.NewTicker(glancePause)
 	defer glance.Stop()
-	defer idle.Stop()
 	var (
 		last       []any
 		view       *crdt.View
@@ -56,12 +55,8 @@ func (s *server) handleStatusEvents(w http.ResponseWriter, r *http.Request) erro
 				}
 			}
 		}
-		select {
-		case <-r.Context().Done():
-			return nil
-		case <-glance.C:
-		case <-idle.C:
-			err = e.sendKeepAlive()
+		if err == nil {
+			_, err = awaitNext(r.Context(), e, glance.C)
 		}
 	}
 	return nil // the peer is gone
