@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"net/http"
-	"net/url"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -111,7 +110,7 @@ func (s *server) requestBackup(r *http.Request, spec crdt.Spec, req BackupReques
 	return req, s.Backups.Request(spec.ID, req)
 }
 
-func backupsPath(id string) string { return "/v1/instances/" + url.PathEscape(id) + "/backups" }
+func backupsPath(id string) string { return instancePath(id) + "/backups" }
 
 // BackupStatuses returns the state of the backups of an instance's replicas on the answering node. Like the
 // other requests about backups, it needs plan.FeatureBackups.

@@ -5,9 +5,11 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // Verbs of a CheckpointRequest.
@@ -56,7 +58,7 @@ func (s *server) handleCheckpoint(r *http.Request, spec crdt.Spec, req Checkpoin
 // Checkpoint creates, restores or deletes a checkpoint on the answering node. Only the owner may
 // call it. Disks lists the checkpoints.
 func (c *Client) Checkpoint(ctx context.Context, id string, r CheckpointRequest) error {
-	_, err := send[CheckpointRequest](ctx, c, http.MethodPost, "/v1/instances/"+url.PathEscape(id)+"/checkpoints", r)
+	_, err := send[CheckpointRequest](ctx, c, http.MethodPost, instancePath(id)+"/checkpoints", r)
 	return err
 }
 
@@ -97,4 +99,51 @@ func (s *server) handleLeftVolumes(r *http.Request) (any, error) {
 // standby's copies.
 func (c *Client) LeftVolumes(ctx context.Context) ([]LeftVolumes, error) {
 	return get[[]LeftVolumes](ctx, c, "/v1/volumes?standbys=true")
+}
+
+// Eraser deletes the volumes of deleted instances before they expire.
+type Eraser interface {
+	// DeletedVolumes is Guests.LeftVolumes, with the volumes of VMs that are still shutting down.
+	DeletedVolumes(owner stmt.Key) ([]LeftVolumes, error)
+	// EraseVolumes deletes one of those, with its checkpoints, once its VM has ended.
+	EraseVolumes(ctx context.Context, owner stmt.Key, id string) error
+}
+
+// UseErase is the kind of the event that volumes were erased.
+const UseErase = "volumes-erased"
+
+func (s *server) handleEraseVolumes(r *http.Request) (any, error) {
+	caller, id := CallerOf(r.Context()), r.PathValue("volumes")
+	var list []LeftVolumes
+	if s.Eraser != nil {
+		var err error
+		if list, err = s.Eraser.DeletedVolumes(caller.Owner); err != nil {
+			return nil, err
+		}
+	}
+	for _, v := range list {
+		if v.ID != id {
+			continue
+		}
+		if err := s.Eraser.EraseVolumes(r.Context(), caller.Owner, id); err != nil {
+			return nil, err
+		}
+		deleted := crdt.Spec{ID: id[:max(strings.LastIndexByte(id, '-'), 0)], Name: v.Name, Owner: caller.Owner}
+		s.OnUse(Use{Caller: caller, Instance: deleted, Slot: v.Slot, Kind: UseErase, Action: "erase the volumes and checkpoints of the deleted"})
+		return v, nil
+	}
+	return nil, Problemf(ExitNotFound, "this node has no volumes %.200q of a deleted instance of yours", id)
+}
+
+// DeletedVolumes is LeftVolumes, with the volumes of VMs that are still shutting down. An older node
+// omits those.
+func (c *Client) DeletedVolumes(ctx context.Context) ([]LeftVolumes, error) {
+	return get[[]LeftVolumes](ctx, c, "/v1/volumes?stopping=true")
+}
+
+// EraseVolumes deletes volumes that DeletedVolumes lists, with their checkpoints. It needs
+// plan.FeatureErase and the owner's own key.
+func (c *Client) EraseVolumes(ctx context.Context, id string) error {
+	_, err := send[LeftVolumes](ctx, c, http.MethodPost, "/v1/volumes/"+url.PathEscape(id)+"/erase", struct{}{})
+	return err
 }

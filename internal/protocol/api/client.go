@@ -109,7 +109,7 @@ func (c *Client) Instances(ctx context.Context, owner *stmt.Key) ([]Instance, er
 
 // Instance returns the instance with this ID, or a Problem with ExitNotFound.
 func (c *Client) Instance(ctx context.Context, id string) (Instance, error) {
-	i, err := get[Instance](ctx, c, "/v1/instances/"+url.PathEscape(id))
+	i, err := get[Instance](ctx, c, instancePath(id))
 	if err == nil && i.ID != id { // the caller may send the instance a command or a secret next
 		return Instance{}, Problemf(ExitFailed, "the node was asked for the instance %s, and has answered with %.40q", id, i.ID)
 	}
@@ -118,7 +118,7 @@ func (c *Client) Instance(ctx context.Context, id string) (Instance, error) {
 
 // Explain returns the reasons for the placement of each replica.
 func (c *Client) Explain(ctx context.Context, id string) (Explain, error) {
-	return get[Explain](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/explain")
+	return get[Explain](ctx, c, instancePath(id)+"/explain")
 }
 
 // Events calls event for each change to the session owner's instances, until ctx ends. An empty
@@ -166,36 +166,6 @@ func (c *Client) History(ctx context.Context, o HistoryOptions, event func(histo
 		q.Set("placement", "true")
 	}
 	return stream(ctx, c, http.MethodGet, "/v1/history?"+q.Encode(), nil, event)
-}
-
-// ClaimStatements returns the raw claims on an instance, for crdt.State.Apply. It includes the
-// statements which prove that the authors are nodes.
-func (c *Client) ClaimStatements(ctx context.Context, id string) ([][]byte, error) {
-	out, err := get[Statements](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/claims")
-	return out.Statements, err
-}
-
-// Secrets lists an instance's secrets without their values. Only the owner may call it.
-func (c *Client) Secrets(ctx context.Context, id string) ([]Secret, error) {
-	return get[[]Secret](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/secrets")
-}
-
-// MeshStatements returns the raw statements that identify an owner's peers on the mesh. The caller
-// must verify them, and the answering node may have omitted some.
-func (c *Client) MeshStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
-	s, err := get[Statements](ctx, c, "/v1/owners/"+url.PathEscape(owner.String())+"/mesh")
-	return s.Statements, err
-}
-
-// OwnerStatements returns an owner's raw statements, for crdt.NewAuthor.
-func (c *Client) OwnerStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
-	s, err := c.OwnerState(ctx, owner)
-	return s.Statements, err
-}
-
-// OwnerState is OwnerStatements with the owner's budget.
-func (c *Client) OwnerState(ctx context.Context, owner stmt.Key) (Statements, error) {
-	return get[Statements](ctx, c, "/v1/owners/"+url.PathEscape(owner.String())+"/statements")
 }
 
 // Submit sends raw signed statements and returns their IDs.
@@ -268,6 +238,8 @@ func (c *Client) NameOperator(ctx context.Context, node, operator stmt.Key) erro
 	_, err := send[NodeOperator](ctx, c, http.MethodPost, "/v1/nodes/"+node.String()+"/operator", NodeOperator{Operator: operator})
 	return err
 }
+
+func instancePath(id string) string { return "/v1/instances/" + url.PathEscape(id) }
 
 func get[T any](ctx context.Context, c *Client, path string) (T, error) {
 	return send[T](ctx, c, http.MethodGet, path, nil)

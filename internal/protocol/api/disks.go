@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"net/http"
-	"net/url"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -53,5 +52,5 @@ func (s *server) handleDisks(_ *http.Request, spec crdt.Spec) (any, error) {
 
 // Disks lists the data that the answering node stores for an instance. Only the owner may call it.
 func (c *Client) Disks(ctx context.Context, id string) ([]Disk, error) {
-	return get[[]Disk](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/disks")
+	return get[[]Disk](ctx, c, instancePath(id)+"/disks")
 }

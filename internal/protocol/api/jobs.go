@@ -107,8 +107,6 @@ func (s *server) readJobOutput(r *http.Request, spec crdt.Spec) (any, error) {
 	return s.Jobs.Output(r.Context(), spec.ID, r.PathValue("run"))
 }
 
-func instancePath(id string) string { return "/v1/instances/" + url.PathEscape(id) }
-
 // JobReport returns an instance's jobs and runs. Like the other requests about jobs, it needs plan.FeatureJobs.
 func (c *Client) JobReport(ctx context.Context, id string) (JobReport, error) {
 	return get[JobReport](ctx, c, instancePath(id)+"/jobs")

@@ -3,7 +3,6 @@ package api
 import (
 	"context"
 	"net/http"
-	"net/url"
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
@@ -50,14 +49,14 @@ type Keys interface {
 
 // KeyRequests asks the node which of its guests need the key of an instance.
 func (c *Client) KeyRequests(ctx context.Context, instance string) (KeyRequests, error) {
-	return get[KeyRequests](ctx, c, "/v1/instances/"+url.PathEscape(instance)+keysPath)
+	return get[KeyRequests](ctx, c, instancePath(instance)+keysPath)
 }
 
 // AnswerKeys returns when the node's guests have accepted the owner's answers. An answer for a guest that has
 // ended meanwhile is no error: the next KeyRequests has the request of its successor.
 func (c *Client) AnswerKeys(ctx context.Context, instance string, answers []custody.Answer) error {
 	for _, a := range answers { // each contains all of the instance's secrets
-		if _, err := send[KeyAnswered](ctx, c, http.MethodPost, "/v1/instances/"+url.PathEscape(instance)+keysPath, a); err != nil {
+		if _, err := send[KeyAnswered](ctx, c, http.MethodPost, instancePath(instance)+keysPath, a); err != nil {
 			return err
 		}
 	}
@@ -67,7 +66,7 @@ func (c *Client) AnswerKeys(ctx context.Context, instance string, answers []cust
 // Evidence returns the evidence of an instance's running replicas on the answering node. The caller verifies it.
 // Roots lacks the root node of a private pack that the caller may not fetch.
 func (c *Client) Evidence(ctx context.Context, instance string) ([]custody.Request, error) {
-	return get[[]custody.Request](ctx, c, "/v1/instances/"+url.PathEscape(instance)+"/evidence")
+	return get[[]custody.Request](ctx, c, instancePath(instance)+"/evidence")
 }
 
 // KeyAnswered names the guest that an answer was for.

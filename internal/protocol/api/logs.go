@@ -49,7 +49,7 @@ func (c *Client) Logs(ctx context.Context, id string, o LogOptions, line func(Lo
 	if o.Pack != "" {
 		q.Set("pack", o.Pack)
 	}
-	return stream(ctx, c, http.MethodGet, "/v1/instances/"+url.PathEscape(id)+"/logs?"+q.Encode(), nil, line)
+	return stream(ctx, c, http.MethodGet, instancePath(id)+"/logs?"+q.Encode(), nil, line)
 }
 
 func parseLogOptions(query url.Values) (o LogOptions, err error) {

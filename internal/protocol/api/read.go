@@ -189,40 +189,6 @@ func unixTimeOrNil(sec int64) *time.Time {
 	return &t
 }
 
-func (s *server) handleClaimStatements(r *http.Request) (any, error) {
-	spec, err := s.findInstance(s.State.View(), r)
-	if err != nil {
-		return nil, err
-	}
-	return Statements{Owner: spec.Owner, Statements: append([][]byte{}, s.Statements.ClaimStatements(spec.ID)...)}, nil
-}
-
-func (s *server) handleSecrets(r *http.Request) (any, error) {
-	v := s.State.View()
-	spec, err := s.findOwnInstance(v, r)
-	if err != nil {
-		return nil, err
-	}
-	return SecretsOf(v, spec.ID), nil
-}
-
-// SecretsOf lists an instance's secrets without their values, sorted by name.
-func SecretsOf(v *crdt.View, instance string) []Secret {
-	out := []Secret{}
-	for _, c := range v.Secrets(instance) {
-		out = append(out, Secret{Name: c.Name, SetAt: time.Unix(c.SetAt, 0).UTC(), Env: c.Env, Nodes: append([]stmt.Key{}, c.To...)})
-	}
-	return out
-}
-
-func (s *server) handleOwnerStatements(_ *http.Request, owner stmt.Key) (any, error) {
-	return Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.OwnerStatements(owner)...), Budget: s.State.View().Budget(owner)}, nil
-}
-
-func (s *server) handleMeshStatements(_ *http.Request, owner stmt.Key) (any, error) {
-	return Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.DeviceStatements(owner)...)}, nil
-}
-
 // restoringSlots returns the slots with a restore that no node has finished.
 func restoringSlots(v *crdt.View, spec *crdt.Spec) []int {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(spec.Restores)), func(slot int) bool {

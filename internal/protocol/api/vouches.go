@@ -1,9 +1,6 @@
 package api
 
 import (
-	"context"
-	"net/http"
-
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -39,14 +36,4 @@ func vouchesByNode(v *crdt.View, first stmt.Key) map[stmt.Key][]Vouch {
 		}
 	}
 	return out
-}
-
-func (s *server) handleVouchStatements(_ *http.Request, by stmt.Key) (any, error) {
-	return Statements{Owner: by, Statements: append([][]byte{}, s.State.View().VouchStatements(by)...)}, nil
-}
-
-// VouchStatements returns the raw vouches that a key has signed.
-func (c *Client) VouchStatements(ctx context.Context, by stmt.Key) ([][]byte, error) {
-	s, err := get[Statements](ctx, c, "/v1/owners/"+by.String()+"/vouches")
-	return s.Statements, err
 }
