@@ -33,9 +33,8 @@ func UnixDialer(address string) Dialer {
 // Client calls a formd. It is safe for concurrent use. Every error is a *Problem: ExitUnreachable
 // if the connection failed or broke, ExitTimeout if ctx expired, otherwise the server's Problem.
 type Client struct {
-	http      *http.Client
-	transport *http.Transport
-	nameKey   KeyNamer // may be nil; its errors are returned as they are
+	http    *http.Client
+	nameKey KeyNamer // may be nil; its errors are returned as they are
 }
 
 // NewClient returns a client that connects with dial and keeps idle connections until Close.
@@ -46,11 +45,11 @@ func NewClient(dial Dialer) *Client {
 		IdleConnTimeout:     30 * time.Second,
 		DisableCompression:  true,
 	}
-	return &Client{http: &http.Client{Transport: t}, transport: t}
+	return &Client{http: &http.Client{Transport: t}}
 }
 
 // Close drops idle connections. Calls in flight are not disturbed.
-func (c *Client) Close() { c.transport.CloseIdleConnections() }
+func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 // Health checks whether the daemon answers.
 func (c *Client) Health(ctx context.Context) (Health, error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 func (s *server) handlePeers(*http.Request) (any, error) {
@@ -110,12 +111,7 @@ func (s *server) handleExplain(r *http.Request) (any, error) {
 	out.Code = statusCode(out.Code, out.Reason)
 	all := s.convertInstance(v, spec, s.Now()).Replicas
 	for i := range out.Slots {
-		out.Slots[i].Claims = []Replica{}
-		for _, rep := range all {
-			if rep.Slot == out.Slots[i].Slot {
-				out.Slots[i].Claims = append(out.Slots[i].Claims, rep)
-			}
-		}
+		out.Slots[i].Claims = lists.OrEmpty(lists.Filter(all, func(rep Replica) bool { return rep.Slot == out.Slots[i].Slot }))
 	}
 	return out, nil
 }
@@ -185,8 +181,7 @@ func unixTimeOrNil(sec int64) *time.Time {
 	if sec == 0 {
 		return nil
 	}
-	t := time.Unix(sec, 0).UTC()
-	return &t
+	return new(time.Unix(sec, 0).UTC())
 }
 
 // restoringSlots returns the slots with a restore that no node has finished.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // A status depends on the view, on probes and on time. A stream of status events glances at the first two often,
@@ -64,15 +65,11 @@ func (s *server) handleStatusEvents(w http.ResponseWriter, r *http.Request) erro
 
 // probeResults returns the states of the nodes that matter most to q.
 func (s *server) probeResults(v *crdt.View, q statusQuery) []string {
-	var out []string
 	if q.instance != "" && !q.nodes {
-		for _, c := range v.Claims(q.instance) {
-			out = append(out, s.Placement.Live(c.Node))
-		}
-		return out
+		return lists.Map(v.Claims(q.instance), func(c crdt.Claim) string { return s.Placement.Live(c.Node) })
 	}
 	nodes := v.Nodes()
-	out = make([]string, len(nodes))
+	out := make([]string, len(nodes))
 	for i := range nodes {
 		out[i] = s.Placement.Live(nodes[i].Key)
 	}

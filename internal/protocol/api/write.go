@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 func (s *server) handleSubmit(r *http.Request, req SubmitRequest) (any, error) {
@@ -28,11 +29,7 @@ func (s *server) handleSubmit(r *http.Request, req SubmitRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := SubmitResponse{IDs: []string{}}
-	for _, id := range ids {
-		out.IDs = append(out.IDs, id.String())
-	}
-	return out, nil
+	return SubmitResponse{IDs: lists.OrEmpty(lists.Map(ids, stmt.ID.String))}, nil
 }
 
 func (s *server) handlePacks(r *http.Request) (any, error) {
