@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"sync"
 
 	ma "github.com/multiformats/go-multiaddr"
 	manet "github.com/multiformats/go-multiaddr/net"
@@ -18,11 +19,12 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 )
 
-// ingressNode describes an ingress as its node record publishes it.
+// ingressRecord describes an ingress as its node record publishes it.
 type ingressRecord struct {
 	node        stmt.Key
 	domain      string // may be empty
@@ -88,15 +90,6 @@ func externalAddress(addrs []string) string {
 	return first.String()
 }
 
-// URL is a public https, http, tcp or udp URL of an instance.
-type URL struct {
-	URL   string
-	Own   bool       // that of an own domain
-	Nodes []stmt.Key // the nodes that serve it, sorted by key
-	// Addresses lists the known addresses of Nodes, in order. The name must resolve to them.
-	Addresses []string
-}
-
 // maxURLs limits the URLs of an instance, because any node can declare itself an ingress.
 const maxURLs = 64
 
@@ -104,7 +97,7 @@ const maxURLs = 64
 // ingress without a domain uses the network's zone. The same view gives the same result on every
 // node. A site's URL uses the name that contains its owner. Names and ports that several instances
 // compete for are omitted, because each ingress decides which instance gets them.
-func ofView(s *crdt.View, zone string) map[string][]URL {
+func ofView(s *crdt.View, zone string) map[string][]api.PublicURL {
 	return OfSpecs(func() []crdt.Spec {
 		specs := slices.Clone(s.Instances())
 		for i := range specs {
@@ -115,7 +108,7 @@ func ofView(s *crdt.View, zone string) map[string][]URL {
 }
 
 // OfSpecs is ofView for specs that need not be signed yet. It calls instances only if there is an ingress.
-func OfSpecs(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[string][]URL {
+func OfSpecs(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[string][]api.PublicURL {
 	var fronts []ingressRecord
 	for i := range nodes {
 		if f, ok := parseIngressRecord(&nodes[i]); ok {
@@ -123,7 +116,7 @@ func OfSpecs(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[s
 		}
 	}
 	slices.SortFunc(fronts, func(a, b ingressRecord) int { return a.node.Compare(b.node) })
-	out := map[string][]URL{}
+	out := map[string][]api.PublicURL{}
 	if len(fronts) == 0 {
 		return out
 	}
@@ -131,23 +124,21 @@ func OfSpecs(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[s
 	wanted := countDemand(specs)
 	for i := range specs {
 		site, ports := wanted.uncontestedRoutes(&specs[i])
-		by := map[string]*URL{}
+		by := map[string]*api.PublicURL{}
 		for _, f := range fronts {
 			if !plan.ServesSite(f.labels, &specs[i]) {
 				continue
 			}
 			for _, u := range f.instanceURLs(&specs[i], site, ports, zone) {
-				if by[u] == nil {
-					by[u] = &URL{URL: u}
-				}
-				by[u].addNode(f)
+				by[u] = cmp.Or(by[u], &api.PublicURL{URL: u, Addresses: []string{}})
+				f.addTo(by[u])
 			}
 			for _, u := range f.domainURLs(&specs[i], wanted) {
-				by[u] = cmp.Or(by[u], &URL{URL: u, Own: true})
-				by[u].addNode(f)
+				by[u] = cmp.Or(by[u], &api.PublicURL{URL: u, Addresses: []string{}, Own: true})
+				f.addTo(by[u])
 			}
 		}
-		all := slices.SortedFunc(maps.Values(by), func(a, b *URL) int { return cmp.Compare(a.URL, b.URL) })
+		all := slices.SortedFunc(maps.Values(by), func(a, b *api.PublicURL) int { return cmp.Compare(a.URL, b.URL) })
 		for _, u := range all[:min(len(all), maxURLs)] {
 			out[specs[i].ID] = append(out[specs[i].ID], *u)
 		}
@@ -197,7 +188,7 @@ func (w demand) uncontestedRoutes(spec *crdt.Spec) (site bool, ports []policy.Po
 	return site, ports
 }
 
-func (u *URL) addNode(f ingressRecord) {
+func (f *ingressRecord) addTo(u *api.PublicURL) {
 	u.Nodes = append(u.Nodes, f.node)
 	if f.address != "" {
 		u.Addresses = append(u.Addresses, f.address)
@@ -253,4 +244,20 @@ func DirectIP(m ma.Multiaddr) (netip.Addr, bool) {
 	ip, err := manet.ToIP(m)
 	a, ok := netip.AddrFromSlice(ip)
 	return a.Unmap(), ok && err == nil && noCircuit != nil
+}
+
+// Cache returns a function that lists an instance's public URLs. It computes the URLs of all
+// instances once per view, because a list of instances asks for each one. Callers must not modify the result.
+func Cache(zone string) func(*crdt.View, string) []api.PublicURL {
+	var mu sync.Mutex
+	var of *crdt.View
+	var known map[string][]api.PublicURL
+	return func(v *crdt.View, id string) []api.PublicURL {
+		mu.Lock()
+		defer mu.Unlock()
+		if v != of {
+			of, known = v, ofView(v, zone)
+		}
+		return known[id]
+	}
 }

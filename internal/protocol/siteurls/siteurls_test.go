@@ -10,11 +10,12 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 )
 
 // urls formats the result of OfSpecs, with numbers for owners and nodes.
-func urls(by map[string][]URL) string {
+func urls(by map[string][]api.PublicURL) string {
 	var lines []string
 	for id, all := range by {
 		for _, u := range all {
