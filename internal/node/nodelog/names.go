@@ -12,11 +12,13 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// nodeNamer adds node names to log records: peer_name=web1 follows peer=ID. The ID stays, because
-// only the ID identifies a node reliably.
-type nodeNamer struct {
+// namer adds names to log records. peer_name=web1 follows peer=ID, and a record whose instance=ID names an
+// instance or a VM ends with instance_name=web. The IDs stay, because only they are unique.
+type namer struct {
 	slog.Handler
-	show func(stmt.Key) string
+	show     func(stmt.Key) string
+	lookup   func(id string) (crdt.Spec, bool)
+	instance string // from WithAttrs
 }
 
 // Names has the names of nodes and instances. The log cannot query the state, because the state logs while it holds
@@ -28,7 +30,7 @@ func (n *Names) Update(v *crdt.View) { n.view.Store(v) }
 
 // AddTo returns a log whose records have the names.
 func (n *Names) AddTo(log *slog.Logger) *slog.Logger {
-	return slog.New(instanceNamer{Handler: nodeNamer{log.Handler(), n.ShowNode}, lookup: n.findInstance})
+	return slog.New(namer{Handler: log.Handler(), show: n.ShowNode, lookup: n.findInstance})
 }
 
 // ShowNode returns a node's name, or else its short key.
@@ -46,29 +48,6 @@ func (n *Names) findInstance(id string) (crdt.Spec, bool) {
 	return crdt.Spec{}, false
 }
 
-// Handle adds names to a record.
-func (h nodeNamer) Handle(ctx context.Context, r slog.Record) error {
-	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
-	r.Attrs(func(a slog.Attr) bool {
-		out.AddAttrs(a)
-		if k, ok := loggedNode(a.Value.Any()); ok {
-			if name := h.show(k); name != k.Short() {
-				out.AddAttrs(slog.String(a.Key+"_name", name))
-			}
-		}
-		return true
-	})
-	return h.Handler.Handle(ctx, out)
-}
-
-func (h nodeNamer) WithAttrs(a []slog.Attr) slog.Handler {
-	return nodeNamer{h.Handler.WithAttrs(a), h.show}
-}
-
-func (h nodeNamer) WithGroup(name string) slog.Handler {
-	return nodeNamer{h.Handler.WithGroup(name), h.show}
-}
-
 func loggedNode(v any) (stmt.Key, bool) {
 	switch v := v.(type) {
 	case stmt.Key:
@@ -80,33 +59,31 @@ func loggedNode(v any) (stmt.Key, bool) {
 	return stmt.Key{}, false
 }
 
-// instanceNamer adds instance_name=web to records with instance=ID, for an instance or a VM ID.
-type instanceNamer struct {
-	slog.Handler
-	lookup   func(id string) (crdt.Spec, bool)
-	instance string // from WithAttrs
-}
-
-// Handle adds the name to a record that has none.
-func (h instanceNamer) Handle(ctx context.Context, r slog.Record) error {
+// Handle adds names to a record.
+func (h namer) Handle(ctx context.Context, r slog.Record) error {
+	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
 	id, named := h.instance, false
-	r.Attrs(func(a slog.Attr) bool {
+	for a := range r.Attrs {
+		out.AddAttrs(a)
+		if k, ok := loggedNode(a.Value.Any()); ok {
+			if name := h.show(k); name != k.Short() {
+				out.AddAttrs(slog.String(a.Key+"_name", name))
+			}
+		}
 		if a.Key == "instance" {
 			id = a.Value.String()
 		}
-		named = a.Key == "instance_name"
-		return !named
-	})
+		named = named || a.Key == "instance_name"
+	}
 	if id, _, _ = strings.Cut(id, "-"); id != "" && !named {
 		if spec, ok := h.lookup(id); ok {
-			r = r.Clone()
-			r.AddAttrs(slog.String("instance_name", spec.Name))
+			out.AddAttrs(slog.String("instance_name", spec.Name))
 		}
 	}
-	return h.Handler.Handle(ctx, r)
+	return h.Handler.Handle(ctx, out)
 }
 
-func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
+func (h namer) WithAttrs(attrs []slog.Attr) slog.Handler {
 	for _, a := range attrs {
 		if a.Key == "instance" {
 			h.instance = a.Value.String()
@@ -116,7 +93,7 @@ func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return h
 }
 
-func (h instanceNamer) WithGroup(name string) slog.Handler {
+func (h namer) WithGroup(name string) slog.Handler {
 	h.Handler = h.Handler.WithGroup(name)
 	return h
 }

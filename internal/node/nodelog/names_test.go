@@ -18,7 +18,7 @@ func TestLogNamesNodes(t *testing.T) {
 	web, other := stmt.KeyOf(nodetest.NewKey(t)), stmt.KeyOf(nodetest.NewKey(t))
 	var out bytes.Buffer
 	show := new(Names).ShowNode
-	log := slog.New(nodeNamer{slog.NewTextHandler(&out, nil), func(k stmt.Key) string { return show(k) }}).With("part", "p2p")
+	log := slog.New(namer{Handler: slog.NewTextHandler(&out, nil), show: func(k stmt.Key) string { return show(k) }}).With("part", "p2p")
 	log.Info("early", "peer", web)
 	show = func(k stmt.Key) string {
 		if k == web {
@@ -43,7 +43,7 @@ func TestLogNamesNodes(t *testing.T) {
 func TestLogNamesInstances(t *testing.T) {
 	var out bytes.Buffer
 	lookup := func(id string) (crdt.Spec, bool) { return crdt.Spec{Name: "web"}, id == "abc" }
-	log := slog.New(instanceNamer{Handler: slog.NewTextHandler(&out, nil), lookup: lookup})
+	log := slog.New(namer{Handler: slog.NewTextHandler(&out, nil), lookup: lookup})
 	log.Info("lease", "instance", "abc")
 	log.With("instance", "abc-1").Info("machine")
 	log.Info("named", "instance", "abc", "instance_name", "web", "slot", 1)
