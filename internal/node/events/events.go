@@ -103,7 +103,10 @@ type Config struct {
 
 // New records nothing yet. The caller closes the logs.
 func New(c Config) *Recorder {
-	return &Recorder{cfg: c, repeats: nodelog.NewRepeatLimiter(c.Now), vmEnds: map[fogvm.Cause]uint64{}, suppressedVMs: map[string]bool{}}
+	return &Recorder{
+		cfg: c, repeats: nodelog.NewRepeatLimiter(c.Now), vmEnds: map[fogvm.Cause]uint64{}, suppressedVMs: map[string]bool{},
+		orphans: map[plan.Slot]orphan{}, leaseLostAt: map[string]time.Duration{}, openOutages: outages{}, flaps: map[stmt.Key]*flap{},
+	}
 }
 
 // NodeName returns the name that events use for a node.

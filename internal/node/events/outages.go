@@ -49,9 +49,6 @@ func (c *Recorder) recordOutageStart(k stmt.Key) {
 	if f == nil || now.Sub(f.lastAt) > flapWindow {
 		f = &flap{}
 	}
-	if c.flaps == nil {
-		c.flaps = map[stmt.Key]*flap{}
-	}
 	c.flaps[k] = f
 	if f.lastAt = now; now.Sub(f.reportedAt) < flapWindow {
 		f.unreported++
@@ -64,13 +61,6 @@ func (c *Recorder) recordOutageStart(k stmt.Key) {
 	}
 	*f = flap{reportedAt: now, lastAt: now}
 	c.Record(history.PastEvent{Kind: history.KindNodeDead, Node: k, Text: text})
-}
-
-// recordLongOutage records a suppressed outage once it exceeds longOutage.
-func (c *Recorder) recordLongOutage(k stmt.Key, silent time.Duration) {
-	if silent > longOutage {
-		c.revealOutage(k, silent)
-	}
 }
 
 // revealOutage records a node's current outage if recordOutageStart suppressed it.
@@ -98,9 +88,6 @@ func (c *Recorder) summariseFlaps() {
 
 // carryOverOutage remembers the outage of a node whose current state is unknown.
 func (c *Recorder) carryOverOutage(k stmt.Key, silent time.Duration) {
-	if c.openOutages == nil {
-		c.openOutages = outages{}
-	}
 	if _, known := c.openOutages[k]; !known {
 		c.openOutages[k] = c.cfg.Now().Add(-silent)
 	}

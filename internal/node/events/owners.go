@@ -6,15 +6,12 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/membership"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
@@ -266,35 +263,6 @@ func quotaOverruns(v *crdt.View, self stmt.Key) map[stmt.Key]plan.Overrun {
 	return out
 }
 
-// overrunsInterval limits how often quotas are checked, because a check visits every instance.
-const overrunsInterval = 10 * time.Second
-
-// limitCache caches quotaOverruns and revokedInvites, which rarely change between observations.
-type limitCache struct {
-	version    uint64
-	at         time.Duration // when over was computed, as time since boot
-	over       map[stmt.Key]plan.Overrun
-	admissions stmt.ID
-	tickets    map[stmt.Key]bool
-}
-
-func (b *limitCache) get(v *crdt.View, self stmt.Key, s *crdt.Replica) (over map[stmt.Key]plan.Overrun, tickets map[stmt.Key]bool) {
-	if now := boottime.Now(); b.over == nil || b.version != v.Version() && now-b.at >= overrunsInterval {
-		b.version, b.at, b.over = v.Version(), now, quotaOverruns(v, self)
-	}
-	if b.tickets == nil || b.admissions != v.Admissions() {
-		b.admissions, b.tickets = v.Admissions(), membership.RevokedInvites(s)
-	}
-	return b.over, b.tickets
-}
-
-// ownerView is the part of a view that Recorder reads to follow owners.
-type ownerView interface {
-	Members() []stmt.Key
-	IsMember(key stmt.Key, role stmt.Role) bool
-	Quota(owner stmt.Key) (stmt.Quota, bool)
-}
-
 // recordOwnerChanges records owners that joined, left, or got a different quota.
 func (c *Recorder) recordOwnerChanges(last, now map[stmt.Key]string) {
 	all := maps.Clone(last)
@@ -318,7 +286,7 @@ func (c *Recorder) recordOwnerChanges(last, now map[stmt.Key]string) {
 }
 
 // ownerQuotas returns the owners of a network, with their quotas as text.
-func ownerQuotas(v ownerView) map[stmt.Key]string {
+func ownerQuotas(v *crdt.View) map[stmt.Key]string {
 	out := map[stmt.Key]string{}
 	for _, k := range v.Members() {
 		if !v.IsMember(k, stmt.RoleOwner) {
@@ -330,19 +298,6 @@ func ownerQuotas(v ownerView) map[stmt.Key]string {
 		}
 	}
 	return out
-}
-
-// ownerCache caches ownerQuotas, because the view rarely changes between two observations.
-type ownerCache struct {
-	version uint64
-	owners  map[stmt.Key]string
-}
-
-func (o *ownerCache) get(v *crdt.View) map[stmt.Key]string {
-	if o.owners == nil || o.version != v.Version() {
-		o.version, o.owners = v.Version(), ownerQuotas(v)
-	}
-	return o.owners
 }
 
 func quotaText(q stmt.Quota) string {

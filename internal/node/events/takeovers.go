@@ -29,9 +29,6 @@ func (c *Recorder) trackOrphans(node stmt.Key, v claimView) {
 	if v == nil {
 		return
 	}
-	if c.orphans == nil {
-		c.orphans = map[plan.Slot]orphan{}
-	}
 	for _, cl := range v.ClaimsBy(node) {
 		if cl.Phase != crdt.ClaimFailed && cl.Phase != crdt.ClaimDraining && cl.Phase != crdt.ClaimStopped {
 			c.orphans[plan.Slot{Instance: cl.Instance, Slot: cl.Slot}] = orphan{node, cl.Generation}

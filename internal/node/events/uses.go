@@ -34,7 +34,7 @@ type UseRecorder struct {
 
 // NewUseRecorder records through events. view has the names of limited keys.
 func NewUseRecorder(events *Recorder, view func() *crdt.View) *UseRecorder {
-	return &UseRecorder{events: events, view: view, budgets: map[useSource]*useBudget{}}
+	return &UseRecorder{events: events, view: view, budgets: map[useSource]*useBudget{}, streams: map[streamUse]time.Time{}}
 }
 
 // useSource identifies a budget. Keys cost nothing, so all strangers share the zero signer.
@@ -55,9 +55,6 @@ func (u *UseRecorder) isRepeatedStream(use api.Use) bool {
 	defer u.mu.Unlock()
 	if at, seen := u.streams[key]; seen && now.Sub(at) < streamUseInterval {
 		return true
-	}
-	if u.streams == nil {
-		u.streams = map[streamUse]time.Time{}
 	}
 	maps.DeleteFunc(u.streams, func(_ streamUse, at time.Time) bool { return now.Sub(at) >= streamUseInterval })
 	u.streams[key] = now

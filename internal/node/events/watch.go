@@ -55,22 +55,43 @@ type Node struct {
 	Removed  <-chan struct{} // closed when the network removes this node
 }
 
+// observer caches the parts of an observation that rarely change.
 type observer struct {
 	Node
-	self   stmt.Key
-	owners ownerCache
-	limits limitCache
+	self stmt.Key
+
+	owners                      map[stmt.Key]string
+	overQuota                   map[stmt.Key]plan.Overrun
+	ownersVersion, quotaVersion uint64        // of the views that those are from
+	quotaAt                     time.Duration // as time since boot
+	revokedInvites              map[stmt.Key]bool
+	admissions                  stmt.ID // of the view that revokedInvites is from
+}
+
+// overrunsInterval limits how often quotas are checked, because a check visits every instance.
+const overrunsInterval = 10 * time.Second
+
+func (o *observer) refreshCaches(v *crdt.View) {
+	if o.owners == nil || o.ownersVersion != v.Version() {
+		o.ownersVersion, o.owners = v.Version(), ownerQuotas(v)
+	}
+	if now := boottime.Now(); o.overQuota == nil || o.quotaVersion != v.Version() && now-o.quotaAt >= overrunsInterval {
+		o.quotaVersion, o.quotaAt, o.overQuota = v.Version(), now, quotaOverruns(v, o.self)
+	}
+	if o.revokedInvites == nil || o.admissions != v.Admissions() {
+		o.admissions, o.revokedInvites = v.Admissions(), membership.RevokedInvites(o.State)
+	}
 }
 
 func (o *observer) isAlive(k stmt.Key) bool { return o.Prober.Live(k) == "alive" }
 
 func (o *observer) observeNode() observation {
 	v := o.State.View()
+	o.refreshCaches(v)
 	s := observation{
-		state: v, view: v, specs: v, owners: o.owners.get(v), nodeName: v.ShowNode,
+		state: v, view: v, specs: v, owners: o.owners, overQuota: o.overQuota, revokedInvites: o.revokedInvites, nodeName: v.ShowNode,
 		deciding: o.Deciding(), stateUnwritable: o.State.Lag().Behind, peers: len(o.Peers()), dead: o.Prober.Dead(), hasAnswered: o.Prober.Sees, voteWriteError: o.Leases.VoteWriteError(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
 	}
-	s.overQuota, s.revokedInvites = o.limits.get(v, o.self, o.State)
 	if at := o.State.Twin(); at != "" {
 		s.twins[o.self] = at
 	}
@@ -153,7 +174,9 @@ func (c *Recorder) recordChanges(last, now observation, at time.Duration, ready 
 	for k := range now.dead {
 		if since, was := last.dead[k]; was {
 			now.dead[k] = min(since, now.dead[k]) // probing may have restarted
-			c.recordLongOutage(k, at-now.dead[k])
+			if silent := at - now.dead[k]; silent > longOutage {
+				c.revealOutage(k, silent)
+			}
 			continue
 		}
 		if _, known := c.openOutages[k]; !known {
@@ -229,9 +252,6 @@ func (c *Recorder) recordLeaseChanges(last map[string]bool, now observation, at 
 			delete(c.leaseLostAt, id)
 			report(id, kindLeaseBack, "regained the lease of %s after %s: its VM resumes", plan.FormatDuration(at-since))
 		case !held && last[id]:
-			if c.leaseLostAt == nil {
-				c.leaseLostAt = map[string]time.Duration{}
-			}
 			c.leaseLostAt[id] = at
 			why := ""
 			if r := now.leaseRefusals[id]; r != "" {
