@@ -31,7 +31,7 @@ func (d *formd) openAPI() error {
 	d.openMetrics(host, place)
 	d.openStreams()
 	apiMetrics, operatorMetrics := d.metrics.Handlers()
-	vms := guests.New(guests.Config{VMs: d.sharedVMs(), IsRestoreUnsafe: d.rec.IsRestoreUnsafe})
+	vms := guests.New(d.sharedVMs(), d.rec.IsRestoreUnsafe)
 	stored := packs.New(packs.Config{Store: d.store, Terms: d.terms, Guard: d.guard, Catalogue: d.catalogue, Fetch: d.rec.Fetch, Offer: d.disk.Bytes})
 	op := operator.New(operator.Config{
 		Identity: d.id, Ticket: d.published, State: d.state, Store: d.store, Refusals: d.terms.Refusals, Reconciler: d.rec, Events: d.recorder,

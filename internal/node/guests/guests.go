@@ -21,16 +21,15 @@ import (
 )
 
 // Service implements api.Guests with the VM manager.
-type Service struct{ vms safelyRestoredVMs }
-
-// Config has the dependencies of a Service.
-type Config struct {
-	VMs             SharedVMs
-	IsRestoreUnsafe func(vm string) bool // whether a takeover would miss the restored data
+type Service struct {
+	vms             SharedVMs
+	isRestoreUnsafe func(vm string) bool
 }
 
-// New returns the Service for a node's VMs.
-func New(c Config) Service { return Service{safelyRestoredVMs{c.VMs, c.IsRestoreUnsafe}} }
+// New returns the Service for a node's VMs. isRestoreUnsafe reports whether a takeover would miss restored data.
+func New(vms SharedVMs, isRestoreUnsafe func(vm string) bool) Service {
+	return Service{vms, isRestoreUnsafe}
+}
 
 // Count returns the number of VMs.
 func (g Service) Count() int { return len(g.vms.List()) }
@@ -44,15 +43,19 @@ func (g Service) Disks(instance string) []api.Disk {
 	var slots []int // that may have checkpoints
 	for _, s := range g.vms.List() {
 		slot, ok := SlotOf(s.ID, instance)
-		if ok {
-			slots = append(slots, slot)
+		if !ok {
+			continue
 		}
-		if ok && s.Size.DiskBytes > 0 {
+		slots = append(slots, slot)
+		if s.Restored != "" && g.isRestoreUnsafe(s.ID) { // report a restore only once a takeover would find its data
+			s.Restored = ""
+		}
+		if s.Size.DiskBytes > 0 {
 			out = append(out, api.Disk{
 				Slot: slot, Name: s.Incarnation, State: api.DiskInUse, Bytes: s.Size.DiskBytes, Used: s.Disk.Used, HasData: s.HasData, Pack: s.Pack, Restored: s.Restored,
 			})
 		}
-		if ok && (s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 && (s.HasVolumes || s.Restored != "")) { // a restore may precede the first start
+		if s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 && (s.HasVolumes || s.Restored != "") { // a restore may precede the first start
 			out = append(out, api.Disk{
 				Slot: slot, Name: volumesName, State: api.DiskVolumes, Bytes: s.Size.VolumeBytes, Used: s.Volumes.Used, HasData: s.HasVolumes, Restored: s.Restored,
 			})
@@ -83,19 +86,17 @@ func (g Service) Disks(instance string) []api.Disk {
 			out = append(out, api.Disk{Slot: slot, Name: "(unreadable)", State: api.DiskCheckpoint, Reason: fmt.Sprintf("%v; a standby may have good copies: form move", err)})
 		}
 		for _, c := range list {
-			made := c.Made.UTC()
 			out = append(out, api.Disk{
-				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes, Used: c.Used, HasData: true, Since: &made, Reason: c.Why, Pack: c.Pack,
+				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes, Used: c.Used, HasData: true, Since: new(c.Made.UTC()), Reason: c.Why, Pack: c.Pack,
 				BeforeRelease: c.Auto == fogvm.AutoRelease, ReplacedBy: c.ReplacedBy,
 			})
 		}
 	}
 	for _, d := range g.vms.AsideDisks() {
 		if slot, ok := SlotOf(d.VM, instance); ok {
-			since, until := d.Since.UTC(), d.Until.UTC()
 			out = append(out, api.Disk{
 				Slot: slot, Name: d.Incarnation, State: api.DiskAside, Bytes: d.Bytes, Used: d.Used, HasData: true,
-				Since: &since, Until: &until, Reason: d.Why, Pack: d.Pack, Undone: d.Why == fogvm.WhyUndone,
+				Since: new(d.Since.UTC()), Until: new(d.Until.UTC()), Reason: d.Why, Pack: d.Pack, Undone: d.Why == fogvm.WhyUndone,
 			})
 		}
 	}
@@ -184,21 +185,4 @@ func leftVolumes(owner stmt.Key, all []fogvm.UnusedVolumes) (out []api.LeftVolum
 		})
 	}
 	return out
-}
-
-// safelyRestoredVMs reports a restore only once a takeover would find its data.
-type safelyRestoredVMs struct {
-	SharedVMs
-	isUnsafe func(id string) bool
-}
-
-// List is like Manager.List.
-func (v safelyRestoredVMs) List() []fogvm.Status {
-	list := v.Manager.List()
-	for i, s := range list {
-		if s.Restored != "" && v.isUnsafe(s.ID) {
-			list[i].Restored = ""
-		}
-	}
-	return list
 }
