@@ -11,6 +11,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 	"github.com/formthefog/formation/p2p/fair"
 )
 
@@ -30,18 +31,14 @@ var (
 // PeerListener turns libp2p streams into connections for an http.Server. At the limit, the peer
 // with the most streams loses one to a peer with fewer.
 type PeerListener struct {
-	conns   chan *servedConn
-	done    chan struct{}
-	once    sync.Once
+	*sitelink.Queue
 	refused func(from peer.ID, reason string, err error)
 	slots   *fair.Semaphore
 }
 
 // NewPeerListener returns a listener that reports each stream that it refuses.
 func NewPeerListener(refused func(from peer.ID, reason string, err error)) *PeerListener {
-	return &PeerListener{
-		conns: make(chan *servedConn), done: make(chan struct{}), refused: refused, slots: fair.New(maxAPIStreams, maxAPIStreamsPerPeer),
-	}
+	return &PeerListener{Queue: sitelink.NewQueue(peerListenerAddr{}), refused: refused, slots: fair.New(maxAPIStreams, maxAPIStreamsPerPeer)}
 }
 
 // servedConn is one API stream. It records its peer and signals when it is closed.
@@ -86,11 +83,7 @@ func (l *PeerListener) HandleStream(ctx context.Context, from peer.ID, c net.Con
 		return
 	}
 	defer l.slots.Release(slot)
-	select {
-	case l.conns <- s:
-	case <-l.done:
-		return
-	case <-ctx.Done():
+	if !l.Push(s) {
 		return
 	}
 	select {
@@ -109,25 +102,7 @@ func (l *PeerListener) HandleStream(ctx context.Context, from peer.ID, c net.Con
 	}
 }
 
-// Accept waits for the next stream.
-func (l *PeerListener) Accept() (net.Conn, error) {
-	select {
-	case c := <-l.conns:
-		return c, nil
-	case <-l.done:
-		return nil, net.ErrClosed
-	}
-}
-
-// Close ends Accept.
-func (l *PeerListener) Close() error {
-	l.once.Do(func() { close(l.done) })
-	return nil
-}
-
-// Addr names the listener in logs.
-func (l *PeerListener) Addr() net.Addr { return peerListenerAddr{} }
-
+// peerListenerAddr names the listener in logs.
 type peerListenerAddr struct{}
 
 func (peerListenerAddr) Network() string { return "libp2p" }

@@ -54,12 +54,14 @@ func NewQueue(addr net.Addr) *Queue {
 	return &Queue{addr: addr, conns: make(chan net.Conn), closed: make(chan struct{})}
 }
 
-// Push waits until Accept has returned c. If the Queue is closed first, it closes c.
-func (q *Queue) Push(c net.Conn) {
+// Push waits until Accept has returned c. If the Queue is closed first, it closes c and returns false.
+func (q *Queue) Push(c net.Conn) bool {
 	select {
 	case q.conns <- c:
+		return true
 	case <-q.closed:
 		_ = c.Close() // nobody will serve it
+		return false
 	}
 }
 
