@@ -73,7 +73,7 @@ func (g *Ingress) newProxy() http.Handler {
 	return &httputil.ReverseProxy{
 		Rewrite:    rewriteRequest,
 		Transport:  retryingTransport{g},
-		BufferPool: &bufferPool{},
+		BufferPool: sitelink.Buffers,
 		ErrorLog:   slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if r.Context().Err() != nil {
@@ -95,19 +95,6 @@ func (g *Ingress) newProxy() http.Handler {
 		},
 	}
 }
-
-type bufferPool struct{ pool sync.Pool }
-
-const bufferSize = 32 << 10
-
-func (b *bufferPool) Get() []byte {
-	if p, ok := b.pool.Get().(*[bufferSize]byte); ok {
-		return p[:]
-	}
-	return make([]byte, bufferSize)
-}
-
-func (b *bufferPool) Put(p []byte) { b.pool.Put((*[bufferSize]byte)(p)) }
 
 // newTransport returns a transport to backends: HTTP/2 for gRPC, or HTTP/1, which all apps support.
 func (g *Ingress) newTransport(http2 bool) http.RoundTripper {

@@ -6,8 +6,9 @@ import (
 	"net"
 	"net/http"
 	"net/http/httputil"
-	"sync"
 	"time"
+
+	"github.com/formthefog/formation/internal/protocol/sitelink"
 )
 
 // link is the gate's end of a connection that needs a password. It has its own connections to the guest,
@@ -24,7 +25,7 @@ type linkKey struct{}
 func newLink(c net.Conn, l *lock, dial Dial, log *slog.Logger) *link {
 	k := &link{Conn: c, lock: l, http1: newTransport(dial, false), http2: newTransport(dial, true)}
 	k.proxy = httputil.ReverseProxy{
-		Rewrite: rewriteRequest, Transport: k, FlushInterval: -1, BufferPool: buffers{}, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
+		Rewrite: rewriteRequest, Transport: k, FlushInterval: -1, BufferPool: sitelink.Buffers, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		// The ingress must see the failure, so that it tries another replica.
 		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 	}
@@ -86,12 +87,3 @@ func refuse(w http.ResponseWriter, status int, text string) {
 	w.Header().Set("Cache-Control", "no-store")
 	http.Error(w, text, status)
 }
-
-const bufferSize = 32 << 10
-
-var bufferPool = sync.Pool{New: func() any { return new([bufferSize]byte) }}
-
-type buffers struct{}
-
-func (buffers) Get() []byte  { return bufferPool.Get().(*[bufferSize]byte)[:] }
-func (buffers) Put(p []byte) { bufferPool.Put((*[bufferSize]byte)(p)) }

@@ -41,6 +41,18 @@ func NeedsHTTP2(r *http.Request) bool {
 	return r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc")
 }
 
+// Buffers is the pool of the proxies in front of apps.
+var Buffers httputil.BufferPool = bufferPool{}
+
+type bufferPool struct{}
+
+const bufferSize = 32 << 10
+
+var freeBuffers = sync.Pool{New: func() any { return new([bufferSize]byte) }}
+
+func (bufferPool) Get() []byte  { return freeBuffers.Get().(*[bufferSize]byte)[:] }
+func (bufferPool) Put(p []byte) { freeBuffers.Put((*[bufferSize]byte)(p)) }
+
 // Queue is a listener for connections whose start somebody else has read.
 type Queue struct {
 	addr   net.Addr
