@@ -105,7 +105,7 @@ func (d *Doctor) Check(ctx context.Context) []api.Check {
 		out = append(out, offer.ToolChecks()...)
 	}
 	out = append(out, d.cfg.ConfidentialCheck())
-	show, at := d.cfg.State.View().ShowNode, d.currentConnectivity()
+	show, at := d.cfg.State.View().ShowNode, d.readConnectivity()
 	if at.problem == "" { // otherwise that problem already explains why the node makes no decisions
 		out = append(out, stateCheck(d.cfg.State.Recovered(), d.cfg.State.HasLostState(), d.cfg.Planner.Undecided(), at.peers))
 	}

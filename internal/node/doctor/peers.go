@@ -2,15 +2,20 @@ package doctor
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/node/membership"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/p2p"
 )
 
 // For startupGrace, doctor only advises waiting while a node finds its peers and synchronises.
@@ -30,17 +35,6 @@ type connectivity struct {
 	renew              string   // how to get another ticket
 	dialErrors         []error
 	uptime             time.Duration
-}
-
-// isRefusedAsNonMember reports whether any peer refuses this node as not a member.
-func (d *Doctor) isRefusedAsNonMember() bool {
-	return d.cfg.Identity.Admission != nil && d.cfg.Node.IsRefusedWith(codes.NodeNotMember)
-}
-
-func (d *Doctor) currentConnectivity() connectivity {
-	r := d.readConnectivity()
-	r.refusedAsNonMember, r.uptime = d.isRefusedAsNonMember(), time.Since(d.cfg.Started)
-	return r
 }
 
 func peersCheck(r connectivity) api.Check {
@@ -99,12 +93,7 @@ const clockFailSkew = 5 * time.Minute
 // clockCheck compares wall clocks. If most peers differ, it blames this node.
 func clockCheck(seen []peerReport, now time.Time, show func(stmt.Key) string) api.Check {
 	c := api.Check{Name: "clock", State: "ok", Detail: "no peer to compare with"}
-	var off []peerReport
-	for _, w := range seen {
-		if w.skew.Abs() > maxClockSkew {
-			off = append(off, w)
-		}
-	}
+	off := lists.Filter(seen, func(w peerReport) bool { return w.skew.Abs() > maxClockSkew })
 	if len(seen) > 0 {
 		c.Detail = fmt.Sprintf("within %s of %s", maxClockSkew, phrase.Count(len(seen), "peer"))
 	}
@@ -129,4 +118,78 @@ func clockCheck(seen []peerReport, now time.Time, show func(stmt.Key) string) ap
 	c.Detail += fmt.Sprintf("; %d of %d peers differ, so this host's clock is wrong", len(off), len(seen))
 	c.Fix = "set the clock of this host: timedatectl set-ntp true"
 	return c
+}
+
+// dialCauses are the known reasons why a node gets no connection, the most telling first. libp2p keeps
+// only the texts of their errors.
+var dialCauses = []struct {
+	matches     func(error) bool
+	detail, fix string
+}{
+	{p2p.IsClockError, "the clocks of this host and of a peer differ by an hour or more",
+		"set the clock that is wrong (timedatectl set-ntp true), and restart formd there"},
+	{func(err error) bool { return errors.Is(err, p2p.ErrRefused) || errors.Is(err, p2p.ErrNoNetwork) }, "the program at that address is not in this network",
+		"check the address, and that both nodes have the same ticket, or the same --network, --mesh-prefix and --mesh-zone"},
+	{hasText("peer id mismatch"), "a node with another key listens at that address", ""},
+	{hasText("connection refused"), "the host answers, but nothing listens on that port", ""},
+	{hasText("network is unreachable", "no route to host", "no good addresses"), "this host has no route to that address", ""},
+	{hasText("timeout", "deadline exceeded"), "the attempts time out, as when a firewall drops them", ""},
+}
+
+func hasText(texts ...string) func(error) bool {
+	return func(err error) bool {
+		return slices.ContainsFunc(texts, func(text string) bool { return strings.Contains(err.Error(), text) })
+	}
+}
+
+// explainAlone says why a node without peers has none, and what to do.
+func (r connectivity) explainAlone() (detail, fix string) {
+	switch {
+	case len(r.refusals) > 0:
+		return "a peer refuses this node: " + phrase.Refusal(r.refusals[0]), r.renew
+	case r.others <= 0 && len(r.bootstrap) == 0:
+		return "this node knows no address of another node, and an open network has no other way to find one outside the LAN",
+			"unless this is the first node, start formd with --bootstrap and an address from another node's ready line"
+	case r.others <= 0:
+		detail = "no other node answers at the addresses from the ticket or --bootstrap: " + strings.Join(r.bootstrap[:min(len(r.bootstrap), 4)], ", ")
+		fix = "check that formd runs there and that its port is reachable from here; if they are gone, restart with a new ticket: formd run --join TICKET"
+	default:
+		detail = "no connection to any of " + phrase.Count(r.others, "other node")
+		fix = "check the network, and that the ports of those nodes are reachable"
+	}
+	for _, cause := range dialCauses {
+		if slices.ContainsFunc(r.dialErrors, cause.matches) {
+			return detail + " (" + cause.detail + ")", cmp.Or(cause.fix, fix)
+		}
+	}
+	return detail, fix
+}
+
+// readConnectivity describes the contact of a node with its network.
+func (d *Doctor) readConnectivity() connectivity {
+	m, node := d.cfg.Membership, d.cfg.Node
+	r := connectivity{
+		joining: m.AwaitsAdmission(), open: d.cfg.Identity.IsOpenNetwork(), renew: m.RenewHint(),
+		peers: len(node.Peers()), others: membership.CountOtherNodes(d.cfg.State.View(), d.cfg.Identity.NodeKey()), bootstrap: d.cfg.Identity.BootstrapAddrs(),
+		refusals: node.RefusalReasons(), dialErrors: node.DialErrors(), uptime: time.Since(d.cfg.Started),
+		refusedAsNonMember: d.cfg.Identity.Admission != nil && node.IsRefusedWith(codes.NodeNotMember),
+	}
+	r.problem, r.fix = m.DescribeProblem()
+	return r
+}
+
+// expectsPeers is false only for the first node of a network with a root key.
+func (r connectivity) expectsPeers() bool { return r.open || r.others > 0 || len(r.bootstrap) > 0 }
+
+// DescribeAlone returns why the node is not part of its network and what to do, or "" if it is.
+func (d *Doctor) DescribeAlone() string {
+	r := d.readConnectivity()
+	detail, fix := r.problem, r.fix
+	if detail == "" && r.peers == 0 && r.expectsPeers() {
+		detail, fix = r.explainAlone()
+	}
+	if detail == "" {
+		return ""
+	}
+	return detail + "; " + fix
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/membership"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -35,12 +36,7 @@ func swarmChecks(w plan.World, closed []stmt.Key, show func(stmt.Key) string) (o
 // votersCheck reports the instance that lacks voters most: first one that has lost its majority,
 // then the one with the most voters missing.
 func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check {
-	var lacking []plan.VoterHealth
-	for _, e := range list {
-		if e.Lost() || e.Away() > 0 {
-			lacking = append(lacking, e)
-		}
-	}
+	lacking := lists.Filter(list, func(e plan.VoterHealth) bool { return e.Lost() || e.Away() > 0 })
 	if len(lacking) == 0 {
 		return api.Check{Name: "voters", State: "ok", Detail: "the voters of " + phrase.Count(len(list), "instance") + " are available"}
 	}
