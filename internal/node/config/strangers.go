@@ -5,18 +5,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/spf13/pflag"
 )
-
-func bindStrangerFlags(fs *pflag.FlagSet, c *Config) {
-	fs.Var(&c.StrangerSendSpeed, "stranger-send-speed", "bytes per second that the guests of strangers may send together (0: no limit)")
-	fs.Var(&c.StrangerReceiveSpeed, "stranger-receive-speed", "bytes per second that the guests of strangers may receive together (0: no limit)")
-	fs.IntVar(&c.StrangerConnections, "stranger-connections", c.StrangerConnections, "new outgoing connections, UDP flows and DNS queries per second of the guests of strangers together (0: no limit)")
-	fs.Var(&c.StrangerDiskSpeed, "stranger-disk-speed", "bytes per second that the guests of strangers may read and write together (0: no limit)")
-	fs.IntVar(&c.StrangerDiskOps, "stranger-disk-ops", c.StrangerDiskOps, "reads and writes per second of the guests of strangers together (0: no limit)")
-	fs.StringArrayVar(&c.StrangerClosedPorts, "stranger-closed-ports", c.StrangerClosedPorts, "outgoing ports that are closed for the guests of strangers, such as 25,465, or none (repeatable)")
-}
 
 const maxClosedPorts = 32
 

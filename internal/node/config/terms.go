@@ -8,21 +8,11 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/spf13/pflag"
-
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // maxContact is the most bytes of Config.Contact that nodes show.
 const maxContact = 120
-
-func bindTermsFlags(fs *pflag.FlagSet, c *Config) {
-	fs.IntVar(&c.ReserveCPUs, "reserve-cpus", c.ReserveCPUs, "offered cores that only the instances of this node's operators may use")
-	fs.Var(&c.ReserveMemory, "reserve-memory", "offered memory that only the instances of this node's operators may use")
-	fs.Var(&c.ReserveDisk, "reserve-disk", "offered disk that only the instances of this node's operators may use")
-	fs.StringVar(&c.MaxPerOwner, "max-per-owner", c.MaxPerOwner, "the most that any other owner may use here, such as replicas=4,cpus=4,memory=4G,disk=50G")
-	fs.StringVar(&c.Contact, "contact", c.Contact, "how owners can reach this node's operator, such as an email address; every member sees it")
-}
 
 func (c Config) validateTerms(bad func(key, format string, args ...any)) {
 	if c.ReserveCPUs < 0 || c.ReserveCPUs > 4096 {

@@ -126,6 +126,19 @@ func ParseNetworks(words []string) ([]netip.Prefix, error) {
 	return out, nil
 }
 
+// ParseBackupNetworks parses networks of the form ADDRESS/BITS, or single addresses. Unlike ParseNetworks,
+// it accepts loopback and IPv6, because the node itself connects.
+func ParseBackupNetworks(words []string) (out []netip.Prefix, err error) {
+	for _, w := range words {
+		p, err := parseNetwork(w)
+		if err != nil || p != p.Masked() {
+			return nil, fmt.Errorf("%q is neither an address nor a network such as 10.1.0.0/16", w)
+		}
+		out = append(out, p)
+	}
+	return out, nil
+}
+
 // checkHostPort accepts off and host:port.
 func checkHostPort(s string) error {
 	if s == Off {
