@@ -32,28 +32,21 @@ func (s *Own) TicketAddrs() []string {
 // other node, then the second of each, and so on. It drops invalid addresses.
 func interleaveAddrs(own []string, others [][]string) []string {
 	own = usableAddrs(own)
-	out := slices.Clone(own[:min(len(own), ownTicketAddrs)])
+	first := min(len(own), ownTicketAddrs)
+	out := slices.Clone(own[:first])
 	for i, addrs := range others {
 		others[i] = usableAddrs(addrs)
 	}
 	slices.SortStableFunc(others, func(a, b []string) int { return cmp.Compare(len(b), len(a)) })
-	for round := 0; len(out) < stmt.MaxBootstrap; round++ {
-		more := false
+	for round := 0; len(others) > 0 && round < len(others[0]); round++ {
 		for _, addrs := range others {
-			if round < len(addrs) && len(out) < stmt.MaxBootstrap {
-				out, more = append(out, addrs[round]), true
+			if round < len(addrs) {
+				out = append(out, addrs[round])
 			}
 		}
-		if !more {
-			break
-		}
 	}
-	for _, a := range own[min(len(own), ownTicketAddrs):] {
-		if len(out) < stmt.MaxBootstrap {
-			out = append(out, a)
-		}
-	}
-	return out
+	out = append(out, own[first:]...)
+	return out[:min(len(out), stmt.MaxBootstrap)]
 }
 
 // usableAddrs drops invalid addresses, and also loopback addresses unless no others remain.
