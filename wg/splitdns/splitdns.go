@@ -19,7 +19,6 @@ package splitdns
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -140,8 +139,8 @@ func (r *Resolver) Set(ctx context.Context, w Want) (by string, err error) {
 }
 
 func (r *Resolver) applyMethod(ctx context.Context, m resolverMethod, w Want) error {
-	if err := r.writeState(stateRecord{Method: m.name, Interface: w.Interface}); err != nil {
-		return err
+	if err := jsonfile.Write(r.cfg.State, stateRecord{Method: m.name, Interface: w.Interface}); err != nil {
+		return fmt.Errorf("write the state file: %w", err)
 	}
 	err := m.set(ctx, r.cfg.Etc, w)
 	if err != nil {
@@ -178,13 +177,6 @@ type stateRecord struct {
 // maxStateSize limits the state file, in bytes.
 const maxStateSize = 4096
 
-func (r *Resolver) writeState(rec stateRecord) error {
-	if err := jsonfile.Write(r.cfg.State, rec); err != nil {
-		return fmt.Errorf("write the state file: %w", err)
-	}
-	return nil
-}
-
 func (r *Resolver) readState() (rec stateRecord, err error) {
 	info, err := os.Stat(r.cfg.State)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -193,12 +185,8 @@ func (r *Resolver) readState() (rec stateRecord, err error) {
 	if err == nil && info.Size() > maxStateSize {
 		err = fmt.Errorf("the file is too large: %d bytes", info.Size())
 	}
-	var b []byte
 	if err == nil {
-		b, err = os.ReadFile(r.cfg.State)
-	}
-	if err == nil {
-		err = json.Unmarshal(b, &rec)
+		err = jsonfile.Read(r.cfg.State, &rec)
 	}
 	if err == nil {
 		err = checkInterface(rec.Interface)

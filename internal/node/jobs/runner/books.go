@@ -1,7 +1,6 @@
 package runner
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -19,7 +18,6 @@ import (
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // An instance's folder has the ledgers of its jobs in one file, and a file for the output of each run.
@@ -84,30 +82,23 @@ func (r *Runner) updateLedger(i Instance, job string, change func(ledger.Ledger)
 	if b.ledgers[job] = l; !b.isDirty {
 		return l, nil
 	}
-	text, err := json.Marshal(b.ledgers)
-	if err == nil {
-		err = r.writeFile(i.Spec.ID, bookFile, text)
-	}
+	err := r.writeFile(i.Spec.ID, bookFile, b.ledgers)
 	if b.isDirty = err != nil; err != nil {
 		return l, fmt.Errorf("its node cannot record runs: %w", err)
 	}
 	return l, nil
 }
 
-func (r *Runner) writeFile(instance, name string, text []byte) error {
+func (r *Runner) writeFile(instance, name string, v any) error {
 	dir := filepath.Join(r.cfg.Dir, instance)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	return whole.Write(filepath.Join(dir, name), text, 0o600)
+	return jsonfile.Write(filepath.Join(dir, name), v)
 }
 
 func (r *Runner) saveOutput(instance, run string, a guestwire.JobAnswer) error {
-	text, err := json.Marshal(api.JobOutput{Output: a.Output, Dropped: max(a.Dropped, 0)})
-	if err != nil {
-		return err
-	}
-	return r.writeFile(instance, run+outputSuffix, text)
+	return r.writeFile(instance, run+outputSuffix, api.JobOutput{Output: a.Output, Dropped: max(a.Dropped, 0)})
 }
 
 func (r *Runner) loadOutput(instance, run string) (out api.JobOutput, err error) {
