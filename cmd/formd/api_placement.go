@@ -61,8 +61,7 @@ func (p *placement) Explain(v *crdt.View, s crdt.Spec) api.Explain {
 			slot.Holder = &w.Keeper
 		}
 		if w.Due != 0 {
-			due := int64(max(0, w.Due-e.Now).Seconds())
-			slot.Due = &due
+			slot.Due = new(int64(max(0, w.Due-e.Now).Seconds()))
 		}
 		out.Slots = append(out.Slots, slot)
 	}

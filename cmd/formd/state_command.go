@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/identity"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -212,12 +213,9 @@ func newDumpLine(f crdt.Found) dumpLine {
 	}
 	d.ID, d.Kind, d.Author, d.Epoch, d.Seq = hex.EncodeToString(st.ID[:]), st.Kind, &st.Author, st.Epoch, st.Seq
 	if st.Time != 0 {
-		at := time.Unix(st.Time, 0).UTC()
-		d.Time = &at
+		d.Time = new(time.Unix(st.Time, 0).UTC())
 	}
-	for _, dep := range st.Deps {
-		d.Deps = append(d.Deps, hex.EncodeToString(dep[:]))
-	}
+	d.Deps = lists.Map(st.Deps, func(dep stmt.ID) string { return hex.EncodeToString(dep[:]) })
 	var body map[string]any
 	if err := stmt.Unmarshal(st.Body, &body); err != nil {
 		d.Error = errors.Join(f.Err, err).Error()

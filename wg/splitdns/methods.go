@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -27,10 +28,8 @@ func usesResolved(ctx context.Context, etc string) bool {
 	if !hasCommand("resolvectl") || runCommand(ctx, "", "resolvectl", "dns") != nil {
 		return false
 	}
-	for _, s := range readNameservers(etc) {
-		if s == "127.0.0.53" || s == "127.0.0.54" {
-			return true
-		}
+	if servers := readNameservers(etc); slices.Contains(servers, "127.0.0.53") || slices.Contains(servers, "127.0.0.54") {
+		return true
 	}
 	// Treat an unreadable file as empty.
 	b, _ := os.ReadFile(filepath.Join(etc, "nsswitch.conf"))

@@ -32,6 +32,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/jsonfile"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Config contains the paths that a [Resolver] uses.
@@ -98,15 +99,12 @@ var (
 
 // Manual returns instructions for the user, for when Set returns [ErrUnsupported].
 func (r *Resolver) Manual(w Want) string {
-	servers := make([]string, len(w.Servers))
-	for i, s := range w.Servers {
-		servers[i] = fmt.Sprintf("server=/%s/%s", w.Domains[0], s)
-	}
+	servers := lists.Join(w.Servers, " ", func(s netip.Addr) string { return fmt.Sprintf("server=/%s/%s", w.Domains[0], s) })
 	const inForm = "names work in form itself; for other programs install systemd-resolved"
 	if usesNetworkManager(r.cfg.Etc) {
-		return inForm + ", which NetworkManager then uses, or have NetworkManager run dnsmasq (dns=dnsmasq in [main] of NetworkManager.conf) and put into /etc/NetworkManager/dnsmasq.d/form.conf: " + strings.Join(servers, " ")
+		return inForm + ", which NetworkManager then uses, or have NetworkManager run dnsmasq (dns=dnsmasq in [main] of NetworkManager.conf) and put into /etc/NetworkManager/dnsmasq.d/form.conf: " + servers
 	}
-	return inForm + " or resolvconf, or tell dnsmasq: " + strings.Join(servers, " ")
+	return inForm + " or resolvconf, or tell dnsmasq: " + servers
 }
 
 // Set routes queries as w describes, and replaces any earlier setting. It returns the name of the

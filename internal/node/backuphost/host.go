@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/series"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/backupjobs"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/guests"
@@ -160,12 +161,9 @@ func whyBackupWaits(spec crdt.Spec, claim crdt.Claim, vm fogvm.Status, isProject
 func hasOnlySettings(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == "" && s.Replicas > 1 }
 
 // CheckpointNames implements backupjobs.Host.
-func (b *Host) CheckpointNames(vm string) (names []string, err error) {
+func (b *Host) CheckpointNames(vm string) ([]string, error) {
 	list, err := b.cfg.VMs.Checkpoints(vm)
-	for _, c := range list {
-		names = append(names, c.Name)
-	}
-	return names, err
+	return lists.Map(list, func(c fogvm.Checkpoint) string { return c.Name }), err
 }
 
 // DropCheckpoint implements backupjobs.Host.

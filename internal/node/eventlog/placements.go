@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/history"
 )
 
@@ -172,11 +173,8 @@ func (c placementChange) noteFormer(spec *crdt.Spec, former crdt.Claim, s *slotP
 	}
 }
 
-func nodesOf(claims []crdt.Claim) (nodes []stmt.Key) {
-	for _, c := range claims {
-		nodes = append(nodes, c.Node)
-	}
-	return nodes
+func nodesOf(claims []crdt.Claim) []stmt.Key {
+	return lists.Map(claims, func(c crdt.Claim) stmt.Key { return c.Node })
 }
 
 // newestExcept returns the claim with the highest generation among those of other nodes.

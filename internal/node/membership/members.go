@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
 )
 
@@ -48,10 +49,7 @@ func RaiseBudgetHint(member stmt.Key, budget uint64) string {
 
 // SummariseKeys names at most three keys and counts the rest.
 func SummariseKeys(keys []stmt.Key, show func(stmt.Key) string) string {
-	var words []string
-	for _, k := range keys[:min(len(keys), 3)] {
-		words = append(words, show(k))
-	}
+	words := lists.Map(keys[:min(len(keys), 3)], show)
 	if n := len(keys) - len(words); n > 0 {
 		words = append(words, fmt.Sprintf("%d more", n))
 	}

@@ -15,6 +15,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -71,8 +72,9 @@ type Mesh struct {
 
 	mu               sync.Mutex
 	stations         map[string]carrier.Station
-	device           wg.Key               // public key of host, or zero
-	hosts            map[string][]peer.ID // the hosts that "guests" and "device" talk to
+	device           wg.Key    // public key of host, or zero
+	guestHosts       []peer.ID // that the stations talk to
+	deviceHosts      []peer.ID // that the device talks to
 	sawFirstView     bool
 	interfaceRemoved bool
 	address4         netip.Addr      // claimed by the node
@@ -92,7 +94,7 @@ type Config struct {
 
 // New reads or creates the node's mesh key. Then call OpenPort, OpenDevice, Run and Close, in this order.
 func New(c Config) (_ *Mesh, err error) {
-	m := &Mesh{cfg: c, streamSlots: fair.New(maxMeshStreams, maxMeshStreamsPerPeer), hosts: map[string][]peer.ID{}, log: c.Logger.With("part", "mesh")}
+	m := &Mesh{cfg: c, streamSlots: fair.New(maxMeshStreams, maxMeshStreamsPerPeer), log: c.Logger.With("part", "mesh")}
 	if m.key, err = loadMeshKey(filepath.Join(c.Settings.Data, "mesh.key")); err != nil {
 		return nil, err
 	}
@@ -160,7 +162,7 @@ func (m *Mesh) openCarrier() (err error) {
 func (m *Mesh) setGuests(stations map[string]carrier.Station, hosts []peer.ID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.stations, m.hosts["guests"] = stations, hosts
+	m.stations, m.guestHosts = stations, hosts
 	m.updateCarrier()
 }
 
@@ -168,17 +170,13 @@ func (m *Mesh) setGuests(stations map[string]carrier.Station, hosts []peer.ID) {
 func (m *Mesh) setDevice(public wg.Key, hosts []peer.ID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.device, m.hosts["device"] = public, hosts
+	m.device, m.deviceHosts = public, hosts
 	m.updateCarrier()
 }
 
 // updateCarrier requires m.mu.
 func (m *Mesh) updateCarrier() {
-	var all []peer.ID
-	for _, ids := range m.hosts {
-		all = append(all, ids...)
-	}
-	m.carrier.SetHosts(all)
+	m.carrier.SetHosts(slices.Concat(m.guestHosts, m.deviceHosts))
 	device, stations := m.device, m.stations
 	if m.host != nil && m.host.deliver != nil && device != (wg.Key{}) {
 		stations = make(map[string]carrier.Station, len(m.stations)+1)

@@ -61,9 +61,8 @@ type meshNames struct {
 func newMeshNames(zone string, space wg.Space, iface string, address6 netip.Addr, resolver *splitdns.Resolver, log *slog.Logger) (*meshNames, error) {
 	n := &meshNames{zone: zone, space: space, iface: iface, address6: address6, resolver: resolver, log: log, linked: make(chan struct{})}
 	n.setCheck("warn", "the interface has no addresses yet", "")
-	nobody := ""
 	n.scopes.Store(&map[netip.Addr]string{})
-	n.own.Store(&nobody)
+	n.own.Store(new(""))
 	var err error
 	n.server, err = meshdns.New(meshdns.Config{Zone: zone, Reverse: []netip.Prefix{space.Prefix4(), space.Prefix6()},
 		Servers: []netip.Addr{address6}, Scope: n.scopeOfClient})
@@ -106,7 +105,6 @@ func (n *meshNames) scopeOfClient(asker netip.Addr) string {
 // setBook sets the names to serve, and the owner that a short name refers to for the host and for
 // each peer.
 func (n *meshNames) setBook(book *meshview.AddressBook, own stmt.Key, peers []meshview.Peer) {
-	label := scopeOf(own)
 	scopes := make(map[netip.Addr]string, 2*len(peers))
 	for _, p := range peers {
 		scopes[p.Address6] = scopeOf(p.Owner)
@@ -114,7 +112,7 @@ func (n *meshNames) setBook(book *meshview.AddressBook, own stmt.Key, peers []me
 			scopes[p.Address4] = scopeOf(p.Owner)
 		}
 	}
-	n.own.Store(&label)
+	n.own.Store(new(scopeOf(own)))
 	n.scopes.Store(&scopes)
 	n.mu.Lock()
 	n.book = book

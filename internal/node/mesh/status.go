@@ -3,9 +3,9 @@ package mesh
 import (
 	"fmt"
 	"net/netip"
-	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/carrier"
@@ -17,7 +17,7 @@ func (m *Mesh) Status() api.Mesh {
 	peers, overlaps := m.peers, m.overlaps
 	out := api.Mesh{
 		Key: m.key.PublicKey().String(), Address6: m.address6.String(), Port: int(m.socket.Port()), Guests: len(m.stations),
-		Overlaps: []string{}, Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Reason: m.interfaceProblem(),
+		Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Reason: m.interfaceProblem(),
 	}
 	if m.host != nil && !m.interfaceRemoved {
 		out.Interface = m.host.name
@@ -26,9 +26,7 @@ func (m *Mesh) Status() api.Mesh {
 		out.Address = m.address4.String()
 	}
 	m.mu.Unlock()
-	for _, p := range overlaps {
-		out.Overlaps = append(out.Overlaps, p.String())
-	}
+	out.Overlaps = lists.OrEmpty(lists.Map(overlaps, netip.Prefix.String))
 	paths := map[netip.AddrPort]carrier.Path{}
 	for _, p := range m.carrier.Paths() {
 		paths[carrier.Address(p.Host)] = p
@@ -59,8 +57,7 @@ func (m *Mesh) Status() api.Mesh {
 			w.Address = p.Address4.String()
 		}
 		if !s.Handshake.IsZero() {
-			at := s.Handshake.UTC()
-			w.Handshake = &at
+			w.Handshake = new(s.Handshake.UTC())
 		}
 		at := s.Endpoint
 		if p.Host != "" {
@@ -148,11 +145,7 @@ func (m *Mesh) Check() api.Check {
 	case m.linkErr != nil:
 		c.State, c.Detail, c.Fix = "fail", m.linkErr.Error(), "check ip address and ip route; formd retries every 30 seconds"
 	case len(m.overlaps) > 0:
-		var list []string
-		for _, p := range m.overlaps {
-			list = append(list, p.String())
-		}
-		c.State, c.Detail = "warn", "this host already routes these mesh addresses elsewhere: "+strings.Join(list, " ")
+		c.State, c.Detail = "warn", "this host already routes these mesh addresses elsewhere: "+lists.Join(m.overlaps, " ", netip.Prefix.String)
 		c.Fix = "peers in those ranges are still reachable at their IPv6 addresses; nothing else is affected"
 	default:
 		c.Detail = fmt.Sprintf("%s, %s, has %d peers", m.host.name, m.host.kind, len(m.peers))

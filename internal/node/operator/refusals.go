@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/events"
 	"github.com/formthefog/formation/internal/node/refusals"
@@ -28,11 +29,7 @@ const (
 
 // List implements api.Refusals.
 func (o *Service) List() []api.Refusal {
-	out := []api.Refusal{}
-	for _, e := range o.cfg.Refusals.Entries() {
-		out = append(out, convertRefusal(e))
-	}
-	return out
+	return lists.OrEmpty(lists.Map(o.cfg.Refusals.Entries(), convertRefusal))
 }
 
 func convertRefusal(e refusals.Entry) api.Refusal {

@@ -13,6 +13,7 @@ import (
 
 	ma "github.com/multiformats/go-multiaddr"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -93,10 +94,7 @@ func (n *siteResolver) isInOperatorDomain(name string) bool {
 
 func formatAddrs(at []netip.Addr) string {
 	const most = 4
-	var words []string
-	for _, a := range at[:min(len(at), most)] {
-		words = append(words, a.String())
-	}
+	words := lists.Map(at[:min(len(at), most)], netip.Addr.String)
 	if len(at) > most {
 		words = append(words, "…")
 	}

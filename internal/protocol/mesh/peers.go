@@ -65,9 +65,6 @@ func Hosts(peers []Peer) []peer.ID {
 // keeps an address that it has won. Otherwise it gets the first candidate that no other party holds, or the zero Addr if there is none.
 func (b *AddressBook) ChooseAddress4(node stmt.Key, has netip.Addr) netip.Addr {
 	self := policy.Party{Node: node}.Identity()
-	a, ok := b.space.Choose(self, has, func(a netip.Addr) bool { return b.IsTaken(a, self) })
-	if !ok {
-		return netip.Addr{}
-	}
+	a, _ := b.space.Choose(self, has, func(a netip.Addr) bool { return b.IsTaken(a, self) }) // zero if all are taken
 	return a
 }

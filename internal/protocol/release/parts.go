@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
@@ -105,10 +106,7 @@ func Copy(dst *crdt.Spec, src crdt.Spec, part Part) {
 			rules = append(rules, r)
 		}
 	}
-	dst.Domains = nil
-	for _, r := range rules {
-		dst.Domains = append(dst.Domains, r.String())
-	}
+	dst.Domains = lists.Map(rules, domain.Rule.String)
 }
 
 func copyEntries[V any](dst, src map[string]V, part Part, partOf func(string, V) Part) map[string]V {
