@@ -8,7 +8,7 @@ import (
 
 // clientLimiter limits connections or flows, in total and per client.
 type clientLimiter struct {
-	total, perClient int
+	total, perClient clientLimit
 	proxies          proxyRanges
 
 	mu       sync.Mutex
@@ -16,7 +16,12 @@ type clientLimiter struct {
 	byClient map[netip.Prefix]int
 }
 
-func newClientLimiter(total, each int) *clientLimiter {
+type clientLimit struct {
+	most   int
+	reason string // for the refusals that it causes
+}
+
+func newClientLimiter(total, each clientLimit) *clientLimiter {
 	return &clientLimiter{total: total, perClient: each, byClient: map[netip.Prefix]int{}}
 }
 
@@ -28,35 +33,22 @@ func clientOf(a net.Addr) netip.Prefix {
 		return netip.Prefix{} // all clients without an IP address count as one
 	}
 	ip := ap.Addr().Unmap().WithZone("")
-	bits := 64
-	if ip.Is4() {
-		bits = 32
-	}
-	return netip.PrefixFrom(ip, bits).Masked()
+	return netip.PrefixFrom(ip, min(64, ip.BitLen())).Masked()
 }
 
-// limitResult tells which limit refused a client, if any.
-type limitResult int
-
-const (
-	withinLimits limitResult = iota
-	overTotalLimit
-	overClientLimit
-)
-
-// tryAcquire reserves a slot for a client, unless a limit is reached.
-func (g *clientLimiter) tryAcquire(c netip.Prefix) limitResult {
+// tryAcquire reserves a slot for a client, or else returns the reason for its refusal.
+func (g *clientLimiter) tryAcquire(c netip.Prefix) (refusal string) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	switch {
-	case g.byClient[c] >= g.perClient && c != anyProxy:
-		return overClientLimit
-	case g.taken >= g.total:
-		return overTotalLimit
+	case g.byClient[c] >= g.perClient.most && c != anyProxy:
+		return g.perClient.reason
+	case g.taken >= g.total.most:
+		return g.total.reason
 	}
 	g.taken++
 	g.byClient[c]++
-	return withinLimits
+	return ""
 }
 
 func (g *clientLimiter) release(c netip.Prefix) {
@@ -88,20 +80,16 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		who := l.clientOf(c.RemoteAddr())
-		switch l.limiter.tryAcquire(who) {
-		case withinLimits:
-			l.stats.addOpen(l.kind, 1)
-			return &limitedConn{Conn: c, release: sync.OnceFunc(func() {
-				l.limiter.release(who)
-				l.stats.addOpen(l.kind, -1)
-			})}, nil
-		case overClientLimit:
-			l.stats.countRefusal(refusedConnsOfOne)
-		case overTotalLimit:
-			l.stats.countRefusal(refusedConns)
+		if refusal := l.limiter.tryAcquire(who); refusal != "" {
+			l.stats.countRefusal(refusal)
+			_ = c.Close() // the client is refused anyway
+			continue
 		}
-		// The client is refused anyway.
-		_ = c.Close()
+		l.stats.addOpen(l.kind, 1)
+		return &limitedConn{Conn: c, release: sync.OnceFunc(func() {
+			l.limiter.release(who)
+			l.stats.addOpen(l.kind, -1)
+		})}, nil
 	}
 }
 

@@ -180,13 +180,14 @@ func New(c Config) (*Ingress, error) {
 		return nil, errors.New("ingress: HTTPS without certificates")
 	}
 	c.Limits.setDefaults()
+	connsOfOne := clientLimit{c.Limits.ConnsOfOne, refusedConnsOfOne}
 	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), requestSlots: make(chan struct{}, c.Limits.Requests),
-		stats: newCounters(), limiter: newClientLimiter(c.Limits.Conns, c.Limits.ConnsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
+		stats: newCounters(), limiter: newClientLimiter(clientLimit{c.Limits.Conns, refusedConns}, connsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
 		sites: map[string]*service{}, ports: map[Port]*service{}, replaced: make(chan struct{}),
 		wakeGuests: make(chan struct{}, 1), guestOrders: map[string]*guestOrders{}}
 	g.plain, g.grpc = g.newTransport(false), g.newTransport(true)
 	g.proxy = g.newProxy()
-	g.limiter.proxies, g.proxied = c.TrustedProxies, newClientLimiter(math.MaxInt, c.Limits.ConnsOfOne)
+	g.limiter.proxies, g.proxied = c.TrustedProxies, newClientLimiter(clientLimit{math.MaxInt, refusedConns}, connsOfOne)
 	return g, nil
 }
 

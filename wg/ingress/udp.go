@@ -62,7 +62,8 @@ type flow struct {
 }
 
 func (g *Ingress) newUDPProxy(pc net.PacketConn, p Port) *udpProxy {
-	return &udpProxy{Ingress: g, pc: pc, port: p, limiter: newClientLimiter(g.cfg.Limits.Flows, g.cfg.Limits.FlowsOfOne), byClient: map[netip.AddrPort]*flow{}}
+	limiter := newClientLimiter(clientLimit{g.cfg.Limits.Flows, refusedFlows}, clientLimit{g.cfg.Limits.FlowsOfOne, refusedFlowsOfOne})
+	return &udpProxy{Ingress: g, pc: pc, port: p, limiter: limiter, byClient: map[netip.AddrPort]*flow{}}
 }
 
 // receiveLoop handles datagrams until the socket is closed or ctx ends.
@@ -106,12 +107,8 @@ func (f *udpProxy) flowFor(ctx context.Context, client netip.AddrPort, running *
 		return fl
 	}
 	who := clientOf(net.UDPAddrFromAddrPort(client))
-	switch f.limiter.tryAcquire(who) {
-	case overTotalLimit:
-		f.stats.countRefusal(refusedFlows)
-		return nil
-	case overClientLimit:
-		f.stats.countRefusal(refusedFlowsOfOne)
+	if refusal := f.limiter.tryAcquire(who); refusal != "" {
+		f.stats.countRefusal(refusal)
 		return nil
 	}
 	fl := &flow{queue: make(chan []byte, flowQueueSize)}

@@ -77,8 +77,8 @@ func (g *Ingress) withVisitor(next http.Handler) http.Handler {
 			r.RemoteAddr = at.String()
 			// A proxy's connections carry the requests of many clients, so the limit counts requests.
 			who := clientOf(net.TCPAddrFromAddrPort(at))
-			if g.proxied.tryAcquire(who) != withinLimits {
-				g.stats.countRefusal(refusedConnsOfOne)
+			if refusal := g.proxied.tryAcquire(who); refusal != "" {
+				g.stats.countRefusal(refusal)
 				w.Header().Set("Retry-After", "1")
 				http.Error(w, "too many requests at once from your address", http.StatusTooManyRequests)
 				return
