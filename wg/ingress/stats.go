@@ -132,9 +132,11 @@ func (g *Ingress) Sites() []string {
 	return slices.Sorted(maps.Keys(g.hosts))
 }
 
+// statusWriter notes the status and the size of a response.
 type statusWriter struct {
 	http.ResponseWriter
-	status int // 0: none yet
+	status int   // 0: none yet
+	bytes  int64 // of the body
 }
 
 // WriteHeader does not record a 1xx status, because the final status follows it.
@@ -149,7 +151,9 @@ func (w *statusWriter) Write(p []byte) (int, error) {
 	if w.status == 0 {
 		w.status = http.StatusOK
 	}
-	return w.ResponseWriter.Write(p)
+	n, err := w.ResponseWriter.Write(p)
+	w.bytes += int64(n)
+	return n, err
 }
 
 // Hijack is called by http.ResponseController when the protocol is switched.

@@ -89,7 +89,7 @@ func (g *Ingress) withVisitor(next http.Handler) http.Handler {
 			next.ServeHTTP(w, r)
 			return
 		}
-		sent, began := &sizeWriter{statusWriter: statusWriter{ResponseWriter: w}}, time.Now()
+		sent, began := &statusWriter{ResponseWriter: w}, time.Now()
 		whole := false // stays false if the proxy aborts, which it does by panicking
 		defer func() {
 			if v.site != nil {
@@ -106,17 +106,6 @@ func (g *Ingress) withVisitor(next http.Handler) http.Handler {
 func rewriteRequest(p *httputil.ProxyRequest) {
 	sitelink.RewriteRequest(p)
 	p.Out.Header.Set("X-Forwarded-Proto", VisitorOf(p.In).Scheme())
-}
-
-type sizeWriter struct {
-	statusWriter
-	bytes int64
-}
-
-func (w *sizeWriter) Write(p []byte) (int, error) {
-	n, err := w.statusWriter.Write(p)
-	w.bytes += int64(n)
-	return n, err
 }
 
 // proxyRanges are the addresses of trusted proxies.
