@@ -108,7 +108,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"wg/carrier", "parseGreeting", "FuzzGreeting", ""},
 	{"wg/carrier", "readFrame", "FuzzFrame", ""},
 	{"wg/carrier", "readAddr", "FuzzGreeting", ""},
-	{"wg/carrier", "parseEndpoint", "", "the operator's own, behind netip's parser"},
+	{"wg/carrier", "Bind.ParseEndpoint", "", "the operator's own, behind netip's parser"},
 	{"wg/embedded", "parseSegment", "FuzzAnswers", ""},
 	{"wg/embedded", "decodePeers", "", "output of the device in this process"},
 	{"wg/embedded", "decodeField", "", "as decodePeers"},

@@ -2,6 +2,7 @@ package carrier
 
 import (
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"sync"
@@ -126,11 +127,14 @@ func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
 
 // ParseEndpoint implements conn.Bind.
 func (b *Bind) ParseEndpoint(s string) (conn.Endpoint, error) {
-	e, err := parseEndpoint(s)
+	a, err := netip.ParseAddrPort(s)
 	if err != nil {
-		return nil, err // a nil *endpoint would be a non-nil Endpoint
+		return nil, fmt.Errorf("carrier: endpoint: %w", err)
 	}
-	return e, nil
+	if a = unmapped(a); IsHost(a) {
+		return &endpoint{to: a}, nil
+	}
+	return &endpoint{to: a, std: &conn.StdNetEndpoint{AddrPort: a}}, nil
 }
 
 // BatchSize implements conn.Bind.

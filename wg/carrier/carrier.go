@@ -318,14 +318,10 @@ func (c *Carrier) hostAt(at netip.AddrPort) *host {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if h := c.hosts[at]; h != nil {
-		return h
+	if id, ok := c.names[at]; ok {
+		return c.startSession(id, at)
 	}
-	id, ok := c.names[at]
-	if !ok {
-		return nil
-	}
-	return c.startSession(id, at)
+	return c.hosts[at] // it may have connected meanwhile
 }
 
 // startSession returns the host at the address at, and creates it if needed. It returns nil if

@@ -1,7 +1,6 @@
 package carrier
 
 import (
-	"fmt"
 	"net/netip"
 
 	"golang.zx2c4.com/wireguard/conn"
@@ -11,18 +10,6 @@ import (
 type endpoint struct {
 	to  netip.AddrPort
 	std *conn.StdNetEndpoint // includes the local source address; nil for hosts
-}
-
-func parseEndpoint(s string) (*endpoint, error) {
-	a, err := netip.ParseAddrPort(s)
-	if err != nil {
-		return nil, fmt.Errorf("carrier: endpoint: %w", err)
-	}
-	a = unmapped(a)
-	if IsHost(a) {
-		return &endpoint{to: a}, nil
-	}
-	return &endpoint{to: a, std: &conn.StdNetEndpoint{AddrPort: a}}, nil
 }
 
 func (e *endpoint) ClearSrc() {

@@ -28,7 +28,6 @@ type quicConn struct {
 
 	mu       sync.Mutex
 	closed   chan struct{}
-	isClosed bool
 	deadline time.Time     // read deadline; zero: none
 	changed  chan struct{} // closed when the deadline changes
 }
@@ -81,9 +80,9 @@ func (v *quicConn) ReadFrom(p []byte) (int, net.Addr, error) {
 // nextDatagram waits for a datagram. It returns the zero value if the deadline changes.
 func (v *quicConn) nextDatagram() (quicDatagram, error) {
 	v.mu.Lock()
-	deadline, changed, closed := v.deadline, v.changed, v.isClosed
+	deadline, changed := v.deadline, v.changed
 	v.mu.Unlock()
-	if closed {
+	if wakeup.IsClosed(v.closed) {
 		return quicDatagram{}, net.ErrClosed
 	}
 	var expired <-chan time.Time
@@ -140,18 +139,11 @@ func (v *quicConn) SetWriteBuffer(int) error { return nil }
 func (v *quicConn) Close() error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.isClosed {
+	if wakeup.IsClosed(v.closed) {
 		return v.opError("close", net.ErrClosed)
 	}
-	v.isClosed = true
 	close(v.closed)
 	return nil
-}
-
-func (v *quicConn) wasClosed() bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.isClosed
 }
 
 func (v *quicConn) SetDeadline(t time.Time) error { return v.SetReadDeadline(t) }

@@ -10,6 +10,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/wg/forward"
 )
@@ -28,8 +29,7 @@ type Socket struct {
 	handler atomic.Pointer[handler]
 
 	mu          sync.Mutex
-	bindOpen    bool // a Bind is reading
-	closed      bool
+	bindOpen    bool          // a Bind is reading
 	bindChanged chan struct{} // closed when bindOpen changes
 }
 
@@ -82,7 +82,7 @@ func (s *Socket) ListenUDP(network string, at *net.UDPAddr) (net.PacketConn, err
 	share := &s.quic[boolToInt(network == "udp6")]
 	v := newQUICConn(s, network == "udp6")
 	ours := v.local.IP.Equal(at.IP) && (at.Port == 0 || at.Port == int(s.port))
-	if old := share.Load(); !ours || s.closed || old != nil && !old.wasClosed() {
+	if old := share.Load(); !ours || wakeup.IsClosed(s.ended) || old != nil && !wakeup.IsClosed(old.closed) {
 		c, err := net.ListenUDP(network, at)
 		if err != nil {
 			return nil, err
@@ -96,11 +96,10 @@ func (s *Socket) ListenUDP(network string, at *net.UDPAddr) (net.PacketConn, err
 // Close closes the socket and stops its readers.
 func (s *Socket) Close() error {
 	s.mu.Lock()
-	if s.closed {
+	if wakeup.IsClosed(s.ended) {
 		s.mu.Unlock()
 		return nil
 	}
-	s.closed = true
 	close(s.ended)
 	s.mu.Unlock()
 	err := s.udp.Close()
@@ -113,7 +112,7 @@ func (s *Socket) setBindOpen(open bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.closed:
+	case wakeup.IsClosed(s.ended):
 		return net.ErrClosed
 	case open && s.bindOpen:
 		return conn.ErrBindAlreadyOpen

@@ -93,13 +93,11 @@ func (t *tunnel) close() {
 	})
 }
 
-// tryQueue takes ownership of b and queues it. It returns false if the queue is full.
-func (t *tunnel) tryQueue(b []byte) bool {
+// tryQueue takes ownership of b, and drops it if the queue is full.
+func (t *tunnel) tryQueue(b []byte) {
 	select {
 	case t.queue <- b:
-		return true
 	default:
-		return false
 	}
 }
 
@@ -107,23 +105,17 @@ func (t *tunnel) tryQueue(b []byte) bool {
 func (t *tunnel) writeLoop() error {
 	w := bufio.NewWriterSize(t.stream, streamBuffer)
 	for {
-		var b []byte
 		select {
 		case <-t.ended:
 			return nil
-		case b = <-t.queue:
-		default:
-			if err := w.Flush(); err != nil {
+		case b := <-t.queue:
+			err := writeFrame(w, b)
+			if err == nil && len(t.queue) == 0 {
+				err = w.Flush()
+			}
+			if err != nil {
 				return err
 			}
-			select {
-			case <-t.ended:
-				return nil
-			case b = <-t.queue:
-			}
-		}
-		if err := writeFrame(w, b); err != nil {
-			return err
 		}
 	}
 }
