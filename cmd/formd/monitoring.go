@@ -4,8 +4,11 @@ import (
 	"net/http"
 	"net/http/pprof"
 
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/internal/node/doctor"
 	"github.com/formthefog/formation/internal/node/metrics"
+	"github.com/formthefog/formation/internal/node/usage/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -42,4 +45,17 @@ func pprofHandler() http.Handler {
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return mux
+}
+
+func (d *formd) openUsage() error {
+	boot, err := boottime.ID()
+	d.usage = ledger.New(ledger.Config{
+		Path: d.dataPath("usage.db"), Key: d.id.Key, Network: d.id.Network(), Host: d.vms,
+		Describe: func(instance string) (string, stmt.Key) {
+			spec, _ := d.state.View().Instance(instance)
+			return spec.Name, spec.Owner
+		},
+		Now: d.now, Uptime: boottime.Now, Boot: boot, Logger: d.log.With("part", "usage"),
+	})
+	return err
 }

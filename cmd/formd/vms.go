@@ -1,8 +1,18 @@
 package main
 
 import (
+	"context"
+	"errors"
+	"io/fs"
+	"net/netip"
+	"os"
+
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/abuse"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/node/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/tools"
@@ -40,4 +50,63 @@ func (d *formd) mostVolumeBytes(id string, has fogvm.Size) uint64 {
 
 func (d *formd) sharedVMs() guests.SharedVMs {
 	return guests.SharedVMs{Manager: d.vms, Share: d.terms.DiskShare, HasLimits: d.cfg.MaxPerOwner != ""}
+}
+
+// bridgeConfig returns the bridge on which the operators' guests get a second network card, or nil.
+func (d *formd) bridgeConfig(mesh netip.Prefix) *fogvm.Bridge {
+	if d.cfg.VMNet != "bridge" || d.cfg.VMDriver != fogvm.DriverQEMU {
+		return nil
+	}
+	return &fogvm.Bridge{Name: d.cfg.Bridge, Mesh: mesh, Serves: func(owner string) bool {
+		k, err := stmt.ParseKey(owner)
+		return err == nil && d.terms.IsOperator(k)
+	}}
+}
+
+// checkBridge refuses an unusable bridge before anything is created. The mesh prefix of an existing
+// or joined network is checked later, when it is known.
+func (d *formd) checkBridge() error {
+	var mesh netip.Prefix
+	if _, err := os.Stat(d.dataPath("network.json")); errors.Is(err, fs.ErrNotExist) && d.cfg.Join == "" {
+		mesh = d.cfg.Settings().Full().Prefix4
+	}
+	if b := d.bridgeConfig(mesh); b != nil {
+		return bridgeProblem(b.Check())
+	}
+	return nil
+}
+
+// bridgeProblem converts a bridge error to a Problem with a hint.
+func bridgeProblem(err error) error {
+	if e, ok := errors.AsType[*fogvm.BridgeError](err); ok {
+		return api.Problemf(api.ExitUsage, "vm-net: %s", e.Problem).WithHint(e.Hint)
+	}
+	return err
+}
+
+// openStrangerPolicy opens the log of flows, and returns the rules for the guests of strangers.
+func (d *formd) openStrangerPolicy() (*fogvm.StrangerPolicy, error) {
+	closed, err := config.ParseClosedPorts(d.cfg.StrangerClosedPorts)
+	if err != nil {
+		return nil, usageProblem(err)
+	}
+	if d.flows, err = flowlog.Open(d.dataPath("flows"), d.log.With("part", "flows")); err != nil {
+		return nil, err
+	}
+	c := d.cfg
+	rates := fogvm.Rates{SendSpeed: uint64(c.StrangerSendSpeed), ReceiveSpeed: uint64(c.StrangerReceiveSpeed), Connections: uint64(c.StrangerConnections),
+		DiskSpeed: uint64(c.StrangerDiskSpeed), DiskOperations: uint64(c.StrangerDiskOps)}
+	d.strangerLimits = api.StrangerLimits{SendSpeed: rates.SendSpeed, ReceiveSpeed: rates.ReceiveSpeed, Connections: rates.Connections,
+		DiskSpeed: rates.DiskSpeed, DiskOperations: rates.DiskOperations}
+	for _, port := range closed {
+		d.strangerLimits.ClosedPorts = append(d.strangerLimits.ClosedPorts, int(port))
+	}
+	return &fogvm.StrangerPolicy{Limits: fogvm.Limits{Rates: rates, ClosedPorts: closed}, Flows: d.flows, IsStranger: func(owner string) bool {
+		k, err := stmt.ParseKey(owner)
+		return err != nil || !d.terms.IsOperator(k)
+	}}, nil
+}
+
+func (d *formd) findFlows(ctx context.Context, q api.FlowQuery) (api.FlowReport, error) {
+	return abuse.Find(ctx, d.flows, q)
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/backuphost"
 	"github.com/formthefog/formation/internal/node/guests"
 	"github.com/formthefog/formation/internal/node/jobs/runner"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -85,4 +86,12 @@ func (d *formd) describeJobInstances(v *crdt.View, specs ...crdt.Spec) (list []r
 		list = append(list, runner.Describe(world, s, slots))
 	}
 	return list
+}
+
+func (d *formd) openBackups() (err error) {
+	d.backups, err = backuphost.New(backuphost.Config{
+		Settings: d.cfg, Key: d.id.Key, State: d.state, Planner: d.rec, VMs: d.sharedVMs(), Secrets: d.secrets, Store: d.store,
+		CheckPackUse: d.guard.CheckUse, Terms: d.terms, Record: d.recorder.Record, Logger: d.log.With("part", "backups"),
+	})
+	return err
 }
