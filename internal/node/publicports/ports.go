@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -24,6 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/node/serving"
 	"github.com/formthefog/formation/internal/node/sitegate"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/p2p/fair"
 )
 
@@ -172,4 +174,29 @@ func Request(ctx context.Context, c net.Conn, req api.PublicRequest) error {
 		err = reply.Err()
 	}
 	return errors.Join(err, c.SetDeadline(time.Time{}))
+}
+
+// passwordRuleOf requires a password if the spec or the secrets do. A delegate can change the spec but no
+// secret, and a node may learn either one first.
+func (p *Ports) passwordRuleOf(instance string) sitegate.Rule {
+	view := p.cfg.View()
+	spec, exists := view.Instance(instance)
+	isPassword := func(s crdt.Secret) bool { return s.Name == sitepass.SecretName }
+	if !exists || spec.Labels[sitepass.Label] == "" && !slices.ContainsFunc(view.Secrets(instance), isPassword) {
+		return sitegate.Rule{Deleted: !exists}
+	}
+	site, _ := policy.SitePort(&spec)
+	served := policy.AsServed(view, spec)
+	ports := slices.Concat(policy.DomainPorts(&spec), policy.DomainPorts(&served), []int{site.Number})
+	return sitegate.Rule{Required: true, Value: p.cfg.Secret(instance, sitepass.SecretName), SitePorts: ports}
+}
+
+// Run checks the passwords of sites until ctx ends.
+func (p *Ports) Run(ctx context.Context, views <-chan *crdt.View) error {
+	g, ctx := errgroup.WithContext(ctx)
+	g.Go(func() error { return p.gate.Run(ctx) })
+	for range views {
+		p.gate.Review()
+	}
+	return g.Wait()
 }
