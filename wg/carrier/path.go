@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Path describes how a host with a session is currently reached.
@@ -49,3 +51,16 @@ func (h *host) currentPath(now time.Duration) Path {
 
 // relayReporter is an optional interface of streams.
 type relayReporter interface{ Relayed() bool }
+
+// FindDirectPath starts looking for a direct path to a host, as sending a datagram would. It does not block:
+// call it repeatedly until proved is true. The host need not be listed in [Carrier.SetHosts].
+func (c *Carrier) FindDirectPath(id peer.ID) (at netip.AddrPort, proved bool) {
+	h := c.ensureSession(id)
+	if h == nil {
+		return netip.AddrPort{}, false
+	}
+	h.markUsed(c.cfg.Now())
+	wakeup.Send(c.wake)
+	r := h.route.Load()
+	return r.direct, r.direct.IsValid() && !r.stream
+}
