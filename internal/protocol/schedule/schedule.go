@@ -140,9 +140,6 @@ func renumberSunday(one string, step int) string {
 	return one
 }
 
-// Zone returns the schedule's time zone.
-func (s *Schedule) Zone() *time.Location { return s.zone }
-
 const day = 24 * 60 * 60
 
 // Next returns the first instant after t at which the schedule is due, or zero if there is none in 40 years.

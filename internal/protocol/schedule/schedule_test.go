@@ -40,14 +40,14 @@ func TestDueTimes(t *testing.T) {
 		{"0 0 29 2 */7", "", "2089-01-01 00:00", "29 00:00+00:00"}, // in 2128
 	} {
 		s := mustParse(t, c.cron, c.zone)
-		at, err := time.ParseInLocation("2006-01-02 15:04", c.from, s.Zone())
+		at, err := time.ParseInLocation("2006-01-02 15:04", c.from, s.zone)
 		if err != nil {
 			t.Fatal(err)
 		}
 		var got []string
 		for range strings.Count(c.want, ",") + 1 {
 			at = s.Next(at)
-			got = append(got, at.In(s.Zone()).Format("02 15:04-07:00"))
+			got = append(got, at.In(s.zone).Format("02 15:04-07:00"))
 		}
 		if text := strings.Join(got, ", "); text != c.want {
 			t.Errorf("%q in %s: got %s, want %s", c.cron, c.zone, text, c.want)
