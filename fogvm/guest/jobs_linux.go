@@ -2,7 +2,6 @@ package guest
 
 import (
 	"crypto/rand"
-	"errors"
 	"io"
 	"os"
 	"syscall"
@@ -47,22 +46,13 @@ func (a *agent) runJob(cmd process.Command, limit time.Duration, out io.Writer) 
 		return guestwire.JobAnswer{}, err
 	}
 	defer r.Close()
-	null, err := os.Open(os.DevNull)
-	if err != nil {
-		return guestwire.JobAnswer{}, errors.Join(err, w.Close())
-	}
-	cmd.Files = []*os.File{null, w, w}
+	cmd.Files = []*os.File{nil, w, w}
 	pid, exited, err := a.procs.Start(cmd)
-	null.Close()
 	w.Close()
 	if err != nil {
 		return guestwire.JobAnswer{}, err
 	}
-	copied := make(chan struct{})
-	go func() {
-		defer close(copied)
-		_, _ = io.Copy(out, r) // ends when r is closed on return
-	}()
+	finishCopy := process.CopyOutput(out, r, time.Second)
 	result := guestwire.JobAnswer{State: guestwire.JobExited}
 	select {
 	case status := <-exited:
@@ -83,10 +73,7 @@ func (a *agent) runJob(cmd process.Command, limit time.Duration, out io.Writer) 
 	}
 	process.KillGroup(pid, syscall.SIGKILL)
 	cmd.Group.Terminate(0)
-	select {
-	case <-copied:
-	case <-time.After(time.Second): // a process outside the groups has the pipe open
-	}
+	finishCopy()
 	return result, nil
 }
 

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/applog"
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/process"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -77,7 +76,7 @@ func superviseIn(t *testing.T, in *process.Cgroup, policy string, argv []string,
 	defer end()
 	var out lockedBuffer
 	var mu sync.Mutex
-	e := &supervisor{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + login.DefaultPath} }, out: &out, tail: applog.NewBuffer(applog.TailBytes),
+	e := &supervisor{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + login.DefaultPath} }, out: &out,
 		cmd: process.Command{Argv: argv, Dir: "/", As: currentAccount(), Group: in},
 		report: func(ev appEvent) {
 			mu.Lock()
@@ -169,7 +168,7 @@ func TestOnlyAProgramThatOutlastsItsGraceIsReported(t *testing.T) {
 			defer stop()
 			var out lockedBuffer
 			overdue := false
-			e := &supervisor{procs: startReaper(t), out: &out, tail: applog.NewBuffer(applog.TailBytes), overdue: func() { overdue = true },
+			e := &supervisor{procs: startReaper(t), out: &out, overdue: func() { overdue = true },
 				cmd: process.Command{Argv: []string{"sh", "-c", "trap '" + onTerm + "' TERM; echo up; while :; do sleep 0.01; done"},
 					Env: []string{"PATH=" + login.DefaultPath}, Dir: "/", As: currentAccount()}}
 			e.runOnce(ctx, func() time.Duration { return grace }, func() {

@@ -100,11 +100,6 @@ func (a *agent) runSSHChild(client *net.TCPConn, loggedIn func()) error {
 	if err != nil {
 		return err
 	}
-	null, err := os.Open(os.DevNull)
-	if err != nil {
-		return err
-	}
-	defer null.Close()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return err
@@ -112,7 +107,7 @@ func (a *agent) runSSHChild(client *net.TCPConn, loggedIn func()) error {
 	ours, theirs := os.NewFile(uintptr(pair[0]), "ssh child"), os.NewFile(uintptr(pair[1]), "agent")
 	defer ours.Close()
 	pid, _, err := a.procs.Start(process.Command{Argv: []string{toolPath(sshHelper)}, Dir: "/", As: login.Account{UID: sshUID, GID: sshUID},
-		Files: []*os.File{null, consoleFile(), consoleFile(), socket, theirs}})
+		Files: []*os.File{nil, consoleFile(), consoleFile(), socket, theirs}})
 	theirs.Close()
 	if err != nil {
 		return err

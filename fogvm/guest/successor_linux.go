@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/guest/process"
 	"github.com/formthefog/formation/internal/guest/unitfiles"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -144,7 +145,7 @@ func (e *supervisor) resumeRun(ctx context.Context, run savedRun, grace func() t
 		end.err = err
 		return end
 	}
-	finishCopy := e.copyOutput(r)
+	finishCopy := process.CopyOutput(e.out, r, process.LastOutputTime)
 	e.pid.Store(int64(run.PID))
 	foreground := slices.Contains(e.cmd.Group.ListPIDs(), run.PID)
 	runs := func() bool {

@@ -27,9 +27,8 @@ type supervisor struct {
 	cmd        process.Command
 	env        func() []string // returns the environment of the next start; nil: use cmd.env
 	policy     string
-	out        io.Writer      // entrypoint output, both streams; writes never fail
-	tail       *applog.Buffer // keeps the end of the output for reasons
-	pid        atomic.Int64   // of the latest run
+	out        io.Writer    // entrypoint output, both streams; writes never fail
+	pid        atomic.Int64 // of the latest run
 	report     func(appEvent)
 	stopSignal syscall.Signal // 0 means SIGTERM
 	// explain returns why a run ended, or "" if that is unknown. It may be nil.
@@ -161,7 +160,7 @@ func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, st
 		end.err = err
 		return end
 	}
-	finishCopy := e.copyOutput(r)
+	finishCopy := process.CopyOutput(e.out, r, process.LastOutputTime)
 	started()
 	var limit time.Time
 	killed := false
@@ -194,34 +193,8 @@ func (e *supervisor) reportOverdue(grace time.Duration) {
 	}
 }
 
-// copyOutput forwards the output of a run. finish closes r and returns the end of the output.
-func (e *supervisor) copyOutput(r *os.File) (finish func() string) {
-	copied := make(chan struct{})
-	go func() {
-		defer close(copied)
-		// The pipe ends when its last writer closes it. The destinations must never fail, or the
-		// application would block on the pipe.
-		_, _ = io.Copy(io.MultiWriter(e.out, e.tail), r)
-	}()
-	return func() string {
-		// Children that outlive the application may keep the pipe open, so wait only briefly.
-		select {
-		case <-copied:
-		case <-time.After(200 * time.Millisecond):
-		}
-		r.Close()
-		<-copied
-		return e.tail.TakeTail()
-	}
-}
-
 func (e *supervisor) startProcess(c process.Command, w *os.File) (pid int, exited <-chan syscall.WaitStatus, err error) {
-	null, err := os.Open(os.DevNull)
-	if err != nil {
-		return 0, nil, err
-	}
-	defer null.Close()
-	c.Files = []*os.File{null, w, w}
+	c.Files = []*os.File{nil, w, w}
 	if c.Image {
 		c = adaptEntrypoint(c)
 	}

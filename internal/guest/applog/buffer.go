@@ -22,16 +22,12 @@ type Buffer struct {
 	max     int
 	dropped int64
 	wake    chan struct{}
-	tail    []byte // the last bytes ever written, for failure reasons
 	sent    []byte // the last bytes that CopyTo took; see rewind
 	rewinds int
 }
 
 // resentBytes is how much output a new host gets again, because the old host may not have read it.
 const resentBytes = 64 << 10
-
-// TailBytes is enough for the last messages of a failing program, including a stack trace.
-const TailBytes = 4 << 10
 
 // NewBuffer returns a Buffer that keeps at most max unread bytes.
 func NewBuffer(max int) *Buffer {
@@ -44,10 +40,6 @@ func (r *Buffer) Write(p []byte) (int, error) {
 	if over := len(r.buf) - r.max; over > 0 {
 		r.dropped += int64(over)
 		r.buf = append(r.buf[:0], r.buf[over:]...)
-	}
-	r.tail = append(r.tail, p...)
-	if over := len(r.tail) - TailBytes; over > 0 {
-		r.tail = append(r.tail[:0], r.tail[over:]...)
 	}
 	r.mu.Unlock()
 	wakeup.Send(r.wake)
@@ -110,15 +102,6 @@ func lastLines(text []byte, n int) []byte {
 	return text[bytes.IndexByte(text[:n-1], '\n')+1:]
 }
 
-// TakeTail returns at most the last TailBytes that were written since the previous call.
-func (r *Buffer) TakeTail() string {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	s := string(r.tail)
-	r.tail = nil
-	return s
-}
-
 // Peek returns a copy of the buffered output, and how many bytes were dropped before it.
 func (r *Buffer) Peek() (text []byte, dropped int64) {
 	r.mu.Lock()
@@ -131,5 +114,5 @@ func (r *Buffer) Discard() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.dropped += int64(len(r.buf))
-	r.buf, r.tail = nil, nil
+	r.buf = nil
 }

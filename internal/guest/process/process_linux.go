@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/guest/applog"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/guest/login"
 )
 
@@ -75,7 +75,7 @@ type Command struct {
 	Env  []string
 	Dir  string
 	As   login.Account
-	// Files are the child's descriptors 0, 1, 2 and up.
+	// Files are the child's descriptors 0, 1, 2 and up. A nil file stands for /dev/null.
 	Files []*os.File
 	// TTY makes descriptor 0 the controlling terminal.
 	TTY bool
@@ -95,6 +95,12 @@ func (p *Reaper) Start(c Command) (pid int, exited <-chan syscall.WaitStatus, er
 	}
 	fds := make([]uintptr, len(c.Files))
 	for i, f := range c.Files {
+		if f == nil {
+			if f, err = os.Open(os.DevNull); err != nil {
+				return 0, nil, err
+			}
+			defer f.Close()
+		}
 		if err := grantPipeAccess(f, c); err != nil {
 			return 0, nil, fmt.Errorf("start %s: %w", c.Argv[0], err)
 		}
@@ -153,29 +159,44 @@ func (p *Reaper) RunForOutput(ctx context.Context, c Command) (output string, co
 		return "", 0, err
 	}
 	defer r.Close()
-	null, err := os.Open(os.DevNull)
-	if err != nil {
-		return "", 0, errors.Join(err, w.Close())
-	}
-	c.Files = []*os.File{null, w, w}
+	c.Files = []*os.File{nil, w, w}
 	pid, exited, err := p.Start(c)
-	if err := errors.Join(err, null.Close(), w.Close()); err != nil {
+	if err := errors.Join(err, w.Close()); err != nil {
 		return "", 0, err
 	}
 	stop := context.AfterFunc(ctx, func() { KillGroup(pid, syscall.SIGKILL) })
 	defer stop()
-	tail, copied := applog.NewBuffer(applog.TailBytes), make(chan struct{})
-	go func() {
-		defer close(copied)
-		_, _ = io.Copy(tail, r) // ends when r is closed on return
-	}()
+	finishCopy := CopyOutput(io.Discard, r, LastOutputTime)
 	code = ExitCode(<-exited)
 	KillGroup(pid, syscall.SIGKILL)
-	select {
-	case <-copied:
-	case <-time.After(200 * time.Millisecond): // a process that left the group has the pipe open
+	return finishCopy(), code, ctx.Err()
+}
+
+const (
+	// LastOutputTime is the usual limit for CopyOutput.
+	LastOutputTime = 200 * time.Millisecond
+	// tailBytes is enough for the last messages of a failing program, including a stack trace.
+	tailBytes = 4 << 10
+)
+
+// CopyOutput copies a program's output from the pipe r to w, which must never fail, or the program would block.
+// finish closes r, and returns the end of the output. Children that outlive the program may keep the pipe
+// open, so finish waits at most limit for them.
+func CopyOutput(w io.Writer, r *os.File, limit time.Duration) (finish func() string) {
+	tail, copied := &bounded.Tail{Max: tailBytes}, make(chan struct{})
+	go func() {
+		defer close(copied)
+		_, _ = io.Copy(io.MultiWriter(w, tail), r)
+	}()
+	return func() string {
+		select {
+		case <-copied:
+		case <-time.After(limit):
+		}
+		r.Close()
+		<-copied
+		return tail.String()
 	}
-	return tail.TakeTail(), code, ctx.Err()
 }
 
 // WatchOrphan returns a channel that delivers the exit status of an inherited child once. ok is
