@@ -69,25 +69,12 @@ func (m sshMachine) askPermission(r sshRequest) error {
 	return fmt.Errorf("the key is not authorised for %.40q", r.User)
 }
 
-func (m sshMachine) Run(ctx context.Context, p sshd.Program, s sshd.Streams) (int, error) {
+func (m sshMachine) Run(ctx context.Context, p sshd.Program, stdio guestwire.ExecIO) (int, error) {
 	stream, err := m.sendRequest(sshRequest{Run: &p})
 	if err != nil {
 		return 0, err
 	}
-	sizes := make(chan guestwire.WindowSize)
-	go func() {
-		for ctx.Err() == nil {
-			select {
-			case size := <-s.Resize:
-				select {
-				case sizes <- guestwire.WindowSize(size):
-				case <-ctx.Done():
-				}
-			case <-ctx.Done():
-			}
-		}
-	}()
-	return guestwire.RunExec(ctx, stream, guestwire.ExecIO{Stdin: s.Stdin, Stdout: s.Stdout, Stderr: s.Stderr, Resize: sizes, Signals: s.Signals})
+	return guestwire.RunExec(ctx, stream, stdio)
 }
 
 func (m sshMachine) sendRequest(r sshRequest) (net.Conn, error) {

@@ -180,7 +180,7 @@ func (l *sshLogin) serveRequest(stream net.Conn) error {
 // login shell, because /etc/profile would replace the image's PATH.
 func newLoginRequest(acc login.Account, p sshd.Program) guestwire.ExecRequest {
 	shell := findShell(acc)
-	req := guestwire.ExecRequest{Argv: []string{shell}, User: acc.Name, Workdir: "/", TTY: p.TTY, Size: guestwire.WindowSize(p.Size),
+	req := guestwire.ExecRequest{Argv: []string{shell}, User: acc.Name, Workdir: "/", TTY: p.TTY, Size: p.Size,
 		Env: append(slices.Clone(p.Env), "SHELL="+shell, "USER="+acc.Name, "LOGNAME="+acc.Name)}
 	if isFolder(acc.Home+"/") && (acc.UID == 0 || diagnose.FirstDeniedPath(acc.Home, acc) == "") {
 		req.Workdir = acc.Home

@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"io"
 	"math"
 	"strings"
 	"sync"
 
 	"golang.org/x/crypto/ssh"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Program is the program that a client asks for.
@@ -18,18 +19,7 @@ type Program struct {
 	SFTP    bool   // ServeSFTP instead of a shell
 	Env     []string
 	TTY     bool
-	Size    Size
-}
-
-// Size is a terminal's size in characters.
-type Size struct{ Rows, Cols uint16 }
-
-// Streams connect a program to its client.
-type Streams struct {
-	Stdin          io.Reader
-	Stdout, Stderr io.Writer
-	Resize         <-chan Size
-	Signals        <-chan byte // as Linux numbers them
+	Size    guestwire.WindowSize
 }
 
 var signalNumbers = map[string]byte{"HUP": 1, "INT": 2, "QUIT": 3, "KILL": 9, "USR1": 10, "USR2": 12, "TERM": 15}
@@ -38,7 +28,7 @@ var signalNumbers = map[string]byte{"HUP": 1, "INT": 2, "QUIT": 3, "KILL": 9, "U
 type session struct {
 	program Program
 	started bool
-	resize  chan Size
+	resize  chan guestwire.WindowSize
 	signals chan byte
 }
 
@@ -51,7 +41,7 @@ func serveSession(ctx context.Context, c ssh.NewChannel, m Machine) {
 	defer running.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s := &session{resize: make(chan Size, 1), signals: make(chan byte, 8)}
+	s := &session{resize: make(chan guestwire.WindowSize, 1), signals: make(chan byte, 8)}
 	for r := range requests {
 		if s.started {
 			reply(r, s.passEvent(r), nil)
@@ -119,13 +109,13 @@ func (s *session) passEvent(r *ssh.Request) bool {
 }
 
 // newSize replaces the 0×0 of a client without a terminal by the usual size.
-func newSize(rows, cols uint32) Size {
-	return Size{uint16(min(cmp.Or(rows, 24), math.MaxUint16)), uint16(min(cmp.Or(cols, 80), math.MaxUint16))}
+func newSize(rows, cols uint32) guestwire.WindowSize {
+	return guestwire.WindowSize{Rows: uint16(min(cmp.Or(rows, 24), math.MaxUint16)), Cols: uint16(min(cmp.Or(cols, 80), math.MaxUint16))}
 }
 
 func (s *session) runProgram(ctx context.Context, channel ssh.Channel, m Machine) {
 	defer channel.Close()
-	code, err := m.Run(ctx, s.program, Streams{channel, channel, channel.Stderr(), s.resize, s.signals})
+	code, err := m.Run(ctx, s.program, guestwire.ExecIO{Stdin: channel, Stdout: channel, Stderr: channel.Stderr(), Resize: s.resize, Signals: s.signals})
 	if err != nil {
 		code = 127
 		fmt.Fprintf(channel.Stderr(), "%v\r\n", err)

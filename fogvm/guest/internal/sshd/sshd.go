@@ -14,6 +14,8 @@ import (
 
 	"github.com/pkg/sftp"
 	"golang.org/x/crypto/ssh"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Machine is the system that clients log in to.
@@ -23,7 +25,7 @@ type Machine interface {
 	// LogIn is called once, when the client has proved that it has such a key.
 	LogIn(user string, key ssh.PublicKey) error
 	// Run runs a program as that user, and sends it SIGHUP when ctx ends.
-	Run(ctx context.Context, p Program, streams Streams) (code int, err error)
+	Run(ctx context.Context, p Program, stdio guestwire.ExecIO) (code int, err error)
 }
 
 // maxChannels bounds the sessions and forwarded connections that one client opens.
