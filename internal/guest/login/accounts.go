@@ -20,14 +20,7 @@ type Accounts struct {
 }
 
 // Account is one resolved line of passwd with its groups.
-type Account struct {
-	Name   string
-	UID    int
-	GID    int
-	Home   string
-	Shell  string
-	Groups []int // supplementary
-}
+type Account = run.Account
 
 var (
 	validUserName = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
@@ -159,11 +152,7 @@ func (a Accounts) LookupUser(name string) (Account, error) {
 
 // EntrypointAccount returns the account that runs the entrypoint and its health check.
 func (a Accounts) EntrypointAccount(cfg guestwire.Config) (Account, error) {
-	found, err := run.FindAccount(cmp.Or(cfg.User, cfg.EntrypointUser, "root"), a.Passwd, a.Group)
-	if err != nil {
-		return Account{}, err
-	}
-	return Account{Name: found.Name, UID: found.UID, GID: found.GID, Home: found.Home, Shell: found.Shell, Groups: found.Groups}, nil
+	return run.FindAccount(cmp.Or(cfg.User, cfg.EntrypointUser, "root"), a.Passwd, a.Group)
 }
 
 func splitLines(s string) []string {
