@@ -1,17 +1,15 @@
 package guest
 
 import (
-	"encoding/binary"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/vishvananda/netns"
-	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/guest/internal/nft"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -29,39 +27,40 @@ func (r serviceRules) install() error {
 	if err != nil {
 		return err
 	}
-	fromService, toService := matchLink(expr.MetaKeyIIFNAME, serviceLink), matchLink(expr.MetaKeyOIFNAME, serviceLink)
-	accept := []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}
+	fromService, toService := nft.MatchLink(expr.MetaKeyIIFNAME, serviceLink), nft.MatchLink(expr.MetaKeyOIFNAME, serviceLink)
+	fromMesh := nft.MatchLink(expr.MetaKeyIIFNAME, guestwire.MeshInterface)
 
 	incoming := t.addChain("incoming", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest)
 	for _, udp := range []bool{true, false} {
-		incoming(fromService, matchAddress(destinationOffset, hostPrefix(guestwire.Gateway)), matchPort(udp, 53), translate(expr.NATTypeDestNAT, r.resolver, 0))
+		incoming(fromService, matchDestination(guestwire.Gateway), nft.MatchPort(udp, 53), nft.Translate(expr.NATTypeDestNAT, r.resolver, 0))
 	}
-	incoming(fromService, accept)
-	incoming(matchAddress(destinationOffset, r.within), matchLink(expr.MetaKeyIIFNAME, guestwire.MeshInterface), accept)
+	incoming(fromService, nft.Accept)
+	incoming(nft.MatchAddress(nft.Destination, expr.CmpOpEq, r.within), fromMesh, nft.Accept)
 	for _, p := range r.ports {
-		incoming(matchPort(p.udp, p.port), translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
+		incoming(nft.MatchPort(p.udp, p.port), nft.Translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
 	}
 
 	if behindGate { // which dials the owner's ports from inside
 		local := t.addChain("local", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest)
 		for _, p := range r.ports {
-			local(matchAddress(destinationOffset, hostPrefix(guestwire.Address)), matchPort(p.udp, p.port), translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
+			local(matchDestination(guestwire.Address), nft.MatchPort(p.udp, p.port), nft.Translate(expr.NATTypeDestNAT, p.to.Addr(), p.to.Port()))
 		}
 	}
 
 	outgoing := t.addChain("outgoing", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
-	outgoing(toService, accept)
+	outgoing(toService, nft.Accept)
 	if r.mesh.IsValid() { // that interface also has the resolver's address
-		outgoing(fromService, matchLink(expr.MetaKeyOIFNAME, guestwire.MeshInterface), translate(expr.NATTypeSourceNAT, r.mesh, 0))
+		outgoing(fromService, nft.MatchLink(expr.MetaKeyOIFNAME, guestwire.MeshInterface), nft.Translate(expr.NATTypeSourceNAT, r.mesh, 0))
 	}
 	outgoing(fromService, []expr.Any{&expr.Masq{}})
 
 	// The VM is no router for others, such as the machines on a node's bridge.
 	forward := t.addChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter)
-	forward(fromService, accept)
-	forward(toService, matchLink(expr.MetaKeyIIFNAME, guestwire.MeshInterface), accept)
-	forward(toService, matchTranslated(), accept)
-	forward([]expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}})
+	forward(fromService, nft.Accept)
+	forward(toService, fromMesh, nft.Accept)
+	const sourceNAT, destinationNAT = 1 << 4, 1 << 5                                                // enum ip_conntrack_status
+	forward(toService, nft.MatchConnection(expr.CtKeySTATUS, sourceNAT|destinationNAT), nft.Accept) // both directions
+	forward(nft.Drop)
 	return t.commit()
 }
 
@@ -74,10 +73,10 @@ func redirectDockerResolver(space netns.NsHandle) error {
 	gateway := netip.MustParseAddr(guestwire.Gateway)
 	local := t.addChain("local", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest)
 	for _, udp := range []bool{true, false} {
-		local(matchAddress(destinationOffset, hostPrefix("127.0.0.11")), matchPort(udp, 53), translate(expr.NATTypeDestNAT, gateway, 0))
+		local(matchDestination("127.0.0.11"), nft.MatchPort(udp, 53), nft.Translate(expr.NATTypeDestNAT, gateway, 0))
 	}
 	outgoing := t.addChain("outgoing", nftables.ChainTypeNAT, nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource)
-	outgoing(matchAddress(sourceOffset, netip.MustParsePrefix("127.0.0.0/8")), matchAddress(destinationOffset, hostPrefix(guestwire.Gateway)), []expr.Any{&expr.Masq{}})
+	outgoing(nft.MatchAddress(nft.Source, expr.CmpOpEq, netip.MustParsePrefix("127.0.0.0/8")), matchDestination(guestwire.Gateway), []expr.Any{&expr.Masq{}})
 	return t.commit()
 }
 
@@ -112,59 +111,7 @@ func (t ruleTable) commit() error {
 	return nil
 }
 
-// The offsets of the addresses in an IPv4 header.
-const (
-	sourceOffset      = 12
-	destinationOffset = 16
-)
-
-func hostPrefix(address string) netip.Prefix { return netip.MustParsePrefix(address + "/32") }
-
-func equals(data []byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data} }
-
-func masked(mask []byte) expr.Any {
-	return &expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: mask, Xor: make([]byte, 4)}
-}
-
-// matchLink matches the interfaces whose name begins with prefix.
-func matchLink(key expr.MetaKey, prefix string) []expr.Any {
-	return []expr.Any{&expr.Meta{Key: key, Register: 1}, equals([]byte(prefix))}
-}
-
-func matchAddress(offset uint32, p netip.Prefix) []expr.Any {
-	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4},
-		masked(net.CIDRMask(p.Bits(), 32)), equals(p.Addr().AsSlice()),
-	}
-}
-
-// matchPort matches a destination port.
-func matchPort(udp bool, port int) []expr.Any {
-	protocol := byte(unix.IPPROTO_TCP)
-	if udp {
-		protocol = unix.IPPROTO_UDP
-	}
-	return []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, equals([]byte{protocol}),
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2}, equals(binary.BigEndian.AppendUint16(nil, uint16(port))),
-	}
-}
-
-// matchTranslated matches both directions of the connections that a rule has translated.
-func matchTranslated() []expr.Any {
-	const sourceNAT, destinationNAT = 1 << 4, 1 << 5 // enum ip_conntrack_status
-	return []expr.Any{
-		&expr.Ct{Key: expr.CtKeySTATUS, Register: 1}, masked(binary.NativeEndian.AppendUint32(nil, sourceNAT|destinationNAT)),
-		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
-	}
-}
-
-// translate changes a connection's address, and its port unless that is 0.
-func translate(kind expr.NATType, to netip.Addr, port uint16) []expr.Any {
-	load := []expr.Any{&expr.Immediate{Register: 1, Data: to.AsSlice()}}
-	nat := &expr.NAT{Type: kind, Family: unix.NFPROTO_IPV4, RegAddrMin: 1}
-	if port != 0 {
-		load, nat.RegProtoMin = append(load, &expr.Immediate{Register: 2, Data: binary.BigEndian.AppendUint16(nil, port)}), 2
-	}
-	return append(load, nat)
+// matchDestination matches the packets for one address.
+func matchDestination(address string) []expr.Any {
+	return nft.MatchAddress(nft.Destination, expr.CmpOpEq, netip.MustParsePrefix(address+"/32"))
 }

@@ -3,7 +3,6 @@ package firewall
 import (
 	"encoding/binary"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
 
@@ -12,6 +11,7 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/guest/internal/nft"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -32,9 +32,9 @@ func (r Rules) install() (err error) {
 		return fmt.Errorf("create the table: %w", err)
 	}
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: tableName}
-	addChain := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority nftables.ChainPriority) func(...match) {
+	addChain := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority nftables.ChainPriority) func(...[]expr.Any) {
 		chain := owner.AddChain(&nftables.Chain{Name: name, Table: table, Type: kind, Hooknum: hook, Priority: &priority})
-		return func(parts ...match) {
+		return func(parts ...[]expr.Any) {
 			owner.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: slices.Concat(parts...)})
 			if err == nil { // one at a time, because the answers for many ports would overflow the socket
 				err = owner.Flush()
@@ -43,49 +43,49 @@ func (r Rules) install() (err error) {
 	}
 	own, gateway := netip.MustParsePrefix(guestwire.Address+"/32"), netip.MustParsePrefix(guestwire.Gateway+"/32")
 	private := []netip.Prefix{r.Mesh, guestwire.ServiceRange(r.Mesh)}
-	notIPv4, isIPv4 := matchMeta(expr.MetaKeyNFPROTO, expr.CmpOpNeq, unix.NFPROTO_IPV4), matchMeta(expr.MetaKeyNFPROTO, expr.CmpOpEq, unix.NFPROTO_IPV4)
-	unmarked := matchMeta(expr.MetaKeyMARK, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, forwarderMark)...)
+	notIPv4, isIPv4 := nft.MatchMeta(expr.MetaKeyNFPROTO, expr.CmpOpNeq, unix.NFPROTO_IPV4), nft.MatchMeta(expr.MetaKeyNFPROTO, expr.CmpOpEq, unix.NFPROTO_IPV4)
+	unmarked := nft.MatchMeta(expr.MetaKeyMARK, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, forwarderMark)...)
 
 	// After connection tracking, and before the addresses of services are translated.
 	incoming := addChain("incoming", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -150)
-	fromCard := matchMeta(expr.MetaKeyIIFNAME, expr.CmpOpEq, []byte("eth")...) // also cards that the host adds
-	incoming(fromCard, notIPv4, drop)
-	incoming(fromCard, matchAddress(destination, expr.CmpOpNeq, own), drop)
+	fromCard := nft.MatchLink(expr.MetaKeyIIFNAME, "eth") // also cards that the host adds
+	incoming(fromCard, notIPv4, nft.Drop)
+	incoming(fromCard, nft.MatchAddress(nft.Destination, expr.CmpOpNeq, own), nft.Drop)
 	for _, p := range private {
-		incoming(fromCard, matchAddress(source, expr.CmpOpEq, p), drop)
+		incoming(fromCard, nft.MatchAddress(nft.Source, expr.CmpOpEq, p), nft.Drop)
 	}
 	const redirect = 5
-	incoming(fromCard, matchProtocol(unix.IPPROTO_ICMP), matchTransport(0, redirect), drop)
-	incoming(fromCard, matchAnswer, accept)
-	incoming(fromCard, matchPort(guestwire.Port{Port: guestwire.MeshPort, Proto: "udp"}), accept)
+	incoming(fromCard, nft.MatchTransport(unix.IPPROTO_ICMP, 0, redirect), nft.Drop)
+	incoming(fromCard, matchAnswer, nft.Accept)
+	incoming(fromCard, matchPort(guestwire.Port{Port: guestwire.MeshPort, Proto: "udp"}), nft.Accept)
 	for _, p := range r.Ports {
 		if p.Public {
-			incoming(fromCard, matchPort(p), accept)
+			incoming(fromCard, matchPort(p), nft.Accept)
 		}
 	}
-	incoming(fromCard, drop)
+	incoming(fromCard, nft.Drop)
 	if r.Locked {
-		fromMesh := matchMeta(expr.MetaKeyIIFNAME, expr.CmpOpEq, []byte(guestwire.MeshInterface+"\x00")...)
-		incoming(fromMesh, matchAnswer, accept)
+		fromMesh := nft.MatchLink(expr.MetaKeyIIFNAME, guestwire.MeshInterface+"\x00")
+		incoming(fromMesh, matchAnswer, nft.Accept)
 		for _, p := range r.Ports {
-			incoming(fromMesh, matchPort(p), accept)
+			incoming(fromMesh, matchPort(p), nft.Accept)
 		}
-		incoming(fromMesh, drop)
+		incoming(fromMesh, nft.Drop)
 	}
 
 	// After all addresses are translated.
 	outgoing := addChain("outgoing", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, 200)
-	toCard := matchMeta(expr.MetaKeyOIFNAME, expr.CmpOpEq, []byte("eth")...)
-	outgoing(toCard, notIPv4, drop)
-	outgoing(toCard, matchAddress(source, expr.CmpOpNeq, own), drop)
+	toCard := nft.MatchLink(expr.MetaKeyOIFNAME, "eth")
+	outgoing(toCard, notIPv4, nft.Drop)
+	outgoing(toCard, nft.MatchAddress(nft.Source, expr.CmpOpNeq, own), nft.Drop)
 	for _, p := range private {
-		outgoing(toCard, matchAddress(destination, expr.CmpOpEq, p), drop)
+		outgoing(toCard, nft.MatchAddress(nft.Destination, expr.CmpOpEq, p), nft.Drop)
 	}
 	queries := addChain("queries", nftables.ChainTypeNAT, nftables.ChainHookOutput, -110)
 	for _, proto := range []string{"udp", "tcp"} {
-		query := slices.Concat(isIPv4, matchAddress(destination, expr.CmpOpEq, gateway), matchPort(guestwire.Port{Port: 53, Proto: proto}), unmarked)
+		query := slices.Concat(isIPv4, nft.MatchAddress(nft.Destination, expr.CmpOpEq, gateway), matchPort(guestwire.Port{Port: 53, Proto: proto}), unmarked)
 		queries(query, toForwarder)
-		outgoing(toCard, query, drop) // from a service or a container, which the hook above does not see
+		outgoing(toCard, query, nft.Drop) // from a service or a container, which the hook above does not see
 	}
 	return err
 }
@@ -116,56 +116,9 @@ func createOwnedTable(c *netlink.Conn) error {
 	return err
 }
 
-type match = []expr.Any
-
-// The offsets of the addresses in an IPv4 header.
-const source, destination = 12, 16
-
 var (
-	accept = match{&expr.Verdict{Kind: expr.VerdictAccept}}
-	drop   = match{&expr.Verdict{Kind: expr.VerdictDrop}}
-
-	matchAnswer = match{
-		&expr.Ct{Key: expr.CtKeySTATE, Register: 1}, mask(binary.NativeEndian.AppendUint32(nil, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)),
-		compare(expr.CmpOpNeq, make([]byte, 4)),
-	}
-	toForwarder = match{
-		&expr.Immediate{Register: 1, Data: []byte{127, 0, 0, 1}}, &expr.Immediate{Register: 2, Data: binary.BigEndian.AppendUint16(nil, forwarderPort)},
-		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1, RegProtoMin: 2},
-	}
+	matchAnswer = nft.MatchConnection(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)
+	toForwarder = nft.Translate(expr.NATTypeDestNAT, netip.MustParseAddr("127.0.0.1"), forwarderPort)
 )
 
-func compare(op expr.CmpOp, data []byte) expr.Any { return &expr.Cmp{Op: op, Register: 1, Data: data} }
-
-func mask(bits []byte) expr.Any {
-	return &expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: bits, Xor: make([]byte, 4)}
-}
-
-// matchMeta compares the first bytes of a value.
-func matchMeta(key expr.MetaKey, op expr.CmpOp, data ...byte) match {
-	return match{&expr.Meta{Key: key, Register: 1}, compare(op, data)}
-}
-
-func matchAddress(offset uint32, op expr.CmpOp, p netip.Prefix) match {
-	return match{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4},
-		mask(net.CIDRMask(p.Bits(), 32)), compare(op, p.Masked().Addr().AsSlice()),
-	}
-}
-
-func matchProtocol(protocol byte) match {
-	return matchMeta(expr.MetaKeyL4PROTO, expr.CmpOpEq, protocol)
-}
-
-func matchTransport(offset uint32, data ...byte) match {
-	return match{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: uint32(len(data))}, compare(expr.CmpOpEq, data)}
-}
-
-// matchPort matches a destination port.
-func matchPort(p guestwire.Port) match {
-	protocol := byte(unix.IPPROTO_TCP)
-	if p.Proto == "udp" {
-		protocol = unix.IPPROTO_UDP
-	}
-	return slices.Concat(matchProtocol(protocol), matchTransport(2, binary.BigEndian.AppendUint16(nil, uint16(p.Port))...))
-}
+func matchPort(p guestwire.Port) []expr.Any { return nft.MatchPort(p.Proto == "udp", p.Port) }
