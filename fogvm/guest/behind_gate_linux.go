@@ -9,9 +9,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
 	"strconv"
-	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -78,7 +76,7 @@ func (b BehindGate) runInit() (guestwire.Power, error) {
 	if err := json.NewDecoder(gate).Decode(&order); err != nil { // a key keeper waits here for good
 		return guestwire.Power{}, fmt.Errorf("the gate has ended: %w", err)
 	}
-	found, err := findMappedDisks("/sys")
+	found, err := findDisks("/sys")
 	if err == nil {
 		err = enterRoot(found, layerMounts{}, log)
 	}
@@ -177,26 +175,6 @@ func awaitLastStatus() {
 		_, _ = io.Copy(io.Discard, gate)
 		gate.Close()
 	}
-}
-
-// findMappedDisks is findDisks for the devices that the gate has mapped. Their serials follow from signed
-// statements, and not from the host.
-func findMappedDisks(sys string) (map[string]string, error) {
-	names, err := filepath.Glob(filepath.Join(sys, "block/dm-*/dm/name"))
-	if err != nil {
-		return nil, err
-	}
-	found := map[string]string{}
-	for _, file := range names {
-		name, err := os.ReadFile(file)
-		if err != nil {
-			return nil, err
-		}
-		if serial, ok := strings.CutPrefix(strings.TrimSpace(string(name)), guestwire.MappedPrefix); ok {
-			found[serial] = "/dev/" + filepath.Base(filepath.Dir(filepath.Dir(file)))
-		}
-	}
-	return found, nil
 }
 
 // endAllButGate is endAllProcesses for a confidential guest.

@@ -74,25 +74,29 @@ func loadModule(path string) error {
 }
 
 // findDisks maps serial to device for the virtio disks whose driver is up. sys is the sysfs mount.
+//
+// Behind a gate, it finds the devices that the gate has mapped instead. Their serials follow from signed
+// statements, and not from the host.
 func findDisks(sys string) (map[string]string, error) {
+	pattern, serialFile, prefix := "block/vd*", "/serial", ""
 	if behindGate {
-		return findMappedDisks(sys)
+		pattern, serialFile, prefix = "block/dm-*", "/dm/name", guestwire.MappedPrefix
 	}
-	serials, err := filepath.Glob(filepath.Join(sys, "block/vd*/serial"))
+	files, err := filepath.Glob(filepath.Join(sys, pattern, serialFile))
 	if err != nil {
 		return nil, err
 	}
-	out := map[string]string{}
-	for _, s := range serials {
-		data, err := os.ReadFile(s)
+	found := map[string]string{}
+	for _, file := range files {
+		text, err := os.ReadFile(file)
 		if err != nil {
 			return nil, err
 		}
-		if serial := strings.TrimSpace(string(data)); serial != "" {
-			out[serial] = "/dev/" + filepath.Base(filepath.Dir(s))
+		if serial, ok := strings.CutPrefix(strings.TrimSpace(string(text)), prefix); ok && serial != "" {
+			found[serial] = "/dev/" + filepath.Base(strings.TrimSuffix(file, serialFile))
 		}
 	}
-	return out, nil
+	return found, nil
 }
 
 // countBusDisks counts the virtio disks on the PCI bus, including those without a driver yet.
