@@ -202,14 +202,7 @@ func (n *serviceNetwork) syncRules(pids map[string]int) error {
 // findOpenPorts lists the TCP ports that others can reach in the network namespace of a process. A
 // process that has ended has none.
 func findOpenPorts(pid int) []int {
-	var all []health.Listener
-	for _, table := range []string{"tcp", "tcp6"} {
-		if f, err := os.Open(fmt.Sprintf("/proc/%d/net/%s", pid, table)); err == nil {
-			part, _ := health.ReadListeners(f)
-			all = append(all, part...)
-			f.Close()
-		}
-	}
+	all, _ := health.FindTCPListenersIn(fmt.Sprintf("/proc/%d/net", pid))
 	return health.PortsOf(slices.DeleteFunc(all, func(l health.Listener) bool { return l.At.Addr().IsLoopback() }))
 }
 
@@ -257,24 +250,7 @@ func choosePortOwners(services []guestwire.Service, addresses map[string]netip.A
 
 // openGate serves GatePort until ctx ends.
 func (n *serviceNetwork) openGate(ctx context.Context) error {
-	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: guestwire.GatePort})
-	if err != nil {
-		return err
-	}
-	context.AfterFunc(ctx, func() { l.Close() })
-	go func() {
-		for {
-			client, err := l.AcceptTCP()
-			if errors.Is(err, net.ErrClosed) {
-				return
-			} else if err != nil {
-				time.Sleep(time.Second) // until memory or descriptors are free again
-				continue
-			}
-			go n.passGate(client)
-		}
-	}()
-	return nil
+	return listenTCP(ctx, guestwire.GatePort, func(error) {}, func(client *net.TCPConn) { go n.passGate(client) })
 }
 
 // passGate serves one client, which sees any error as the end of its connection.

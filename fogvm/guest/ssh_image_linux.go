@@ -54,38 +54,51 @@ func (a *agent) startImageSSH(cfg guestwire.Config) error {
 	a.hostKey = public
 	a.mu.Unlock()
 	for _, port := range sshPorts(cfg) {
-		l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: port})
-		if err != nil {
+		if err := a.listenSSH(port); err != nil {
 			return err
 		}
-		context.AfterFunc(a.appCtx, func() { l.Close() })
-		go a.acceptSSH(l)
 	}
 	return nil
 }
 
-func (a *agent) acceptSSH(l *net.TCPListener) {
+// listenSSH serves SSH on a port until the application stops.
+func (a *agent) listenSSH(port int) error {
 	logins := make(chan struct{}, maxLogins)
-	for {
-		client, err := l.AcceptTCP()
-		if errors.Is(err, net.ErrClosed) {
-			return
-		}
-		if err != nil {
-			a.log.Warn("ssh", "err", err)
-			time.Sleep(time.Second) // until memory or descriptors are free again
-			continue
-		}
+	warn := func(err error) { a.log.Warn("ssh", "err", err) }
+	return listenTCP(a.appCtx, port, warn, func(client *net.TCPConn) {
 		logins <- struct{}{}
 		go func() {
 			defer panics.Contain(panics.Guest, nil)
 			release := sync.OnceFunc(func() { <-logins })
 			defer release()
 			if err := a.runSSHChild(client, release); err != nil {
-				a.log.Warn("ssh", "err", err)
+				warn(err)
 			}
 		}()
+	})
+}
+
+// listenTCP opens a port until ctx ends. It passes on one connection, or failure to accept one, at a time.
+func listenTCP(ctx context.Context, port int, failed func(error), accepted func(*net.TCPConn)) error {
+	l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: port})
+	if err != nil {
+		return err
 	}
+	context.AfterFunc(ctx, func() { l.Close() })
+	go func() {
+		for {
+			switch client, err := l.AcceptTCP(); {
+			case errors.Is(err, net.ErrClosed):
+				return
+			case err != nil:
+				failed(err)
+				time.Sleep(time.Second) // until memory or descriptors are free again
+			default:
+				accepted(client)
+			}
+		}
+	}()
+	return nil
 }
 
 // runSSHChild hands a client to a new child, and serves the child until it ends.

@@ -120,9 +120,12 @@ func JoinPorts(ports []int) string {
 }
 
 // FindTCPListeners returns the listeners in this process's network namespace.
-func FindTCPListeners() ([]Listener, error) {
+func FindTCPListeners() ([]Listener, error) { return FindTCPListenersIn("/proc/net") }
+
+// FindTCPListenersIn returns the listeners in the network namespace of a folder /proc/PID/net.
+func FindTCPListenersIn(dir string) ([]Listener, error) {
 	var out []Listener
-	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
+	for _, table := range []string{dir + "/tcp", dir + "/tcp6"} {
 		f, err := os.Open(table)
 		if errors.Is(err, os.ErrNotExist) {
 			continue // a kernel without IPv6
