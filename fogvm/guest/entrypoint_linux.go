@@ -150,11 +150,7 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 		if !a.awaitTurn() {
 			return
 		}
-		app.run(a.appCtx, func() time.Duration {
-			a.mu.Lock()
-			defer a.mu.Unlock()
-			return a.grace
-		})
+		app.run(a.appCtx, a.stopTime)
 	})
 	return nil
 }

@@ -327,19 +327,20 @@ func copyFrames(out *guestwire.FrameWriter, t guestwire.FrameType, f *os.File, b
 
 func (s *execSession) isDrained() bool {
 	for _, f := range s.outputs {
-		pending := 0
-		err := withDescriptor(f, func(fd int) (err error) {
-			pending, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
-			return err
-		})
-		if err != nil {
-			continue // closed: nothing pending
-		}
-		if pending > 0 {
+		if unread, err := countUnread(f); err == nil && unread > 0 { // a closed file has nothing pending
 			return false
 		}
 	}
 	return true
+}
+
+// countUnread returns the number of bytes that wait in a pipe or terminal.
+func countUnread(f *os.File) (unread int, err error) {
+	err = withDescriptor(f, func(fd int) (err error) {
+		unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
+		return err
+	})
+	return unread, err
 }
 
 func (s *execSession) close() {

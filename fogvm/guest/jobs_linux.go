@@ -60,9 +60,7 @@ func (a *agent) runJob(cmd process.Command, limit time.Duration, out io.Writer) 
 	case <-time.After(limit):
 		result = guestwire.JobAnswer{State: guestwire.JobTimedOut, Exit: process.ExitCode(process.StopGroup(pid, exited, syscall.SIGTERM, jobKillDelay))}
 	case <-a.appCtx.Done():
-		a.mu.Lock()
-		grace := a.grace
-		a.mu.Unlock()
+		grace := a.stopTime()
 		// A short run may finish, because nothing repeats it.
 		select {
 		case status := <-exited:

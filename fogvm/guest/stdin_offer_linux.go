@@ -3,8 +3,6 @@ package guest
 import (
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -20,11 +18,7 @@ func (s *execSession) feedOffer(input *guestwire.StdinQueue, out *guestwire.Fram
 	}
 	// The kernel does not tell a writer that its pipe was read, unless the pipe was full.
 	for pause := time.Millisecond; ; pause = min(2*pause, 200*time.Millisecond) {
-		unread := 0
-		err := withDescriptor(s.stdin, func(fd int) (err error) {
-			unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
-			return err
-		})
+		unread, err := countUnread(s.stdin)
 		if err != nil { // the session is closed
 			return false
 		}

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
@@ -97,10 +98,7 @@ func configureNetwork() error {
 	if err != nil {
 		return fmt.Errorf("find eth0: %w", err)
 	}
-	addr, err := netlink.ParseAddr(guestwire.Address + "/24")
-	if err != nil {
-		return err
-	}
+	addr := &netlink.Addr{IPNet: ipNet(netip.MustParsePrefix(guestwire.Address + "/24"))}
 	if err := netlink.AddrReplace(nic, addr); err != nil {
 		return fmt.Errorf("set address: %w", err)
 	}
@@ -110,11 +108,8 @@ func configureNetwork() error {
 	if err := netlink.LinkSetUp(nic); err != nil {
 		return fmt.Errorf("eth0 up: %w", err)
 	}
-	gateway, err := netlink.ParseAddr(guestwire.Gateway + "/32")
-	if err != nil {
-		return err
-	}
-	if err := netlink.RouteReplace(&netlink.Route{LinkIndex: nic.Attrs().Index, Gw: gateway.IP}); err != nil {
+	gateway := netip.MustParseAddr(guestwire.Gateway)
+	if err := netlink.RouteReplace(&netlink.Route{LinkIndex: nic.Attrs().Index, Gw: gateway.AsSlice()}); err != nil {
 		return fmt.Errorf("default route: %w", err)
 	}
 	// The VM runs one application, so any user may listen on port 80, as in a container.

@@ -37,7 +37,7 @@ func (a *agent) prepareTask(cfg guestwire.Config, cmd process.Command, variables
 	a.workers.Go(func() {
 		a.awaitMesh(cfg)
 		// The node may learn of the instance before it has all the secrets.
-		for a.secrets.ReceivedCount() < cfg.Task.Secrets {
+		for len(a.secrets.ListAll()) < cfg.Task.Secrets {
 			if !wakeup.Sleep(a.appCtx, 50*time.Millisecond) {
 				return
 			}

@@ -26,14 +26,10 @@ type Environment struct {
 	image bool
 }
 
-func newEnvironment(vars []guestwire.EnvVar) (Environment, error) {
-	return sortVariables(vars, ValidEnvKey.MatchString)
-}
-
 // NewGuestEnvironment sorts the variables of cfg. It refuses an invalid name, value or scope.
 func NewGuestEnvironment(cfg guestwire.Config) (Environment, error) {
 	if cfg.Image == "" {
-		return newEnvironment(cfg.Env)
+		return sortVariables(cfg.Env, ValidEnvKey.MatchString)
 	}
 	e, err := sortVariables(append([]guestwire.EnvVar{{Key: "HOSTNAME", Value: cfg.Hostname}}, cfg.Env...), run.IsImageVariable)
 	e.image = true

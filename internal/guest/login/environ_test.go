@@ -148,3 +148,7 @@ func check(t testing.TB, err error) {
 		t.Fatal(err)
 	}
 }
+
+func newEnvironment(vars []guestwire.EnvVar) (Environment, error) {
+	return NewGuestEnvironment(guestwire.Config{Env: vars})
+}

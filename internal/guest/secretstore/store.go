@@ -60,9 +60,6 @@ func (v *Store) ReplaceAll(secrets []guestwire.Secret) error {
 	return writeSecrets(v.Dir, v.reader, v.mode, v.secrets)
 }
 
-// ReceivedCount returns the length of ListAll.
-func (v *Store) ReceivedCount() int { return len(v.ListAll()) }
-
 // ListAll returns the secrets as the host has sent them. The caller must not change the list.
 func (v *Store) ListAll() []guestwire.Secret {
 	v.mu.Lock()

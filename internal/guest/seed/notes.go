@@ -1,11 +1,9 @@
 package seed
 
 import (
-	"encoding/json"
-	"errors"
-	"io/fs"
-	"os"
 	"path/filepath"
+
+	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // NotesSuffix follows a run.Seed.Source in the name of the file that has its Notes, as JSON. A seed
@@ -26,13 +24,8 @@ func (g Merger) readNotes(source string) (n Notes, err error) {
 	if source == "" {
 		return n, nil
 	}
-	text, err := os.ReadFile(filepath.Join(g.Root, source+NotesSuffix))
-	if errors.Is(err, fs.ErrNotExist) {
-		return n, nil
-	} else if err != nil {
-		return n, err
-	}
-	return n, json.Unmarshal(text, &n)
+	err = jsonfile.ReadIfExists(filepath.Join(g.Root, source+NotesSuffix), &n)
+	return n, err
 }
 
 // keepUploads marks the uploads among items, and adds those of earlier seeds that must stay.

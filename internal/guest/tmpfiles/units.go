@@ -1,6 +1,7 @@
 package tmpfiles
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -66,7 +67,7 @@ func findServices(root string) (list []*service, bad []error) {
 			if !strings.HasSuffix(name, ".service") || units[name] != nil {
 				continue
 			}
-			units[name] = &service{name: name, file: file}
+			units[name] = &service{name: name, file: file, dropIns: map[string]string{}}
 			if to, err := os.Readlink(file); err == nil && path.Base(to) != name {
 				links[name] = path.Base(to)
 			}
@@ -78,9 +79,6 @@ func findServices(root string) (list []*service, bad []error) {
 			s = of
 		} else {
 			list = append(list, s)
-		}
-		if s.dropIns == nil {
-			s.dropIns = map[string]string{}
 		}
 		for name, file := range dropIns[name] {
 			if _, ok := s.dropIns[name]; !ok {
@@ -187,11 +185,7 @@ func serviceOwner(set map[string]string, names Specifiers) (user, group string, 
 	if mode, err = parseMode(set["RuntimeDirectoryMode"]); err != nil {
 		return "", "", nil, fmt.Errorf("RuntimeDirectoryMode: %w", err)
 	}
-	if mode == nil {
-		usual := fs.FileMode(0o755)
-		mode = &usual
-	}
-	return user, group, mode, nil
+	return user, group, cmp.Or(mode, new(fs.FileMode(0o755))), nil
 }
 
 // runtimeDirectory parses NAME or NAME:LINK, relative to /run.
@@ -221,10 +215,8 @@ func runtimeDirectory(like Item, word string) ([]Item, error) {
 
 // unitSpecifiers adds the specifiers for a unit's name. For a template, the instance is unknown.
 func unitSpecifiers(name string, machine Specifiers) (s Specifiers, template bool) {
-	s = maps.Clone(machine)
-	if s == nil {
-		s = Specifiers{}
-	}
+	s = Specifiers{}
+	maps.Copy(s, machine)
 	plain := strings.TrimSuffix(name, ".service")
 	prefix, instance, instantiated := strings.Cut(plain, "@")
 	s['p'], s['P'] = prefix, prefix
