@@ -80,24 +80,26 @@ func bindDir(from, at string) error {
 }
 
 // mountWritable mounts the whole stack at "root", with work's "upper" on top.
-func (m *mountedStack) mountWritable(work string, userns bool) error {
-	if err := bindDir(work, m.path("d")); err != nil {
-		return err
+func mountWritable(s stack, work string, userns bool) (*mountedStack, error) {
+	m, err := mountStack(s)
+	if err != nil {
+		return nil, err
 	}
-	if err := m.mkdir("root"); err != nil {
-		return err
+	if err := bindDir(work, m.path("d")); err != nil {
+		return nil, err
 	}
 	opts := m.lowerOption() + ",upperdir=d/upper,workdir=d/work" + overlayOptions(userns)
-	return m.mountOverlay("root", unix.MS_NODEV, opts)
+	return m, m.mountOverlay("root", unix.MS_NODEV, opts)
 }
 
-// lowerView mounts the stack read-only, and returns its path.
-func (m *mountedStack) lowerView(userns bool) (string, error) {
+// mountReadOnly mounts the whole stack, and returns its path.
+func mountReadOnly(s stack, userns bool) (string, error) {
+	m, err := mountStack(s)
+	if err != nil {
+		return "", err
+	}
 	if len(m.lowers) == 1 {
 		return m.path(m.lowers[0]), nil
-	}
-	if err := m.mkdir("low"); err != nil {
-		return "", err
 	}
 	opts := m.lowerOption() + overlayOptions(userns)
 	return m.path("low"), m.mountOverlay("low", unix.MS_RDONLY|unix.MS_NODEV, opts)
@@ -116,6 +118,9 @@ func overlayOptions(userns bool) string {
 }
 
 func (m *mountedStack) mountOverlay(name string, flags uintptr, opts string) error {
+	if err := m.mkdir(name); err != nil {
+		return err
+	}
 	if err := os.Chdir(m.dir); err != nil {
 		return err
 	}
@@ -183,10 +188,8 @@ var kernelDirs = []string{"proc", "sys", "dev"}
 // empty /tmp and /run, and r.hostDirs below lendDir.
 func (m *mountedStack) enterRoot(r *runRequest) error {
 	root := m.path("root")
-	for _, d := range kernelDirs {
-		if err := mkdirInRoot(root, d); err != nil {
-			return err
-		}
+	if err := mkdirsInRoot(root, kernelDirs); err != nil {
+		return err
 	}
 	if err := m.mountDev(filepath.Join(root, "dev")); err != nil {
 		return err
@@ -203,7 +206,7 @@ func (m *mountedStack) enterRoot(r *runRequest) error {
 		}
 		return pivotRoot(root)
 	}
-	if err := mkVolatile(root); err != nil {
+	if err := mkdirsInRoot(root, formfile.VolatileDirs); err != nil {
 		return err
 	}
 	for dir, mode := range map[string]string{"tmp": "mode=1777", "run": "mode=0755"} {
@@ -228,7 +231,7 @@ func (m *mountedStack) enterRoot(r *runRequest) error {
 // even through the image's symlinks.
 func (m *mountedStack) enterForCopy() error {
 	root := m.path("root")
-	if err := mkVolatile(root); err != nil {
+	if err := mkdirsInRoot(root, formfile.VolatileDirs); err != nil {
 		return err
 	}
 	for _, d := range formfile.VolatileDirs {
@@ -237,15 +240,6 @@ func (m *mountedStack) enterForCopy() error {
 		}
 	}
 	return pivotRoot(root)
-}
-
-func mkVolatile(root string) error {
-	for _, d := range formfile.VolatileDirs {
-		if err := mkdirInRoot(root, d); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 func pivotRoot(root string) error {
@@ -261,18 +255,22 @@ func pivotRoot(root string) error {
 	return os.Chdir("/")
 }
 
-// mkdirInRoot creates a mount point before the root changes. It rejects a symlink, which would be
+// mkdirsInRoot creates mount points before the root changes. It rejects a symlink, which would be
 // followed on the host.
-func mkdirInRoot(root, name string) error {
-	p := filepath.Join(root, name)
-	st, err := os.Lstat(p)
-	if errors.Is(err, os.ErrNotExist) {
-		return os.Mkdir(p, 0o755)
+func mkdirsInRoot(root string, names []string) error {
+	for _, name := range names {
+		p := filepath.Join(root, name)
+		st, err := os.Lstat(p)
+		if errors.Is(err, os.ErrNotExist) {
+			err = os.Mkdir(p, 0o755)
+		} else if err == nil && !st.IsDir() {
+			err = fmt.Errorf("/%s of the image is not a directory", name)
+		}
+		if err != nil {
+			return err
+		}
 	}
-	if err == nil && !st.IsDir() {
-		return fmt.Errorf("/%s of the image is not a directory", name)
-	}
-	return err
+	return nil
 }
 
 func (m *mountedStack) mountDev(dev string) error {

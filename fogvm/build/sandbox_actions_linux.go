@@ -35,11 +35,8 @@ const (
 
 // serveActions does COPY, ADD and WORKDIR of a Dockerfile with BuildKit's own copier.
 func serveActions(req *request) error {
-	m, err := mountStack(req.Stack)
+	m, err := mountWritable(req.Stack, req.Work, req.Userns)
 	if err != nil {
-		return err
-	}
-	if err := m.mountWritable(req.Work, req.Userns); err != nil {
 		return err
 	}
 	jail := m.path("jail")
@@ -50,11 +47,7 @@ func serveActions(req *request) error {
 		return err
 	}
 	for i, a := range req.Actions {
-		source, err := mountStack(a.Stack)
-		if err != nil {
-			return err
-		}
-		view, err := source.lowerView(req.Userns)
+		view, err := mountReadOnly(a.Stack, req.Userns)
 		if err != nil {
 			return err
 		}

@@ -13,11 +13,7 @@ import (
 )
 
 func serveInspect(req *request) (reply, error) {
-	m, err := mountStack(req.Stack)
-	if err != nil {
-		return reply{}, err
-	}
-	root, err := m.lowerView(req.Userns)
+	root, err := mountReadOnly(req.Stack, req.Userns)
 	if err != nil {
 		return reply{}, err
 	}

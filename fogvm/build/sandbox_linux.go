@@ -102,11 +102,8 @@ func serveRequest(req *request) (reply, error) {
 
 // serveInRoot runs commands or copies files, with the image as this process's root.
 func serveInRoot(req *request) (reply, error) {
-	m, err := mountStack(req.Stack)
+	m, err := mountWritable(req.Stack, req.Work, req.Userns)
 	if err != nil {
-		return reply{}, err
-	}
-	if err := m.mountWritable(req.Work, req.Userns); err != nil {
 		return reply{}, err
 	}
 	if err := unix.Sethostname([]byte("build")); err != nil {
@@ -143,11 +140,7 @@ func servePack(req *request) (reply, error) {
 			return reply{}, err
 		}
 	}
-	m, err := mountStack(req.Stack)
-	if err != nil {
-		return reply{}, err
-	}
-	low, err := m.lowerView(req.Userns)
+	low, err := mountReadOnly(req.Stack, req.Userns)
 	if err != nil {
 		return reply{}, err
 	}

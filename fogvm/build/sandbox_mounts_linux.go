@@ -51,11 +51,8 @@ func makeMountSource(req *mountRequest, free string, userns bool) (string, error
 		}
 		return free, errors.Join(os.Chown(free, req.UID, req.GID), unix.Chmod(free, req.Mode&0o777))
 	}
-	view, err := mountStack(req.Stack)
+	view, err := mountWritable(req.Stack, req.Dir, userns) // writes go to a folder that is thrown away
 	if err != nil {
-		return "", err
-	}
-	if err := view.mountWritable(req.Dir, userns); err != nil { // writes go to a folder that is thrown away
 		return "", err
 	}
 	return contfs.RootPath(view.path("root"), "/"+req.Source)
