@@ -22,30 +22,36 @@ import (
 // SandboxMain must be the first call of main in a program that uses Build. In a
 // process that Build started it never returns; in any other it returns at once.
 func SandboxMain() {
+	var err error
 	switch os.Args[0] {
 	case helperName:
-		os.Exit(helperMain())
+		err = helperMain()
 	case usernsName:
-		os.Exit(usernsMain())
+		err = usernsMain()
 	case brokerName:
-		os.Exit(brokerMain())
+		err = brokerMain()
+	default:
+		return
 	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "sandbox:", err)
+		os.Exit(1)
+	}
+	os.Exit(0)
 }
 
-// helperMain handles one request and replies on fd 4. It exits with 0 if it has sent a reply.
-func helperMain() int {
+// helperMain handles one request and replies on fd 4. It returns nil if it has sent a reply.
+func helperMain() error {
 	// Capabilities, keyring and no_new_privs are per thread; commands inherit them from this one.
 	runtime.LockOSThread()
 	// Commands in the sandbox must not inherit this process's files.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
-		fmt.Fprintln(os.Stderr, "sandbox: close inherited files:", err)
-		return 1
+		return fmt.Errorf("close inherited files: %w", err)
 	}
 	in, out := os.NewFile(3, "request"), os.NewFile(4, "reply")
 	var req request
 	if err := json.NewDecoder(in).Decode(&req); err != nil {
-		fmt.Fprintln(os.Stderr, "sandbox: read request:", err)
-		return 1
+		return fmt.Errorf("read request: %w", err)
 	}
 	rep, err := serveRequest(&req)
 	if err != nil {
@@ -59,10 +65,9 @@ func helperMain() int {
 		}
 	}
 	if err := json.NewEncoder(out).Encode(rep); err != nil {
-		fmt.Fprintln(os.Stderr, "sandbox: write reply:", err)
-		return 1
+		return fmt.Errorf("write reply: %w", err)
 	}
-	return 0
+	return nil
 }
 
 func serveRequest(req *request) (reply, error) {
@@ -154,22 +159,20 @@ func lastLine(b []byte) string {
 
 // usernsMain waits for a byte on fd 5, which signals that its IDs are mapped, and then re-executes.
 // Only an exec as the mapped root grants the namespace's capabilities.
-func usernsMain() int {
+func usernsMain() error {
 	gate := os.NewFile(5, "gate")
 	if _, err := gate.Read(make([]byte, 1)); err != nil {
-		fmt.Fprintln(os.Stderr, "sandbox: no user ID mapping:", err)
-		return 1
+		return fmt.Errorf("no user ID mapping: %w", err)
 	}
 	if err := gate.Close(); err != nil {
-		fmt.Fprintln(os.Stderr, "sandbox:", err)
-		return 1
+		return err
 	}
 	err := syscall.Exec("/proc/self/exe", append([]string{brokerName}, os.Args[1:]...), os.Environ())
 	return replyForHelper(fmt.Errorf("start the sandbox again as root of its namespace: %w", err))
 }
 
 // brokerMain starts one helper as root of the user namespace, and kills the helper on SIGTERM.
-func brokerMain() int {
+func brokerMain() error {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
 	network := len(os.Args) > 1 && os.Args[1] == networkArg
@@ -181,19 +184,14 @@ func brokerMain() int {
 		// Ubuntu 24.04 allows creating a user namespace, but nothing inside it.
 		return replyForHelper(fmt.Errorf("make the sandbox's namespaces: %w", err))
 	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "sandbox:", err)
-		return 1
-	}
-	return 0
+	return err
 }
 
-func replyForHelper(err error) int {
+func replyForHelper(err error) error {
 	if eerr := json.NewEncoder(os.NewFile(4, "reply")).Encode(reply{Kind: kindHost, Error: err.Error()}); eerr != nil {
-		fmt.Fprintln(os.Stderr, "sandbox:", errors.Join(err, eerr))
-		return 1
+		return errors.Join(err, eerr)
 	}
-	return 0
+	return nil
 }
 
 const networkArg = "network"
