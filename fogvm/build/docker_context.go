@@ -15,7 +15,6 @@ import (
 
 	"github.com/formthefog/formation/internal/packing/buildplan"
 	"github.com/formthefog/formation/internal/text/textfile"
-	"github.com/formthefog/formation/store/formfile"
 )
 
 // openDockerContext opens the context of a Dockerfile. The Dockerfile's own ignore file, such as
@@ -34,20 +33,7 @@ func openDockerContext(o ImageOptions) (*buildContext, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		text, err := textfile.Decode(raw)
-		if at := (*textfile.Error)(nil); errors.As(err, &at) {
-			return nil, &ContextError{name, formfile.Pos{Line: at.Line, Col: at.Col}, at.Msg}
-		}
-		if c.ignoreName = filepath.Base(name); c.ignoreName == ignoreFile {
-			c.ignore, err = parseIgnore(text)
-		} else {
-			c.docker, err = parseDockerIgnore(text)
-			c.ignore = c.docker
-		}
-		if bad := (*ContextError)(nil); errors.As(err, &bad) {
-			bad.File = name
-		}
-		if err != nil {
+		if err := c.useIgnoreFile(name, raw, textfile.Decode); err != nil {
 			return nil, err
 		}
 		break

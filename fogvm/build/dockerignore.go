@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -101,23 +102,27 @@ func (c *buildContext) readIgnore() error {
 		if err != nil {
 			return fmt.Errorf("read %s: %w", name, err)
 		}
-		clean, err := textfile.Read(text)
-		if at := (*textfile.Error)(nil); errors.As(err, &at) {
-			return &ContextError{name, formfile.Pos{Line: at.Line, Col: at.Col}, at.Msg}
-		}
-		c.ignoreName = name
-		if name == ignoreFile {
-			c.ignore, err = parseIgnore(clean)
-		} else {
-			r, err := parseDockerIgnore(clean)
-			if err != nil {
-				return err
-			}
-			c.ignore, c.docker = r, r
-		}
-		return err
+		return c.useIgnoreFile(name, text, textfile.Read)
 	}
 	return nil
+}
+
+// useIgnoreFile applies the content of an ignore file. Only a .formignore has the syntax of .gitignore.
+func (c *buildContext) useIgnoreFile(name string, raw []byte, decode func([]byte) (string, error)) error {
+	text, err := decode(raw)
+	if at, ok := errors.AsType[*textfile.Error](err); ok {
+		return &ContextError{name, formfile.Pos{Line: at.Line, Col: at.Col}, at.Msg}
+	}
+	if c.ignoreName = filepath.Base(name); c.ignoreName == ignoreFile {
+		c.ignore, err = parseIgnore(text)
+	} else {
+		c.docker, err = parseDockerIgnore(text)
+		c.ignore = c.docker
+	}
+	if bad, ok := errors.AsType[*ContextError](err); ok {
+		bad.File = name
+	}
+	return err
 }
 
 func (c *buildContext) isPartlyIncluded(dir string) bool {

@@ -49,6 +49,7 @@ func Execute(ctx context.Context, opts Options) (_ *Built, err error) {
 	if err := b.openBase(ctx, base); err != nil {
 		return nil, err
 	}
+	b.users = assignUIDs(b.File.Users, b.base.Accounts)
 	if err := b.resolveSteps(); err != nil {
 		return nil, err
 	}
@@ -151,7 +152,6 @@ func (b *builder) openBase(ctx context.Context, base *store.Base) error {
 		}
 	}
 	if text, err := os.ReadFile(infoFile); err == nil && json.Unmarshal(text, &b.base) == nil {
-		b.users = assignUIDs(b.File.Users, b.base.Accounts)
 		return nil
 	}
 	rep, err := b.inspectStack(ctx)
@@ -166,7 +166,6 @@ func (b *builder) openBase(ctx context.Context, base *store.Base) error {
 		return fmt.Errorf("inspect the base: %w", err)
 	}
 	b.base = baseInfo{*rep.Accounts, rep.HasCA, rep.Systemd}
-	b.users = assignUIDs(b.File.Users, b.base.Accounts)
 	return jsonfile.Write(infoFile, b.base)
 }
 
@@ -182,7 +181,6 @@ func (b *builder) openImage(ctx context.Context) (err error) {
 	}
 	b.baseFiles = imageFiles(b.Image)
 	b.digest, b.base = image.id, baseInfo{*rep.Accounts, rep.HasCA, rep.Systemd}
-	b.users = assignUIDs(b.File.Users, b.base.Accounts)
 	return nil
 }
 

@@ -149,21 +149,15 @@ func findOwner(spec string) (*archive.ChownOpts, error) {
 	if err != nil {
 		return nil, err
 	}
-	name, group, grouped := strings.Cut(spec, ":")
-	user, ok := known.Users[name]
-	if id, err := strconv.Atoi(name); err == nil {
-		user = account{id, id}
-	} else if !ok {
-		return nil, fmt.Errorf("the image has no user %s; create the user before this line, or use a numeric ID", name)
-	}
-	if grouped {
-		if user.GID, err = strconv.Atoi(group); err != nil {
-			if user.GID, ok = known.Groups[group]; !ok {
-				return nil, fmt.Errorf("the image has no group %s; create the group before this line, or use a numeric ID", group)
-			}
+	uid, gid, err := known.resolveOwner("", spec, accounts{})
+	if unknown, ok := errors.AsType[*unknownOwner](err); ok {
+		kind := "user"
+		if unknown.group {
+			kind = "group"
 		}
+		return nil, fmt.Errorf("the image has no %s %s; create the %s before this line, or use a numeric ID", kind, unknown.name, kind)
 	}
-	return &archive.ChownOpts{UID: user.UID, GID: user.GID}, nil
+	return &archive.ChownOpts{UID: uid, GID: gid}, err
 }
 
 // readArchive calls use with the decompressed content of a file. It avoids the library's
