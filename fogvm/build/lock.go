@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -42,10 +43,7 @@ func (e *LockError) Error() string {
 }
 
 func listPackages(list []lockfile.Package) string {
-	var names []string
-	for _, p := range list[:min(len(list), 5)] {
-		names = append(names, p.Name+" "+p.Version)
-	}
+	names := lists.Map(list[:min(len(list), 5)], func(p lockfile.Package) string { return p.Name + " " + p.Version })
 	if more := len(list) - len(names); more > 0 {
 		names = append(names, fmt.Sprintf("%d more", more))
 	}

@@ -220,9 +220,7 @@ func newSourceHash() *keyHash {
 
 func (k *keyHash) add(parts ...string) {
 	for _, p := range parts {
-		var n [8]byte
-		binary.BigEndian.PutUint64(n[:], uint64(len(p)))
-		k.h.Write(n[:])
+		k.h.Write(binary.BigEndian.AppendUint64(nil, uint64(len(p))))
 		k.h.Write([]byte(p))
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -43,9 +44,7 @@ func enterAccount(r *runRequest, homes homes) (*syscall.Credential, error) {
 		}
 	}
 	who := &syscall.Credential{Uid: uint32(a.UID), Gid: uint32(a.GID)}
-	for _, g := range a.Groups {
-		who.Groups = append(who.Groups, uint32(g))
-	}
+	who.Groups = lists.Map(a.Groups, func(g int) uint32 { return uint32(g) })
 	known, err := readAccounts(bytes.NewReader(passwd), bytes.NewReader(group))
 	for _, name := range r.Groups {
 		if g, ok := known.Groups[name]; ok && !slices.Contains(who.Groups, uint32(g)) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
@@ -42,11 +43,7 @@ func listVolumes(c guestwire.Config) []run.Volume {
 	if c.Task == nil || len(c.Data.Seeds)+len(c.Data.Views) == 0 {
 		return c.Volumes
 	}
-	var list []run.Volume
-	for _, dir := range c.Task.Folders {
-		list = append(list, run.Volume{Path: dir})
-	}
-	return list
+	return lists.Map(c.Task.Folders, func(dir string) run.Volume { return run.Volume{Path: dir} })
 }
 
 // prepareSeeded creates the volumes of writable mounts. As in Docker, such a mount hides the image's

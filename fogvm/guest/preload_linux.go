@@ -160,10 +160,7 @@ func (r *preloader) importedLibraries(name string) []string {
 	if err != nil {
 		return nil // a script
 	}
-	libraries, err := program.ImportedLibraries()
-	if err != nil {
-		return nil
-	}
+	libraries, _ := program.ImportedLibraries() // none if the file is damaged
 	return libraries
 }
 

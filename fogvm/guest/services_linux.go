@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/guest/applog"
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
@@ -157,10 +158,7 @@ func (g *serviceGroup) setStatus(m *member, s guestwire.Status) {
 	m.status = s
 	close(g.changed)
 	g.changed = make(chan struct{})
-	var all []serviceState
-	for _, m := range g.members {
-		all = append(all, m.serviceState)
-	}
+	all := lists.Map(g.members, func(m *member) serviceState { return m.serviceState })
 	combined, allWell := combineStatuses(all, g.proven)
 	if allWell && !g.proven {
 		g.proven = true

@@ -19,6 +19,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store/run"
@@ -49,10 +50,7 @@ func newServiceNetwork(cfg guestwire.Config) (*serviceNetwork, error) {
 		n.mesh = cfg.Mesh.Full().Prefix4
 	}
 	LoadModules(toolboxRoot, "veth", "nft_chain_nat", "nft_nat", "nft_masq", "nft_ct")
-	var names []string
-	for _, s := range cfg.Services {
-		names = append(names, s.Name)
-	}
+	names := lists.Map(cfg.Services, func(s guestwire.Service) string { return s.Name })
 	for i, at := range guestwire.ServiceAddresses(n.mesh, cfg.Instance, cfg.Slot, names) {
 		n.addresses[names[i]] = at
 	}

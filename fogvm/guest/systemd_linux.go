@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/process"
 	"github.com/formthefog/formation/internal/guest/unitfiles"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -134,15 +135,11 @@ type systemd struct {
 
 // handOver writes systemd's configuration, and lets it start as process 1.
 func (s *systemd) handOver(cfg guestwire.Config, env login.Environment) error {
-	var generators []string
 	have, err := os.ReadDir("/lib/systemd/system-generators")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	for _, g := range have {
-		generators = append(generators, g.Name())
-	}
-	files := unitfiles.Generate(cfg, env, generators)
+	files := unitfiles.Generate(cfg, env, lists.Map(have, fs.DirEntry.Name))
 	root := os.DirFS("/")
 	for _, unit := range unitfiles.FindUnneededUnits(root) {
 		files["system/"+unit] = ""

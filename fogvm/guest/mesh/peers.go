@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/meshaddr"
 	"github.com/formthefog/formation/wg"
 )
@@ -73,11 +74,7 @@ func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []policy.Part
 		beside = assigned[len(all)-1].Beside
 		local = append(local, beside.List()...)
 	}
-	for _, a := range local {
-		if !slices.Contains(plan.local, a) {
-			plan.local = append(plan.local, a)
-		}
-	}
+	plan.local = lists.Unique(local)
 	for i, p := range parties {
 		from := sure.Main()
 		if p.Instance != "" && !p.Follows && !p.HasMoved() {

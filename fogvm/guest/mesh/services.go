@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/wg"
 )
@@ -23,10 +24,7 @@ type serviceRouter interface {
 // serviceAddresses returns the services of an instance, and their addresses in one slot.
 func (m *Mesh) serviceAddresses(spec crdt.Spec, slot int) ([]names.Service, []netip.Addr) {
 	services := names.Services(spec.Name, spec.Env)
-	var list []string
-	for _, s := range services {
-		list = append(list, s.Name)
-	}
+	list := lists.Map(services, func(s names.Service) string { return s.Name })
 	return services, guestwire.ServiceAddresses(m.space.Prefix4(), spec.ID, slot, list)
 }
 

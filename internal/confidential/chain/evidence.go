@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/store/run"
@@ -167,10 +168,7 @@ func pinOf(key []byte) string {
 }
 
 func listVariables(env map[string]string) string {
-	var list []string
-	for _, name := range slices.Sorted(maps.Keys(env)) {
-		list = append(list, name+"="+env[name])
-	}
+	list := lists.Map(slices.Sorted(maps.Keys(env)), func(name string) string { return name + "=" + env[name] })
 	return listOrNone(list)
 }
 

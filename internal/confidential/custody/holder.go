@@ -2,6 +2,7 @@ package custody
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"fmt"
@@ -64,18 +65,13 @@ func newKnowledge(network stmt.NetworkID, root, owner stmt.Key, vendor [][]byte)
 
 // learn applies all that is valid. It returns the first fault that an honest sender cannot cause.
 func (k *knowledge) learn(n News) (first error) {
-	note := func(err error) {
-		if first == nil {
-			first = err
-		}
-	}
 	for _, raw := range n.Statements {
-		note(k.learnStatement(raw))
+		first = cmp.Or(first, k.learnStatement(raw))
 	}
 	view := k.state.View()
 	for _, raw := range n.Marks {
 		_, err := k.marks.Add(view, raw)
-		note(err)
+		first = cmp.Or(first, err)
 	}
 	k.marks.Prune(view)
 	return first

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -54,9 +55,7 @@ func (r *Relay) linkTo(node stmt.Key) *link {
 func (r *Relay) ownInstances() (out []string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, d := range r.duties {
-		out = append(out, d.Instance)
-	}
+	out = lists.Map(r.duties, func(d Duty) string { return d.Instance })
 	for _, s := range r.sessions { // any order: sorted below
 		out = append(out, s.instances()...)
 	}

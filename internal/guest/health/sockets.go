@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Listener is a listening TCP socket.
@@ -64,10 +66,7 @@ func parseSocketAddress(text string) (netip.AddrPort, error) {
 
 // PortsOf returns the distinct ports of the listeners in ascending order.
 func PortsOf(all []Listener) []int {
-	var out []int
-	for _, l := range all {
-		out = append(out, int(l.At.Port()))
-	}
+	out := lists.Map(all, func(l Listener) int { return int(l.At.Port()) })
 	slices.Sort(out)
 	return slices.Compact(out)
 }
@@ -112,11 +111,7 @@ func CheckReachable(port int, all []Listener, belongsToApp func(inode uint64) bo
 // JoinPorts lists the first three ports, for a message.
 func JoinPorts(ports []int) string {
 	const most = 3
-	var out []string
-	for _, p := range ports[:min(most, len(ports))] {
-		out = append(out, strconv.Itoa(p))
-	}
-	return strings.Join(out, ", ")
+	return lists.Join(ports[:min(most, len(ports))], ", ", strconv.Itoa)
 }
 
 // FindTCPListeners returns the listeners in this process's network namespace.

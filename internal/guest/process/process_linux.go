@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Reaper starts children and reaps all of them, including the orphans that process 1 inherits.
@@ -106,10 +107,7 @@ func (p *Reaper) Start(c Command) (pid int, exited <-chan syscall.WaitStatus, er
 		}
 		fds[i] = f.Fd()
 	}
-	groups := make([]uint32, len(c.As.Groups))
-	for i, g := range c.As.Groups {
-		groups[i] = uint32(g)
-	}
+	groups := lists.Map(c.As.Groups, func(g int) uint32 { return uint32(g) })
 	attr := &syscall.ProcAttr{
 		Dir: c.Dir, Env: c.Env, Files: fds,
 		Sys: &syscall.SysProcAttr{
