@@ -205,7 +205,7 @@ func assembleArtefacts(ctx context.Context, o Options, dir string) (*Artefacts, 
 	}
 	modules := filepath.Join(side.dir, "tree/lib/modules", a.KernelVersion)
 	if err := writeInitrd(a.Initrd, modules); err != nil {
-		return nil, err
+		return nil, fmt.Errorf("base: initrd: %w", err)
 	}
 	o.printProgress("packing the kernel's modules")
 	if err := packModules(ctx, o.Epoch, side.dir, a.KernelVersion, a.Modules); err != nil {

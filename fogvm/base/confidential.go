@@ -193,14 +193,7 @@ func isStaticProgram(program []byte) bool {
 }
 
 // summarizeFirmware refuses firmware that would boot a kernel without checking it.
-func summarizeFirmware(path string) (store.FirmwareSummary, error) {
-	image, err := os.ReadFile(path)
-	if err != nil {
-		return store.FirmwareSummary{}, err
-	}
+func summarizeFirmware(image []byte) (store.FirmwareSummary, error) {
 	firmware, err := attest.ParseFirmware(image)
-	if err != nil {
-		return store.FirmwareSummary{}, err
-	}
-	return store.FirmwareSummary(firmware), nil
+	return store.FirmwareSummary(firmware), err
 }

@@ -114,9 +114,8 @@ func (p *parts) hardenFirmware(from string) error {
 		return err
 	}
 	p.Hardening = fmt.Sprintf("; %s sha256 %x%s%x", filepath.Base(firmwarePath), sha256.Sum256(stock), hardenedTo, sha256.Sum256(image))
-	to := filepath.Join(p.dir, firmwareFile)
-	if err = os.WriteFile(to, image, 0o644); err == nil {
-		p.Firmware, err = summarizeFirmware(to)
+	if err = os.WriteFile(filepath.Join(p.dir, firmwareFile), image, 0o644); err == nil {
+		p.Firmware, err = summarizeFirmware(image)
 	}
 	return err
 }

@@ -32,11 +32,7 @@ func TestKernelWithoutAConfidentialFeatureIsRefused(t *testing.T) {
 }
 
 func TestFirmwareThatChecksNoKernelIsRefused(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "OVMF.fd")
-	if err := os.WriteFile(file, make([]byte, 1<<20), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if summary, err := summarizeFirmware(file); err == nil {
+	if summary, err := summarizeFirmware(make([]byte, 1<<20)); err == nil {
 		t.Errorf("got %+v", summary)
 	}
 }

@@ -125,20 +125,17 @@ func (ix *moduleIndex) loadOrder(wanted []string) ([]string, error) {
 func writeInitrd(image, release string) error {
 	ix, err := loadModuleIndex(release)
 	if err != nil {
-		return fmt.Errorf("base: initrd: %w", err)
+		return err
 	}
 	order, err := ix.loadOrder(drivers)
 	if err != nil {
-		return fmt.Errorf("base: initrd: %w", err)
+		return err
 	}
 	records, err := moduleRecords(release, order)
-	if err == nil {
-		err = writeCPIO(image, append(records, cpio.StaticFile("lib/modules/load", formatLoadList(order), 0o644)))
-	}
 	if err != nil {
-		return fmt.Errorf("base: initrd: %w", err)
+		return err
 	}
-	return nil
+	return writeCPIO(image, append(records, cpio.StaticFile("lib/modules/load", formatLoadList(order), 0o644)))
 }
 
 // loadModuleIndex reads the index in the folder of a kernel's release.

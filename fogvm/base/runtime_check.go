@@ -12,7 +12,6 @@ import (
 
 	"github.com/u-root/u-root/pkg/cpio"
 
-	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/confidential/ovmf"
 	"github.com/formthefog/formation/store"
 )
@@ -45,9 +44,9 @@ func CheckRuntime(s Source, b *store.Base) error {
 			return fmt.Errorf("%w: its %s has another hash", ErrUntrue, e.Kind)
 		}
 	}
-	if firmware, err := attest.ParseFirmware(images[0]); err != nil {
+	if firmware, err := summarizeFirmware(images[0]); err != nil {
 		return fmt.Errorf("%w: %w", ErrUntrue, err)
-	} else if !reflect.DeepEqual(store.FirmwareSummary(firmware), b.Runtime.Firmware) {
+	} else if !reflect.DeepEqual(firmware, b.Runtime.Firmware) {
 		return fmt.Errorf("%w: another firmware is measured than the one that it contains", ErrUntrue)
 	}
 	if err := ovmf.Check(images[0]); err != nil {
