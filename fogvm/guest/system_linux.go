@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/unitfiles"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/store/run"
 )
 
 // mountSystem adds the other mounts that Debian expects. base is the root with the kernel modules.
@@ -300,6 +301,27 @@ func applyKeys(users []guestwire.User, owner []string) error {
 	for name, content := range login.KeyFiles(users, owner) {
 		if err := writeFile(filepath.Join(login.KeysDir, name), content, 0o644); err != nil {
 			return err
+		}
+	}
+	return nil
+}
+
+// applySysctls sets kernel parameters below root, which is /proc/sys.
+func applySysctls(root string, all []run.Sysctl) error {
+	for _, s := range all {
+		f, err := os.OpenFile(filepath.Join(root, s.File()), os.O_WRONLY|os.O_TRUNC, 0)
+		if errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("sysctls: the VM's kernel has no parameter %s; remove it", s.Name)
+		}
+		if err == nil {
+			_, err = f.WriteString(s.Value + "\n")
+			err = errors.Join(err, f.Close())
+		}
+		if cause, ok := errors.AsType[*fs.PathError](err); ok {
+			err = cause.Err
+		}
+		if err != nil {
+			return fmt.Errorf("sysctls: the VM's kernel refuses %s: %w", s, err)
 		}
 	}
 	return nil

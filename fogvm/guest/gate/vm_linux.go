@@ -15,10 +15,12 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/disks"
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/firewall"
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
+	guestsite "github.com/formthefog/formation/fogvm/guest/site"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
@@ -145,3 +147,35 @@ func (v *vm) dialPort(ctx context.Context, port int) (*net.TCPConn, error) {
 }
 
 func (v *vm) setClock(now time.Time) error { return guest.StepClock(now) }
+
+// startSite ends TLS for the life of the process, if the instance has a site. It takes the port before any
+// program can.
+func (v *vm) startSite() error {
+	u, err := v.keys.Unlocked()
+	if err != nil {
+		return err
+	}
+	app, hasSite := policy.SitePort(&u.Spec)
+	if !hasSite {
+		return nil
+	}
+	s, err := guestsite.New(guestsite.Config{
+		Guest: v.keys,
+		DialApp: func(ctx context.Context) (net.Conn, error) {
+			c, err := v.dialPort(ctx, app.Number)
+			if err != nil {
+				return nil, err
+			}
+			return c, nil
+		},
+	})
+	if err != nil {
+		return err
+	}
+	l, err := net.Listen("tcp4", ":"+strconv.Itoa(policy.SiteTLSPort))
+	if err != nil {
+		return fmt.Errorf("its site: %w", err)
+	}
+	go func() { v.log.Error("the site has ended", "err", s.Run(context.Background(), l)) }()
+	return nil
+}

@@ -9,9 +9,12 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/rootnode"
+	"github.com/formthefog/formation/store/run"
 )
 
 // volumesLabel is plan.VolumesLabel. Guests do not link that package.
@@ -124,3 +127,52 @@ func guestHealth(h *rootnode.Health) *guestwire.Health {
 }
 
 func ceilSeconds(ms int64) int { return int((ms + 999) / 1000) }
+
+// holdOf returns why the guests of an instance must not run its app, or nil.
+func holdOf(s *crdt.Spec) *guestwire.Hold {
+	awaited, again := s.Env[guestwire.VolumesVariable] == guestwire.VolumesAwaited, s.Env[guestwire.VolumesCommand]
+	switch {
+	case awaited && (again != "" || len(s.HeldFor) == 0):
+		reason := guestwire.ReasonRestoringVolumes
+		if again != "" {
+			reason += "; if that was interrupted, run it again"
+			if whole := reason + ": " + again; len(whole) <= guestwire.MaxReason/2 { // half a command is worse than none
+				reason = whole
+			}
+		}
+		return &guestwire.Hold{Code: codes.AwaitsData, Reason: reason}
+	case slices.Contains(s.HeldFor, crdt.UnknownSecrets):
+		return &guestwire.Hold{Code: codes.Held, Reason: "its app is held until its secrets are set; once it has all that it needs: form start " + s.Name}
+	case len(s.HeldFor) > 0:
+		return &guestwire.Hold{Code: codes.Held, Reason: HeldReason(s.HeldFor)}
+	}
+	return nil
+}
+
+// HeldReason describes an app that is held for some entries of crdt.Spec.HeldFor.
+func HeldReason(names []string) string {
+	return "its app is held until these secrets are set: " + strings.Join(run.DescribeSecrets(names), ", ")
+}
+
+// serviceVariable names the compose service of a program, and of a task.
+const serviceVariable = "FORM_SERVICE"
+
+// guestServices returns the configuration of each service that shares the VM, as if it had its own instance.
+func guestServices(s *crdt.Spec, root *rootnode.Root, slot int) (out []guestwire.Service) {
+	known := names.Services(s.Name, s.Env)
+	for i, service := range root.Run.Services {
+		spec, alone := *s, root.ServiceAlone(&root.Run.Services[i])
+		if at := slices.IndexFunc(known, func(n names.Service) bool { return n.Name == service.Name && n.Instance != "" }); at >= 0 {
+			spec.Name, alone.Name = known[at].Instance, known[at].Instance
+		}
+		spec.Expose, spec.Env = nil, map[string]string{}
+		maps.Copy(spec.Env, s.Env)
+		spec.Env[serviceVariable] = service.Name
+		out = append(out, guestwire.Service{
+			Name: service.Name, Layers: service.Layers, DependsOn: service.DependsOn, Network: service.Network, Job: service.Job,
+			Own: root.IsNamedAfter(service.Name), Stopped: slices.Contains(strings.Split(s.Env[guestwire.StoppedVariable], ","), service.Name),
+			Config: guestConfig(&spec, alone, slot),
+		})
+	}
+	return out
+}
