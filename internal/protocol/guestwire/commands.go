@@ -34,6 +34,10 @@ func ReadChangesCommand(still bool) []string {
 	return argv
 }
 
+// MaintenanceEnv in ExecRequest.Env marks a command of this package, such as ReadChangesCommand. It runs as
+// root and without the program's variables. In a container image it uses the base's tools.
+const MaintenanceEnv = "FORMATION_MAINTENANCE=1"
+
 // WithdrawEnv in ExecRequest.Env makes the guest report that it is not ready while the command runs,
 // so that clients use other replicas. Older agents ignore it.
 const WithdrawEnv = "FORMATION_WITHDRAW=1"

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -63,9 +64,21 @@ func LayerSerialOf(i int, name string) string {
 	return LayerSerial(i) + "." + hex.EncodeToString(sum[:6])
 }
 
+// ToolboxSerialOf is LayerSerialOf for a layer of the base that is mounted beside a container image.
+func ToolboxSerialOf(i int, name string) string {
+	return strings.Replace(LayerSerialOf(i, name), ".", ToolboxMark, 1)
+}
+
+// ToolboxMark occurs in the serials from ToolboxSerialOf, and in no others.
+const ToolboxMark = "_"
+
 // DiskHome is the mount point of the writable disk. Its folder "upper" has the changes to the root.
 const DiskHome = "/run/formation/disk"
 
 // InitVariable is a kernel parameter that process 1 receives as an environment variable. The value
 // InitSystemd makes systemd process 1.
 const InitVariable = "FORMATION_INIT"
+
+// SpareSSHPort is where the guest of a container image always serves SSH. It serves port 22
+// too, unless the image exposes that port itself.
+const SpareSSHPort = 65022
