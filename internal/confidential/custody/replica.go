@@ -119,3 +119,30 @@ func (g *Guest) Secrets() (all []Secret, err error) {
 }
 
 var errNotUnlocked = errors.New("the guest does not have its key yet")
+
+// Public returns what a stranger needs, besides the evidence, to check an unlocked replica: the statements
+// without any secret, and the root nodes of the pack and its base.
+func (g *Guest) Public() (statements [][]byte, roots Roots, err error) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	u := g.unlocked
+	if u == nil {
+		return nil, nil, errNotUnlocked
+	}
+	doc, err := crdt.ParseDocID(u.Launch.Instance)
+	if err != nil {
+		return nil, nil, err
+	}
+	seen := map[string]bool{}
+	for _, raw := range g.known.state.GrantStatements(doc, []stmt.Key{u.Node}) {
+		st, err := stmt.Reread(raw)
+		if err != nil {
+			return nil, nil, err
+		}
+		if st.Kind != stmt.KindSecret && !seen[string(raw)] {
+			seen[string(raw)], statements = true, append(statements, raw)
+		}
+	}
+	roots, err = g.start.Roots.Only(u.Launch.Root)
+	return statements, roots, err
+}

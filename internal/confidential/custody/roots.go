@@ -70,3 +70,14 @@ func BootOf(base *rootnode.Base, cpus int, simulated bool) (attest.Boot, error) 
 		CommandLine: base.Runtime.CommandLineFor(simulated), CPUs: cpus,
 	}, nil
 }
+
+// Only returns the root nodes of one confidential pack and its base.
+func (r Roots) Only(pack string) (Roots, error) {
+	root, _, err := r.Pack(pack)
+	if err != nil {
+		return nil, err
+	}
+	_, packNode, packErr := r.find(pack)
+	_, baseNode, baseErr := r.find(root.Base.String())
+	return Roots{packNode, baseNode}, errors.Join(packErr, baseErr)
+}
