@@ -58,8 +58,7 @@ func (r serviceRules) install() error {
 	forward := t.addChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter)
 	forward(fromService, nft.Accept)
 	forward(toService, fromMesh, nft.Accept)
-	const sourceNAT, destinationNAT = 1 << 4, 1 << 5                                                // enum ip_conntrack_status
-	forward(toService, nft.MatchConnection(expr.CtKeySTATUS, sourceNAT|destinationNAT), nft.Accept) // both directions
+	forward(toService, matchTranslated(), nft.Accept)
 	forward(nft.Drop)
 	return t.commit()
 }
@@ -114,4 +113,10 @@ func (t ruleTable) commit() error {
 // matchDestination matches the packets for one address.
 func matchDestination(address string) []expr.Any {
 	return nft.MatchAddress(nft.Destination, expr.CmpOpEq, netip.MustParsePrefix(address+"/32"))
+}
+
+// matchTranslated matches both directions of the connections that a rule has translated.
+func matchTranslated() []expr.Any {
+	const sourceNAT, destinationNAT = 1 << 4, 1 << 5 // enum ip_conntrack_status
+	return nft.MatchConnection(expr.CtKeySTATUS, sourceNAT|destinationNAT)
 }
