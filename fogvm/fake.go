@@ -33,7 +33,7 @@ import (
 // FakeClosedPort is a TCP port that is closed in every fake VM, unless Fake.Serve is set.
 const FakeClosedPort = 9
 
-// Fake is the state of a fake hypervisor, whose VMs exist only in memory. If several Managers use
+// Fake is a fake hypervisor, whose VMs exist only in memory. If several Managers use
 // one Fake in turn, its VMs outlive each Manager, as real VMs do. The zero value is ready to use.
 type Fake struct {
 	// Script, if set, is called at each start and returns how the VM behaves.
@@ -79,26 +79,6 @@ type FakeRun struct {
 	Output     string        // what the entrypoint prints; the default is "ID started\n"
 }
 
-func newFake(f *Fake) (hypervisor, error) {
-	if f == nil {
-		f = &Fake{}
-	}
-	return &fakeHypervisor{f}, nil
-}
-
-func (f *Fake) authorizedKeys(id string) []string {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, vm := range f.vms {
-		if vm.vm.ID == id {
-			vm.mu.Lock()
-			defer vm.mu.Unlock()
-			return vm.vm.Guest.SSHKeys
-		}
-	}
-	return nil
-}
-
 // Secrets returns the secrets of a running VM, or nil.
 func (f *Fake) Secrets(id string) []guestwire.Secret {
 	f.mu.Lock()
@@ -140,14 +120,12 @@ func (f *Fake) Kill(id, reason string) bool {
 	return false
 }
 
-type fakeHypervisor struct{ f *Fake }
+func (f *Fake) accelerator() (string, string) { return "fake", "" }
 
-func (h *fakeHypervisor) accelerator() (string, string) { return "fake", "" }
-
-func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
+func (f *Fake) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
 	run := fakeRunOf(vm.Guest.Entrypoint)
-	if h.f.Script != nil {
-		run = h.f.Script(vm)
+	if f.Script != nil {
+		run = f.Script(vm)
 	}
 	if run.StartError != nil {
 		return nil, run.StartError
@@ -171,27 +149,27 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM, rule *copyr
 		return nil, err
 	}
 	durable.CrashPoint("defined")
-	v, err := h.newVM(dir, vm, run)
+	v, err := f.newVM(dir, vm, run)
 	if err == nil {
 		err = v.openLog(rule)
 	}
 	if err != nil {
 		return nil, err
 	}
-	h.f.register(dir, v)
-	v.playScript(func() { h.forget(v) })
+	f.register(dir, v)
+	v.playScript()
 	return v, nil
 }
 
-func (h *fakeHypervisor) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
+func (f *Fake) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
 	key, err := guestwire.NewHostKey()
 	if err != nil {
 		return nil, err
 	}
 	key = cmp.Or(vm.Guest.SSHHostKeySeed.Public(), key)
-	mesh, meshKey := h.f.meshOf(vm)
+	mesh, meshKey := f.meshOf(vm)
 	own, beside := strings.CutSuffix(dir, disks.NextSuffix)
-	v := &fakeVM{f: h.f, mesh: mesh, vm: vm, dir: own, run: run, meter: newMeter(vm, meter.Fake), memory: rand.Text(), ended: make(chan struct{}), changed: make(chan struct{}),
+	v := &fakeVM{f: f, mesh: mesh, vm: vm, dir: own, run: run, meter: newMeter(vm, meter.Fake), memory: rand.Text(), ended: make(chan struct{}), changed: make(chan struct{}),
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
 	if vm.Confidential != nil {
@@ -209,10 +187,10 @@ func (f *Fake) register(dir string, v *fakeVM) {
 	f.vms[dir] = v
 }
 
-func (h *fakeHypervisor) forget(v *fakeVM) {
-	h.f.mu.Lock()
-	defer h.f.mu.Unlock()
-	maps.DeleteFunc(h.f.vms, func(_ string, o *fakeVM) bool { return o == v })
+func (f *Fake) forget(v *fakeVM) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	maps.DeleteFunc(f.vms, func(_ string, o *fakeVM) bool { return o == v })
 }
 
 func writeFakeLog(dir string, vm VM, output string) error {
@@ -232,19 +210,19 @@ func fakeDisk(path string, size uint64) error {
 	return errors.Join(f.Truncate(int64(size)), f.Close())
 }
 
-func (h *fakeHypervisor) adopt(_ context.Context, dir string) (runningVM, error) {
-	if err := h.f.faultOf("adopt", filepath.Base(dir)); err != nil {
+func (f *Fake) adopt(_ context.Context, dir string) (runningVM, error) {
+	if err := f.faultOf("adopt", filepath.Base(dir)); err != nil {
 		return nil, err
 	}
-	h.f.mu.Lock()
-	defer h.f.mu.Unlock()
-	if v, old := h.f.vms[NextID(dir)], h.f.vms[dir]; v != nil && (old == nil || wakeup.IsClosed(old.ended)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if v, old := f.vms[NextID(dir)], f.vms[dir]; v != nil && (old == nil || wakeup.IsClosed(old.ended)) {
 		if _, err := os.Lstat(NextID(dir)); err != nil { // its directory has been renamed
-			delete(h.f.vms, NextID(dir))
-			h.f.vms[dir] = v
+			delete(f.vms, NextID(dir))
+			f.vms[dir] = v
 		}
 	}
-	if v := h.f.vms[dir]; v != nil && !wakeup.IsClosed(v.ended) {
+	if v := f.vms[dir]; v != nil && !wakeup.IsClosed(v.ended) {
 		return v, nil
 	}
 	return nil, ErrNotRunning
@@ -272,11 +250,9 @@ type fakeVM struct {
 	held     Status        // the status to restore on resume; Phase is empty unless the VM is paused
 	changed  chan struct{} // closed and renewed at each change
 	once     sync.Once
-	onEnd    func()
 }
 
-func (v *fakeVM) playScript(onEnd func()) {
-	v.onEnd = onEnd
+func (v *fakeVM) playScript() {
 	v.meter.SetState(true, false)
 	if v.vm.Fenced {
 		v.setLease(0)
@@ -346,7 +322,7 @@ func (v *fakeVM) terminate(reason string) (ended bool) {
 			}
 		})
 		close(v.ended)
-		go v.onEnd()
+		go v.f.forget(v)
 	})
 	return ended
 }

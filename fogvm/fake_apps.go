@@ -26,7 +26,8 @@ func (v *fakeVM) runCommand(req guestwire.ExecRequest, c net.Conn) {
 		value, err := v.secretValue(req.Argv[1])
 		sendFakeOutput(c, value, err)
 	case len(req.Argv) > 0 && req.Argv[0] == FakeDiskCommand:
-		v.serveDiskCommand(req.Argv[1:], c)
+		output, err := v.runDiskCommand(req.Argv[1:])
+		sendFakeOutput(c, output, err)
 	case v.jobs.Serve(context.Background(), req, c, startFakeJob):
 	default:
 		v.serveExec(req, c)

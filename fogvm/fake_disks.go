@@ -75,16 +75,9 @@ func (v *fakeVM) useDisks(d *logged.Disks) {
 	}()
 }
 
-func (v *fakeVM) diskPath(number int) string {
-	if number == logged.Volumes {
-		return filepath.Join(disks.VolumeDir(v.dir), diskFile)
-	}
-	return filepath.Join(v.dir, diskFile)
-}
-
 func (v *fakeVM) growDisk(number int, size uint64) error {
 	if v.disks == nil {
-		return fakeDisk(v.diskPath(number), size)
+		return fakeDisk(disks.DiskPaths(v.dir)[number], size)
 	}
 	return v.disks.Grow(number, int64(size))
 }
@@ -106,7 +99,7 @@ func (v *fakeVM) accessDisk(name string, offset int64, data []byte, write bool) 
 	if _, err := v.runningMemory(); err != nil {
 		return err
 	}
-	file, err := os.OpenFile(v.diskPath(number), os.O_RDWR, 0)
+	file, err := os.OpenFile(disks.DiskPaths(v.dir)[number], os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
@@ -128,11 +121,6 @@ func (v *fakeVM) accessDisk(name string, offset int64, data []byte, write bool) 
 		_, err = file.ReadAt(data, offset)
 	}
 	return err
-}
-
-func (v *fakeVM) serveDiskCommand(args []string, c net.Conn) {
-	output, err := v.runDiskCommand(args)
-	sendFakeOutput(c, output, err)
 }
 
 func sendFakeOutput(c net.Conn, output []byte, err error) {

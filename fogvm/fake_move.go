@@ -38,12 +38,12 @@ func (v *fakeVM) runningMemory() (string, error) {
 	return v.memory, nil
 }
 
-func (h *fakeHypervisor) receive(_ context.Context, _ string, vm VM, from vmspec.Arrival) (runningVM, error) {
-	v, err := h.newVM(from.RunDir, vm, FakeRun{})
+func (f *Fake) receive(_ context.Context, _ string, vm VM, from vmspec.Arrival) (runningVM, error) {
+	v, err := f.newVM(from.RunDir, vm, FakeRun{})
 	if err != nil {
 		return nil, err
 	}
-	v.isMoving, v.onEnd = true, func() { h.forget(v) }
+	v.isMoving = true
 	v.useDisks(logged.Detached(logged.SourceOf(from.RunDir), from.Machine.Disks))
 	return fakeArrival{v}, nil
 }

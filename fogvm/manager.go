@@ -79,7 +79,7 @@ func New(cfg Config) (*Manager, error) {
 	case "", DriverQEMU:
 		m.hyp, err = newQEMU(cfg)
 	case DriverFake:
-		m.hyp, err = newFake(cfg.Fake)
+		m.hyp = cmp.Or(cfg.Fake, new(Fake))
 	default:
 		err = fmt.Errorf("fogvm: driver %q: want %s or %s", cfg.Driver, DriverQEMU, DriverFake)
 	}

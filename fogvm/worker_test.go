@@ -216,3 +216,16 @@ func TestManagerExitIsNotAVMFailure(t *testing.T) {
 		t.Errorf("unsure %v, %+v, was %+v", w.unsure, w.currentStatus(), before)
 	}
 }
+
+func (f *Fake) authorizedKeys(id string) []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, vm := range f.vms {
+		if vm.vm.ID == id {
+			vm.mu.Lock()
+			defer vm.mu.Unlock()
+			return vm.vm.Guest.SSHKeys
+		}
+	}
+	return nil
+}
