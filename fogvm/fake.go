@@ -27,7 +27,6 @@ import (
 	"github.com/formthefog/formation/internal/guest/jobtable"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
-	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // FakeClosedPort is a TCP port that is closed in every fake VM, unless Fake.Serve is set.
@@ -169,9 +168,10 @@ func (f *Fake) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
 	key = cmp.Or(vm.Guest.SSHHostKeySeed.Public(), key)
 	mesh, meshKey := f.meshOf(vm)
 	own, beside := strings.CutSuffix(dir, disks.NextSuffix)
-	v := &fakeVM{f: f, mesh: mesh, vm: vm, dir: own, run: run, meter: newMeter(vm, meter.Fake), memory: rand.Text(), ended: make(chan struct{}), changed: make(chan struct{}),
+	v := &fakeVM{f: f, mesh: mesh, vm: vm, dir: own, run: run, meter: newMeter(vm, meter.Fake), memory: rand.Text(), changed: make(chan struct{}),
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
+	v.running, v.end = context.WithCancel(context.Background())
 	if vm.Confidential != nil {
 		v.addGate()
 	}
@@ -216,13 +216,13 @@ func (f *Fake) adopt(_ context.Context, dir string) (runningVM, error) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if v, old := f.vms[NextID(dir)], f.vms[dir]; v != nil && (old == nil || wakeup.IsClosed(old.ended)) {
+	if v, old := f.vms[NextID(dir)], f.vms[dir]; v != nil && (old == nil || old.running.Err() != nil) {
 		if _, err := os.Lstat(NextID(dir)); err != nil { // its directory has been renamed
 			delete(f.vms, NextID(dir))
 			f.vms[dir] = v
 		}
 	}
-	if v := f.vms[dir]; v != nil && !wakeup.IsClosed(v.ended) {
+	if v := f.vms[dir]; v != nil && v.running.Err() == nil {
 		return v, nil
 	}
 	return nil, ErrNotRunning
@@ -234,12 +234,14 @@ type fakeVM struct {
 	vm    VM
 	run   FakeRun
 	mesh  func(*MeshPort)
-	ended chan struct{}
 	disks *logged.Disks // nil: it has no log
 	moves *moveServer   // nil without disks
 	meter *meter.Meter
 	jobs  jobtable.Table
 	gate  *fakeGate // nil unless it is confidential
+
+	running context.Context // ends with the VM
+	end     context.CancelFunc
 
 	mu       sync.Mutex
 	memory   string
@@ -321,7 +323,7 @@ func (v *fakeVM) terminate(reason string) (ended bool) {
 				s.Phase = Failed
 			}
 		})
-		close(v.ended)
+		v.end()
 		go v.f.forget(v)
 	})
 	return ended
@@ -361,7 +363,7 @@ func (v *fakeVM) stop(ctx context.Context, force bool) error {
 	if v.run.StopAfter > 0 && !force {
 		select {
 		case <-time.After(v.run.StopAfter):
-		case <-v.ended:
+		case <-v.running.Done():
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -404,7 +406,7 @@ func (v *fakeVM) growDisks(to shimwire.Growth) error {
 }
 
 func (v *fakeVM) open(_ context.Context, req shimwire.Request) (net.Conn, error) {
-	if wakeup.IsClosed(v.ended) {
+	if v.running.Err() != nil {
 		return nil, ErrNotRunning
 	}
 	if req.Op == shimwire.OpDial && req.Port == FakeClosedPort && v.f.Serve == nil {

@@ -33,7 +33,6 @@ const fakeHeaderAt = custody.HeaderArea / 2
 type fakeGate struct {
 	*fakeVM
 	custody *custody.Guest
-	running context.Context // ends with the VM
 	meshKey string
 
 	disksMu sync.Mutex
@@ -48,12 +47,7 @@ type fakeHeader struct {
 
 // addGate hides the VM's keys until its guest is unlocked.
 func (v *fakeVM) addGate() {
-	running, end := context.WithCancel(context.Background())
-	go func() {
-		<-v.ended
-		end()
-	}()
-	v.gate = &fakeGate{fakeVM: v, custody: custody.NewGuest(custody.GuestConfig{}), running: running, meshKey: v.status.MeshKey, headers: map[custody.DiskRole]*fakeHeader{}}
+	v.gate = &fakeGate{fakeVM: v, custody: custody.NewGuest(custody.GuestConfig{}), meshKey: v.status.MeshKey, headers: map[custody.DiskRole]*fakeHeader{}}
 	if v.status.SSHHostKey, v.status.MeshKey = "", ""; !v.vm.IsKeyKeeper() {
 		v.status.setReason(codes.AwaitsKey, "waits for its key")
 	}
@@ -79,7 +73,7 @@ func (g *fakeGate) follow() {
 	for {
 		select {
 		case <-g.custody.Changed():
-		case <-g.ended:
+		case <-g.running.Done():
 			return
 		}
 		u, err := g.custody.Unlocked()

@@ -1,7 +1,6 @@
 package fogvm
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -67,12 +66,7 @@ func (v *fakeVM) openLog(rule *copyrules.Rule) error {
 
 func (v *fakeVM) useDisks(d *logged.Disks) {
 	v.disks, v.moves = d, newMoveServer(v, d)
-	ctx, cancel := context.WithCancel(context.Background())
-	go v.disks.WatchStalls(ctx, func(stalled bool) { v.updateStatus(func(*Status) { v.stalled = stalled }) })
-	go func() {
-		<-v.ended
-		cancel()
-	}()
+	go v.disks.WatchStalls(v.running, func(stalled bool) { v.updateStatus(func(*Status) { v.stalled = stalled }) })
 }
 
 func (v *fakeVM) growDisk(number int, size uint64) error {

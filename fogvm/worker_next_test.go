@@ -135,7 +135,7 @@ func TestReleaseRefusesNewConnectionsWhileOpenOnesFinish(t *testing.T) {
 		defer close(drained)
 		conns.drain(t.Context(), time.Hour)
 	}()
-	w := &worker{inst: &fakeVM{f: &Fake{}}, conns: conns}
+	w := &worker{inst: &fakeVM{f: &Fake{}, running: t.Context()}, conns: conns}
 	testwait.Until(t, time.Minute, "a refusal", func() bool {
 		c, err := w.openStream(t.Context(), shimwire.Request{Op: shimwire.OpDial, Port: 80})
 		if err == nil {
