@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/limits"
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/templates"
@@ -61,8 +62,7 @@ type shim struct {
 	fence   fence
 	mesh    guestnet.Mesh
 	traffic trafficCounter
-
-	limits lazyGuard
+	guard   *limits.Guard
 
 	secretsMu      sync.Mutex         // orders the sending of secrets; lock before mu
 	secrets        []guestwire.Secret // the latest; never written to disk
@@ -71,7 +71,7 @@ type shim struct {
 
 // run boots the VM, also after each reboot. It returns why the VM ended; nil: a requested stop.
 func (s *shim) run(ctx context.Context) error {
-	defer s.guard().Finish()
+	defer s.guard.Finish()
 	for {
 		s.updateStatus(func(st *Status) {
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
@@ -91,7 +91,7 @@ func (s *shim) run(ctx context.Context) error {
 }
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
-	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Limits: s.guard().NetworkLimits(), OnFlow: s.guard().AddFlow, Logger: s.log})
+	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Limits: s.guard.NetworkLimits(), OnFlow: s.guard.AddFlow, Logger: s.log})
 	if err != nil {
 		return false, err
 	}

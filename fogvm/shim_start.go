@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/confine"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/limits"
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
@@ -131,6 +132,7 @@ func firstStatus(s vmspec.Spec, shimPID int) Status {
 func (s *shim) prepare() (err error) {
 	s.status, s.keys = firstStatus(s.spec, os.Getpid()), s.spec.VM.Guest.SSHKeys
 	s.fence.on, s.fence.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
+	s.guard = limits.NewGuard(s.spec.Limits)
 	if s.spec.VM.AwaitSecrets {
 		s.secretsArrived = make(chan struct{})
 	}

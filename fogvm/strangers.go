@@ -102,22 +102,11 @@ func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) 
 	}
 }
 
-// lazyGuard creates a shim's Guard at its first use.
-type lazyGuard struct {
-	once  sync.Once
-	guard *limits.Guard
-}
-
-func (s *shim) guard() *limits.Guard {
-	s.limits.once.Do(func() { s.limits.guard = limits.NewGuard(s.spec.Limits) })
-	return s.limits.guard
-}
-
 // enforceLimits works for one boot, until ctx ends.
 func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
 	select {
 	case <-m.monitorReady:
-		s.guard().Enforce(ctx, network, m.qmp.Query, s.log)
+		s.guard.Enforce(ctx, network, m.qmp.Query, s.log)
 	case <-ctx.Done():
 	}
 }
@@ -135,6 +124,6 @@ func (s *shim) shape(stream net.Conn, err error) (net.Conn, error) {
 
 func (s *shim) serveLimits(ctx context.Context, c *shimwire.Conn) {
 	if s.sendReply(c, nil) {
-		s.guard().Serve(ctx, c)
+		s.guard.Serve(ctx, c)
 	}
 }
