@@ -204,10 +204,7 @@ func (m *qemuProcess) onCopyJobEnded(event string, data map[string]any) {
 	} else if event == "BLOCK_JOB_CANCELLED" {
 		err = errors.New("copy the disk: it was cancelled")
 	}
-	select {
-	case done <- err:
-	default:
-	}
+	sendUnlessFull(done, err)
 }
 
 // tracksChangesSince reports whether the bitmap of a disk starts at the copy with that mark.
@@ -222,10 +219,7 @@ func (m *qemuProcess) tracksChangesSince(disk, mark string) bool {
 func (m *qemuProcess) onJobStatusChange(data map[string]any) {
 	id, _ := data["id"].(string)
 	if made := m.jobs[id]; made != nil && data["status"] == "concluded" && strings.HasPrefix(id, createJobPrefix) {
-		select {
-		case made <- nil:
-		default:
-		}
+		sendUnlessFull(made, nil)
 	}
 }
 
@@ -237,10 +231,8 @@ func (s *shim) copyVolumes(ctx context.Context, r shimwire.Request) (shimwire.Re
 	if m == nil {
 		return shimwire.Reply{}, ErrNotRunning
 	}
-	select {
-	case <-m.monitorReady: // QEMU does not own its disks until it has loaded its template
-	case <-ctx.Done():
-		return shimwire.Reply{}, ctx.Err()
+	if err := awaitClose(ctx, m.monitorReady); err != nil { // QEMU does not own its disks until it has loaded its template
+		return shimwire.Reply{}, err
 	}
 	if err := m.checkNotFrozen(); err != nil {
 		return shimwire.Reply{}, err

@@ -81,9 +81,7 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 	} else {
 		defer timer.Close()
 	}
-	select {
-	case <-m.monitorReady: // a fenced VM does not run before this
-	case <-ctx.Done():
+	if awaitClose(ctx, m.monitorReady) != nil { // a fenced VM does not run before this
 		return
 	}
 	for {

@@ -46,10 +46,8 @@ func (s *shim) bootSpec() vmspec.Spec {
 // followArrivedGuest is the part of bootOnce that talks to the agent of a guest that arrives.
 func (s *shim) followArrivedGuest(ctx context.Context, m *qemuProcess) {
 	close(s.arrival.started)
-	select {
-	case <-s.arrival.resumed:
+	if awaitClose(ctx, s.arrival.resumed) == nil {
 		s.followMovedAgent(ctx, m.agent, s.arrival.guest)
-	case <-ctx.Done():
 	}
 }
 
@@ -70,10 +68,8 @@ type movingShim struct {
 func (s *movingShim) describeMachine(ctx context.Context) (vmspec.Machine, error) {
 	if s.awaitsArrival() {
 		s.arrival.onAsked()
-		select {
-		case <-s.arrival.started:
-		case <-ctx.Done():
-			return vmspec.Machine{}, ctx.Err()
+		if err := awaitClose(ctx, s.arrival.started); err != nil {
+			return vmspec.Machine{}, err
 		}
 	} else if st := s.currentStatus(); !st.Ready {
 		return vmspec.Machine{}, livemove.Impossible.Because("its VM is not ready")

@@ -26,12 +26,7 @@ func (s *shim) awaitSecrets(ctx context.Context) bool {
 		return true
 	}
 	s.updateStatus(func(st *Status) { st.setReason(codes.AwaitsSecrets, "waits for its secrets") })
-	select {
-	case <-s.secretsArrived:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return awaitClose(ctx, s.secretsArrived) == nil
 }
 
 // setSecrets keeps the secrets in memory, for this boot and later ones.

@@ -30,10 +30,7 @@ func (s *shim) stopOnSignals(signals <-chan os.Signal) {
 
 // requestStop has no effect on a stop in progress. force skips the guest's shutdown.
 func (s *shim) requestStop(force bool) {
-	select {
-	case s.stop <- force:
-	default:
-	}
+	sendUnlessFull(s.stop, force)
 }
 
 type stopStep struct {

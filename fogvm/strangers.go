@@ -104,10 +104,8 @@ func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) 
 
 // enforceLimits works for one boot, until ctx ends.
 func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
-	select {
-	case <-m.monitorReady:
+	if awaitClose(ctx, m.monitorReady) == nil {
 		s.guard.Enforce(ctx, network, m.qmp.Query, s.log)
-	case <-ctx.Done():
 	}
 }
 
