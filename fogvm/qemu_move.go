@@ -76,25 +76,29 @@ func (m *qemuProcess) beginMigration(ctx context.Context, name string) (net.Conn
 	if err := errors.Join(err, mine.Close()); err != nil {
 		return nil, err
 	}
-	type object = map[string]any
-	for _, step := range []struct {
-		command   string
-		arguments object
-		file      *os.File
-	}{
-		{"migrate-set-capabilities", object{"capabilities": []object{
-			{"capability": "events", "state": true}, {"capability": "auto-converge", "state": true},
-			{"capability": "x-ignore-shared", "state": false}, // a start from a template has turned it on
-		}}, nil},
-		{"migrate-set-parameters", object{"max-bandwidth": 10 << 30, "downtime-limit": moveDowntime.Milliseconds(), "cpu-throttle-increment": 20}, nil},
-		{"getfd", object{"fdname": "memory"}, theirs},
-		{name, object{"uri": "fd:memory"}, nil},
-	} {
-		if err := m.qmp.ExecuteWith(ctx, step.command, step.arguments, step.file); err != nil {
-			return nil, errors.Join(err, conn.Close())
-		}
+	capabilities := []map[string]any{
+		{"capability": "events", "state": true}, {"capability": "auto-converge", "state": true},
+		{"capability": "x-ignore-shared", "state": false}, // a start from a template has turned it on
+	}
+	parameters := map[string]any{"max-bandwidth": 10 << 30, "downtime-limit": moveDowntime.Milliseconds(), "cpu-throttle-increment": 20}
+	if err := m.requestMigration(ctx, name, capabilities, parameters, "memory", theirs); err != nil {
+		return nil, errors.Join(err, conn.Close())
 	}
 	return conn, nil
+}
+
+// requestMigration configures QEMU's migration, and starts it with the QMP command name. QEMU gets file as fdName.
+func (m *qemuProcess) requestMigration(ctx context.Context, name string, capabilities []map[string]any, parameters map[string]any, fdName string, file *os.File) error {
+	if err := m.qmp.ExecuteWith(ctx, "migrate-set-capabilities", map[string]any{"capabilities": capabilities}, nil); err != nil {
+		return err
+	}
+	if err := m.qmp.ExecuteWith(ctx, "migrate-set-parameters", parameters, nil); err != nil {
+		return err
+	}
+	if err := m.qmp.ExecuteWith(ctx, "getfd", map[string]any{"fdname": fdName}, file); err != nil {
+		return err
+	}
+	return m.qmp.ExecuteWith(ctx, name, map[string]any{"uri": "fd:" + fdName}, nil)
 }
 
 // awaitMigration returns nil if QEMU has completed its end.

@@ -66,23 +66,9 @@ func (m *qemuProcess) migrateThrough(ctx context.Context, name string, ours, the
 // memory. It closes state.
 func (m *qemuProcess) migrateDevices(ctx context.Context, name string, state *os.File) error {
 	defer state.Close()
-	type capability = map[string]any
-	steps := []struct {
-		command   string
-		arguments map[string]any
-		file      *os.File
-	}{
-		{"migrate-set-capabilities", map[string]any{"capabilities": []capability{
-			{"capability": "x-ignore-shared", "state": true}, {"capability": "events", "state": true},
-		}}, nil},
-		{"migrate-set-parameters", map[string]any{"max-bandwidth": 10 << 30}, nil},
-		{"getfd", map[string]any{"fdname": "state"}, state},
-		{name, map[string]any{"uri": "fd:state"}, nil},
-	}
-	for _, s := range steps {
-		if err := m.qmp.ExecuteWith(ctx, s.command, s.arguments, s.file); err != nil {
-			return err
-		}
+	capabilities := []map[string]any{{"capability": "x-ignore-shared", "state": true}, {"capability": "events", "state": true}}
+	if err := m.requestMigration(ctx, name, capabilities, map[string]any{"max-bandwidth": 10 << 30}, "state", state); err != nil {
+		return err
 	}
 	select {
 	case how := <-m.migrated:
