@@ -96,11 +96,7 @@ func copyVolumes(ctx context.Context, inst runningVM, ask shimwire.Request) (don
 	defer conn.Close()
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
-	c, ok := conn.(*shimwire.Conn)
-	if !ok {
-		c = shimwire.NewConn(conn)
-	}
-	if err := c.ReadLine(&done); err != nil {
+	if err := shimwire.NewConn(conn).ReadLine(&done); err != nil {
 		return done, errors.Join(ctx.Err(), codes.VMEnded.Wrap(fmt.Errorf("it ended meanwhile: %w", err)))
 	}
 	return done, done.Err()

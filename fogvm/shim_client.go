@@ -458,13 +458,11 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 		last := Status{Phase: Failed, Reason: "the VM's shim died"}
 		var saved Status
 		if err := durable.ReadJSON(filepath.Join(i.dir, stateFile), &saved); err == nil {
-			if saved.ShimPID == 0 {
-				last = saved
-			} else {
+			if saved.ShimPID != 0 {
 				saved.Phase, saved.Ready, saved.HeldUntil = Failed, false, 0
 				saved.setReason(codes.Other, last.Reason)
-				last = saved
 			}
+			last = saved
 		}
 		select {
 		case out <- last:

@@ -14,10 +14,7 @@ import (
 
 // hasSecrets reports whether the secrets have arrived, or the guest does not wait for any.
 func (s *shim) hasSecrets() bool {
-	if s.secretsArrived == nil {
-		return true
-	}
-	return wakeup.IsClosed(s.secretsArrived)
+	return s.secretsArrived == nil || wakeup.IsClosed(s.secretsArrived)
 }
 
 // awaitSecrets returns false if ctx ends first. The boot timeout limits the wait.
