@@ -1,9 +1,7 @@
 package fogvm
 
 import (
-	"errors"
 	"fmt"
-	"io/fs"
 	"path/filepath"
 	"time"
 
@@ -21,7 +19,7 @@ func (s *shim) noteOverdue(limit time.Duration) {
 
 // lastStatus returns the status that the last shim of a run directory left, or zero.
 func (m *Manager) lastStatus(id, dir string) (last Status) {
-	if err := durable.ReadJSON(filepath.Join(dir, stateFile), &last); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := durable.ReadJSONIfExists(filepath.Join(dir, stateFile), &last); err != nil {
 		m.log.Warn("cannot read how the VM ended", "instance", id, "err", err)
 	}
 	return last

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"os"
 	"os/exec"
@@ -135,7 +134,7 @@ func (q *qemuHypervisor) TemplatesInUse() (map[string]uint64, error) {
 			continue
 		}
 		var spec vmspec.Spec
-		if err := durable.ReadJSON(filepath.Join(dir, specFile), &spec); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := durable.ReadJSONIfExists(filepath.Join(dir, specFile), &spec); err != nil {
 			return nil, fmt.Errorf("%s: %w", e.Name(), err)
 		}
 		if spec.Template {

@@ -143,6 +143,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/internal/disks", "readUploadNote", "", "a file that formd wrote, read by durable.ReadJSON"},
 	{"fogvm/internal/disks", "readPart", "", "measures files that formd wrote"},
 	{"fogvm/internal/disks", "mirrorConn.Receive", "FuzzMirror", ""},
+	{"fogvm/internal/durable", "ReadJSONIfExists", "", "as ReadJSON"},
 	{"fogvm/internal/durable", "ReadDirIfExists", "", "lists a folder"},
 	{"fogvm/build", "parseIgnore", "FuzzIgnore", ""},
 	{"fogvm/build", "parseDockerIgnore", "FuzzIgnore", ""},

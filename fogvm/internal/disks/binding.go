@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -51,10 +50,8 @@ func (b binding) findCheckpoint(volumes string) error {
 }
 
 func (s *Store) readBindings(id string) (all []binding, err error) {
-	if err := durable.ReadJSON(filepath.Join(s.VolumesOf(id), bindingsFile), &all); !errors.Is(err, fs.ErrNotExist) {
-		return all, err
-	}
-	return nil, nil
+	err = durable.ReadJSONIfExists(filepath.Join(s.VolumesOf(id), bindingsFile), &all)
+	return all, err
 }
 
 func (s *Store) changeBindings(id string, change func([]binding) []binding) error {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
@@ -55,9 +54,7 @@ func rootLink(run string) string { return filepath.Join(copyDir(run), rootFile) 
 func isStandby(volumes string) bool { return exists(filepath.Join(volumes, standbyFile)) }
 
 func loadCopyNote(run string) (note copyNote, err error) {
-	if err = durable.ReadJSON(filepath.Join(copyDir(run), copyFile), &note); errors.Is(err, fs.ErrNotExist) {
-		err = nil
-	}
+	err = durable.ReadJSONIfExists(filepath.Join(copyDir(run), copyFile), &note)
 	note.Parked = note.Parked || isStandby(VolumeDir(run))
 	return note, err
 }
@@ -292,7 +289,7 @@ func (s *Store) setRunDirAside(id, owner, why string) error {
 		return nil
 	}
 	var spec definition
-	if err := durable.ReadJSON(filepath.Join(s.runDir(id), DefinitionFile), &spec); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := durable.ReadJSONIfExists(filepath.Join(s.runDir(id), DefinitionFile), &spec); err != nil {
 		return err
 	}
 	return s.SetAside(id, spec.VM.Incarnation, owner, why)

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -58,7 +57,7 @@ type ending struct {
 func LabelOf(run string) ([]byte, error) {
 	var l label
 	if exists(filepath.Join(run, DiskFile)) {
-		if err := durable.ReadJSON(filepath.Join(run, DefinitionFile), &l); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := durable.ReadJSONIfExists(filepath.Join(run, DefinitionFile), &l); err != nil {
 			return nil, err
 		}
 		l.HasData = HasData(run)

@@ -192,7 +192,7 @@ func (m mirror) takeInventory(deleted []string) (v inventory, err error) {
 		}
 		var known []string
 		path := filepath.Join(m.root(), knownFile)
-		if err := durable.ReadJSON(path, &known); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := durable.ReadJSONIfExists(path, &known); err != nil {
 			return err
 		}
 		seen := map[string]bool{}

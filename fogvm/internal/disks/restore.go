@@ -60,10 +60,8 @@ type restoreNote struct {
 }
 
 func readRestoreNote(dir string) (note restoreNote, err error) {
-	if err := durable.ReadJSON(filepath.Join(dir, restoreFile), &note); !errors.Is(err, fs.ErrNotExist) {
-		return note, err
-	}
-	return note, nil
+	err = durable.ReadJSONIfExists(filepath.Join(dir, restoreFile), &note)
+	return note, err
 }
 
 // Restored returns the ID of the latest finished restore of a VM's volumes, or "".

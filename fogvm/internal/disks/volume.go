@@ -192,11 +192,7 @@ func (s *Store) MarkVolumesLeft(id string) error {
 }
 
 func readVolumesNote(dir string) (note volumesNote, err error) {
-	err = durable.ReadJSON(filepath.Join(dir, volumesFile), &note)
-	if errors.Is(err, fs.ErrNotExist) {
-		return note, nil
-	}
-	if err != nil {
+	if err := durable.ReadJSONIfExists(filepath.Join(dir, volumesFile), &note); err != nil {
 		return note, fmt.Errorf("volumes: %w", err)
 	}
 	return note, nil

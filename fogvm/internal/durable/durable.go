@@ -79,6 +79,14 @@ func ReadJSON(path string, v any) error {
 	return nil
 }
 
+// ReadJSONIfExists is ReadJSON, except that a missing file leaves v unchanged.
+func ReadJSONIfExists(path string, v any) error {
+	if err := ReadJSON(path, v); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
 // ReadDirIfExists is os.ReadDir, except that a missing folder is empty.
 func ReadDirIfExists(dir string) ([]os.DirEntry, error) {
 	entries, err := os.ReadDir(dir)
