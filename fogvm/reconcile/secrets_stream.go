@@ -148,15 +148,14 @@ func (v *SecretStore) checkEntitled(node stmt.Key, instance string) error {
 	if !view.IsMember(node, stmt.RoleNode) {
 		return fmt.Errorf("%s is not a member node", node)
 	}
-	for i := range w.Instances {
-		if s := &w.Instances[i]; s.ID == instance {
-			if w.Keeps(s, node) || slices.Contains(w.Standbys(s), node) {
-				return nil
-			}
-			return fmt.Errorf("%s is neither a holder nor a standby of %s", node, instance)
-		}
+	s := findSpec(w, instance)
+	if s == nil {
+		return fmt.Errorf("no instance %s", instance)
 	}
-	return fmt.Errorf("no instance %s", instance)
+	if !w.Keeps(s, node) && !slices.Contains(w.Standbys(s), node) {
+		return fmt.Errorf("%s is neither a holder nor a standby of %s", node, instance)
+	}
+	return nil
 }
 
 // Salts returns the salts of those secrets of an instance's guests that this node has, by name.

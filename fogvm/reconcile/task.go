@@ -3,15 +3,14 @@ package reconcile
 import (
 	"strings"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // isTaskVM reports whether a VM belongs to a task of this owner. Its disks are not set aside.
-func isTaskVM(specs map[string]*crdt.Spec, vm, owner string) bool {
+func isTaskVM(w plan.World, vm, owner string) bool {
 	instance, _, _ := strings.Cut(vm, "-")
-	s := specs[instance]
+	s := findSpec(w, instance)
 	if s == nil || s.Owner.String() != owner {
 		return false
 	}

@@ -21,12 +21,12 @@ func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
 		g.EntrypointUser != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
 		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)
 	}
-	specs, vm := map[string]*crdt.Spec{s.ID: s}, plan.VMID(s.ID, 0)
-	if isTaskVM(specs, vm, s.Owner.String()) {
+	w, vm := plan.World{Instances: []crdt.Spec{*s}}, plan.VMID(s.ID, 0)
+	if isTaskVM(w, vm, s.Owner.String()) {
 		t.Error("isTaskVM is true without the task label, so the disks would be discarded")
 	}
-	s.Labels = map[string]string{plan.TasksLabel: plan.TasksRun}
-	if !isTaskVM(specs, vm, s.Owner.String()) || isTaskVM(specs, vm, "another") {
+	w.Instances[0].Labels = map[string]string{plan.TasksLabel: plan.TasksRun}
+	if !isTaskVM(w, vm, s.Owner.String()) || isTaskVM(w, vm, "another") {
 		t.Error("isTaskVM must be true for the task's owner and false for another owner")
 	}
 }

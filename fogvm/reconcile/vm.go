@@ -100,44 +100,41 @@ func unixOf(t time.Time) int64 {
 }
 
 func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) error {
-	specs := map[string]*crdt.Spec{}
-	for i := range w.Instances {
-		specs[w.Instances[i].ID] = &w.Instances[i]
-	}
 	r.mu.Lock()
 	before := maps.Clone(r.applied)
 	r.mu.Unlock()
 	desired, applied := make([]fogvm.VM, 0, len(want)), map[string]vmDefinition{}
 	broken := map[string]definitionError{}
 	for _, v := range want {
+		s := findSpec(w, v.Instance)
 		vm, known := before[v.ID]
 		if !known && !r.hostKeys.prepareKey(ctx, w, v) {
 			continue
 		}
 		if !v.Keep || !known {
 			var err error
-			if vm.VM, err = r.defineReplicaVM(ctx, specs[v.Instance], v); err != nil {
+			if vm.VM, err = r.defineReplicaVM(ctx, s, v); err != nil {
 				broken[v.ID] = definitionError{incarnation: v.Incarnation, restart: v.Restart, reason: err.Error()}
 				if vm, known = before[v.ID]; !known {
 					continue
 				}
 				// An existing VM has a disk, so keep its old definition.
 			} else {
-				vm.Owner = specs[v.Instance].Owner
+				vm.Owner = s.Owner
 			}
 		}
 		vm.Run = v.Run
-		r.completeVM(&vm, specs[v.Instance], v)
+		r.completeVM(&vm, s, v)
 		applied[vm.ID] = vm
 		if n := v.Next; n != nil {
-			next, err := vmDefinition{Owner: specs[v.Instance].Owner}, error(nil)
-			if next.VM, err = r.defineReplicaVM(ctx, specs[v.Instance], *n); err == nil {
+			next, err := vmDefinition{Owner: s.Owner}, error(nil)
+			if next.VM, err = r.defineReplicaVM(ctx, s, *n); err == nil {
 				err = next.Validate()
 			}
 			if err != nil {
 				broken[v.ID] = definitionError{incarnation: n.Incarnation, restart: n.Restart, reason: err.Error(), isNext: true}
 			} else {
-				r.completeVM(&next, specs[v.Instance], *n)
+				r.completeVM(&next, s, *n)
 				vm.Next = &next.VM
 			}
 		}
@@ -161,7 +158,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 			if err != nil {
 				k = before[id].Owner // an older version defined it, without OwnerKey
 			}
-			return w.VMDeleted(id, k) || isTaskVM(specs, id, owner)
+			return w.VMDeleted(id, k) || isTaskVM(w, id, owner)
 		})
 	}
 	r.renameOutdatedDisks(w)
