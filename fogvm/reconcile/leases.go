@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -62,8 +64,8 @@ type Leases struct {
 	log          *slog.Logger
 	changed      chan struct{}
 	kick         chan struct{}
-	requestSlots chan struct{} // one token per outgoing request
-	serveSlots   chan struct{} // one token per incoming request
+	requestSlots *semaphore.Weighted // one token per outgoing request
+	serveSlots   *semaphore.Weighted // one token per incoming request
 
 	mu       sync.Mutex
 	voter    *lease.Voter
@@ -113,7 +115,7 @@ func NewLeases(cfg LeasesConfig) (*Leases, error) {
 	}
 	l := &Leases{
 		cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), kick: make(chan struct{}, 1),
-		requestSlots: make(chan struct{}, maxLeaseRequests), serveSlots: make(chan struct{}, maxServedVotes),
+		requestSlots: semaphore.NewWeighted(maxLeaseRequests), serveSlots: semaphore.NewWeighted(maxServedVotes),
 		manager: plan.NewLeaseManager(cfg.Times, cfg.Self), logged: map[string]plan.LeaseStatus{},
 	}
 	l.manager.Run = cfg.Run
@@ -306,14 +308,12 @@ func (l *Leases) logStatusChanges(now map[string]plan.LeaseStatus) {
 
 func (l *Leases) sendRequests(ctx context.Context, asks *sync.WaitGroup, list []lease.Ask) {
 	for _, a := range list {
-		select {
-		case l.requestSlots <- struct{}{}:
-		default:
+		if !l.requestSlots.TryAcquire(1) {
 			continue // counts as unanswered
 		}
 		asks.Go(func() {
 			defer panics.Contain(panics.Stream, nil)
-			defer func() { <-l.requestSlots }()
+			defer l.requestSlots.Release(1)
 			answer, err := l.askVoter(ctx, a)
 			if err != nil {
 				l.log.Debug("a voter does not answer", "voter", a.To, "instance", a.Instance, "err", err)

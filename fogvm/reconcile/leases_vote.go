@@ -82,12 +82,10 @@ func (l *Leases) serveVote(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
-	select {
-	case l.serveSlots <- struct{}{}:
-		defer func() { <-l.serveSlots }()
-	default:
+	if !l.serveSlots.TryAcquire(1) {
 		return // busy; the holder retries
 	}
+	defer l.serveSlots.Release(1)
 	k, err := KeyOf(from)
 	if err != nil || !l.cfg.View().IsMember(k, stmt.RoleNode) || c.SetDeadline(time.Now().Add(leaseTimeout)) != nil {
 		return

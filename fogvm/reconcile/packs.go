@@ -13,6 +13,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -53,9 +54,9 @@ type packCache struct {
 	log             *slog.Logger
 	woke            func() time.Duration // when the host last woke from sleep
 	changed         func()
-	work            chan struct{} // wakes the fetch loop
-	found           chan struct{} // wakes the announce loop
-	slots           chan struct{} // one token per fetch in progress
+	work            chan struct{}       // wakes the fetch loop
+	found           chan struct{}       // wakes the announce loop
+	slots           *semaphore.Weighted // one token per fetch in progress
 
 	mu             sync.Mutex
 	complete       map[string]bool
@@ -94,7 +95,7 @@ func (f *fetchState) noteHolders(holders []peer.ID) {
 func newPacks(cfg Config, woke func() time.Duration, changed func()) *packCache {
 	return &packCache{
 		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, aside: cfg.AsideDisks, checkpointPacks: cfg.CheckpointPacks, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
-		work: make(chan struct{}, 1), found: make(chan struct{}, 1), slots: make(chan struct{}, Fetching),
+		work: make(chan struct{}, 1), found: make(chan struct{}, 1), slots: semaphore.NewWeighted(Fetching),
 		complete: map[string]bool{}, state: map[string]*fetchState{}, bytes: map[string]int64{}, leases: map[string]time.Duration{},
 	}
 }
@@ -244,20 +245,18 @@ func (p *packCache) nextFetch() (string, time.Duration) {
 			wait = min(wait, f.next-now)
 			continue
 		}
-		select {
-		case p.slots <- struct{}{}:
-			f.running = true
-			return c, 0
-		default:
+		if !p.slots.TryAcquire(1) {
 			return "", retryMax // a fetch that ends wakes the loop
 		}
+		f.running = true
+		return c, 0
 	}
 	return "", wait
 }
 
 func (p *packCache) attemptFetch(ctx context.Context, c string) {
 	defer wakeup.Send(p.work)
-	defer func() { <-p.slots }()
+	defer p.slots.Release(1)
 	p.mu.Lock()
 	from := p.sources[c]
 	p.mu.Unlock()

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/live"
@@ -73,10 +74,10 @@ type Prober struct {
 	cfg        ProberConfig
 	changed    chan struct{}
 	events     chan live.Event
-	probeSlots chan struct{} // one token per probe in progress
-	serveSlots chan struct{} // one token per indirect probe for others
-	hints      *hints        // nil without Gossip
-	ticks      int           // so far; owned by Run
+	probeSlots *semaphore.Weighted // one token per probe in progress
+	serveSlots *semaphore.Weighted // one token per indirect probe for others
+	hints      *hints              // nil without Gossip
+	ticks      int                 // so far; owned by Run
 	verdicts   atomic.Uint64
 
 	mu         sync.Mutex
@@ -101,7 +102,7 @@ func NewProber(cfg ProberConfig) *Prober {
 	rand.Read(seed[:]) // never fails (crypto/rand)
 	p := &Prober{
 		cfg: cfg, changed: make(chan struct{}, 1), events: make(chan live.Event, 256),
-		probeSlots: make(chan struct{}, maxProbes), serveSlots: make(chan struct{}, maxServedProbes),
+		probeSlots: semaphore.NewWeighted(maxProbes), serveSlots: semaphore.NewWeighted(maxServedProbes),
 		detector: live.New(cfg.Self, cfg.Times, binary.BigEndian.Uint64(seed[:])),
 		probed:   map[stmt.Key]bool{}, dead: map[stmt.Key]time.Duration{}, returnedAt: map[stmt.Key]time.Duration{},
 		streams: map[stmt.Key]net.Conn{}, links: probeHistory{},
@@ -313,13 +314,11 @@ func (p *Prober) recordChange(e live.Changed) bool {
 // spawnProbe runs a probe in the background, unless too many are running. The detector counts a
 // skipped probe as unanswered, and many of those make it doubt this node's own health.
 func (p *Prober) spawnProbe(probes *sync.WaitGroup, f func()) {
-	select {
-	case p.probeSlots <- struct{}{}:
-	default:
+	if !p.probeSlots.TryAcquire(1) {
 		return
 	}
 	probes.Go(func() {
-		defer func() { <-p.probeSlots }()
+		defer p.probeSlots.Release(1)
 		defer panics.Contain(panics.Stream, nil)
 		f()
 	})
@@ -465,12 +464,10 @@ func (p *Prober) serveProbes(ctx context.Context, from peer.ID, c net.Conn) {
 
 func (p *Prober) serveIndirectProbe(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
-	select {
-	case p.serveSlots <- struct{}{}:
-		defer func() { <-p.serveSlots }()
-	default:
+	if !p.serveSlots.TryAcquire(1) {
 		return // busy; the sender asks other nodes too
 	}
+	defer p.serveSlots.Release(1)
 	if _, ok := p.memberKey(from); !ok || c.SetDeadline(time.Now().Add(viaTimeout)) != nil {
 		return
 	}

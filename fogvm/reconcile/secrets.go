@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
@@ -54,7 +56,7 @@ type SecretStore struct {
 	self       stmt.Key
 	changed    chan struct{}
 	wake       chan struct{}
-	serveSlots chan struct{} // one token per incoming request
+	serveSlots *semaphore.Weighted // one token per incoming request
 	rates      *requestLimiter
 
 	mu       sync.Mutex
@@ -86,7 +88,7 @@ func NewSecretStore(cfg SecretStoreConfig) *SecretStore {
 	}
 	return &SecretStore{
 		cfg: cfg, self: stmt.KeyOf(cfg.Key), changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
-		serveSlots: make(chan struct{}, maxServedRequests), rates: newRequestLimiter(),
+		serveSlots: semaphore.NewWeighted(maxServedRequests), rates: newRequestLimiter(),
 		values: map[string]map[string]seal.Frame{}, known: map[string][]crdt.Secret{},
 		badBoxes: map[string]map[string][]byte{}, fetches: map[string]*secretFetch{}, former: map[string]formerValues{},
 		startedAt: cfg.Now(), boxes: map[string]boxes{}, dirty: map[string]bool{},

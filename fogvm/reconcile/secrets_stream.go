@@ -110,12 +110,10 @@ func (v *SecretStore) answerRequest(from peer.ID, c net.Conn) error {
 	refuse := func(text string, err error) error {
 		return errors.Join(err, writeMessage(c, secretAnswer{Refused: text}))
 	}
-	select {
-	case v.serveSlots <- struct{}{}:
-		defer func() { <-v.serveSlots }()
-	default:
+	if !v.serveSlots.TryAcquire(1) {
 		return errors.New("too many concurrent requests") // no answer: the peer may not be reading yet
 	}
+	defer v.serveSlots.Release(1)
 	if !v.rates.tryBegin(asker, v.cfg.Now()) {
 		return errors.New("too many requests from this peer")
 	}

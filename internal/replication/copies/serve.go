@@ -30,7 +30,7 @@ func (s *Service) Serve(ctx context.Context, from stmt.Key, conn net.Conn) {
 			return nil
 		}
 		answered = true
-		defer func() { <-s.serving }()
+		defer s.serving.Release(1)
 		defer time.AfterFunc(askTimeout, cancel).Stop()
 		return writeMessage(conn, a)
 	}
@@ -43,16 +43,11 @@ func (s *Service) Serve(ctx context.Context, from stmt.Key, conn net.Conn) {
 func (s *Service) beginServing() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.life.Err() != nil {
+	if s.life.Err() != nil || !s.serving.TryAcquire(1) {
 		return false
 	}
-	select {
-	case s.serving <- struct{}{}:
-		s.streams.Add(1)
-		return true
-	default:
-		return false
-	}
+	s.streams.Add(1)
+	return true
 }
 
 // serveRequest calls reply, or returns an error.

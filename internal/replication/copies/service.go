@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -21,8 +22,8 @@ type Service struct {
 	cfg     Config
 	pace    *rate.Limiter // of catching up; nil: no limit
 	changed chan struct{}
-	added   chan struct{} // wakes Run for a new part
-	serving chan struct{} // one token per request that has yet to be answered
+	added   chan struct{}       // wakes Run for a new part
+	serving *semaphore.Weighted // one token per request that has yet to be answered
 	life    context.Context
 	end     context.CancelFunc // ends life, when Run ends
 
@@ -47,7 +48,7 @@ func New(cfg Config) (*Service, error) {
 		cfg.FS = disklog.OS
 	}
 	s := &Service{cfg: cfg, parts: map[string]*part{}, departures: map[string]*departure{},
-		changed: make(chan struct{}, 1), added: make(chan struct{}, 1), serving: make(chan struct{}, maxRequests)}
+		changed: make(chan struct{}, 1), added: make(chan struct{}, 1), serving: semaphore.NewWeighted(maxRequests)}
 	s.life, s.end = context.WithCancel(context.Background())
 	if cfg.Speed > 0 {
 		s.pace = rate.NewLimiter(rate.Limit(cfg.Speed), paceBurst)
