@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/replication/copies"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
@@ -62,11 +63,8 @@ func planCopyStatusOf(s copies.Status) plan.CopyStatus {
 	return out
 }
 
-func nodesOfMembers(members []copyrules.Member) (out []stmt.Key) {
-	for _, m := range members {
-		out = append(out, m.Node)
-	}
-	return out
+func nodesOfMembers(members []copyrules.Member) []stmt.Key {
+	return lists.Map(members, func(m copyrules.Member) stmt.Key { return m.Node })
 }
 
 // wantCopies replaces the wishes to the copying service.

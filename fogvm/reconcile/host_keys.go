@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -125,11 +126,7 @@ func (k *hostKeyStore) update(ctx context.Context, w plan.World, standby []plan.
 		instance, _, _ := strings.Cut(id, "-")
 		return !hasVM[id] && findSpec(w, instance) == nil
 	}
-	for id, s := range k.latest { // any order: entries are independent
-		if !s.isRunning && isDeleted(id) {
-			delete(k.latest, id)
-		}
-	}
+	maps.DeleteFunc(k.latest, func(id string, s *hostKeySearch) bool { return !s.isRunning && isDeleted(id) })
 	for id, seed := range k.seeds { // any order: entries are independent
 		if !isDeleted(id) {
 			if k.unsaved[id] {

@@ -163,10 +163,7 @@ func (m *GuestMesh) findRivals(v meshView, w plan.World, self stmt.Key, own []cr
 // chooseAddress returns the IPv4 address for one of owner's identities, or "" if none is free. It
 // keeps the address had if it can. Otherwise it takes one that nobody claims, whatever their rank.
 func (r *addressRivals) chooseAddress(owner stmt.Key, identity []byte, had string, rank uint64) string {
-	has, err := netip.ParseAddr(had)
-	if err != nil {
-		has = netip.Addr{}
-	}
+	has, _ := netip.ParseAddr(had) // zero if it had none
 	chosen, ok := r.space.Choose(identity, has, func(a netip.Addr) bool {
 		all := []wg.Claim{{Address: a, Identity: identity, Admitted: rank}}
 		for _, c := range r.claims[a] {

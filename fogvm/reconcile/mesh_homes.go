@@ -2,14 +2,13 @@ package reconcile
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"io/fs"
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/jsonfile"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // slotHomes tells a new claim which mesh addresses its slot has. They are in the slot's other
@@ -25,12 +24,9 @@ type slotHomes struct {
 // loadSlotHomes returns a usable slotHomes even with an error.
 func loadSlotHomes(path string) (*slotHomes, error) {
 	h := &slotHomes{path: path}
-	err := jsonfile.Read(path, &h.vacated)
+	err := jsonfile.ReadIfExists(path, &h.vacated)
 	if err != nil || h.vacated == nil {
 		h.vacated = map[string]map[int]crdt.Home{}
-	}
-	if errors.Is(err, fs.ErrNotExist) {
-		return h, nil
 	}
 	return h, err
 }
@@ -100,13 +96,8 @@ func (h *slotHomes) inherit(w plan.World, claims []crdt.Claim) {
 // programs have most likely looked up counts: one on a permitted node, a ready one, one with a
 // guest on the mesh, and then the latest.
 func homeInClaims(w plan.World, instance string, slot int) (crdt.Home, bool) {
-	var claims []crdt.Claim
 	s := findSpec(w, instance)
-	for _, c := range w.Claims[instance] {
-		if c.Slot == slot && s != nil && c.Owner == s.Owner {
-			claims = append(claims, c)
-		}
-	}
+	claims := lists.Filter(w.Claims[instance], func(c crdt.Claim) bool { return c.Slot == slot && s != nil && c.Owner == s.Owner })
 	if len(claims) == 0 {
 		return crdt.Home{}, false
 	}

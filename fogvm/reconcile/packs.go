@@ -389,14 +389,8 @@ func (p *packCache) packsToKeep() []cid.Cid {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.now()
-	names := slices.Clone(p.keep)
-	for c, until := range p.leases {
-		if now > until {
-			delete(p.leases, c)
-		} else {
-			names = append(names, c)
-		}
-	}
+	maps.DeleteFunc(p.leases, func(_ string, until time.Duration) bool { return now > until })
+	names := slices.AppendSeq(slices.Clone(p.keep), maps.Keys(p.leases))
 	var out []cid.Cid
 	for _, w := range append(names, disks...) {
 		if c, err := cid.Decode(w); err == nil && store.CheckCID(c) == nil && !slices.Contains(out, c) {

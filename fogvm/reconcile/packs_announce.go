@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"context"
+	"maps"
 	"math/rand/v2"
 	"time"
 
@@ -76,10 +77,7 @@ func (p *packCache) nextToAnnounce(due map[string]time.Duration) (string, time.D
 		}
 		wait = min(wait, at-now)
 	}
-	for c, at := range due {
-		if at <= now { // the pack is gone, or it would have been returned
-			delete(due, c)
-		}
-	}
+	// A pack that is still due is gone, or it would have been returned.
+	maps.DeleteFunc(due, func(_ string, at time.Duration) bool { return at <= now })
 	return "", wait
 }

@@ -39,6 +39,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 )
@@ -470,10 +471,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 // wantSecrets asks the vault for the secrets of the instances that this node claims or stands by
 // for. It returns a reason for each instance whose secrets are not all here.
 func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]string {
-	var own []string
-	for _, c := range w.Own(r.cfg.Self) {
-		own = append(own, c.Instance)
-	}
+	own := lists.Map(w.Own(r.cfg.Self), func(c crdt.Claim) string { return c.Instance })
 	own = append(own, r.served...)
 	slices.Sort(own)
 	own = slices.Compact(own)

@@ -180,23 +180,14 @@ func (v *SecretStore) decryptSecrets(id string) (missing []string) {
 			v.markDirty(id)
 		}
 	}
-	for name := range v.badBoxes[id] {
-		if !names[name] {
-			delete(v.badBoxes[id], name)
-		}
-	}
+	maps.DeleteFunc(v.badBoxes[id], func(name string, _ []byte) bool { return !names[name] })
 	return missing
 }
 
 // hasAllValues reports whether every secret has a value here, perhaps an older one. The caller
 // holds mu.
 func (v *SecretStore) hasAllValues(id string) bool {
-	for _, c := range v.known[id] {
-		if isForGuest(c) && v.values[id][c.Name] == nil {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(v.known[id], func(c crdt.Secret) bool { return isForGuest(c) && v.values[id][c.Name] == nil })
 }
 
 // Secrets returns the secrets for the VMs of an instance, sorted by name. It uses older values
