@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -38,10 +39,7 @@ func (f *feed) problem() string {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.lastError != "" {
-		return f.lastError
-	}
-	return f.mirrorFail
+	return cmp.Or(f.lastError, f.mirrorFail)
 }
 
 func (f *feed) setProblem(into *string, text string) {

@@ -44,9 +44,7 @@ const maxRequests = 256
 // New loads the votes of an earlier run. Call Run to start the Service.
 func New(cfg Config) (*Service, error) {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
-	if cfg.FS == nil {
-		cfg.FS = disklog.OS
-	}
+	cfg.FS = cmp.Or(cfg.FS, disklog.OS)
 	s := &Service{cfg: cfg, parts: map[string]*part{}, departures: map[string]*departure{},
 		changed: make(chan struct{}, 1), added: make(chan struct{}, 1), serving: semaphore.NewWeighted(maxRequests)}
 	s.life, s.end = context.WithCancel(context.Background())

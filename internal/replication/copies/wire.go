@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/framing"
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/text/clip"
@@ -195,9 +196,6 @@ func distinctNodes(nodes []stmt.Key) []stmt.Key {
 	return slices.Compact(nodes)
 }
 
-func nodesOf(members []rules.Member) (nodes []stmt.Key) {
-	for _, m := range members {
-		nodes = append(nodes, m.Node)
-	}
-	return nodes
+func nodesOf(members []rules.Member) []stmt.Key {
+	return lists.Map(members, func(m rules.Member) stmt.Key { return m.Node })
 }

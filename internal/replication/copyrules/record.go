@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // MaxMembers limits each list of a record.
@@ -112,13 +113,7 @@ func (r Record) Copies() []Member { return append([]Member{r.Holder}, r.Standbys
 
 // Members returns everybody that r names, each once.
 func (r Record) Members() []Member {
-	var out []Member
-	for _, m := range slices.Concat(r.Copies(), r.Voters, r.Former) {
-		if !slices.Contains(out, m) {
-			out = append(out, m)
-		}
-	}
-	return out
+	return lists.Unique(slices.Concat(r.Copies(), r.Voters, r.Former))
 }
 
 // Check returns an error for a record that no holder would propose.

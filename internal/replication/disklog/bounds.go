@@ -1,6 +1,7 @@
 package disklog
 
 import (
+	"cmp"
 	"hash/crc32"
 	"maps"
 	"slices"
@@ -17,12 +18,7 @@ func (x extent) offset() int64            { return int64(x/Disks) * extentSize }
 
 // sortExtents removes repetitions, and orders by disk and offset.
 func sortExtents(list []extent) []extent {
-	slices.SortFunc(list, func(a, b extent) int {
-		if a.disk() != b.disk() {
-			return a.disk() - b.disk()
-		}
-		return int(a) - int(b)
-	})
+	slices.SortFunc(list, func(a, b extent) int { return cmp.Or(cmp.Compare(a.disk(), b.disk()), cmp.Compare(a, b)) })
 	return slices.Compact(list)
 }
 

@@ -2,6 +2,7 @@ package disklog
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -144,7 +145,7 @@ func lockAndLoad(f Files, prepare func(*Copy) error) (*Copy, error) {
 		return nil, err
 	}
 	f.Label = bytes.Clone(f.Label)
-	c := &Copy{fs: orOS(f.FS), files: f}
+	c := &Copy{fs: cmp.Or(f.FS, OS), files: f}
 	var err error
 	if c.lock, err = c.fs.Lock(f.LockPath()); errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNoCopy

@@ -1,6 +1,7 @@
 package disklog
 
 import (
+	"cmp"
 	"errors"
 	"io"
 	"io/fs"
@@ -63,19 +64,12 @@ type Identity struct {
 	Born  int64  `json:"born"`
 }
 
-func orOS(fsys FS) FS {
-	if fsys == nil {
-		return OS
-	}
-	return fsys
-}
-
 // TempSuffix ends the name of a file that WriteFile has not completed. A crash can leave one behind.
 const TempSuffix = ".tmp"
 
 // WriteFile replaces a small file atomically and durably. A nil FS means OS, here and below.
 func WriteFile(fsys FS, path string, data []byte) error {
-	fsys = orOS(fsys)
+	fsys = cmp.Or(fsys, OS)
 	temp := path + TempSuffix
 	f, err := fsys.Open(temp, true)
 	if err != nil {
@@ -98,7 +92,7 @@ func WriteFile(fsys FS, path string, data []byte) error {
 
 // ReadFile returns the content of a small file.
 func ReadFile(fsys FS, path string) ([]byte, error) {
-	f, err := orOS(fsys).Open(path, false)
+	f, err := cmp.Or(fsys, OS).Open(path, false)
 	if err != nil {
 		return nil, err
 	}
@@ -114,7 +108,7 @@ func ReadFile(fsys FS, path string) ([]byte, error) {
 
 // RemoveFile removes a file or an empty folder durably. A missing one is no error.
 func RemoveFile(fsys FS, path string) error {
-	fsys = orOS(fsys)
+	fsys = cmp.Or(fsys, OS)
 	err := fsys.Remove(path)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = fsys.SyncDir(filepath.Dir(path))
@@ -127,7 +121,7 @@ func RemoveFile(fsys FS, path string) error {
 
 // MakeDir creates a folder and its parents durably. An existing one is no error.
 func MakeDir(fsys FS, dir string) error {
-	fsys, dir = orOS(fsys), filepath.Clean(dir)
+	fsys, dir = cmp.Or(fsys, OS), filepath.Clean(dir)
 	parent := filepath.Dir(dir)
 	err := fsys.Mkdir(dir)
 	if errors.Is(err, fs.ErrNotExist) && parent != dir {

@@ -6,6 +6,8 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/store/whole"
 )
 
 // OS is the real file system. Only the owner can read the files and folders that it creates.
@@ -28,6 +30,7 @@ func (osFS) Open(path string, create bool) (File, error) {
 func (osFS) Rename(from, to string) error { return os.Rename(from, to) }
 func (osFS) Remove(path string) error     { return os.Remove(path) }
 func (osFS) Mkdir(path string) error      { return os.Mkdir(path, 0o700) }
+func (osFS) SyncDir(dir string) error     { return whole.SyncDir(dir) }
 
 func (osFS) List(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
@@ -36,14 +39,6 @@ func (osFS) List(dir string) ([]string, error) {
 		names[i] = e.Name()
 	}
 	return names, err
-}
-
-func (osFS) SyncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 func (osFS) Lock(path string) (io.Closer, error) {
