@@ -261,15 +261,8 @@ func (p *part) sealCopies(ctx context.Context, t *rules.Takeover, promised []stm
 
 // hasSameContent reports whether this node's sealed copy is at exactly the position of the source.
 func hasSameContent(t *rules.Takeover, source rules.Member) bool {
-	var own, other rules.Sealed
-	for _, s := range t.Seals {
-		switch s.Member {
-		case t.Self:
-			own = s.Sealed
-		case source:
-			other = s.Sealed
-		}
-	}
+	own, _ := t.SealOf(t.Self)
+	other, _ := t.SealOf(source)
 	// A holder's disks may have changed at rest, which its position does not show.
 	return own.Whole && own == other && own.Position == own.Upper && source != t.Record.Holder && t.Self != t.Record.Holder
 }

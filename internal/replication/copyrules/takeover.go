@@ -84,12 +84,13 @@ func (t *Takeover) isForced() bool {
 
 // Seal notes that a member has sealed its copy with t.Epoch. The caller has checked HasQuorum.
 func (t *Takeover) Seal(m Member, s Sealed) {
-	if _, known := t.sealOf(m); !known {
+	if _, known := t.SealOf(m); !known {
 		t.Seals = append(slices.Clip(t.Seals), Seal{m, s})
 	}
 }
 
-func (t *Takeover) sealOf(m Member) (Sealed, bool) {
+// SealOf returns what a member has reported, and whether it has sealed its copy.
+func (t *Takeover) SealOf(m Member) (Sealed, bool) {
 	for _, s := range t.Seals {
 		if s.Member == m {
 			return s.Sealed, true
@@ -104,7 +105,7 @@ func (t *Takeover) Source() (source Member, missing []Member, ok bool) {
 	var furthest Seal
 	allStandbys := len(t.Record.Standbys) > 0
 	for _, m := range t.Record.Standbys {
-		s, sealed := t.sealOf(m)
+		s, sealed := t.SealOf(m)
 		if !sealed {
 			missing = append(missing, m)
 		}
@@ -114,7 +115,7 @@ func (t *Takeover) Source() (source Member, missing []Member, ok bool) {
 			furthest = Seal{m, s}
 		}
 	}
-	holder, sealed := t.sealOf(t.Record.Holder)
+	holder, sealed := t.SealOf(t.Record.Holder)
 	if !sealed {
 		missing = append([]Member{t.Record.Holder}, missing...)
 	}
