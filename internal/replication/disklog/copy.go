@@ -232,24 +232,13 @@ func (c *Copy) Seal(e rules.Epoch) (rules.Sealed, error) {
 		return rules.Sealed{}, err
 	}
 	defer c.end()
-	if err := c.seal(e); err != nil {
+	if e < c.now.SealedAt {
+		return rules.Sealed{}, ErrSealed
+	}
+	if err := c.amendMeta(func(m *meta) { m.SealedAt = e }); err != nil {
 		return rules.Sealed{}, err
 	}
 	return c.State().Sealed, nil
-}
-
-func (c *Copy) seal(e rules.Epoch) error {
-	if e < c.now.SealedAt {
-		return ErrSealed
-	}
-	m := c.stored
-	m.SealedAt = e
-	if err := c.storeMeta(m); err != nil {
-		return err
-	}
-	c.now.SealedAt = e
-	c.publish()
-	return nil
 }
 
 // SetID gives the copy another ID, durably.
@@ -258,12 +247,17 @@ func (c *Copy) SetID(id uint64) error {
 		return err
 	}
 	defer c.end()
+	return c.amendMeta(func(m *meta) { m.ID = id })
+}
+
+// amendMeta stores a change that is no commit. Unlike a checkpoint, it leaves the disks and the journal alone.
+func (c *Copy) amendMeta(change func(*meta)) error {
 	m := c.stored
-	m.ID = id
+	change(&m)
 	if err := c.storeMeta(m); err != nil {
 		return err
 	}
-	c.now.ID = id
+	change(&c.now)
 	c.publish()
 	return nil
 }
