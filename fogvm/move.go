@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/replication/livemove"
 )
 
@@ -26,11 +27,8 @@ const arrivalsDir = ".arrivals"
 const movePatience = 15 * time.Second
 
 func offerOf(vm VM, m vmspec.Machine) offer {
-	o := offer{Machine: m, Incarnation: vm.Incarnation, Restart: vm.Restart, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes}
-	for _, path := range vm.Lowers {
-		o.Lowers = append(o.Lowers, filepath.Base(path))
-	}
-	return o
+	return offer{Machine: m, Incarnation: vm.Incarnation, Restart: vm.Restart, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes,
+		Lowers: lists.Map(vm.Lowers, filepath.Base)}
 }
 
 // checkMayMove returns why this node cannot be an end of a live move of vm.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -19,14 +20,9 @@ func (s *Store) DeletedVolumes(owner string) ([]UnusedVolumes, error) {
 	return s.deletedVolumes(owner)
 }
 
-func (s *Store) deletedVolumes(owner string) (out []UnusedVolumes, err error) {
+func (s *Store) deletedVolumes(owner string) ([]UnusedVolumes, error) {
 	all, err := s.listVolumes(true)
-	for _, v := range all {
-		if v.Gone && v.Owner == owner && owner != "" {
-			out = append(out, v)
-		}
-	}
-	return out, err
+	return lists.Filter(all, func(v UnusedVolumes) bool { return v.Gone && v.Owner == owner && owner != "" }), err
 }
 
 // eraseInterval is how often EraseVolumes looks whether a VM has ended.

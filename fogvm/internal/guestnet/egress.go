@@ -5,6 +5,8 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // neverRouted are addresses that a guest cannot reach through its host, even if they are allowed.
@@ -21,11 +23,7 @@ var nonPublic = mustParsePrefixes("10.0.0.0/8", "100.64.0.0/10", "169.254.0.0/16
 	"::/3", "2001::/32", "2002::/16", "4000::/2", "8000::/1")
 
 func mustParsePrefixes(texts ...string) []netip.Prefix {
-	out := make([]netip.Prefix, len(texts))
-	for i, t := range texts {
-		out[i] = netip.MustParsePrefix(t)
-	}
-	return out
+	return lists.Map(texts, netip.MustParsePrefix)
 }
 
 func containsAddr(list []netip.Prefix, a netip.Addr) bool {

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -82,11 +83,7 @@ func (m *Mesh) deliverToGuest(buf, b []byte, from netip.AddrPort) []byte {
 func (m *Mesh) setLocations(where []MeshLocation) []guestwire.Location {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	reals := make([]netip.AddrPort, len(where))
-	for i, l := range where {
-		reals[i] = l.At
-	}
-	m.table.pinOnly(reals)
+	m.table.pinOnly(lists.Map(where, func(l MeshLocation) netip.AddrPort { return l.At }))
 	m.where = nil
 	for _, l := range where {
 		if at, ok := m.table.virtualAddress(l.At); ok {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Limits of the kept logs of one replica. Beyond them, the files that were kept first are deleted.
@@ -109,11 +110,7 @@ func (a *Archive) trim(replica string) error {
 // Replicas lists the replicas that have kept logs.
 func (a *Archive) Replicas() ([]string, error) {
 	entries, err := durable.ReadDirIfExists(a.Dir)
-	var replicas []string
-	for _, e := range entries {
-		replicas = append(replicas, e.Name())
-	}
-	return replicas, err
+	return lists.Map(entries, fs.DirEntry.Name), err
 }
 
 // Remove deletes a replica's kept logs.
