@@ -15,6 +15,8 @@ import (
 type (
 	// Checkpoint describes the saved content of a VM's volumes.
 	Checkpoint = disks.Checkpoint
+	// OpenCheckpoint is a checkpoint whose blocks can be read. The caller closes it.
+	OpenCheckpoint = disks.OpenCheckpoint
 	// AsideDisk is a set-aside disk. Sync restores it for a VM with the same ID and Incarnation.
 	AsideDisk = disks.AsideDisk
 	// UnusedVolumes are volumes that no VM on this host uses.
@@ -54,6 +56,12 @@ func (m *Manager) Checkpoints(id string) ([]Checkpoint, error) { return m.disks.
 
 // DropCheckpoint deletes a checkpoint. Later checkpoints keep the blocks that they need from it.
 func (m *Manager) DropCheckpoint(id, name string) error { return m.disks.DropCheckpoint(id, name) }
+
+// OpenCheckpoint opens a checkpoint that TakeCheckpoint or TakeCheckpointWithDisk has made. Its parts tell
+// what has changed after the checkpoint since. If that one is unknown here, every block may have changed.
+func (m *Manager) OpenCheckpoint(ctx context.Context, id, name, since string) (OpenCheckpoint, error) {
+	return m.disks.OpenCheckpoint(ctx, id, name, since)
+}
 
 // RequestRestore restores a VM's volumes from a checkpoint at the next start that its owner
 // requests, if that is within five minutes. The replaced content becomes a checkpoint. An empty name

@@ -111,3 +111,12 @@ func (s *shim) runStopSteps(steps []stopStep, exited <-chan error) error {
 	}
 	return errors.New("QEMU is still running after SIGKILL")
 }
+
+// noteOverdue records that a program was still running after limit, and was killed.
+func (s *shim) noteOverdue(limit time.Duration) {
+	s.updateStatus(func(st *Status) {
+		if st.KilledAfter == 0 {
+			st.KilledAfter = limit
+		}
+	})
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -125,6 +126,21 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 		return // no failure; see staysOff
 	}
 	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: s.Reason, Cause: causeOf(code), Retry: w.recordFailure(code, s.Reason)})
+}
+
+// lastStatus returns the status that the last shim of a run directory left, or zero.
+func (m *Manager) lastStatus(id, dir string) (last Status) {
+	if err := durable.ReadJSONIfExists(filepath.Join(dir, stateFile), &last); err != nil {
+		m.log.Warn("cannot read how the VM ended", "instance", id, "err", err)
+	}
+	return last
+}
+
+// emitIfKilled reports if the last stop of the VM in a run directory killed a program.
+func (m *Manager) emitIfKilled(id, dir string) {
+	if last := m.lastStatus(id, dir); last.KilledAfter > 0 {
+		m.emitEvent(Event{ID: id, Kind: ProgramKilled, Reason: fmt.Sprintf("it was still running %s after its stop signal", last.KilledAfter)})
+	}
 }
 
 // backOff counts a failure and returns how long to wait after it.
