@@ -7,6 +7,8 @@
 package boottime
 
 import (
+	"os"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -29,4 +31,10 @@ func Now() time.Duration {
 		panic("boottime: " + err.Error()) // every kernel since 2.6.39 has it
 	}
 	return time.Duration(ts.Nano())
+}
+
+// ID returns the kernel's random boot_id, which identifies the current boot.
+func ID() (string, error) {
+	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(b)), err
 }

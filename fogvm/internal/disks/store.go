@@ -20,6 +20,7 @@ import (
 	"log/slog"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -34,6 +35,12 @@ const (
 
 // IDPattern matches the IDs of VMs, which are also the names of their folders.
 var IDPattern = regexp.MustCompile(`^[A-Za-z0-9_-][A-Za-z0-9._-]{0,127}$`)
+
+// NextSuffix ends the name of the run directory of a VM that starts beside a replica's current VM.
+// The rest of the name is the replica's ID, which both VMs have.
+const NextSuffix = ".next"
+
+func idOfRunDir(name string) string { return strings.TrimSuffix(name, NextSuffix) }
 
 // Host tells a Store about the VMs of its node. Its methods must not call the Store.
 type Host interface {

@@ -95,3 +95,9 @@ func ReadDirIfExists(dir string) ([]os.DirEntry, error) {
 	}
 	return entries, err
 }
+
+// CanStat reports whether a file or folder is known to exist. Any error counts as its absence.
+func CanStat(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
+}

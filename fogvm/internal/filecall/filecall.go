@@ -69,6 +69,15 @@ func Pair() (server *net.UnixConn, client *os.File, err error) {
 	return server, client, nil
 }
 
+// SocketPair returns two connected stream sockets, as files that can be passed on.
+func SocketPair() (mine, theirs *os.File, err error) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, nil, fmt.Errorf("socketpair: %w", err)
+	}
+	return os.NewFile(uintptr(fds[0]), "shim"), os.NewFile(uintptr(fds[1]), "qemu"), nil
+}
+
 func takeConn(f *os.File) (*net.UnixConn, error) {
 	defer f.Close()
 	conn, err := net.FileConn(f)

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 
 	"github.com/containers/gvisor-tap-vsock/pkg/services/dhcp"
 	"github.com/containers/gvisor-tap-vsock/pkg/tap"
@@ -240,4 +241,41 @@ func (n *Network) DialTCP(ctx context.Context, port int) (net.Conn, error) {
 		return nil, fmt.Errorf("guest port %d: %w", port, err)
 	}
 	return n.forward.shapeStream(c), nil
+}
+
+// DialUDP opens a flow to a port of the guest.
+func (n *Network) DialUDP(port int) (net.Conn, error) {
+	if port < 1 || port > 65535 {
+		return nil, fmt.Errorf("port %d: want 1 to 65535", port)
+	}
+	to := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(guestAddress.As4()), Port: uint16(port)}
+	c, err := gonet.DialUDP(n.stack, nil, &to, ipv4.ProtocolNumber)
+	if err != nil {
+		return nil, fmt.Errorf("guest port %d/udp: %w", port, err)
+	}
+	return n.forward.shapeDatagrams(c), nil
+}
+
+// Counters count the Ethernet frames on the guest's NIC since NewNetwork, with their headers. They
+// include the mesh, DNS and connections into the guest, and not the card on a bridge.
+type Counters struct {
+	SentBytes       uint64 `json:"sent_bytes"` // by the guest
+	SentPackets     uint64 `json:"sent_packets"`
+	ReceivedBytes   uint64 `json:"received_bytes"`
+	ReceivedPackets uint64 `json:"received_packets"`
+}
+
+// Counters is cheap, and also works after Close.
+func (n *Network) Counters() Counters {
+	return Counters{
+		SentBytes: n.sent.bytes.Load(), SentPackets: n.sent.packets.Load(),
+		ReceivedBytes: n.wire.received.bytes.Load(), ReceivedPackets: n.wire.received.packets.Load(),
+	}
+}
+
+type frameCounter struct{ bytes, packets atomic.Uint64 }
+
+func (c *frameCounter) add(size int) {
+	c.bytes.Add(uint64(size))
+	c.packets.Add(1)
 }

@@ -1,9 +1,12 @@
 package guestnet
 
 import (
+	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"sync"
+	"time"
 
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -75,4 +78,57 @@ func copyOnce(to io.Writer, from io.Reader, buf []byte) (int, error) {
 		}
 	}
 	return n, err
+}
+
+// maxUDP is the largest UDP payload over IPv4.
+const maxUDP = 1<<16 - 1 - 20 - 8
+
+// datagramIdle ends a silent UDP flow into the guest, whose client may have disappeared.
+const datagramIdle = 5 * time.Minute
+
+// RelayDatagrams copies datagrams between a UDP flow and a stream, where each has a two-byte length
+// prefix. It closes both when either ends.
+func RelayDatagrams(stream, flow net.Conn) {
+	var both sync.WaitGroup
+	move := func(next func() error) {
+		defer panics.Contain(panics.Packet, nil)
+		defer flow.Close()
+		defer stream.Close()
+		for next() == nil {
+		}
+	}
+	in, out := make([]byte, 1<<16), make([]byte, 2+maxUDP)
+	if flow.SetReadDeadline(time.Now().Add(datagramIdle)) != nil {
+		flow.Close() // it has ended
+	}
+	both.Go(func() {
+		move(func() error {
+			if _, err := io.ReadFull(stream, in[:2]); err != nil {
+				return err
+			}
+			n := binary.BigEndian.Uint16(in)
+			if _, err := io.ReadFull(stream, in[:n]); err != nil {
+				return err
+			}
+			if n > maxUDP {
+				return errors.New("the datagram is too long")
+			}
+			if _, err := flow.Write(in[:n]); errors.Is(err, net.ErrClosed) {
+				return err // any other error only loses this datagram
+			}
+			return flow.SetReadDeadline(time.Now().Add(datagramIdle))
+		})
+	})
+	both.Go(func() {
+		move(func() error {
+			n, err := flow.Read(out[2:])
+			if err != nil {
+				return err
+			}
+			binary.BigEndian.PutUint16(out, uint16(n))
+			_, err = stream.Write(out[:2+n])
+			return err
+		})
+	})
+	both.Wait()
 }

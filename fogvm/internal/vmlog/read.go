@@ -9,6 +9,7 @@ import (
 	"iter"
 	"os"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
@@ -209,4 +210,15 @@ func latestStart(chunks []chunk, pack Start) (start Start, found bool) {
 		seen[rec.start] = true
 	}
 	return start, found
+}
+
+// LastLine returns the last non-empty line of s that contains want.
+func LastLine(s, want string) string {
+	all := strings.Split(s, "\n")
+	for i := len(all) - 1; i >= 0; i-- {
+		if line := strings.TrimSpace(all[i]); line != "" && strings.Contains(line, want) {
+			return line
+		}
+	}
+	return ""
 }
