@@ -11,6 +11,7 @@ import (
 	"os"
 	"reflect"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -168,6 +169,18 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	return nil
 }
 
+// isTaskVM reports whether a VM belongs to a task of this owner. Its disks are not set aside.
+func isTaskVM(w plan.World, vm, owner string) bool {
+	instance, _, _ := strings.Cut(vm, "-")
+	s := findSpec(w, instance)
+	if s == nil || s.Owner.String() != owner {
+		return false
+	}
+	// Check the label too: an ordinary instance with a copied variable must not lose its data.
+	_, ok := guestwire.ParseTask(s.Env)
+	return ok && s.Labels[plan.TasksLabel] == plan.TasksRun
+}
+
 // defineReplicaVM is defineVM for a VM of this node. s is the instance's current spec, or nil.
 func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.VM) (fogvm.VM, error) {
 	if v.Previous {
@@ -283,6 +296,27 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 		vm.Toolbox = len(vm.Lowers) - len(root.Layers)
 	}
 	return vm, nil
+}
+
+// keepStopTimeout is how long a guest without a STOPTIMEOUT may take to shut down under the contract
+// "keep"; a database may have much to save.
+const keepStopTimeout = 2 * time.Minute
+
+// setStopTimeout gives a VM the time that its programs may take to stop, and a minute for the rest
+// of the shutdown. The contracts other than "keep" promise when a replica has stopped
+// (docs/explanation/partitions.md), so there the node's short default applies, whatever the pack asks for.
+func setStopTimeout(vm *fogvm.VM, partition string) {
+	own := time.Duration(vm.Guest.StopTimeout) * time.Second
+	switch {
+	case partition != "" && partition != crdt.PartitionKeep:
+		vm.Guest.StopTimeout = min(vm.Guest.StopTimeout, run.MaxVotedStopTimeout)
+	case own == 0:
+		vm.StopTimeout = keepStopTimeout
+	case vm.Guest.Init == guestwire.InitSystemd && len(vm.Guest.Entrypoint) > 0:
+		vm.StopTimeout = 2*own + time.Minute // the services stop after the entrypoint
+	default:
+		vm.StopTimeout = own + time.Minute
+	}
 }
 
 func loadDefinitions(path string) (map[string]vmDefinition, error) {
