@@ -25,7 +25,7 @@ import (
 // images younger than Config.Grace also stay, so that a running build loses nothing. GC returns
 // ErrInUse while another process has the store open, because that process's needs are unknown.
 func (s *Store) GC(_ context.Context, keep func() []cid.Cid) (freed int64, err error) {
-	alone, err := s.folderLock.runIfAlone(func() error {
+	alone, err := runIfAlone(s.folderLock, func() error {
 		freed, err = s.markAndSweep(keep)
 		return err
 	})

@@ -32,7 +32,7 @@ type Store struct {
 	log        *slog.Logger
 	disk       disk
 	db         *database
-	folderLock *folderLock
+	folderLock *os.File
 	ctx        context.Context // cancelled by Close
 	cancel     context.CancelFunc
 	work       sync.WaitGroup // fetches and announcements
@@ -91,7 +91,7 @@ func (s *Store) Close() error {
 	s.work.Wait()
 	err := s.db.Close()
 	if s.folderLock != nil {
-		err = errors.Join(err, s.folderLock.close())
+		err = errors.Join(err, s.folderLock.Close())
 	}
 	if err != nil {
 		return fmt.Errorf("close store: %w", err)

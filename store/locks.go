@@ -3,11 +3,13 @@ package store
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"time"
 
 	"github.com/ipfs/go-cid"
+	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -74,5 +76,56 @@ func (s *Store) lockEntryInProcess(ctx context.Context, root cid.Cid) (release f
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
+	}
+}
+
+// openFolderLock takes the lock that all processes with the store open share. It first calls alone if
+// there is no other. Only a process that is alone may delete files without a record, because another
+// process may still be writing them.
+func openFolderLock(dir string, alone func() error) (*os.File, error) {
+	f, err := os.OpenFile(filepath.Join(dir, "store.use"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("open store: %w", err)
+	}
+	if _, err := runIfAlone(f, alone); err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
+// runIfAlone runs f under the exclusive lock if that is available, and reports whether it did. It
+// returns with the shared lock held.
+func runIfAlone(folderLock *os.File, f func() error) (ran bool, err error) {
+	ran, err = tryLockExclusive(folderLock)
+	if ran {
+		err = f()
+	}
+	return ran, errors.Join(err, lockShared(folderLock))
+}
+
+// tryLockExclusive takes the exclusive lock unless another process has any lock.
+func tryLockExclusive(f *os.File) (bool, error) {
+	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return false, nil
+	}
+	if err != nil {
+		return false, fmt.Errorf("lock %s: %w", f.Name(), err)
+	}
+	return true, nil
+}
+
+// lockShared takes the shared lock, or downgrades the exclusive lock to it. It waits while another
+// process has the exclusive lock.
+func lockShared(f *os.File) error {
+	for {
+		err := unix.Flock(int(f.Fd()), unix.LOCK_SH)
+		if errors.Is(err, unix.EINTR) {
+			continue
+		}
+		if err != nil {
+			return fmt.Errorf("lock %s: %w", f.Name(), err)
+		}
+		return nil
 	}
 }
