@@ -118,14 +118,6 @@ func (s *Store) exportedParts(c cid.Cid, o exportOptions) (roots []signedNode, e
 	return []signedNode{r, base}, entries, err
 }
 
-func (s *Store) loadVerifiedRoot(c cid.Cid) (signedNode, rootNode, error) {
-	r, n, err := s.loadSignedRoot(c)
-	if err == nil {
-		err = checkSignature(r.sigBlock, c, n.author())
-	}
-	return r, n, err
-}
-
 func (s *Store) exportImage(ctx context.Context, out *carWriter, e Entry) error {
 	path, err := s.Path(e)
 	if err != nil {

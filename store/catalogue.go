@@ -60,16 +60,11 @@ func appendKeyCIDs(tx *bolt.Tx, bucket []byte, out *[]cid.Cid) error {
 }
 
 // List returns the packs and bases in the store, sorted by name and CID.
-func (s *Store) List(ctx context.Context) ([]Info, error) {
-	var roots []cid.Cid
-	pinned := map[cid.Cid]bool{}
+func (s *Store) List(_ context.Context) ([]Info, error) {
+	var pins, roots []cid.Cid
 	err := s.db.View(func(tx *bolt.Tx) error {
-		var pins []cid.Cid
 		if err := appendKeyCIDs(tx, bPins, &pins); err != nil {
 			return err
-		}
-		for _, c := range pins {
-			pinned[c] = true
 		}
 		return appendKeyCIDs(tx, bRoots, &roots)
 	})
@@ -78,14 +73,14 @@ func (s *Store) List(ctx context.Context) ([]Info, error) {
 	}
 	var out []Info
 	for _, c := range roots {
-		i, err := s.loadInfo(ctx, c)
+		i, err := s.loadInfo(c)
 		if errors.Is(err, ErrNotFound) { // removed concurrently
 			continue
 		}
 		if err != nil {
 			return nil, fmt.Errorf("list %s: %w", c, err)
 		}
-		i.Pinned = pinned[c]
+		i.Pinned = slices.Contains(pins, c)
 		out = append(out, i)
 	}
 	slices.SortFunc(out, func(a, b Info) int {
@@ -94,7 +89,7 @@ func (s *Store) List(ctx context.Context) ([]Info, error) {
 	return out, nil
 }
 
-func (s *Store) loadInfo(ctx context.Context, c cid.Cid) (Info, error) {
+func (s *Store) loadInfo(c cid.Cid) (Info, error) {
 	n, err := s.loadRoot(c)
 	if err != nil {
 		return Info{}, err

@@ -159,22 +159,18 @@ func (m *gcMarker) markTree(root cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	w, err := newTreeWalker(e)
-	if err != nil {
-		return err
-	}
-	for c, ok := w.nextNode(); ok; c, ok = w.nextNode() {
+	_, err = readTree(e, func(c cid.Cid) ([]byte, error) {
 		d := digestOf(c)
 		m.nodes[d] = true
-		data := m.tx.Bucket(bNodes).Get(d[:])
-		if data == nil { // a fetch that has only begun
-			return nil
+		if data := m.tx.Bucket(bNodes).Get(d[:]); data != nil {
+			return data, nil
 		}
-		if err := w.addNode(data); err != nil {
-			return err
-		}
+		return nil, ErrNotFound
+	})
+	if errors.Is(err, ErrNotFound) { // a fetch that has only begun
+		return nil
 	}
-	return nil
+	return err
 }
 
 func (s *Store) sweepUnmarked(tx *bolt.Tx, m gcMarker) (freed int64, err error) {

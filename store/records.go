@@ -136,14 +136,9 @@ func leafLocations(tx *bolt.Tx, d digest) []location {
 	var out []location
 	c := tx.Bucket(bLeaves).Cursor()
 	for k, v := c.Seek(d[:]); k != nil && bytes.HasPrefix(k, d[:]); k, v = c.Next() {
-		if len(k) != 36 || len(v) != 12 {
-			continue
+		if len(k) == 36 && len(v) == 12 {
+			out = append(out, decodeLocation(binary.BigEndian.Uint32(k[32:]), v))
 		}
-		out = append(out, location{
-			image:  binary.BigEndian.Uint32(k[32:]),
-			off:    int64(binary.BigEndian.Uint64(v)),
-			length: int64(binary.BigEndian.Uint32(v[8:])),
-		})
 	}
 	return out
 }
@@ -153,7 +148,11 @@ func findLeafInImage(tx *bolt.Tx, d digest, image uint32) (l location, ok bool) 
 	if len(v) != 12 {
 		return l, false
 	}
-	return location{image: image, off: int64(binary.BigEndian.Uint64(v)), length: int64(binary.BigEndian.Uint32(v[8:]))}, true
+	return decodeLocation(image, v), true
+}
+
+func decodeLocation(image uint32, v []byte) location {
+	return location{image: image, off: int64(binary.BigEndian.Uint64(v)), length: int64(binary.BigEndian.Uint32(v[8:]))}
 }
 
 // dropLeaves deletes the images' chunks from the index. Keys sort by digest, so it scans them all.

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -129,11 +130,16 @@ func putSigned(tx *bolt.Tx, r signedNode, pin bool) error {
 
 // loadRoot reads a root node and verifies it and its signature.
 func (s *Store) loadRoot(c cid.Cid) (rootNode, error) {
+	_, n, err := s.loadVerifiedRoot(c)
+	return n, err
+}
+
+func (s *Store) loadVerifiedRoot(c cid.Cid) (signedNode, rootNode, error) {
 	r, n, err := s.loadSignedRoot(c)
-	if err != nil {
-		return rootNode{}, err
+	if err == nil {
+		err = checkSignature(r.sigBlock, c, n.author())
 	}
-	return n, checkSignature(r.sigBlock, c, n.author())
+	return r, n, err
 }
 
 func (s *Store) loadSignedRoot(c cid.Cid) (r signedNode, n rootNode, err error) {
@@ -245,4 +251,54 @@ func (s *Store) haveAll(entries []Entry) (bool, error) {
 		}
 	}
 	return true, nil
+}
+
+// SignedRoot is the root node of a pack or base and its signature block, as they are stored.
+type SignedRoot struct {
+	Node      []byte `cbor:"node"`
+	Signature []byte `cbor:"sig"`
+}
+
+// SignedRoots returns the root of a pack and then that of its base, or only the root of a base.
+func (s *Store) SignedRoots(_ context.Context, c cid.Cid) (roots []SignedRoot, err error) {
+	for {
+		r, n, err := s.loadSignedRoot(c)
+		if err != nil {
+			return nil, fmt.Errorf("root %s: %w", c, err)
+		}
+		if roots = append(roots, SignedRoot{r.data, r.sigBlock}); n.pack == nil || len(roots) == 2 {
+			return roots, nil
+		}
+		c = n.pack.Base
+	}
+}
+
+// Open verifies the signature, and returns the root's CID with either a pack or a base.
+func (r SignedRoot) Open() (cid.Cid, *Root, *Base, error) {
+	c := cidOf(cid.DagCBOR, r.Node)
+	pack, base, err := ReadRoot(c, r.Node)
+	if err == nil {
+		err = checkSignature(r.Signature, c, rootNode{pack, base}.author())
+	}
+	if err == nil {
+		err = checkPlainSignature(r.Signature, c)
+	}
+	if err != nil {
+		return cid.Undef, nil, nil, err
+	}
+	return c, pack, base, nil
+}
+
+// checkPlainSignature refuses a signature block with other bytes than a signer writes. Nothing signs
+// that block, so anybody could add to it.
+func checkPlainSignature(block []byte, root cid.Cid) error {
+	var w wireSig
+	if err := decodeNode(block, MaxSignature, &w); err != nil {
+		return err
+	}
+	plain, _, err := encodeNode(w, MaxSignature)
+	if err == nil && !bytes.Equal(plain, block) {
+		err = fmt.Errorf("%w: the signature block of %s was changed", ErrCorrupt, root)
+	}
+	return err
 }

@@ -84,11 +84,8 @@ func (src *Source) Have(_ context.Context, entry cid.Cid) ([]byte, error) {
 		return nil, err
 	}
 	full := chunks.NewBitmap(t.NumLeaves())
-	for i := range full {
-		full[i] = 0xff
-	}
-	if extra := t.NumLeaves() % 8; extra != 0 {
-		full[len(full)-1] = byte(1)<<extra - 1
+	for i := range t.NumLeaves() {
+		full.Set(i)
 	}
 	return full, nil
 }
