@@ -50,14 +50,6 @@ func corruptf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrCorrupt, fmt.Sprintf(format, args...))
 }
 
-// must panics on an error that only a bug in this file can cause.
-func must[T any](v T, err error) T {
-	if err != nil {
-		panic(err)
-	}
-	return v
-}
-
 // digest is the SHA-256 of a block, and its key in the database.
 type digest [sha256.Size]byte
 
@@ -73,8 +65,7 @@ func cidOf(codec uint64, data []byte) cid.Cid {
 }
 
 func cidOfDigest(codec uint64, d digest) cid.Cid {
-	// Encode fails only for unknown codes and wrong lengths.
-	return cid.NewCidV1(codec, must(multihash.Encode(d[:], multihash.SHA2_256)))
+	return cid.NewCidV1(codec, append([]byte{multihash.SHA2_256, sha256.Size}, d[:]...))
 }
 
 // decodeNode reads one DAG-CBOR node strictly. Unknown keys are tolerated.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/chunks"
 )
 
@@ -161,11 +162,7 @@ func (d *description) advanceToNextNode() error {
 }
 
 func (d *description) EntryRoots() []cid.Cid {
-	out := make([]cid.Cid, len(d.entries))
-	for i, e := range d.entries {
-		out[i] = e.Root
-	}
-	return out
+	return lists.Map(d.entries, func(e Entry) cid.Cid { return e.Root })
 }
 
 // IsComplete reports whether the last block has been added.

@@ -14,6 +14,7 @@ import (
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/download"
 )
 
@@ -210,10 +211,7 @@ func (j *fetchJob) fetchMissing(ctx context.Context) error {
 	if len(parts) == 0 {
 		return nil
 	}
-	files := make([]*download.Part, len(parts))
-	for i, p := range parts {
-		files[i] = p.Part
-	}
+	files := lists.Map(parts, func(p *part) *download.Part { return p.Part })
 	return discardIfDiskFull(j.Transfer(ctx, files, first, func(i int) error { return j.finishPart(parts[i]) }), parts)
 }
 

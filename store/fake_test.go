@@ -333,3 +333,10 @@ func check(t testing.TB, err error) {
 		t.Fatal(err)
 	}
 }
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}

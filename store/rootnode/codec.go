@@ -5,6 +5,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/dagnode"
 )
 
@@ -121,28 +122,22 @@ type (
 
 func (r *Root) toWire() wireRoot {
 	w := wireRoot{
-		Version: r.Version, Kind: KindPack, Name: r.Name, About: r.Description, Base: link{Cid: r.Base},
+		Version: r.Version, Kind: KindPack, Name: r.Name, About: r.Description, Base: link{Cid: r.Base}, Layers: lists.Map(r.Layers, Entry.Wire),
 		Run: r.Run, Message: r.Message, Salt: r.Salt, Source: r.Source, Arch: r.Arch, Author: r.Author,
 	}
 	if r.Parent != nil {
 		w.Parent = &link{Cid: *r.Parent}
-	}
-	for _, e := range r.Layers {
-		w.Layers = append(w.Layers, e.Wire())
 	}
 	return w
 }
 
 func (w wireRoot) toRoot() *Root {
 	r := &Root{
-		Version: w.Version, Name: w.Name, Description: w.About, Base: w.Base.Cid,
+		Version: w.Version, Name: w.Name, Description: w.About, Base: w.Base.Cid, Layers: lists.Map(w.Layers, WireEntry.Entry),
 		Run: w.Run, Message: w.Message, Salt: w.Salt, Source: w.Source, Arch: w.Arch, Author: w.Author,
 	}
 	if w.Parent != nil {
 		r.Parent = &w.Parent.Cid
-	}
-	for _, e := range w.Layers {
-		r.Layers = append(r.Layers, e.Entry())
 	}
 	return r
 }

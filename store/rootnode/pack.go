@@ -13,6 +13,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/chunks"
 	"github.com/formthefog/formation/store/run"
 )
@@ -171,13 +172,7 @@ type Base struct {
 
 // Entries lists the base's images, lowest layer last; absent ones are left out.
 func (b *Base) Entries() []Entry {
-	var out []Entry
-	for _, e := range []Entry{b.Firmware, b.Kernel, b.Initrd, b.Modules, b.Rootfs} {
-		if e.Root.Defined() {
-			out = append(out, e)
-		}
-	}
-	return out
+	return lists.Filter([]Entry{b.Firmware, b.Kernel, b.Initrd, b.Modules, b.Rootfs}, func(e Entry) bool { return e.Root.Defined() })
 }
 
 // SameFiles reports whether both bases contain the same system. Kernels may be compressed

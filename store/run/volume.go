@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/url"
 	"path"
+	"slices"
 	"strings"
 )
 
@@ -55,11 +56,8 @@ func (v Volume) validate() error {
 		return fmt.Errorf("VOLUME %.80q: the path is too long, or contains a forbidden character (* ? [ \\)", v.Path)
 	case v.Bytes < MinVolumeBytes || v.Bytes > MaxVolumeBytes || v.Bytes%(1<<20) != 0:
 		return fmt.Errorf("VOLUME %s has %d bytes; its size must be from 1G to 65535G", v.Path, v.Bytes)
-	}
-	for _, o := range systemFolders {
-		if v.Path == o {
-			return fmt.Errorf("VOLUME %s would hide the files that packages and releases put there; name the data folder instead, such as /var/lib/postgresql", v.Path)
-		}
+	case slices.Contains(systemFolders, v.Path):
+		return fmt.Errorf("VOLUME %s would hide the files that packages and releases put there; name the data folder instead, such as /var/lib/postgresql", v.Path)
 	}
 	for _, f := range volatileFolders {
 		if v.Path == f || strings.HasPrefix(v.Path, f+"/") {

@@ -3,6 +3,7 @@ package chunks
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -29,29 +30,26 @@ var ErrWrongBytes = fmt.Errorf("%w: the data differs from what was requested", E
 // Tree lists the hashes and positions of an image's chunks, which are the leaves of its DAG. It
 // needs only 40 bytes for each leaf, so that the tree of any image fits in memory.
 type Tree struct {
-	digests []byte    // 32 bytes a leaf
+	digests [][sha256.Size]byte
 	ends    []int64   // where leaf i ends in the file; it starts where i-1 ends
 	Nodes   []cid.Cid // distinct interior nodes, level by level
 }
 
 // Grow allocates room for n more leaves.
 func (t *Tree) Grow(n int) {
-	t.digests, t.ends = slices.Grow(t.digests, n*sha256.Size), slices.Grow(t.ends, n)
+	t.digests, t.ends = slices.Grow(t.digests, n), slices.Grow(t.ends, n)
 }
 
 // Append adds a leaf that ends at the file offset end.
 func (t *Tree) Append(digest [sha256.Size]byte, end int64) {
-	t.digests, t.ends = append(t.digests, digest[:]...), append(t.ends, end)
+	t.digests, t.ends = append(t.digests, digest), append(t.ends, end)
 }
 
 // NumLeaves returns the number of leaves.
 func (t *Tree) NumLeaves() int { return len(t.ends) }
 
 // Digest returns the SHA-256 of leaf i.
-func (t *Tree) Digest(i int) (d [sha256.Size]byte) {
-	copy(d[:], t.digests[i*len(d):])
-	return d
-}
+func (t *Tree) Digest(i int) [sha256.Size]byte { return t.digests[i] }
 
 // LeafCID returns the CID of leaf i.
 func (t *Tree) LeafCID(i int) cid.Cid {
@@ -79,16 +77,12 @@ func (t *Tree) Repeats() map[int]int {
 	for i := range order {
 		order[i] = int32(i)
 	}
-	at := func(i int32) []byte { return t.digests[int(i)*32 : int(i)*32+32] }
-	sort.Slice(order, func(a, b int) bool {
-		if c := bytes.Compare(at(order[a]), at(order[b])); c != 0 {
-			return c < 0
-		}
-		return order[a] < order[b]
+	slices.SortFunc(order, func(a, b int32) int {
+		return cmp.Or(bytes.Compare(t.digests[a][:], t.digests[b][:]), cmp.Compare(a, b))
 	})
 	out := map[int]int{}
 	for i := 1; i < len(order); i++ {
-		if bytes.Equal(at(order[i]), at(order[i-1])) {
+		if t.digests[order[i]] == t.digests[order[i-1]] {
 			first := int(order[i-1])
 			if f, ok := out[first]; ok {
 				first = f

@@ -66,11 +66,10 @@ func (t *transfer) runBitswapSession(ctx context.Context) error {
 	}
 	alive := make(chan struct{}, 1)
 	group.Go(func() error { return t.watchForStall(ctx, alive) })
-	p := &remotePeer{isOrigin: true} // stands for all peers of the session
 	for range wantInFlight {
 		group.Go(panics.Contained(panics.Stream, func() error {
 			for {
-				batch, ok := t.nextWantList(ctx, p)
+				batch, ok := t.nextWantList(ctx)
 				if !ok {
 					return nil
 				}
@@ -110,7 +109,7 @@ type wantList struct {
 }
 
 // nextWantList waits for unrequested segments and returns about wantBatch of their leaves.
-func (t *transfer) nextWantList(ctx context.Context, p *remotePeer) (wantList, bool) {
+func (t *transfer) nextWantList(ctx context.Context) (wantList, bool) {
 	for {
 		t.mu.Lock()
 		out := wantList{leaves: map[cid.Cid]leafRef{}}
@@ -122,7 +121,6 @@ func (t *transfer) nextWantList(ctx context.Context, p *remotePeer) (wantList, b
 			s := &t.sched.segments[seg]
 			s.requests++
 			s.requestedAt = time.Now()
-			p.inFlight += s.bytes
 			for i := s.first; i < s.first+s.count; i++ {
 				if part := t.parts[s.part]; !part.Has(i) {
 					c := part.Tree.LeafCID(i)

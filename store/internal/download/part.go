@@ -8,6 +8,7 @@ import (
 	"hash"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"github.com/ipfs/go-cid"
@@ -272,9 +273,7 @@ func (p *Part) saveCheckpoint() error {
 	if err := p.disk.SyncData(p.file); err != nil {
 		return fmt.Errorf("sync %s: %w", p.Root, err)
 	}
-	for len(fresh) > 0 {
-		batch := fresh[:min(len(fresh), journalBatch)]
-		fresh = fresh[len(batch):]
+	for batch := range slices.Chunk(fresh, journalBatch) {
 		if err := p.journal.Append(batch, false); err != nil {
 			return err
 		}
