@@ -2,8 +2,13 @@ package formfile
 
 import (
 	"maps"
+	"regexp"
 	"slices"
+	"strings"
+	"time"
 
+	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/domain/typed"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -154,4 +159,174 @@ func (p *parser) parseNoCopy(in *instr) {
 		return
 	}
 	p.file.NoCopy = true
+}
+
+var dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+func (p *parser) parseName(in *instr) {
+	w, ok := p.singleWord(in)
+	if !ok {
+		return
+	}
+	if !dnsLabel.MatchString(w.text) {
+		n := p.errorf(in.posAt(w.off), "NAME %s is not a DNS label: 1–63 characters of a–z, 0–9 and -, no - at either end", quoteShort(w.text))
+		if s := NearestName(w.text); s != "" {
+			n.hint("NAME %s", s)
+		}
+		return
+	}
+	p.file.Name = w.text
+}
+
+// NearestName returns the valid NAME that is closest to s, or "" if there is none.
+func NearestName(s string) string {
+	s = strings.Map(func(r rune) rune {
+		switch {
+		case r >= 'a' && r <= 'z', r >= '0' && r <= '9':
+			return r
+		case r >= 'A' && r <= 'Z':
+			return r + 'a' - 'A'
+		case strings.ContainsRune("-_. /", r):
+			return '-'
+		}
+		return -1
+	}, s)
+	s = strings.Trim(s[:min(len(s), 63)], "-")
+	if !dnsLabel.MatchString(s) {
+		return ""
+	}
+	return s
+}
+
+func (p *parser) parseDescription(in *instr) {
+	text := in.argText()
+	if len(text) > MaxValueBytes {
+		p.errorf(in.posAt(in.args), "DESCRIPTION is longer than %d bytes", MaxValueBytes)
+		return
+	}
+	if len(text) > 1 && text[0] == '"' && text[len(text)-1] == '"' {
+		text = text[1 : len(text)-1]
+	}
+	p.file.Description = text
+}
+
+var gpuText = regexp.MustCompile(`^([^:]+)(?::(.*))?$`)
+
+func (p *parser) parseGPU(in *instr) {
+	w, ok := p.singleWord(in)
+	if !ok {
+		return
+	}
+	m := gpuText.FindStringSubmatch(w.text)
+	if m == nil {
+		p.errorf(in.posAt(w.off), "GPU %s is not MODEL or MODEL:COUNT", quoteShort(w.text)).hint("GPU H100:1")
+		return
+	}
+	g := GPU{Model: strings.ToUpper(m[1]), Count: 1}
+	if !slices.Contains(GPUModels, g.Model) {
+		p.errorf(in.posAt(w.off), "unknown GPU model %s%s", quoteShort(m[1]), DidYouMean(m[1], GPUModels)).
+			hint("one of %s", strings.Join(GPUModels, ", "))
+		return
+	}
+	if strings.Contains(w.text, ":") {
+		if g.Count, ok = p.intInRange(in.posAt(w.offsetAfter(len(m[1])+1)), "the number of GPUs", m[2], 1, MaxGPUCount); !ok {
+			return
+		}
+	}
+	for _, have := range p.file.GPUs {
+		if have.Model == g.Model {
+			p.errorf(in.posAt(w.off), "GPU %s is given twice", g.Model).hint("GPU %s:%d", g.Model, min(MaxGPUCount, have.Count+g.Count))
+			return
+		}
+	}
+	p.warnf(in.posAt(w.off), "no node offers a GPU in this version, so an instance of this pack cannot start; remove the GPU line")
+	p.file.GPUs = append(p.file.GPUs, g)
+}
+
+func (p *parser) parseDomain(in *instr) {
+	ws, ok := p.splitWords(in.line, in.args, wordSyntax{vars: p.variablesIn("system")})
+	if !ok {
+		return
+	}
+	var texts []string
+	for _, w := range ws {
+		texts = append(texts, w.text)
+	}
+	r, err := typed.ParseRule(strings.Join(texts, " "))
+	switch pos := in.posAt(in.args); {
+	case err != nil:
+		p.errorf(pos, "DOMAIN: %v", err).hint("%s", instructions[in.name].usage)
+	case domain.Index(p.file.Domains, r.Address()) >= 0:
+		p.errorf(pos, "DOMAIN %s is given twice", r.Address())
+	case len(p.file.Domains) == domain.MaxRules:
+		p.errorf(pos, "more than %d domains", domain.MaxRules)
+	default:
+		p.file.Domains = append(p.file.Domains, r)
+	}
+}
+
+func (p *parser) parseReplicate(in *instr) {
+	ws, ok := p.splitWords(in.line, in.args, wordSyntax{})
+	if !ok {
+		return
+	}
+	var texts []string
+	for _, w := range ws {
+		texts = append(texts, w.text)
+	}
+	r, err := run.ParseReplication(strings.Join(texts, " "))
+	if err != nil {
+		p.errorf(in.posAt(ws[0].off), "REPLICATE: %v", err).hint("%s", instructions[in.name].usage)
+		return
+	}
+	p.file.Replicate = r
+}
+
+func (p *parser) parseStopTimeout(in *instr) {
+	w, ok := p.singleWord(in)
+	if !ok {
+		return
+	}
+	d, ok := parseDuration(w.text)
+	if !ok || d < time.Second || d > run.MaxStopTimeout*time.Second {
+		p.errorf(in.posAt(w.off), "STOPTIMEOUT must be a duration from 1s to 1h, not %s", quoteShort(w.text)).hint("%s", instructions[in.name].usage)
+		return
+	}
+	p.file.StopTimeout = int((d + time.Second - 1) / time.Second)
+}
+
+// checkStopTimeout refuses a time that would break the promise of the partition contract.
+func (p *parser) checkStopTimeout() {
+	if f := p.file; f.Partition != DefaultPartition && f.StopTimeout > run.MaxVotedStopTimeout {
+		p.errorf(p.seen["STOPTIMEOUT"], "STOPTIMEOUT may be at most %ds under PARTITION %s, which promises when a replica has stopped", run.MaxVotedStopTimeout, f.Partition).
+			hint("shorten it, or use PARTITION keep")
+	}
+}
+
+func (p *parser) parseConfidential(in *instr) {
+	switch text := in.argText(); {
+	case text == "":
+		p.file.Confidential = run.ConfidentialOn
+	case strings.EqualFold(text, run.ConfidentialLocked):
+		p.file.Confidential = run.ConfidentialLocked
+	default:
+		p.errorf(in.posAt(in.args), "CONFIDENTIAL cannot be %s", quoteShort(text)).hint("write CONFIDENTIAL alone, or CONFIDENTIAL locked")
+	}
+}
+
+// checkConfidential refuses what a confidential guest cannot have.
+func (p *parser) checkConfidential() {
+	f := p.file
+	if f.Confidential == "" {
+		return
+	}
+	if len(f.GPUs) > 0 {
+		p.errorf(p.seen["GPU"], "a CONFIDENTIAL guest cannot use a GPU, because its host could read the GPU's memory").hint("remove one of the two lines")
+	}
+	if len(f.Jobs) > 0 {
+		p.errorf(p.seen["SCHEDULE"], "%v", run.ErrConfidentialJobs).hint("use a systemd timer or cron inside the guest")
+	}
+	if f.MemoryBytes < run.MinConfidentialMemory {
+		p.errorf(p.seen["MEM"], "a CONFIDENTIAL guest needs at least 256M of memory").hint("MEM 256M")
+	}
 }
