@@ -3,6 +3,7 @@ package formfile
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -17,11 +18,9 @@ func (p *parser) parseEntrypoint(in *instr) {
 		p.errorf(in.posAt(in.args), "ENTRYPOINT has more than %d words", MaxEntrypoint)
 		return
 	}
-	for _, a := range argv {
-		if len(a) > MaxValueBytes {
-			p.errorf(in.posAt(in.args), "a word of ENTRYPOINT is longer than %d bytes", MaxValueBytes)
-			return
-		}
+	if slices.ContainsFunc(argv, func(a string) bool { return len(a) > MaxValueBytes }) {
+		p.errorf(in.posAt(in.args), "a word of ENTRYPOINT is longer than %d bytes", MaxValueBytes)
+		return
 	}
 	p.file.Entrypoint = argv
 }
@@ -46,11 +45,9 @@ func (p *parser) parseCommand(in *instr, off int, strict bool) ([]string, bool) 
 	}
 	switch {
 	case err == nil && len(argv) > 0 && argv[0] != "":
-		for _, a := range argv {
-			if strings.ContainsRune(a, 0) {
-				p.errorf(in.posAt(off), "%s: a word contains a NUL byte", in.name)
-				return nil, false
-			}
+		if slices.ContainsFunc(argv, func(a string) bool { return strings.ContainsRune(a, 0) }) {
+			p.errorf(in.posAt(off), "%s: a word contains a NUL byte", in.name)
+			return nil, false
 		}
 		return argv, true
 	case err != nil && !strict:

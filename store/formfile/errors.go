@@ -4,7 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Error is one mistake in a Formfile. Line and Col are 1-based and point at the offending word, or
@@ -27,17 +28,12 @@ type ErrorList []*Error
 
 // Error returns one line for each error, followed by a line for its hint.
 func (l ErrorList) Error() string {
-	var b strings.Builder
-	for i, e := range l {
-		if i > 0 {
-			b.WriteByte('\n')
+	return lists.Join(l, "\n", func(e *Error) string {
+		if e.Hint == "" {
+			return e.Error()
 		}
-		b.WriteString(e.Error())
-		if e.Hint != "" {
-			b.WriteString("\nhint: " + e.Hint)
-		}
-	}
-	return b.String()
+		return e.Error() + "\nhint: " + e.Hint
+	})
 }
 
 // Warning reports valid input that its author probably did not intend.

@@ -84,7 +84,7 @@ func (p *parser) parseHealthOptions(in *instr, h *Health, ws []word) bool {
 			known = append(known, w)
 		}
 	}
-	opts, _, ok := p.parseOptions(in, known, "interval", "timeout", "retries", "host", "start-period")
+	opts, ok := p.parseOptions(in, known, "interval", "timeout", "retries", "host", "start-period")
 	var startPeriod time.Duration
 	durations := []struct {
 		name        string

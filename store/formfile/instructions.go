@@ -248,11 +248,7 @@ func (p *parser) parseDomain(in *instr) {
 	if !ok {
 		return
 	}
-	var texts []string
-	for _, w := range ws {
-		texts = append(texts, w.text)
-	}
-	r, err := typed.ParseRule(strings.Join(texts, " "))
+	r, err := typed.ParseRule(joinWords(ws))
 	switch pos := in.posAt(in.args); {
 	case err != nil:
 		p.errorf(pos, "DOMAIN: %v", err).hint("%s", instructions[in.name].usage)
@@ -270,11 +266,7 @@ func (p *parser) parseReplicate(in *instr) {
 	if !ok {
 		return
 	}
-	var texts []string
-	for _, w := range ws {
-		texts = append(texts, w.text)
-	}
-	r, err := run.ParseReplication(strings.Join(texts, " "))
+	r, err := run.ParseReplication(joinWords(ws))
 	if err != nil {
 		p.errorf(in.posAt(ws[0].off), "REPLICATE: %v", err).hint("%s", instructions[in.name].usage)
 		return

@@ -278,12 +278,8 @@ func (p *parser) resolveDests() {
 		if c == nil || c.DestIsDir {
 			continue
 		}
-		c.DestIsDir = p.image != nil && isWithin(p.image.Workdir, c.Dest)
-		for _, s := range p.file.Steps {
-			if s.Op == OpWorkdir && isWithin(s.Workdir, c.Dest) {
-				c.DestIsDir = true
-			}
-		}
+		c.DestIsDir = p.image != nil && isWithin(p.image.Workdir, c.Dest) ||
+			slices.ContainsFunc(p.file.Steps, func(s Step) bool { return s.Op == OpWorkdir && isWithin(s.Workdir, c.Dest) })
 	}
 }
 

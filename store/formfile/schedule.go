@@ -17,7 +17,7 @@ func (p *parser) parseSchedule(in *instr) {
 	if !ok {
 		return
 	}
-	opts, _, ok := p.parseOptions(in, words, "name", "zone", "timeout")
+	opts, ok := p.parseOptions(in, words, "name", "zone", "timeout")
 	if !ok {
 		return
 	}

@@ -9,6 +9,8 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 var (
@@ -58,18 +60,20 @@ func (p *parser) leadingOptionsAs(in *instr, how wordSyntax) (opts []word, off i
 	return opts, off, true
 }
 
-// parseOptions checks the leading --name=value words against known, and returns them by name.
-func (p *parser) parseOptions(in *instr, ws []word, known ...string) (opts map[string]word, rest []word, ok bool) {
+// parseOptions checks the --name=value words of leadingOptions against known, and returns them by name.
+func (p *parser) parseOptions(in *instr, ws []word, known ...string) (opts map[string]word, ok bool) {
 	opts, ok = map[string]word{}, true
-	for len(ws) > 0 && strings.HasPrefix(ws[0].raw, "--") && !p.hasMaxErrors() {
-		w := ws[0]
-		ws = ws[1:]
+	for _, w := range ws {
+		if p.hasMaxErrors() {
+			break
+		}
 		name, value, has := strings.Cut(w.text[2:], "=")
 		pos := in.posAt(w.off)
 		switch {
 		case !slices.Contains(known, name):
-			p.errorf(pos, "%s has no option %s%s", in.name, quoteShort("--"+name), DidYouMean("--"+name, withDashes(known))).
-				hint("%s takes %s", in.name, strings.Join(withDashes(known), ", "))
+			dashed := lists.Map(known, func(name string) string { return "--" + name })
+			p.errorf(pos, "%s has no option %s%s", in.name, quoteShort("--"+name), DidYouMean("--"+name, dashed)).
+				hint("%s takes %s", in.name, strings.Join(dashed, ", "))
 			ok = false
 		case !has || value == "":
 			p.errorf(pos, "--%s needs a value", name).hint("--%s=…", name)
@@ -86,15 +90,7 @@ func (p *parser) parseOptions(in *instr, ws []word, known ...string) (opts map[s
 			opts[name] = v
 		}
 	}
-	return opts, ws, ok
-}
-
-func withDashes(names []string) []string {
-	out := make([]string, len(names))
-	for i, n := range names {
-		out[i] = "--" + n
-	}
-	return out
+	return opts, ok
 }
 
 func (p *parser) parseCopy(in *instr) {
@@ -106,7 +102,7 @@ func (p *parser) parseCopy(in *instr) {
 	if !ok {
 		return
 	}
-	opts, _, ok := p.parseOptions(in, given, "chown", "chmod")
+	opts, ok := p.parseOptions(in, given, "chown", "chmod")
 	c := &Copy{}
 	if w, has := opts["chown"]; has {
 		c.Chown, c.ChownPos = w.text, in.posAt(w.off)
@@ -155,7 +151,7 @@ func (p *parser) parseCopy(in *instr) {
 		p.errorf(in.posAt(dest.off), "COPY to %s: %s is empty whenever the instance starts", quoteShort(c.Dest), d).hint("copy to another folder, such as /app")
 		return
 	}
-	p.addStep(in, Step{Op: OpCopy, Copy: c, Words: wordPositions(in, ws)})
+	p.addStep(in, Step{Op: OpCopy, Copy: c, Words: lists.Map(ws, func(w word) Pos { return in.posAt(w.off) })})
 }
 
 // copyWords returns the sources and the destination. As in a Dockerfile, they may be a JSON array,
@@ -183,14 +179,6 @@ func (p *parser) copyWords(in *instr, off int) ([]word, bool) {
 		return ws, true
 	}
 	return p.splitWords(in.line, off, wordSyntax{vars: p.variablesIn("system"), keepUnset: true, globs: true})
-}
-
-func wordPositions(in *instr, ws []word) []Pos {
-	out := make([]Pos, len(ws))
-	for i, w := range ws {
-		out[i] = in.posAt(w.off)
-	}
-	return out
 }
 
 // copySource checks one source: relative, inside the context, a valid glob.
@@ -303,7 +291,7 @@ func (p *parser) parseEnv(in *instr) {
 	if !ok {
 		return
 	}
-	opts, _, ok := p.parseOptions(in, given, "scope")
+	opts, ok := p.parseOptions(in, given, "scope")
 	if !ok {
 		return
 	}

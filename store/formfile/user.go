@@ -1,6 +1,7 @@
 package formfile
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/binary"
 	"maps"
@@ -34,13 +35,10 @@ func suggestUserKey(key string) string {
 	names := slices.AppendSeq(slices.Clone(userKeys), maps.Keys(keySynonyms))
 	slices.Sort(names)
 	s := closestMatch(key, names)
-	if k, ok := keySynonyms[s]; ok {
-		s = k
-	}
 	if s == "" {
 		return ""
 	}
-	return "; did you mean " + s + "?"
+	return "; did you mean " + cmp.Or(keySynonyms[s], s) + "?"
 }
 
 // parseUser parses key:value words, which create an account, or a Dockerfile-style USER, which
@@ -168,18 +166,11 @@ func (p *parser) setUserKey(in *instr, u *User, key string, w word) {
 		if !ok {
 			p.errorf(pos, "%s must be true or false, not %s%s", key, quoteShort(w.text), DidYouMean(w.text, []string{"true", "false", "yes", "no"}))
 		}
-		switch key {
-		case "sudo":
-			u.Sudo = b
-		case "lock_passwd":
-			u.LockPassword = b
-		case "ssh_pwauth":
-			u.SSHPwauth = b
-		case "disable_root":
-			u.DisableRoot = b
-		case "chpasswd_expire":
-			u.ExpirePasswd = b
+		flags := map[string]*bool{
+			"sudo": &u.Sudo, "lock_passwd": &u.LockPassword, "ssh_pwauth": &u.SSHPwauth,
+			"disable_root": &u.DisableRoot, "chpasswd_expire": &u.ExpirePasswd,
 		}
+		*flags[key] = b
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // word is one argument of an instruction.
@@ -28,6 +30,11 @@ func (w *word) offsetAfter(i int) int {
 func (w *word) dropPrefix(i int) word {
 	at := w.offsetAfter(i)
 	return word{w.text[i:], w.raw[at-w.off:], at, w.from[i:]}
+}
+
+// joinWords returns the texts of words, with one space between them.
+func joinWords(ws []word) string {
+	return lists.Join(ws, " ", func(w word) string { return w.text })
 }
 
 // wordSyntax selects the special syntax of an instruction's words, beyond quotes and backslashes.
