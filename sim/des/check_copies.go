@@ -46,9 +46,6 @@ func (s *Sim) beginData(p *copyPart) *write {
 	if slices.ContainsFunc(s.checks.data[p.slot], func(d *slotData) bool { return d.isKnownToAll }) {
 		s.reportBroken(WritesKept, "%v: starts %.8s/%d empty, although it has data", p.node, p.slot.Instance, p.slot.Slot)
 	}
-	if s.checks.data == nil {
-		s.checks.data = map[plan.Slot][]*slotData{}
-	}
 	empty := &write{}
 	s.checks.data[p.slot] = append(s.checks.data[p.slot], &slotData{origin: p.origin, confirmed: empty, began: empty})
 	return empty

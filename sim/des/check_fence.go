@@ -38,9 +38,6 @@ func (s *Sim) checkFences() {
 			delete(s.checks.doubled, id)
 			continue
 		}
-		if s.checks.doubled == nil {
-			s.checks.doubled = map[string]bool{}
-		}
 		if !s.checks.doubled[id] {
 			s.checks.doubled[id] = true
 			s.reportBroken(FencedOnce, "fenced instance %.8s runs on %v at once", id, on)

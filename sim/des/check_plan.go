@@ -30,6 +30,13 @@ type checks struct {
 	data                                   map[plan.Slot][]*slotData
 }
 
+func newChecks() checks {
+	return checks{
+		holders: map[slotInView]int32{}, downSince: map[int32]time.Duration{}, perNode: map[int32][]time.Duration{},
+		doubled: map[string]bool{}, data: map[plan.Slot][]*slotData{},
+	}
+}
+
 // slotInView identifies a slot as seen by nodes with the same state and the same dead set.
 type slotInView struct {
 	state, dead uint64
@@ -42,15 +49,6 @@ type Confirmation struct {
 	After  time.Duration // since the death
 	Ranked bool          // By may take over a slot of Of
 }
-
-func (c *checks) recordDown(s *Sim, i int32) {
-	if c.downSince == nil {
-		c.downSince = map[int32]time.Duration{}
-	}
-	c.downSince[i] = s.now
-}
-
-func (c *checks) recordUp(i int32) { delete(c.downSince, i) }
 
 // refuteTime is how long the news of a node's return may take to reach the nodes that are about to
 // confirm its death.
@@ -162,8 +160,8 @@ func (s *Sim) checkPlan(n *node, in plan.Input, out plan.Output) {
 		if o, other := c.holders[knows]; other && o != n.i {
 			s.reportBroken(OneKeeper, "%v and %v both hold %s/%d although their views are equal", n, s.nodes[o], cl.Instance, cl.Slot)
 		}
-		if c.holders == nil || len(c.holders) > 1<<18 {
-			c.holders = map[slotInView]int32{}
+		if len(c.holders) > 1<<18 {
+			clear(c.holders)
 		}
 		c.holders[knows] = n.i
 	}
@@ -202,9 +200,6 @@ func (s *Sim) countTakeover(n *node, w plan.World, cl crdt.Claim) {
 	c.takeovers++
 	if wrong {
 		c.falseTakeovers++
-	}
-	if c.perNode == nil {
-		c.perNode = map[int32][]time.Duration{}
 	}
 	c.perNode[n.i] = append(c.perNode[n.i], s.now)
 }

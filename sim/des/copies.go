@@ -89,9 +89,6 @@ func (p *copyPart) isNoHolder() bool { return p != nil && p.voter.Accepted.Holde
 
 // join makes n a member without a copy.
 func (n *node) join(slot plan.Slot, origin uint64, owner stmt.Key) *copyPart {
-	if n.parts == nil {
-		n.parts = map[plan.Slot]*copyPart{}
-	}
 	p := &copyPart{node: n, slot: slot, self: rules.Member{Node: n.key, ID: n.rng.Uint64() | 1}, origin: origin, owner: owner, heardAt: n.sim.now}
 	n.parts[slot] = p
 	return p

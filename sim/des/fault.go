@@ -17,7 +17,7 @@ func (s *Sim) Crash(i int, machine bool) {
 		return
 	}
 	n.stopDaemon(machine)
-	s.checks.recordDown(s, int32(i))
+	s.checks.downSince[n.i] = s.now
 	s.Seen["crash"]++
 }
 
@@ -37,7 +37,7 @@ func (s *Sim) Start(i int) {
 	}
 	n.shared = s.pool.acquireState(n.disk.syncedLog())
 	n.startDaemon(false)
-	s.checks.recordUp(int32(i))
+	delete(s.checks.downSince, n.i)
 	s.Seen["restart"]++
 }
 
@@ -57,8 +57,8 @@ func (s *Sim) pauseNode(i int, d time.Duration, sleeps bool) {
 	n.schedule(d, evResume, 0, 0, nil)
 	if sleeps {
 		n.awakeAt = s.now + d
-		s.checks.recordDown(s, int32(i))
-		s.Do(d, func() { s.checks.recordUp(int32(i)) })
+		s.checks.downSince[n.i] = s.now
+		s.Do(d, func() { delete(s.checks.downSince, n.i) })
 		s.Seen["suspend"]++
 	} else {
 		s.Seen["stall"]++

@@ -90,9 +90,6 @@ func (s *Sim) addNewerField(body []byte, what uint64) []byte {
 func (s *Sim) Extend(ownerNo, i int, id string) {
 	s.Seen["an owner said what this version does not know"]++
 	value := stmt.AppendUint(nil, uint64(s.Seen["an owner said what this version does not know"]))
-	if s.versions.spec == nil {
-		s.versions.spec = map[string][]byte{}
-	}
 	s.versions.spec[id] = value
 	s.changeInstance(ownerNo, i, id, func(spec *crdt.Spec) {
 		if spec.Unknown == nil {
@@ -125,9 +122,6 @@ func (n *node) trackNewerFields(vs []stmt.Verified) {
 			continue
 		}
 		of, further, gone := n.inspectStatement(st)
-		if v.regs == nil {
-			v.regs = map[registerID]stmt.ID{}
-		}
 		if delete(v.regs, of); further && !gone {
 			v.regs[of] = st.ID
 			n.sim.Seen["a node said what the earlier version does not know"]++

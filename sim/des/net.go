@@ -65,7 +65,7 @@ type network struct {
 }
 
 func newNetwork(cfg NetConfig, seed uint64) *network {
-	return &network{NetConfig: cfg, seed: seed, cut: map[pair]bool{}}
+	return &network{NetConfig: cfg, seed: seed, cut: map[pair]bool{}, behind: map[int32]bool{}}
 }
 
 func (n *network) addNode() {

@@ -9,9 +9,6 @@ import (
 // Behind puts nodes behind NATs that hole punching cannot cross. Two such nodes reach each other
 // only through a relay: a running node that is not behind a NAT (docs/reference/wire.md).
 func (s *Sim) Behind(nodes ...int) {
-	if s.net.behind == nil {
-		s.net.behind = map[int32]bool{}
-	}
 	for _, i := range nodes {
 		s.net.behind[int32(i)] = true
 		s.Seen["a node is behind a NAT"]++

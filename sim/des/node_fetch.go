@@ -71,9 +71,6 @@ type fetches struct {
 
 func (n *node) addPack(name string) *pack {
 	f := &n.sim.fetches
-	if f.holders == nil {
-		f.holders = map[string][]int32{}
-	}
 	if at, has := slices.BinarySearch(f.holders[name], n.i); !has {
 		f.holders[name] = slices.Insert(f.holders[name], at, n.i)
 	}
@@ -227,9 +224,6 @@ func (n *node) isWorking() bool { return n.isUp && n.resumesAt <= n.sim.now }
 // shareBandwidth sets the rate of each fetch, and schedules the next update.
 func (s *Sim) shareBandwidth() {
 	f := &s.fetches
-	if f.load == nil {
-		f.load, f.busy = map[int32]float64{}, map[int32]float64{}
-	}
 	clear(f.load)
 	clear(f.busy)
 	for _, p := range f.active {
@@ -386,9 +380,6 @@ const (
 
 // Weighs sets the size of a pack.
 func (s *Sim) Weighs(name string, bytes uint64) {
-	if s.packSizes == nil {
-		s.packSizes = map[string]uint64{}
-	}
 	s.packSizes[name] = bytes
 }
 

@@ -122,7 +122,9 @@ func New(cfg Config) *Sim {
 	cfg.setDefaults()
 	s := &Sim{
 		cfg: cfg, index: map[stmt.Key]int32{}, members: map[stmt.ID]stmt.Key{}, trace: newTrace(), Seen: map[string]int{},
-		net: newNetwork(cfg.Net, cfg.Seed), watch: newWatchState(cfg.Watch),
+		net: newNetwork(cfg.Net, cfg.Seed), watch: newWatchState(cfg.Watch), checks: newChecks(), packSizes: map[string]uint64{},
+		fetches:  fetches{holders: map[string][]int32{}, load: map[int32]float64{}, busy: map[int32]float64{}},
+		versions: newerFields{spec: map[string][]byte{}, regs: map[registerID]stmt.ID{}},
 	}
 	s.net.ownDice = cfg.Mutant == OwnDice
 	s.rootKey = s.deriveKey("root", 0)

@@ -126,27 +126,23 @@ func (s *Sim) reportNodeChanges(n *node) {
 		}
 	}
 	w.now = now
-	slices.SortFunc(now, bySlot)
+	slices.SortFunc(now, compareSlots)
 	was := w.runs[n.i]
 	if slices.Equal(now, was) {
 		return
 	}
 	w.runs[n.i] = slices.Clone(now)
 	for _, slot := range was {
-		if _, still := slices.BinarySearchFunc(now, slot, bySlot); !still {
+		if _, still := slices.BinarySearchFunc(now, slot, compareSlots); !still {
 			w.Replica(s.now, int(n.i), Replica{Slot: slot})
 		}
 	}
 	for _, slot := range now {
-		if _, before := slices.BinarySearchFunc(was, slot, bySlot); !before {
+		if _, before := slices.BinarySearchFunc(was, slot, compareSlots); !before {
 			fetched := n.takeFetchedBytes(n.vms[plan.VMID(slot.Instance, slot.Slot)].Pack)
 			w.Replica(s.now, int(n.i), Replica{Slot: slot, Runs: true, Fetched: fetched})
 		}
 	}
-}
-
-func bySlot(a, b plan.Slot) int {
-	return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
 }
 
 func (n *node) currentCondition() (is Condition) {
