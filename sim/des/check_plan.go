@@ -173,11 +173,7 @@ func (n *node) viewIdentity() slotInView {
 	for _, k := range slices.SortedFunc(maps.Keys(n.dead), stmt.Key.Compare) {
 		h.Write(k[:])
 	}
-	var dead uint64
-	for _, b := range h.Sum(nil)[:8] {
-		dead = dead<<8 | uint64(b)
-	}
-	return slotInView{state: binary.LittleEndian.Uint64(n.shared.print[:]), dead: dead}
+	return slotInView{state: binary.LittleEndian.Uint64(n.shared.print[:]), dead: binary.BigEndian.Uint64(h.Sum(nil))}
 }
 
 func (s *Sim) countTakeover(n *node, w plan.World, cl crdt.Claim) {
@@ -191,7 +187,7 @@ func (s *Sim) countTakeover(n *node, w plan.World, cl crdt.Claim) {
 		h := s.nodes[i]
 		_, down := s.checks.downSince[i]
 		over = true
-		wrong = wrong || !down && !h.isDraining && s.net.canReach(n.i, i) && s.net.canReach(i, n.i)
+		wrong = wrong || !down && !h.isDraining && s.net.canReachBothWays(n.i, i)
 	}
 	if !over {
 		return
@@ -218,7 +214,7 @@ func (s *Sim) countUsurpation(n *node, cl crdt.Claim) {
 	for _, i := range s.Reachable() {
 		o := s.nodes[i]
 		v := o.vms[id]
-		if o == n || v == nil || !v.run || v.upAt > s.now || v.goneAt != 0 || o.isDraining || !s.net.canReach(n.i, o.i) || !s.net.canReach(o.i, n.i) {
+		if o == n || v == nil || !v.run || v.upAt > s.now || v.goneAt != 0 || o.isDraining || !s.net.canReachBothWays(n.i, o.i) {
 			continue
 		}
 		if s.now-max(o.resumesAt, o.startedAt, o.awakeAt) > steadyUptime {

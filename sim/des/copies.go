@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
@@ -54,11 +55,7 @@ type copyPart struct {
 }
 
 func (n *node) sortedParts() []*copyPart {
-	var out []*copyPart
-	for _, slot := range slices.SortedFunc(maps.Keys(n.parts), compareSlots) {
-		out = append(out, n.parts[slot])
-	}
-	return out
+	return slices.SortedFunc(maps.Values(n.parts), func(a, b *copyPart) int { return compareSlots(a.slot, b.slot) })
 }
 
 func (n *node) startCopier() {
@@ -201,11 +198,8 @@ func (p *copyPart) status(want plan.CopyWant) plan.CopyStatus {
 	return s
 }
 
-func nodesOf(members []rules.Member) (nodes []stmt.Key) {
-	for _, m := range members {
-		nodes = append(nodes, m.Node)
-	}
-	return nodes
+func nodesOf(members []rules.Member) []stmt.Key {
+	return lists.Map(members, func(m rules.Member) stmt.Key { return m.Node })
 }
 
 func distinct(nodes []stmt.Key) []stmt.Key {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
@@ -128,10 +129,7 @@ func (p *copyPart) changeRecord(wanted []stmt.Key, want plan.CopyWant) {
 	if len(standbys) < len(l.expected) && p.sim.now-l.beganAt <= copySilence {
 		return // the first record should not have fewer copies than the last
 	}
-	var voters []rules.Member
-	for _, k := range want.Voters {
-		voters = append(voters, l.members[k])
-	}
+	voters := lists.Map(want.Voters, func(k stmt.Key) rules.Member { return l.members[k] })
 	if slices.Contains(voters, rules.Member{}) {
 		voters = nil
 	}

@@ -3,6 +3,8 @@ package des
 import (
 	"slices"
 	"time"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // clogs holds back all messages to and from some nodes. Their links stay up but nothing gets
@@ -50,9 +52,5 @@ func (s *Sim) Unclog(i int) {
 
 // Clogged returns the clogged nodes, in the order in which they were clogged.
 func (s *Sim) Clogged() []int {
-	var out []int
-	for _, i := range s.clogs.nodes {
-		out = append(out, int(i))
-	}
-	return out
+	return lists.Map(s.clogs.nodes, func(i int32) int { return int(i) })
 }

@@ -1,6 +1,9 @@
 package des
 
-import "github.com/formthefog/formation/crdt/stmt"
+import (
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
+)
 
 // Absent keeps nodes out of the swarm until Join. Call it before Boot.
 func (s *Sim) Absent(nodes ...int) {
@@ -25,17 +28,12 @@ func (s *Sim) Join(i int) {
 // admissionOf returns the statements that a newcomer starts with: those of the root key that admit
 // it and all owners.
 func (s *Sim) admissionOf(n *node) []stmt.Verified {
-	var out []stmt.Verified
-	for _, v := range s.genesis {
-		if st := v.Statement(); st.Author == s.root && (st.Kind != stmt.KindMember || s.admittedKey(v) == n.key || s.admittedKey(v) == stmt.Key{}) {
-			out = append(out, v)
-		}
-	}
-	return out
+	return lists.Filter(s.genesis, func(v stmt.Verified) bool {
+		st := v.Statement()
+		admitted := s.members[st.ID] // zero unless the statement admits a node
+		return st.Author == s.root && (admitted == n.key || admitted == stmt.Key{})
+	})
 }
-
-// admittedKey returns the node that an initial member statement admits, or the zero Key.
-func (s *Sim) admittedKey(v stmt.Verified) stmt.Key { return s.members[v.Statement().ID] }
 
 // Kill removes a host for good.
 func (s *Sim) Kill(i int) {

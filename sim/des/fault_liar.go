@@ -174,11 +174,12 @@ func (n *node) receiveForged(f forged) {
 // sequence number, and submit them to the nodes i and j.
 func (s *Sim) EquivocateOwner(ownerNo, i, j int, id string) {
 	o := s.ownerAt(ownerNo)
-	twin, err := o.twinAuthor(s, ownerNo)
+	twin, err := crdt.NewAuthorFrom(o.key, s.network, o.raws, authorDraws(s, ownerNo))
 	if err != nil {
 		s.engineError("owner: %v", err)
 		return
 	}
+	twin.Now = o.author.Now
 	for k, a := range []*crdt.Author{o.author, twin} {
 		raws, err := a.Set(id, func(spec *crdt.Spec) { spec.Restart += uint64(k) + 1 })
 		if err != nil {
@@ -188,12 +189,4 @@ func (s *Sim) EquivocateOwner(ownerNo, i, j int, id string) {
 		s.submitToNode([]int{i, j}[k], raws, "", nil)
 	}
 	s.Seen["an owner equivocated"]++
-}
-
-func (o *owner) twinAuthor(s *Sim, i int) (*crdt.Author, error) {
-	a, err := crdt.NewAuthorFrom(o.key, s.network, o.raws, authorDraws(s, i))
-	if err == nil {
-		a.Now = o.author.Now
-	}
-	return a, err
 }

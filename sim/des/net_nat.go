@@ -1,8 +1,10 @@
 package des
 
 import (
+	"maps"
 	"slices"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
 )
 
@@ -39,10 +41,5 @@ func (n *network) reachesDirectly(from, to int32) bool {
 
 // NATs returns the nodes that are behind a NAT, ascending.
 func (s *Sim) NATs() []int {
-	var out []int
-	for i := range s.net.behind { // any order: sorted below
-		out = append(out, int(i))
-	}
-	slices.Sort(out)
-	return out
+	return lists.Map(slices.Sorted(maps.Keys(s.net.behind)), func(i int32) int { return int(i) })
 }

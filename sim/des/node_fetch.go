@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
 )
 
@@ -305,9 +306,8 @@ func (p *download) noteLostSources(before []int32) {
 
 // reshipPack makes the owner ship a pack again if all nodes that had it are gone for good.
 func (s *Sim) reshipPack(name string) {
-	gone := func(h int32) bool { return s.nodes[h].isGone }
 	up := s.Honest()
-	if holders := s.fetches.holders[name]; slices.ContainsFunc(holders, func(h int32) bool { return !gone(h) }) || len(up) == 0 {
+	if slices.ContainsFunc(s.fetches.holders[name], func(h int32) bool { return !s.nodes[h].isGone }) || len(up) == 0 {
 		return
 	}
 	s.Seen["an owner brought a pack again"]++
@@ -352,14 +352,8 @@ func (p *pack) stateCode() uint64 {
 	return 3 + uint64(p.attempts)
 }
 
-func (n *node) completePacks() (out []string) {
-	for name, p := range n.packs { // any order: sorted below
-		if p.isComplete {
-			out = append(out, name)
-		}
-	}
-	slices.Sort(out)
-	return out
+func (n *node) completePacks() []string {
+	return lists.Filter(slices.Sorted(maps.Keys(n.packs)), func(name string) bool { return n.packs[name].isComplete })
 }
 
 // Holders returns the nodes that are up, have the complete pack, and pass the filter.

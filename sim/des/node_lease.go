@@ -212,7 +212,7 @@ func (s *Sim) sendOnStream(class Class, size int, e event) {
 		s.pushEvent(e)
 		return
 	}
-	if !s.net.canReach(e.from, e.node) || !s.net.canReach(e.node, e.from) {
+	if !s.net.canReachBothWays(e.from, e.node) {
 		return
 	}
 	e.at = s.now + s.streamDelay(class, size, e.from, e.node)

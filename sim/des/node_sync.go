@@ -33,7 +33,7 @@ func (n *node) syncWithPeer(peer int32) {
 		return
 	}
 	p := s.nodes[peer]
-	if !p.isUp || p.isAsleep(s.now) || !s.net.canReach(n.i, peer) || !s.net.canReach(peer, n.i) {
+	if !p.isUp || p.isAsleep(s.now) || !s.net.canReachBothWays(n.i, peer) {
 		if alone := s.now - n.syncWantedAt; alone >= giveUpAfter || alone >= aloneAfter && n.isAlone() {
 			n.proceedAlone()
 		} else if !n.isSynced {
@@ -62,13 +62,8 @@ const equalFrame = 46
 
 // isAlone reports whether all of n's connected and remembered peers are unreachable.
 func (n *node) isAlone() bool {
-	away := func(o int32) bool { return !n.sim.nodes[o].isUp || !n.sim.net.canReach(n.i, o) }
-	for k := range n.sim.mesh.Degree(n.i) {
-		if !away(n.sim.mesh.Peer(n.i, k)) {
-			return false
-		}
-	}
-	return !slices.ContainsFunc(n.links, func(o int32) bool { return !away(o) })
+	isNear := func(o int32) bool { return n.sim.nodes[o].isUp && n.sim.net.canReach(n.i, o) }
+	return !slices.ContainsFunc(append(n.sim.mesh.Peers(n.i), n.links...), isNear)
 }
 
 func (n *node) proceedAlone() {

@@ -101,14 +101,7 @@ func (n *node) isExecuting(v *vm) bool {
 }
 
 func (n *node) forgetRemovedVMs() {
-	if len(n.vms) == 0 {
-		return
-	}
-	for id, v := range n.vms { // any order: entries are independent
-		if v.goneAt != 0 && v.goneAt <= n.sim.now {
-			delete(n.vms, id)
-		}
-	}
+	maps.DeleteFunc(n.vms, func(_ string, v *vm) bool { return v.goneAt != 0 && v.goneAt <= n.sim.now })
 }
 
 // hostDigest returns a number that changes when n's packs, VMs or wall clock do.

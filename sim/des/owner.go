@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
 )
 
@@ -166,13 +167,9 @@ const resubmitDelay = 5 * time.Second
 // resubmitUnacknowledged makes owners submit to other nodes what node i had not acknowledged when
 // it stopped.
 func (s *Sim) resubmitUnacknowledged(i int32) {
-	var again []*submission
-	s.submissions = slices.DeleteFunc(s.submissions, func(b *submission) bool {
-		if b.at == i {
-			again = append(again, b)
-		}
-		return b.at == i
-	})
+	isLost := func(b *submission) bool { return b.at == i }
+	again := lists.Filter(s.submissions, isLost)
+	s.submissions = slices.DeleteFunc(s.submissions, isLost)
 	for _, b := range again {
 		s.Do(resubmitDelay, func() { s.resubmitElsewhere(b) })
 	}

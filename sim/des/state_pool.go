@@ -128,12 +128,6 @@ func (p *statePool) unindexState(h *sharedState) {
 // instead, if there is one.
 func (p *statePool) internState(h *sharedState) *sharedState {
 	h.print = h.state.Fingerprint()
-	if len(p.sim.nodes) < shareFrom {
-		p.last++
-		h.id, h.users, h.world = p.last, h.users+1, nil
-		p.byID[h.id] = h
-		return h
-	}
 	// The fingerprint ignores pending statements, so only states without any are surely equal.
 	if o := p.byPrint[h.print]; o != nil && o != h && o.state.Pending() == 0 && h.state.Pending() == 0 {
 		o.users++
@@ -141,7 +135,10 @@ func (p *statePool) internState(h *sharedState) *sharedState {
 	}
 	p.last++
 	h.id, h.users, h.world = p.last, h.users+1, nil
-	p.byID[h.id], p.byPrint[h.print] = h, h
+	p.byID[h.id] = h
+	if len(p.sim.nodes) >= shareFrom {
+		p.byPrint[h.print] = h
+	}
 	return h
 }
 
