@@ -3,6 +3,9 @@ package des
 import (
 	"fmt"
 	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // Invariant names a property that must hold.
@@ -50,3 +53,85 @@ func (s *Sim) reportBroken(of Invariant, format string, args ...any) {
 
 // engineError reports that the simulation itself is not sound.
 func (s *Sim) engineError(format string, args ...any) { s.reportBroken(Engine, format, args...) }
+
+// Executing returns the nodes on which a replica's VM executes at this moment, including
+// unreachable ones.
+func (s *Sim) Executing(slot plan.Slot) []int {
+	id := plan.VMID(slot.Instance, slot.Slot)
+	var out []int
+	for i, n := range s.nodes {
+		if v := n.vms[id]; v != nil && n.isExecuting(v) {
+			out = append(out, i)
+		}
+	}
+	return out
+}
+
+func (s *Sim) indexContracts() {
+	s.hasContracts, s.fenced = false, nil
+	for _, o := range s.owners {
+		for _, spec := range o.author.Instances() {
+			s.hasContracts = s.hasContracts || len(spec.Voters) > 0
+			if spec.Partition == crdt.PartitionFence {
+				s.fenced = append(s.fenced, spec.ID)
+			}
+		}
+	}
+}
+
+// checkFences checks, after every event, that no fenced instance has two executing VMs.
+func (s *Sim) checkFences() {
+	for _, id := range s.fenced {
+		on := s.Executing(plan.Slot{Instance: id})
+		if len(on) < 2 {
+			delete(s.checks.doubled, id)
+			continue
+		}
+		if !s.checks.doubled[id] {
+			s.checks.doubled[id] = true
+			s.reportBroken(FencedOnce, "fenced instance %.8s runs on %v at once", id, on)
+		}
+	}
+}
+
+// reconnectTime is how long a node may take to reconnect after a restart or a cut. Old connections
+// end after idleAfter, and dials are up to 1.5 × maxRedial apart.
+const reconnectTime = 90 * time.Second
+
+// CheckConnected checks that the connections of the running nodes form one graph, so that gossip
+// reaches them all. It skips nodes that started recently, and does nothing during or soon after a
+// split.
+func (s *Sim) CheckConnected() {
+	if s.net.isSplit() || s.now-s.healedAt < reconnectTime {
+		return
+	}
+	left := make([]int32, 0, len(s.nodes)) // nodes to visit
+	seen := make([]bool, len(s.nodes))
+	for _, n := range s.nodes {
+		if s.shouldBeConnected(n) {
+			left, seen[n.i] = append(left, n.i), true
+			break
+		}
+	}
+	for len(left) > 0 {
+		at := left[len(left)-1]
+		left = left[:len(left)-1]
+		for k := range s.mesh.Degree(at) {
+			if o := s.mesh.Peer(at, k); !seen[o] && s.nodes[o].isUp {
+				seen[o] = true
+				left = append(left, o)
+			}
+		}
+	}
+	for _, n := range s.nodes {
+		if !seen[n.i] && s.shouldBeConnected(n) {
+			s.reportBroken(Connected, "%v has been up for %v and has %d connections, but none leads to the rest of the swarm", n, s.now-n.startedAt, s.mesh.Degree(n.i))
+			return
+		}
+	}
+}
+
+// shouldBeConnected reports whether n has been running for long enough to be connected.
+func (s *Sim) shouldBeConnected(n *node) bool {
+	return n.isUp && !s.clogs.isClogged(n.i) && s.now-max(n.startedAt, n.awakeAt, n.resumesAt) > reconnectTime
+}

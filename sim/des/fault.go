@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
 )
 
@@ -160,4 +162,95 @@ func (s *Sim) Reachable() []int {
 func (s *Sim) Jump(i int, by time.Duration) {
 	s.nodes[i].wallOffset += by
 	s.Seen["clock jump"]++
+}
+
+// Absent keeps nodes out of the swarm until Join. Call it before Boot.
+func (s *Sim) Absent(nodes ...int) {
+	for _, i := range nodes {
+		s.nodes[i].isAbsent = true
+	}
+}
+
+// Join starts an absent node for the first time. It knows only its ticket and its admission, and
+// gets the rest from its peers.
+func (s *Sim) Join(i int) {
+	n := s.nodes[i]
+	if !n.isAbsent {
+		return
+	}
+	n.isAbsent = false
+	n.disk.base = s.admissionOf(n)
+	s.Start(i)
+	s.Seen["join"]++
+}
+
+// admissionOf returns the statements that a newcomer starts with: those of the root key that admit
+// it and all owners.
+func (s *Sim) admissionOf(n *node) []stmt.Verified {
+	return lists.Filter(s.genesis, func(v stmt.Verified) bool {
+		st := v.Statement()
+		admitted := s.members[st.ID] // zero unless the statement admits a node
+		return st.Author == s.root && (admitted == n.key || admitted == stmt.Key{})
+	})
+}
+
+// Kill removes a host for good.
+func (s *Sim) Kill(i int) {
+	s.Crash(i, true)
+	s.nodes[i].isGone = true
+	s.Seen["kill"]++
+}
+
+// Gone reports whether a node was removed for good.
+func (s *Sim) Gone(i int) bool { return s.nodes[i].isGone }
+
+// Awaited reports whether a node has yet to join.
+func (s *Sim) Awaited(i int) bool { return s.nodes[i].isAbsent }
+
+// clogs holds back all messages to and from some nodes. Their links stay up but nothing gets
+// through, as when a queue on the path is full.
+type clogs struct {
+	nodes []int32
+	held  []event
+}
+
+func (c *clogs) isClogged(i int32) bool { return len(c.nodes) > 0 && slices.Contains(c.nodes, i) }
+
+// holdBack keeps a message if either end is clogged, and reports whether it did.
+func (c *clogs) holdBack(e *event) bool {
+	if !c.isClogged(e.from) && !c.isClogged(e.node) {
+		return false
+	}
+	c.held = append(c.held, *e)
+	return true
+}
+
+// Clog holds back all messages to and from a node until Unclog.
+func (s *Sim) Clog(i int) {
+	if c := &s.clogs; !slices.Contains(c.nodes, int32(i)) {
+		c.nodes = append(c.nodes, int32(i))
+		s.Seen["clog"]++
+	}
+}
+
+// Unclog releases the messages that were held back for a node, all at once.
+func (s *Sim) Unclog(i int) {
+	c := &s.clogs
+	at := slices.Index(c.nodes, int32(i))
+	if at < 0 {
+		return
+	}
+	c.nodes = slices.Delete(c.nodes, at, at+1)
+	held := c.held
+	c.held = nil
+	for _, e := range held {
+		e.at = s.now + time.Microsecond
+		s.pushEvent(e) // held back again if the other end is clogged
+	}
+	s.Seen["unclog"]++
+}
+
+// Clogged returns the clogged nodes, in the order in which they were clogged.
+func (s *Sim) Clogged() []int {
+	return lists.Map(s.clogs.nodes, func(i int32) int { return int(i) })
 }
