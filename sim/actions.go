@@ -265,11 +265,9 @@ func tellLies(r *run, s scenario.Step, rng *rand.Rand) {
 
 // allSlots returns, sorted, the slots of all instances, and slot 0 of the deleted ones.
 func (r *run) allSlots() (out []plan.Slot) {
-	for owner := range r.Owners() {
-		for _, s := range r.Instances(owner) {
-			for n := range s.Replicas {
-				out = append(out, plan.Slot{Instance: s.ID, Slot: n})
-			}
+	for _, s := range r.allInstances() {
+		for n := range s.Replicas {
+			out = append(out, plan.Slot{Instance: s.ID, Slot: n})
 		}
 	}
 	for id := range r.gone { // any order: sorted below

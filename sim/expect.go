@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/des"
 )
 
@@ -45,8 +46,8 @@ func (r *run) checkDuringRun() {
 		r.graphCheckedAt = r.Now()
 		r.CheckConnected()
 	}
-	for _, owner := range r.instancesDuringSplit() {
-		for _, s := range owner {
+	if r.smaller != nil && (e.Sides > 0 || e.Stops > 0) {
+		for _, s := range r.allInstances() {
 			if e.Stops > 0 && r.Now()-r.lastStepAt > e.Stops {
 				r.checkSideStops(s)
 			}
@@ -80,18 +81,6 @@ func (r *run) checkDuringRun() {
 	}
 }
 
-// instancesDuringSplit returns each owner's instances, if the swarm is split and the scenario
-// checks its sides.
-func (r *run) instancesDuringSplit() (out [][]crdt.Spec) {
-	if r.smaller == nil || r.plan.Expect.Sides == 0 && r.plan.Expect.Stops == 0 {
-		return nil
-	}
-	for owner := range r.Owners() {
-		out = append(out, r.Instances(owner))
-	}
-	return out
-}
-
 func (r *run) honestHosts(slot plan.Slot) []int {
 	honest := r.Honest()
 	return slices.DeleteFunc(r.Executing(slot), func(i int) bool { return !slices.Contains(honest, i) })
@@ -100,13 +89,8 @@ func (r *run) honestHosts(slot plan.Slot) []int {
 // isSmallerSideMinority reports whether the smaller side of the split has at most half of the
 // voters of s.
 func (r *run) isSmallerSideMinority(s crdt.Spec) bool {
-	n := 0
-	for _, i := range r.smaller {
-		if slices.Contains(s.Voters, r.Key(i)) {
-			n++
-		}
-	}
-	return 2*n <= len(s.Voters)
+	voters := lists.Filter(r.smaller, func(i int) bool { return slices.Contains(s.Voters, r.Key(i)) })
+	return 2*len(voters) <= len(s.Voters)
 }
 
 // checkSideStops checks that no replica runs on the side with too few voters.

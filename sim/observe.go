@@ -69,10 +69,8 @@ func (o *observer) instanceName(id string) string {
 	if name, ok := o.names[id]; ok {
 		return name
 	}
-	for owner := range o.run.Owners() {
-		for _, s := range o.run.Instances(owner) {
-			o.names[s.ID] = s.Name
-		}
+	for _, s := range o.run.allInstances() {
+		o.names[s.ID] = s.Name
 	}
 	if _, ok := o.names[id]; !ok {
 		o.names[id] = "" // it is deleted
@@ -138,11 +136,9 @@ func (o *observer) finishRecording() *record.Recording {
 func (o *observer) currentMetrics() record.Metrics {
 	r, total := o.run, o.sentByClass()
 	wanted := map[record.Slot]bool{}
-	for owner := range r.Owners() {
-		for _, s := range r.Instances(owner) {
-			for slot := range s.Replicas {
-				wanted[record.Slot{Instance: s.ID, Slot: slot}] = true
-			}
+	for _, s := range r.allInstances() {
+		for slot := range s.Replicas {
+			wanted[record.Slot{Instance: s.ID, Slot: slot}] = true
 		}
 	}
 	out := o.Metrics(record.In(r.Now()), r.Nodes(), classNames(), total, len(r.Spreading()), func(s record.Slot) bool { return wanted[s] })

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/record"
@@ -296,24 +297,23 @@ func (r *run) nodesWhere(is func(int) bool) (out []int) {
 func (r *run) servingNodes() (on []int) {
 	honest := r.Honest()
 	for _, nodes := range r.Placement() { // any order: sorted below
-		for _, i := range nodes {
-			if slices.Contains(honest, i) {
-				on = append(on, i)
-			}
-		}
+		on = append(on, lists.Filter(nodes, func(i int) bool { return slices.Contains(honest, i) })...)
 	}
 	slices.Sort(on)
 	return on
 }
 
+// allInstances returns the instances of all owners.
+func (r *run) allInstances() (all []crdt.Spec) {
+	for owner := range r.Owners() {
+		all = append(all, r.Instances(owner)...)
+	}
+	return all
+}
+
 // pickInstance returns the instance that a step names, or a random one of its owner.
 func (r *run) pickInstance(s scenario.Step, rng *rand.Rand) (crdt.Spec, bool) {
-	var mine []crdt.Spec
-	for _, spec := range r.Instances(s.Owner) {
-		if s.Name == "" || r.names[s.Name] == spec.ID {
-			mine = append(mine, spec)
-		}
-	}
+	mine := lists.Filter(r.Instances(s.Owner), func(spec crdt.Spec) bool { return s.Name == "" || r.names[s.Name] == spec.ID })
 	if len(mine) == 0 {
 		return crdt.Spec{}, false
 	}

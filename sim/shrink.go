@@ -34,7 +34,7 @@ func Shrink(ctx context.Context, p *scenario.Plan, mutant des.Mutant, of des.Inv
 	if !breaks(keep) {
 		return nil
 	}
-	for parts := 2; len(keep) > 0; {
+	for parts := 2; len(keep) > 0 && limit > 0 && ctx.Err() == nil; {
 		next, ok := dropOnePart(keep, parts, breaks)
 		switch {
 		case ok:
@@ -43,9 +43,6 @@ func Shrink(ctx context.Context, p *scenario.Plan, mutant des.Mutant, of des.Inv
 			return best
 		default:
 			parts = min(len(keep), 2*parts)
-		}
-		if limit <= 0 || ctx.Err() != nil {
-			return best
 		}
 	}
 	return best

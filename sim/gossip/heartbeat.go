@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"slices"
 	"time"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Every clearEvery heartbeats, a router drops the back-offs that ended at least slack heartbeats
@@ -44,17 +46,22 @@ func (g *Mesh) needsRepair(n *router) bool {
 	if l < g.Dlo && l < len(n.conns) || l >= g.Dhi {
 		return true
 	}
-	out, more := 0, false
+	inMesh, outside := n.countOutbound()
+	return l >= g.Dlo && inMesh < g.Dout && outside > 0
+}
+
+// countOutbound counts the peers that n has dialled, in its mesh and outside.
+func (n *router) countOutbound() (inMesh, outside int) {
 	for _, c := range n.conns {
-		if c.outbound {
-			if slices.Contains(n.mesh, c.peer) {
-				out++
-			} else {
-				more = true
-			}
+		switch {
+		case !c.outbound:
+		case slices.Contains(n.mesh, c.peer):
+			inMesh++
+		default:
+			outside++
 		}
 	}
-	return l >= g.Dlo && out < g.Dout && more
+	return inMesh, outside
 }
 
 func (g *Mesh) runHeartbeat(now time.Duration, n *router) {
@@ -70,13 +77,7 @@ func (g *Mesh) runHeartbeat(now time.Duration, n *router) {
 		g.pruneMesh(now, n)
 	}
 	if len(n.mesh) >= g.Dlo {
-		out := 0
-		for _, c := range n.conns {
-			if c.outbound && slices.Contains(n.mesh, c.peer) {
-				out++
-			}
-		}
-		if out < g.Dout {
+		if out, _ := n.countOutbound(); out < g.Dout {
 			g.graftPeers(n, g.Dout-out, func(c conn) bool { return c.outbound })
 		}
 	}
@@ -120,15 +121,9 @@ func (g *Mesh) pruneMesh(now time.Duration, n *router) {
 	outbound := func(p int32) bool {
 		return slices.ContainsFunc(n.conns, func(c conn) bool { return c.peer == p && c.outbound })
 	}
-	out := 0
-	for _, p := range list[:g.D] {
-		if outbound(p) {
-			out++
-		}
-	}
-	if out < g.Dout {
+	if len(lists.Filter(list[:g.D], outbound)) < g.Dout {
 		// Move the required number of outbound peers to the front.
-		front := slices.DeleteFunc(slices.Clone(list), func(p int32) bool { return !outbound(p) })
+		front := lists.Filter(list, outbound)
 		front = front[:min(len(front), g.Dout)]
 		list = append(front, slices.DeleteFunc(list, func(p int32) bool { return slices.Contains(front, p) })...)
 	}
@@ -141,10 +136,7 @@ func (g *Mesh) pruneMesh(now time.Duration, n *router) {
 
 // graftOpportunistically grafts peers that score above the mesh's median, if that median is low.
 func (g *Mesh) graftOpportunistically(n *router) {
-	scores := make([]float64, len(n.mesh))
-	for i, p := range n.mesh {
-		scores[i] = g.score(n.i, p)
-	}
+	scores := lists.Map(n.mesh, func(p int32) float64 { return g.score(n.i, p) })
 	slices.Sort(scores)
 	if median := scores[len(scores)/2]; median < g.Opportunistic.Threshold {
 		g.graftPeers(n, g.Opportunistic.Grafts, func(c conn) bool { return g.score(n.i, c.peer) > median })
@@ -177,13 +169,7 @@ func (g *Mesh) sendIHave(n *router, tick int64) {
 		if !ok {
 			continue
 		}
-		var missing []*Message
-		for _, m := range ids {
-			if !m.Seen(p) {
-				missing = append(missing, m)
-			}
-		}
-		if len(missing) > 0 {
+		if missing := lists.Filter(ids, func(m *Message) bool { return !m.Seen(p) }); len(missing) > 0 {
 			g.env.At(at, Packet{Kind: IHave, From: n.i, To: p, Msgs: missing})
 		}
 	}

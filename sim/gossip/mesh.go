@@ -4,6 +4,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Kind is the type of a packet.
@@ -296,12 +298,7 @@ func (g *Mesh) cacheMessage(now time.Duration, n *router, m *Message) {
 }
 
 func (g *Mesh) handleIHave(now time.Duration, n *router, p Packet) {
-	var want []*Message
-	for _, m := range p.Msgs {
-		if !m.Seen(n.i) {
-			want = append(want, m)
-		}
-	}
+	want := lists.Filter(p.Msgs, func(m *Message) bool { return !m.Seen(n.i) })
 	if len(want) == 0 {
 		return
 	}

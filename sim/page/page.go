@@ -14,9 +14,9 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/record"
 )
 
@@ -40,11 +40,12 @@ func Write(w io.Writer, r *record.Recording) error {
 		return err
 	}
 	end := r.Lines[len(r.Lines)-1].End
-	escape, hidden, lacks := html.EscapeString, map[bool]string{true: " hidden"}, unknownSet(r)
+	escape, hidden := html.EscapeString, map[bool]string{true: " hidden"}
 	markup := map[string]string{
 		"scenario": escape(r.Scenario), "seed": escape(r.Seed), "about": escape(r.About), "replay": escape(r.Replay),
 		"verdict": "✓ passed", "verdictClass": "good", "style": style, "script": script, "data": string(data),
-		"hideReplicas": hidden[lacks[record.OfReplicas]], "hideStatements": hidden[lacks[record.OfStatements]],
+		"hideReplicas":   hidden[slices.Contains(r.Unknown, record.OfReplicas)],
+		"hideStatements": hidden[slices.Contains(r.Unknown, record.OfStatements)],
 	}
 	if failed > 0 {
 		markup["verdict"], markup["verdictClass"] = fmt.Sprintf("✕ %d broken", failed), "bad"
@@ -52,7 +53,7 @@ func Write(w io.Writer, r *record.Recording) error {
 	for _, f := range metricRows(r, end) {
 		markup["figures"] += "<tr><th>" + escape(f.Name) + "</th><td>" + escape(f.Value) + "</td></tr>"
 	}
-	if unseen := describeUnknown(r); unseen != "" {
+	if unseen := lists.Join(r.Unknown, ", ", func(of string) string { return unknownTexts[of] }); unseen != "" {
 		markup["gaps"] = `<p class="keys">Tier ` + escape(r.Tier) + " does not see " + escape(unseen) + ".</p>"
 	}
 	for _, gap := range describeGaps(end) {
@@ -110,11 +111,8 @@ type traffic struct {
 // toPageData converts a recording, and counts its broken invariants.
 func toPageData(r *record.Recording) (*pageData, int) {
 	d := &pageData{
-		Nodes: r.Nodes, States: record.States, Regions: r.Regions, At: r.At, Classes: r.Classes, Replicas: []string{}, NodeEvents: []int64{},
-		ReplicaEvents: []int64{}, Nets: []net{}, Steps: []step{}, Broken: []broken{}, Traffic: []traffic{},
-	}
-	if d.Classes == nil {
-		d.Classes = []string{}
+		Nodes: r.Nodes, States: record.States, Regions: r.Regions, At: r.At, Classes: lists.OrEmpty(r.Classes), Replicas: []string{},
+		NodeEvents: []int64{}, ReplicaEvents: []int64{}, Nets: []net{}, Steps: []step{}, Broken: []broken{}, Traffic: []traffic{},
 	}
 	number := map[string]int{}
 	for _, l := range r.Lines {
@@ -162,30 +160,13 @@ func stateBits(is []string) (b int64) {
 	return b
 }
 
-// unknownSet returns the Unknowns of a recording as a set.
-func unknownSet(r *record.Recording) map[string]bool {
-	out := map[string]bool{}
-	for _, of := range r.Unknown {
-		out[of] = true
-	}
-	return out
-}
-
 var unknownTexts = map[string]string{
 	record.OfEvents: "single events", record.OfStatements: "how statements spread", record.OfSends: "the messages per statement",
 	record.OfReplicas: "what runs where", record.OfFetches: "the fetches of replicas that move", record.OfDeaths: "which nodes are confirmed dead",
 }
 
-func describeUnknown(r *record.Recording) string {
-	out := make([]string, len(r.Unknown))
-	for i, of := range r.Unknown {
-		out[i] = unknownTexts[of]
-	}
-	return strings.Join(out, ", ")
-}
-
 func metricRows(r *record.Recording, end *record.End) (out []figure) {
-	m, lacks := end.Metrics, unknownSet(r)
+	m := end.Metrics
 	span := func(q record.Quantiles) string {
 		if q.Count == 0 {
 			return "–"
@@ -194,7 +175,7 @@ func metricRows(r *record.Recording, end *record.End) (out []figure) {
 		return fmt.Sprintf("p50 %v · p99 %v · at most %v (%d)", d(q.P50), d(q.P99), d(q.Most), q.Count)
 	}
 	say := func(of, name, format string, args ...any) {
-		if !lacks[of] {
+		if !slices.Contains(r.Unknown, of) {
 			out = append(out, figure{name, fmt.Sprintf(format, args...)})
 		}
 	}

@@ -51,8 +51,7 @@ func (l *Looker) Node(at Micros, n int, is ...string) {
 // Reach records which nodes reach each other. It sorts n.Cuts.
 func (l *Looker) Reach(at Micros, n Net) {
 	slices.SortFunc(n.Cuts, func(a, b [2]int) int { return cmp.Or(cmp.Compare(a[0], b[0]), cmp.Compare(a[1], b[1])) })
-	same := func(a, b []int) bool { return slices.Equal(a, b) }
-	if w := l.net; w != nil && slices.EqualFunc(w.Sides, n.Sides, same) && slices.Equal(w.Cuts, n.Cuts) && w.CutsMore == n.CutsMore && w.Loss == n.Loss {
+	if w := l.net; w != nil && slices.EqualFunc(w.Sides, n.Sides, slices.Equal) && slices.Equal(w.Cuts, n.Cuts) && w.CutsMore == n.CutsMore && w.Loss == n.Loss {
 		return
 	}
 	l.net = &n
