@@ -1,11 +1,12 @@
 package live
 
 import (
-	"container/heap"
 	"errors"
 	"net"
 	"net/netip"
 	"os"
+	"slices"
+	"sort"
 	"sync"
 	"time"
 
@@ -18,7 +19,6 @@ var errInUse = errors.New("address already in use")
 type packet struct {
 	from    *net.UDPAddr
 	due     time.Time
-	seq     uint64 // orders packets that are due at the same time
 	payload []byte
 }
 
@@ -35,8 +35,7 @@ type socket struct {
 	mu       sync.Mutex
 	closed   bool
 	deadline time.Time
-	seq      uint64
-	queue    packets
+	queue    []packet // sorted by due time, and then by arrival
 }
 
 func newSocket(n *network, node int, at netip.AddrPort) *socket {
@@ -49,10 +48,9 @@ func (s *socket) enqueuePacket(p packet) {
 	if s.closed || len(s.queue) >= maxQueued {
 		return
 	}
-	p.seq = s.seq
-	s.seq++
-	heap.Push(&s.queue, p)
-	if s.queue[0].seq == p.seq {
+	at := sort.Search(len(s.queue), func(i int) bool { return s.queue[i].due.After(p.due) })
+	s.queue = slices.Insert(s.queue, at, p)
+	if at == 0 {
 		wakeup.Send(s.wake)
 	}
 }
@@ -70,7 +68,8 @@ func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 			s.mu.Unlock()
 			return 0, nil, os.ErrDeadlineExceeded
 		case len(s.queue) > 0 && !now.Before(s.queue[0].due):
-			p := heap.Pop(&s.queue).(packet)
+			p := s.queue[0]
+			s.queue = s.queue[1:]
 			s.mu.Unlock()
 			return copy(b, p.payload), p.from, nil
 		}
@@ -140,23 +139,3 @@ func (s *socket) SetWriteDeadline(time.Time) error { return nil }
 // Buffer sizes are ignored.
 func (s *socket) SetReadBuffer(int) error  { return nil }
 func (s *socket) SetWriteBuffer(int) error { return nil }
-
-// packets is a heap, ordered by due time.
-type packets []packet
-
-func (q packets) Len() int { return len(q) }
-func (q packets) Less(i, j int) bool {
-	if !q[i].due.Equal(q[j].due) {
-		return q[i].due.Before(q[j].due)
-	}
-	return q[i].seq < q[j].seq
-}
-func (q packets) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
-func (q *packets) Push(x any)   { *q = append(*q, x.(packet)) }
-func (q *packets) Pop() any {
-	old := *q
-	p := old[len(old)-1]
-	old[len(old)-1] = packet{}
-	*q = old[:len(old)-1]
-	return p
-}
