@@ -99,10 +99,7 @@ func (t Trial) Run() Result {
 	r.res.Sends, r.res.Bytes = [kinds]uint64{}, [kinds]uint64{}
 	for i, p := range t.Publish {
 		r.runUntil(t.Settle + p.At)
-		there := make([]time.Duration, t.Nodes)
-		for k := range there {
-			there[k] = -1
-		}
+		there := slices.Repeat([]time.Duration{-1}, t.Nodes)
 		there[p.Node] = 0
 		r.res.Arrived = append(r.res.Arrived, there)
 		r.mesh.Publish(r.now, p.Node, &Message{Load: published{i, r.now}, Size: p.Size})

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/des"
 )
 
@@ -25,23 +26,16 @@ func (s *Swarm) Converged() bool {
 }
 
 // Lonely returns the running nodes that have fewer than the given number of peers.
-func (s *Swarm) Lonely(peers int) (out []int) {
-	for _, i := range s.Up() {
-		if len(s.nodes[i].net.Peers()) < peers {
-			out = append(out, i)
-		}
-	}
-	return out
+func (s *Swarm) Lonely(peers int) []int {
+	return lists.Filter(s.Up(), func(i int) bool { return len(s.nodes[i].net.Peers()) < peers })
 }
 
 // Lacking returns the running nodes whose view lacks the instance with this ID.
-func (s *Swarm) Lacking(instance string) (out []int) {
-	for _, i := range s.Up() {
-		if _, has := s.nodes[i].state.View().Instance(instance); !has {
-			out = append(out, i)
-		}
-	}
-	return out
+func (s *Swarm) Lacking(instance string) []int {
+	return lists.Filter(s.Up(), func(i int) bool {
+		_, has := s.nodes[i].state.View().Instance(instance)
+		return !has
+	})
 }
 
 // UnequalViews returns an error if the views of two running nodes differ.

@@ -1,10 +1,9 @@
 package live
 
 import (
-	"math/rand/v2"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Partition splits the network. A node reaches only the nodes in its own group. Nodes in no group
@@ -49,16 +48,10 @@ func (s *Swarm) Crash(i int, machine bool) {
 	if machine && s.fleet != nil {
 		s.fleet.LosePower(i)
 	}
-	if !n.up {
-		return
+	if n.up {
+		s.Seen["crash"]++
+		n.crash(machine)
 	}
-	s.Seen["crash"]++
-	n.crashWith(func(d *crdt.Disk) *crdt.Disk {
-		if machine {
-			return d.LosePower(rand.New(rand.NewPCG(s.cfg.Seed, uint64(i)<<32|uint64(n.lives))))
-		}
-		return d.Kill()
-	})
 }
 
 type heldPacket struct {
@@ -99,16 +92,7 @@ func (s *Swarm) Unclog(i int) {
 }
 
 // Clogged returns the clogged nodes.
-func (s *Swarm) Clogged() (out []int) {
-	s.net.withLock(func() {
-		for i, is := range s.net.clogged {
-			if is {
-				out = append(out, i)
-			}
-		}
-	})
-	return out
-}
+func (s *Swarm) Clogged() []int { return lists.Filter(s.allNodes(), s.net.isClogged) }
 
 // Slow adds a delay to every packet to a node. Zero removes it.
 func (s *Swarm) Slow(i int, by time.Duration) {

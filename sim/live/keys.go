@@ -3,6 +3,7 @@ package live
 import (
 	"cmp"
 	"context"
+	"crypto/ed25519"
 	"fmt"
 	"maps"
 	"math/rand/v2"
@@ -13,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/live/internal/confidential"
 	"github.com/formthefog/formation/sim/scenario"
@@ -45,9 +47,7 @@ func (r *run) addFleet(t *testing.T) {
 		Network: custody.Network{Name: networkName, Root: stmt.KeyOf(r.root)},
 		Honest:  honestFounders(r.plan), Liars: r.plan.Liars, Replicas: w.Confidential, Voters: w.Voters,
 	}
-	for _, n := range r.nodes {
-		cfg.Keys = append(cfg.Keys, n.key)
-	}
+	cfg.Keys = lists.Map(r.nodes, func(n *node) ed25519.PrivateKey { return n.key })
 	r.fleet = confidential.New(t, cfg)
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -141,15 +142,15 @@ func (n *node) awaitExit() error {
 	return nil
 }
 
-// crashWith ends the node at once, without notice to its peers. becomes returns what is left of its
-// disk.
-func (n *node) crashWith(becomes func(*crdt.Disk) *crdt.Disk) {
-	if !n.up {
-		return
-	}
+// crash ends a running node at once, without notice to its peers. See Swarm.Crash for machine.
+func (n *node) crash(machine bool) {
 	net := n.swarm.net
 	net.withLock(func() { net.mute[n.i] = true })
-	n.disk = becomes(n.disk)
+	if machine {
+		n.disk = n.disk.LosePower(rand.New(rand.NewPCG(n.swarm.cfg.Seed, uint64(n.i)<<32|uint64(n.lives))))
+	} else {
+		n.disk = n.disk.Kill()
+	}
 	n.cancel()
 	_ = n.awaitExit() // a crash cannot clean up, so errors are expected
 	net.withLock(func() { net.mute[n.i] = false })

@@ -107,10 +107,7 @@ func (s *trial) publishAll() error {
 	began := time.Now()
 	for i, p := range s.Publish {
 		time.Sleep(time.Until(began.Add(p.At)))
-		there := make([]time.Duration, s.Trial.Nodes)
-		for k := range there {
-			there[k] = -1
-		}
+		there := slices.Repeat([]time.Duration{-1}, s.Trial.Nodes)
 		there[p.Node] = 0
 		s.mu.Lock()
 		s.res.Arrived, s.sent = append(s.res.Arrived, there), append(s.sent, time.Now())

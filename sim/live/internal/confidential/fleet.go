@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/internal/confidential/keyrelay"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store/run"
 )
@@ -118,11 +119,8 @@ func New(t testing.TB, cfg Config) *Fleet {
 
 func firstOf[T any](list []T, n int) []T { return list[:min(len(list), n)] }
 
-func (f *Fleet) hostKeys() (keys []stmt.Key) {
-	for _, n := range f.hosts {
-		keys = append(keys, n.key)
-	}
-	return keys
+func (f *Fleet) hostKeys() []stmt.Key {
+	return lists.Map(f.hosts, func(n *node) stmt.Key { return n.key })
 }
 
 func (f *Fleet) voterKeys() (keys []stmt.Key) {
