@@ -263,24 +263,18 @@ func (r *run) noteRefusal(s scenario.Step, n *node, err error) {
 	r.Note("%7.1f s  %s at n%d was not acknowledged: %v", r.now().Seconds(), s.Do, n.i, err)
 }
 
-// signAndSubmit makes an owner sign statements and submit them to a node. It reports whether they
-// were acknowledged.
-func (r *run) signAndSubmit(ctx context.Context, s scenario.Step, n *node, what func(*crdt.Author) ([][]byte, error)) bool {
-	o := r.ownerAt(s.Owner)
-	au, err := o.authorAt(ctx, n.client, r.network)
-	if err != nil {
-		r.noteRefusal(s, n, err)
-		return false
-	}
-	raws, err := what(au)
+// shipThrough makes an owner ship an instance through a node, and records it once it is acknowledged.
+func (r *run) shipThrough(ctx context.Context, o *owner, n *node, spec crdt.Spec) error {
+	var id string
+	err := o.signAndSubmit(ctx, n.client, r.network, func(au *crdt.Author) (raws [][]byte, err error) {
+		id, raws, err = au.Create(spec)
+		return raws, err
+	})
 	if err == nil {
-		err = o.submitTo(ctx, n.client, raws)
+		o.named[spec.Name] = id
+		r.fenced[id] = spec.Partition == crdt.PartitionFence
 	}
-	if err != nil {
-		r.noteRefusal(s, n, err)
-		return false
-	}
-	return true
+	return err
 }
 
 func shipInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) error {
@@ -289,13 +283,8 @@ func shipInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) 
 		return nil
 	}
 	spec := r.newSpec(cmp.Or(s.Name, fmt.Sprint("new-", s.N)), cmp.Or(s.Replicas, 1+rng.IntN(maxDrawnReplicas)), s.Partition, rng)
-	var id string
-	if r.signAndSubmit(ctx, s, n, func(au *crdt.Author) (raws [][]byte, err error) {
-		id, raws, err = au.Create(spec)
-		return raws, err
-	}) {
-		r.ownerAt(s.Owner).named[spec.Name] = id
-		r.fenced[id] = spec.Partition == crdt.PartitionFence
+	if err := r.shipThrough(ctx, r.ownerAt(s.Owner), n, spec); err != nil {
+		r.noteRefusal(s, n, err)
 	}
 	return nil
 }
@@ -340,13 +329,16 @@ func (r *run) pickInstance(s scenario.Step, au *crdt.Author, rng *rand.Rand) str
 // atInstance makes an owner sign and submit statements about the instance that a step picks.
 func (r *run) atInstance(ctx context.Context, s scenario.Step, rng *rand.Rand, sign func(au *crdt.Author, id string) ([][]byte, error)) error {
 	if n := r.pickNode(ctx, s, rng); n != nil && n.isUp() {
-		r.signAndSubmit(ctx, s, n, func(au *crdt.Author) ([][]byte, error) {
+		err := r.ownerAt(s.Owner).signAndSubmit(ctx, n.client, r.network, func(au *crdt.Author) ([][]byte, error) {
 			id := r.pickInstance(s, au, rng)
 			if id == "" {
 				return nil, nil
 			}
 			return sign(au, id)
 		})
+		if err != nil {
+			r.noteRefusal(s, n, err)
+		}
 	}
 	return nil
 }
@@ -368,20 +360,10 @@ func (r *run) shipWorkload(ctx context.Context) error {
 	rng := voterRandom(r.Plan)
 	o := r.ownerAt(0)
 	for k := range w.Instances.Of(len(r.nodes)) {
-		n := r.nodes[k%len(r.nodes)]
-		au, err := o.authorAt(ctx, n.client, r.network)
-		if err != nil {
+		spec := r.newSpec(fmt.Sprint("app-", k), w.Replicas, w.Partition, rng)
+		if err := r.shipThrough(ctx, o, r.nodes[k%len(r.nodes)], spec); err != nil {
 			return err
 		}
-		id, raws, err := au.Create(r.newSpec(fmt.Sprint("app-", k), w.Replicas, w.Partition, rng))
-		if err != nil {
-			return err
-		}
-		if err := o.submitTo(ctx, n.client, raws); err != nil {
-			return err
-		}
-		o.named[fmt.Sprint("app-", k)] = id
-		r.fenced[id] = w.Partition == crdt.PartitionFence
 	}
 	limit := calmLimit
 	if r.Base != "" {

@@ -33,13 +33,21 @@ func (o *owner) statementsPath() string {
 	return "/v1/owners/" + stmt.KeyOf(o.key).String() + "/statements"
 }
 
-// authorAt returns the owner's author, with the statements that a node has.
-func (o *owner) authorAt(ctx context.Context, c *client, network stmt.NetworkID) (*crdt.Author, error) {
+// signAndSubmit calls sign with an author that has the node's statements, and submits the result.
+func (o *owner) signAndSubmit(ctx context.Context, c *client, network stmt.NetworkID, sign func(*crdt.Author) ([][]byte, error)) error {
 	have, err := get[statements](ctx, c, o.statementsPath())
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return crdt.NewAuthor(o.key, network, have.Statements)
+	au, err := crdt.NewAuthor(o.key, network, have.Statements)
+	if err != nil {
+		return err
+	}
+	raws, err := sign(au)
+	if err != nil {
+		return err
+	}
+	return o.submitTo(ctx, c, raws)
 }
 
 // submitTo submits statements to a node. They are acknowledged only if it returns nil, but may have

@@ -3,6 +3,7 @@ package proc
 import (
 	"bytes"
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"os"
 	"path/filepath"
@@ -10,22 +11,36 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-func openStore(dir string) (*store.Store, error) {
+// addPack puts the pack of all instances into a node's store: on the base from a CAR file, or a fake
+// one if car is empty. The same seed gives the same pack.
+func addPack(ctx context.Context, dir, scratch, car string, seed uint64) (cid string, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
+		return "", err
 	}
-	return store.Open(store.Config{Dir: dir})
-}
-
-// addFakePack puts the pack of all instances into a node's store. Pack and base have a few
-// kilobytes, and no driver opens their images. The same seed gives the same pack.
-func addFakePack(ctx context.Context, dir, scratch string, n uint64) (cid string, err error) {
-	s, err := openStore(dir)
+	s, err := store.Open(store.Config{Dir: dir})
 	if err != nil {
 		return "", err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
-	key := newOwner(n, 0).key
+	key := newOwner(seed, 0).key
+	root := store.Root{Name: "sim", Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}}
+	if car == "" {
+		err = fillFakePack(ctx, s, &root, scratch, key)
+	} else {
+		err = fillTickPack(ctx, s, &root, car)
+	}
+	if err != nil {
+		return "", err
+	}
+	pack, err := s.PutPack(ctx, root, key)
+	if err != nil {
+		return "", err
+	}
+	return pack.String(), s.Pin(ctx, pack)
+}
+
+// fillFakePack gives root a base and a layer of a few kilobytes. No driver opens their images.
+func fillFakePack(ctx context.Context, s *store.Store, root *store.Root, scratch string, key ed25519.PrivateKey) (err error) {
 	image := func(kind, format string) (e store.Entry, err error) {
 		path := filepath.Join(scratch, kind)
 		if err := os.WriteFile(path, bytes.Repeat([]byte(kind), 1000), 0o600); err != nil {
@@ -39,45 +54,24 @@ func addFakePack(ctx context.Context, dir, scratch string, n uint64) (cid string
 	rootfs, e4 := image("rootfs", "squashfs")
 	layer, e5 := image("layer", "squashfs")
 	if err := errors.Join(e1, e2, e3, e4, e5); err != nil {
-		return "", err
+		return err
 	}
-	base, err := s.PutBase(ctx, store.Base{Name: "sim:1", Kernel: kernel, Initrd: initrd, Modules: modules, Rootfs: rootfs}, key)
-	if err != nil {
-		return "", err
-	}
-	pack, err := s.PutPack(ctx, store.Root{Name: "sim", Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
-		VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"},
-	}}, key)
-	if err != nil {
-		return "", err
-	}
-	return pack.String(), s.Pin(ctx, pack)
+	root.Layers, root.Run.Entrypoint = []store.Entry{layer}, []string{"/bin/true"}
+	root.Base, err = s.PutBase(ctx, store.Base{Name: "sim:1", Kernel: kernel, Initrd: initrd, Modules: modules, Rootfs: rootfs}, key)
+	return err
 }
 
 // tickScript is the entrypoint of real VMs. Its output shows that they run.
 const tickScript = "while :; do echo tick; sleep 0.5; done"
 
-// addTickPack puts the pack of real VMs into a node's store, on the base from a CAR file.
-func addTickPack(ctx context.Context, dir, car string, n uint64) (cid string, err error) {
-	s, err := openStore(dir)
-	if err != nil {
-		return "", err
-	}
-	defer func() { err = errors.Join(err, s.Close()) }()
+// fillTickPack makes root the pack of real VMs, on the base from a CAR file.
+func fillTickPack(ctx context.Context, s *store.Store, root *store.Root, car string) error {
 	f, err := os.Open(car)
 	if err != nil {
-		return "", err
+		return err
 	}
 	defer func() { _ = f.Close() }() // only read
-	base, err := s.Import(ctx, f)
-	if err != nil {
-		return "", err
-	}
-	pack, err := s.PutPack(ctx, store.Root{Name: "sim", Base: base, Run: store.RunConfig{
-		VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/sh", "-c", tickScript},
-	}}, newOwner(n, 0).key)
-	if err != nil {
-		return "", err
-	}
-	return pack.String(), s.Pin(ctx, pack)
+	root.Run.Entrypoint = []string{"/bin/sh", "-c", tickScript}
+	root.Base, err = s.Import(ctx, f)
+	return err
 }

@@ -52,7 +52,7 @@ func Run(ctx context.Context, cfg Config) (res *Result, err error) {
 	}
 	p := cfg.Plan
 	r := &run{
-		Config: cfg, h: h, events: make(chan daemonEvent, 4*p.Nodes), seen: map[string]int{}, pack: "",
+		Config: cfg, h: h, events: make(chan daemonEvent, 4*p.Nodes), seen: map[string]int{},
 		cuts: map[[2]int]bool{}, fenced: map[string]bool{}, loss: p.Network.Loss,
 		res:      &Result{Scenario: p.Name, Tier: cfg.tierName(), Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown},
 		observed: newObservations(p.Nodes),
@@ -206,11 +206,7 @@ func (r *run) prepareNodes(ctx context.Context) error {
 		})
 		n.env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, runEnvVar + "=" + r.h.id}, r.Env...)
 		if i < initialHolders {
-			put := func() (string, error) { return addFakePack(ctx, filepath.Join(data, "store"), dir, r.Plan.Seed) }
-			if r.Base != "" {
-				put = func() (string, error) { return addTickPack(ctx, filepath.Join(data, "store"), r.Base, r.Plan.Seed) }
-			}
-			pack, err := put()
+			pack, err := addPack(ctx, filepath.Join(data, "store"), dir, r.Base, r.Plan.Seed)
 			if err != nil {
 				return fmt.Errorf("pack: %w", err)
 			}
