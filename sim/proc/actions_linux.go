@@ -10,6 +10,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/sim/chance"
 	"github.com/formthefog/formation/sim/scenario"
 )
 
@@ -111,12 +113,7 @@ func (r *run) drawNode(ctx context.Context, s scenario.Step, rng *rand.Rand) *no
 			}
 		}
 	}
-	var from []*node
-	for _, n := range r.nodes {
-		if is(n) {
-			from = append(from, n)
-		}
-	}
+	from := lists.Filter(r.nodes, is)
 	if len(from) == 0 {
 		return nil
 	}
@@ -314,16 +311,11 @@ func scaleInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand)
 // pickInstance returns the instance that a step names, or a random one of the owner's that the node
 // knows. It returns "" if there is none.
 func (r *run) pickInstance(s scenario.Step, au *crdt.Author, rng *rand.Rand) string {
-	var mine []string
-	for _, spec := range au.Instances() {
-		if s.Name == "" || r.ownerAt(s.Owner).named[s.Name] == spec.ID {
-			mine = append(mine, spec.ID)
-		}
-	}
+	mine := lists.Filter(au.Instances(), func(spec crdt.Spec) bool { return s.Name == "" || r.ownerAt(s.Owner).named[s.Name] == spec.ID })
 	if len(mine) == 0 {
 		return ""
 	}
-	return mine[rng.IntN(len(mine))]
+	return mine[rng.IntN(len(mine))].ID
 }
 
 // atInstance makes an owner sign and submit statements about the instance that a step picks.
@@ -357,7 +349,7 @@ func deleteInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand
 // shipWorkload makes the first owner ship the initial instances, and waits until they run.
 func (r *run) shipWorkload(ctx context.Context) error {
 	w := r.Plan.Workload
-	rng := voterRandom(r.Plan)
+	rng := chance.Stream(r.Plan.Seed, useVoters)
 	o := r.ownerAt(0)
 	for k := range w.Instances.Of(len(r.nodes)) {
 		spec := r.newSpec(fmt.Sprint("app-", k), w.Replicas, w.Partition, rng)

@@ -6,18 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/sim/chance"
 	"github.com/formthefog/formation/sim/des"
-	"github.com/formthefog/formation/sim/scenario"
 )
-
-func voterRandom(p *scenario.Plan) *rand.Rand { return chance.Stream(p.Seed, useVoters) }
 
 // checkAtEnd ends all faults if the scenario asks for that, and checks the final expectations.
 func (r *run) checkAtEnd(ctx context.Context) error {

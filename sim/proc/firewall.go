@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // nodeAddress returns the IP address of a node. 44.128.0.0/16 is reserved for experiments, and
@@ -23,11 +25,7 @@ func (w firewall) nftRules() string {
 	var b strings.Builder
 	b.WriteString("table inet formsim\ndelete table inet formsim\ntable inet formsim {\n\tchain in {\n\t\ttype filter hook input priority 0;\n")
 	if len(w.from) > 0 {
-		words := make([]string, len(w.from))
-		for i, a := range w.from {
-			words[i] = a.String()
-		}
-		fmt.Fprintf(&b, "\t\tip saddr { %s } drop\n", strings.Join(words, ", "))
+		fmt.Fprintf(&b, "\t\tip saddr { %s } drop\n", lists.Join(w.from, ", ", netip.Addr.String))
 	}
 	switch n := int(w.loss*lossUnit + 0.5); {
 	case n >= lossUnit: // numgen cannot express that

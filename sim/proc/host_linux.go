@@ -17,6 +17,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/prometheus/procfs"
 )
 
 // Where a run keeps its files.
@@ -63,16 +65,12 @@ func bootID() (string, error) {
 // startOf returns when a process started, in ticks since boot. That tells it from a later process
 // with the same PID.
 func startOf(pid int) (string, error) {
-	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	process, err := procfs.NewProc(pid)
 	if err != nil {
 		return "", err
 	}
-	// The name, in parentheses, may contain any character.
-	fields := bytes.Fields(raw[bytes.LastIndexByte(raw, ')')+1:])
-	if len(fields) < 20 {
-		return "", fmt.Errorf("/proc/%d/stat: %q", pid, raw)
-	}
-	return string(fields[19]), nil
+	stat, err := process.Stat()
+	return strconv.FormatUint(stat.Starttime, 10), err
 }
 
 func isAbandoned(id string) (bool, error) {
@@ -365,7 +363,7 @@ func commandOf(pid int) string {
 const killLimit = 10 * time.Second
 
 func (h *host) removeAll(ctx context.Context) error {
-	if err := h.killAll(); err != nil {
+	if err := h.killThose(h.runProcesses); err != nil {
 		return err
 	}
 	if h.wire != nil {
@@ -394,8 +392,6 @@ func (h *host) removeAll(ctx context.Context) error {
 	}
 	return os.RemoveAll(h.dir)
 }
-
-func (h *host) killAll() error { return h.killThose(h.runProcesses) }
 
 func (h *host) killThose(which func() ([]int, error)) error {
 	for until := time.Now().Add(killLimit); ; {
