@@ -19,17 +19,6 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "backup-second-size-ratio", Unit: "x", Target: 1, AtMost: true},
-			{Name: "backup-second-time-ratio", Unit: "x", Target: 1, AtMost: true},
-		},
-		Timeout: 20 * time.Minute,
-		Run:     benchBackups,
-	})
-}
-
 // backupRounds are what a database does before each of two backups. The second adds a tenth to the
 // rows, and changes 150 of them all over the table.
 var backupRounds = []string{

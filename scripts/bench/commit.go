@@ -14,17 +14,6 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "commit-time", Unit: "s", Target: 5, AtMost: true},
-			{Name: "commit-size", Unit: "MiB", Target: 1, AtMost: true},
-		},
-		Timeout: 5 * time.Minute,
-		Run:     benchCommit,
-	})
-}
-
 // benchCommit changes one file in a VM with a 1 GiB disk and commits it, as form commit does.
 func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 	vm, err := benchVM(ctx, e)

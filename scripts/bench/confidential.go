@@ -8,17 +8,6 @@ import (
 	"slices"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "confidential-boot-ratio", Unit: "x", Target: 1.6, AtMost: true},
-			{Name: "confidential-commit-ratio", Unit: "x", Target: 1.5, AtMost: true},
-			{Name: "confidential-overwrite-commit-ratio", Unit: "x", Target: 1.5, AtMost: true},
-		},
-		Run: benchConfidential,
-	})
-}
-
 // twinSwarm is one node with a simulated processor. It runs the same app twice, without copies.
 type twinSwarm struct {
 	*swarm

@@ -14,17 +14,10 @@ import (
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-func init() {
-	registerFar(compareWithMirror,
-		figure{Name: "copies-far-mirror-ratio", Unit: "x", Target: 1, AtMost: true},
-		figure{Name: "copies-far-overwrite-mirror-ratio", Unit: "x", Target: 1, AtMost: true})
-	registerFar(compareWithPostgres, figure{Name: "copies-far-postgres-ratio", Unit: "x", Target: 1.1, AtMost: true})
-}
-
-// registerFar runs measure with one node here and room for another there. It returns one value for each
+// farMeasurement runs measure with one node here and room for another there. It returns one value for each
 // of the figures.
-func registerFar(measure func(ctx context.Context, s *swarm, there *env) ([]float64, error), figures ...figure) {
-	register(measurement{Figures: figures, Run: func(ctx context.Context, e *env) (map[string]float64, error) {
+func farMeasurement(measure func(ctx context.Context, s *swarm, there *env) ([]float64, error), figures ...figure) measurement {
+	return measurement{Figures: figures, Run: func(ctx context.Context, e *env) (map[string]float64, error) {
 		here, there, err := addDistantHosts(ctx, e, standbyRoundTrip)
 		if err == nil {
 			err = addMonitors(here)
@@ -43,7 +36,7 @@ func registerFar(measure func(ctx context.Context, s *swarm, there *env) ([]floa
 			}
 			return nil
 		})
-	}})
+	}}
 }
 
 const (

@@ -8,19 +8,6 @@ import (
 	"time"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "copies-commit-ratio", Unit: "x", Target: 1.4, AtMost: true},
-			{Name: "copies-overwrite-commit-ratio", Unit: "x", Target: 1.4, AtMost: true},
-			{Name: "copies-sent-ratio", Unit: "x", Target: 1.1, AtMost: true},
-			{Name: "copies-hang-stall", Unit: "s", Target: 0.2, AtMost: true},
-			{Name: "copies-move-pause", Unit: "s", Target: 0.3, AtMost: true},
-		},
-		Run: benchNearCopies,
-	})
-}
-
 // withoutTemplates keeps the nodes from making templates during a measurement.
 var withoutTemplates = []string{"--vm-templates", "off"}
 

@@ -9,17 +9,6 @@ import (
 	"time"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "copies-rejoin-time-ratio", Unit: "x", Target: 1.2, AtMost: true},
-			{Name: "copies-rejoin-bytes-ratio", Unit: "x", Target: 1.2, AtMost: true},
-			{Name: "copies-memory-ratio", Unit: "x", Target: 1.2, AtMost: true},
-		},
-		Run: benchRejoin,
-	})
-}
-
 // rejoinCost has the medians of the rejoins at one size of the volume.
 type rejoinCost struct{ seconds, bytes, holderMiB, standbyMiB float64 }
 

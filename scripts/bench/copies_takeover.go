@@ -9,13 +9,6 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "copies-takeover-added", Unit: "s", Target: 3, AtMost: true}},
-		Run:     benchTakeoverWithData,
-	})
-}
-
 // benchTakeoverWithData kills a node that runs the same app twice: with a volume, to which it commits, and
 // with neither a volume nor copies. So both takeovers begin with the same death.
 func benchTakeoverWithData(ctx context.Context, e *env) (map[string]float64, error) {

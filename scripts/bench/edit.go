@@ -13,13 +13,6 @@ import (
 	"github.com/ipld/go-car/v2"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "edit-moves", Unit: "%", Target: 25, AtMost: true}},
-		Run:     measureEdit,
-	})
-}
-
 // exampleFolder is the README's example, relative to the repository's root.
 const exampleFolder = "docs/examples/hello-server"
 

@@ -19,39 +19,6 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "fetch-ratio", Unit: "x-of-raw-stream", Target: 0.75},
-			{Name: "fetch-durable-ratio", Unit: "x-of-raw-stream-and-fsync", Target: 1},
-			{Name: "fetch-cpu-ratio", Unit: "x-of-raw-stream", Target: 2.5, AtMost: true},
-			{Name: "fetch-bitswap-ratio", Unit: "x-of-raw-stream", Target: 0.45},
-			{Name: "fetch-bitswap-durable-ratio", Unit: "x-of-raw-stream-and-fsync", Target: 0.45},
-			{Name: "fetch-client-rss", Unit: "MiB", Target: 100, AtMost: true},
-			{Name: "fetch-bitswap-client-rss", Unit: "MiB", Target: 100, AtMost: true},
-		},
-		Rounds: 5,
-		Run:    measureFetch,
-	})
-	register(measurement{
-		Figures: []figure{{Name: "fetch-80ms-ratio", Unit: "x-of-raw-stream", Target: 0.9}},
-		Rounds:  3,
-		Run:     measureFarFetch,
-	})
-	register(measurement{
-		Figures: []figure{
-			{Name: "fetch-resume-bytes", Unit: "%", Target: 55, AtMost: true},
-			{Name: "fetch-identical-leaves", Unit: "leaves", Target: 0, AtMost: true},
-		},
-		Rounds: 3,
-		Run:    measureResume,
-	})
-	register(measurement{
-		Figures: []figure{{Name: "fetch-client-rss-1gib", Unit: "MiB", Target: 100, AtMost: true}},
-		Run:     measureBigFetch,
-	})
-}
-
 const (
 	fetchBytes   = 256 << 20
 	farRoundTrip = 80 * time.Millisecond // round trip

@@ -22,20 +22,6 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "guest-net-send-passt-ratio", Unit: "x", Target: 0.8},
-			{Name: "guest-net-receive-passt-ratio", Unit: "x", Target: 0.8},
-			{Name: "guest-net-send-untuned-ratio", Unit: "x", Target: 1.5},
-			{Name: "guest-net-receive-untuned-ratio", Unit: "x", Target: 1.5},
-			{Name: "guest-net-send-slirp-ratio", Unit: "x", Target: 1},
-			{Name: "guest-net-receive-slirp-ratio", Unit: "x", Target: 1},
-		},
-		Run: measureGuestNet,
-	})
-}
-
 const (
 	guestNetRounds = 5
 	guestNetWarmUp = 300 * time.Millisecond

@@ -20,16 +20,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "idle-formd-rss", Unit: "MiB", Target: 80, AtMost: true},
-			{Name: "idle-formd-cpu", Unit: "%core", Target: 1, AtMost: true},
-		},
-		Run: measureIdle,
-	})
-}
-
 const (
 	idleSettle = 10 * time.Second // after the ready line, for the first DHT walks to end
 	idleWindow = 30 * time.Second

@@ -17,13 +17,6 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-func init() {
-	register(measurement{Figures: []figure{{Name: "image-convert-rate", Unit: "MB/s", Target: 25}}, Run: benchImageConversion})
-	register(measurement{Figures: []figure{{Name: "image-moved-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Timeout: 10 * time.Minute, Run: benchImageSharing})
-	register(measurement{Figures: []figure{{Name: "image-ship-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Timeout: 10 * time.Minute, Run: benchImageShip})
-	register(measurement{Figures: []figure{{Name: "form-size", Unit: "MB", Target: 65, AtMost: true}}, Run: benchFormSize})
-}
-
 // benchFormSize measures the stripped form binary that make builds.
 func benchFormSize(_ context.Context, e *env) (map[string]float64, error) {
 	info, err := os.Stat(filepath.Join(e.Bin, "form"))

@@ -18,14 +18,6 @@ import (
 	"github.com/formthefog/formation/wg/ingress"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "ingress-ratio", Unit: "x", Target: 0.8}},
-		Rounds:  3,
-		Run:     measureIngress,
-	})
-}
-
 const (
 	ingressSite    = "web.example.org"
 	ingressClients = 8

@@ -6,7 +6,7 @@
 // that a slow machine does not look like slow code. A repeated measurement reports its median. If a
 // figure cannot be measured, its value is "failed" and the reason is on stderr.
 //
-// Each of the other files registers the measurements of one area.
+// measurements.go lists the figures. Each of the other files measures one area.
 package main
 
 import (
@@ -119,11 +119,6 @@ func (e *env) command(ctx context.Context, program string, args ...string) *exec
 	}
 	return exec.CommandContext(ctx, program, args...)
 }
-
-// measurements is filled by init functions and not changed later.
-var measurements []measurement
-
-func register(m measurement) { measurements = append(measurements, m) }
 
 func main() {
 	build.SandboxMain()

@@ -31,20 +31,18 @@ func TestLines(t *testing.T) {
 func TestRunFiltersFiguresAndSurvivesFailures(t *testing.T) {
 	saved := measurements
 	defer func() { measurements = saved }()
-	measurements = nil
 	round := 0
-	register(measurement{
+	measurements = []measurement{{
 		Figures: []figure{{Name: "a-one", Unit: "x", Target: 1}, {Name: "b-two", Unit: "s", Target: 5, AtMost: true}},
 		Rounds:  3,
 		Run: func(_ context.Context, e *env) (map[string]float64, error) {
 			round++
 			return map[string]float64{"a-one": float64(round), "b-two": 10}, nil
 		},
-	})
-	register(measurement{
+	}, {
 		Figures: []figure{{Name: "b-broken", Unit: "%", Target: 5, AtMost: true}},
 		Run:     func(context.Context, *env) (map[string]float64, error) { return nil, errors.New("no disk") },
-	})
+	}}
 	var out, log bytes.Buffer
 	if err := run(t.Context(), []string{"-run", "^b-"}, &out, &log); err != nil {
 		t.Fatal(err)

@@ -15,14 +15,6 @@ import (
 	meshdns "github.com/formthefog/formation/wg/dns"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "mesh-dns-ratio", Unit: "x", Target: 0.8}},
-		Rounds:  3,
-		Run:     measureDNS,
-	})
-}
-
 const (
 	dnsNames   = 10_000
 	dnsClients = 4

@@ -16,14 +16,6 @@ import (
 	"github.com/formthefog/formation/wg/embedded"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "mesh-peers-rss", Unit: "MiB", Target: 40, AtMost: true}},
-		Rounds:  3,
-		Run:     measurePeers,
-	})
-}
-
 const meshPeers = 1000
 
 // measurePeers measures the memory that a thousand idle peers add to a device in this process.

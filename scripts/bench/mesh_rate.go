@@ -20,19 +20,6 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "mesh-userspace-ratio", Unit: "x", Target: 0.9},
-			{Name: "mesh-shared-ratio", Unit: "x", Target: 0.85},
-			{Name: "mesh-stream-ratio", Unit: "x", Target: 0.15},
-			{Name: "mesh-relay-ratio", Unit: "x", Target: 0.15},
-		},
-		Rounds: 5,
-		Run:    measureMesh,
-	})
-}
-
 const (
 	meshWindow = 3 * time.Second
 	meshWarmUp = 500 * time.Millisecond // for the handshake, path probes and TCP slow start

@@ -18,18 +18,6 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "neighbour-send-share", Unit: "%", Target: 80},
-			{Name: "neighbour-write-share", Unit: "%", Target: 80},
-			{Name: "neighbour-total", Unit: "%", Target: 110, AtMost: true},
-		},
-		Timeout: 10 * time.Minute,
-		Run:     benchNeighbour,
-	})
-}
-
 // The limits are low enough for emulated guests to reach. The link carries a fifth more.
 const (
 	neighbourSendLimit = 4 << 20

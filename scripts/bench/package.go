@@ -6,16 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"time"
 )
-
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "package-moved-ratio", Unit: "x", Target: 1.2, AtMost: true}},
-		Timeout: 10 * time.Minute,
-		Run:     benchPackage,
-	})
-}
 
 // benchPackage ships an app, and then the same app with one more Debian package. It compares the
 // bytes that the node receives over all protocols with the size of the package's layer.

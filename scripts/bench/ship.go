@@ -15,20 +15,6 @@ import (
 	"github.com/formthefog/formation/internal/jsonfile"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "ship-ratio", Unit: "x", Target: 1.15, AtMost: true}},
-		Timeout: 10 * time.Minute,
-		Run:     benchShip,
-	})
-	register(measurement{
-		Figures: []figure{{Name: "takeover-ratio", Unit: "x", Target: 0.5, AtMost: true}},
-		Rounds:  3,
-		Timeout: 10 * time.Minute,
-		Run:     benchTakeover,
-	})
-}
-
 // benchShip ships a pack that the node already runs under other names. It compares the whole
 // command with the time from the VM's start until it is ready.
 func benchShip(ctx context.Context, e *env) (map[string]float64, error) {

@@ -5,24 +5,6 @@ import (
 	"path/filepath"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "state-load-ratio", Unit: "x", Target: 1.3, AtMost: true},
-			{Name: "state-load-rss", Unit: "MiB", Target: 120, AtMost: true},
-			{Name: "state-update-ratio", Unit: "x", Target: 4.5, AtMost: true},
-			{Name: "state-claim-ratio", Unit: "x", Target: 5, AtMost: true},
-		},
-		InMemory: true,
-		Run:      measureStateLoad,
-	})
-	register(measurement{
-		Figures:  []figure{{Name: "state-claims-rss", Unit: "MiB", Target: 200, AtMost: true}},
-		InMemory: true,
-		Run:      measureStateClaims,
-	})
-}
-
 // stateRounds is the number of times that one state log is loaded; the median counts.
 const stateRounds = 3
 

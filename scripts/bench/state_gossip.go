@@ -18,22 +18,6 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "state-gossip-60-p99", Unit: "x", Target: 1.5, AtMost: true},
-			{Name: "state-gossip-60-lost", Unit: "statements", Target: 0, AtMost: true},
-		},
-		InMemory: true,
-		Run:      measureGossip,
-	})
-	register(measurement{
-		Figures:  []figure{{Name: "state-gossip-30-stale", Unit: "stores", Target: 0, AtMost: true}},
-		InMemory: true,
-		Run:      measureStale,
-	})
-}
-
 const (
 	gossipSettle  = 20 * time.Second // for the hosts to discover each other
 	gossipTurns   = 40               // one-second turns of statements and of the same bytes

@@ -11,26 +11,25 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func init() {
-	for _, m := range []struct{ role, name string }{{"history", "state-history"}, {"burst", "state-history-burst"}} {
-		register(measurement{
-			Figures: []figure{
-				{Name: m.name + "-bytes", Unit: "x", Target: 1.3, AtMost: true},
-				{Name: m.name + "-rss", Unit: "x", Target: 1.3, AtMost: true},
-				{Name: m.name + "-running-rss", Unit: "x", Target: 1.3, AtMost: true},
-			},
-			InMemory: true,
-			Run: func(ctx context.Context, e *env) (map[string]float64, error) {
-				return measureHistory(ctx, e, m.role, m.name)
-			},
-		})
-	}
-}
-
 const (
 	historyInstances = 2000
 	historyUpdates   = 100
 )
+
+// historyMeasurement returns the figures of measureHistory, whose names begin with name.
+func historyMeasurement(role, name string) measurement {
+	return measurement{
+		Figures: []figure{
+			{Name: name + "-bytes", Unit: "x", Target: 1.3, AtMost: true},
+			{Name: name + "-rss", Unit: "x", Target: 1.3, AtMost: true},
+			{Name: name + "-running-rss", Unit: "x", Target: 1.3, AtMost: true},
+		},
+		InMemory: true,
+		Run: func(ctx context.Context, e *env) (map[string]float64, error) {
+			return measureHistory(ctx, e, role, name)
+		},
+	}
+}
 
 // measureHistory compares a node's log size and memory before and after historyUpdates updates to
 // each of historyInstances instances. role selects the interval between updates on the owner's

@@ -12,16 +12,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "state-catch-up-bytes", Unit: "x", Target: 3, AtMost: true},
-			{Name: "state-newcomer-bytes", Unit: "x", Target: 1.3, AtMost: true},
-		},
-		Run: measureStateSync,
-	})
-}
-
 // measureStateSync counts the bytes of anti-entropy in both directions. For a node that missed one
 // change in a hundred, it divides by the size of the changes. For a node that has only its own
 // admission, it divides by the size of the whole state.

@@ -4,19 +4,10 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
-	"time"
 
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
-
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "vm-systemd-ratio", Unit: "x", Target: 1.7, AtMost: true}},
-		Timeout: 10 * time.Minute,
-		Run:     benchSystemd,
-	})
-}
 
 // benchSystemd boots the example alternately with systemd and with the agent as process 1, and
 // compares the times to the first answer.

@@ -13,18 +13,6 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "vm-template-agent-ratio", Unit: "x", Target: 0.3, AtMost: true},
-			{Name: "vm-template-ready-ratio", Unit: "x", Target: 0.7, AtMost: true},
-			{Name: "vm-template-pack-ratio", Unit: "x", Target: 0.45, AtMost: true},
-		},
-		Timeout: 20 * time.Minute,
-		Run:     benchTemplate,
-	})
-}
-
 // benchTemplate starts the example in four modes in turn, each time with a new disk. It measures
 // the time from the request to the agent's hello and to the first answer.
 func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {

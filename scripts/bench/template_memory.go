@@ -9,18 +9,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/formthefog/formation/fogvm"
 )
-
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "vm-template-memory-ratio", Unit: "x", Target: 0.4, AtMost: true}},
-		Timeout: 10 * time.Minute,
-		Run:     benchTemplateMemory,
-	})
-}
 
 // benchTemplateMemory compares the guest RAM of four VMs from the example's template with that of
 // four booted VMs, after each has served a page.

@@ -11,16 +11,6 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "thousand-starts-hung", Unit: "machines", AtMost: true},
-			{Name: "thousand-starts-equal", Unit: "values", AtMost: true},
-		},
-		Run: benchStarts,
-	})
-}
-
 // benchStarts starts a thousand VMs with new disks: nine in ten from a pack's template, the rest
 // from the base's. A VM that falls back to booting counts as hung.
 func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {

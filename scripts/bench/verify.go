@@ -17,14 +17,6 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{{Name: "verify-chain", Unit: "s", Target: 1, AtMost: true}},
-		Timeout: 10 * time.Minute,
-		Run:     benchVerify,
-	})
-}
-
 var attestedHosts = []string{"n1", "n2", "n3"}
 
 func benchVerify(ctx context.Context, e *env) (map[string]float64, error) {

@@ -19,18 +19,6 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "vm-boot-ratio", Unit: "x", Target: 1.15, AtMost: true},
-			{Name: "vm-boot", Unit: "s", Target: 15, AtMost: true},
-		},
-		Rounds:  3,
-		Timeout: 5 * time.Minute,
-		Run:     benchBoot,
-	})
-}
-
 // benchBoot times a VM from the request to its agent's hello, including disk, initramfs and shim.
 // It compares that with the same kernel and initramfs under a plain QEMU command.
 func benchBoot(ctx context.Context, e *env) (map[string]float64, error) {

@@ -18,19 +18,6 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "checkpoint-time", Unit: "s", Target: 0.3, AtMost: true},
-			{Name: "checkpoint-commit-ratio", Unit: "x", Target: 2, AtMost: true},
-			{Name: "checkpoint-size", Unit: "MiB", Target: 3, AtMost: true},
-			{Name: "checkpoint-restore", Unit: "s", Target: 1, AtMost: true},
-		},
-		Timeout: 10 * time.Minute,
-		Run:     benchCheckpoint,
-	})
-}
-
 // commitScript commits rows to SQLite, and prints how many microseconds each commit took.
 const commitScript = `
 import os, sqlite3, time
