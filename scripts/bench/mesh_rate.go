@@ -54,15 +54,13 @@ func measureMesh(ctx context.Context, e *env) (map[string]float64, error) {
 
 // meshEnd is one of the two nodes.
 type meshEnd struct {
-	ns       *wgtest.NetNS
-	home     netip.Addr // on the veth pair
-	address  netip.Addr // in the mesh
-	key      wgtypes.Key
-	device   configurableDevice
-	carrier  *carrier.Carrier
-	socket   *carrier.Socket
-	relayed  *relayedHost // only for meshRelay
-	cleanups []func()
+	ns      *wgtest.NetNS
+	home    netip.Addr // on the veth pair
+	address netip.Addr // in the mesh
+	key     wgtypes.Key
+	device  configurableDevice
+	carrier *carrier.Carrier
+	relayed *relayedHost // only for meshRelay
 }
 
 type configurableDevice interface {
@@ -92,8 +90,7 @@ func meshRate(ctx context.Context, e *env, variant string) (rate float64, err er
 		}
 	}
 	for i, v := range ends {
-		defer v.close()
-		open := func() error { return v.openDevice(ctx, variant, ends[1-i]) }
+		open := func() error { return v.openDevice(ctx, e, variant, ends[1-i]) }
 		if variant == meshProgram || variant == meshOurs {
 			open = func() error { return v.openProcess(ctx, e, variant, fmt.Sprint("formb", i)) }
 		}
@@ -122,14 +119,14 @@ func meshRate(ctx context.Context, e *env, variant string) (rate float64, err er
 func (v *meshEnd) peerID() peer.ID { return peer.ID(v.home.String()) }
 
 // openDevice must be called in the end's namespace.
-func (v *meshEnd) openDevice(ctx context.Context, variant string, other *meshEnd) error {
+func (v *meshEnd) openDevice(ctx context.Context, e *env, variant string, other *meshEnd) error {
 	dev, err := tun.CreateTUN("form0", 1420)
 	if err != nil {
 		return err
 	}
 	bind := conn.NewStdNetBind()
 	if variant != meshAlone {
-		if err := v.openCarrier(ctx, variant, other); err != nil {
+		if err := v.openCarrier(ctx, e, variant, other); err != nil {
 			return errors.Join(err, dev.Close())
 		}
 		bind = v.carrier.Bind()
@@ -138,7 +135,8 @@ func (v *meshEnd) openDevice(ctx context.Context, variant string, other *meshEnd
 	if err != nil {
 		return err
 	}
-	v.device, v.cleanups = d, append(v.cleanups, d.Close)
+	v.device = d
+	e.atEnd(func() error { d.Close(); return nil })
 	return v.configureLink("form0")
 }
 
@@ -147,10 +145,12 @@ func (v *meshEnd) configureLink(name string) error {
 	return err
 }
 
-func (v *meshEnd) openCarrier(ctx context.Context, variant string, other *meshEnd) (err error) {
-	if v.socket, err = carrier.Listen(meshPort, netip.Addr{}); err != nil {
+func (v *meshEnd) openCarrier(ctx context.Context, e *env, variant string, other *meshEnd) error {
+	socket, err := carrier.Listen(meshPort, netip.Addr{})
+	if err != nil {
 		return err
 	}
+	e.atEnd(socket.Close)
 	l, err := net.Listen("tcp", netip.AddrPortFrom(v.home, meshPort).String())
 	if err != nil {
 		return err
@@ -165,7 +165,7 @@ func (v *meshEnd) openCarrier(ctx context.Context, variant string, other *meshEn
 		streams = v.relayed
 	}
 	began := time.Now()
-	v.carrier, err = carrier.New(carrier.Config{Socket: v.socket, Streams: streams,
+	v.carrier, err = carrier.New(carrier.Config{Socket: socket, Streams: streams,
 		Addresses: func() []netip.AddrPort { return announced }, Now: func() time.Duration { return time.Since(began) }})
 	if err != nil {
 		return err
@@ -200,15 +200,6 @@ func (d tcpStreams) OpenStream(ctx context.Context, _ peer.ID) (c io.ReadWriteCl
 		return err
 	})
 	return c, err
-}
-
-func (v *meshEnd) close() {
-	for _, end := range v.cleanups {
-		end()
-	}
-	if v.socket != nil {
-		v.socket.Close()
-	}
 }
 
 // connectNamespaces returns both ends of a TCP connection from client to an address of server.

@@ -79,15 +79,16 @@ func (v *meshEnd) openProcess(ctx context.Context, e *env, variant, name string)
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	v.cleanups = append(v.cleanups, func() {
+	e.atEnd(func() error {
 		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have exited
 		_ = cmd.Wait()                          // the signal causes an error
+		return nil
 	})
 	client, err := wgctrl.New()
 	if err != nil {
 		return err
 	}
-	v.cleanups = append(v.cleanups, func() { client.Close() })
+	e.atEnd(client.Close)
 	port := meshPort
 	for until := time.Now().Add(20 * time.Second); ; {
 		err := client.ConfigureDevice(name, wgtypes.Config{PrivateKey: &v.key, ListenPort: &port})
