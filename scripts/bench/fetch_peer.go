@@ -62,10 +62,6 @@ func runPeerChild(ctx context.Context, task string) error {
 	if err := json.Unmarshal([]byte(task), &t); err != nil {
 		return err
 	}
-	return t.run(ctx)
-}
-
-func (t peerTask) run(ctx context.Context) error {
 	h, err := benchHost()
 	if err != nil {
 		return err

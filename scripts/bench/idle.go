@@ -18,6 +18,7 @@ import (
 	"github.com/prometheus/procfs"
 
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -59,12 +60,10 @@ func measureIdle(ctx context.Context, e *env) (map[string]float64, error) {
 }
 
 func sleepContext(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
+	if !wakeup.Sleep(ctx, d) {
 		return ctx.Err()
-	case <-time.After(d):
-		return nil
 	}
+	return nil
 }
 
 // formd is a daemon that a measurement has started.

@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -309,14 +310,9 @@ func measureStale(ctx context.Context, e *env) (map[string]float64, error) {
 		return nil, err
 	}
 	merged, _ := s.takeDeliveries()
-	stale := 0
-	for _, lacks := range s.staleRecordCounts() {
-		if lacks > 0 {
-			stale++
-		}
-	}
+	stale := lists.Filter(s.staleRecordCounts(), func(lacks int) bool { return lacks > 0 })
 	e.logf("gossip left out %d deliveries", merged.missing)
-	return map[string]float64{"state-gossip-30-stale": float64(stale)}, nil
+	return map[string]float64{"state-gossip-30-stale": float64(len(stale))}, nil
 }
 
 func quantile(values []float64, q float64) float64 {
