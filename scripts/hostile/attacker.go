@@ -210,6 +210,15 @@ func (l *attacker) openStream(ctx context.Context, p peer.ID, name string) (netw
 	return l.openProtocol(ctx, p, l.protocolID(name))
 }
 
+// beginStream opens a stream, and sends its first bytes.
+func (l *attacker) beginStream(ctx context.Context, p peer.ID, name string, first []byte) (network.Stream, error) {
+	s, err := l.openStream(ctx, p, name)
+	if err == nil {
+		_, err = s.Write(first)
+	}
+	return s, err
+}
+
 func (l *attacker) openProtocol(ctx context.Context, p peer.ID, pid protocol.ID) (network.Stream, error) {
 	s, err := l.host.NewStream(network.WithNoDial(ctx, "do not reconnect"), p, pid)
 	if err == nil {
@@ -221,6 +230,18 @@ func (l *attacker) openProtocol(ctx context.Context, p peer.ID, pid protocol.ID)
 // publishStatements sends the statements to one node in a gossip message.
 func (l *attacker) publishStatements(ctx context.Context, p peer.ID, raws ...[]byte) error {
 	return l.publishRaw(ctx, p, gossipMessage(raws...))
+}
+
+// publishBatches sends count gossip messages, or fewer if one fails. It returns the statements sent.
+func (l *attacker) publishBatches(ctx context.Context, p peer.ID, count int, batch func(i int) [][]byte) (sent int) {
+	for i := range count {
+		raws := batch(i)
+		if l.publishStatements(ctx, p, raws...) != nil {
+			break
+		}
+		sent += len(raws)
+	}
+	return sent
 }
 
 func gossipMessage(raws ...[]byte) []byte { return must(stmt.Marshal(map[string][][]byte{"r": raws})) }

@@ -177,12 +177,7 @@ func replayOldVersions(ctx context.Context, l *attacker, _ int, to peer.ID) int 
 	if l.publishStatements(ctx, to, l.nodeRecord(9, 9)) != nil {
 		return 0
 	}
-	for i := range 200 {
-		if l.publishStatements(ctx, to, l.nodeRecord(uint64(i%9), i)) != nil {
-			return i
-		}
-	}
-	return 200
+	return l.publishBatches(ctx, to, 200, func(i int) [][]byte { return [][]byte{l.nodeRecord(uint64(i%9), i)} })
 }
 
 // instanceID computes an instance's ID as docs/reference/wire.md specifies.

@@ -66,10 +66,7 @@ func randomBytes(n int) []byte {
 func repeatStream(name string, first []byte) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 		for range offenceRepeats {
-			s, err := l.openStream(ctx, to, name)
-			if err == nil {
-				_, err = s.Write(first)
-			}
+			s, err := l.beginStream(ctx, to, name, first)
 			if err != nil {
 				return sent
 			}

@@ -77,10 +77,7 @@ func slowRequests(first string) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (ended int) {
 		var open []network.Stream
 		for range 16 {
-			s, err := l.openStream(ctx, to, "api/1")
-			if err == nil {
-				_, err = io.WriteString(s, first)
-			}
+			s, err := l.beginStream(ctx, to, "api/1", []byte(first))
 			if err != nil {
 				return 0
 			}
@@ -106,11 +103,7 @@ func anothersLogs(ctx context.Context, l *attacker, n int, to peer.ID) int {
 // manyStreams opens more API streams than one peer may have.
 func manyStreams(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for range 64 {
-		s, err := l.openStream(ctx, to, "api/1")
-		if err == nil {
-			_, err = io.WriteString(s, "GET ")
-		}
-		if err == nil {
+		if _, err := l.beginStream(ctx, to, "api/1", []byte("GET ")); err == nil {
 			sent++
 		}
 	}

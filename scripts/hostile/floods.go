@@ -14,47 +14,31 @@ import (
 const batchSize = 64 // statements per message
 
 // floodRegisters publishes the attacker's node record thousands of times.
-func floodRegisters(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
-	for seq := 1; seq < 2000; {
-		var raws [][]byte
-		for range batchSize {
-			raws = append(raws, l.nodeRecord(1, seq))
-			seq++
+func floodRegisters(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+	return l.publishBatches(ctx, to, 2048/batchSize, func(i int) (raws [][]byte) {
+		for k := range batchSize {
+			raws = append(raws, l.nodeRecord(1, i*batchSize+k+1))
 		}
-		if l.publishStatements(ctx, to, raws...) != nil {
-			return sent
-		}
-		sent += batchSize
-	}
-	return sent
+		return raws
+	})
 }
 
-func floodClaims(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
-	for range 2000 / batchSize {
-		if l.publishStatements(ctx, to, l.bogusClaims(uint64(sent+1), batchSize)...) != nil {
-			return sent
-		}
-		sent += batchSize
-	}
-	return sent
+func floodClaims(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+	return l.publishBatches(ctx, to, 2000/batchSize, func(i int) [][]byte { return l.bogusClaims(uint64(i*batchSize+1), batchSize) })
 }
 
 // floodOwners admits many owners with the ticket's invite, each with several instances.
-func floodOwners(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
+func floodOwners(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 	const owners, instances = 60, 8
-	for range owners {
+	return l.publishBatches(ctx, to, owners, func(int) [][]byte {
 		key := newKey()
 		admit := must(l.ticket.Join(stmt.KeyOf(key), stmt.RoleOwner, time.Now()))
 		raws := [][]byte{admit}
 		for ctr := range instances {
 			raws = append(raws, instanceStatements(l.net, key, uint64(ctr))...)
 		}
-		if l.publishStatements(ctx, to, raws...) != nil {
-			return sent
-		}
-		sent += len(raws)
-	}
-	return sent
+		return raws
+	})
 }
 
 // instanceStatements returns an owner's list of instances and the spec that it lists.
@@ -74,11 +58,8 @@ func instanceStatements(net stmt.NetworkID, key ed25519.PrivateKey, ctr uint64) 
 // floodSessions opens anti-entropy sessions in quick succession.
 func floodSessions(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for i := range 200 {
-		s, err := l.openStream(ctx, to, "ae/1")
-		if err != nil {
-			return sent
-		}
-		if _, err := s.Write([]byte{0}); err != nil || s.CloseWrite() != nil {
+		s, err := l.beginStream(ctx, to, "ae/1", []byte{0})
+		if err != nil || s.CloseWrite() != nil {
 			return sent
 		}
 		sent++
@@ -93,11 +74,8 @@ func floodSessions(ctx context.Context, l *attacker, _ int, to peer.ID) (sent in
 func floodStreams(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for _, name := range []string{"hello/1", "ae/1", "probe/1", "probe-via/1", "api/1", "proxy/1", "exec/1"} {
 		for range 300 {
-			s, err := l.openStream(ctx, to, name)
-			if err == nil {
-				_, err = s.Write([]byte{0}) // the node sees a stream only after its first byte
-			}
-			if err == nil {
+			// The node sees a stream only after its first byte.
+			if _, err := l.beginStream(ctx, to, name, []byte{0}); err == nil {
 				sent++
 			}
 			if ctx.Err() != nil {

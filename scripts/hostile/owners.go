@@ -16,14 +16,8 @@ var ownerAttacks = []attack{
 }
 
 // replayDeleted sends all statements of a deleted instance, except its deletion.
-func replayDeleted(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
-	for range offenceRepeats {
-		if l.publishStatements(ctx, to, l.inputs.deleted...) != nil {
-			return sent
-		}
-		sent += len(l.inputs.deleted)
-	}
-	return sent
+func replayDeleted(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+	return l.publishBatches(ctx, to, offenceRepeats, func(int) [][]byte { return l.inputs.deleted })
 }
 
 // stolenSlots claims slots that the attacker may not run, with the earliest start time.
