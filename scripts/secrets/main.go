@@ -16,6 +16,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/tyler-smith/go-bip39"
@@ -87,12 +88,7 @@ func findSecrets(text []byte, known []string) (kinds []string) {
 	add("a ticket", ticket)
 	add("the words of a key", hasRecoveryWords(text))
 	add("a private key", bytes.Contains(text, []byte("PRIVATE KEY-----")) || bytes.Contains(text, []byte("AGE-SECRET-KEY-1")))
-	for _, k := range known {
-		if k != "" && bytes.Contains(text, []byte(k)) {
-			kinds = append(kinds, "a known secret")
-			break
-		}
-	}
+	add("a known secret", slices.ContainsFunc(known, func(k string) bool { return k != "" && bytes.Contains(text, []byte(k)) }))
 	return kinds
 }
 

@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"slices"
 
 	"golang.org/x/tools/go/analysis"
 	"golang.org/x/tools/go/ssa"
@@ -156,12 +157,8 @@ func comparedWithNil(v ssa.Value, seen map[ssa.Value]bool) bool {
 			if isNil(r.X) || isNil(r.Y) {
 				return true
 			}
-		case *ssa.Phi:
-			if comparedWithNil(r, seen) {
-				return true
-			}
-		case *ssa.ChangeInterface:
-			if comparedWithNil(r, seen) {
+		case *ssa.Phi, *ssa.ChangeInterface:
+			if comparedWithNil(r.(ssa.Value), seen) {
 				return true
 			}
 		}
@@ -292,16 +289,10 @@ func isError(t types.Type) bool { return types.Identical(t, types.Universe.Looku
 func isChecked(v ssa.Value, at *ssa.BasicBlock) bool {
 	extract, several := v.(*ssa.Extract)
 	for d := at; d != nil; d = d.Idom() {
-		if d.Idom() == nil || len(d.Preds) != 1 {
+		cond, taken := guardOf(d)
+		if cond == nil || d.Idom() == nil {
 			continue
 		}
-		before := d.Preds[0]
-		branch, ok := before.Instrs[len(before.Instrs)-1].(*ssa.If)
-		if !ok {
-			continue
-		}
-		taken := before.Succs[0] == d
-		cond := branch.Cond
 		for {
 			not, ok := cond.(*ssa.UnOp)
 			if !ok || not.Op != token.NOT {
@@ -337,11 +328,7 @@ func stemsFrom(v, tuple ssa.Value, seen map[ssa.Value]bool) bool {
 	case *ssa.Extract:
 		return v.Tuple == tuple
 	case *ssa.Phi:
-		for _, edge := range v.Edges {
-			if stemsFrom(edge, tuple, seen) {
-				return true
-			}
-		}
+		return slices.ContainsFunc(v.Edges, func(edge ssa.Value) bool { return stemsFrom(edge, tuple, seen) })
 	case *ssa.UnOp: // a variable shared with a closure, such as a named result with defer
 		alloc, ok := v.X.(*ssa.Alloc)
 		if !ok {
@@ -358,17 +345,23 @@ func stemsFrom(v, tuple ssa.Value, seen map[ssa.Value]bool) bool {
 
 // guardingComparison returns the comparison with nil that leads to b, if any.
 func guardingComparison(b *ssa.BasicBlock) *ssa.BinOp {
-	if len(b.Preds) != 1 {
-		return nil
-	}
-	before := b.Preds[0]
-	branch, ok := before.Instrs[len(before.Instrs)-1].(*ssa.If)
-	if !ok {
-		return nil
-	}
-	cmp, ok := branch.Cond.(*ssa.BinOp)
+	cond, _ := guardOf(b)
+	cmp, ok := cond.(*ssa.BinOp)
 	if !ok || !isNil(cmp.Y) {
 		return nil
 	}
 	return cmp
+}
+
+// guardOf returns the condition of the only branch that leads to b, or nil, and its value in b.
+func guardOf(b *ssa.BasicBlock) (cond ssa.Value, taken bool) {
+	if len(b.Preds) != 1 {
+		return nil, false
+	}
+	before := b.Preds[0]
+	branch, ok := before.Instrs[len(before.Instrs)-1].(*ssa.If)
+	if !ok {
+		return nil, false
+	}
+	return branch.Cond, before.Succs[0] == b
 }
