@@ -78,7 +78,6 @@ func (n *network) currentReach() record.Net {
 type trackedChange struct {
 	instance string
 	restart  uint64
-	by       int
 	at       time.Duration
 	to       map[int]int // the nodes that still lack it, and their start counts
 	have     int         // nodes that have it
@@ -86,7 +85,7 @@ type trackedChange struct {
 }
 
 func (r *run) trackChange(by int, instance string, restart uint64) {
-	c := &trackedChange{instance: instance, restart: restart, by: by, at: r.Now(), to: map[int]int{}}
+	c := &trackedChange{instance: instance, restart: restart, at: r.Now(), to: map[int]int{}}
 	c.Statement = record.Statement{Kind: "spec", By: by, Made: r.nowMicros()}
 	for _, i := range r.Up() {
 		c.to[i] = r.nodes[i].lives

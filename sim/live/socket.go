@@ -69,6 +69,7 @@ func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 			return 0, nil, os.ErrDeadlineExceeded
 		case len(s.queue) > 0 && !now.Before(s.queue[0].due):
 			p := s.queue[0]
+			s.queue[0] = packet{} // free the payload
 			s.queue = s.queue[1:]
 			s.mu.Unlock()
 			return copy(b, p.payload), p.from, nil
