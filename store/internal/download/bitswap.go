@@ -146,7 +146,7 @@ func (t *transfer) nextWantList(ctx context.Context) (wantList, bool) {
 
 // fetchWantList downloads one batch, and returns the missing leaves to the scheduler.
 func (t *transfer) fetchWantList(ctx context.Context, ses exchange.Fetcher, batch wantList, alive chan<- struct{}) error {
-	p := &remotePeer{isOrigin: true}
+	p := &remotePeer{isOrigin: true} // stands for all peers of the session
 	defer func() {
 		t.mu.Lock()
 		defer t.mu.Unlock()
