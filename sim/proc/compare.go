@@ -3,11 +3,13 @@ package proc
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // nodeSpecificKeys are the parts of an answer that depend on the answering node's probes and
@@ -31,21 +33,13 @@ func commonPart(one map[string]any) (string, error) {
 }
 
 func describeDifference(a, b map[string]string) string {
-	var names []string
-	for name := range a { // any order: sorted below
-		if a[name] != b[name] {
-			names = append(names, name)
-		}
-	}
-	for name := range b { // any order: sorted below
-		if _, ok := a[name]; !ok {
-			names = append(names, name)
-		}
-	}
+	both := map[string]string{}
+	maps.Copy(both, a)
+	maps.Copy(both, b)
+	names := lists.Filter(slices.Sorted(maps.Keys(both)), func(name string) bool { return a[name] != b[name] })
 	if len(names) == 0 {
 		return ""
 	}
-	slices.Sort(names)
 	return fmt.Sprintf("%d of %d entries, for example %s: %s versus %s", len(names), max(len(a), len(b)), names[0], a[names[0]], b[names[0]])
 }
 
