@@ -229,6 +229,7 @@ type counters struct {
 	Liveness
 	steps, syncs atomic.Int64
 	expected     atomic.Pointer[[]fogvm.VM]
+	syncFails    atomic.Bool
 }
 
 func (c *counters) SetInterest(nodes []stmt.Key) {
@@ -238,6 +239,9 @@ func (c *counters) SetInterest(nodes []stmt.Key) {
 
 func (c *counters) Sync(ctx context.Context, desired []fogvm.VM) error {
 	c.syncs.Add(1)
+	if c.syncFails.Load() {
+		return errSync
+	}
 	return c.VMs.Sync(ctx, desired)
 }
 
@@ -402,3 +406,5 @@ func must(t testing.TB, err error) {
 		t.Fatal(err)
 	}
 }
+
+var errSync = errors.New("the VMs do not obey")

@@ -228,10 +228,10 @@ func (r *Reconciler) Run(ctx context.Context) error {
 	r.hostKeys.serve()
 	defer r.hostKeys.searches.Wait()
 	defer r.evictions.running.Wait()
-	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { r.sleeps.Run(ctx); return nil })
-	g.Go(func() error { return r.packs.run(ctx) })
-	g.Go(func() error { return r.loop(ctx) })
+	g, parts := errgroup.WithContext(ctx)
+	g.Go(func() error { r.sleeps.Run(parts); return nil })
+	g.Go(func() error { return r.packs.run(parts) })
+	g.Go(func() error { return r.loop(parts) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return err
 	}

@@ -528,3 +528,21 @@ func TestDefine(t *testing.T) {
 		t.Errorf("absent pack: %v", err)
 	}
 }
+
+func TestARemovedNodeThatCannotStopItsVMsFails(t *testing.T) {
+	t.Parallel()
+	l := newLibrary()
+	m := &machine{t: t, hub: newHub(), lib: l, dir: t.TempDir(), n: 1, key: stmt.KeyOf(keyOf(1)), shelf: newFakeStore(l), out: make(chan struct{})}
+	m.start()
+	defer m.stop()
+	m.counted.syncFails.Store(true)
+	close(m.out)
+	select {
+	case err := <-m.stopped:
+		if !errors.Is(err, errSync) {
+			t.Errorf("the node has ended with %v", err)
+		}
+	case <-time.After(time.Minute):
+		t.Error("the node runs on without its reconciler")
+	}
+}
