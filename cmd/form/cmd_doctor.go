@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/tools"
@@ -73,7 +74,7 @@ func (a *app) runDoctor(ctx context.Context) error {
 			}
 			fmt.Fprintf(w, "%-5s %-14s %s\n", c.State, c.Name, c.Detail)
 			if c.Fix != "" && c.State != checkOK {
-				fmt.Fprintf(w, "%-5s %-14s fix: %s\n", "", "", c.Fix)
+				fmt.Fprintf(w, "%-5s %-14s fix: %s\n", "", "", advice.FromNode(c.Fix).Render(a.p.KitFor))
 			}
 		}
 	})

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
@@ -104,6 +105,7 @@ func (a *app) writeSetAsideDisks(w io.Writer, i inspectedInstance) {
 	if len(aside) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "\ndisks that are set aside; to restore the latest with its pack: form disk restore %s\n", i.Name)
+	title := advice.Textf("disks that are set aside; to restore the latest with its pack: {form disk restore %s}", i.Name)
+	fmt.Fprintf(w, "\n%s\n", title.Render(a.p.KitFor))
 	a.writeDisks(w, aside)
 }

@@ -472,3 +472,15 @@ func TestUpGivesTheRemedyForTheQuota(t *testing.T) {
 		t.Errorf("exit %d: %s", code, talk)
 	}
 }
+
+// Without the kit, the command could act on another owner's instance of that name.
+func TestFindingsAndFixesNameTheKit(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("web: {image: app:1, tty: true}")
+	h.expect("--config "+h.dir+" up -d", 0, "web created", "use form --config "+h.dir+" ssh for a terminal")
+	empty := t.TempDir()
+	t.Setenv("FORM_KEY_FILE", filepath.Join(empty, "missing.key"))
+	if _, out, _ := h.form("--config", empty, "doctor"); !strings.Contains(out, "fix: form --config "+empty+" kit init") {
+		t.Errorf("form doctor:\n%s", out)
+	}
+}

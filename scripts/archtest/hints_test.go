@@ -11,21 +11,35 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/text/advice"
 )
 
-// A command in a hint's prose would get no kit, and so could act on another owner's instance of the same name.
-func TestHintsMarkTheirCommands(t *testing.T) {
+func listVerbs(t *testing.T) (verbs []string) {
 	reference, err := os.ReadFile("../../docs/commands.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var verbs []string
 	for _, heading := range regexp.MustCompile("(?m)^### `form ([a-z-]+)").FindAllSubmatch(reference, -1) {
 		verbs = append(verbs, string(heading[1]))
 	}
 	if len(verbs) == 0 {
 		t.Fatal("the reference lists no commands")
 	}
+	return verbs
+}
+
+func TestEveryVerbIsFoundInASentence(t *testing.T) {
+	for _, verb := range listVerbs(t) {
+		if !advice.FromNode("to mend it: form " + verb).Names(verb) {
+			t.Errorf("add %s to the verbs in internal/text/advice", verb)
+		}
+	}
+}
+
+// A command in a hint's prose would get no kit, and so could act on another owner's instance of the same name.
+func TestHintsMarkTheirCommands(t *testing.T) {
+	verbs := listVerbs(t)
 	for _, p := range ours(t) {
 		for _, name := range p.GoFiles {
 			files := token.NewFileSet()

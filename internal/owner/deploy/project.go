@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -123,7 +124,7 @@ func ReportFindings(ctx context.Context, list []compose.Finding) (err error) {
 }
 
 func emitFinding(ctx context.Context, f compose.Finding) {
-	e := progress.Event{Type: progress.TypeDiagnostic, Kind: KindFinding, Text: f.String()}
+	e := progress.Event{Type: progress.TypeDiagnostic, Kind: KindFinding, Text: f.String(), Advice: advice.FromNode(f.String())}
 	if f.Level == compose.Note {
 		e.Type = progress.TypeNote
 	}

@@ -5,13 +5,15 @@ import (
 	"strings"
 )
 
-// nodeVerbs are the words that follow "form" in the commands that nodes name, in any release.
-var nodeVerbs = strings.Fields(`backup backups base checkpoint commit doctor events inspect jobs key kit logs ls manage member
-	move net node pack peers restart restore rm run secret ship site ssh start status stop takeover update`)
+// verbs are the words that follow "form" in a command, in any release. A test in scripts/archtest keeps them complete.
+var verbs = strings.Fields(`backup backups base checkpoint clone commit completion config cp disk doctor domain down env events exec explain
+	forward help inspect jobs key kit logs ls manage mcp member move net new node pack peers proxy releases restart
+	restore rm rollback run scale secret shell ship sim site ssh ssh-config start status stop takeover top ui up
+	update urls usage verify version wait`)
 
-// FromNode reads a node's hint or reason. The wire has only sentences, so this is the one place that looks for
-// commands in a text. A command ends before punctuation, or anything else that a shell would interpret. The
-// result reads exactly like the text.
+// FromNode reads a text that a released format has only as a sentence: a node's hint or reason, the fix of a check, or
+// a finding about a compose file. This is the one place that looks for commands in a text. A command ends before
+// punctuation, or anything else that a shell would interpret. The result reads exactly like the text.
 func FromNode(text string) (t Text) {
 	for {
 		before, after, found := strings.Cut(text, "form ")
@@ -22,7 +24,7 @@ func FromNode(text string) (t Text) {
 		if before == "" && len(t) == 0 || strings.HasSuffix(before, " ") || strings.HasSuffix(before, "(") {
 			c = leadingWords(after)
 		}
-		if len(c) == 0 || !slices.Contains(nodeVerbs, c[0]) {
+		if len(c) == 0 || !slices.Contains(verbs, c[0]) {
 			t, text = t.add(Part{Prose: "form"}), " "+after
 			continue
 		}

@@ -35,7 +35,7 @@ type Event struct {
 	Type        Type
 	Kind        Kind
 	Text        string
-	Advice      advice.Text // of a note or a warning: Text, with its commands as data
+	Advice      advice.Text // of a message: Text, with its commands as data
 	Step        uint64      // the same in all events of a step, and unique in the process; otherwise 0
 	Done, Total int64       // bytes; a Total of 0 means unknown
 }
