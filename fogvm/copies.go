@@ -127,13 +127,7 @@ func (m *Manager) RetireCopy(id string) error {
 func (m *Manager) tidyCopies(ctx context.Context) {
 	tick := time.NewTicker(time.Minute)
 	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		case <-m.copiesEnded:
-		}
+	for wakeup.WaitEither(ctx, tick.C, m.copiesEnded) {
 		copies, err := m.disks.ListCopies()
 		for id, isDeleted := range copies {
 			switch {

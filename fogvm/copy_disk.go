@@ -113,9 +113,7 @@ func (m *qemuProcess) addCopyTarget(c *diskCopy, undo *[]func() error) error {
 	if err := m.copyCommand("blockdev-create", map[string]any{"job-id": createJobPrefix + name, "options": image}, nil); err != nil {
 		return err
 	}
-	select {
-	case <-made:
-	case <-time.After(qmpTimeout):
+	if !wakeup.WaitAtMost(qmpTimeout, made) {
 		return errors.New("QEMU did not create the image in time")
 	}
 	if err := m.copyCommand("job-dismiss", map[string]any{"id": createJobPrefix + name}, nil); err != nil {
@@ -248,7 +246,7 @@ func (m *qemuProcess) onCopyJobEnded(event string, data map[string]any) {
 	} else if event == "BLOCK_JOB_CANCELLED" {
 		err = errors.New("copy the disk: it was cancelled")
 	}
-	sendUnlessFull(done, err)
+	wakeup.TryPut(done, err)
 }
 
 // tracksChangesSince reports whether the bitmap of a disk starts at the copy with that mark.
@@ -263,7 +261,7 @@ func (m *qemuProcess) tracksChangesSince(disk, mark string) bool {
 func (m *qemuProcess) onJobStatusChange(data map[string]any) {
 	id, _ := data["id"].(string)
 	if made := m.jobs[id]; made != nil && data["status"] == "concluded" && strings.HasPrefix(id, createJobPrefix) {
-		sendUnlessFull(made, nil)
+		wakeup.TryPut(made, nil)
 	}
 }
 
@@ -275,8 +273,8 @@ func (s *shim) copyVolumes(ctx context.Context, r shimwire.Request) (shimwire.Re
 	if m == nil {
 		return shimwire.Reply{}, ErrNotRunning
 	}
-	if err := awaitClose(ctx, m.monitorReady); err != nil { // QEMU does not own its disks until it has loaded its template
-		return shimwire.Reply{}, err
+	if !wakeup.Wait(ctx, m.monitorReady) { // QEMU does not own its disks until it has loaded its template
+		return shimwire.Reply{}, ctx.Err()
 	}
 	if err := m.checkNotFrozen(); err != nil {
 		return shimwire.Reply{}, err

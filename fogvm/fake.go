@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/internal/guest/jobtable"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // FakeClosedPort is a TCP port that is closed in every fake VM, unless Fake.Serve is set.
@@ -337,17 +338,13 @@ func (v *fakeVM) watch(ctx context.Context) <-chan Status {
 			v.mu.Lock()
 			s, changed := showStall(v.status, v.stalled), v.changed
 			v.mu.Unlock()
-			select {
-			case out <- s:
-			case <-ctx.Done():
+			if !wakeup.Put(ctx, out, s) {
 				return
 			}
 			if s.ShimPID == 0 {
 				return
 			}
-			select {
-			case <-changed:
-			case <-ctx.Done():
+			if !wakeup.Wait(ctx, changed) {
 				return
 			}
 			// A watch that has ended must not use up the fault that is meant for the next.

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // FakeSecretCommand prints the value of the secret that its argument names, as the fake VM has it.
@@ -70,12 +71,7 @@ func (g *fakeGate) follow() {
 	if g.vm.IsKeyKeeper() {
 		g.becomeReady()
 	}
-	for {
-		select {
-		case <-g.custody.Changed():
-		case <-g.running.Done():
-			return
-		}
+	for wakeup.Wait(g.running, g.custody.Changed()) {
 		u, err := g.custody.Unlocked()
 		if u != nil {
 			err = g.boot(u)

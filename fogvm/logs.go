@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // keptLogsDir, in a Manager's Dir, has the logs of run directories that are gone.
@@ -135,13 +136,7 @@ func (m *Manager) keepLogs(id, runDir string) {
 func (m *Manager) tidyLogs(ctx context.Context) {
 	tick := time.NewTicker(time.Hour)
 	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		case <-m.deletions:
-		}
+	for wakeup.WaitEither(ctx, tick.C, m.deletions) {
 		err := m.keptLogs.Tidy(func(id, owner string, changed time.Time) bool {
 			return m.isDiscarded(id, owner) || !m.hasWorker(id) && time.Since(changed) > AsideRetention
 		})

@@ -156,10 +156,8 @@ func (m *Manager) Run(ctx context.Context) error {
 			})
 		}
 		m.mu.Unlock()
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, m.wake) {
 			return group.Wait()
-		case <-m.wake:
 		}
 	}
 }

@@ -135,21 +135,3 @@ func (m *qemuProcess) close() {
 
 // tailSize is how much of QEMU's errors and of the console is kept, to explain why a VM has ended.
 const tailSize = 2 << 10
-
-// awaitClose waits until c is closed. If ctx ends first, it returns the error of ctx.
-func awaitClose(ctx context.Context, c <-chan struct{}) error {
-	select {
-	case <-c:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// sendUnlessFull never blocks.
-func sendUnlessFull[T any](c chan<- T, value T) {
-	select {
-	case c <- value:
-	default:
-	}
-}

@@ -31,8 +31,8 @@ const (
 
 // describeMachine leaves the sizes of the disks and the counter's rate to the caller.
 func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (vmspec.Machine, error) {
-	if err := awaitClose(ctx, m.monitorReady); err != nil {
-		return vmspec.Machine{}, err
+	if !wakeup.Wait(ctx, m.monitorReady) {
+		return vmspec.Machine{}, ctx.Err()
 	}
 	model := map[string]string{"kvm": "host", "tcg": "max"}[accel]
 	var kind string

@@ -150,10 +150,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	rebooted := s.rebooted
 	s.mu.Unlock()
 	if s.spec.VM.Confidential != nil { // it has no console, so read its last report to the end
-		select {
-		case <-sessionEnded:
-		case <-time.After(time.Second):
-		}
+		wakeup.WaitAtMost(time.Second, sessionEnded)
 	}
 	cancel()
 	// Leave the console open for its last output. That copy ends, as QEMU has closed its end.

@@ -89,7 +89,7 @@ func (s *shim) wakeFromTemplate(ctx context.Context, m *qemuProcess) error {
 	if m.from == nil {
 		return nil
 	}
-	if awaitClose(ctx, m.resumed) != nil { // a fenced VM may wait long, and needs the time at which it resumes
+	if !wakeup.Wait(ctx, m.resumed) { // a fenced VM may wait long, and needs the time at which it resumes
 		return nil
 	}
 	disks := len(s.spec.VM.Lowers) + 1

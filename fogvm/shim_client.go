@@ -464,10 +464,7 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 			}
 			last = saved
 		}
-		select {
-		case out <- last:
-		case <-ctx.Done():
-		}
+		wakeup.Put(ctx, out, last)
 	}()
 	return out
 }
@@ -485,9 +482,7 @@ func (i *shimHandle) relayStatus(ctx context.Context, c *shimwire.Conn, out chan
 		if i.template != "" && s.Template == "" && !s.AgentAt.IsZero() {
 			i.q.templates.DropBroken(i.template)
 		}
-		select {
-		case out <- s:
-		case <-ctx.Done():
+		if !wakeup.Put(ctx, out, s) {
 			return
 		}
 	}

@@ -81,7 +81,7 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 	} else {
 		defer timer.Close()
 	}
-	if awaitClose(ctx, m.monitorReady) != nil { // a fenced VM does not run before this
+	if !wakeup.Wait(ctx, m.monitorReady) { // a fenced VM does not run before this
 		return
 	}
 	for {
@@ -96,11 +96,8 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 			fired = timer.C
 			s.enforceLease(ctx, m)
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, s.fence.changed, fired) {
 			return
-		case <-s.fence.changed:
-		case <-fired:
 		}
 	}
 }

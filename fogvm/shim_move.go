@@ -49,7 +49,7 @@ func (s *shim) bootSpec() vmspec.Spec {
 // followArrivedGuest is the part of bootOnce that talks to the agent of a guest that arrives.
 func (s *shim) followArrivedGuest(ctx context.Context, m *qemuProcess) {
 	close(s.arrival.started)
-	if awaitClose(ctx, s.arrival.resumed) == nil {
+	if wakeup.Wait(ctx, s.arrival.resumed) {
 		s.followMovedAgent(ctx, m.agent, s.arrival.guest)
 	}
 }
@@ -71,8 +71,8 @@ type movingShim struct {
 func (s *movingShim) describeMachine(ctx context.Context) (vmspec.Machine, error) {
 	if s.awaitsArrival() {
 		s.arrival.onAsked()
-		if err := awaitClose(ctx, s.arrival.started); err != nil {
-			return vmspec.Machine{}, err
+		if !wakeup.Wait(ctx, s.arrival.started) {
+			return vmspec.Machine{}, ctx.Err()
 		}
 	} else if st := s.currentStatus(); !st.Ready {
 		return vmspec.Machine{}, livemove.Impossible.Because("its VM is not ready")

@@ -27,7 +27,7 @@ func (m *qemuProcess) onEvent(e qmp.Event) {
 	case "MIGRATION":
 		switch status, _ := e.Data["status"].(string); status {
 		case "completed", "failed", "cancelled":
-			sendUnlessFull(m.migrated, status)
+			wakeup.TryPut(m.migrated, status)
 		}
 	case "JOB_STATUS_CHANGE":
 		m.onJobStatusChange(e.Data)

@@ -23,7 +23,7 @@ func (s *shim) awaitSecrets(ctx context.Context) bool {
 		return true
 	}
 	s.updateStatus(func(st *Status) { st.setReason(codes.AwaitsSecrets, "waits for its secrets") })
-	return awaitClose(ctx, s.secretsArrived) == nil
+	return wakeup.Wait(ctx, s.secretsArrived)
 }
 
 // setSecrets keeps the secrets in memory, for this boot and later ones.

@@ -223,10 +223,7 @@ func (s *shim) serveStop(ctx context.Context, c *shimwire.Conn, req shimwire.Req
 	case <-ctx.Done():
 		return
 	}
-	select {
-	case <-s.ended:
-	case <-ctx.Done():
-	}
+	wakeup.Wait(ctx, s.ended)
 }
 
 // serveStatus sends the current status and each change. A slow reader skips to the latest status.

@@ -30,7 +30,7 @@ func (s *shim) stopOnSignals(signals <-chan os.Signal) {
 
 // requestStop has no effect on a stop in progress. force skips the guest's shutdown.
 func (s *shim) requestStop(force bool) {
-	sendUnlessFull(s.stop, force)
+	wakeup.TryPut(s.stop, force)
 }
 
 type stopStep struct {

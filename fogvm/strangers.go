@@ -70,10 +70,8 @@ func (m *Manager) followLimits(ctx context.Context) {
 				delete(followed, shim)
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, m.vmsChanged) {
 			return
-		case <-m.vmsChanged:
 		}
 	}
 }
@@ -104,7 +102,7 @@ func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) 
 
 // enforceLimits works for one boot, until ctx ends.
 func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
-	if awaitClose(ctx, m.monitorReady) == nil {
+	if wakeup.Wait(ctx, m.monitorReady) {
 		s.guard.Enforce(ctx, network, m.qmp.Query, s.log)
 	}
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // The VM that makes a template runs an owner's kernel, so a confined process reads from it too. That
@@ -123,10 +124,7 @@ func runTemplateShim(ctx context.Context) (err error) {
 	if err = m.makeTemplate(ctx, task.Load, report, os.NewFile(templateDevicesFD, "devices")); err == nil {
 		return nil
 	}
-	select {
-	case <-m.exited: // its last words have arrived
-	case <-time.After(time.Second):
-	}
+	wakeup.WaitAtMost(time.Second, m.exited) // for its last words
 	return fmt.Errorf("%w; the VM printed %q", err, cmp.Or(vmlog.LastLine(console.String(), "level=ERROR"), vmlog.LastLine(m.stderr.String(), "")))
 }
 

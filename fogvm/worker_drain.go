@@ -54,10 +54,7 @@ func (o *openConns) drain(ctx context.Context, limit time.Duration) {
 		if idle {
 			return
 		}
-		select {
-		case <-o.ended:
-		case <-ctx.Done():
-		}
+		wakeup.Wait(ctx, o.ended)
 	}
 }
 

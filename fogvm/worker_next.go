@@ -103,8 +103,8 @@ func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
 	defer w.moving.Unlock()
 	defer wakeup.Send(w.m.changed)
 	heir.dismiss()
-	if err := awaitClose(ctx, heir.done); err != nil {
-		return err
+	if !wakeup.Wait(ctx, heir.done) {
+		return ctx.Err()
 	}
 	if w.m.nextWorker(w.id) != heir {
 		return nil // its release was given up meanwhile

@@ -290,9 +290,7 @@ func (g *gate) waitForConn(ctx context.Context, p peer.ID, limited bool) (networ
 		if !pending {
 			return nil, cmp.Or(last, network.ErrNoConn)
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, changed) {
 			return nil, fmt.Errorf("wait for admission by %s: %w", p, ctx.Err())
 		}
 	}

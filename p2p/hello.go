@@ -17,6 +17,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // The hello exchange. Each side opens one stream per connection and sends
@@ -166,9 +167,7 @@ func (n *Node) runAdmission(c network.Conn) {
 	if err := n.sendHello(ctx, c, pr); err != nil && ctx.Err() == nil {
 		n.gate.markFailed(c, err)
 	}
-	select {
-	case <-pr.done:
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, pr.done) {
 		n.gate.markFailed(c, &RefusedError{Peer: c.RemotePeer(), Reason: "it did not complete admission in time"})
 	}
 	if !n.gate.mayOpen(c) {
@@ -193,10 +192,7 @@ func (n *Node) sendHello(ctx context.Context, c network.Conn, pr *connState) err
 		if c.Stat().Direction == network.DirInbound {
 			// The peer may only want to learn the network's name (Discover). It can use nothing
 			// else, and may stay until the deadline.
-			select {
-			case <-ctx.Done():
-			case <-pr.done: // the peer left
-			}
+			wakeup.Wait(ctx, pr.done) // until the peer leaves
 		}
 		return &RefusedError{Peer: p, Reason: "it does not take part in network " + n.cfg.Network}
 	}

@@ -54,12 +54,9 @@ func (r *redialer) run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, r.changed, timer.C) {
 			r.saveBook()
 			return nil
-		case <-r.changed:
-		case <-timer.C:
 		}
 		if ctx.Err() != nil {
 			continue
@@ -168,20 +165,13 @@ func (n *Node) watchIdentify(ctx context.Context) error {
 		return err
 	}
 	defer sub.Close() // fails only if the bus is already closed
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case e, ok := <-sub.Out():
-			if !ok {
-				return nil
-			}
-			if ev, ok := e.(event.EvtPeerIdentificationCompleted); ok {
-				pi := peer.AddrInfo{ID: ev.Peer, Addrs: stableAddrs(ev.ListenAddrs)}
-				n.redial.updateBook(func(b *addressBook, _ time.Time) { b.updateAddrs(pi) })
-			}
+	for e := range wakeup.Values(ctx, sub.Out()) {
+		if ev, ok := e.(event.EvtPeerIdentificationCompleted); ok {
+			pi := peer.AddrInfo{ID: ev.Peer, Addrs: stableAddrs(ev.ListenAddrs)}
+			n.redial.updateBook(func(b *addressBook, _ time.Time) { b.updateAddrs(pi) })
 		}
 	}
+	return nil
 }
 
 // stableAddrs returns up to maxAddrs addresses. It omits relay addresses, which change often.

@@ -14,6 +14,8 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/protocol/circuitv2/relay"
 	ma "github.com/multiformats/go-multiaddr"
 	manet "github.com/multiformats/go-multiaddr/net"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // maxCircuitAddrs is how many connected members a dial tries as relays, besides direct addresses.
@@ -48,17 +50,12 @@ func (n *Node) watchNAT(ctx context.Context) error {
 		return err
 	}
 	defer tell.Close()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-sub.Out():
-		case <-n.joined:
-		}
+	for wakeup.WaitEither(ctx, sub.Out(), n.joined) {
 		if n.seemsBehindNAT() {
 			return tell.Emit(event.EvtLocalReachabilityChanged{Reachability: network.ReachabilityPrivate})
 		}
 	}
+	return nil
 }
 
 func (n *Node) seemsBehindNAT() bool {

@@ -12,6 +12,8 @@ import (
 	"github.com/ipfs/go-cid"
 	ipld "github.com/ipfs/go-ipld-format"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Blocks returns a read-only view of all blocks in the store: nodes, and the chunks of complete and
@@ -86,9 +88,7 @@ func (v blockView) AllKeysChan(ctx context.Context) (<-chan cid.Cid, error) {
 					break
 				}
 				for _, k := range keys {
-					select {
-					case out <- cidOfDigest(cid.Raw, digest(k[:32])):
-					case <-ctx.Done():
+					if !wakeup.Put(ctx, out, cidOfDigest(cid.Raw, digest(k[:32]))) {
 						return
 					}
 				}

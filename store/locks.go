@@ -71,9 +71,7 @@ func (s *Store) lockEntryInProcess(ctx context.Context, root cid.Cid) (release f
 			}, nil
 		}
 		s.mu.Unlock()
-		select {
-		case <-wait:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, wait) {
 			return nil, ctx.Err()
 		}
 	}

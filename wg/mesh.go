@@ -127,11 +127,8 @@ func (m *Mesh) Run(ctx context.Context) error {
 			m.have, wait = nil, retryInterval // the sync may have failed half-way
 			m.reportProblems([]error{fmt.Errorf("cannot program the device: %w", err)})
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, m.wake, time.After(wait)) {
 			return nil
-		case <-m.wake:
-		case <-time.After(wait):
 		}
 	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/wellknown"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 func newUICommand(a *app) *cobra.Command {
@@ -128,9 +129,7 @@ func (a *app) offerLinks(ctx context.Context, server *console.Console, instance 
 	entered := make(chan struct{})
 	go func() {
 		for lines := bufio.NewScanner(a.stdin); lines.Scan(); {
-			select {
-			case entered <- struct{}{}:
-			case <-ctx.Done():
+			if !wakeup.Put(ctx, entered, struct{}{}) {
 				return
 			}
 		}

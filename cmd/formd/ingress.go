@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/internal/node/publicsites"
 	"github.com/formthefog/formation/internal/node/sitelog"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // openIngress opens the listeners, if this node is an ingress.
@@ -46,10 +47,7 @@ func (d *formd) waitForIngressEnd(ctx context.Context) {
 	if d.sites == nil {
 		return
 	}
-	select {
-	case <-d.sites.Ended():
-	case <-ctx.Done():
-	}
+	wakeup.Wait(ctx, d.sites.Ended())
 }
 
 // openAccessLog also opens the log of a node that no longer keeps one, so that its entries expire. Without

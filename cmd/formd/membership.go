@@ -17,10 +17,8 @@ import (
 
 // reportRemoval waits until this node is removed, and then writes that to the log and the history.
 func (d *formd) reportRemoval(ctx context.Context) {
-	select {
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, d.membership.Removed()) {
 		return
-	case <-d.membership.Removed():
 	}
 	detail, fix := d.membership.DescribeProblem()
 	d.log.Error(detail, "fix", fix)
@@ -65,10 +63,7 @@ func (d *formd) findMembers(ctx context.Context) int {
 	}
 	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
 	defer cancel()
-	select {
-	case <-d.state.Synced(0):
-	case <-ctx.Done():
-	}
+	wakeup.Wait(ctx, d.state.Synced(0))
 	if peers := len(d.node.Peers()); peers > 0 {
 		return max(peers, membership.CountOtherNodes(d.state.View(), d.id.NodeKey()))
 	}

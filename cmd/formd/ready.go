@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/whole"
 )
 
@@ -62,9 +63,7 @@ func watchSignals(log *slog.Logger, first func(*signalError)) (end func()) {
 
 // announceReady waits until the node is up, then prints the ready line and notifies systemd.
 func (d *formd) announceReady(ctx context.Context) error {
-	select {
-	case <-d.node.Ready():
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, d.node.Ready()) {
 		return nil
 	}
 	if d.id.Fresh {

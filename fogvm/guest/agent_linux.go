@@ -215,10 +215,7 @@ func (a *agent) ServeMesh(ctx context.Context, stream net.Conn) {
 }
 
 func (a *agent) requestPower(p guestwire.Power) {
-	select {
-	case a.power <- p:
-	default: // a request is already pending
-	}
+	wakeup.TryPut(a.power, p) // unless a request is already pending
 }
 
 func (a *agent) ServeLogs(ctx context.Context, w io.Writer) {

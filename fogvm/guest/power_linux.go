@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // handleSignals reacts to signals as a classic init does. It also catches the other fatal signals:
@@ -23,20 +24,15 @@ func (a *agent) handleSignals(ctx context.Context) {
 	signal.Notify(got, syscall.SIGINT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPWR,
 		syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGALRM, syscall.SIGVTALRM, syscall.SIGXCPU, syscall.SIGXFSZ, syscall.SIGIO)
 	defer signal.Stop(got)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case s := <-got:
-			if a.forwardSignal(s) {
-				continue
-			}
-			switch s {
-			case syscall.SIGINT, syscall.SIGTERM: // ctrl-alt-del, `kill 1`
-				a.requestPower(guestwire.Power{Reboot: true})
-			case syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPWR: // halt, power off
-				a.requestPower(guestwire.Power{})
-			}
+	for s := range wakeup.Values(ctx, got) {
+		if a.forwardSignal(s) {
+			continue
+		}
+		switch s {
+		case syscall.SIGINT, syscall.SIGTERM: // ctrl-alt-del, `kill 1`
+			a.requestPower(guestwire.Power{Reboot: true})
+		case syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPWR: // halt, power off
+			a.requestPower(guestwire.Power{})
 		}
 	}
 }

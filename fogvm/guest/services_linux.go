@@ -133,9 +133,7 @@ func (g *serviceGroup) awaitChange(ctx context.Context, done func() bool) bool {
 		if ok {
 			return true
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, changed) {
 			return false
 		}
 	}
@@ -184,9 +182,7 @@ func (g *serviceGroup) routePorts() {
 
 // startProgram lets a service's program start once its dependencies allow, unless ctx ends first.
 func (g *serviceGroup) startProgram(ctx context.Context, m *member, conn *guestwire.Conn) {
-	select {
-	case <-g.prepared:
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, g.prepared) {
 		return
 	}
 	for _, d := range m.DependsOn {

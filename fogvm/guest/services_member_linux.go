@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // serviceHelper is the name under which the agent starts the agent of a service.
@@ -64,12 +65,7 @@ func (a *agent) awaitTurn() bool {
 		return false
 	}
 	a.updateCondition(func(c *condition) { c.prepared = true })
-	select {
-	case <-a.mayStart:
-		return true
-	case <-a.appCtx.Done():
-		return false
-	}
+	return wakeup.Wait(a.appCtx, a.mayStart)
 }
 
 // enterServiceRoot gives this mount namespace the root of a service, with all that an image's guest has.

@@ -413,10 +413,7 @@ func killRemaining(limit time.Duration) {
 			}
 		}
 	}()
-	select {
-	case <-gone:
-	case <-time.After(limit):
-	}
+	wakeup.WaitAtMost(limit, gone)
 }
 
 // diskMounts returns the mounts that keep a disk in use, the latest first: file systems on disks,

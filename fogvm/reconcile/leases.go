@@ -242,10 +242,8 @@ func (l *Leases) keepPaused(ctx context.Context, tick <-chan time.Time) {
 			}
 			cancel()
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, tick) {
 			return
-		case <-tick:
 		}
 	}
 }

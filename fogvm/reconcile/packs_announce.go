@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Announcer announces to the network that a pack is on this node. *store.Store implements it. If
@@ -36,13 +38,7 @@ func (p *packCache) announceLoop(ctx context.Context) {
 	due := map[string]time.Duration{} // by pack; a missing pack is due at once
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-p.found:
-		case <-timer.C:
-		}
+	for wakeup.WaitEither(ctx, p.found, timer.C) {
 		next, wait := p.nextToAnnounce(due)
 		if next == "" {
 			timer.Reset(wait)

@@ -287,10 +287,7 @@ func (p *Prober) sendHint(ctx context.Context, e live.Tell) {
 
 // queueHint queues a received hint, or drops it if the prober is behind.
 func (p *Prober) queueHint(h live.Heard) {
-	select {
-	case p.events <- h:
-	default:
-	}
+	wakeup.TryPut[live.Event](p.events, h)
 }
 
 // recordChange records a node's new state, and reports whether Dead changed. The caller holds mu.
@@ -325,10 +322,7 @@ func (p *Prober) spawnProbe(probes *sync.WaitGroup, f func()) {
 }
 
 func (p *Prober) queueEvent(ctx context.Context, ev live.Event) {
-	select {
-	case p.events <- ev:
-	case <-ctx.Done():
-	}
+	wakeup.Put(ctx, p.events, ev)
 }
 
 func (p *Prober) ping(ctx context.Context, e live.Ping) {

@@ -306,11 +306,8 @@ func (v *SecretStore) Run(ctx context.Context) error {
 		if wait := v.startDueFetches(ctx, &asks); wait > 0 {
 			again = time.After(wait)
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, v.wake, again) {
 			return nil
-		case <-v.wake:
-		case <-again:
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -173,9 +174,7 @@ func (st *stream) Read(ctx context.Context, next func(context.Context) (cid.Cid,
 				return fmt.Errorf("read: run of %d leaves, at most %d", count, maxRun)
 			}
 			// Count the run first, so that the reader expects all that the server may send.
-			select {
-			case pending <- count:
-			case <-ctx.Done():
+			if !wakeup.Put(ctx, pending, count) {
 				return ctx.Err()
 			}
 			if err := st.sendRequest(opRead, encodeRead(entry, first, count)); err != nil {

@@ -32,7 +32,7 @@ var impure = map[string][]string{
 	"net/http":     {"*"},
 	"syscall":      {"*"},
 
-	module + "internal/wakeup": {"Sleep", "Every"},
+	module + "internal/wakeup": {"Sleep", "Every", "WaitAtMost"},
 }
 
 // anyOrder marks a loop over a map whose result does not depend on the order, where orderless

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -182,9 +183,7 @@ func startSwarm(ctx context.Context, e *env, n int, interval time.Duration) (*be
 		}
 		h := &benchNode{Node: node, swarm: s, n: i}
 		running.Go(func() error { return node.Run(ctx) })
-		select {
-		case <-node.Ready():
-		case <-time.After(time.Minute):
+		if !wakeup.WaitAtMost(time.Minute, node.Ready()) {
 			return nil, errors.New("a node is not ready within a minute")
 		}
 		if len(bootstrap) < 8 {
@@ -212,10 +211,8 @@ func atRate(ctx context.Context, rate, n int, f func(i int) error) error {
 	tick := time.NewTicker(time.Second / time.Duration(rate))
 	defer tick.Stop()
 	for i := range n {
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, tick.C) {
 			return ctx.Err()
-		case <-tick.C:
 		}
 		if err := f(i); err != nil {
 			return err

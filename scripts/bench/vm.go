@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 )
 
@@ -156,10 +157,8 @@ func syncUntil(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, done func(
 		if list := m.List(); done(list) {
 			return list, nil
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, m.Changed()) {
 			return nil, fmt.Errorf("%w: %+v", ctx.Err(), m.List())
-		case <-m.Changed():
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // node is one host of the swarm, and its daemon while that runs.
@@ -132,9 +133,7 @@ func (n *node) shutDownDaemon() error {
 	if err := n.signalDaemon(syscall.SIGTERM); err != nil {
 		return err
 	}
-	select {
-	case <-n.done:
-	case <-time.After(endLimit):
+	if !wakeup.WaitAtMost(endLimit, n.done) {
 		return errors.Join(fmt.Errorf("n%d has not ended %v after SIGTERM", n.i, endLimit), n.killDaemon())
 	}
 	if code := n.cmd.ProcessState.ExitCode(); code != 0 {

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/sim/chance"
 	"github.com/formthefog/formation/sim/regions"
 	"github.com/formthefog/formation/sim/scenario"
@@ -146,10 +147,7 @@ func (l *link) sendFrame(frame []byte) {
 		if due := time.Now().Add(least + jitter + time.Duration(l.extra[l.to].Load())); due.After(l.last) {
 			l.last = due
 		}
-		select {
-		case l.way <- pendingFrame{l.last, f}:
-		default:
-		}
+		wakeup.TryPut(l.way, pendingFrame{l.last, f})
 	}
 }
 

@@ -92,10 +92,7 @@ type injectedDatagram struct {
 
 // injectDatagram queues a datagram for the device, or drops it if the queue is full.
 func (c *Carrier) injectDatagram(b []byte, from netip.AddrPort) {
-	select {
-	case c.injected <- injectedDatagram{append([]byte(nil), b...), from}:
-	default:
-	}
+	wakeup.TryPut(c.injected, injectedDatagram{append([]byte(nil), b...), from})
 }
 
 // Close implements conn.Bind.

@@ -378,11 +378,8 @@ func (c *Carrier) Run(ctx context.Context) error {
 		if c.maintainHosts(ctx) {
 			timer = time.After(tickInterval)
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, c.wake, timer) {
 			return nil
-		case <-c.wake:
-		case <-timer:
 		}
 	}
 }

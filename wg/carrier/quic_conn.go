@@ -56,9 +56,7 @@ func (v *quicConn) queueDatagram(b []byte, from netip.AddrPort) {
 		return
 	}
 	buf := v.free.Get().(*[maxQUICSize]byte)
-	select {
-	case v.queue <- quicDatagram{buf, copy(buf[:], b), from}:
-	default:
+	if !wakeup.TryPut(v.queue, quicDatagram{buf, copy(buf[:], b), from}) {
 		v.free.Put(buf)
 	}
 }

@@ -100,10 +100,7 @@ func (t *tunnel) close() {
 
 // tryQueue takes ownership of b, and drops it if the queue is full.
 func (t *tunnel) tryQueue(b []byte) {
-	select {
-	case t.queue <- b:
-	default:
-	}
+	wakeup.TryPut(t.queue, b)
 }
 
 // writeLoop sends queued frames until the tunnel is closed.

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/miekg/dns"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // upstream is the server that answers queries for names outside the mesh.
@@ -89,12 +91,10 @@ func (s *Server) answerOutsideZone(q *dns.Msg, scope, network string) *dns.Msg {
 		return m
 	}
 	m := new(dns.Msg)
-	select {
-	case s.upstream.slots <- struct{}{}:
-		defer func() { <-s.upstream.slots }()
-	default:
+	if !wakeup.TryPut(s.upstream.slots, struct{}{}) {
 		return m.SetRcode(q, dns.RcodeServerFailure)
 	}
+	defer func() { <-s.upstream.slots }()
 	asked := q.Copy()
 	asked.Id = dns.Id()
 	c := dns.Client{Net: network, Timeout: forwardTimeout}

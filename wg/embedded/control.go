@@ -9,6 +9,8 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // ControlDir is where wg and wgctrl look for a device's socket by name. A whole mount namespace
@@ -41,10 +43,7 @@ func (d *Device) serveControl(ctx context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
-		select {
-		case <-d.dev.Wait():
-		case <-ctx.Done():
-		}
+		wakeup.Wait(ctx, d.dev.Wait())
 		l.Close() // makes Accept below return
 	}()
 	var clients sync.WaitGroup
@@ -58,9 +57,7 @@ func (d *Device) serveControl(ctx context.Context, l net.Listener) error {
 		if err != nil {
 			return fmt.Errorf("wg: control socket of %s: %w", d.name, err)
 		}
-		select {
-		case slots <- struct{}{}:
-		default:
+		if !wakeup.TryPut(slots, struct{}{}) {
 			c.Close()
 			continue
 		}

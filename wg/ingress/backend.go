@@ -293,9 +293,7 @@ func (g *Ingress) probeFailedBackends(ctx context.Context) {
 			running.Go(func() {
 				defer panics.Contain(panics.HTTP, nil)
 				defer asking.Delete(b)
-				select {
-				case slots <- struct{}{}:
-				case <-ctx.Done():
+				if !wakeup.Put(ctx, slots, struct{}{}) {
 					return
 				}
 				defer func() { <-slots }()

@@ -18,10 +18,7 @@ func (g *Ingress) CheckCertificate(ctx context.Context, name string) (expires ti
 	c := g.cfg.Certificates
 	if c.validCertificate(name) == nil && c.cfg.Allowed(name) {
 		if done, err := c.startOrder(name, true); err == nil { // the order keeps the error
-			select {
-			case <-done:
-			case <-ctx.Done():
-			}
+			wakeup.Wait(ctx, done)
 		}
 	}
 	if cert := c.validCertificate(name); cert != nil {

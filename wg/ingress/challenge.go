@@ -80,12 +80,10 @@ func (o *peerChallenges) fetchPending(ctx context.Context, name string) []challe
 		return nil
 	}
 	got, _, _ := o.asking.Do(name, func() (any, error) {
-		select {
-		case o.slots <- struct{}{}:
-			defer func() { <-o.slots }()
-		default:
+		if !wakeup.TryPut(o.slots, struct{}{}) {
 			return []challenge(nil), nil
 		}
+		defer func() { <-o.slots }()
 		// Other callers may still wait for this result after the first has left.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), challengeTimeout)
 		defer cancel()

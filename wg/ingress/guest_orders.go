@@ -133,11 +133,7 @@ func (g *Ingress) maintainGuestCertificates(ctx context.Context) {
 				g.certifyGuests(ctx, name, s)
 			})
 		}
-		select {
-		case <-ctx.Done():
-		case <-g.wakeGuests:
-		case <-tick.C:
-		}
+		wakeup.WaitEither(ctx, g.wakeGuests, tick.C)
 	}
 }
 
@@ -224,12 +220,10 @@ func (g *Ingress) awaitOtherOrders(ctx context.Context, name string, s *service)
 
 func (g *Ingress) orderForGuest(ctx context.Context, name string, s *service, b *backend, info guestInfo) error {
 	c := g.cfg.Certificates
-	select {
-	case c.orderSlots <- struct{}{}:
-		defer func() { <-c.orderSlots }()
-	case <-ctx.Done():
+	if !wakeup.Put(ctx, c.orderSlots, struct{}{}) {
 		return ctx.Err()
 	}
+	defer func() { <-c.orderSlots }()
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
 	if err := c.checkGuestOrder(ctx, name, s.owner, len(s.backends)); err != nil {

@@ -3,6 +3,8 @@ package ingress
 import (
 	"context"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // While the replicas of a service are being replaced, its requests and connections wait for the
@@ -60,11 +62,5 @@ func (g *Ingress) awaitReplica(ctx context.Context, s *service, began time.Time)
 	if g.waiting.Add(1) > int64(min(g.cfg.Limits.Requests, g.cfg.Limits.Conns)/2) {
 		return false
 	}
-	select {
-	case <-ctx.Done():
-		return false
-	case <-s.replaced:
-	case <-time.After(holdRetry):
-	}
-	return true
+	return wakeup.WaitEither(ctx, s.replaced, time.After(holdRetry))
 }

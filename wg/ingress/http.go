@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -44,14 +45,12 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	if creditRequest(r, to.site); g.redirectRequest(w, r, to) {
 		return
 	}
-	select {
-	case g.requestSlots <- struct{}{}:
-		defer func() { <-g.requestSlots }()
-	default:
+	if !wakeup.TryPut(g.requestSlots, struct{}{}) {
 		g.stats.countRefusal(refusedRequests)
 		writeUnavailable(w)
 		return
 	}
+	defer func() { <-g.requestSlots }()
 	noted := &statusWriter{ResponseWriter: w}
 	whole := false // stays false if the proxy aborts, which it does by panicking
 	defer func() { g.stats.countResponse(noted.status, whole) }()

@@ -251,12 +251,10 @@ func (c *Certificates) backoffAfter(fails int) time.Duration {
 
 // ensureCertificate loads the name's certificate from disk, or orders it from the authority.
 func (c *Certificates) ensureCertificate(name string, asked bool) error {
-	select {
-	case c.orderSlots <- struct{}{}:
-		defer func() { <-c.orderSlots }()
-	case <-c.ctx.Done():
+	if !wakeup.Put(c.ctx, c.orderSlots, struct{}{}) {
 		return c.ctx.Err()
 	}
+	defer func() { <-c.orderSlots }()
 	ctx, cancel := context.WithTimeout(c.ctx, orderTimeout)
 	defer cancel()
 	old, err := c.config.CacheManagedCertificate(ctx, name)

@@ -58,14 +58,11 @@ func (g *Ingress) maintainPorts(ctx, base context.Context) {
 			open[p] = o
 		}
 		g.stats.ports.Store(int64(len(open)))
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, g.wake, retry) {
 			for _, o := range open {
 				o.close()
 			}
 			return
-		case <-g.wake:
-		case <-retry:
 		}
 	}
 }

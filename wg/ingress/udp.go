@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -92,10 +93,7 @@ func (f *udpProxy) receiveLoop(ctx context.Context) {
 			continue
 		}
 		fl.last.Store(time.Now().UnixNano())
-		select {
-		case fl.queue <- append([]byte(nil), buf[:n]...):
-		default: // the queue is full
-		}
+		wakeup.TryPut(fl.queue, append([]byte(nil), buf[:n]...)) // a full queue drops it
 	}
 }
 

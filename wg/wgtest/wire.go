@@ -7,6 +7,8 @@ import (
 	"sync"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Wire is an in-memory network that delivers a datagram to the Bind with its destination address.
@@ -77,10 +79,7 @@ func (b *Bind) Move(to netip.AddrPort) {
 func (b *Bind) queueDatagram(p []byte, from netip.AddrPort) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	select {
-	case b.queue <- datagram{slices.Clone(p), from}:
-	default:
-	}
+	wakeup.TryPut(b.queue, datagram{slices.Clone(p), from})
 }
 
 // Open implements conn.Bind.

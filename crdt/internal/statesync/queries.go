@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // View returns the current state.
@@ -31,9 +32,7 @@ func (r *Replica) Watch(ctx context.Context) <-chan *state.View {
 			default:
 			}
 			out <- v // cannot block: this goroutine is the only sender
-			select {
-			case <-changed:
-			case <-ctx.Done():
+			if !wakeup.Wait(ctx, changed) {
 				return
 			}
 		}

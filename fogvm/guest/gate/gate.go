@@ -125,9 +125,7 @@ func (g *gate) await(ctx context.Context, done func() bool) bool {
 		if done() {
 			return true
 		}
-		select {
-		case <-changed:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, changed) {
 			return false
 		}
 	}
@@ -161,10 +159,7 @@ func (g *gate) run(ctx context.Context, port io.ReadWriteCloser, info guestwire.
 }
 
 func (g *gate) requestEnd(p guestwire.Power) {
-	select {
-	case g.end <- p:
-	default: // a request is already pending
-	}
+	wakeup.TryPut(g.end, p) // unless a request is already pending
 }
 
 const markInterval = 5 * time.Second

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest/ownerstream"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // ServeOwner serves one of the owner's streams. Without its key, the guest cannot prove who it is.
@@ -97,10 +98,7 @@ func (g *gate) openPort(ctx context.Context, port int) (func(*tls.Conn), error) 
 			}
 		}()
 		if _, err := io.Copy(stream, server); err == nil && stream.CloseWrite() == nil {
-			select {
-			case <-sent:
-			case <-ctx.Done():
-			}
+			wakeup.Wait(ctx, sent)
 		}
 	}, nil
 }

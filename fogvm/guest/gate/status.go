@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // reasons are the only texts that the host gets for the agent's codes.
@@ -170,14 +171,8 @@ func (g *gate) sendStatuses(ctx context.Context) {
 // announce returns when the final status has left the guest, or when ctx ends. The writer takes a status only
 // after it has written the previous one, so the second send waits for the first.
 func (g *gate) announce(ctx context.Context) {
-	select {
-	case g.refresh <- struct{}{}: // else an older status could follow the final one
-	case <-ctx.Done():
-	}
+	wakeup.Put(ctx, g.refresh, struct{}{}) // else an older status could follow the final one
 	for range 2 {
-		select {
-		case g.statuses <- g.statusForHost():
-		case <-ctx.Done():
-		}
+		wakeup.Put(ctx, g.statuses, g.statusForHost())
 	}
 }

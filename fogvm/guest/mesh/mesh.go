@@ -191,9 +191,7 @@ func (m *Mesh) Locate(where []guestwire.Location) {
 
 // Hear implements [guest.Mesh]. A later stream ends an earlier one.
 func (m *Mesh) Hear(ctx context.Context, stream net.Conn) error {
-	select {
-	case <-m.started:
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, m.started) {
 		return nil
 	}
 	m.mu.Lock()

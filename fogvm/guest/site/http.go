@@ -11,20 +11,19 @@ import (
 
 	"github.com/formthefog/formation/internal/confidential/chainfile"
 	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 func (s *Site) newHandler() http.Handler {
 	plain, grpc := s.newProxy(false), s.newProxy(true)
 	slots := make(chan struct{}, maxRequests)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-		default:
+		if !wakeup.TryPut(slots, struct{}{}) {
 			w.Header().Set("Retry-After", "1")
 			http.Error(w, "the replica has too many requests", http.StatusServiceUnavailable)
 			return
 		}
+		defer func() { <-slots }()
 		switch {
 		case sitelink.SiteName(r.Host) != sitelink.SiteName(r.TLS.ServerName):
 			http.Error(w, "this connection is for another site", http.StatusMisdirectedRequest)

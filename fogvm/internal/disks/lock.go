@@ -3,6 +3,8 @@ package disks
 import (
 	"context"
 	"fmt"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Each replica has a lock, which is held while its checkpoints are made, deleted or opened, and
@@ -40,9 +42,7 @@ func (s *Store) lock(ctx context.Context, id string) (unlock func(), err error) 
 		if busy == nil {
 			return unlock, nil
 		}
-		select {
-		case <-busy:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, busy) {
 			return nil, fmt.Errorf("the volumes of %s are being copied: %w", id, ctx.Err())
 		}
 	}

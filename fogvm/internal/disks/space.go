@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // reservations is the space that copies in progress may still fill. It covers the whole node, so
@@ -68,9 +70,7 @@ func (s *Store) waitForRoom(ctx context.Context, need uint64) (reservation, erro
 		if err != nil || r.crowded == nil {
 			return r, err
 		}
-		select {
-		case <-r.crowded:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, r.crowded) {
 			return reservation{}, fmt.Errorf("other volumes are being copied, and the disk of the node has no room for one more copy: %w", ctx.Err())
 		}
 	}

@@ -21,11 +21,8 @@ func (s *Store) tidyAside(ctx context.Context) {
 		if err := s.Tidy(); err != nil {
 			s.log.Warn("cannot clean up unused disks", "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, tick.C, s.tidy) {
 			return
-		case <-tick.C:
-		case <-s.tidy:
 		}
 	}
 }

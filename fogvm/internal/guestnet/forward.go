@@ -18,6 +18,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 	"gvisor.dev/gvisor/pkg/waiter"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -72,15 +73,6 @@ func (f *forwarder) close() {
 		for range cap(slots) {
 			slots <- struct{}{}
 		}
-	}
-}
-
-func tryAcquire(slots chan struct{}) bool {
-	select {
-	case slots <- struct{}{}:
-		return true
-	default:
-		return false
 	}
 }
 
@@ -158,7 +150,7 @@ func (f *forwarder) logRefusal(network string, to netip.AddrPort, err error) {
 
 // openTCP runs in its own goroutine.
 func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
-	if !tryAcquire(f.tcpSlots) {
+	if !wakeup.TryPut(f.tcpSlots, struct{}{}) {
 		r.Complete(true)
 		return
 	}
@@ -188,7 +180,7 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 
 // openUDP is called by the goroutine that reads the guest's frames.
 func (f *forwarder) openUDP(r *udp.ForwarderRequest) {
-	if !tryAcquire(f.udpSlots) {
+	if !wakeup.TryPut(f.udpSlots, struct{}{}) {
 		return
 	}
 	var queue waiter.Queue

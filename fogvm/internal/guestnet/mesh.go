@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -59,10 +60,7 @@ func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !known || m.port == nil {
 		return true
 	}
-	select {
-	case m.port.queue <- meshOut{bytes.Clone(b), to}:
-	default:
-	}
+	wakeup.TryPut(m.port.queue, meshOut{bytes.Clone(b), to})
 	return true
 }
 
@@ -136,17 +134,12 @@ func (m *Mesh) Serve(ctx context.Context, c net.Conn, reply func() bool, located
 		defer panics.Contain(panics.Packet, nil)
 		defer c.Close()
 		port := NewMeshPort(c)
-		for {
-			select {
-			case <-ctx.Done():
+		for out := range wakeup.Values(ctx, q.queue) {
+			if s := m.shaper.Load(); s != nil && s.send.wait(ctx, len(out.b)+packetCost) != nil {
 				return
-			case out := <-q.queue:
-				if s := m.shaper.Load(); s != nil && s.send.wait(ctx, len(out.b)+packetCost) != nil {
-					return
-				}
-				if port.Send(out.b, out.to) != nil {
-					return // formd has disconnected
-				}
+			}
+			if port.Send(out.b, out.to) != nil {
+				return // formd has disconnected
 			}
 		}
 	})

@@ -196,8 +196,5 @@ func (g *Guard) Finish() {
 	if s == nil {
 		return
 	}
-	select {
-	case <-s.ended:
-	case <-time.After(finishTimeout):
-	}
+	wakeup.WaitAtMost(finishTimeout, s.ended)
 }

@@ -83,11 +83,8 @@ func (s *Sharer) Run(ctx context.Context) {
 		} else if busy {
 			continue
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, s.wake, quiet.C) {
 			return
-		case <-s.wake:
-		case <-quiet.C:
 		}
 	}
 }
@@ -195,10 +192,8 @@ func (s *Sharer) sendUpdates(ctx context.Context, c net.Conn, f *follower) {
 				return // the reading side reports the error, after the last flows
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, f.wake) {
 			return
-		case <-f.wake:
 		}
 	}
 }

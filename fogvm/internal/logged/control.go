@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/framing"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/disklog"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Each call has a connection of its own, with one request and one reply. After the reply to opFeed,
@@ -125,12 +126,10 @@ func (d *Disks) awaitFeed(ctx context.Context, req request) error {
 	if !isLast {
 		return errors.New("a later stream to the same node has replaced this one")
 	}
-	select {
-	case <-f.done:
-		return f.err
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, f.done) {
 		return ctx.Err()
 	}
+	return f.err
 }
 
 // Remote is the disklog.Control of Disks in another process. Its value opens a connection that

@@ -106,13 +106,8 @@ func (r *Relay) updateLinks(start starter) {
 }
 
 func (r *Relay) keepExchanging(ctx context.Context, node stmt.Key, l *link) {
-	for pause := exchangeInterval; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-l.wake:
-		case <-time.After(pause - minExchangePause):
-		}
+	pause := exchangeInterval
+	for wakeup.WaitEither(ctx, l.wake, time.After(pause-minExchangePause)) {
 		r.mu.Lock()
 		instances := slices.Sorted(maps.Keys(l.told))
 		r.mu.Unlock()

@@ -154,10 +154,8 @@ func (r *Relay) Run(ctx context.Context) error {
 	for {
 		r.updateSessions(start)
 		r.updateLinks(start)
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, r.kick) {
 			return nil
-		case <-r.kick:
 		}
 	}
 }

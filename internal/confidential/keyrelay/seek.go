@@ -51,11 +51,8 @@ func (s *session) seekKeys(ctx context.Context) {
 		if len(lacking) > 0 && !wakeup.Sleep(ctx, minPoll) { // another node decides how often retry fires
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, s.retry, again) {
 			return
-		case <-s.retry:
-		case <-again:
 		}
 	}
 }

@@ -111,12 +111,10 @@ func (r refusal) Error() string { return fmt.Sprintf("the guest refuses: %.200q"
 func (s *session) call(ctx context.Context, c custody.Call) (custody.Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	select {
-	case s.turn <- struct{}{}:
-		defer func() { <-s.turn }()
-	case <-ctx.Done():
+	if !wakeup.Put(ctx, s.turn, struct{}{}) {
 		return custody.Reply{}, ctx.Err()
 	}
+	defer func() { <-s.turn }()
 	reply, err := s.guest.Call(ctx, c)
 	if err != nil {
 		wakeup.Send(s.wake) // the guest may have handled the call
@@ -189,11 +187,8 @@ func (s *session) tend(ctx context.Context) {
 		} else {
 			next = time.After(time.Until(due))
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, s.wake, next) {
 			return
-		case <-s.wake:
-		case <-next:
 		}
 	}
 }

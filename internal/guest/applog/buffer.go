@@ -77,10 +77,8 @@ func (r *Buffer) CopyTo(ctx context.Context, w io.Writer) error {
 		if !empty {
 			continue
 		}
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, r.wake) {
 			return nil
-		case <-r.wake:
 		}
 	}
 }

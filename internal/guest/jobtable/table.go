@@ -52,11 +52,7 @@ func (t *Table) Serve(ctx context.Context, req guestwire.ExecRequest, stream net
 	answer, run := t.findRun(call, start)
 	if run != nil {
 		if call.Verb == guestwire.JobWait {
-			select {
-			case <-run.ended:
-			case <-gone:
-			case <-ctx.Done():
-			}
+			wakeup.WaitEither(ctx, run.ended, gone)
 		}
 		answer = run.describe()
 	}

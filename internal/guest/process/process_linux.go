@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Reaper starts children and reaps all of them, including the orphans that process 1 inherits.
@@ -40,10 +41,8 @@ func (p *Reaper) Run(ctx context.Context) {
 	defer signal.Stop(sigs)
 	for {
 		p.reapChildren()
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, sigs) {
 			return
-		case <-sigs:
 		}
 	}
 }
@@ -187,10 +186,7 @@ func CopyOutput(w io.Writer, r *os.File, limit time.Duration) (finish func() str
 		_, _ = io.Copy(io.MultiWriter(w, tail), r)
 	}()
 	return func() string {
-		select {
-		case <-copied:
-		case <-time.After(limit):
-		}
+		wakeup.WaitAtMost(limit, copied)
 		r.Close()
 		<-copied
 		return tail.String()

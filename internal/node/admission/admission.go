@@ -306,10 +306,8 @@ const answerTimeout = 5 * time.Second
 // LeaveToTwin ends all connections once this node has yielded, because traffic to its key is meant
 // for the twin. Admission refuses new connections.
 func (a *Admission) LeaveToTwin(ctx context.Context, answerTwin func(context.Context) error, c Connections, log *slog.Logger) {
-	select {
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, a.cfg.YieldedToTwin) {
 		return
-	case <-a.cfg.YieldedToTwin:
 	}
 	actx, cancel := context.WithTimeout(ctx, answerTimeout)
 	if err := answerTwin(actx); err != nil {

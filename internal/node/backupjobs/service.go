@@ -140,11 +140,8 @@ func (s *Service) Run(ctx context.Context) error {
 			again = time.After(wait)
 		}
 		s.saveRecords()
-		select {
-		case <-ctx.Done():
+		if !wakeup.WaitEither(ctx, s.wake, again) {
 			return nil
-		case <-s.wake:
-		case <-again:
 		}
 	}
 }

@@ -138,9 +138,7 @@ func scopeOwner(n crdt.Node) stmt.Key {
 // run serves DNS and configures the host's resolver until ctx ends. Everything else works without
 // names, so errors only go to the log and to doctor.
 func (n *meshNames) run(ctx context.Context, dead func() map[stmt.Key]time.Duration) error {
-	select {
-	case <-n.linked:
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, n.linked) {
 		return nil
 	}
 	var open []dnsSockets

@@ -115,9 +115,7 @@ func (s *guestStations) run(ctx context.Context) {
 		if view != nil {
 			s.syncGuests(ctx, view, links, &running)
 		}
-		select {
-		case <-pace.C:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, pace.C) {
 			return
 		}
 	}
@@ -268,10 +266,7 @@ func newGuestLink(id string, key wgtypes.Key, s *guestStations) *guestLink {
 
 // deliverDatagram implements [carrier.Station.Deliver].
 func (l *guestLink) deliverDatagram(b []byte, from netip.AddrPort) {
-	select {
-	case l.out <- inboundDatagram{slices.Clone(b), from}:
-	default:
-	}
+	wakeup.TryPut(l.out, inboundDatagram{slices.Clone(b), from})
 }
 
 func (l *guestLink) setLocations(where []peerLocation) {

@@ -102,9 +102,7 @@ func (l *guestLink) sendStatements(ctx context.Context, stream net.Conn) error {
 			l.s.log.Info("mesh: a guest refuses a statement", "vm", l.id, "refused", report.Refused, "reason", problem)
 		}
 		wakeup.Sleep(ctx, statementsPause)
-		select {
-		case <-l.bundleChanged:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, l.bundleChanged) {
 			return nil
 		}
 	}

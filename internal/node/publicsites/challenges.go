@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/siteurls"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // ProtoProof lets an ingress fetch the answer to an ACME challenge from the ingress that ordered
@@ -141,12 +142,10 @@ func memberNodes(v *crdt.View) []crdt.Node {
 // handleStream answers nodes of the network. The answers are not secret.
 func (p *challengeExchange) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
-	select {
-	case p.semaphore <- struct{}{}:
-		defer func() { <-p.semaphore }()
-	default:
+	if !wakeup.TryPut(p.semaphore, struct{}{}) {
 		return
 	}
+	defer func() { <-p.semaphore }()
 	k, err := reconcile.KeyOf(from)
 	if err != nil || !slices.ContainsFunc(p.nodes(), func(n crdt.Node) bool { return n.Key == k }) {
 		return

@@ -100,9 +100,7 @@ func (n *siteNames) awaitRoutes(ctx context.Context, id string, generation uint6
 		if spec.Generation >= generation && r.proofs >= proofs {
 			return r, spec.Generation
 		}
-		select {
-		case <-r.replaced:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, r.replaced) {
 			return r, spec.Generation
 		}
 	}

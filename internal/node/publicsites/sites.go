@@ -170,11 +170,8 @@ func (s *Server) Run(ctx context.Context, views <-chan *crdt.View, takenOut, yie
 	g.Go(func() error { s.names.prover.Run(running); return nil })
 	g.Go(func() error { s.syncRoutes(running, views); return nil })
 	g.Go(func() error {
-		select {
-		case <-running.Done():
+		if !wakeup.WaitEither(running, takenOut, yieldedToTwin) {
 			return nil
-		case <-takenOut:
-		case <-yieldedToTwin:
 		}
 		s.cfg.Logger.Warn("this node has left its network and no longer serves any site or port")
 		end()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/fair"
 )
 
@@ -86,9 +87,7 @@ func (l *PeerListener) HandleStream(ctx context.Context, from peer.ID, c net.Con
 	if !l.Push(s) {
 		return
 	}
-	select {
-	case <-s.closed:
-	case <-ctx.Done():
+	if !wakeup.Wait(ctx, s.closed) {
 		return
 	}
 	switch {

@@ -157,10 +157,7 @@ func (p *Prover) Recheck(ctx context.Context, host string) {
 	ended := h.ended
 	p.mu.Unlock()
 	wakeup.Send(p.wake)
-	select {
-	case <-ended:
-	case <-ctx.Done():
-	}
+	wakeup.Wait(ctx, ended)
 }
 
 // Run checks hosts until ctx ends.
@@ -169,9 +166,7 @@ func (p *Prover) Run(ctx context.Context) {
 	defer running.Wait()
 	slots := make(chan struct{}, maxChecks)
 	for ctx.Err() == nil {
-		select {
-		case slots <- struct{}{}:
-		case <-ctx.Done():
+		if !wakeup.Put(ctx, slots, struct{}{}) {
 			return
 		}
 		host, h, pause := p.claimNext()
@@ -185,11 +180,7 @@ func (p *Prover) Run(ctx context.Context) {
 			continue
 		}
 		<-slots
-		select {
-		case <-ctx.Done():
-		case <-p.wake:
-		case <-time.After(pause):
-		}
+		wakeup.WaitEither(ctx, p.wake, time.After(pause))
 	}
 }
 

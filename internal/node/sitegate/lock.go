@@ -11,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Limits on wrong passwords: a burst, and then one per interval. A client that has sent the right password
@@ -62,7 +63,7 @@ func (l *lock) judge(r *http.Request) verdict {
 		return unverifiable
 	case !given:
 		return challenged
-	case !acquire(r.Context(), l.turn):
+	case !wakeup.Put(r.Context(), l.turn, struct{}{}):
 		return throttled
 	}
 	defer func() { <-l.turn }()
@@ -91,7 +92,7 @@ func (l *lock) accepts(ctx context.Context, user, password string) bool {
 	if l.right != nil {
 		return subtle.ConstantTimeCompare(sum[:], l.right) == 1
 	}
-	if !acquire(ctx, l.hashing) {
+	if !wakeup.Put(ctx, l.hashing, struct{}{}) {
 		return false
 	}
 	defer func() { <-l.hashing }()
@@ -126,13 +127,4 @@ func clientOf(r *http.Request) netip.Prefix {
 	}
 	a = a.Unmap().WithZone("")
 	return netip.PrefixFrom(a, min(a.BitLen(), 64)).Masked()
-}
-
-func acquire(ctx context.Context, token chan<- struct{}) bool {
-	select {
-	case token <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }

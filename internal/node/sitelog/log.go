@@ -95,11 +95,7 @@ func (l *Log) Run(ctx context.Context) {
 	tick := time.NewTicker(flushInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-tick.C:
-		case <-l.wake:
-		}
+		wakeup.WaitEither(ctx, tick.C, l.wake)
 		l.Flush()
 	}
 }

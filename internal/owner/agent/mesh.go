@@ -315,9 +315,7 @@ func (m *Mesh) lookupPeer(ctx context.Context, t Target) (Peer, error) {
 func (m *Mesh) Refresh(ctx context.Context) error {
 	// The first of the two rounds may have started before this call.
 	for range 2 {
-		select {
-		case m.refreshRequests <- struct{}{}:
-		case <-ctx.Done():
+		if !wakeup.Put(ctx, m.refreshRequests, struct{}{}) {
 			return ctx.Err()
 		}
 	}
@@ -408,10 +406,7 @@ func (m *Mesh) pingUntilAnswered(ctx context.Context, at netip.Addr) (echoes int
 		echoes++
 		asking.Go(func() {
 			err := m.pingOnce(ctx, at)
-			select {
-			case answered <- err:
-			default: // one result is enough
-			}
+			wakeup.TryPut(answered, err) // one result is enough
 		})
 		select {
 		case err := <-answered:

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg"
 )
 
@@ -106,10 +107,7 @@ func (m *Mesh) silentPeers(have []wg.Status) map[wg.Key]bool {
 }
 
 func (m *Mesh) scheduleRetry(p Peer) {
-	select {
-	case m.retry <- p:
-	default: // enough retries are queued
-	}
+	wakeup.TryPut(m.retry, p) // unless enough retries are queued
 }
 
 // recordPingResult updates the peer's silence after an attempt with the given number of pings.

@@ -23,6 +23,8 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/icmp"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 	"gvisor.dev/gvisor/pkg/waiter"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // userStack is a TCP/IP stack in this process, and the tun.Device that connects it to WireGuard.
@@ -123,11 +125,9 @@ func (s *userStack) dial(ctx context.Context, to netip.AddrPort) (*gonet.TCPConn
 	defer queue.EventUnregister(&entry)
 	failed = ep.Connect(at)
 	if _, started := failed.(*tcpip.ErrConnectStarted); started {
-		select {
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, writable) {
 			ep.Close()
 			return nil, ctx.Err()
-		case <-writable:
 		}
 		failed = ep.LastError()
 	}

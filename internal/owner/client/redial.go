@@ -96,12 +96,10 @@ func (r *Redialer) use(ctx context.Context, f func(*connection) error) error {
 }
 
 func (r *Redialer) acquire(ctx context.Context) (*connection, error) {
-	select {
-	case r.turn <- struct{}{}:
-		defer func() { <-r.turn }()
-	case <-ctx.Done():
+	if !wakeup.Put(ctx, r.turn, struct{}{}) {
 		return nil, ctx.Err()
 	}
+	defer func() { <-r.turn }()
 	if err := r.lifetime.Err(); err != nil {
 		return nil, err
 	}
@@ -168,11 +166,8 @@ func (r *Redialer) watch(c *connection) {
 		if err != nil || useSocket {
 			return
 		}
-		select {
-		case <-r.lifetime.Done():
+		if !wakeup.WaitEither(r.lifetime, c.probe, time.After(probePause)) {
 			return
-		case <-c.probe:
-		case <-time.After(probePause):
 		}
 	}
 }

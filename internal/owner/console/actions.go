@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // An action outlives its page. Another open page takes it over, or else the next that opens,
@@ -58,12 +59,10 @@ func (a *action) replay(open context.Context, page *socket) (ended bool) {
 				return err == nil
 			}
 		}
-		select {
-		case <-open.Done():
+		if !wakeup.Wait(open, changed) {
 			return false
-		case <-changed:
-			frames, n, changed = a.since(n)
 		}
+		frames, n, changed = a.since(n)
 	}
 }
 
@@ -120,10 +119,8 @@ func (c *Console) followAbandoned(w http.ResponseWriter, r *http.Request, s *ses
 			if page.send(Frame{Result: n}) != nil { // the page is gone
 				return
 			}
-			select {
-			case <-open.Done():
+			if !wakeup.Wait(open, changed) {
 				return
-			case <-changed:
 			}
 		}
 	})

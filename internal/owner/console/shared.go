@@ -70,10 +70,8 @@ func (c *Console) serveShared(s *sharedStream) func(http.ResponseWriter, *http.R
 				if f != nil && (page.send(*f) != nil || f.Done) { // an error means that the page is gone
 					return
 				}
-				select {
-				case <-open.Done():
+				if !wakeup.Wait(open, changed) {
 					return
-				case <-changed:
 				}
 			}
 		})

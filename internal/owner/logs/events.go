@@ -259,26 +259,20 @@ func (p *eventReader) follow(ctx context.Context, o api.HistoryOptions) error {
 				if !p.wants(i, e) {
 					return nil
 				}
-				select {
-				case events <- e:
-					return nil
-				case <-ctx.Done():
+				if !wakeup.Put(ctx, events, e) {
 					return ctx.Err()
 				}
+				return nil
 			})
 		})
 	}
 	g.Go(func() error {
-		for {
-			select {
-			case <-ctx.Done():
-				return ctx.Err()
-			case e := <-events:
-				if err := p.deliverOnce(e); err != nil {
-					return err
-				}
+		for e := range wakeup.Values(ctx, events) {
+			if err := p.deliverOnce(e); err != nil {
+				return err
 			}
 		}
+		return ctx.Err()
 	})
 	return g.Wait()
 }

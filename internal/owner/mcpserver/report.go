@@ -10,6 +10,7 @@ import (
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
 	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -64,10 +65,7 @@ func (r *report) observe(e progress.Event) {
 	case progress.TypeWarning, progress.TypeDiagnostic:
 		r.addNotes("warning: " + r.agent.render(e.Message()))
 	}
-	select {
-	case r.news <- e.Text:
-	default: // the client is slow, or has not asked
-	}
+	wakeup.TryPut(r.news, e.Text) // the client may be slow, or may not have asked
 }
 
 func (r *report) addNotes(texts ...string) {

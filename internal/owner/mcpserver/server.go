@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -107,11 +108,8 @@ func (s *Server) Run(ctx context.Context, t mcp.Transport) error {
 	following.Go(func() {
 		for {
 			s.readRights(s.stopping)
-			select {
-			case <-s.stopping.Done():
+			if !wakeup.WaitEither(s.stopping, s.recheck, time.After(rightsInterval)) {
 				return
-			case <-s.recheck:
-			case <-time.After(rightsInterval):
 			}
 		}
 	})

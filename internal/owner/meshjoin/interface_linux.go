@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/internal/owner/agent"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/whole"
 	"github.com/formthefog/formation/wg/dns"
 	"github.com/formthefog/formation/wg/embedded"
@@ -148,12 +149,7 @@ func (n *meshInterface) bringUp(ctx context.Context, g *errgroup.Group, service 
 // followPeers also runs after a failed request to a node. A route that was set before the machine
 // had its network may be the reason for the failure.
 func (n *meshInterface) followPeers(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-n.mesh.PeersChanged():
-		}
+	for wakeup.Wait(ctx, n.mesh.PeersChanged()) {
 		if err := n.applyRoutes(); err != nil {
 			n.log.Warn("cannot update the mesh routes", "err", err)
 		}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -113,9 +114,7 @@ func sendLines(ctx context.Context, e *eventWriter, src iter.Seq2[LogLine, error
 				if err != nil {
 					return err
 				}
-				select {
-				case lines <- l:
-				case <-ctx.Done():
+				if !wakeup.Put(ctx, lines, l) {
 					return nil
 				}
 			}

@@ -9,6 +9,7 @@ import (
 	"net/url"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Revision changes whenever an instance's spec or one of its secrets does.
@@ -32,9 +33,7 @@ func (s *server) lockRevision(r *http.Request) (unlock func(), err error) {
 		if !isBusy {
 			break
 		}
-		select {
-		case <-other.(chan struct{}):
-		case <-r.Context().Done():
+		if !wakeup.Wait(r.Context(), other.(chan struct{})) {
 			return nil, r.Context().Err()
 		}
 	}

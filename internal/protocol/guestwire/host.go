@@ -11,6 +11,7 @@ import (
 
 	"github.com/hashicorp/yamux"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -125,10 +126,7 @@ const ReportInterval = 250 * time.Millisecond
 func throttleReports(latest <-chan Status, over <-chan struct{}, do func(Status)) {
 	for s := range latest {
 		do(s)
-		select {
-		case <-time.After(ReportInterval):
-		case <-over:
-		}
+		wakeup.WaitAtMost(ReportInterval, over)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/yamux"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -103,14 +104,9 @@ func serveControl(ctx context.Context, stream net.Conn, info Info, statuses <-ch
 	defer writer.Wait()
 	defer cancel()
 	writer.Go(func() {
-		for {
-			select {
-			case <-ctx.Done():
+		for s := range wakeup.Values(ctx, statuses) {
+			if err := WriteJSON(stream, toHost{Status: &s}); err != nil {
 				return
-			case s := <-statuses:
-				if err := WriteJSON(stream, toHost{Status: &s}); err != nil {
-					return
-				}
 			}
 		}
 	})

@@ -1,6 +1,10 @@
 package copies
 
-import "context"
+import (
+	"context"
+
+	"github.com/formthefog/formation/internal/wakeup"
+)
 
 // yieldingLock is a mutex that a stream gives up as soon as somebody else wants it.
 type yieldingLock struct {
@@ -32,10 +36,8 @@ func (l yieldingLock) runUntilWanted(ctx context.Context, stream func(context.Co
 	watched := make(chan struct{})
 	go func() {
 		defer close(watched)
-		select {
-		case <-l.wanted:
+		if wakeup.Wait(ctx, l.wanted) {
 			cancel()
-		case <-ctx.Done():
 		}
 	}()
 	defer func() { cancel(); <-watched }()

@@ -74,10 +74,7 @@ func (s *Service) Run(ctx context.Context) error {
 			}
 		}
 		s.mu.Unlock()
-		select {
-		case <-ctx.Done():
-		case <-s.added:
-		}
+		wakeup.Wait(ctx, s.added)
 	}
 	s.mu.Lock()
 	s.end()

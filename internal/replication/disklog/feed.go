@@ -181,10 +181,7 @@ func (f *feed) pace(n int) error {
 	}
 	until := time.Now().Add(f.limiter.ReserveN(time.Now(), n).Delay())
 	for time.Now().Before(until) {
-		select {
-		case <-time.After(min(time.Until(until), heartbeat-time.Since(f.lastSent))):
-		case <-f.ctx.Done():
-		}
+		wakeup.Sleep(f.ctx, min(time.Until(until), heartbeat-time.Since(f.lastSent)))
 		if err := f.keepAlive(); err != nil {
 			return err
 		}
@@ -252,11 +249,7 @@ func (f *feed) gatherCommits() {
 	isSpare := f.isSpare
 	f.l.mu.Unlock()
 	if pause := spareEvery - time.Since(f.lastSent); isSpare && pause > 0 {
-		select {
-		case <-time.After(pause):
-		case <-f.needed:
-		case <-f.ctx.Done():
-		}
+		wakeup.WaitEither(f.ctx, time.After(pause), f.needed)
 	}
 }
 

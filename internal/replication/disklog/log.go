@@ -11,6 +11,7 @@ import (
 	"time"
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Control is the part of a Log that the node's service uses: directly at rest, and else over the
@@ -65,12 +66,7 @@ func (t turn) release() { <-t }
 
 // takeWithin reports false if ctx ends first.
 func (t turn) takeWithin(ctx context.Context) bool {
-	select {
-	case t <- struct{}{}:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return wakeup.Put(ctx, t, struct{}{})
 }
 
 // Log is the holder's copy while it accepts writes. Its methods may be called concurrently.

@@ -85,9 +85,7 @@ func (s *sender) receive(onAck func(rules.Position) error) error {
 			}
 		case kindWelcome, kindReply:
 			buf = nil
-			select {
-			case s.replies <- f:
-			case <-s.ctx.Done():
+			if !wakeup.Put(s.ctx, s.replies, f) {
 				return context.Cause(s.ctx)
 			}
 		case kindRefusal:
@@ -109,10 +107,7 @@ func (s *sender) Write(p []byte) (int, error) {
 	s.lastSent = time.Now()
 	s.wrote.Store(int64(s.lastSent.Sub(s.began)))
 	if err != nil {
-		select {
-		case <-s.done:
-		case <-time.After(heartbeat):
-		}
+		wakeup.WaitAtMost(heartbeat, s.done)
 	}
 	return n, err
 }

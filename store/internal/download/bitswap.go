@@ -183,10 +183,7 @@ func (t *transfer) fetchWantList(ctx context.Context, ses exchange.Fetcher, batc
 			if err != nil {
 				return err
 			}
-			select {
-			case t.written <- writtenLeaf{part: part, leaf: l.leaf, data: b.RawData()}:
-			case <-ctx.Done():
-			}
+			wakeup.Put(ctx, t.written, writtenLeaf{part: part, leaf: l.leaf, data: b.RawData()})
 			if added {
 				t.countLeaf(receivedLeaf{seg: l.seg, leaf: l.leaf})
 			}

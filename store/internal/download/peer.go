@@ -282,14 +282,12 @@ func (r *leafReader) receiveLeaf(ctx context.Context, data []byte) error {
 		r.transfer.settleLeaves(r.peer, a, 1)
 		return r.recordRefusal(a.seg, leaf)
 	}
-	select {
-	case r.transfer.received <- receivedLeaf{from: r.peer, request: a, seg: a.seg, leaf: leaf, data: data, fail: r.fail}:
-		r.expectNextLeaf()
-		return nil
-	case <-ctx.Done():
+	if !wakeup.Put(ctx, r.transfer.received, receivedLeaf{from: r.peer, request: a, seg: a.seg, leaf: leaf, data: data, fail: r.fail}) {
 		r.transfer.releaseBuffer(buf)
 		return ctx.Err()
 	}
+	r.expectNextLeaf()
+	return nil
 }
 
 // recordRefusal records a leaf that the peer announced but did not send.

@@ -117,10 +117,7 @@ func (j *Job) Transfer(parent context.Context, parts []*Part, first *FirstPeer, 
 		return t.finishParts(ctx, finish)
 	}))
 	group.Go(func() error {
-		select {
-		case <-t.allWritten:
-		case <-ctx.Done():
-		}
+		wakeup.Wait(ctx, t.allWritten)
 		stop()
 		return nil
 	})
@@ -202,20 +199,16 @@ type writtenLeaf struct {
 // hashFiles advances the whole-file hashes in parallel with the writes. Leaves that arrive in file
 // order are hashed from memory.
 func (t *transfer) hashFiles(ctx context.Context) error {
-	for {
-		select {
-		case l := <-t.written:
-			err := l.part.tryAdvanceHash(l.leaf, l.data)
-			if l.pooled {
-				t.releaseBuffer(l.data)
-			}
-			if err != nil {
-				return err
-			}
-		case <-ctx.Done():
-			return nil
+	for l := range wakeup.Values(ctx, t.written) {
+		err := l.part.tryAdvanceHash(l.leaf, l.data)
+		if l.pooled {
+			t.releaseBuffer(l.data)
+		}
+		if err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // countLeaf updates the progress and the schedule after a new leaf was written.
@@ -328,14 +321,12 @@ func (t *transfer) superviseSources(ctx context.Context) error {
 	for {
 		if time.Since(looked) > t.job.Stall {
 			looked = time.Now()
-			select {
-			case searching <- struct{}{}:
+			if wakeup.TryPut(searching, struct{}{}) {
 				t.group.Go(func() error {
 					defer func() { <-searching }()
 					t.findProviders(ctx)
 					return nil
 				})
-			default:
 			}
 		}
 		for _, p := range t.job.NamedPeers() { // a later caller may have named more peers
@@ -353,9 +344,7 @@ func (t *transfer) superviseSources(ctx context.Context) error {
 			bitswapping = true
 			t.group.Go(func() error { return t.runBitswap(ctx) })
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
+		if !wakeup.Wait(ctx, tick.C) {
 			return nil
 		}
 	}

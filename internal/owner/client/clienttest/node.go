@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -87,10 +88,7 @@ func NewNode(t *testing.T) *Node {
 	must(t, err)
 	streams := streamListener{make(chan net.Conn), t.Context()}
 	peers.Handle(api.Proto, func(ctx context.Context, _ peer.ID, c net.Conn) {
-		select {
-		case streams.conns <- c:
-		case <-ctx.Done():
-		}
+		wakeup.Put(ctx, streams.conns, c)
 	})
 	ended := make(chan error, 1)
 	go func() { ended <- peers.Run(t.Context()) }()

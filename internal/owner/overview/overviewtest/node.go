@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/siteurls"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // node is the answering node: a state in memory, and the nodes that it takes for dead.
@@ -85,14 +86,8 @@ func (n *node) Watch(ctx context.Context) <-chan *crdt.View {
 			n.mu.Lock()
 			v, changed := n.state.View(), n.changed
 			n.mu.Unlock()
-			select {
-			case out <- v:
-			case <-ctx.Done():
-			}
-			select {
-			case <-changed:
-			case <-ctx.Done():
-			}
+			wakeup.Put(ctx, out, v)
+			wakeup.Wait(ctx, changed)
 		}
 	}()
 	return out

@@ -16,6 +16,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -70,14 +71,12 @@ func (f forwarder) answer(q *dns.Msg, network string) *dns.Msg {
 		denial.RecursionAvailable = true
 		return denial
 	}
-	select {
-	case f.slots <- struct{}{}:
+	if wakeup.TryPut(f.slots, struct{}{}) {
 		defer func() { <-f.slots }()
 		if r, err := f.askHost(q, network); err == nil {
 			r.Compress = true
 			return r
 		}
-	default:
 	}
 	return new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // TerminalRequest is form exec -it.
@@ -35,16 +36,8 @@ func runTerminal(ctx context.Context, c *client.Client, r TerminalRequest, scree
 	defer cancel()
 	sizes := make(chan guestwire.WindowSize)
 	go func() {
-		for {
-			select {
-			case size := <-screen.Resized:
-				select {
-				case sizes <- windowSize(size):
-				case <-ctx.Done():
-				}
-			case <-ctx.Done():
-				return
-			}
+		for size := range wakeup.Values(ctx, screen.Resized) {
+			wakeup.Put(ctx, sizes, windowSize(size))
 		}
 	}()
 	code, err := guests.RunCommand(ctx, c, i, replicaOf(i, &r.Slot), guests.Command{
