@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -326,13 +327,8 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	}
 	m.mu.Unlock()
 	for {
-		busy := 0
 		m.mu.Lock()
-		for _, w := range m.allWorkers() {
-			if w.currentVM() != nil || w.currentStatus().Phase != Stopped {
-				busy++
-			}
-		}
+		busy := lists.Count(m.allWorkers(), func(w *worker) bool { return w.currentVM() != nil || w.currentStatus().Phase != Stopped })
 		m.mu.Unlock()
 		if busy == 0 {
 			return nil

@@ -8,6 +8,8 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 const (
@@ -211,13 +213,8 @@ func (b *addressBook) addJitter(d time.Duration) time.Duration {
 	return d/2 + time.Duration(b.rng.Int64N(int64(d)+1))
 }
 
-func (b *addressBook) countConnected() (n int) {
-	for _, e := range b.entries {
-		if e.connected {
-			n++
-		}
-	}
-	return n
+func (b *addressBook) countConnected() int {
+	return lists.CountValues(b.entries, func(e *bookEntry) bool { return e.connected })
 }
 
 // planDials returns the peers to dial now, and marks them as being dialled. wake is when to call it

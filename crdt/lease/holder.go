@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Ask is a request to be sent to one voter.
@@ -107,7 +108,7 @@ func (h *Holder) Answer(now time.Duration, from stmt.Key, nonce uint64, a Answer
 	if a.Granted {
 		h.last[from] = nonce
 	}
-	granted := h.countAnswers(func(a Answer) bool { return a.Granted })
+	granted := lists.CountValues(h.answers, func(a Answer) bool { return a.Granted })
 	switch {
 	case 2*granted > len(h.voters):
 		h.endRound()
@@ -118,16 +119,6 @@ func (h *Holder) Answer(now time.Duration, from stmt.Key, nonce uint64, a Answer
 		return h.giveUp(now)
 	}
 	return nil
-}
-
-// countAnswers counts the answers of this round that match.
-func (h *Holder) countAnswers(matches func(Answer) bool) (n int) {
-	for _, a := range h.answers {
-		if matches(a) {
-			n++
-		}
-	}
-	return n
 }
 
 // endRound closes a round, and keeps its answers until the next round has ended.
@@ -161,7 +152,7 @@ func (h *Holder) surelyStopped(now time.Duration) bool {
 }
 
 func (h *Holder) isContended() bool {
-	return h.countAnswers(func(a Answer) bool { return a.Busy }) > 0
+	return lists.CountValues(h.answers, func(a Answer) bool { return a.Busy }) > 0
 }
 
 // backoffFactor returns 0 to 15, as a hash of the holder and the round.
@@ -188,7 +179,7 @@ func (h *Holder) Release() []Ask {
 // Outdated reports whether a voter knows a later claim on the slot, and has promised its vote to
 // nobody.
 func (h *Holder) Outdated() bool {
-	return h.countAnswers(func(a Answer) bool { return a.Later }) > 0
+	return lists.CountValues(h.answers, func(a Answer) bool { return a.Later }) > 0
 }
 
 // Missing describes how many voters granted in the last finished round, and the first refusal. It

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // watchClosely has p probed every Interval, until it answers or is dead.
@@ -58,12 +59,7 @@ func (d *Detector) isDoubting(now time.Duration) bool {
 	if d.contact > 0 && now-d.contact <= d.cfg.Timeout+d.cfg.Interval {
 		return false
 	}
-	failing := 0
-	for _, p := range d.watched {
-		if p.failed > 0 {
-			failing++
-		}
-	}
+	failing := lists.Count(d.watched, func(p *peer) bool { return p.failed > 0 })
 	return failing > 1
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
@@ -317,12 +318,8 @@ func (v *SecretStore) Run(ctx context.Context) error {
 func (v *SecretStore) startDueFetches(ctx context.Context, asks *sync.WaitGroup) (wait time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	now, busy := v.cfg.Now(), 0
-	for _, q := range v.fetches {
-		if q.running {
-			busy++
-		}
-	}
+	now := v.cfg.Now()
+	busy := lists.CountValues(v.fetches, func(q *secretFetch) bool { return q.running })
 	for _, id := range slices.Sorted(maps.Keys(v.fetches)) {
 		q := v.fetches[id]
 		switch {

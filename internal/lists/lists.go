@@ -40,5 +40,33 @@ func Unique[T comparable](list []T) (out []T) {
 	return out
 }
 
+// Count returns how many items match.
+func Count[T any](list []T, matches func(T) bool) (n int) {
+	for _, item := range list {
+		if matches(item) {
+			n++
+		}
+	}
+	return n
+}
+
+// CountValues is Count for the values of a map.
+func CountValues[K comparable, V any](m map[K]V, matches func(V) bool) (n int) {
+	for _, value := range m { // any order: counting
+		if matches(value) {
+			n++
+		}
+	}
+	return n
+}
+
+// Sum adds up the result of f for each item.
+func Sum[T any, N int | int64 | uint64](list []T, f func(T) N) (sum N) {
+	for _, item := range list {
+		sum += f(item)
+	}
+	return sum
+}
+
 // OrEmpty returns a copy that is never nil, so that JSON shows [] instead of null.
 func OrEmpty[T any](list []T) []T { return append([]T{}, list...) }

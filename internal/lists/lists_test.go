@@ -15,3 +15,11 @@ func TestListsKeepTheirOrder(t *testing.T) {
 		t.Error("only OrEmpty returns an empty list that is not nil")
 	}
 }
+
+func TestItemsAreCountedAndSummed(t *testing.T) {
+	isOdd := func(n int) bool { return n%2 == 1 }
+	list, byName := []int{3, 2, 3}, map[string]int{"a": 1, "b": 2}
+	if got := fmt.Sprint(Count(list, isOdd), CountValues(byName, isOdd), Sum(list, func(n int) int { return n * n })); got != "2 1 22" {
+		t.Error(got)
+	}
+}

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // stateWorld creates the statements of a private network. Its keys are deterministic, so that child
@@ -177,9 +178,6 @@ func logStatements(dir string) (raws [][]byte, err error) {
 	return raws, nil
 }
 
-func totalBytes(raws [][]byte) (n int) {
-	for _, raw := range raws {
-		n += len(raw)
-	}
-	return n
+func totalBytes(raws [][]byte) int {
+	return lists.Sum(raws, func(raw []byte) int { return len(raw) })
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // checks is the state of the invariant checks, and their counters.
@@ -82,12 +83,7 @@ func (s *Sim) TakeoverPeak() int {
 	peak := 0
 	for _, ts := range s.checks.perNode { // any order: the highest
 		for i, end := range ts {
-			n := 0
-			for _, t := range ts[:i+1] {
-				if end-t < time.Minute {
-					n++
-				}
-			}
+			n := lists.Count(ts[:i+1], func(t time.Duration) bool { return end-t < time.Minute })
 			peak = max(peak, n)
 		}
 	}

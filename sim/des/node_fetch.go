@@ -118,12 +118,7 @@ func (n *node) setWantedPacks(want, keep []string) {
 }
 
 func (n *node) startDueFetches() {
-	open := 0
-	for _, p := range n.packs { // any order: counting
-		if p.download != nil {
-			open++
-		}
-	}
+	open := lists.CountValues(n.packs, func(p *pack) bool { return p.download != nil })
 	for _, name := range n.wanted {
 		p := n.packs[name]
 		switch {

@@ -121,7 +121,7 @@ func (g *Mesh) pruneMesh(now time.Duration, n *router) {
 	outbound := func(p int32) bool {
 		return slices.ContainsFunc(n.conns, func(c conn) bool { return c.peer == p && c.outbound })
 	}
-	if len(lists.Filter(list[:g.D], outbound)) < g.Dout {
+	if lists.Count(list[:g.D], outbound) < g.Dout {
 		// Move the required number of outbound peers to the front.
 		front := lists.Filter(list, outbound)
 		front = front[:min(len(front), g.Dout)]

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
 )
 
@@ -115,10 +116,7 @@ func (p *Plan) addSteps(at time.Duration, a Action, rng *rand.Rand) {
 }
 
 func drawChoice(from []Choice, rng *rand.Rand) Action {
-	total := 0
-	for _, c := range from {
-		total += max(1, c.Weight)
-	}
+	total := lists.Sum(from, func(c Choice) int { return max(1, c.Weight) })
 	n := rng.IntN(total)
 	for _, c := range from {
 		if n -= max(1, c.Weight); n < 0 {

@@ -6,6 +6,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Limits of volumes.
@@ -33,11 +35,8 @@ func (v Volume) String() string {
 func (v Volume) Folder() string { return url.PathEscape(v.Path) }
 
 // VolumeBytes returns the size of the volume disk, or 0 without volumes.
-func (s Settings) VolumeBytes() (sum uint64) {
-	for _, v := range s.Volumes {
-		sum += v.Bytes
-	}
-	return sum
+func (s Settings) VolumeBytes() uint64 {
+	return lists.Sum(s.Volumes, func(v Volume) uint64 { return v.Bytes })
 }
 
 // systemFolders belong to the guest system or its packages. A volume there would hide the files

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // A budget limits the memory that one member's statements take on every node. The statements have a
@@ -149,11 +150,7 @@ func (s *State) enforceBudget(key stmt.Key, fresh stmt.ID) {
 func (s Local) Usage(key stmt.Key) uint64 { return s.usage(key) }
 
 func (s *State) usage(key stmt.Key) uint64 {
-	used := s.fixedCost(key)
-	for _, c := range s.chargesOf(key) {
-		used += c.cost
-	}
-	return used
+	return s.fixedCost(key) + lists.Sum(s.chargesOf(key), func(c charge) uint64 { return c.cost })
 }
 
 // CheckRoom returns a *BudgetError unless all of sts fit in their members' budgets together. It keeps
@@ -203,7 +200,7 @@ func (s *State) claimRoom(node stmt.Key) int {
 	if budget == 0 {
 		return math.MaxInt
 	}
-	return ClaimsWithin(budget) - countMatches(slices.Values(s.byNode.get(node)), func(c *claimReg) bool { return !c.isTombstone() })
+	return ClaimsWithin(budget) - lists.Count(s.byNode.get(node), func(c *claimReg) bool { return !c.isTombstone() })
 }
 
 func (s *State) tombstoneLimit(node stmt.Key) int {

@@ -249,7 +249,7 @@ func (a *Author) listDevice(d Device) (raws [][]byte, err error) {
 }
 
 func countDevices(listed map[stmt.Key]deviceBody, nodes bool) int {
-	return countMatches(maps.Values(listed), func(d deviceBody) bool { return d.isNode() == nodes })
+	return lists.CountValues(listed, func(d deviceBody) bool { return d.isNode() == nodes })
 }
 
 // RemoveDevice removes a device or node permanently. The key remains a delegate of its instances

@@ -3,7 +3,6 @@ package state
 import (
 	"cmp"
 	"fmt"
-	"iter"
 	"slices"
 	"time"
 
@@ -66,15 +65,6 @@ func (q stateLimits) inviteLimit(own int, now time.Time) int {
 		return cmp.Or(2*own, q.relayed)
 	}
 	return cmp.Or(own, q.invited)
-}
-
-func countMatches[T any](items iter.Seq[T], matches func(T) bool) (n int) {
-	for item := range items {
-		if matches(item) {
-			n++
-		}
-	}
-	return n
 }
 
 // compareNames orders the claims of one node.

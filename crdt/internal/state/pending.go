@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Limits of the pending statements. Only a bad arrival order reaches them. Anti-entropy sends the
@@ -68,7 +69,7 @@ func (p *pending) add(key waitKey, st *stmt.Statement, delegated bool) {
 }
 
 func (p *pending) countDelegated(m map[stmt.ID]*list.Element) int {
-	return countMatches(maps.Values(m), func(e *list.Element) bool { return e.Value.(*waiting).delegated })
+	return lists.CountValues(m, func(e *list.Element) bool { return e.Value.(*waiting).delegated })
 }
 
 func (p *pending) remove(e *list.Element) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Publisher decides which statements a node must sign to publish its record and its claims. The
@@ -176,7 +177,7 @@ func (o *Publisher) PruneTombstones(s *State, self stmt.Key, sign Signer) (out [
 }
 
 func (o *Publisher) countTombstones(s *State, self stmt.Key) int {
-	return countMatches(slices.Values(s.byNode.get(self)), (*claimReg).isTombstone)
+	return lists.Count(s.byNode.get(self), (*claimReg).isTombstone)
 }
 
 // SignClaimChanges signs the differences between the wanted and the published claims. With anew, it

@@ -2,11 +2,11 @@ package state
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Scopes says what a limited key may do: sorted words, separated by commas. A word that this version
@@ -134,7 +134,7 @@ func checkDeployers(listed map[stmt.Key]deviceBody) error {
 		}
 	}
 	for _, app := range apps {
-		if countMatches(maps.Values(listed), func(d deviceBody) bool { return d.toDevice().MayDeploy(app) }) > MaxDelegates {
+		if lists.CountValues(listed, func(d deviceBody) bool { return d.toDevice().MayDeploy(app) }) > MaxDelegates {
 			return fmt.Errorf("%w: at most %d keys may deploy one instance", ErrInvalid, MaxDelegates)
 		}
 	}

@@ -259,11 +259,7 @@ func (a *Author) HasRoomForSecrets(id string, secrets []Secret) bool {
 	for d := range a.state.docsOf[a.owner] { // any order: a sum
 		total += len(a.state.secrets[d])
 	}
-	for _, c := range secrets {
-		if a.state.secrets[doc][c.Name] == nil {
-			total++
-		}
-	}
+	total += lists.Count(secrets, func(c Secret) bool { return a.state.secrets[doc][c.Name] == nil })
 	return err == nil && total <= maxOwnerSecrets
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 const (
@@ -245,11 +246,7 @@ func (l *stateLog) sizeBytes() int64 {
 
 // framedSize returns the size of a log that contains only raws.
 func framedSize(raws [][]byte) int64 {
-	n := int64(len(logMagic))
-	for _, raw := range raws {
-		n += frameHeader + int64(len(raw))
-	}
-	return n
+	return int64(len(logMagic)) + lists.Sum(raws, func(raw []byte) int64 { return frameHeader + int64(len(raw)) })
 }
 
 // rewriteWith replaces the log with one that contains only raws. Earlier positions count as synced

@@ -85,7 +85,7 @@ func (w World) votersWithoutKeys(s *crdt.Spec) cause {
 	if s.Grant == nil || !s.HasCopies() || len(s.Voters) == 0 {
 		return cause{}
 	}
-	able := len(lists.Filter(s.Voters, func(k stmt.Key) bool { return w.MayKeepKeys(s, k) }))
+	able := lists.Count(s.Voters, func(k stmt.Key) bool { return w.MayKeepKeys(s, k) })
 	if 2*able > len(s.Voters) {
 		return cause{}
 	}

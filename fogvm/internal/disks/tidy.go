@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -46,10 +47,7 @@ func (s *Store) Tidy() error {
 	}
 	errs = append(errs, s.tidyVolumes(), s.expireRestores())
 	disks := sortForEviction(s.listAside())
-	var sum uint64
-	for _, d := range disks {
-		sum += d.Used
-	}
+	sum := lists.Sum(disks, func(d AsideDisk) uint64 { return d.Used })
 	for _, d := range disks {
 		why := ""
 		switch {

@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
@@ -75,12 +76,7 @@ func HasEnoughAnswers(spec *crdt.Spec, from []stmt.Key) bool {
 	if !spec.HasCopies() || len(spec.Voters) == 0 || slices.Contains(from, spec.Owner) {
 		return len(from) > 0
 	}
-	votes := 0
-	for _, voter := range spec.Voters {
-		if slices.Contains(from, voter) {
-			votes++
-		}
-	}
+	votes := lists.Count(spec.Voters, func(voter stmt.Key) bool { return slices.Contains(from, voter) })
 	return 2*votes > len(spec.Voters)
 }
 

@@ -6,6 +6,8 @@ import (
 	"math/bits"
 	"net/netip"
 	"slices"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // summary is a Bloom filter of the addresses and ports of many flows.
@@ -78,10 +80,7 @@ func (s *summary) folded(size int) *summary {
 	out := *s
 	out.Bits = slices.Clone(s.Bits)
 	for len(out.Bits) > minSummary {
-		set := 0
-		for _, b := range out.Bits {
-			set += bits.OnesCount8(b)
-		}
+		set := lists.Sum(out.Bits, bits.OnesCount8)
 		if len(out.Bits) <= size && set > len(out.Bits)/2 { // a sixteenth of the bits
 			break
 		}

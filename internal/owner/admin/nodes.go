@@ -143,7 +143,7 @@ func basesToKeep(ctx context.Context, c *client.Client, node stmt.Key, drop bool
 		if err != nil {
 			return nil, err
 		}
-		others := len(lists.Filter(holders.Nodes, func(k stmt.Key) bool { return k != node }))
+		others := lists.Count(holders.Nodes, func(k stmt.Key) bool { return k != node })
 		again := advice.Textf("publish it again from another node: {form base build --publish --name %s}", b.Name)
 		switch {
 		case drop && named[b.Name] == 1:

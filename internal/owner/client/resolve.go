@@ -225,7 +225,7 @@ const minIDPrefix = 6
 // MatchInstances returns the instances that match name. An exact name or ID wins over a mesh
 // address, and an address over a prefix of an ID.
 func MatchInstances(all []api.Instance, name string) []api.Instance {
-	if f := matchServices(all, name); len(f) > 0 && len(lists.Filter(all, func(i api.Instance) bool { return i.Name == name })) < 2 {
+	if f := matchServices(all, name); len(f) > 0 && lists.Count(all, func(i api.Instance) bool { return i.Name == name }) < 2 {
 		return f
 	}
 	if f := lists.Filter(all, func(i api.Instance) bool { return i.ID == name || i.Name == name }); len(f) > 0 {

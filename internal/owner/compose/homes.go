@@ -197,7 +197,7 @@ func (h *home) listTargets(cfg store.RunConfig) (targets []string) {
 func (t *translator) addHome(s *Service, m sourceMount) *home {
 	h := &home{Place: run.Place{Volume: m.target}, name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
 	isTaken := func() bool { return slices.ContainsFunc(s.homes, func(o *home) bool { return o.Place == h.Place }) }
-	count := len(s.Volumes) + len(lists.Filter(s.homes, func(o *home) bool { return o.Sub == "" }))
+	count := len(s.Volumes) + lists.Count(s.homes, func(o *home) bool { return o.Sub == "" })
 	own := run.Settings{Volumes: []run.Volume{{Path: m.target, Bytes: run.MinVolumeBytes}}}
 	switch {
 	case !m.local && isTaken():
@@ -251,10 +251,7 @@ func (t *translator) addHomeVolumes(s *Service) {
 	if len(pooled) == 0 {
 		return
 	}
-	var asked uint64
-	for _, h := range pooled {
-		asked += h.size
-	}
+	asked := lists.Sum(pooled, func(h *home) uint64 { return h.size })
 	hasFirst = hasFirst || len(s.Volumes) > 0 && !slices.ContainsFunc(pooled, func(h *home) bool { return !h.file })
 	s.Volumes = append(s.Volumes, Volume{Volume: run.Volume{Path: poolVolume, Bytes: chooseSize(poolVolume, asked)}})
 }

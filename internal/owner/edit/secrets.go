@@ -97,7 +97,7 @@ type Secret struct {
 
 // CountSecrets counts the secrets that list sets, not those that it removes.
 func CountSecrets(list []Secret) int {
-	return len(lists.Filter(list, func(s Secret) bool { return !s.Remove }))
+	return lists.Count(list, func(s Secret) bool { return !s.Remove })
 }
 
 // SealAll signs the secrets that differ from the instance's. A new instance has no recipients yet;

@@ -240,9 +240,9 @@ func summarize(o Outcome) string {
 	for _, r := range o.Replicas {
 		verdicts[r.Verdict]++
 	}
-	lastCopies := len(lists.Filter(o.Copies, func(c CopyFate) bool { return c.isLast }))
-	majorities := len(lists.Filter(o.Voters, func(v VoterFate) bool { return !v.Majority }))
-	sites := len(lists.Filter(o.Sites, func(s SiteFate) bool { return s.Left == 0 }))
+	lastCopies := lists.Count(o.Copies, func(c CopyFate) bool { return c.isLast })
+	majorities := lists.Count(o.Voters, func(v VoterFate) bool { return !v.Majority })
+	sites := lists.Count(o.Sites, func(s SiteFate) bool { return s.Left == 0 })
 	add(verdicts[plan.Restarts], "replica", "would restart on other nodes")
 	add(verdicts[plan.NeedsOwner], "replica", "would need a takeover by the owner")
 	add(verdicts[plan.Waits], "replica", "would wait")

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // The guest sends and receives mesh datagrams on its network card, using addresses in MeshVirtual.
@@ -92,10 +93,7 @@ func ReadNews(r io.Reader) (News, error) {
 	if err := ReadJSON(r, &n); err != nil {
 		return News{}, err
 	}
-	size := 0
-	for _, raw := range n.Statements {
-		size += len(raw)
-	}
+	size := lists.Sum(n.Statements, func(raw []byte) int { return len(raw) })
 	if len(n.Statements) > MaxNews || size > maxNewsBytes || len(n.Gone) > MaxGone || n.Since && !n.End {
 		return News{}, fmt.Errorf("%w: mesh update with %d statements, %d bytes, %d removals", ErrFrame, len(n.Statements), size, len(n.Gone))
 	}

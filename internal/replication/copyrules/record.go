@@ -99,12 +99,7 @@ func (r Record) HasQuorum(votes []Member) bool {
 }
 
 func isMajority(votes, voters []Member) bool {
-	n := 0
-	for _, v := range voters {
-		if slices.Contains(votes, v) {
-			n++
-		}
-	}
+	n := lists.Count(voters, func(v Member) bool { return slices.Contains(votes, v) })
 	return 2*n > len(voters)
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/chunks"
 )
 
@@ -272,12 +273,7 @@ func (sc *scheduler) pickRarest(p *remotePeer) (int, bool) {
 		if !sc.needsRequest(i) || !sc.hasSegment(p, i) {
 			continue
 		}
-		count := 0
-		for _, o := range sc.peers {
-			if !o.retired && sc.hasSegment(o, i) {
-				count++
-			}
-		}
+		count := lists.CountValues(sc.peers, func(o *remotePeer) bool { return !o.retired && sc.hasSegment(o, i) })
 		if !found || count < holders {
 			best, holders, found = i, count, true
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store/internal/chunks"
@@ -291,13 +292,7 @@ func (t *transfer) addPeer(ctx context.Context, id peer.ID) {
 
 // countActivePeers requires mu to be locked.
 func (t *transfer) countActivePeers() int {
-	n := 0
-	for _, p := range t.sched.peers {
-		if !p.retired {
-			n++
-		}
-	}
-	return n
+	return lists.CountValues(t.sched.peers, func(p *remotePeer) bool { return !p.retired })
 }
 
 // startPeer requires mu to be locked.

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -129,15 +130,10 @@ func (n *Node) serve(l net.Listener, caller api.Caller) {
 }
 
 // Requests counts the requests so far whose path ends in suffix.
-func (n *Node) Requests(suffix string) (count int) {
+func (n *Node) Requests(suffix string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, p := range n.paths {
-		if strings.HasSuffix(p, suffix) {
-			count++
-		}
-	}
-	return count
+	return lists.Count(n.paths, func(p string) bool { return strings.HasSuffix(p, suffix) })
 }
 
 // DropStreams ends all streams of status events.
