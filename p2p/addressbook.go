@@ -124,13 +124,7 @@ func (b *addressBook) evictPeer() bool {
 }
 
 func cmpWorth(a, b *bookEntry) int {
-	if a.met != b.met {
-		if a.met {
-			return 1
-		}
-		return -1
-	}
-	return cmp.Or(a.seen.Compare(b.seen), cmp.Compare(a.id, b.id))
+	return cmp.Or(lists.CompareBools(a.met, b.met), a.seen.Compare(b.seen), cmp.Compare(a.id, b.id))
 }
 
 func (b *addressBook) removePeer(e *bookEntry) {
@@ -253,13 +247,7 @@ func (b *addressBook) planDials(now time.Time) (dial []peer.AddrInfo, wake time.
 	ready := idle[:due]
 	// Dial bootstrap peers first, then the most recently seen.
 	slices.SortFunc(ready, func(x, y *bookEntry) int {
-		if x.boot != y.boot {
-			if x.boot {
-				return -1
-			}
-			return 1
-		}
-		return -cmpWorth(x, y)
+		return -cmp.Or(lists.CompareBools(x.boot, y.boot), cmpWorth(x, y))
 	})
 	for _, e := range ready[:min(room, due)] {
 		e.dialing = true

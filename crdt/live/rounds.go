@@ -129,13 +129,7 @@ func (d *Detector) startRounds(out []Effect, now time.Duration) []Effect {
 func (d *Detector) mostUrgent(from []*peer, n int, now time.Duration) []*peer {
 	list := slices.DeleteFunc(slices.Clone(from), func(p *peer) bool { return !d.isDue(now, p) })
 	slices.SortStableFunc(list, func(a, b *peer) int {
-		if a.matters != b.matters {
-			if a.matters {
-				return -1
-			}
-			return 1
-		}
-		return cmp.Compare(a.heardOrAsked(), b.heardOrAsked())
+		return cmp.Or(lists.CompareBools(b.matters, a.matters), cmp.Compare(a.heardOrAsked(), b.heardOrAsked()))
 	})
 	return list[:min(n, len(list))]
 }

@@ -24,6 +24,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // State is the input of the policy. *crdt.View implements it.
@@ -116,13 +117,7 @@ func (p Party) compare(o Party) int {
 }
 
 func devicesFirst(p, o Party) int {
-	switch a, b := p.Device.IsZero(), o.Device.IsZero(); {
-	case a == b:
-		return 0
-	case b:
-		return -1
-	}
-	return 1
+	return lists.CompareBools(p.Device.IsZero(), o.Device.IsZero())
 }
 
 // OfDevice returns the replicas that a device may reach, or nil if the device is not the owner's.

@@ -68,5 +68,16 @@ func Sum[T any, N int | int64 | uint64](list []T, f func(T) N) (sum N) {
 	return sum
 }
 
+// CompareBools is cmp.Compare for truth values: false sorts before true.
+func CompareBools(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return 1
+	}
+	return -1
+}
+
 // OrEmpty returns a copy that is never nil, so that JSON shows [] instead of null.
 func OrEmpty[T any](list []T) []T { return append([]T{}, list...) }

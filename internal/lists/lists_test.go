@@ -23,3 +23,9 @@ func TestItemsAreCountedAndSummed(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestFalseSortsBeforeTrue(t *testing.T) {
+	if got := fmt.Sprint(CompareBools(false, true), CompareBools(true, true), CompareBools(false, false), CompareBools(true, false)); got != "-1 0 0 1" {
+		t.Error(got)
+	}
+}

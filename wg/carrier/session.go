@@ -5,6 +5,8 @@ import (
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Timing of probes. A path survives three lost probes in a row. With Tailscale's values of 2 s and
@@ -102,7 +104,7 @@ func (s *session) dropWorst() bool {
 		if c.verified {
 			continue
 		}
-		if worst < 0 || cmp.Or(cmp.Compare(boolToInt(!c.announced), boolToInt(!s.candidates[worst].announced)), cmp.Compare(c.unanswered, s.candidates[worst].unanswered)) > 0 {
+		if worst < 0 || cmp.Or(lists.CompareBools(!c.announced, !s.candidates[worst].announced), cmp.Compare(c.unanswered, s.candidates[worst].unanswered)) > 0 {
 			worst = i
 		}
 	}

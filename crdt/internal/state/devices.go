@@ -67,19 +67,8 @@ func (d Device) toBody() deviceBody {
 }
 
 func (d deviceBody) compare(o deviceBody) int {
-	return cmp.Or(cmp.Compare(d.Number, o.Number), cmp.Compare(d.Name, o.Name), bytes.Compare(d.Mesh[:], o.Mesh[:]), compareBools(d.Node, o.Node),
+	return cmp.Or(cmp.Compare(d.Number, o.Number), cmp.Compare(d.Name, o.Name), bytes.Compare(d.Mesh[:], o.Mesh[:]), lists.CompareBools(d.Node, o.Node),
 		cmp.Compare(d.May, o.May), d.ScopedMesh.Compare(o.ScopedMesh))
-}
-
-// compareBools sorts false before true.
-func compareBools(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case b:
-		return -1
-	}
-	return 1
 }
 
 // checkDevices validates the device lists of an owner statement.

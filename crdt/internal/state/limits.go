@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Limits that every replica enforces on every author.
@@ -109,7 +110,9 @@ func (s *State) makeDocRoom(id DocID, owner stmt.Key) error {
 	}
 	o := s.owners[owner]
 	isUnlisted := func(d DocID) bool { return o == nil || !o.live[d] }
-	compare := func(a, b DocID) int { return cmp.Or(compareBools(isUnlisted(a), isUnlisted(b)), compareDocs(a, b)) }
+	compare := func(a, b DocID) int {
+		return cmp.Or(lists.CompareBools(isUnlisted(a), isUnlisted(b)), compareDocs(a, b))
+	}
 	last := id
 	for d := range docs { // any order: the last
 		if compare(d, last) > 0 {

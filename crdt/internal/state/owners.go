@@ -169,7 +169,7 @@ func compareOwnerStmts(a, b *ownerStmt) int {
 	af, an := weigh(a.body)
 	bf, bn := weigh(b.body)
 	return cmp.Or(cmp.Compare(bf, af), cmp.Compare(bn, an), slices.CompareFunc(b.body.Devices, a.body.Devices, deviceBody.compare),
-		compareBools(b.opaque, a.opaque), // an opaque statement covers its equal, and nothing covers it
+		lists.CompareBools(b.opaque, a.opaque), // an opaque statement covers its equal, and nothing covers it
 		a.id.Compare(b.id))
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // A record may be larger than a statement, so it is signed in parts. A State keeps the parts in series, newest first:
@@ -66,7 +67,7 @@ func (p *recordPart) isOfRecord(o *recordPart) bool {
 
 func compareSeries(a, b *recordPart) int {
 	if a.deleted || b.deleted { // deletions are one series, which comes first
-		return compareBools(b.deleted, a.deleted)
+		return lists.CompareBools(b.deleted, a.deleted)
 	}
 	return cmp.Or(compareDocs(a.doc, b.doc), a.author.Compare(b.author))
 }

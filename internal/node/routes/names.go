@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 )
@@ -94,13 +95,7 @@ func (b *builder) recordHolder(key string, a *app, wasHolder bool) {
 }
 
 func preferTrue(x, y bool) int {
-	switch {
-	case x == y:
-		return 0
-	case x:
-		return -1
-	}
-	return 1
+	return lists.CompareBools(y, x)
 }
 
 // assignNames gives each host, with all its paths, to one owner.

@@ -20,6 +20,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/wg"
 )
 
@@ -171,20 +172,10 @@ func hasOwnAddresses(p policy.Party) bool { return p.Follows || p.HasMoved() }
 func compareClaims(a, b policy.Party, isAlive func(policy.Party) bool) int {
 	later := cmp.Or(cmp.Compare(a.Generation, b.Generation), a.Node.Compare(b.Node))
 	// An older guest that takes its slot back could not become ready without an address.
-	needs := compareBools(later > 0 && !hasOwnAddresses(a), later < 0 && !hasOwnAddresses(b))
+	needs := lists.CompareBools(later > 0 && !hasOwnAddresses(a), later < 0 && !hasOwnAddresses(b))
 	if isAlive == nil {
 		// The claim of a dead node stays ready, so an unhealthy successor must not lose to it.
-		return cmp.Or(needs, compareBools(a.Ready || a.WasReady, b.Ready || b.WasReady), later)
+		return cmp.Or(needs, lists.CompareBools(a.Ready || a.WasReady, b.Ready || b.WasReady), later)
 	}
-	return cmp.Or(compareBools(isAlive(a), isAlive(b)), needs, compareBools(a.Ready, b.Ready), later)
-}
-
-func compareBools(a, b bool) int {
-	switch {
-	case a == b:
-		return 0
-	case a:
-		return 1
-	}
-	return -1
+	return cmp.Or(lists.CompareBools(isAlive(a), isAlive(b)), needs, lists.CompareBools(a.Ready, b.Ready), later)
 }
