@@ -273,7 +273,7 @@ func (r *run) allSlots() (out []plan.Slot) {
 	for id := range r.gone { // any order: sorted below
 		out = append(out, plan.Slot{Instance: id})
 	}
-	slices.SortFunc(out, compareSlots)
+	slices.SortFunc(out, plan.Slot.Compare)
 	return out
 }
 

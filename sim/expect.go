@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -219,11 +218,7 @@ func (r *run) checkMoves() {
 func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
 
 func sortedSlots[V any](m map[plan.Slot]V) []plan.Slot {
-	return slices.SortedFunc(maps.Keys(m), compareSlots)
-}
-
-func compareSlots(a, b plan.Slot) int {
-	return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
+	return slices.SortedFunc(maps.Keys(m), plan.Slot.Compare)
 }
 
 // Compare records a violation of SameHash if another run of the same plan gave other events.

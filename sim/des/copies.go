@@ -1,7 +1,6 @@
 package des
 
 import (
-	"cmp"
 	"maps"
 	"reflect"
 	"slices"
@@ -55,7 +54,7 @@ type copyPart struct {
 }
 
 func (n *node) sortedParts() []*copyPart {
-	return slices.SortedFunc(maps.Values(n.parts), func(a, b *copyPart) int { return compareSlots(a.slot, b.slot) })
+	return slices.SortedFunc(maps.Values(n.parts), func(a, b *copyPart) int { return a.slot.Compare(b.slot) })
 }
 
 func (n *node) startCopier() {
@@ -204,8 +203,4 @@ func nodesOf(members []rules.Member) []stmt.Key {
 
 func distinct(nodes []stmt.Key) []stmt.Key {
 	return slices.Compact(slices.SortedFunc(slices.Values(nodes), stmt.Key.Compare))
-}
-
-func compareSlots(a, b plan.Slot) int {
-	return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
 }

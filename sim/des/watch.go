@@ -126,19 +126,19 @@ func (s *Sim) reportNodeChanges(n *node) {
 		}
 	}
 	w.now = now
-	slices.SortFunc(now, compareSlots)
+	slices.SortFunc(now, plan.Slot.Compare)
 	was := w.runs[n.i]
 	if slices.Equal(now, was) {
 		return
 	}
 	w.runs[n.i] = slices.Clone(now)
 	for _, slot := range was {
-		if _, still := slices.BinarySearchFunc(now, slot, compareSlots); !still {
+		if _, still := slices.BinarySearchFunc(now, slot, plan.Slot.Compare); !still {
 			w.Replica(s.now, int(n.i), Replica{Slot: slot})
 		}
 	}
 	for _, slot := range now {
-		if _, before := slices.BinarySearchFunc(was, slot, compareSlots); !before {
+		if _, before := slices.BinarySearchFunc(was, slot, plan.Slot.Compare); !before {
 			fetched := n.takeFetchedBytes(n.vms[plan.VMID(slot.Instance, slot.Slot)].Pack)
 			w.Replica(s.now, int(n.i), Replica{Slot: slot, Runs: true, Fetched: fetched})
 		}

@@ -378,7 +378,7 @@ func slotsByInstance(statuses map[Slot]CopyStatus) map[string][]int {
 		return nil
 	}
 	out := map[string][]int{}
-	for _, slot := range slices.SortedFunc(maps.Keys(statuses), Slot.compare) {
+	for _, slot := range slices.SortedFunc(maps.Keys(statuses), Slot.Compare) {
 		if statuses[slot].Origin != 0 {
 			out[slot.Instance] = append(out[slot.Instance], slot.Slot)
 		}
@@ -386,7 +386,8 @@ func slotsByInstance(statuses map[Slot]CopyStatus) map[string][]int {
 	return out
 }
 
-func (s Slot) compare(o Slot) int {
+// Compare orders slots by instance, then by number.
+func (s Slot) Compare(o Slot) int {
 	return cmp.Or(cmp.Compare(s.Instance, o.Instance), cmp.Compare(s.Slot, o.Slot))
 }
 

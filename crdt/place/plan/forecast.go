@@ -115,7 +115,7 @@ func (w World) ForecastDeath(node stmt.Key) Forecast {
 			}
 		}
 	}
-	slices.SortFunc(displaced, func(a, b displacement) int { return a.key().compare(b.key()) })
+	slices.SortFunc(displaced, func(a, b displacement) int { return a.key().Compare(b.key()) })
 	for i := range displaced {
 		displaced[i].judge(w, after, node)
 	}
@@ -263,7 +263,7 @@ func (w World) forecastVoters(dead stmt.Key) []VoterForecast {
 			out = append(out, v)
 		}
 	}
-	slices.SortFunc(out, func(a, b VoterForecast) int { return Slot{a.Instance, a.Slot}.compare(Slot{b.Instance, b.Slot}) })
+	slices.SortFunc(out, func(a, b VoterForecast) int { return Slot{a.Instance, a.Slot}.Compare(Slot{b.Instance, b.Slot}) })
 	return out
 }
 

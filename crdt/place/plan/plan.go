@@ -371,7 +371,7 @@ func (p *planner) finishOutput() {
 	slices.Sort(o.Spare)
 	slices.SortFunc(o.Claims, compareSlots)
 	slices.SortFunc(o.Parts, compareSlots)
-	slices.SortFunc(o.Copies, func(a, b CopyWant) int { return a.compare(b.Slot) })
+	slices.SortFunc(o.Copies, func(a, b CopyWant) int { return a.Compare(b.Slot) })
 	p.collectDecisions()
 	slices.SortFunc(o.Leases, func(a, b Lease) int { return cmp.Compare(a.Instance, b.Instance) })
 	slices.SortFunc(o.VMs, func(a, b VM) int { return cmp.Compare(a.ID, b.ID) })

@@ -157,7 +157,7 @@ func (w World) standbyQuota(owner stmt.Key) map[Slot]int {
 	}
 	over := w.overQuota(owner)
 	shares := slices.DeleteFunc(w.quotaShares(owner), func(sh quotaShare) bool { return over[sh.key()].stops() })
-	slices.SortFunc(shares, func(a, b quotaShare) int { return a.key().compare(b.key()) })
+	slices.SortFunc(shares, func(a, b quotaShare) int { return a.key().Compare(b.key()) })
 	replicas := make([]diskquota.Replica, len(shares))
 	for i, sh := range shares {
 		if replicas[i] = w.diskOf(sh); over[sh.key()].change {

@@ -47,16 +47,12 @@ func layoutOf(s Swarm) layout {
 	return l
 }
 
-func compareSlots(a, b plan.Slot) int {
-	return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
-}
-
 func (l layout) state() State {
 	s := State{Nodes: []PastNode{}, Replicas: []Placement{}}
 	for _, k := range slices.SortedFunc(maps.Keys(l.nodes), stmt.Key.Compare) {
 		s.Nodes = append(s.Nodes, l.nodes[k])
 	}
-	for _, key := range slices.SortedFunc(maps.Keys(l.slots), compareSlots) {
+	for _, key := range slices.SortedFunc(maps.Keys(l.slots), plan.Slot.Compare) {
 		for _, k := range l.slots[key] {
 			s.Replicas = append(s.Replicas, Placement{App: key.Instance, Slot: key.Slot, Node: k})
 		}
@@ -145,7 +141,7 @@ func (l layout) changeTo(goal layout) (effects []Effect) {
 	}
 	slots := maps.Clone(l.slots)
 	maps.Copy(slots, goal.slots)
-	for _, key := range slices.SortedFunc(maps.Keys(slots), compareSlots) {
+	for _, key := range slices.SortedFunc(maps.Keys(slots), plan.Slot.Compare) {
 		effects = append(effects, l.changeSlot(key, goal.slots[key])...)
 	}
 	for _, n := range l.state().Nodes {
