@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Port is a port that an instance exposes.
@@ -85,11 +86,7 @@ const SiteTLSPort = 65443
 
 // SitePort returns the port of an instance's site, which is its first public TCP port.
 func SitePort(spec *crdt.Spec) (Port, bool) {
-	ports := PublicPorts(spec)
-	if at := slices.IndexFunc(ports, func(p Port) bool { return p.Proto == "tcp" }); at >= 0 {
-		return ports[at], true
-	}
-	return Port{}, false
+	return lists.Find(PublicPorts(spec), func(p Port) bool { return p.Proto == "tcp" })
 }
 
 // RawPorts returns the public ports whose bytes reach the app unchanged. The site of a confidential instance is

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // ProtoSecret is the protocol, without the network's prefix, by which a holder or standby gets an
@@ -174,11 +175,10 @@ func (v *SecretStore) currentValue(id, name string) (seal.Frame, bool) {
 	f := v.values[id][name]
 	v.mu.Unlock()
 	secrets := v.cfg.View().Secrets(id)
-	i := slices.IndexFunc(secrets, func(c crdt.Secret) bool { return c.Name == name })
-	if i < 0 {
+	c, found := lists.Find(secrets, func(c crdt.Secret) bool { return c.Name == name })
+	if !found {
 		return nil, false
 	}
-	c := secrets[i]
 	if f != nil && f.Sum() == c.Sum {
 		return f, true
 	}

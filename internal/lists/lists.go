@@ -40,6 +40,14 @@ func Unique[T comparable](list []T) (out []T) {
 	return out
 }
 
+// Find returns the first item that matches, or else the zero value and false.
+func Find[T any](list []T, matches func(T) bool) (found T, ok bool) {
+	if at := slices.IndexFunc(list, matches); at >= 0 {
+		return list[at], true
+	}
+	return found, false
+}
+
 // Count returns how many items match.
 func Count[T any](list []T, matches func(T) bool) (n int) {
 	for _, item := range list {

@@ -29,3 +29,11 @@ func TestFalseSortsBeforeTrue(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+func TestFindReturnsTheFirstMatch(t *testing.T) {
+	for least, want := range map[int]string{2: "5 true", 6: "0 false"} {
+		if got := fmt.Sprint(Find([]int{1, 5, 3}, func(n int) bool { return n >= least })); got != want {
+			t.Errorf("at least %d: got %s, want %s", least, got, want)
+		}
+	}
+}

@@ -11,6 +11,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/text/textfile"
 )
 
@@ -203,9 +204,5 @@ func (a Action) validate() error {
 var fields = []string{"node", "for", "by", "share", "kind", "name", "owner", "replicas", "partition", "operators", "pack-mib"}
 
 func findVerb(name string) (Verb, bool) {
-	i := slices.IndexFunc(Verbs, func(v Verb) bool { return v.Name == name })
-	if i < 0 {
-		return Verb{}, false
-	}
-	return Verbs[i], true
+	return lists.Find(Verbs, func(v Verb) bool { return v.Name == name })
 }

@@ -89,11 +89,8 @@ func (s *session) markOwnAddresses(addrs []netip.AddrPort) {
 }
 
 func (s *session) findCandidate(a netip.AddrPort) *candidate {
-	i := slices.IndexFunc(s.candidates, func(c *candidate) bool { return c.at == a })
-	if i < 0 {
-		return nil
-	}
-	return s.candidates[i]
+	c, _ := lists.Find(s.candidates, func(c *candidate) bool { return c.at == a })
+	return c
 }
 
 // dropWorst removes one candidate that has never answered, and reports whether it did. It picks an

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/cobra/doc"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/spell"
 )
@@ -56,12 +57,8 @@ func checkCommandPath(at *cobra.Command, args []string) error {
 }
 
 func findChild(cmd *cobra.Command, word string) *cobra.Command {
-	for _, c := range cmd.Commands() {
-		if c.Name() == word || c.HasAlias(word) {
-			return c
-		}
-	}
-	return nil
+	child, _ := lists.Find(cmd.Commands(), func(c *cobra.Command) bool { return c.Name() == word || c.HasAlias(word) })
+	return child
 }
 
 // hintAnnotation, followed by a word, names the annotation with the hint for that word.

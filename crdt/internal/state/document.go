@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // document is the current epoch of one instance's spec. Most documents are only a root, or a linear
@@ -64,12 +65,8 @@ func (c *change) addAncestor(p actorSeq) {
 
 // findChange returns the accepted change with that ID, or nil. MaxDocBytes keeps the search short.
 func (d *document) findChange(id stmt.ID) *change {
-	for _, c := range d.order {
-		if c.id == id {
-			return c
-		}
-	}
-	return nil
+	c, _ := lists.Find(d.order, func(c *change) bool { return c.id == id })
+	return c
 }
 
 // headIDs returns the sorted IDs of the changes that no other change depends on.

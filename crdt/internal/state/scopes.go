@@ -90,12 +90,7 @@ func (d Device) MayUseVolumes() bool { return d.May.allows(ScopeAll) }
 
 // Device returns one of owner's devices. A listed node is not a device.
 func (v *View) Device(owner, key stmt.Key) (Device, bool) {
-	for _, d := range v.devices[owner] {
-		if d.Key == key && !d.Node {
-			return d, true
-		}
-	}
-	return Device{}, false
+	return lists.Find(v.devices[owner], func(d Device) bool { return d.Key == key && !d.Node })
 }
 
 // withScopedDelegates returns the delegates of an instance, after the scopes of devices have added and

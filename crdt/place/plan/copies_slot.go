@@ -42,12 +42,7 @@ func (d copiedSlot) partOf(node stmt.Key) *crdt.Copy {
 
 // holderClaim returns the claim of the newest record's holder, unless that node has given it up.
 func (d copiedSlot) holderClaim() (crdt.Claim, bool) {
-	for _, c := range d.parts {
-		if c.Node == d.holder && !c.CopyOnly && c.Phase != crdt.ClaimDraining {
-			return c, true
-		}
-	}
-	return crdt.Claim{}, false
+	return lists.Find(d.parts, func(c crdt.Claim) bool { return c.Node == d.holder && !c.CopyOnly && c.Phase != crdt.ClaimDraining })
 }
 
 // peers returns the standbys and voters, as the latest holder that has published any sees them.

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -199,12 +200,7 @@ func (v *Verifier) Parties() []policy.Party {
 
 // Own returns the node's claim for this guest, if there is one.
 func (v *Verifier) Own() (crdt.Claim, bool) {
-	for _, c := range v.currentView().Claims(v.pin.Instance) {
-		if c.Node == v.pin.Node && c.Slot == v.pin.Slot && c.Owner == v.pin.Owner {
-			return c, true
-		}
-	}
-	return crdt.Claim{}, false
+	return lists.Find(v.currentView().Claims(v.pin.Instance), func(c crdt.Claim) bool { return c.Node == v.pin.Node && c.Slot == v.pin.Slot && c.Owner == v.pin.Owner })
 }
 
 func (v *Verifier) currentView() roundView {

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/crypto/acme"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/sitelink"
 )
 
@@ -125,11 +126,10 @@ func proveName(ctx context.Context, client *acme.Client, o *order, url string) e
 	if err != nil || authorization.Status == acme.StatusValid { // all replicas have one account
 		return err
 	}
-	at := slices.IndexFunc(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == "tls-alpn-01" })
-	if at < 0 {
+	challenge, found := lists.Find(authorization.Challenges, func(c *acme.Challenge) bool { return c.Type == "tls-alpn-01" })
+	if !found {
 		return errors.New("the authority does not offer the challenge tls-alpn-01")
 	}
-	challenge := authorization.Challenges[at]
 	answer, err := client.TLSALPN01ChallengeCert(challenge.Token, o.name) // with a key of its own
 	if err != nil {
 		return err

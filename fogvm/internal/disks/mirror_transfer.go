@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/text/clip"
 )
 
@@ -134,10 +135,7 @@ func (m mirror) sendOne(c Checkpoint, theirs inventory) (err error) {
 }
 
 func checkpointWithKey(all []savedCheckpoint, key string) (savedCheckpoint, bool) {
-	if i := slices.IndexFunc(all, func(c savedCheckpoint) bool { return !c.Dropped && c.key() == key }); i >= 0 {
-		return all[i], true
-	}
-	return savedCheckpoint{}, false
+	return lists.Find(all, func(c savedCheckpoint) bool { return !c.Dropped && c.key() == key })
 }
 
 // nearestShared returns the checkpoint of the other node that is closest to c in the chain of a part.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
@@ -108,10 +109,5 @@ func findRelease(spec crdt.Spec, l Launch, prefersPrevious bool) (crdt.Spec, boo
 	if prefersPrevious {
 		slices.Reverse(releases)
 	}
-	for _, s := range releases {
-		if s.Pack == l.Root && settingsOf(&s) == l.Settings {
-			return s, true
-		}
-	}
-	return crdt.Spec{}, false
+	return lists.Find(releases, func(s crdt.Spec) bool { return s.Pack == l.Root && settingsOf(&s) == l.Settings })
 }

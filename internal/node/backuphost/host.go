@@ -102,11 +102,7 @@ func (b *Host) Run(ctx context.Context) error {
 
 // findClaim returns this node's claim on a slot.
 func (b *Host) findClaim(v *crdt.View, instance string, slot int) (crdt.Claim, bool) {
-	claims := v.Claims(instance)
-	if at := slices.IndexFunc(claims, func(c crdt.Claim) bool { return c.Node == stmt.KeyOf(b.cfg.Key) && c.Slot == slot }); at >= 0 {
-		return claims[at], true
-	}
-	return crdt.Claim{}, false
+	return lists.Find(v.Claims(instance), func(c crdt.Claim) bool { return c.Node == stmt.KeyOf(b.cfg.Key) && c.Slot == slot })
 }
 
 func (b *Host) listReplicas() (list []backupjobs.Replica, known bool) {

@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
@@ -94,10 +94,8 @@ func Take(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, 
 // findCheckpoint returns the zero Disk if the replica has no such checkpoint.
 func findCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, name string) (api.Disk, error) {
 	list, err := FindNamed(ctx, c, i, r, name)
-	if at := slices.IndexFunc(list, func(d api.Disk) bool { return d.Name == name }); at >= 0 {
-		return list[at], err
-	}
-	return api.Disk{}, err
+	disk, _ := lists.Find(list, func(d api.Disk) bool { return d.Name == name })
+	return disk, err
 }
 
 // WarnLeftOut tells that the copy named what lacks the disk. It does nothing without a reason.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -114,12 +115,7 @@ func (c *Client) RequireOwner(i api.Instance) error {
 
 // FindSpec returns the spec of one of the author's instances.
 func FindSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
-	for _, s := range au.Instances() {
-		if s.ID == id {
-			return s, true
-		}
-	}
-	return crdt.Spec{}, false
+	return lists.Find(au.Instances(), func(s crdt.Spec) bool { return s.ID == id })
 }
 
 // SignTimeout limits the time between asking a node to switch volumes and signing the change that

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -102,11 +103,7 @@ func (c *Client) RequireOwnersKey(verb string) error {
 
 // FindDevice returns the owner's device with this key.
 func FindDevice(au *crdt.Author, key stmt.Key) (crdt.Device, bool) {
-	devices := au.Devices()
-	if i := slices.IndexFunc(devices, func(d crdt.Device) bool { return d.Key == key }); i >= 0 {
-		return devices[i], true
-	}
-	return crdt.Device{}, false
+	return lists.Find(au.Devices(), func(d crdt.Device) bool { return d.Key == key })
 }
 
 // RequireReader fails if the caller has a limited key that may not read the instance of this name; see

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/confidential/attest/hardware"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // maxOffered limits the lists that Refresh verifies.
@@ -51,10 +52,6 @@ func Refresh(g *crdt.Grant, now time.Time, offered [][]byte, vendor hardware.Cac
 
 // familyOf returns the family of a root whose name is such as ARK-Genoa.
 func familyOf(list *x509.RevocationList) string {
-	for _, family := range families {
-		if list.Issuer.CommonName == "ARK-"+family {
-			return family
-		}
-	}
-	return ""
+	family, _ := lists.Find(families, func(f string) bool { return list.Issuer.CommonName == "ARK-"+f })
+	return family
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Copy is a standby's copy of a replica's data.
@@ -67,10 +68,7 @@ func (i Instance) HasCopies() bool { return i.Spec.Labels[plan.CopiesLabel] == p
 
 // ProtectionOf returns the Protection of a slot, if it has one.
 func (i Instance) ProtectionOf(slot int) (Protection, bool) {
-	if at := slices.IndexFunc(i.Protection, func(p Protection) bool { return p.Slot == slot }); at >= 0 {
-		return i.Protection[at], true
-	}
-	return Protection{}, false
+	return lists.Find(i.Protection, func(p Protection) bool { return p.Slot == slot })
 }
 
 // ProtectionsOf describes the copies of an instance, by slot. now becomes the InStepAt of the copies

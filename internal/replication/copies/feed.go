@@ -13,6 +13,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/disklog"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -79,11 +80,7 @@ func (p *part) keepFeeds(h *holder, rule rules.Rule, want Want, status disklog.S
 }
 
 func linkTo(status disklog.Status, node stmt.Key) (disklog.Link, bool) {
-	i := slices.IndexFunc(status.Links, func(l disklog.Link) bool { return l.Member.Node == node })
-	if i < 0 {
-		return disklog.Link{}, false
-	}
-	return status.Links[i], true
+	return lists.Find(status.Links, func(l disklog.Link) bool { return l.Member.Node == node })
 }
 
 // failedRetry is the longest pause after a stream that failed, as on a full disk. Each new stream

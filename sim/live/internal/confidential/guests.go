@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/internal/confidential/keyrelay"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 const keeperID = "the key keeper"
@@ -68,12 +69,8 @@ func (f *Fleet) guestsOf(n *node) []*guest {
 
 // findGuest returns nil if the node has no such guest.
 func (f *Fleet) findGuest(n *node, id string) *guest {
-	for _, g := range f.guestsOf(n) {
-		if g.id == id {
-			return g
-		}
-	}
-	return nil
+	g, _ := lists.Find(f.guestsOf(n), func(g *guest) bool { return g.id == id })
+	return g
 }
 
 func (f *Fleet) listForRelay(n *node) (list []keyrelay.Guest) {
