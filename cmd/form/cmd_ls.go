@@ -105,7 +105,7 @@ func (a *app) noteShortages(list []api.Instance) {
 	for _, i := range list {
 		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
 			i.Spec.Partition != crdt.PartitionFence && appinfo.CountReadySlots(i, i.Pack) < i.Desired.Replicas {
-			a.p.Note("%s: %s", i.Name, advice.FromNode(i.Reason))
+			a.p.Note("%s: %s", i.Name, advice.FromSentence(i.Reason))
 		}
 	}
 }

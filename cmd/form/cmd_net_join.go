@@ -277,9 +277,9 @@ func (a *app) answerJoined(ctx context.Context, o joinOptions) error {
 		case ctx.Err() != nil:
 			return ctx.Err()
 		case c.State == checkFail && o.permanent:
-			return usererr.Errorf(api.ExitFailed, "the service is installed, but %s", c.Detail).Hint("%s", advice.FromNode(c.Fix))
+			return usererr.Errorf(api.ExitFailed, "the service is installed, but %s", c.Detail).Hint("%s", advice.FromSentence(c.Fix))
 		case c.State != checkOK:
-			a.p.Warn("%s\nhint: %s", c.Detail, advice.FromNode(c.Fix))
+			a.p.Warn("%s\nhint: %s", c.Detail, advice.FromSentence(c.Fix))
 		case c.Name != "mesh-interface":
 			a.p.Note("%s", c.Detail)
 		}

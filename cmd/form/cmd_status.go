@@ -140,7 +140,7 @@ func (a *app) noteReasons(list []api.Instance) {
 	}
 	for _, i := range list {
 		if i.Reason != "" && (i.Status != api.StatusFailure || !cli.IsTerminal(a.stdout)) {
-			a.p.Note("%s: %s", i.Name, advice.FromNode(i.Reason))
+			a.p.Note("%s: %s", i.Name, advice.FromSentence(i.Reason))
 		}
 		if hint := status.FailureHint(a.client, i); hint != nil {
 			a.p.Note("hint: %s", hint)

@@ -25,7 +25,7 @@ func (a *app) runAttention(ctx context.Context, c *client.Client) error {
 	}
 	return a.p.PrintResult(s.Attention, func(w io.Writer) {
 		for _, concern := range s.Attention {
-			a.writeFinding(w, concern.Severity, advice.FromNode(concern.Text).Render(a.p.KitFor), concern.Remedies)
+			a.writeFinding(w, concern.Severity, advice.FromSentence(concern.Text).Render(a.p.KitFor), concern.Remedies)
 		}
 	})
 }

@@ -26,7 +26,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/node/jobs/runner", "readMessage", "FuzzReadMessage", ""},
 	{"internal/protocol/schedule", "Parse", "FuzzParse", ""},
 	{"crdt/internal/state", "readStruct", "FuzzApply", ""},
-	{"internal/text/advice", "FromNode", "FuzzFromNode", ""},
+	{"internal/text/advice", "FromSentence", "FuzzFromSentence", ""},
 	{"crdt/internal/state", "readGrant", "FuzzApply", ""},
 	{"internal/protocol/domain", "Parse", "FuzzParse", ""},
 	{"internal/node/sitedns", "parseOwners", "FuzzOwners", ""},

@@ -31,7 +31,7 @@ func listVerbs(t *testing.T) (verbs []string) {
 
 func TestEveryVerbIsFoundInASentence(t *testing.T) {
 	for _, verb := range listVerbs(t) {
-		if !advice.FromNode("to mend it: form " + verb).Names(verb) {
+		if !advice.FromSentence("to mend it: form " + verb).Names(verb) {
 			t.Errorf("add %s to the verbs in internal/text/advice", verb)
 		}
 	}

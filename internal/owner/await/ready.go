@@ -41,9 +41,9 @@ func WarnShortage(ctx context.Context, c *client.Client, inst string) error {
 	case err != nil:
 		return err
 	case i.Status == api.StatusFailure:
-		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromNode(c.StatusText(guests.WithReasons(ctx, c, i))))
+		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromSentence(c.StatusText(guests.WithReasons(ctx, c, i))))
 	case i.Status == api.StatusSuccess && i.Reason != "":
-		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromNode(i.Reason))
+		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromSentence(i.Reason))
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		return Ready(ctx, c, inst, want) // until the nodes have that change
 	}
 	if i.Reason != "" {
-		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromNode(i.Reason))
+		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromSentence(i.Reason))
 	}
 	return nil
 }

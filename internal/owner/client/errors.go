@@ -112,7 +112,7 @@ func explainProblem(p *api.Problem) *usererr.Error { return usererr.Errorf(p.Exi
 
 func problemHints(p *api.Problem) []advice.Text {
 	if p.Hint != "" {
-		return []advice.Text{advice.FromNode(p.Hint)}
+		return []advice.Text{advice.FromSentence(p.Hint)}
 	}
 	if codes.Of(p) == codes.NotDevice { // the key had a session, so it was a device
 		return revokedKeyHints

@@ -124,7 +124,7 @@ func ReportFindings(ctx context.Context, list []compose.Finding) (err error) {
 }
 
 func emitFinding(ctx context.Context, f compose.Finding) {
-	e := progress.Event{Type: progress.TypeDiagnostic, Kind: KindFinding, Text: f.String(), Advice: advice.FromNode(f.String())}
+	e := progress.Event{Type: progress.TypeDiagnostic, Kind: KindFinding, Text: f.String(), Advice: advice.FromSentence(f.String())}
 	if f.Level == compose.Note {
 		e.Type = progress.TypeNote
 	}

@@ -28,7 +28,7 @@ func WarnQuota(ctx context.Context, c *client.Client, instance string) {
 		return
 	}
 	if i.Code == codes.OverQuota {
-		progress.Warn(ctx, client.KindQuota, "%s: %s", i.Name, advice.FromNode(i.Reason))
+		progress.Warn(ctx, client.KindQuota, "%s: %s", i.Name, advice.FromSentence(i.Reason))
 	}
 }
 

@@ -52,7 +52,7 @@ func (a Agent) ownCommand(words ...string) string {
 func (a Agent) render(t advice.Text) string { return t.Render(a.kitFor) }
 
 // quoteNode is render for a text that a node has written, or that quotes one.
-func (a Agent) quoteNode(text string) string { return a.render(advice.FromNode(text)) }
+func (a Agent) quoteNode(text string) string { return a.render(advice.FromSentence(text)) }
 
 // explain is client.Explain for an agent. A refused agent must not look for a stronger key, as a person would.
 func (a Agent) explain(err error) (text string, hints []string) {

@@ -411,7 +411,7 @@ func (j *restoreJob) report(ctx context.Context) (done Result, err error) {
 		progress.Note(ctx, client.KindRestore, "the previous volumes are saved as a checkpoint: {form checkpoint ls %s}", i.Name)
 	}
 	if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) {
-		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromNode(i.Reason))
+		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromSentence(i.Reason))
 	}
 	j.warnOtherReplicas(ctx)
 	j.warnUnopened(ctx)

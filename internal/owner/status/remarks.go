@@ -28,9 +28,9 @@ type Remark struct {
 // Message returns the remark with its hint.
 func (r Remark) Message() advice.Text {
 	if r.Hint == nil {
-		return advice.FromNode(r.Text)
+		return advice.FromSentence(r.Text)
 	}
-	return advice.Textf("%s\nhint: %s", advice.FromNode(r.Text), r.Hint)
+	return advice.Textf("%s\nhint: %s", advice.FromSentence(r.Text), r.Hint)
 }
 
 // FailureHint tells how to find out why an instance has failed. It is empty unless it has.

@@ -1,7 +1,7 @@
 // Package advice has the text of a hint or a note, with the commands of form in it as data. A front end can
 // so give each command the right kit, or show it apart, without searching a sentence.
 //
-// Only a format can mark a command. An argument stays text, whatever it contains. FromNode reads the texts of released formats.
+// Only a format can mark a command. An argument stays text, whatever it contains. FromSentence reads the texts of released formats.
 package advice
 
 import (

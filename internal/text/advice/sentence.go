@@ -11,10 +11,10 @@ var verbs = strings.Fields(`backup backups base checkpoint clone commit completi
 	restore rm rollback run scale secret shell ship sim site ssh ssh-config start status stop takeover top ui up
 	update urls usage verify version wait`)
 
-// FromNode reads a text that a released format has only as a sentence: a node's hint or reason, the fix of a check, or
+// FromSentence reads a text that a released format has only as a sentence: a node's hint or reason, the fix of a check, or
 // a finding about a compose file. This is the one place that looks for commands in a text. A command ends before
 // punctuation, or anything else that a shell would interpret. The result reads exactly like the text.
-func FromNode(text string) (t Text) {
+func FromSentence(text string) (t Text) {
 	for {
 		before, after, found := strings.Cut(text, "form ")
 		if t = t.add(Part{Prose: before}); !found {

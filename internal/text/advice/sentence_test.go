@@ -15,7 +15,7 @@ var textsOfNodes = map[string]string{
 func TestANodesCommandsGetTheKit(t *testing.T) {
 	for text, want := range textsOfNodes {
 		got := ""
-		for _, p := range FromNode(text) {
+		for _, p := range FromSentence(text) {
 			if got += p.Prose; p.Command != nil {
 				got += "KIT" + p.Command.Line("")[len("form"):]
 			}
@@ -27,22 +27,22 @@ func TestANodesCommandsGetTheKit(t *testing.T) {
 }
 
 func TestANodeCannotOfferAShellsSyntaxForCopying(t *testing.T) {
-	if got := FromNode("to see why: form status db").Show(); got != (Shown{"to see why", "form status db"}) {
+	if got := FromSentence("to see why: form status db").Show(); got != (Shown{"to see why", "form status db"}) {
 		t.Errorf("a plain command: %q", got)
 	}
 	for _, text := range []string{"see: form ls; reboot", "see: form ls $(reboot)", "see: form ls\nreboot"} {
-		if got := FromNode(text).Show(); got.Command != "" {
+		if got := FromSentence(text).Show(); got.Command != "" {
 			t.Errorf("%q offers %q", text, got.Command)
 		}
 	}
 }
 
-func FuzzFromNode(f *testing.F) {
+func FuzzFromSentence(f *testing.F) {
 	for text := range textsOfNodes {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if got := FromNode(text).String(); got != text {
+		if got := FromSentence(text).String(); got != text {
 			t.Errorf("%q reads %q", text, got)
 		}
 	})
