@@ -84,6 +84,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"store", "ReadIPFSRoot", "FuzzReadIPFSRoot", ""},
 	{"store", "parseInterior", "FuzzInterior", ""},
 	{"store", "readCAR", "FuzzImport", ""},
+	{"store", "decodeLocation", "", "two numbers of the store's own index, whose length its callers check"},
 	{"store", "readAt", "", "copies bytes of a verified file"},
 	{"internal/protocol/guestwire", "ReadFrame", "FuzzFrames", ""},
 	{"internal/protocol/guestwire", "ReadJSON", "FuzzFrames", ""},
