@@ -52,7 +52,8 @@ type shim struct {
 
 	from *templates.Template // the template to resume; nil: boot
 
-	sessionEnded chan struct{} // of this run; gets a value when a session with an agent has ended
+	sessionEnded  chan struct{} // of this run; gets a value when a session with an agent has ended
+	agentReturned chan struct{} // under mu; closed when the next session begins; nil: no request waits for it
 
 	disks   *logged.Disks // nil: QEMU uses the files of the disks
 	moves   *moveServer   // nil without disks

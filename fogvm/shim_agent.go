@@ -67,8 +67,9 @@ func (s *shim) runSession(ctx context.Context, channel *guestwire.Channel, silen
 	if err != nil {
 		return err
 	}
+	s.setAgent(conn)
+	defer s.setAgent(nil)
 	s.mu.Lock()
-	s.agent = conn
 	cfg := s.spec.VM.Guest
 	cfg.SSHKeys = s.keys
 	if cfg.Mesh != nil && s.status.StartedBeside {
@@ -76,12 +77,16 @@ func (s *shim) runSession(ctx context.Context, channel *guestwire.Channel, silen
 		cfg.Mesh.Beside = true
 	}
 	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		s.agent = nil
-	}()
 	return s.configureAndFollow(ctx, conn, cfg, silence)
+}
+
+func (s *shim) setAgent(conn *guestwire.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.agent = conn; conn != nil && s.agentReturned != nil {
+		close(s.agentReturned)
+		s.agentReturned = nil
+	}
 }
 
 // wakeFromTemplate sends the time, a random seed and its setup to a guest that resumes a template.

@@ -14,7 +14,7 @@ import (
 
 // openConfidentialStream opens the stream of shimwire.OpCustody or shimwire.OpOwner.
 func (s *shim) openConfidentialStream(op string) (net.Conn, error) {
-	agent, err := s.connectedAgent()
+	agent, err := s.awaitAgent()
 	switch {
 	case s.spec.VM.Confidential == nil:
 		return nil, errors.New("the VM is not confidential")

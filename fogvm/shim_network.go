@@ -52,7 +52,7 @@ func (s *shim) sendLocations(where []guestwire.Location) {
 }
 
 func (s *shim) openStatementStream() (net.Conn, error) {
-	agent, err := s.connectedAgent()
+	agent, err := s.awaitAgent()
 	if err != nil {
 		return nil, err
 	}

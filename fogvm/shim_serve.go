@@ -16,7 +16,11 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-const dialTimeout = 10 * time.Second
+// Both limits are below the time that a client waits for the reply; see shimwire.Request.ReplyTimeout.
+const (
+	dialTimeout   = 10 * time.Second
+	agentPatience = 15 * time.Second
+)
 
 // serve handles requests on the shim's socket until ctx ends. There is no access control beyond the
 // socket's mode 0600, in a folder of mode 0700.
@@ -169,11 +173,31 @@ func (s *shim) connectedAgent() (*guestwire.Conn, error) {
 	return s.agent, nil
 }
 
+// awaitAgent is connectedAgent for a guest that may be between two sessions: it has just arrived with
+// its memory, or its init replaces the agent.
+func (s *shim) awaitAgent() (*guestwire.Conn, error) {
+	s.mu.Lock()
+	isBetween := s.agent == nil && (s.arrival != nil || !s.status.AgentAt.IsZero())
+	if isBetween && s.agentReturned == nil {
+		s.agentReturned = make(chan struct{})
+	}
+	returned := s.agentReturned
+	s.mu.Unlock()
+	if isBetween {
+		select {
+		case <-returned:
+		case <-s.ended:
+		case <-time.After(agentPatience):
+		}
+	}
+	return s.connectedAgent()
+}
+
 func (s *shim) openExec(req *guestwire.ExecRequest) (net.Conn, error) {
 	if req == nil {
 		return nil, errors.New("exec: no command")
 	}
-	agent, err := s.connectedAgent()
+	agent, err := s.awaitAgent()
 	if err != nil {
 		return nil, err
 	}
@@ -192,7 +216,7 @@ func (s *shim) setSSHKeys(keys []string) error {
 }
 
 func (s *shim) rebootGuest() error {
-	agent, err := s.connectedAgent()
+	agent, err := s.awaitAgent()
 	if err != nil {
 		return err
 	}

@@ -131,6 +131,39 @@ func TestBrokenChannel(t *testing.T) {
 	<-done
 }
 
+// A move is reported as done once the VM runs, which is a moment before its agent has connected.
+func TestACommandWaitsForAnAgentThatReturns(t *testing.T) {
+	for _, c := range []struct {
+		name           string
+		arrived, wasUp bool
+		connects       bool
+		waits          time.Duration
+	}{
+		{name: "after a move", arrived: true, connects: true, waits: time.Second},
+		{name: "while the agent is replaced", wasUp: true, connects: true, waits: time.Second},
+		{name: "the agent stays away", wasUp: true, waits: agentPatience},
+		{name: "the guest boots"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := &shim{}
+			if c.arrived {
+				s.arrival = &shimArrival{}
+			}
+			if c.wasUp {
+				s.status.AgentAt = time.Now()
+			}
+			if c.connects {
+				time.AfterFunc(time.Second, func() { s.setAgent(&guestwire.Conn{}) })
+			}
+			start := time.Now()
+			_, err := s.awaitAgent()
+			if waited := time.Since(start); (err == nil) != c.connects || waited != c.waits {
+				t.Errorf("%s: error %v after %s", c.name, err, waited)
+			}
+		})
+	}
+}
+
 func TestOnlyAHungBootIsEnded(t *testing.T) {
 	for _, up := range []bool{false, true} {
 		cmd := exec.Command("sleep", "1000")
