@@ -44,7 +44,7 @@ type Verifier struct {
 	round, set             map[guestwire.Name]receivedStatement // received in this round; the whole set after the last round
 	gone                   map[guestwire.Name]bool              // removed in this round
 	overflow, lastOverflow bool                                 // this round exceeded maxTracked; the last round did
-	claims                 map[claimVersion]bool                // the stored claims of set
+	claims                 map[claimVersion]bool                // the stored claims of set, and those stored since
 	trackLimit             int                                  // maxTracked, except in tests
 }
 
@@ -94,6 +94,10 @@ func (v *Verifier) applyStatement(raw []byte, st *stmt.Statement) error {
 	changed, err := v.state.Apply(raw, time.Time{})
 	if changed {
 		v.bytes += len(raw)
+	}
+	// The state has now dropped the claim's former version. Until the round ends, the new one stands in.
+	if changed && st.Kind == stmt.KindClaim && v.claims != nil && len(v.claims) < 2*v.trackLimit {
+		v.claims[claimVersion{st.Author, st.Epoch, st.Seq}] = true
 	}
 	if v.state.Pending() > maxPending {
 		v.dropPending()
@@ -211,7 +215,7 @@ func (v *Verifier) currentView() roundView {
 	return view
 }
 
-// roundView is a View that has only the claims of the last round's set.
+// roundView is a View that has only the claims of the last round's set, and newer ones.
 type roundView struct {
 	*crdt.View
 	claims  map[claimVersion]bool

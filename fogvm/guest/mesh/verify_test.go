@@ -185,6 +185,20 @@ func TestHostsThatWithholdStatements(t *testing.T) {
 	}
 }
 
+// New locations make the guest configure its peers at any moment, also in the middle of a round.
+func TestPeersStayWhileARoundReplacesTheirClaims(t *testing.T) {
+	w := newWorld(t)
+	v := NewVerifier(w.pin())
+	w.round(v)
+	for slot, node := range []string{"one", "two"} { // the guest's own claim, and its peer's
+		check(t, v.Tell(w.claim(node, crdt.Claim{Slot: slot, StartedAt: 7, MeshKey: encodeKey(meshKey("guest-" + node))})))
+		if got := formatParties(v.Parties()); got != all {
+			t.Errorf("peers after a new claim of %s: %q, want %q", node, got, all)
+		}
+		v.Begin() // the stream breaks
+	}
+}
+
 // A flood of statements fills a bounded memory, and evicts nothing.
 func TestStoredStatementsAreBounded(t *testing.T) {
 	w := newWorld(t)
