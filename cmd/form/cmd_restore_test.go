@@ -25,6 +25,7 @@ import (
 // The node that may have the right volumes is down. Older ones of that name are offered, not taken.
 func TestRestoreOfADeletedInstanceNamesADeadNode(t *testing.T) {
 	h := newHome(t)
+	h.isPackLost.Store(true)
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
 	h.addNode(testKey(2), "beta", nil)
@@ -147,6 +148,7 @@ func (h *home) deleteAsOlderForm(id string) {
 
 func TestARestoreReadsTheHostsThatAnOlderFormRemembered(t *testing.T) {
 	h := newHome(t)
+	h.isPackLost.Store(true)
 	h.daemon.listen(t)
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
 	labels := map[string]string{plan.HostsLabel: plan.HostsNamed, plan.VolumesLabel: plan.VolumesKept}

@@ -44,6 +44,7 @@ type ranTask struct {
 
 func newTaskHome(t *testing.T) *taskHome {
 	h := &taskHome{home: newHome(t)}
+	h.isPackLost.Store(true)
 	d := h.daemon
 	d.onSubmit = func(raws ...[]byte) ([]stmt.ID, error) {
 		h.mu.Lock()

@@ -263,6 +263,8 @@ type home struct {
 	past   *eventlog.Log // of the daemon
 
 	commands, streams atomic.Int32 // running commands, and their streams of status events
+	// isPackLost makes a search for somePack fail at once. Otherwise form asks the swarm until its time is over.
+	isPackLost atomic.Bool
 }
 
 func newHome(t *testing.T) *home {
@@ -312,6 +314,10 @@ func (h *home) handlerOf(d *daemon) http.Handler {
 		if r.URL.Path == "/v1/events/status" {
 			h.streams.Add(1)
 			defer h.streams.Add(-1)
+		}
+		if h.isPackLost.Load() && r.URL.Path == "/v1/packs/"+somePack+"/holders" {
+			http.NotFound(w, r)
+			return
 		}
 		handler.ServeHTTP(w, r.WithContext(api.WithCaller(r.Context(), api.Caller{Local: true, Owner: stmt.KeyOf(h.owner)})))
 	})
