@@ -73,6 +73,7 @@ const shortBuild = "NAME short\nCOPY greeting /\nRUN cp /greeting /copy\nENTRYPO
 
 // TestE2EBuildOnNode takes the path of a Mac: a node builds the same pack as this machine.
 func TestE2EBuildOnNode(t *testing.T) {
+	testtier.NeedAll(t) // an emulated builder takes as long as ten boots; the packer's tests use a fake one
 	t.Parallel()
 	r := newBuildRig(t)
 	dir := r.writeApp(map[string]string{"Formfile": shortBuild, "greeting": "hello"})

@@ -135,6 +135,9 @@ func TestE2EDiskIsKept(t *testing.T) {
 		elsewhere.must("manage", "disk", "restore", "keeps", "--wait", "--timeout", "6m")
 		runs("1")
 
+		if !testtier.All() { // the rest takes two more boots
+			return
+		}
 		// Restore only the disk, under release 2.
 		ship(t)
 		_, talk, code := me.run("manage", "disk", "restore", "keeps", "--keep-pack", "--wait", "--timeout", "6m")

@@ -219,8 +219,9 @@ func (f *fleet) namesInGuests(t *testing.T, u user) {
 
 // guestFacts inspects a guest from inside, with stock OpenSSH.
 func guestFacts(t *testing.T, u user) {
-	for _, c := range []struct{ name, script, want string }{
+	facts := []struct{ name, script, want string }{
 		{"user", "id -un", "bigdog"},
+		{"id", "id | grep -o '(bigdog)' | head -n 1", "(bigdog)"},
 		{"groups", "id -nG | tr ' ' '\\n' | grep -x sudo", "sudo"},
 		{"cores", "nproc", "1"},
 		{"memory", "cd /sys/devices/system/memory && n=0 && for b in memory*/online; do n=$((n + $(cat $b))); done && echo $((n * 0x$(cat block_size_bytes)))", "536870912"},
@@ -229,14 +230,14 @@ func guestFacts(t *testing.T, u user) {
 		{"--env", "echo $MODE", "e2e"},
 		{"ENV of a login shell", "bash -lc 'echo $GREETING'", "hallo"},
 		{"files", "ls /app", "hello.py"},
-	} {
-		out, talk, code := u.run("ssh", "bigdog@hello-server", "--", c.script)
-		if got := strings.TrimSpace(out); code != 0 || got != c.want {
-			t.Errorf("%s: %q gives %q, exit %d, want %q\n%s", c.name, c.script, got, code, c.want, talk)
-		}
 	}
-	if out, talk, code := u.run("ssh", "bigdog@hello-server", "--", "id"); code != 0 || !strings.Contains(out, "(bigdog)") {
-		t.Errorf("id: %q, exit %d\n%s", out, code, talk)
+	var script, want strings.Builder // one login for all, because each takes an emulated guest seconds
+	for _, c := range facts {
+		fmt.Fprintf(&script, "echo '%s:'; (%s)\n", c.name, c.script)
+		fmt.Fprintf(&want, "%s:\n%s\n", c.name, c.want)
+	}
+	if out, talk, code := u.run("ssh", "bigdog@hello-server", "--", script.String()); code != 0 || out != want.String() {
+		t.Errorf("the guest says, with exit %d:\n%s%s\nwant:\n%s", code, out, talk, want.String())
 	}
 	if out := u.must("ssh", "hello-server", "--", "id -un"); strings.TrimSpace(out) != "bigdog" {
 		t.Errorf("the default user is %q, want the pack's first", out)
