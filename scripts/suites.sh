@@ -10,7 +10,7 @@ failed=0
 
 # These packages run without -race. They use one goroutine, so -race would only slow them down;
 # sim/live takes ten times as long with it. None of their tests waits for the real clock.
-computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(internal/state|lease|live|place|place/plan|stmt)|internal/(backups/series|confidential/(chain|custody)|protocol/keystore|replication/copyrules)|scripts/(archtest|vet))$'
+computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(internal/state|lease|live|place|place/plan|stmt)|internal/(backups/series|confidential/(chain|custody)|protocol/keystore|replication/copyrules)|scripts/(archtest|modproxy|vet))$'
 
 # The race detector makes these libraries ten times slower, and they only compute on their arguments.
 race=(-race)
@@ -111,7 +111,7 @@ run_raced_tests() {
 }
 
 # The model test only computes, so -race would leave it a tenth of its sequences.
-run_model_test() { run_tests model -timeout 40m -run '^TestModel$' ./cmd/formd; }
+run_model_test() { FORMATION_SLOW=1 run_tests model -timeout 40m -run '^TestModel$' ./cmd/formd; }
 
 # These tests start whole nodes, and together use gossip, copies, backups, the ingress and the mesh.
 raced_nodes='^Test(ShipKillReturn|DataSurvivesTheDeathAndTheDrainOfItsNode|ScheduledBackupsInAFolder|Ingress|NodesOnTheMesh)$'

@@ -42,8 +42,9 @@ func expand(t *testing.T, s *scenario.Scenario, nodes int, seed uint64) *scenari
 // repeatedScenarios run twice even in a short test. Together they have every kind of event.
 var repeatedScenarios = []string{"byzantine", "chaos", "node-dies"}
 
-// slowScenarios together take more CPU than all others.
-var slowScenarios = []string{"chaos", "churn-threefold", "copies", "disk-full", "half-out-of-sight", "rolling-partition"}
+// slowScenarios each take more than a few seconds of CPU.
+var slowScenarios = []string{"byzantine", "chaos", "churn-threefold", "copies", "disk-full", "half-out-of-sight", "mass-join", "repair-storm",
+	"rolling-partition", "soak", "switch-reboot", "swizzle-clog", "torn-log", "version-mix"}
 
 // Every scenario runs, keeps its invariants, and repeats itself. Its hash changes only if a node decides otherwise.
 func TestScenarios(t *testing.T) {
@@ -212,6 +213,7 @@ func (c *countdownContext) Err() error {
 
 // A run can be cut at any moment, even while it starts, and reports what happened until then.
 func TestRunsAreCutAnywhere(t *testing.T) {
+	testtier.NeedSlow(t)
 	s, err := Find("fence")
 	must(t, err)
 	for asked := range 100 {

@@ -84,8 +84,11 @@ func TestModel(t *testing.T) {
 			r.check(t, mustParse(t, beforeOperation+o.steps))
 		})
 	}
-	first := readNumber(t, seedVariable, "1")
-	for i := range readNumber(t, countVariable, "10") {
+	first, count := readNumber(t, seedVariable, "1"), "2"
+	if testtier.Slow() {
+		count = "10"
+	}
+	for i := range readNumber(t, countVariable, count) {
 		t.Run(fmt.Sprint("seed ", first+i), func(t *testing.T) { r.check(t, generate(first+i)) })
 	}
 }

@@ -26,6 +26,7 @@ import (
 
 	"github.com/formthefog/formation/internal/packing/dockerfile"
 	"github.com/formthefog/formation/internal/packing/image"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 )
 
@@ -111,6 +112,7 @@ func newFullProject(t *testing.T) *project {
 
 // As root, the test starts itself again as nobody.
 func TestDockerfileGivesTheSameLayersWithAndWithoutRoot(t *testing.T) {
+	testtier.NeedSlow(t)
 	p := newFullProject(t)
 	res := p.mustBuildImage(fullDockerfile)
 	got := p.runIn(res, "cat /srv/built /srv/work/who /tmp/last; stat -c %u:%g:%a /srv/built /srv/app/main; ls /srv/app; ls /opt/old; ls /run; test ! -e /etc/removeme")
@@ -134,6 +136,7 @@ func TestDockerfileGivesTheSameLayersWithAndWithoutRoot(t *testing.T) {
 }
 
 func TestOnlyChangedStepsOfADockerfileRun(t *testing.T) {
+	testtier.NeedSlow(t)
 	p := newFullProject(t)
 	first := p.mustBuildImage(fullDockerfile)
 	p.opts.Secrets["token"] = []byte("rotated")
@@ -161,6 +164,7 @@ func TestOnlyChangedStepsOfADockerfileRun(t *testing.T) {
 }
 
 func TestDockerfileInstructionsMeanWhatDockerMeans(t *testing.T) {
+	testtier.NeedSlow(t)
 	files := map[string]string{
 		"a.txt": "a\n", "b.txt": "b\n", "dir/sub/c.txt": "c\n", "dir/d.md": "d\n", "link@": "dir/sub/c.txt", "pages/[id].js": "id\n",
 		"node_modules/x": "", "dir/node_modules/y": "", ".git/HEAD": "head\n", ".git/config": "",

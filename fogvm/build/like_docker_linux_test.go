@@ -12,10 +12,13 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // As root, the test starts itself again as nobody.
 func TestStepsSeeWhatDockerShowsThem(t *testing.T) {
+	testtier.NeedSlow(t)
 	p := newProject(t, map[string]string{"sticky/x": "", "one": "1", "t.tgz": archiveOf(t, gzip.NewWriter,
 		tar.Header{Name: "./one", Mode: 0o4755}, tar.Header{Name: "./two", Typeflag: tar.TypeLink, Linkname: "./one", Mode: 0o4755}, tar.Header{Name: "last", Size: 4})})
 	in := func(name string) string { return filepath.Join(p.opts.Context, name) }

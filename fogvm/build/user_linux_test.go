@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 const asUser = `NAME a
@@ -28,6 +30,7 @@ USER web
 
 // Later steps get the user's IDs, groups, home and folders, also in a build without root.
 func TestStepsRunAsUser(t *testing.T) {
+	testtier.NeedSlow(t)
 	p := newProject(t, map[string]string{"Formfile": asUser})
 	res := p.mustBuild()
 	said := p.out.output.String()

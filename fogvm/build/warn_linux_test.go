@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // warned builds a project and gives the warnings that are not the Formfile's.
@@ -25,6 +27,7 @@ func warned(t *testing.T, cache string, tree map[string]string, lines string, pr
 }
 
 func TestWarnsOfMistakesThatFailAtRunTime(t *testing.T) {
+	testtier.NeedSlow(t)
 	cache := cacheDir(t)
 	const start = "#!/bin/sh\necho\n"
 	executable := func(dir string) error { return os.Chmod(filepath.Join(dir, "start.sh"), 0o755) }

@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 func read(t *testing.T, path string) string {
@@ -62,6 +64,7 @@ func TestEveryAlertHasAnIncidentAndExplainsItself(t *testing.T) {
 
 // Prometheus accepts the rules. Each incident fires its alert, and a healthy day fires none.
 func TestRules(t *testing.T) {
+	testtier.NeedSlow(t)
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {
 		t.Skip("make test installs promtool, and runs this test")

@@ -365,6 +365,7 @@ func TestConnectionsFollowTheNodes(t *testing.T) {
 
 // Connections across a split end after the idle timeout, and a heal restores some.
 func TestASplitEndsConnections(t *testing.T) {
+	testtier.NeedSlow(t)
 	over := func(s *Sim) (n int) {
 		for i := range int32(40) {
 			for _, p := range s.mesh.Peers(i) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim/chance"
 )
 
@@ -36,6 +37,7 @@ func (l *ledger) Replica(_ time.Duration, i int, r Replica) {
 
 // A Watcher does not change the hash, and its reports match the run at every moment.
 func TestWatcherSeesAllAndChangesNothing(t *testing.T) {
+	testtier.NeedSlow(t)
 	for seed := range uint64(2) {
 		l := &ledger{is: map[int]Condition{}, runs: map[plan.Slot][]int{}}
 		var hashes []string

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim"
 )
 
@@ -12,6 +13,7 @@ var keySeeds = flag.Uint64("live.seeds", 1, "how many seeds of the scenario lyin
 
 // The tests of package custody run this scenario with mutants of the verifier.
 func TestLyingHostsGetNoKeyAndStopNobody(t *testing.T) {
+	testtier.NeedSlow(t)
 	s, err := sim.Find("lying-hosts")
 	must(t, err)
 	for seed := range *keySeeds {

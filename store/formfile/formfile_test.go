@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/formthefog/formation/internal/testing/golden"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/text/textfile"
 )
 
@@ -103,6 +104,7 @@ func TestTooLarge(t *testing.T) {
 
 // Large hostile files cause linear work: no line is scanned repeatedly, and errors stop the parser.
 func TestWorkIsLinear(t *testing.T) {
+	testtier.NeedSlow(t)
 	// lines repeats part in each line, and the line in the file, up to the size limits.
 	lines := func(head, part, tail string) string {
 		line := head + strings.Repeat(part, min(MaxWords-10, (MaxLineBytes-len(head)-len(tail))/len(part))) + tail + "\n"

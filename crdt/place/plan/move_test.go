@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // serving are the nodes that serve an instance, by slot; 0 for none.
@@ -131,6 +132,7 @@ func TestRebalancingEnds(t *testing.T) {
 // A node that joins takes at most MoveBudget replicas in any window, and every replica is served
 // throughout.
 func TestMoveBudget(t *testing.T) {
+	testtier.NeedSlow(t)
 	c := newCluster(2)
 	c.tick, c.hysteresis = time.Second, time.Minute
 	for i := range 40 {

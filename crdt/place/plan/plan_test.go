@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/golden"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // holder is the node that serves a slot, 0 for none.
@@ -356,6 +357,9 @@ func checkScenarios(t *testing.T, scenarios []scenario) {
 			c.run(2 * time.Minute)
 			if extra := c.log.String()[before:]; extra != "" {
 				t.Errorf("not settled:\n%s", extra)
+			}
+			if !testtier.Slow() {
+				return
 			}
 			// Wall clocks that jump by an hour in either direction change nothing.
 			jumpy := newCluster(sc.nodes)

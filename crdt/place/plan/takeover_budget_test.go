@@ -38,6 +38,7 @@ func (c *cluster) placed() map[string]int {
 
 // Killing one of ten nodes moves only its replicas.
 func TestDeathMovesOnlyItsReplicas(t *testing.T) {
+	testtier.NeedSlow(t)
 	c := fleet(10, 6, 1<<20)
 	before := c.placed()
 	const victim = 4
@@ -62,6 +63,7 @@ func TestDeathMovesOnlyItsReplicas(t *testing.T) {
 
 // Stopping and starting a node within the takeover delay moves nothing and reboots no VM.
 func TestRestartMovesNothing(t *testing.T) {
+	testtier.NeedSlow(t)
 	c := fleet(10, 6, 1<<20)
 	before, log := c.placed(), c.log.Len()
 	c.kill(4, false)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 func withVolumes(nodes, replicas int) *cluster {
@@ -55,6 +56,7 @@ func TestNobodyTakesOverVolumes(t *testing.T) {
 // A replica with volumes does not move away from them: neither when its node drains, nor
 // when a better node joins, nor when its next release fails.
 func TestReplicaWithVolumesDoesNotMove(t *testing.T) {
+	testtier.NeedSlow(t)
 	c := withVolumes(3, 2)
 	c.hysteresis = time.Minute
 	before := c.serving("db")

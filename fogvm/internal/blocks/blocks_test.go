@@ -13,6 +13,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // history is a disk that changes, and a file of what changed at each step.
@@ -144,6 +146,7 @@ func imageOf(disk []byte, has func(i int64) bool) []byte {
 
 // Each step's files reproduce a changing, growing disk, with every import method and after merges.
 func TestDisksOfEarlierSteps(t *testing.T) {
+	testtier.NeedSlow(t)
 	hows := []string{"the whole disk", "an image of all", "an image of the changes"}
 	for seed := range uint64(6) {
 		r := rand.New(rand.NewPCG(seed, 1))

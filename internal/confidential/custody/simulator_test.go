@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/live"
@@ -13,6 +14,7 @@ import (
 
 // The simulator's claim that liars get no key could be false. Only this package's tests can remove a check.
 func TestTheSimulatorNoticesAVerifierWithoutOneCheck(t *testing.T) {
+	testtier.NeedSlow(t)
 	s, err := sim.Find("lying-hosts")
 	if err != nil {
 		t.Fatal(err)

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // rig is a log in virtual time that began an hour ago.
@@ -155,6 +157,7 @@ func TestEntriesStayForTwoWeeks(t *testing.T) {
 }
 
 func TestFloodHidesNothingAndStaysInTheBudget(t *testing.T) {
+	testtier.NeedSlow(t)
 	withLog(t, func(r *rig) {
 		const minutes, perMinute = 12, 18_000
 		start, flood, busy, quiet := time.Now(), r.attach("flood"), r.attach("busy"), r.attach("quiet")

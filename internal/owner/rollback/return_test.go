@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/release"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 func variable(name, value string) ship.Settings {
@@ -105,6 +106,7 @@ func TestFailedReleasesDoNotPushOutTheOneThatServed(t *testing.T) {
 }
 
 func TestTheMostAndLargestSecretsReturn(t *testing.T) {
+	testtier.NeedSlow(t)
 	r := shiptest.NewReleases(t)
 	for _, letter := range []byte("ab") {
 		var secrets []edit.Secret

@@ -243,6 +243,7 @@ func TestRebuildComparesAnImageByItsDigest(t *testing.T) {
 }
 
 func TestRebuildNamesTheStepThatNeedsANetwork(t *testing.T) {
+	testtier.NeedSlow(t)
 	t.Parallel()
 	busybox, err := exec.LookPath("busybox")
 	if err != nil || exec.Command("ldd", busybox).Run() == nil {

@@ -23,6 +23,7 @@ const beforeDue = "2027-06-01T02:28:00Z"
 var nightly = crdt.Job{Cron: "30 2 * * *"}
 
 func TestAJobAtHalfPastTwoRunsOnceOnBothDaysOnWhichTheClocksChange(t *testing.T) {
+	testtier.NeedSlow(t)
 	for start, want := range map[string]string{"2027-03-28T00:00:00Z": "01:00/0", "2027-10-31T00:00:00Z": "00:30/0"} {
 		inSwarm(t, start, crdt.Job{Cron: "30 2 * * *", Zone: "Europe/Berlin"}, func(s *swarm) {
 			s.bootVM(1, 1)
