@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/node/nodekeys"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/text/secretprompt"
 )
 
 // keyCommand is formd key encrypt and formd key decrypt.
@@ -156,7 +157,5 @@ func (k *keyCommand) newPassword(configured nodekeys.Password) (nodekeys.Passwor
 }
 
 func (k *keyCommand) ask(question string) ([]byte, error) {
-	fmt.Fprint(k.stderr, question)
-	defer fmt.Fprintln(k.stderr)
-	return term.ReadPassword(int(os.Stdin.Fd()))
+	return secretprompt.Ask(os.Stdin, k.stderr, question)
 }
