@@ -266,8 +266,8 @@ func (a *app) storeKey(path string, key ed25519.PrivateKey, p keyProtection, c *
 	if err := keystore.Save(path, key, []byte(password)); err != nil {
 		return err
 	}
-	if c == nil {
-		return nil
+	if err := a.retirePasswordFile(path, password); err != nil || c == nil {
+		return err
 	}
 	a.openedKey = key
 	c.Owner, c.PasswordFile = stmt.KeyOf(key).String(), file

@@ -1,12 +1,14 @@
 package main
 
 import (
+	"crypto/ed25519"
 	"io"
 	"os"
 	"strings"
 	"testing"
 
 	"github.com/creack/pty"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -52,7 +54,7 @@ func TestPasswordIsTypedOnce(t *testing.T) {
 	t.Setenv("FORM_PASSWORD", "sesame")
 	typeIn("", api.ExitOK, "stopping")
 	t.Setenv("FORM_PASSWORD", "")
-	typeIn("wrong", api.ExitNotAllowed, "wrong password")
+	typeIn("wrong\nworse\nworst", api.ExitNotAllowed, "wrong password")
 	t.Setenv("FORM_KEY_CACHE", "25h")
 	typeIn("sesame", api.ExitUsage, "at most 24h")
 	t.Setenv("FORM_KEY_CACHE", "off")
@@ -78,4 +80,48 @@ func TestPasswordIsTypedOnce(t *testing.T) {
 	must(t, os.Chmod(h.dir+"/form", 0o755))
 	typeIn("another", api.ExitOK, "only this user")
 	script("with a folder that others can enter", api.ExitNotAllowed)
+}
+
+func TestAWrongPasswordThatFormOnlyGuessedEndsNothing(t *testing.T) {
+	h := newHome(t)
+	file := os.Getenv("FORM_KEY_FILE")
+	t.Setenv("FORM_KEY_CACHE", "off")
+	t.Setenv("TERM", "xterm")
+	must(t, keystore.Save(file, h.owner, []byte("sesame")))
+	t.Setenv("PASSWORD", "of another program")
+	h.wantMessage("key show", api.ExitNotAllowed, "wrong password in PASSWORD")
+	if code, screen := h.formAtTerminal("sesam\nsesame", "key", "show"); code != api.ExitOK || !strings.Contains(screen, "try again") {
+		t.Errorf("exit %d: %s", code, screen)
+	}
+	must(t, os.WriteFile(passwordBeside(file), []byte("sesame\n"), 0o600))
+	h.wantMessage("key show", api.ExitOK)
+}
+
+func TestANewPasswordReplacesTheGeneratedOne(t *testing.T) {
+	h := newHome(t)
+	file := passwordBeside(os.Getenv("FORM_KEY_FILE"))
+	must(t, os.WriteFile(file, []byte("generated\n"), 0o600))
+	t.Setenv("FORM_PASSWORD", "my own one")
+	h.wantMessage("key new --force", api.ExitOK, file+".old")
+	t.Setenv("FORM_PASSWORD", "")
+	h.wantMessage("key show", api.ExitNotAllowed, "no terminal to ask")
+	if former, err := readPasswordFile(file + ".old"); former != "generated" {
+		t.Errorf("the former password is %q: %v", former, err)
+	}
+}
+
+// Each connection of a forward needs the key.
+func TestManyCallersDecryptTheKeyOnce(t *testing.T) {
+	h := newHome(t)
+	must(t, keystore.Save(os.Getenv("FORM_KEY_FILE"), h.owner, []byte("sesame")))
+	t.Setenv("FORM_PASSWORD", "sesame")
+	a, keys := &app{getenv: os.Getenv}, make([]ed25519.PrivateKey, 3)
+	var callers errgroup.Group
+	for n := range keys {
+		callers.Go(func() (err error) { keys[n], err = a.openKey(); return err })
+	}
+	must(t, callers.Wait())
+	if &keys[0][0] != &keys[1][0] || &keys[0][0] != &keys[2][0] {
+		t.Error("the callers have keys from several decryptions")
+	}
 }

@@ -11,10 +11,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/charmbracelet/huh"
-	"golang.org/x/term"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
 	"github.com/formthefog/formation/internal/text/advice"
+	"github.com/formthefog/formation/internal/text/secretprompt"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -34,8 +35,13 @@ func (a *app) keyPath() (path string, c kit.Config, err error) {
 	return c.KeyPath(a.kitDir()), c, err
 }
 
-// openKey returns the caller's private key. It decrypts the file only once.
+var openingKey sync.Mutex // held by openKey
+
+// openKey returns the caller's private key. It decrypts the file only once, also for many callers at once:
+// each decryption takes a second and much memory.
 func (a *app) openKey() (ed25519.PrivateKey, error) {
+	openingKey.Lock()
+	defer openingKey.Unlock()
 	if a.openedKey != nil {
 		return a.openedKey, nil
 	}
@@ -46,17 +52,38 @@ func (a *app) openKey() (ed25519.PrivateKey, error) {
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
 		return nil, a.missingKeyError(path)
 	}
-	key, err := keystore.Load(path, func() ([]byte, error) { return a.findPassword(path, c) })
-	if errors.Is(err, errNoPassword) {
-		if key, err = a.cachedKey(path), nil; key == nil {
-			key, err = a.askForKey(path)
-		}
-	}
+	key, err := a.decryptKey(path, c)
 	if err != nil {
 		return nil, err
 	}
 	a.openedKey = key
 	return key, nil
+}
+
+// decryptKey tries the given password, the key cache and the terminal. PASSWORD may be meant for another program, and
+// a password file may be outdated. So only a wrong password in one of form's own variables ends the search.
+func (a *app) decryptKey(path string, c kit.Config) (ed25519.PrivateKey, error) {
+	key, err := keystore.Load(path, func() ([]byte, error) { return a.findPassword(path, c) })
+	isWrong := errors.Is(err, keystore.ErrPassword) && a.getenv("FORM_PASSWORD") == "" && a.getenv("FORM_PASSWORD_FILE") == ""
+	if !isWrong && !errors.Is(err, errNoPassword) {
+		return key, err
+	}
+	source := a.passwordFile(path, c)
+	if a.getenv("PASSWORD") != "" {
+		if stored, err := readPasswordFile(source); err == nil {
+			if key, err := keystore.Load(path, func() ([]byte, error) { return []byte(stored), nil }); err == nil {
+				return key, nil
+			}
+		}
+		source = "PASSWORD"
+	}
+	if key := a.cachedKey(path); key != nil {
+		return key, nil
+	}
+	if isWrong && !a.isInteractive() {
+		return nil, fmt.Errorf("%w in %s", err, source)
+	}
+	return a.askForKey(path)
 }
 
 func (a *app) missingKeyError(path string) error {
@@ -168,6 +195,8 @@ func (a *app) findPassword(path string, c kit.Config) ([]byte, error) {
 
 var errNoPassword = errors.New("no password given")
 
+const passwordTries = 3
+
 // askForKey decrypts a key with a password from the terminal, and keeps it unlocked for later commands.
 func (a *app) askForKey(path string) (ed25519.PrivateKey, error) {
 	if !a.isInteractive() {
@@ -179,10 +208,17 @@ func (a *app) askForKey(path string) (ed25519.PrivateKey, error) {
 		return nil, err
 	}
 	cache, cacheErr := a.keyCacheFor(path) // now, because the file may be replaced while the user types
-	key, err := keystore.Load(path, func() (_ []byte, err error) {
-		a.typedPassword, err = a.readPassword("password of " + path + ": ")
-		return []byte(a.typedPassword), err
-	})
+	var key ed25519.PrivateKey
+	for tries := 1; ; tries++ {
+		key, err = keystore.Load(path, func() (_ []byte, err error) {
+			a.typedPassword, err = a.readPassword("password of " + path + ": ")
+			return []byte(a.typedPassword), err
+		})
+		if tries == passwordTries || !errors.Is(err, keystore.ErrPassword) {
+			break
+		}
+		a.p.Warn("wrong password; try again")
+	}
 	if err != nil || lifetime == 0 {
 		return key, err
 	}
@@ -192,7 +228,11 @@ func (a *app) askForKey(path string) (ed25519.PrivateKey, error) {
 	if cacheErr != nil {
 		a.p.Warn("the next command will ask for the password again: %v", cacheErr)
 	} else {
-		a.p.Note("the key stays unlocked until %s; to end that sooner: {form key lock}", time.Now().Add(lifetime).Format("15:04"))
+		until, layout := time.Now().Add(lifetime), "15:04"
+		if until.Day() != time.Now().Day() {
+			layout = "15:04 tomorrow"
+		}
+		a.p.Note("the key stays unlocked until %s; to end that sooner: {form key lock}", until.Format(layout))
 	}
 	return key, nil
 }
@@ -252,13 +292,7 @@ func (a *app) readPassword(prompt string) (string, error) {
 	if !ok {
 		return "", usererr.Errorf(api.ExitUsage, "standard input is not a terminal")
 	}
-	if _, err := fmt.Fprint(a.stderr, prompt); err != nil {
-		return "", fmt.Errorf("ask for the password: %w", err)
-	}
-	b, err := term.ReadPassword(int(f.Fd()))
-	if _, perr := fmt.Fprintln(a.stderr); err == nil {
-		err = perr
-	}
+	b, err := secretprompt.Ask(f, a.stderr, prompt)
 	if err != nil {
 		return "", fmt.Errorf("read the password: %w", err)
 	}
@@ -320,6 +354,16 @@ func (a *app) newPassword(p keyProtection, beside string) (password, file string
 	}
 	a.p.Note("no password was given, so form wrote a random one to %s%s", beside, hint)
 	return password, beside, nil
+}
+
+// retirePasswordFile renames the file beside a key if it has another password than the key's new one.
+func (a *app) retirePasswordFile(key, password string) error {
+	file := passwordBeside(key)
+	if former, err := readPasswordFile(file); err != nil || former == password || password == "" {
+		return nil // form would not read it, or it is right
+	}
+	a.p.Note("the former key's password is now in %s.old", file)
+	return os.Rename(file, file+".old")
 }
 
 func (a *app) askNewPassword() (password, file string, err error) {
