@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 func newForwardCommand(a *app) *cobra.Command {
@@ -27,8 +28,8 @@ interrupt it. The listening address is printed on stdout.
 LOCAL defaults to PORT, or to a free port if PORT is in use. LOCAL 0 always picks a free
 port. Each new connection goes to a replica that answers, unless HOST names one.
 
-The forward survives releases and moves. If you delete the instance and create another with the
-same name, start form forward again.`,
+The forward survives releases, moves and the death of a node. If you delete the instance and
+create another with the same name, start form forward again.`,
 		Example: "  form forward 8080 hello-server\n  form forward 9000:8080 hello-server/1",
 		Args:    argsBetween(2, 2, "a [LOCAL:]PORT and a HOST"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -86,6 +87,15 @@ func (a *app) runForward(ctx context.Context, c *client.Client, i api.Instance, 
 			return err
 		}
 	}
+	swarm, err := a.newRedialer(false)
+	if err != nil {
+		return err
+	}
+	defer swarm.Close()
+	// Connect now, so that it knows other nodes before this one can fail.
+	if err := swarm.Use(ctx, func(*client.Client) error { return nil }); err != nil {
+		return err
+	}
 	l, err := listenLocal(local, port)
 	if err != nil {
 		return err
@@ -99,14 +109,32 @@ func (a *app) runForward(ctx context.Context, c *client.Client, i api.Instance, 
 		return errors.Join(err, l.Close())
 	}
 	a.p.Note("forwarding to port %d of %s; press Ctrl-C to stop", port, h.Text)
-	return a.serveForward(ctx, c, l, i.ID, h, port)
+	return a.serveForward(ctx, swarm, l, i.ID, h, port)
+}
+
+// maxForwardDials limits the connections that a forward opens at once; the others wait for their turn. Each
+// asks a node, which answers 32 requests of one client at a time.
+const maxForwardDials = 16
+
+// forward leads local connections to a port of an instance.
+type forward struct {
+	a      *app
+	id     string
+	host   client.Ref
+	port   int
+	guests *guests.Watch
+	dials  chan struct{} // has a value for each connection that is being opened
+}
+
+func (a *app) newForward(ctx context.Context, swarm client.Lender, id string, h client.Ref, port int) *forward {
+	return &forward{a, id, h, port, guests.NewWatch(ctx, swarm, id, guestPollInterval), make(chan struct{}, maxForwardDials)}
 }
 
 // serveForward passes the connections of l to a port of an instance until ctx ends.
-func (a *app) serveForward(ctx context.Context, c *client.Client, l net.Listener, id string, h client.Ref, port int) error {
+func (a *app) serveForward(ctx context.Context, swarm client.Lender, l net.Listener, id string, h client.Ref, port int) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
-	guests := guests.NewWatch(ctx, c, id, guestPollInterval)
+	f := a.newForward(ctx, swarm, id, h, port)
 	var open sync.WaitGroup
 	defer open.Wait()
 	for {
@@ -119,28 +147,36 @@ func (a *app) serveForward(ctx context.Context, c *client.Client, l net.Listener
 		}
 		open.Go(func() {
 			defer conn.Close() // only after the warning: the user may stop form once it closes
-			if err := a.forwardConn(ctx, c, id, h, port, conn, guests); err != nil && ctx.Err() == nil {
+			if err := swarm.Use(ctx, func(c *client.Client) error { return f.serve(ctx, c, conn) }); err != nil && ctx.Err() == nil {
 				a.p.Warn("connection from %s: %v", conn.RemoteAddr(), err)
 			}
 		})
 	}
 }
 
-// forwardConn serves one connection, which the caller closes. It looks the instance up again,
-// because the replicas may have moved.
-func (a *app) forwardConn(ctx context.Context, c *client.Client, id string, h client.Ref, port int, local net.Conn, guests *guests.Watch) (err error) {
-	i, err := c.API().Instance(ctx, id)
+// dial looks the instance up again, because the replicas may have moved.
+func (f *forward) dial(ctx context.Context, c *client.Client) (*guests.Conn, error) {
+	if !wakeup.Put(ctx, f.dials, struct{}{}) {
+		return nil, ctx.Err()
+	}
+	defer func() { <-f.dials }()
+	i, err := c.API().Instance(ctx, f.id)
 	if api.ExitCode(err) == api.ExitNotFound {
-		return fmt.Errorf("%s was deleted; to reach a new instance of that name, start form forward again", h.Text)
+		return nil, fmt.Errorf("%s was deleted; to reach a new instance of that name, start form forward again", f.host.Text)
 	}
+	if err != nil {
+		return nil, err
+	}
+	return f.a.dialGuest(ctx, c, i, f.host, f.port)
+}
+
+// serve serves one connection, which the caller closes.
+func (f *forward) serve(ctx context.Context, c *client.Client, local net.Conn) error {
+	remote, err := f.dial(ctx, c)
 	if err != nil {
 		return err
 	}
-	remote, err := a.dialGuest(ctx, c, i, h, port)
-	if err != nil {
-		return err
-	}
-	ctx, done := guests.Track(ctx, remote)
+	ctx, done := f.guests.Track(ctx, remote)
 	defer done()
 	stop := context.AfterFunc(ctx, func() { agent.Abort(local) })
 	defer stop()

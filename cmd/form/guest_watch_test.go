@@ -64,7 +64,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	defer local.Close()
 	ended := make(chan error, 1)
 	go func() {
-		ended <- a.forwardConn(t.Context(), c, id, client.Ref{Name: "db", Slot: -1}, 5432, local, guests.NewWatch(t.Context(), c, id, guestPollInterval))
+		ended <- a.newForward(t.Context(), c, id, client.Ref{Name: "db", Slot: -1}, 5432).serve(t.Context(), c, local)
 	}()
 	if _, err := user.Write([]byte("SELECT 1")); err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func TestForwardToADeletedInstanceSaysWhatToDo(t *testing.T) {
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	h.wantMessage("rm db", api.ExitOK, "")
 	a, c, _ := h.app()
-	err := a.forwardConn(t.Context(), c, id, client.Ref{Text: "db", Name: "db", Slot: -1}, 5432, nil, nil)
+	err := a.newForward(t.Context(), c, id, client.Ref{Text: "db", Name: "db", Slot: -1}, 5432).serve(t.Context(), c, nil)
 	if err == nil || !strings.Contains(err.Error(), "db was deleted; to reach a new instance of that name, start form forward again") {
 		t.Errorf("got %v", err)
 	}

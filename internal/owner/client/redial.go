@@ -24,6 +24,14 @@ const (
 	sparesAge  = time.Minute
 )
 
+// Lender gives each call a Client. A Redialer is one, and a Client lends itself.
+type Lender interface {
+	Use(context.Context, func(*Client) error) error
+}
+
+// Use implements [Lender].
+func (c *Client) Use(_ context.Context, f func(*Client) error) error { return f(c) }
+
 // Redialer gives a Client to a front end that runs for hours. When the client's node stops
 // answering, the Redialer connects again: by the configured route, or to another node that it has
 // heard of. It never changes to another network. It is safe for concurrent use, and the caller must

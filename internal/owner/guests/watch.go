@@ -35,7 +35,7 @@ func (g *Conn) CloseWrite() error {
 // sends no reset, and a restarted VM has a new mesh key, so packets on an old connection are
 // neither answered nor refused.
 type Watch struct {
-	c        *client.Client
+	swarm    client.Lender
 	id       string
 	interval time.Duration
 
@@ -44,8 +44,8 @@ type Watch struct {
 }
 
 // NewWatch checks the replicas of an instance at each interval, while it tracks a connection.
-func NewWatch(ctx context.Context, c *client.Client, id string, interval time.Duration) *Watch {
-	w := &Watch{c: c, id: id, interval: interval, conns: map[*Conn]context.CancelCauseFunc{}}
+func NewWatch(ctx context.Context, swarm client.Lender, id string, interval time.Duration) *Watch {
+	w := &Watch{swarm: swarm, id: id, interval: interval, conns: map[*Conn]context.CancelCauseFunc{}}
 	go w.run(ctx)
 	return w
 }
@@ -70,12 +70,10 @@ func (w *Watch) run(ctx context.Context) {
 		if w.isIdle() {
 			continue
 		}
-		i, err := w.pollInstance(ctx)
-		if err != nil && api.ExitCode(err) != api.ExitNotFound {
-			w.c.Logger().Debug("cannot read the state of the replicas", "err", err) // keep the connections
-			continue
+		// Without news of the replicas, the connections stay.
+		if i, err := w.pollInstance(ctx); err == nil || api.ExitCode(err) == api.ExitNotFound {
+			w.cancelDeadConns(i)
 		}
-		w.cancelDeadConns(i)
 	}
 }
 
@@ -85,10 +83,16 @@ func (w *Watch) isIdle() bool {
 	return len(w.conns) == 0
 }
 
-func (w *Watch) pollInstance(ctx context.Context) (api.Instance, error) {
-	ctx, cancel := context.WithTimeout(ctx, 3*w.interval)
-	defer cancel()
-	return w.c.API().Instance(ctx, w.id)
+func (w *Watch) pollInstance(ctx context.Context) (i api.Instance, err error) {
+	err = w.swarm.Use(ctx, func(c *client.Client) error {
+		ctx, cancel := context.WithTimeout(ctx, 3*w.interval)
+		defer cancel()
+		if i, err = c.API().Instance(ctx, w.id); err != nil {
+			c.Logger().Debug("cannot read the state of the replicas", "err", err)
+		}
+		return err
+	})
+	return i, err
 }
 
 func (w *Watch) cancelDeadConns(i api.Instance) {
