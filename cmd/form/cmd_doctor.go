@@ -74,7 +74,7 @@ func (a *app) runDoctor(ctx context.Context) error {
 			}
 			fmt.Fprintf(w, "%-5s %-14s %s\n", c.State, c.Name, c.Detail)
 			if c.Fix != "" && c.State != checkOK {
-				fmt.Fprintf(w, "%-5s %-14s fix: %s\n", "", "", advice.FromSentence(c.Fix).Render(a.p.KitFor))
+				fmt.Fprintf(w, "%-5s %-14s fix: %s\n", "", "", advice.FromSentence(c.Fix).Render(a.p.KitFor, a.p.Flags...))
 			}
 		}
 	})

@@ -25,7 +25,7 @@ func (a *app) runAttention(ctx context.Context, c *client.Client) error {
 	}
 	return a.p.PrintResult(s.Attention, func(w io.Writer) {
 		for _, concern := range s.Attention {
-			a.writeFinding(w, concern.Severity, advice.FromSentence(concern.Text).Render(a.p.KitFor), concern.Remedies)
+			a.writeFinding(w, concern.Severity, advice.FromSentence(concern.Text).Render(a.p.KitFor, a.p.Flags...), concern.Remedies)
 		}
 	})
 }
@@ -51,6 +51,6 @@ func (a *app) runWhatIf(ctx context.Context, c *client.Client, node string, all 
 func (a *app) writeFinding(w io.Writer, severity overview.Severity, text string, remedies []overview.Remedy) {
 	fmt.Fprintf(w, "%-9s %s\n", severity, text)
 	for _, r := range remedies {
-		fmt.Fprintf(w, "%-9s hint: %s\n", "", r.Advice.Render(a.p.KitFor))
+		fmt.Fprintf(w, "%-9s hint: %s\n", "", r.Advice.Render(a.p.KitFor, a.p.Flags...))
 	}
 }

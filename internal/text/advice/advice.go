@@ -188,18 +188,22 @@ func (t Text) CutHints() (message Text, hints []Text) {
 // KitChooser returns the kit that a command needs, or "" for the usual one.
 type KitChooser func(Command) string
 
-// Render returns the text, in which each command has its kit. kitFor may be nil.
-func (t Text) Render(kitFor KitChooser) string {
+// Render returns the text, in which each command has its kit, and flags that it does not name itself. kitFor may be nil.
+func (t Text) Render(kitFor KitChooser, flags ...string) string {
 	var b strings.Builder
 	for _, p := range t {
-		switch {
-		case p.Command == nil:
+		if p.Command == nil {
 			b.WriteString(p.Prose)
-		case kitFor == nil:
-			b.WriteString(p.Command.Line(""))
-		default:
-			b.WriteString(p.Command.Line(kitFor(p.Command)))
+			continue
 		}
+		c, kit := p.Command, ""
+		if kitFor != nil {
+			kit = kitFor(c)
+		}
+		if len(flags) > 0 && !slices.Contains(c, flags[0]) {
+			c = append(Command{phrase.CommandLine(flags...)}, c...)
+		}
+		b.WriteString(c.Line(kit))
 	}
 	return b.String()
 }

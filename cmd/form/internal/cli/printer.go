@@ -29,6 +29,7 @@ type Printer struct {
 	Quiet bool // print no messages except warnings and errors
 	// KitFor, if set, chooses the kit of each command in notes, warnings and hints.
 	KitFor advice.KitChooser
+	Flags  []string // for each of those commands
 
 	mu   sync.Mutex
 	out  io.Writer
@@ -107,18 +108,18 @@ func (p *Printer) writeResult(s string) error {
 // Note prints a progress message, unless Quiet is set. The format marks commands as for advice.Textf.
 func (p *Printer) Note(format string, args ...any) {
 	if !p.Quiet {
-		p.Raw(advice.Textf(format, args...).Render(p.KitFor))
+		p.Raw(advice.Textf(format, args...).Render(p.KitFor, p.Flags...))
 	}
 }
 
 // Warn prints a warning, even if Quiet is set.
 func (p *Printer) Warn(format string, args ...any) {
-	p.Raw("warning: " + advice.Textf(format, args...).Render(p.KitFor))
+	p.Raw("warning: " + advice.Textf(format, args...).Render(p.KitFor, p.Flags...))
 }
 
 // Fail prints an error and its hints.
 func (p *Printer) Fail(text string, hints []advice.Text) {
-	p.Raw(advice.WithHints("error: "+text, hints...).Render(p.KitFor))
+	p.Raw(advice.WithHints("error: "+text, hints...).Render(p.KitFor, p.Flags...))
 }
 
 // Raw prints a preformatted message, such as FILE:LINE:COL: message.

@@ -151,7 +151,7 @@ func (p *Printer) Observe(e progress.Event) {
 	case progress.TypeWarning:
 		p.Warn("%s", e.Message())
 	case progress.TypeDiagnostic:
-		p.Raw(e.Message().Render(p.KitFor))
+		p.Raw(e.Message().Render(p.KitFor, p.Flags...))
 	case progress.TypeOutput:
 		_, _ = io.WriteString(p.MessageWriter(), e.Text) // a failure to write to stderr cannot be reported
 	case progress.TypeStart:
