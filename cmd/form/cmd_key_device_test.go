@@ -132,3 +132,12 @@ func TestALimitedKeyGetsOnePlainRefusal(t *testing.T) {
 		h.wantMessage(command, api.ExitOK)
 	}
 }
+
+func TestTheDeviceAfterTheLastSaysHowToMakeRoom(t *testing.T) {
+	h := newHome(t)
+	add := func(n byte) string { return "key device add " + stmt.KeyOf(testKey(n)).String() }
+	for n := range byte(32) {
+		h.wantMessage(add(100+n), api.ExitOK)
+	}
+	h.wantMessage(add(99), api.ExitUsage, "form key device rm")
+}

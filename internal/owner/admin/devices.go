@@ -97,6 +97,8 @@ func signDevice(ctx context.Context, c *client.Client, au *crdt.Author, d crdt.D
 			return nil, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: {form key device ls}")
 		case errors.Is(err, crdt.ErrInvalid):
 			return nil, usererr.Errorf(api.ExitUsage, "%w", err)
+		case errors.Is(err, crdt.ErrQuota):
+			return nil, usererr.Errorf(api.ExitUsage, "%w", err).Hint("remove a device that you no longer use: {form key device ls}, {form key device rm}")
 		case err != nil:
 			return nil, client.ExplainSignError("change a device", "", err)
 		}
