@@ -19,6 +19,7 @@ func newReleasesCommand(a *app) *cobra.Command {
 		Use: "releases INSTANCE", Short: "list an instance's last ten releases, with author, time and changes",
 		Long: `The swarm keeps a signed record of each release, so every machine shows the same list.
 CHANGES compares a release with the one below it; --json has all changes in full.
+An undone release has never become ready: it failed, or the next one replaced it first.
 form rollback returns to a release.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {

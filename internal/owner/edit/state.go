@@ -149,7 +149,7 @@ func (st *State) DescribeRelease(at int) ReleaseRecord {
 	case isLatest:
 		out.State = ReleaseOnTrial
 	case st.History.HasFailed(at):
-		out.State = ReleaseUndone
+		out.State, out.Why = ReleaseUndone, "the next release replaced it before it had become ready"
 	}
 	return out
 }
