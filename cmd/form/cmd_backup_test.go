@@ -37,13 +37,13 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 		code int
 		says string
 	}{
-		{"backup db", api.ExitUsage, "form backups create db -o db.backup"},
+		{"backup db", api.ExitUsage, "form backup db/0"},
 		{"backup db -o " + filepath.Join(dir, "out"), api.ExitUsage, "form backup db/0"},
 		{"backup nosuch -o " + filepath.Join(dir, "out"), api.ExitNotFound, "nosuch"},
 		{"restore " + garbage, api.ExitUsage, "not a complete backup"},
 		{"restore " + filepath.Join(dir, "none"), api.ExitNotFound, "no such file"},
 		{"clone db/0 db", api.ExitUsage, "instance db already exists"},
-		{"clone db/0 DB_2", api.ExitUsage, `"DB_2" is not a valid instance name`},
+		{"clone db/0 DB_2", api.ExitUsage, `"DB_2" is not a valid name`},
 	} {
 		if code, _, talk := h.form(strings.Fields(c.args)...); code != c.code || !strings.Contains(talk, c.says) {
 			t.Errorf("form %s: %d %s", c.args, code, talk)

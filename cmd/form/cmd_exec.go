@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"golang.org/x/term"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
@@ -30,6 +31,7 @@ type execOptions struct {
 
 func newExecCommand(a *app) *cobra.Command {
 	var o execOptions
+	var words []string // the instance and the command
 	noTTY := false
 	c := &cobra.Command{
 		Use: "exec [USER@]INSTANCE[/N] -- COMMAND [ARG...]", Short: "run a command in an instance",
@@ -46,14 +48,19 @@ input on, and -i=false never does.`,
 		Example: `  form exec hello-server -- uname -a
   form exec -it hello-server/1 -- bash
   form exec -T db -- psql <dump.sql`,
-		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND", "for a shell: form shell INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		Args: func(cmd *cobra.Command, args []string) (err error) {
+			if words, err = parseFlagsAfterInstance(cmd, args); err != nil {
+				return err
+			}
+			return argsBetween(2, -1, "an INSTANCE and a COMMAND", "for a shell: form shell INSTANCE")(cmd, words)
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			if noTTY && o.tty {
 				return usererr.Errorf(api.ExitUsage, "-t asks for a terminal, and -T for none").Hint("omit one of them")
 			}
 			undecided := !cmd.Flags().Changed("interactive") && !o.tty
 			o.stdin, o.offersStdin = o.stdin || undecided && noTTY, undecided && !noTTY
-			return a.runExec(cmd.Context(), args[0], args[1:], o)
+			return a.runExec(cmd.Context(), words[0], words[1:], o)
 		},
 	}
 	f := c.Flags()
@@ -65,6 +72,21 @@ input on, and -i=false never does.`,
 	f.StringVarP(&o.workdir, "workdir", "w", "", "run in this folder")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "set an environment variable: K=V (repeatable)")
 	return c
+}
+
+// parseFlagsAfterInstance reads the flags between the instance and the command, and returns args without them.
+// Flags after the command's name belong to the command.
+func parseFlagsAfterInstance(cmd *cobra.Command, args []string) ([]string, error) {
+	if len(args) < 2 || args[1] == "--" || !strings.HasPrefix(args[1], "-") || cmd.ArgsLenAtDash() == 0 {
+		return args, nil
+	}
+	if err := cmd.Flags().Parse(args[1:]); err != nil {
+		return nil, cmd.FlagErrorFunc()(cmd, err)
+	}
+	if cmd.Flags().Changed("help") {
+		return nil, pflag.ErrHelp
+	}
+	return append([]string{args[0]}, cmd.Flags().Args()...), nil
 }
 
 func newShellCommand(a *app) *cobra.Command {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -49,11 +50,9 @@ func newInspectCommand(a *app) *cobra.Command {
 
 func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 	size := func(n uint64) string { return textIf(n > 0, phrase.Bytes(n)) }
-	var labels []string
-	for k, v := range i.Spec.Labels {
-		labels = append(labels, k+"="+v)
+	pairs := func(m map[string]string) string {
+		return phrase.CommandLine(lists.Map(slices.Sorted(maps.Keys(m)), func(k string) string { return k + "=" + m[k] })...)
 	}
-	slices.Sort(labels)
 	cli.Pairs(w, append([][2]string{
 		{"name", i.Name}, {"id", i.ID}, {"owner", i.Owner.String()},
 		{"status", appinfo.StatusText(i)}, {"reason", textIf(i.Status != api.StatusFailure, i.Reason)}, {"pack", i.Pack},
@@ -61,7 +60,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region},
-		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
+		{"variables", pairs(i.Spec.Env)}, {"labels", pairs(i.Spec.Labels)}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", lists.Join(i.Spec.Voters, " ", a.nodeName)}, {"delegates", keysText(i.Spec.Delegates)},
 	}, append(grantPairs(g, i.Locked), a.publicPairs(i)...)...)...)
 	for _, o := range i.Omitted {
@@ -106,6 +105,6 @@ func (a *app) writeSetAsideDisks(w io.Writer, i inspectedInstance) {
 		return
 	}
 	title := advice.Textf("disks that are set aside; to restore the latest with its pack: {form disk restore %s}", i.Name)
-	fmt.Fprintf(w, "\n%s\n", title.Render(a.p.KitFor))
+	fmt.Fprintf(w, "\n%s\n", title.Render(a.p.KitFor, a.p.Flags...))
 	a.writeDisks(w, aside)
 }

@@ -141,6 +141,14 @@ func TestRestoreAfterANodeIsLost(t *testing.T) {
 	h.hasRows("web", 5)
 }
 
+func TestBackupNamesItsFile(t *testing.T) {
+	h := newDataHome(t)
+	t.Chdir(h.dir)
+	talk := h.wantMessage("backup web", api.ExitOK)
+	file, _, _ := strings.Cut(talk[strings.Index(talk, "web-2"):], ":")
+	h.wantOutput("restore --check "+file, ".backup is intact")
+}
+
 // The base is usually far larger than the volumes, whose size the note shows.
 func TestBackupMentionsItsBase(t *testing.T) {
 	h := newDataHome(t)

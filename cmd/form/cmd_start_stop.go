@@ -1,18 +1,36 @@
 package main
 
 import (
+	"context"
+
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func newStopCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	wait := false
+	c := &cobra.Command{
 		Use: "stop INSTANCE...", Short: "stop an instance's VMs and keep their disks", Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if wait {
+				return a.changeInstances(cmd.Context(), args, "stopped", "", false, stopAndWait)
+			}
 			return a.changeInstances(cmd.Context(), args, "stopping", "", false, lifecycle.Stop)
 		},
 	}
+	c.Flags().BoolVar(&wait, "wait", false, "wait until no VM runs; several instances then stop one after the other")
+	return c
+}
+
+func stopAndWait(ctx context.Context, c *client.Client, i api.Instance) error {
+	if err := lifecycle.Stop(ctx, c, i); err != nil {
+		return err
+	}
+	return await.Stopped(ctx, c, i)
 }
 
 func newStartCommand(a *app) *cobra.Command {

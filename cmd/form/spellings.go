@@ -80,7 +80,27 @@ func addSpellings(a *app, root *cobra.Command) {
 		c := commandAt(root, strings.Fields(path))
 		c.Aliases = append(c.Aliases, names...)
 	}
+	for _, plural := range listingPlurals {
+		listAsPlural(commandAt(root, []string{plural}), plural)
+	}
 	addSynonyms(root)
+}
+
+// listingPlurals are aliases of groups that, without a subcommand, mean its ls.
+var listingPlurals = []string{"bases", "members", "nodes", "packs"}
+
+func listAsPlural(group *cobra.Command, plural string) {
+	ls, usual := commandAt(group, []string{"ls"}), group.Args
+	group.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 && cmd.CalledAs() == plural {
+			return nil
+		}
+		return usual(cmd, args)
+	}
+	group.RunE = func(cmd *cobra.Command, _ []string) error {
+		ls.SetContext(cmd.Context())
+		return ls.RunE(ls, nil)
+	}
 }
 
 func addSynonyms(parent *cobra.Command) {

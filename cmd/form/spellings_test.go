@@ -131,3 +131,36 @@ func listCommandWords(parent *cobra.Command) (words []string) {
 	}
 	return words
 }
+
+func TestFirstGuessesWork(t *testing.T) {
+	h := newHome(t)
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Env: map[string]string{"MODE": "a b"}})
+	h.addNode(testKey(2), "beta", nil)
+	h.wantOutput("nodes", "beta")
+	h.wantOutput("inspect web", "variables: 'MODE=a b'")
+	h.wantOutput("stop web --wait", "web: stopped")
+	h.wantMessage("node", api.ExitUsage, "needs a subcommand")
+	h.wantMessage("node drain beta", api.ExitNotAllowed, "run the command on the host of beta")
+}
+
+func TestHintsKeepTheSocket(t *testing.T) {
+	h := newHome(t)
+	h.wantMessage("--api unix://"+h.socket()+" stop web", api.ExitNotFound, "form --api unix://"+h.socket()+" ls")
+}
+
+func TestExecReadsItsFlagsUpToTheCommand(t *testing.T) {
+	for line, want := range map[string]string{
+		"web -u ann -- ls -l": "ann: web ls -l", "web -u ann ls -u": "ann: web ls -u", "-u ann web ls -u bob": "ann: web ls -u bob",
+		"web -- -x": ": web -- -x", "-- web -x": ": web -x",
+	} {
+		exec := commandAt(newRootCommand(&app{}), []string{"exec"})
+		must(t, exec.ParseFlags(strings.Fields(line)))
+		words, err := parseFlagsAfterInstance(exec, exec.Flags().Args())
+		if got := exec.Flag("user").Value.String() + ": " + strings.Join(words, " "); err != nil || got != want {
+			t.Errorf("form exec %s: %q, %v; want %q", line, got, err, want)
+		}
+	}
+	h := newHome(t)
+	h.wantMessage("exec web --api unix:///none.sock -- ls", api.ExitUnreachable, "/none.sock")
+	h.wantMessage("exec web --nonsense -- ls", api.ExitUsage, "--nonsense")
+}
