@@ -316,12 +316,14 @@ func (w *world) pass(t *rapid.T, quarters, cut int) {
 
 func TestTwoVMsNeverRunAtOnce(t *testing.T) {
 	held, moved := 0, 0
-	rapid.Check(t, func(t *rapid.T) {
-		w := drawWorld(t)
-		w.chaos(t, append(slices.Clone(acts), loseDisk))
-		held += min(len(w.ran), 1)
-		moved += max(len(w.ran)-1, 0)
-	})
+	for round := 0; round < 20 && moved == 0; round++ { // few cases may have no move
+		rapid.Check(t, func(t *rapid.T) {
+			w := drawWorld(t)
+			w.chaos(t, append(slices.Clone(acts), loseDisk))
+			held += min(len(w.ran), 1)
+			moved += max(len(w.ran)-1, 0)
+		})
+	}
 	t.Logf("leases held in %d runs, moved %d times", held, moved)
 	if held == 0 || moved == 0 {
 		t.Errorf("a lease was held in %d runs and moved %d times: the test needs both to happen", held, moved)
