@@ -44,7 +44,7 @@ If the instance has one replica, the file also has its disk: the changes to all 
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runBackup(cmd.Context(), args[0], o) },
 	}
-	c.Flags().StringVarP(&o.out, "output", "o", "", "the file to write, or - for standard output (default: INSTANCE-DATE-TIME.backup)")
+	c.Flags().StringVarP(&o.out, "output", "o", "", "the file to write, or - for standard output (default at a terminal: INSTANCE-DATE-TIME.backup)")
 	addObsoletePauseFlag(c)
 	c.Flags().BoolVar(&o.volumesOnly, "volumes-only", false, omitDiskUsage)
 	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the pack's base; form restore then needs the base to be present")
@@ -62,7 +62,13 @@ func addObsoletePauseFlag(c *cobra.Command) {
 
 func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error {
 	if o.out == "" {
-		o.out = strings.ReplaceAll(arg, "/", "-") + time.Now().Format("-20060102-150405.backup")
+		name := strings.ReplaceAll(arg, "/", "-")
+		o.out = name + time.Now().Format("-20060102-150405.backup")
+		// A caller who redirects the output may expect the backup there.
+		if _, err := os.Lstat(o.out); err == nil || !cli.IsTerminal(a.stdout) {
+			return usererr.Errorf(api.ExitUsage, "%s needs an output file", a.command).Hint("{form backups create %s -o %s.backup}", arg, name).
+				Hint("to make a scheduled backup now: {form backups now %s}", arg)
+		}
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
 		return usererr.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("{form backups create %s -o %s}", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))

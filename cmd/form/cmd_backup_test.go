@@ -37,7 +37,7 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 		code int
 		says string
 	}{
-		{"backup db", api.ExitUsage, "form backup db/0"},
+		{"backup db", api.ExitUsage, "form backups create db -o db.backup"},
 		{"backup db -o " + filepath.Join(dir, "out"), api.ExitUsage, "form backup db/0"},
 		{"backup nosuch -o " + filepath.Join(dir, "out"), api.ExitNotFound, "nosuch"},
 		{"restore " + garbage, api.ExitUsage, "not a complete backup"},

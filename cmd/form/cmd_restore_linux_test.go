@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -144,9 +145,12 @@ func TestRestoreAfterANodeIsLost(t *testing.T) {
 func TestBackupNamesItsFile(t *testing.T) {
 	h := newDataHome(t)
 	t.Chdir(h.dir)
-	talk := h.wantMessage("backup web", api.ExitOK)
-	file, _, _ := strings.Cut(talk[strings.Index(talk, "web-2"):], ":")
-	h.wantOutput("restore --check "+file, ".backup is intact")
+	code, screen := h.formAtTerminal("", "backup", "web")
+	files, err := filepath.Glob("web-2*.backup")
+	if err != nil || code != api.ExitOK || len(files) != 1 || !strings.Contains(screen, files[0]) {
+		t.Fatalf("exit %d, files %v, %v: %s", code, files, err, screen)
+	}
+	h.wantOutput("restore --check "+files[0], ".backup is intact")
 }
 
 // The base is usually far larger than the volumes, whose size the note shows.
