@@ -266,8 +266,9 @@ func (a *app) storeKey(path string, key ed25519.PrivateKey, p keyProtection, c *
 	if err := keystore.Save(path, key, []byte(password)); err != nil {
 		return err
 	}
-	if err := a.retirePasswordFile(path, password); err != nil || c == nil {
-		return err
+	a.retirePasswordFile(path, password)
+	if c == nil {
+		return nil
 	}
 	a.openedKey = key
 	c.Owner, c.PasswordFile = stmt.KeyOf(key).String(), file

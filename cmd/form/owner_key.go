@@ -357,13 +357,16 @@ func (a *app) newPassword(p keyProtection, beside string) (password, file string
 }
 
 // retirePasswordFile renames the file beside a key if it has another password than the key's new one.
-func (a *app) retirePasswordFile(key, password string) error {
+func (a *app) retirePasswordFile(key, password string) {
 	file := passwordBeside(key)
 	if former, err := readPasswordFile(file); err != nil || former == password || password == "" {
-		return nil // form would not read it, or it is right
+		return // form would not read it, or it is right
+	}
+	if err := os.Rename(file, file+".old"); err != nil { // the new key is written, so its kit and its words must follow
+		a.p.Warn("%s still has the former key's password: %v", file, err)
+		return
 	}
 	a.p.Note("the former key's password is now in %s.old", file)
-	return os.Rename(file, file+".old")
 }
 
 func (a *app) askNewPassword() (password, file string, err error) {
