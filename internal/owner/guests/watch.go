@@ -70,10 +70,8 @@ func (w *Watch) run(ctx context.Context) {
 		if w.isIdle() {
 			continue
 		}
-		// Without news of the replicas, the connections stay.
-		if i, err := w.pollInstance(ctx); err == nil || api.ExitCode(err) == api.ExitNotFound {
-			w.cancelDeadConns(i)
-		}
+		// If no node answers, the connections stay, and the next round tries again.
+		_ = w.swarm.Use(ctx, func(c *client.Client) error { return w.checkConns(ctx, c) })
 	}
 }
 
@@ -83,16 +81,16 @@ func (w *Watch) isIdle() bool {
 	return len(w.conns) == 0
 }
 
-func (w *Watch) pollInstance(ctx context.Context) (i api.Instance, err error) {
-	err = w.swarm.Use(ctx, func(c *client.Client) error {
-		ctx, cancel := context.WithTimeout(ctx, 3*w.interval)
-		defer cancel()
-		if i, err = c.API().Instance(ctx, w.id); err != nil {
-			c.Logger().Debug("cannot read the state of the replicas", "err", err)
-		}
+func (w *Watch) checkConns(ctx context.Context, c *client.Client) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*w.interval)
+	defer cancel()
+	i, err := c.API().Instance(ctx, w.id)
+	if err != nil && api.ExitCode(err) != api.ExitNotFound {
+		c.Logger().Debug("cannot read the state of the replicas", "err", err)
 		return err
-	})
-	return i, err
+	}
+	w.cancelDeadConns(i)
+	return nil
 }
 
 func (w *Watch) cancelDeadConns(i api.Instance) {
