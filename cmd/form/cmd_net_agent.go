@@ -80,7 +80,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 // withAgent calls f with the running mesh agent of this machine's device. It never starts one.
 func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error {
 	none := usererr.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("{form ssh}, {form proxy} and {form forward} start one when they need it")
-	if a.keyNeedsPrompt() { // a node may want the key, which a local process is not worth
+	if a.keyNeedsPrompt() { // asking a node for the network could need the password
 		if p, found := a.findOnlyAgent(ctx); found {
 			return f(p)
 		}

@@ -75,7 +75,7 @@ func newRootCommand(a *app) *cobra.Command {
 		if a.flags.config != "" { // without it, a hint would act on another owner's instance of the same name
 			a.p.KitFor = a.kitForHint
 		}
-		if a.flags.api != "" { // or on another swarm
+		if a.flags.api != "" { // without it, a hint could act on another swarm
 			a.p.Flags = []string{"--api", a.flags.api}
 		}
 		if a.flags.timeout > 0 {
