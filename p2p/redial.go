@@ -88,7 +88,7 @@ func (r *redialer) run(ctx context.Context) error {
 		// Look for more peers only after the number of peers has changed.
 		if !r.n.cfg.ClientOnly && connected > 0 && connected < wantPeers && connected != filledFor {
 			wait := fillDelay
-			if !lastFill.IsZero() && now.Sub(lastFill) < fillDelay {
+			if filledFor >= 0 && now.Sub(lastFill) < fillDelay {
 				wait = fillEvery
 			}
 			switch due := lastFill.Add(wait); {
