@@ -39,7 +39,7 @@ func newRootCommand(a *app) *cobra.Command {
   form logs web`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return tree.UnknownCommandError(cmd, args[0])
+				return tree.UnknownCommandError(cmd, args[0], args[1:]...)
 			}
 			return nil
 		},

@@ -104,7 +104,7 @@ Exit codes: 0 done, 1 failed, 2 usage or invalid configuration, 3 not found,
 		SilenceErrors: true,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return tree.UnknownCommandError(cmd, args[0])
+				return tree.UnknownCommandError(cmd, args[0], args[1:]...)
 			}
 			return nil
 		},

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/spell"
 )
 
@@ -23,7 +24,7 @@ func Group(c *cobra.Command) *cobra.Command {
 			return api.Problemf(api.ExitUsage, "%s needs a subcommand: %s", cmd.CommandPath(), strings.Join(visibleSubcommands(cmd), ", ")).
 				WithHint(cmd.CommandPath() + " --help")
 		}
-		return UnknownCommandError(cmd, args[0])
+		return UnknownCommandError(cmd, args[0], args[1:]...)
 	}
 	c.RunE = func(*cobra.Command, []string) error { return nil }
 	return c
@@ -74,15 +75,16 @@ func Suggest(cmd *cobra.Command, words []string, hint string) {
 	}
 }
 
-// UnknownCommandError returns the error for a word that is not a subcommand of cmd.
-func UnknownCommandError(cmd *cobra.Command, word string) error {
-	hint := cmd.CommandPath() + " --help"
+// UnknownCommandError returns the error for a word that is not a subcommand of cmd. A suggested command keeps
+// the arguments after the word: without them, it could act on something else.
+func UnknownCommandError(cmd *cobra.Command, word string, args ...string) error {
+	hint, rest := cmd.CommandPath()+" --help", strings.TrimRight(" "+phrase.CommandLine(args...), " ")
 	if suggested := cmd.Annotations[hintAnnotation+word]; suggested != "" {
 		hint = suggested
 	} else if deeper := findDescendants(cmd, word); len(deeper) > 0 {
-		hint = "did you mean: " + strings.Join(deeper, ", ")
+		hint = "did you mean: " + strings.Join(deeper, rest+", ") + rest
 	} else if near := spell.Nearest(word, visibleSubcommands(cmd)); near != "" {
-		hint = "did you mean: " + cmd.CommandPath() + " " + near
+		hint = "did you mean: " + cmd.CommandPath() + " " + near + rest
 	}
 	return api.Problemf(api.ExitUsage, "unknown command %q for %q", word, cmd.CommandPath()).WithHint(hint)
 }
