@@ -27,7 +27,7 @@ import (
 
 func newKeyCommand(a *app) *cobra.Command {
 	return newGroupCommand("key", "manage the owner's key and devices", newKeyNewCommand(a), newKeyImportCommand(a), newKeyShowCommand(a),
-		newKeyLockCommand(a), newKeyCacheCommand(a), newKeyDelegateCommand(a),
+		newKeyLockCommand(a), newKeyUnlockCommand(a), newKeyCacheCommand(a), newKeyDelegateCommand(a),
 		newGroupCommand("device", "manage the keys that act for the owner", newKeyDeviceAddCommand(a), newKeyDeviceLsCommand(a), newKeyDeviceRmCommand(a)))
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/agent"
 	"github.com/formthefog/formation/internal/owner/keycache"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -40,6 +41,19 @@ unlocks nothing for later commands.`,
 				text = "no key was unlocked"
 			}
 			return a.p.PrintLine(map[string]int{"locked": count}, text)
+		},
+	}
+}
+
+func newKeyUnlockCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "unlock", Short: "ask for the key's password now, for later commands that read a pipe and cannot ask", Args: noArgs(),
+		RunE: func(*cobra.Command, []string) error {
+			key, err := a.openKey()
+			if err != nil {
+				return err
+			}
+			return a.p.PrintLine(map[string]stmt.Key{"key": stmt.KeyOf(key)}, "the key opens")
 		},
 	}
 }

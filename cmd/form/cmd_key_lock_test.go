@@ -73,7 +73,10 @@ func TestPasswordIsTypedOnce(t *testing.T) {
 	}
 	script("locked", api.ExitNotAllowed)
 
-	typeIn("sesame", api.ExitOK, "form key lock")
+	if code, screen := h.formAtTerminal("sesame", "key", "unlock"); code != api.ExitOK {
+		t.Fatal(code, screen)
+	}
+	script("unlocked ahead", api.ExitOK)
 	must(t, keystore.Save(os.Getenv("FORM_KEY_FILE"), h.owner, []byte("another")))
 	script("with a new password", api.ExitNotAllowed)
 

@@ -20,7 +20,7 @@ var commandGuesses = []guess{
 	{"", "init setup login auth", "to set up this machine: form kit init"},
 	{"", "logout", "to make form ask for the key's password again: form key lock"},
 	{"", "whoami", "did you mean: form key show"},
-	{"", "app apps container containers instance instances machine machines service services vm", "the commands for instances need no such word: form ls, form stop INSTANCE"},
+	{"", "app container containers instance machine machines service services vm", "the commands for instances need no such word: form ls, form stop INSTANCE"},
 	{"", "stack", "to run a compose file: form up; to stop it: form down"},
 	{"", "sh bash attach console", "for a shell: form shell INSTANCE; for the console in a browser: form ui"},
 	{"", "kill pause suspend", "did you mean: form stop"},
@@ -50,13 +50,12 @@ var commandGuesses = []guess{
 	{"compose", "ps logs exec stop start restart", "each service is an instance: form ls, form logs INSTANCE"},
 	{"env", "ls list get", "to see an instance's variables: form inspect INSTANCE"},
 	{"key", "forget", "did you mean: form key lock"},
-	{"key", "unlock", "every command that asks for the password unlocks the key; see form key lock --help"},
 	{"node", "invite join", "to add a server: form node add HOST; for a ticket: form member invite"},
 	{"secret", "add create", "did you mean: form secret set"},
 	{"secret", "import", "to set the secrets of a file: form ship --env-file .env"},
 }
 
-// flagGuesses answers unknown flags. after has the names of commands.
+// flagGuesses answers unknown flags. after has the names of commands, or is empty for all.
 var flagGuesses = []guess{
 	{"ship update", "-p --publish --port", "--public PORT opens a port to everybody; form forward brings one to this machine"},
 	{"ship update", "-d --detach --restart", "omit it: an instance always runs in the background, and the swarm restarts it"},
@@ -68,6 +67,7 @@ var flagGuesses = []guess{
 	{"run", "-d --detach -p --publish --name -v --volume", hintShipImage},
 	{"run", "-i -t --rm", "omit it: a task gets form's input and terminal, and its VM is always removed"},
 	{"logs status ssh scale releases restart set", "-a --app", "name the instance as an argument, without a flag"},
+	{"", "--kit", "did you mean --config?"},
 	{"ls inspect status", "--format -o", "did you mean --json?"},
 }
 
@@ -80,7 +80,7 @@ func addCommandGuesses(root *cobra.Command) {
 // hintForFlag returns the hint of flagGuesses for a flag with its dashes, or "".
 func hintForFlag(cmd *cobra.Command, flag string) string {
 	for _, g := range flagGuesses {
-		if slices.Contains(strings.Fields(g.after), cmd.Name()) && slices.Contains(strings.Fields(g.words), flag) {
+		if (g.after == "" || slices.Contains(strings.Fields(g.after), cmd.Name())) && slices.Contains(strings.Fields(g.words), flag) {
 			return g.hint
 		}
 	}

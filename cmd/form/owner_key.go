@@ -201,7 +201,8 @@ const passwordTries = 3
 func (a *app) askForKey(path string) (ed25519.PrivateKey, error) {
 	if !a.isInteractive() {
 		return nil, usererr.Errorf(api.ExitNotAllowed, "%s is encrypted, and there is no terminal to ask for its password", path).
-			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password").Hint(client.LostPasswordHint)
+			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password").
+			Hint("or type the password at a terminal first: {form key unlock}").Hint(client.LostPasswordHint)
 	}
 	lifetime, err := a.keyCacheLifetime()
 	if err != nil {

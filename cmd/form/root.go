@@ -78,6 +78,11 @@ func newRootCommand(a *app) *cobra.Command {
 		if a.flags.api != "" { // without it, a hint could act on another swarm
 			a.p.Flags = []string{"--api", a.flags.api}
 		}
+		for _, peer := range a.flags.peers {
+			if strings.HasPrefix(peer, "/") { // the others are tickets, which are secret
+				a.p.Flags = append(a.p.Flags, "--peer", peer)
+			}
+		}
 		if a.flags.timeout > 0 {
 			var ctx context.Context
 			ctx, cancel = context.WithTimeout(cmd.Context(), a.flags.timeout)

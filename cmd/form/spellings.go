@@ -19,6 +19,7 @@ var twins = []twin{
 	{"build", "pack build", newPackBuildCommand},
 	{"compose down", "down", newDownCommand},
 	{"compose up", "up", newUpCommand},
+	{"drain", "node drain", func(a *app) *cobra.Command { return newNodeDrainCommand(a, true) }},
 	{"images", "pack ls", newPackLsCommand},
 	{"manage backups", "backups", newBackupsCommand},
 	{"manage delegate", "key delegate", newKeyDelegateCommand},
@@ -56,7 +57,7 @@ var synonyms = map[string][]string{
 // word means in other tools. Otherwise it belongs in guesses.
 var aliases = map[string][]string{
 	"base": {"bases"}, "checkpoint": {"checkpoints", "snapshot", "snapshots"}, "disk": {"disks"}, "domain": {"domains"},
-	"inspect": {"info", "describe"}, "jobs": {"job"}, "key": {"keys"}, "logs": {"log"}, "ls": {"ps"}, "member": {"members"},
+	"inspect": {"info", "describe"}, "jobs": {"job"}, "key": {"keys"}, "logs": {"log"}, "ls": {"ps", "apps", "instances"}, "member": {"members"},
 	"net": {"network"}, "node": {"nodes"}, "node status": {"inspect"}, "pack": {"packs"}, "restart": {"reboot"}, "rm": {"destroy"},
 	"secret": {"secrets"}, "secret rm": {"unset"}, "ship": {"deploy"}, "site log": {"logs"}, "top": {"stats"},
 	"ui": {"dashboard"}, "urls": {"url"},
