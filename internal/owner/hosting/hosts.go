@@ -165,7 +165,7 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 	}
 	for _, n := range l.Allowed() {
 		name := c.NodeName(ctx, n.Key)
-		if why := WhyIneligible(s, n); why != "" {
+		if why := WhyIneligible(s, ForCaller(c, n)); why != "" {
 			problems = append(problems, name+": "+why)
 		} else if name != n.Key.Short() {
 			able = append(able, name+" ("+n.Key.Short()+")")
@@ -240,6 +240,15 @@ func PrivateData(hasSecrets, hasVolumes bool) string {
 		return "volumes"
 	}
 	return ""
+}
+
+// ForCaller returns a node as it will be after the caller's first statement. That makes the caller an operator
+// of the local node, which by default accepts only its operators.
+func ForCaller(c *client.Client, n api.Node) api.Node {
+	if n.Self && c.IsLocal() && n.Labels[plan.AcceptLabel] == plan.AcceptLabelOf(false, n.Operators) {
+		n.Labels = client.Edits{Drop: []string{plan.AcceptLabel}}.ApplyTo(n.Labels)
+	}
+	return n
 }
 
 // WhyIneligible needs the Vouches of s; see Load.

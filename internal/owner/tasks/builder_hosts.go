@@ -23,7 +23,10 @@ import (
 // returns "" if none of them runs VMs.
 func (bs Builders) Arch(ctx context.Context, site packer.Site) (arch string, err error) {
 	c := bs.Client
-	hosts, err := hosting.Resolve(ctx, c, hostsOrDefault(c, site.Hosts), nil, nil)
+	if len(site.Hosts) == 0 {
+		site.Hosts = c.Config().Hosts
+	}
+	hosts, err := hosting.Resolve(ctx, c, site.Hosts, nil, nil)
 	if err != nil {
 		return "", err
 	}
@@ -37,13 +40,6 @@ func (bs Builders) Arch(ctx context.Context, site packer.Site) (arch string, err
 		}
 	}
 	return arch, nil
-}
-
-func hostsOrDefault(c *client.Client, h client.Hosts) client.Hosts {
-	if len(h) == 0 {
-		return c.Config().Hosts
-	}
-	return h
 }
 
 // listBuildHosts returns the nodes that the owner trusts with a site's source. instance is the one that
@@ -158,7 +154,7 @@ func placeBuilder(ctx context.Context, c *client.Client, au *crdt.Author, nodes 
 				p.idle = &s
 			}
 		}
-		why := hosting.WhyIneligible(crdt.Spec{Owner: owner, DiskBytes: builderDisk, Labels: archLabels(arch)}, n)
+		why := hosting.WhyIneligible(crdt.Spec{Owner: owner, DiskBytes: builderDisk, Labels: archLabels(arch)}, hosting.ForCaller(c, n))
 		switch {
 		case why != "":
 		case !slices.Contains(n.Features, plan.FeatureBuilds) && !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBuilds):

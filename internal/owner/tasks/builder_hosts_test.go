@@ -83,6 +83,23 @@ func TestABuilderNeedsANodeThatCanRunIt(t *testing.T) {
 	}
 }
 
+// A node that has founded its network accepts only its operators, and has none until an owner signs at its socket.
+func TestTheLocalNodeBuildsForItsFirstUser(t *testing.T) {
+	t.Parallel()
+	c := clienttest.NewNode(t).Dial()
+	au, err := c.LoadAuthorFor(t.Context())
+	must(t, err)
+	n := api.Node{
+		Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 4, Memory: 8 << 30, Disk: 1 << 40, Features: []string{plan.FeatureBuilds},
+		Labels: map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(false, nil)},
+	}
+	for _, n.Self = range []bool{true, false} {
+		if _, err := placeBuilder(t.Context(), c, au, []api.Node{n}, ""); (err == nil) != n.Self {
+			t.Errorf("on the local node: %v; got %v", n.Self, err)
+		}
+	}
+}
+
 func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
