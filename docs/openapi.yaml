@@ -50,7 +50,7 @@ paths:
         - {name: within, in: query, schema: {type: integer, default: 300}, description: the seconds that a flow may be before or after that time}
       responses: {"200": {description: the matches and the gaps, content: {application/json: {schema: {$ref: "#/components/schemas/FlowReport"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/nodes:
-    get: {summary: The nodes of the swarm, parameters: [{name: brief, in: query, description: "leave out addresses, packs, operators, vouches, and most labels with the fields that derive from them", schema: {type: boolean}}], responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
+    get: {summary: The nodes of the swarm, parameters: [{name: brief, in: query, description: "leave out addresses, packs, operators, vouches, and most labels with the fields that derive from them", schema: {type: boolean}}, {name: entries, in: query, description: "an owner's key: list at most 32 nodes through which that owner can reach the swarm, without packs and labels", schema: {type: string}}], responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
   /v1/nodes/names:
     get: {summary: The names of the nodes that have one, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/NodeName"}}}}}}}
   /v1/nodes/{key}/forget:
@@ -542,6 +542,7 @@ components:
         standbys_wanted: {type: integer}
         over_quota: {type: boolean, description: "the owner's quota has no room for a wanted standby"}
         automatic_takeover: {type: boolean, description: a standby would take over without the owner}
+        lacks_room: {type: boolean, description: "standbys have usable copies, and none of them could run the replica"}
         loss: {enum: [nothing, last-seconds, since, everything], description: "the confirmed writes that would be lost if the holder never returned"}
         loss_since: {type: [string, "null"], format: date-time, description: "with the loss since, if it is known"}
         waiting: {type: boolean, description: "a takeover, or the holder's own start, waits for other nodes"}
@@ -597,6 +598,7 @@ components:
       type: object
       properties:
         ok: {type: boolean}
+        unwritable: {type: boolean, description: "the node cannot write to its disk, and so accepts no change"}
         version: {type: string}
     Status:
       type: object

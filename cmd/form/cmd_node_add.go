@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -21,7 +20,6 @@ type nodeAddOptions struct {
 	loginOptions
 	request  servers.AddRequest
 	joinFile string
-	ingress  bool
 }
 
 func newNodeAddCommand(a *app) *cobra.Command {
@@ -47,8 +45,10 @@ this form. The VMs keep running. The command deletes no data, and changes no fir
 			if o.request.Target, err = o.target(args[0]); err != nil {
 				return err
 			}
-			if cmd.Flags().Changed("ingress") {
-				o.request.Settings = append(o.request.Settings, "ingress="+strconv.FormatBool(o.ingress))
+			for _, name := range []string{"ingress", "witness"} {
+				if f := cmd.Flags().Lookup(name); f.Changed {
+					o.request.Settings = append(o.request.Settings, name+"="+f.Value.String())
+				}
 			}
 			if o.request.Ticket, err = loadJoinFile(o.joinFile); err != nil {
 				return err
@@ -60,7 +60,8 @@ this form. The VMs keep running. The command deletes no data, and changes no fir
 	o.addFlags(f)
 	f.StringVar(&o.request.Package, "package", "", "the Debian package to install (default: that of this form's release)")
 	f.StringVar(&o.request.Base, "base", "", "CAR file of the base to publish (default: the network's, else that of the release)")
-	f.BoolVar(&o.ingress, "ingress", false, "serve sites on ports 80 and 443; --ingress=false serves none")
+	f.Bool("ingress", false, "serve sites on ports 80 and 443; --ingress=false serves none")
+	f.Bool("witness", false, "make a node that only votes on takeovers; it needs neither QEMU nor room")
 	f.StringArrayVar(&o.request.Settings, "set", nil, "KEY=VALUE for the node's formd.toml; repeat a key to make a list (repeatable)")
 	f.StringVar(&o.joinFile, "join-file", "", "file with a ticket that admits the node, for a network that you have not founded")
 	f.BoolVar(&o.request.Replace, "replace", false, "if the server is a node of another network, stop its VMs and set its data aside")

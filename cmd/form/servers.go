@@ -142,7 +142,7 @@ func (k serversKit) Network() (*stmt.Ticket, bool, error) {
 
 func (k serversKit) Dial(ctx context.Context, t *stmt.Ticket) (*client.Client, error) {
 	if t != nil {
-		return k.a.dialRoute(ctx, swarm.Route{Peers: t.Bootstrap, Ticket: t})
+		return k.a.dialRoute(ctx, swarm.Route{Peers: t.Bootstrap, Ticket: t, IsExact: true})
 	}
 	route, err := k.a.findRoute()
 	if err != nil {

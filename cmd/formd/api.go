@@ -51,7 +51,8 @@ func (d *formd) openAPI() error {
 		Operator: op, Refusals: op, Root: op, Memberships: d.state, Admissions: op, History: d.history, Placements: d.placements, Usage: d.usage,
 		Mesh: d.mesh.Status, PublicURLs: siteurls.Cache(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
 		AccessLog: readAccessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: apiMetrics, Pprof: pprofHandler(), Now: d.now,
-		Publishers: d.id.TrustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.Record, CopiesRemovedWith: d.state.CopiesRemovedWith,
+		IsUnwritable: func() bool { return d.diskWatch.Verdict().Trouble != "" },
+		Publishers:   d.id.TrustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.Record, CopiesRemovedWith: d.state.CopiesRemovedWith,
 		OnRefusal: d.streams.Refusals.RecordRequest,
 	})
 	return d.listenAPI(host, h, operatorMetrics)

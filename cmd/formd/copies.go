@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/replication/copies"
 )
@@ -17,9 +18,10 @@ func (d *formd) openCopies() (err error) {
 		Dial: d.streams.Dialer(copies.Proto),
 		IsDead: func(node stmt.Key) bool {
 			_, dead := d.prober.Dead()[node]
-			_, known := d.state.View().Node(node)
-			return dead || !known
+			n, known := d.state.View().Node(node)
+			return dead || !known || plan.Unwritable(n.Labels)
 		},
+		MostBytes: func(id string) int64 { return d.rec.MostCopyBytes(id) }, OnDiskError: d.diskWatch.NoteFailure,
 		Admit: func(id string, from stmt.Key, withCopy bool) (string, error) {
 			return d.rec.AdmitCopy(id, from, withCopy)
 		},

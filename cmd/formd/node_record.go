@@ -39,6 +39,9 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	maps.Copy(n.Labels, d.keys.Labels())
 	n.Labels[plan.HostsLabel], n.Labels[place.ArchLabel] = plan.HostsNamed, offer.Arch(d.cfg, runtime.GOARCH)
 	n.Labels[plan.JobsLabel] = plan.JobsRun
+	if d.cfg.Witness {
+		n.Labels[plan.WitnessLabel] = plan.WitnessVotes
+	}
 	if d.id.RootKey != nil {
 		n.Labels[plan.RootKeyLabel] = plan.RootKeyKept
 	}

@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/node/admission"
 	"github.com/formthefog/formation/internal/node/backuphost"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/diskwatch"
 	"github.com/formthefog/formation/internal/node/doctor"
 	"github.com/formthefog/formation/internal/node/eventlog"
 	"github.com/formthefog/formation/internal/node/events"
@@ -131,6 +132,7 @@ type formd struct {
 	jobs       *runner.Runner
 	usage      *ledger.Ledger
 	disk       *offer.Disk
+	diskWatch  *diskwatch.Watch
 	record     crdt.Node
 	warnings   []string
 
@@ -328,7 +330,7 @@ func (d *formd) openVMs() error {
 		return err
 	}
 	if c.Driver == fogvm.DriverQEMU {
-		if why := offer.WhyNoVMs(); why != "" {
+		if why := offer.WhyNoVMs(); why != "" && !d.cfg.Witness {
 			d.warnAtStart("this node offers no capacity: " + why)
 		}
 		if c.GuestBinary, err = findGuestBinary(); err != nil {
@@ -341,7 +343,7 @@ func (d *formd) openVMs() error {
 	if d.vms, err = fogvm.New(c); err != nil {
 		return bridgeProblem(err)
 	}
-	if _, warning := d.vms.Accel(); warning != "" {
+	if _, warning := d.vms.Accel(); warning != "" && !d.cfg.Witness {
 		d.warnAtStart(warning)
 	}
 	d.keys, err = guestkeys.New(guestkeys.Config{
@@ -363,8 +365,10 @@ func (d *formd) openReconciler() (err error) {
 	if d.record, err = d.buildNodeRecord(); err != nil {
 		return err
 	}
+	d.openDiskWatch()
 	d.prober = reconcile.NewProber(reconcile.ProberConfig{
-		Self: d.id.NodeKey(), Streams: d.streams, View: d.state.View, Key: d.id.Key, Gossip: d.node, Logger: d.log.With("part", "live"),
+		IsSilent: func() bool { return d.diskWatch.Verdict().IsBroken },
+		Self:     d.id.NodeKey(), Streams: d.streams, View: d.state.View, Key: d.id.Key, Gossip: d.node, Logger: d.log.With("part", "live"),
 	})
 	if err := os.MkdirAll(d.dataPath("leases"), 0o700); err != nil {
 		return err
@@ -403,16 +407,11 @@ func (d *formd) openReconciler() (err error) {
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.Bytes, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.PublishedIdentity, GuestMesh: d.mesh.GuestMesh(), Accepts: d.terms.AcceptsInstancesOf,
 		Operators:   func() []byte { return d.terms.NamedOperators(d.record.Operators) },
-		AcceptLabel: d.terms.AcceptLabel, Refuses: d.terms.RefusalOf, Labels: d.terms.Labels, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
+		AcceptLabel: d.terms.AcceptLabel, Refuses: d.terms.RefusalOf, Labels: d.changingLabels, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
 		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Decided: d.recorder.RecordDecision,
 		Logger: d.log.With("part", "reconcile"),
 	})
 	return err
-}
-
-// isDiskWritable reports whether the state and the lease votes can be written.
-func (d *formd) isDiskWritable() bool {
-	return !d.state.Lag().Behind && d.leases.VoteWriteError() == ""
 }
 
 // planHysteresis converts rebalance-after for package plan, where a negative value means never.

@@ -62,6 +62,7 @@ func (d *formd) serve(ctx context.Context) error {
 		d.recorder.Watch(workCtx, events.Node{State: d.state, Prober: d.prober, Leases: d.leases, Deciding: d.rec.Deciding, Peers: d.node.Peers, Removed: d.membership.Removed()})
 		return nil
 	})
+	above.Go(func() error { d.diskWatch.Run(workCtx); return nil })
 	above.Go(func() error { d.uses.Run(workCtx); return nil })
 	above.Go(func() error { d.guard.Run(workCtx, d.state.Watch(workCtx), d.log); return nil })
 	above.Go(func() error { return wrapPartError("backups", d.backups.Run(workCtx)) })

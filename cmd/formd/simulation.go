@@ -16,10 +16,11 @@ import (
 // simulation replaces the host's sockets, so that a test can run whole nodes in virtual time. It is zero
 // in the program.
 type simulation struct {
-	tcp    p2p.TCP
-	udp    conn.Bind
-	socket net.Listener // of the local API
-	vms    *fogvm.Fake
+	tcp       p2p.TCP
+	udp       conn.Bind
+	socket    net.Listener // of the local API
+	vms       *fogvm.Fake
+	probeDisk func() error
 }
 
 func (s simulation) listenTCP(address string) (net.Listener, error) {

@@ -3,6 +3,7 @@ package reconcile
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -108,6 +109,13 @@ func (r *Reconciler) AdmitCopy(id string, from stmt.Key, withCopy bool) (owner s
 		return "", err
 	}
 	return key.String(), nil
+}
+
+// MostCopyBytes is copies.Config.MostBytes.
+func (r *Reconciler) MostCopyBytes(id string) int64 {
+	slot, _ := slotOfVM(id)
+	in := plan.Input{Self: r.cfg.Self, World: r.WorldOf(r.cfg.View()), VMs: r.vmStatus(), Copies: r.copyStatus()}
+	return int64(min(plan.MostCopyBytes(in, slot), math.MaxInt64))
 }
 
 // IsRestoreUnsafe reports whether the spec names a restore for a VM of this node, and a takeover might

@@ -14,6 +14,10 @@ import (
 func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error {
 	n := r.cfg.Node
 	if r.cfg.Disk != nil {
+		// The offer does not sink below what is in use. But used includes growth, which must not raise it.
+		if last, published := r.cfg.View().Node(r.cfg.Self); published {
+			used.Disk = min(used.Disk, last.Total.Disk)
+		}
 		n.Total.Disk = max(r.cfg.Disk(), used.Disk)
 	}
 	n.Key, n.Addrs, n.Holds = r.cfg.Self, r.cfg.Addrs(), r.packs.completePacks()

@@ -62,9 +62,11 @@ type ProberConfig struct {
 	// node neither sends nor receives hints, and relies on its own probes.
 	Key    ed25519.PrivateKey
 	Gossip Gossip
-	Now    func() time.Duration // since boot; nil: boottime.Now
-	Times  live.Config          // zero: its defaults
-	Logger *slog.Logger
+	// IsSilent, if not nil, reports whether this node should look dead to the others. It must not block.
+	IsSilent func() bool
+	Now      func() time.Duration // since boot; nil: boottime.Now
+	Times    live.Config          // zero: its defaults
+	Logger   *slog.Logger
 }
 
 // Prober drives a live.Detector with real probes, to find out which nodes answer. Its verdicts stay
@@ -197,9 +199,13 @@ func (p *Prober) Run(ctx context.Context) error {
 		case <-tick.C:
 			ev = live.Tick{}
 		}
-		p.handleEvent(ctx, &probes, p.cfg.Now(), ev)
+		if !p.isSilent() { // afterwards, the detector starts anew as after a sleep
+			p.handleEvent(ctx, &probes, p.cfg.Now(), ev)
+		}
 	}
 }
+
+func (p *Prober) isSilent() bool { return p.cfg.IsSilent != nil && p.cfg.IsSilent() }
 
 // handleEvent passes ev to the detector, and updates the peer list every peersEvery ticks.
 func (p *Prober) handleEvent(ctx context.Context, probes *sync.WaitGroup, now time.Duration, ev live.Event) {
@@ -446,7 +452,7 @@ func (p *Prober) serveProbes(ctx context.Context, from peer.ID, c net.Conn) {
 		if !ok || c.SetDeadline(time.Now().Add(idleProbe)) != nil {
 			return
 		}
-		if _, err := io.ReadFull(c, b[:]); err != nil {
+		if _, err := io.ReadFull(c, b[:]); err != nil || p.isSilent() {
 			return
 		}
 		if _, err := c.Write(b[:]); err != nil {
@@ -458,8 +464,8 @@ func (p *Prober) serveProbes(ctx context.Context, from peer.ID, c net.Conn) {
 
 func (p *Prober) serveIndirectProbe(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
-	if !p.serveSlots.TryAcquire(1) {
-		return // busy; the sender asks other nodes too
+	if p.isSilent() || !p.serveSlots.TryAcquire(1) {
+		return // the sender asks other nodes too
 	}
 	defer p.serveSlots.Release(1)
 	if _, ok := p.memberKey(from); !ok || c.SetDeadline(time.Now().Add(viaTimeout)) != nil {

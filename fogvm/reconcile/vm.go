@@ -142,7 +142,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 		desired = append(desired, vm.VM)
 	}
 	if !reflect.DeepEqual(applied, before) {
-		if err := saveDefinitions(r.path("vms.json"), applied); err != nil {
+		if err := saveDefinitions(r.path("vms.json"), applied); err != nil && !onlyEndsVMs(before, applied) {
 			return err
 		}
 	}
@@ -167,6 +167,18 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 		return fmt.Errorf("sync VMs: %w", err)
 	}
 	return nil
+}
+
+// onlyEndsVMs reports whether new definitions differ only by VMs that stop or leave. That needs no write to a full
+// disk, because the plan decides anew which VMs run.
+func onlyEndsVMs(before, now map[string]vmDefinition) bool {
+	for id, d := range now { // any order: all must pass
+		old := before[id]
+		if old.Run = old.Run && d.Run; !reflect.DeepEqual(old, d) {
+			return false
+		}
+	}
+	return true
 }
 
 // isTaskVM reports whether a VM belongs to a task of this owner. Its disks are not set aside.

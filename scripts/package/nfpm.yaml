@@ -23,7 +23,7 @@ depends:
   - mount
   - nftables
   - openssh-client
-  - ${QEMU}
+  - ${QEMU} | formation-witness
   - squashfs-tools
   - uidmap
   - util-linux

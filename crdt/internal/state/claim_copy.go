@@ -24,6 +24,8 @@ type Copy struct {
 	HasCopy bool `cbor:"has,omitempty"`    // it keeps or receives a copy
 	Whole   bool `cbor:"whole,omitempty"`  // that copy is usable
 	Listed  bool `cbor:"listed,omitempty"` // the record names that copy
+	// Parked is true if the holder has no room to run the VM, and only keeps the data.
+	Parked bool `cbor:"parked,omitempty"`
 	// Unsafe is true while a restore is in the spec and the standbys lack some of the holder's data.
 	Unsafe bool `cbor:"unsafe,omitempty"`
 	// InStepAt is when the holder last reached this standby, in Unix seconds. A standby publishes it

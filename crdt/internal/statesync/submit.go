@@ -80,11 +80,11 @@ func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, l
 	if err == nil {
 		err = r.log.syncTo(pos)
 	}
-	if err != nil {
-		return errors.Join(err, failed)
+	if err != nil { // other nodes must still learn that this one cannot write, and what has become of its replicas
+		news = slices.DeleteFunc(news, func(st *stmt.Statement) bool { return st.Author != r.key })
 	}
 	r.gossipStatements(ctx, news)
-	return failed
+	return errors.Join(err, failed)
 }
 
 // Admit checks the member statement that a connecting peer presents, including the invite's expiry.

@@ -54,7 +54,13 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 			c.Move, ordered, move = crdt.MoveResult{ID: move.ID, Failed: why}, false, crdt.Move{}
 		}
 	}
-	failed := p.hasFailedHere(r, *c)
+	if p.World.isUnwritable(p.Self) { // a standby takes over as from a dead node, if it can
+		if copies, _ := p.World.CopiesOf(s, c.Slot, 0); ordered && !copies.Automatic {
+			c.Move = crdt.MoveResult{ID: move.ID, Failed: p.World.nodeName(p.Self) + " " + p.World.whyOut(p.Self)}
+		}
+		return handover{}
+	}
+	failed := r.part.Parked || p.hasFailedHere(r, *c)
 	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.leavesWithHost(s) && !p.World.isExcluded(s, p.self) {
 		return handover{}
 	}
@@ -207,7 +213,7 @@ func (p *planner) nextHandoverStep(r *slotRole, target stmt.Key, ordered bool) (
 	switch {
 	case peer.State == crdt.CopyCatchingUp:
 	case r.status.Holds && peer.State == crdt.CopyInStep && r.data.partOf(target).Prepared >= max(r.spec.Generation, 1):
-		if ordered || !p.isHandingOver {
+		if ordered || r.part.Parked || !p.isHandingOver {
 			return p.firstHandoverStep(r, ordered), ""
 		}
 	case !p.hasLasted(CopyTimer{r.Slot, timerPreparing, target}, prepareLimit):

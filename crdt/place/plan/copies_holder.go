@@ -34,6 +34,8 @@ func (p *planner) planHolder(r *slotRole, kept bool) bool {
 		c.Phase = crdt.ClaimLaunching
 	}
 	r.want.Hold, r.want.Override = true, p.orderFor(r)
+	_, hasVM := p.VMs[VMID(c.Instance, c.Slot)]
+	r.part.Parked = (!hasVM || r.before.Parked) && !kept && !p.runsOtherSlot(r) && place.OutOfBounds(*s) == "" && !over.change && p.tryReserve(s, c) != ""
 	h := p.planHandover(r, &c)
 	p.chooseMembers(r, h.target)
 	kept = p.planHolderVM(r, c, h, kept)
@@ -79,10 +81,12 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	case exists && p.isSwitching(r, h):
 		p.keep[c.Pack] = true
 		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
-	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden():
+	case r.part.Parked && !exists && !h.isForbidden():
+		p.planStoppedVM(s, c)
+	case h.step != 0 && h.step != crdt.HandoverLive || h.isForbidden() || r.part.Parked:
 		p.keep[c.Pack], p.keep[s.Pack] = true, true
 		p.stopVM(s, c, vm, exists)
-		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != crdt.PhaseStopped && !h.isForbidden() {
+		if exists && vm.Why.Code == codes.SwitchedOff && s.Phase != crdt.PhaseStopped && !h.isForbidden() && !r.part.Parked {
 			p.out.VMs[firstVM].Run = true // it stays off, and a stop would make its next node start it
 		}
 	case !exists && (kept || p.runsOtherSlot(r)):
@@ -108,7 +112,9 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 		setReason(o, codes.NoNode, reasonForbidden+reasonNoSuccessor)
 	case h.step != 0:
 		setReason(o, codes.Moving, fmt.Sprintf(reasonMoves, p.World.nodeName(h.target)))
-	case o.Reason != "" || !o.Ready:
+	case r.part.Parked && h.target.IsZero():
+		setReason(o, codes.NoNode, reasonParked)
+	case !r.part.Parked && (o.Reason != "" || !o.Ready):
 	case !h.target.IsZero():
 		setReason(o, codes.Moving, fmt.Sprintf(reasonMovesLater, p.World.nodeName(h.target)))
 	case p.self != nil && p.self.Draining:

@@ -29,7 +29,7 @@ func (p *planner) chooseMembers(r *slotRole, target stmt.Key) {
 }
 
 // chooseStandbys returns up to n standbys. Present ones stay. One that is away for long, is stuck, is
-// draining or has become too small stays only if no other node can replace it. So do all, if all are dead.
+// draining or has become too small stays only if no other node can replace it. So do all, if all are out.
 func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key {
 	var chosen, weak []stmt.Key
 	for _, k := range r.presentMembers(p.Self, crdt.WantedStandby, r.status.Standbys) {
@@ -43,7 +43,7 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 			chosen = append(chosen, k)
 		}
 	}
-	if firstLive := slices.IndexFunc(chosen, func(k stmt.Key) bool { return !p.World.isDead(k) }); firstLive < 0 {
+	if firstLive := slices.IndexFunc(chosen, func(k stmt.Key) bool { return !p.World.isOut(k) }); firstLive < 0 {
 		chosen, weak = nil, append(chosen, weak...)
 	} else if firstLive >= n { // a surplus copy, as after a move
 		chosen, weak = slices.Clone(chosen[firstLive:]), slices.Concat(chosen[:firstLive], weak)

@@ -18,7 +18,7 @@ import (
 type ReplicaCopies struct {
 	Slot int
 	// Holder is the node of the newest record. HolderAbsent is true if that node does not answer, is
-	// forgotten, or has given the replica up.
+	// forgotten, has given the replica up, or is to be left because it cannot write to its disk.
 	Holder       stmt.Key
 	HolderAbsent bool
 	// Standbys are the copies on other nodes than the holder, by node.
@@ -28,8 +28,9 @@ type ReplicaCopies struct {
 	Voters   int // including the holder
 	// OverQuota is true if the owner's quota has no room for a wanted standby.
 	OverQuota bool
-	// Automatic is true if a standby would take over without the owner, should the holder die now.
-	Automatic bool
+	// Automatic is true if a standby would take over and run the replica without the owner, should the holder die now.
+	// LacksRoom is true if standbys have usable copies, and none of them could run it.
+	Automatic, LacksRoom bool
 	// Loss is what a takeover would lose if the holder never returned. LossSince goes with
 	// LossSinceTime, in Unix seconds; 0 means unknown.
 	Loss      Loss
@@ -44,7 +45,7 @@ type ReplicaCopies struct {
 	// NeedsAcceptLoss is true if the holder is absent, and the copies that answer may lack confirmed writes.
 	NeedsAcceptLoss bool
 	// Takeover is the order that the owner would sign now, without AcceptLoss. Its Node is zero if no
-	// node that answers has a usable copy and could run the replica.
+	// node that answers has a usable copy and may hold the replica.
 	Takeover crdt.Takeover
 	// Text sums this up for people, in one line.
 	Text string
@@ -105,20 +106,20 @@ func (w World) CopiesOf(s *crdt.Spec, slot int, now int64) (r ReplicaCopies, ok 
 	_, live := w.liveHolder(d)
 	r.Holder, r.HolderAbsent, r.Unsafe = d.holder, !live, d.partOf(d.holder).Unsafe
 	used := w.usageByNode()
-	turns := w.takeoverTurns(s, d, func(k stmt.Key) crdt.Resources { return used[k] })
-	w.reportStandbys(&r, d, now)
-	if len(r.Standbys) < min(r.Wanted, len(w.Nodes)-1) {
+	turns, canRun := w.successors(s, d, func(k stmt.Key) crdt.Resources { return used[k] })
+	w.reportStandbys(&r, d, used, now)
+	if len(r.Standbys) < min(r.Wanted, w.countHosts()-1) {
 		allowed, counts := w.standbyQuota(s.Owner)[Slot{s.ID, slot}]
 		r.OverQuota = counts && allowed <= len(r.Standbys)
 	}
 	w.reportWaiting(&r, s, d, turns)
 	w.reportLoss(&r, s, d)
-	r.Automatic = r.Automatic && len(turns) > 0 && !r.NeedsOwner
+	r.Automatic, r.LacksRoom = r.Automatic && canRun && !r.NeedsOwner, len(turns) > 0 && !canRun
 	r.Text = w.copiesText(r, s, d, turns)
 	return r, true
 }
 
-func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, now int64) {
+func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, used map[stmt.Key]crdt.Resources, now int64) {
 	peers := slices.Clone(d.peers())
 	for _, c := range d.parts { // the holder may be forgotten, or may not have named its peers yet
 		if c.Copy.HasCopy && !slices.ContainsFunc(peers, func(p crdt.CopyPeer) bool { return p.Node == c.Node }) {
@@ -136,8 +137,10 @@ func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, now int64) {
 		}
 		c := StandbyCopy{Node: p.Node, State: p.State, BehindBytes: p.BehindBytes, InStepAt: p.InStepAt, Problem: p.Problem}
 		switch {
-		case w.isAbsent(p.Node):
-			c.State, c.Problem = crdt.CopyLost, "its node does not answer"
+		case w.isOut(p.Node):
+			c.State, c.Problem = crdt.CopyLost, "its node "+w.whyOut(p.Node)
+		case c.State == crdt.CopyBehind && used[p.Node].Disk > w.nodeRecord(p.Node).Total.Disk:
+			c.Problem = "its node offers " + formatGiB(w.nodeRecord(p.Node).Total.Disk) + " of disk, and would need " + formatGiB(used[p.Node].Disk)
 		case c.State != crdt.CopyInStep:
 		case r.HolderAbsent:
 			c.InStepAt = d.partOf(p.Node).InStepAt
@@ -180,12 +183,12 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 	votes, listed, complete := 0, 0, true
 	for _, p := range d.peers() {
 		if p.Is(crdt.ListedVoter) && p.Node != d.holder {
-			if r.Voters++; !w.isAbsent(p.Node) {
+			if r.Voters++; !w.isOut(p.Node) {
 				votes++
 			}
 		}
 		if p.Is(crdt.ListedStandby) && p.Node != d.holder {
-			listed, complete = listed+1, complete && !w.isAbsent(p.Node)
+			listed, complete = listed+1, complete && !w.isOut(p.Node)
 		}
 	}
 	r.Automatic = 2*votes > r.Voters && listed > 0 && complete
@@ -200,7 +203,7 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 		r.Loss = LossNothing
 	default:
 		for _, c := range r.Standbys {
-			if part := d.partOf(c.Node); part.Whole && !w.isAbsent(c.Node) {
+			if part := d.partOf(c.Node); part.Whole && !w.isOut(c.Node) {
 				r.Loss, r.LossSince = LossSinceTime, max(r.LossSince, cmp.Or(c.InStepAt, part.InStepAt))
 			}
 		}
@@ -217,15 +220,17 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 	if r.NeedsAcceptLoss {
 		command += " --accept-loss"
 	}
-	lostVouch := ""
+	trouble := ""
 	if w.HasLostVouch(s, r.Holder) {
-		lostVouch = "; " + holder + " " + reasonNoVouch
+		trouble = "; " + holder + " " + reasonNoVouch
+	} else if w.isUnwritable(r.Holder) {
+		trouble = "; " + holder + " " + w.whyOut(r.Holder)
 	}
 	switch {
 	case r.Waiting && !r.NeedsOwner && len(r.Missing) == 0 && w.isStoppingWithoutVouch(s, r.Slot, r.Holder):
 		return fmt.Sprintf("waits for %s, which %s and is still stopping the replica", holder, reasonNoVouch)
 	case r.Waiting:
-		text := w.waitingText(r, d) + lostVouch
+		text := w.waitingText(r, d) + trouble
 		switch {
 		case !r.NeedsOwner || r.Takeover.Node.IsZero():
 			return text
@@ -239,14 +244,19 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 		return fmt.Sprintf(reasonNoCopyLeft, s.Name)
 	case r.HolderAbsent && slices.Contains(turns, r.Holder): // the record names it before its claim arrives
 		return fmt.Sprintf("waits for %s to start it with its data", holder)
+	case r.HolderAbsent && r.LacksRoom:
+		return fmt.Sprintf("waits for %s to take its data over from %s%s; %s", w.nodeName(turns[0]), holder, trouble, w.whyNoTakeover(s, d))
 	case r.HolderAbsent && len(turns) > 0:
-		return fmt.Sprintf("waits for %s to take over from %s with its data%s", w.nodeName(turns[0]), holder, lostVouch)
+		return fmt.Sprintf("waits for %s to take over from %s with its data%s", w.nodeName(turns[0]), holder, trouble)
 	case r.HolderAbsent:
-		return fmt.Sprintf("waits for %s, which has its data%s; %s", holder, lostVouch, w.whyNoTakeover(s, d))
+		return fmt.Sprintf("waits for %s, which has its data%s; %s", holder, trouble, w.whyNoTakeover(s, d))
 	}
 	text := fmt.Sprintf("%d of %d standbys in step", r.InStep, r.Wanted)
-	if r.InStep < r.Wanted && r.InStep == len(w.Nodes)-1 {
+	if r.InStep < r.Wanted && r.InStep == w.countHosts()-1 {
 		text += ", as the network has no other node"
+		if r.InStep < len(w.Nodes)-1 {
+			text += " that keeps copies"
+		}
 	} else if r.OverQuota {
 		text += ", as its owner's quota of disk allows no more"
 	}
@@ -254,7 +264,7 @@ func (w World) copiesText(r ReplicaCopies, s *crdt.Spec, d copiedSlot, turns []s
 	switch {
 	case r.Automatic || r.InStep == 0:
 		return text
-	case len(turns) == 0:
+	case len(turns) == 0 || r.LacksRoom:
 		return text + ", but " + w.whyNoTakeover(s, d)
 	}
 	return text + ", and a takeover would need the owner: " + command
@@ -354,7 +364,7 @@ func (w World) awaitedTakeover(s *crdt.Spec, slot int) cause {
 		return cause{codes.AwaitsCopy, r.Text}
 	case r.Takeover.Node.IsZero():
 		return cause{codes.NodeSilent, r.Text}
-	case r.NeedsOwner && !slices.ContainsFunc(r.Missing, func(k stmt.Key) bool { return !w.isAbsent(k) }):
+	case r.NeedsOwner && !slices.ContainsFunc(r.Missing, func(k stmt.Key) bool { return !w.isOut(k) }):
 		return cause{codes.NeedsTakeover, r.Text}
 	default:
 		return cause{codes.AwaitsCopy, r.Text}

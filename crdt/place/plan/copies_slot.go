@@ -117,27 +117,38 @@ func (w World) isAbandoned(d copiedSlot) bool {
 // isAbsent reports whether a node is dead or no longer known.
 func (w World) isAbsent(k stmt.Key) bool { return w.isDead(k) || w.nodeRecord(k) == nil }
 
-// liveHolder returns the claim of a copied slot's holder, if that node answers.
+// liveHolder returns the claim of a copied slot's holder, if that node answers and is not to be left for its disk.
 func (w World) liveHolder(d copiedSlot) (crdt.Claim, bool) {
 	c, ok := d.holderClaim()
-	return c, ok && !w.isDead(c.Node)
+	return c, ok && !w.isDead(c.Node) && !w.isHolderSick(d)
 }
 
-// takeoverRefusal explains why a node could not run the replica of a copied slot now. The text
-// follows the node's name, and is empty if the node could. used is the node's usage.
-func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt.Resources) string {
-	n, part := w.nodeRecord(k), d.partOf(k)
-	switch {
+// parkingRefusal explains why a node could not hold a copied slot now, even without running it. The text
+// follows the node's name, and is empty if the node could.
+func (w World) parkingRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
+	switch n := w.nodeRecord(k); {
 	case n == nil:
 		return "is not a node of this network"
-	case w.isDead(k):
-		return "does not answer"
-	case Unwritable(n.Labels):
-		return "cannot write to its disk"
-	case w.ineligibleReason(n, s) != "":
+	case w.isOut(k):
+		return w.whyOut(k)
+	case w.isExcluded(s, n):
 		return "may not run it: " + w.ineligibleReason(n, s)
-	case slices.ContainsFunc(w.Claims[s.ID], func(c crdt.Claim) bool { return c.Node == k && (c.Slot != d.slot || c.Phase != crdt.ClaimFailed) }):
+	case slices.ContainsFunc(w.Claims[s.ID], func(c crdt.Claim) bool {
+		return c.Node == k && (c.Slot != d.slot || c.Phase != crdt.ClaimFailed)
+	}):
 		return "runs a replica of the instance already"
+	}
+	return ""
+}
+
+// takeoverRefusal is parkingRefusal for a node that is to run the replica too. used is the node's usage.
+func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt.Resources) string {
+	if why := w.parkingRefusal(s, d, k); why != "" {
+		return why
+	}
+	n, part := w.nodeRecord(k), d.partOf(k)
+	if why := w.ineligibleReason(n, s); why != "" {
+		return "may not run it: " + why
 	}
 	need := place.Need(*s)
 	if part.HasCopy {
@@ -149,9 +160,7 @@ func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt
 	return ""
 }
 
-// takeoverTurns returns the nodes that have a usable copy and could run the replica, in turn. Those in
-// the record come first, and those that are draining or have failed come last. A node that is not in
-// the record first gets the missing writes from the others.
+// takeoverTurns returns the nodes that have a usable copy and could run the replica, in turn.
 func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) []stmt.Key {
 	able := func(n *crdt.Node) bool {
 		return d.partOf(n.Key).Whole && w.takeoverRefusal(s, d, n.Key, usedBy(n.Key)) == ""
@@ -169,6 +178,13 @@ func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) c
 	for i := range ranked.rankedNodes(s, able) {
 		out = append(out, ranked.Nodes[i].Key)
 	}
+	w.sortTurns(s, d, out)
+	return out
+}
+
+// sortTurns puts the nodes of the record first, and those that are draining or have failed last. A node that is not
+// in the record first gets the missing writes from the others.
+func (w World) sortTurns(s *crdt.Spec, d copiedSlot, turns []stmt.Key) {
 	class := func(k stmt.Key) (n int) {
 		if w.nodeRecord(k).Draining || d.partOf(k).FailedAt >= max(s.Generation, 1) {
 			n += 2
@@ -178,8 +194,7 @@ func (w World) takeoverTurns(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) c
 		}
 		return n
 	}
-	slices.SortStableFunc(out, func(a, b stmt.Key) int { return cmp.Compare(class(a), class(b)) })
-	return out
+	slices.SortStableFunc(turns, func(a, b stmt.Key) int { return cmp.Compare(class(a), class(b)) })
 }
 
 // copyMembers returns the nodes that have a part in a slot of s, or are wanted for one. It may repeat a

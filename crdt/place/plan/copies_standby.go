@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -22,8 +21,9 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 	}
 	r.part.Trial = r.lastTrial(p.Self)
 	holder, live := p.World.liveHolder(r.data)
-	mayRun := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, r.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
-		p.World.takeoverRefusal(s, r.data, p.Self, p.usageWithout(r.Slot)) == ""
+	mayHold := !kept && p.acceptsOwner(s) && unsupportedReason(s) == "" && p.excessOf(s, r.Slot.Slot).why == "" && p.World.minorityReason(s) == "" &&
+		p.World.parkingRefusal(s, r.data, p.Self) == ""
+	mayRun := mayHold && p.World.takeoverRefusal(s, r.data, p.Self, p.usageWithout(r.Slot)) == ""
 	switch {
 	case live && targetOf(holder.Copy) == p.Self:
 		p.fetchPack(s.Pack, true)
@@ -42,7 +42,8 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 		if r.part.InStepAt == 0 { // formd has restarted
 			r.part.InStepAt = r.before.InStepAt
 		}
-		r.want.Hold = p.isTakeoverDue(r, mayRun)
+		turns, canRun := p.World.successors(s, r.data, p.usedBy)
+		r.want.Hold = p.isTakeoverDue(r, turns, mayRun || mayHold && (!canRun || r.data.holder == p.Self || p.orderFor(r).Era != 0))
 		r.want.Override = p.orderFor(r)
 	}
 	if r.want.Hold {
@@ -65,8 +66,8 @@ func (p *planner) orderFor(r *slotRole) crdt.Takeover {
 }
 
 // isTakeoverDue reports whether this node should try to take over a slot whose holder is absent. The
-// timers run even unless mayRun.
-func (p *planner) isTakeoverDue(r *slotRole, mayRun bool) bool {
+// timers run even unless mayTry.
+func (p *planner) isTakeoverDue(r *slotRole, turns []stmt.Key, mayTry bool) bool {
 	s, candidate := r.spec, CopyTimer{Slot: r.Slot, Kind: timerCandidate}
 	start, delay, _ := p.takeoverSchedule(s, r.claims, r.Slot.Slot)
 	if p.World.nodeRecord(r.data.holder) != nil {
@@ -74,11 +75,11 @@ func (p *planner) isTakeoverDue(r *slotRole, mayRun bool) bool {
 	}
 	_, tries := p.Timers.Copies[candidate]
 	switch {
-	case !mayRun:
+	case !mayTry:
 		return false
 	case tries || p.orderFor(r).Era != 0 || r.data.holder == p.Self && r.status.Whole:
 	default:
-		turn := slices.Index(p.World.takeoverTurns(s, r.data, p.usedBy), p.Self)
+		turn := slices.Index(turns, p.Self)
 		if turn < 0 || !p.isDue(max(start+delay+time.Duration(turn)*p.TakeoverDelay, p.repairDue(true, s.Pack))) {
 			return false
 		}
@@ -136,12 +137,11 @@ func (p *planner) planStandbyNeeds(s *crdt.Spec) bool {
 // Copies, Accepts and Refuses count.
 func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Key, err error) {
 	w := in.World
-	at, known := slices.BinarySearchFunc(w.Instances, slot.Instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
-	if !known {
+	s := w.findSpec(slot.Instance)
+	if s == nil {
 		return owner, errors.New("it does not know the instance")
 	}
-	s := activeSpec(&w.Instances[at])
-	switch {
+	switch s = activeSpec(s); {
 	case slot.Slot < 0 || slot.Slot >= s.Replicas:
 		return owner, fmt.Errorf("the instance has no replica %d", slot.Slot)
 	case !w.MayRun(s, from) || !w.MayRun(s, in.Self):
@@ -150,6 +150,18 @@ func AdmitCopy(in Input, slot Slot, from stmt.Key, withCopy bool) (owner stmt.Ke
 		err = newPlanner(in).checkNewCopy(s, slot.Slot, from)
 	}
 	return s.Owner, err
+}
+
+// MostCopyBytes returns how large this node's operator lets its copy of a slot become. Of in, the same fields count
+// as for AdmitCopy.
+func MostCopyBytes(in Input, slot Slot) uint64 {
+	p, id := newPlanner(in), VMID(slot.Instance, slot.Slot)
+	s := in.World.findSpec(slot.Instance)
+	if s == nil || p.self == nil || p.limitReason(p.self, s, crdt.Resources{Disk: place.Need(*s).Disk}, id) != "" {
+		return 0
+	}
+	others := p.ownUsage.Disk - min(p.reserved[id].Disk, p.ownUsage.Disk)
+	return p.self.Total.Disk - min(others, p.self.Total.Disk)
 }
 
 func (p *planner) checkNewCopy(s *crdt.Spec, slot int, from stmt.Key) error {

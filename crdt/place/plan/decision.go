@@ -131,6 +131,8 @@ func (p *planner) vacancyDecision(s *crdt.Spec, claims []crdt.Claim, slot int) D
 			d.Reason = "it failed there: " + cmp.Or(c.Reason, "no reason is known")
 		case isStoppedByMinority(s, c):
 			d.Reason = "it is stopped there: " + c.Reason
+		case n != nil && Unwritable(n.Labels):
+			d.Reason = "that node " + DescribeUnwritable(n.Labels)
 		case n != nil && n.Draining:
 			d.Reason = "that node is draining"
 		default:

@@ -36,6 +36,7 @@
 //	capacity.go         the node has no room
 //	volumes.go          why a replica with volumes stays where it is
 //	copies*.go          the replica has copies: standbys, takeovers with the data, and moves
+//	sick_disk.go        the node cannot write to its disk
 //	ordered_move.go     the owner moves a replica without copies
 //	vm.go               the owner changed or stopped the instance
 //

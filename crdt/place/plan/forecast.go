@@ -217,7 +217,7 @@ func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
 	case out.Verdict == Restarts || out.Obstacle != "":
 	case data.exists():
 		r, _ := after.CopiesOf(s, d.slot, 0)
-		if !r.Takeover.Node.IsZero() {
+		if !r.Takeover.Node.IsZero() && !r.LacksRoom {
 			out.Verdict, out.To, out.WithData, out.NeedsAcceptLoss = NeedsOwner, r.Takeover.Node, true, r.NeedsAcceptLoss
 			if r.NeedsAcceptLoss && out.Loss == LossNothing { // a standby that is dead already may have the last writes
 				out.Loss, out.LossSince = LossSinceTime, r.LossSince

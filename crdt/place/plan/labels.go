@@ -56,6 +56,20 @@ const (
 	TEESimulated      = "simulated"
 )
 
+// A node that only votes sets WitnessLabel to WitnessVotes. It offers no capacity.
+const (
+	WitnessLabel = "formd.witness"
+	WitnessVotes = "votes"
+)
+
+// IsWitness reports whether a node with these labels only votes.
+func IsWitness(labels map[string]string) bool { return labels[WitnessLabel] == WitnessVotes }
+
+// countHosts returns the number of nodes that are no witnesses.
+func (w World) countHosts() int {
+	return lists.Count(w.Nodes, func(n crdt.Node) bool { return !IsWitness(n.Labels) })
+}
+
 // AcceptLabel is the node label that lists the owners whose instances the node runs, so that other
 // nodes do not wait for it in vain. The value is "any", or "keys:" and the first 16 hex digits of
 // each owner's key. A node without the label accepts all owners.
@@ -99,13 +113,3 @@ func LabelAccepts(label string, owner stmt.Key) bool {
 	list, ok := strings.CutPrefix(label, "keys:")
 	return !ok || slices.Contains(strings.Split(list, ","), hex.EncodeToString(owner[:8]))
 }
-
-// WritesLabel is set to WritesNothing by a node whose disk is full or broken, and is absent
-// otherwise. Such a node grants no leases, so it is a poor voter.
-const WritesLabel = "formd.writes"
-
-// WritesNothing is the value of WritesLabel.
-const WritesNothing = "no"
-
-// Unwritable reports whether a node with these labels cannot write to its disk.
-func Unwritable(labels map[string]string) bool { return labels[WritesLabel] == WritesNothing }

@@ -48,6 +48,11 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return true
 	}
 	holders := p.World.slotHolders(s, claims, c.Slot)
+	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; exists && len(holders) > 0 && p.World.isPausedByDisk(s, c) {
+		p.keep[c.Pack] = true // the claim stays as it is, so that a few free blocks do not move the replica back
+		p.out.Claims, p.out.VMs = append(p.out.Claims, c), append(p.out.VMs, unchangedVM(c, vm, true))
+		return true
+	}
 	if len(holders) > 0 && holders[0].Node != p.Self {
 		if !p.shouldTakeBack(s, c, holders[0]) {
 			return p.planSurplus(s, c, holders[0])

@@ -239,6 +239,9 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 			first(&t.vacant, awaited.code, "replica %d %s", slot, awaited.text)
 		case awaited.text != "":
 			first(&t.broken, awaited.code, "replica %d %s", slot, awaited.text)
+		case isParked(best) && code == codes.NoNode:
+			why := w.parkedCause(s, best)
+			first(&t.broken, why.code, "replica %d %s", slot, why.text)
 		case stranded:
 			why := w.awaitedVolumesText(s, node)
 			first(&t.broken, why.code, "replica %d %s", slot, why.text)

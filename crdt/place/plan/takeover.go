@@ -103,7 +103,7 @@ func (p *planner) takeoverSchedule(s *crdt.Spec, claims []crdt.Claim, slot int) 
 		if t, dead := p.World.Dead[c.Node]; dead {
 			deadAt, died = max(deadAt, t), true
 		}
-		failed = failed || (c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) || isStoppedByMinority(s, c)) && !p.World.isDead(c.Node)
+		failed = failed || (c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) || isStoppedByMinority(s, c) || p.World.isPausedByDisk(s, c)) && !p.World.isDead(c.Node)
 	}
 	if failed {
 		// A node that counts as dead may have claimed the slot since, and may answer soon.

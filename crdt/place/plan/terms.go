@@ -3,7 +3,6 @@ package plan
 import (
 	"encoding/hex"
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -207,8 +206,8 @@ func (p *planner) limitReason(n *crdt.Node, s *crdt.Spec, need crdt.Resources, r
 	for id, r := range p.reserved { // any order: sums
 		instance, _, _ := strings.Cut(id, "-")
 		owner := p.VMs[id].Owner
-		if at, known := slices.BinarySearchFunc(p.World.Instances, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) }); known {
-			owner = p.World.Instances[at].Owner
+		if s := p.World.findSpec(instance); s != nil {
+			owner = s.Owner
 		}
 		if id != replaced {
 			shares.add(owner, r)

@@ -144,6 +144,15 @@ func (w World) VMDeleted(vm string, owner stmt.Key) bool {
 	return w.Deleted(owner, instance)
 }
 
+// findSpec returns nil for an unknown instance.
+func (w World) findSpec(id string) *crdt.Spec {
+	at, known := slices.BinarySearchFunc(w.Instances, id, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
+	if !known {
+		return nil
+	}
+	return &w.Instances[at]
+}
+
 func (w World) nodeName(k stmt.Key) string {
 	if w.Show == nil {
 		return k.Short()

@@ -82,6 +82,7 @@ type Config struct {
 	MeshPort       int      `toml:"mesh-port"`   // 0 means the UDP port of Listen
 	MeshPrefix     string   `toml:"mesh-prefix"` // IPv4 prefix of a new network; empty means the default, or the existing network's
 	MeshZone       string   `toml:"mesh-zone"`   // DNS zone of a new network; empty as for MeshPrefix
+	Witness        bool     `toml:"witness"`     // the node only votes, and offers nothing
 	CPUs           int      `toml:"cpus"`        // offered cores; 0 means all
 	Memory         Size     `toml:"memory"`      // offered bytes; 0 means what the host can spare
 	Disk           Size     `toml:"disk"`        // offered bytes; 0 means what the data directory's disk can spare
@@ -308,6 +309,9 @@ func (c Config) meshPrefix() netip.Prefix {
 	}
 	return p
 }
+
+// RunsQEMU reports whether the node is meant to run real VMs.
+func (c Config) RunsQEMU() bool { return c.VMDriver == "qemu" && !c.Witness }
 
 // Socket returns the path of the API socket.
 func (c Config) Socket() string { return strings.TrimPrefix(c.API, "unix://") }

@@ -53,6 +53,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.IntVar(&c.MeshPort, "mesh-port", c.MeshPort, "UDP port of the mesh (0: the UDP port of --listen)")
 	fs.StringVar(&c.MeshPrefix, "mesh-prefix", c.MeshPrefix, "IPv4 prefix of the mesh, when creating a network (default: "+stmt.DefaultPrefix4.String()+")")
 	fs.StringVar(&c.MeshZone, "mesh-zone", c.MeshZone, "DNS zone of the mesh, when creating a network (default: "+stmt.DefaultZone+")")
+	fs.BoolVar(&c.Witness, "witness", c.Witness, "only vote on takeovers, so that two other nodes need no owner for them; run no VM and keep no copy")
 	fs.IntVar(&c.CPUs, "cpus", c.CPUs, "cores offered to instances (0: all)")
 	fs.Var(&c.Memory, "memory", "memory offered to instances (0: what the host can spare)")
 	fs.Var(&c.Disk, "disk", "disk offered to instances (0: what the data directory's disk can spare)")

@@ -110,6 +110,9 @@ func (c Config) Validate() error {
 	if c.MeshPort < 0 || c.MeshPort > 65535 {
 		bad("mesh-port", "%d is not a port", c.MeshPort)
 	}
+	if c.Witness && (c.CPUs != 0 || c.Memory != 0 || c.Disk != 0) {
+		bad("witness", "a witness offers nothing; remove cpus, memory and disk, or witness")
+	}
 	if c.CPUs < 0 || c.CPUs > 4096 {
 		bad("cpus", "%d is not between 0 and 4096", c.CPUs)
 	}

@@ -24,7 +24,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/identity"
@@ -101,7 +100,7 @@ func (d *Doctor) Check(ctx context.Context) []api.Check {
 	if len(out) == 0 {
 		add("start", "ok", "no warning", "")
 	}
-	if d.cfg.Settings.VMDriver == fogvm.DriverQEMU {
+	if d.cfg.Settings.RunsQEMU() {
 		out = append(out, offer.ToolChecks()...)
 	}
 	out = append(out, d.cfg.ConfidentialCheck())

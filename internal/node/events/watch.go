@@ -291,7 +291,7 @@ func (c *Recorder) recordNodeChanges(last, now specView) {
 		}
 		switch full, before := plan.Unwritable(n.Labels), plan.Unwritable(was.Labels); {
 		case full && !before:
-			c.Record(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: "cannot write to its disk: it acknowledges no changes, or grants no leases"})
+			c.Record(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: plan.DescribeUnwritable(n.Labels) + ": it acknowledges no changes, or grants no leases"})
 		case !full && before:
 			c.Record(history.PastEvent{Kind: kindDiskFree, Node: n.Key, Text: "can write to its disk again"})
 		}

@@ -36,7 +36,7 @@ func Arch(c config.Config, processor string) string {
 // Measure returns the capacity to offer to instances: the configured values, or else what the
 // host can spare. It never exceeds the memory, with swap, and the free disk space that exist.
 func Measure(c config.Config) (crdt.Resources, error) {
-	if c.VMDriver == fogvm.DriverQEMU && WhyNoVMs() != "" {
+	if c.Witness || c.RunsQEMU() && WhyNoVMs() != "" {
 		return crdt.Resources{}, nil // no VM would start
 	}
 	r := crdt.Resources{CPUs: c.CPUs, Memory: uint64(c.Memory)}

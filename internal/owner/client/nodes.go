@@ -21,6 +21,9 @@ func NodeStateText(n api.Node) string {
 	if n.Self {
 		s = "here"
 	}
+	if plan.IsWitness(n.Labels) {
+		s += ", witness"
+	}
 	if n.Draining {
 		s += ", draining"
 	}

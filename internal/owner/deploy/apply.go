@@ -166,7 +166,7 @@ func (d *Plan) awaitHolders(ctx context.Context) error {
 	all.Wait()
 	for _, s := range d.services {
 		if s.Replicas > 0 && s.err == nil {
-			ship.WarnFarStandbys(ctx, d.client, s.id, s.plan.Before, s.plan.After)
+			ship.WarnOfStandbys(ctx, d.client, s.id, s.plan.Before, s.plan.After)
 		}
 	}
 	return errors.Join(errs...)

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -59,11 +60,12 @@ func findConcerns(c *client.Client, keyless bool, self api.Self, nodes []api.Nod
 	in := &inspector{client: c, commands: newCommands(list, keyless), names: nameNodes(nodes), found: []Concern{}}
 	in.checkSelf(self)
 	seen, awaited := map[string]bool{}, map[stmt.Key]bool{}
+	hosts := lists.Count(nodes, func(n api.Node) bool { return !plan.IsWitness(n.Labels) })
 	for _, i := range list {
 		in.checkStatus(i)
 		if !seen[i.ID] { // services share their VM's data and settings
 			seen[i.ID] = true
-			in.checkCopies(wholeVM(i), len(nodes))
+			in.checkCopies(wholeVM(i), hosts)
 			in.checkSettings(wholeVM(i))
 		}
 		for _, r := range i.Replicas {
@@ -157,7 +159,15 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 			return advice.Textf("unless a standby is catching up, start its node, free space there, or add a node; to list the standbys: {form inspect %s}", i.Name)
 		}
 		switch {
-		case p.HolderAbsent, p.Waiting, p.Epoch == 0, p.InStep >= p.Wanted:
+		case p.HolderAbsent, p.Waiting, p.Epoch == 0:
+		case p.LacksRoom && p.InStep > 0 && !isStopped(i):
+			in.addApp(Warning, "no-takeover", i, name+" would stay down if its node died: "+p.Text, in.commands.one(i, func(i api.Instance) advice.Text {
+				return advice.Textf("add a node with room for it, or ship it with less MEM; to see what each node lacks: {form explain %s}", i.Name)
+			}))
+		case p.InStep > 0 && p.InStep >= min(p.Wanted, nodes-1) && !p.Automatic:
+			in.addApp(Notice, "manual-takeover", i, "if the node of "+name+" dies, a takeover needs its owner, because too few other nodes can vote",
+				remediesOf(advice.Textf("any small third machine can vote: {form node add USER@HOST --witness}")))
+		case p.InStep >= p.Wanted:
 		case nodes == 1:
 			in.addApp(Notice, "no-copies", i, "the data of "+name+" exists on one node only, because the swarm has no other",
 				remediesOf(advice.Textf("to add a node: {form member invite}")))
@@ -245,7 +255,7 @@ func (in *inspector) checkNode(n api.Node, hasReplicas bool) {
 		in.addNode(Warning, "node-twin", n.Key, " has a twin: two hosts run with its key", advice.Plain(api.TwinFix), status)
 	}
 	if plan.Unwritable(n.Labels) {
-		in.addNode(Warning, "node-disk-full", n.Key, " cannot write to its disk", advice.Plain("free some space on its host, or repair the disk under --data"), status)
+		in.addNode(Warning, "node-disk-full", n.Key, " "+plan.DescribeUnwritable(n.Labels), advice.Plain("free some space on its host, or repair the disk under --data"), status)
 	}
 }
 

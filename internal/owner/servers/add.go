@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -97,7 +98,7 @@ func (p *AddPlan) install(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return p.server.do(ctx, "install", vars{"file": name, "sum": p.pack.SHA256}, "installing formation "+p.version, "install the package")
+	return p.server.do(ctx, "install", vars{"file": name, "sum": p.pack.SHA256, "witness": strconv.FormatBool(p.settings.Witness)}, "installing formation "+p.version, "install the package")
 }
 
 // start writes the settings and the ticket, and makes formd run with them. If that fails, a node that ran

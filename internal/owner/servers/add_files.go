@@ -117,6 +117,7 @@ func (p *AddPlan) planBase(ctx context.Context) (err error) {
 		}
 	}
 	switch {
+	case p.settings.Witness && p.base.Path == "":
 	case published != "" && p.isNew:
 		p.fetchesBase = true
 		p.addStep("fetch the base %s from the other nodes", formfile.DefaultFrom)

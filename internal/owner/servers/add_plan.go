@@ -205,7 +205,7 @@ func (p *AddPlan) planIngress(ctx context.Context) error {
 	})
 	isStated := slices.Contains(s.keys, "ingress") || statementOf(f["settings"], "ingress") != ""
 	if p.isNew && !isStated {
-		s.Ingress = p.founds || slices.ContainsFunc(slices.Concat(p.bySSH, f.addresses()), isPublic)
+		s.Ingress = !s.Witness && (p.founds || slices.ContainsFunc(slices.Concat(p.bySSH, f.addresses()), isPublic))
 		s.state("ingress")
 		if s.Ingress && len(taken) > 0 {
 			s.Ingress = false
@@ -230,12 +230,13 @@ func (p *AddPlan) planIngress(ctx context.Context) error {
 }
 
 func (p *AddPlan) planSpace(ctx context.Context) error {
-	warnings, err := checkSpace(p.host(), p.server.facts, p.settings.Data, p.pack.Path != "", p.isNew)
+	runsVMs := p.isNew && !p.settings.Witness
+	warnings, err := checkSpace(p.host(), p.server.facts, p.settings.Data, p.pack.Path != "", runsVMs)
 	if err != nil {
 		return err
 	}
 	warnAll(ctx, warnings)
-	if p.LacksKVM = p.isNew && !p.server.has("kvm"); p.LacksKVM {
+	if p.LacksKVM = runsVMs && !p.server.has("kvm"); p.LacksKVM {
 		progress.Warn(ctx, KindServer, "%s has no KVM, so its VMs are emulated, and apps run about ten times slower\n"+
 			"hint: for full speed, use a dedicated server, or a VM with nested virtualisation", p.host())
 	}

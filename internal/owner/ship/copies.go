@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -133,10 +134,26 @@ func eligibleNodes(s crdt.Spec, nodes []api.Node) []api.Node {
 // farRoundTrip is the round trip from which a standby slows a database noticeably.
 const farRoundTrip = 10 * time.Millisecond
 
-// WarnFarStandbys tells what a synchronous copy costs, if a change from the spec before has asked for
-// one, and every possible standby is far from the holder. The change is already signed, so a failed
-// check is no error.
-func WarnFarStandbys(ctx context.Context, c *client.Client, id string, before, after crdt.Spec) {
+// WarnOfStandbys tells what a change from the spec before means for an instance's copies. The change is already
+// signed, so a failed check is no error.
+func WarnOfStandbys(ctx context.Context, c *client.Client, id string, before, after crdt.Spec) {
+	warnFarStandbys(ctx, c, id, before, after)
+	if !before.HasCopies() || !after.HasCopies() || after.MemoryBytes <= before.MemoryBytes && after.VCPU <= before.VCPU && after.DiskBytes <= before.DiskBytes {
+		return
+	}
+	i, err := c.API().Instance(ctx, id)
+	if err != nil {
+		c.Logger().Debug("cannot check the room on the standbys", "err", err)
+	}
+	if p, found := lists.Find(i.Protection, func(p api.Protection) bool { return p.LacksRoom }); found {
+		progress.Warn(ctx, client.KindCopies, "no standby has room for %s at its new size, so it would stay down if %s died\n"+
+			"hint: add a node with room for it; to see what each node lacks: {form explain %[1]s}", after.Name, c.NodeName(ctx, p.Holder))
+	}
+}
+
+// warnFarStandbys tells what a synchronous copy costs, if the change has asked for one, and every possible
+// standby is far from the holder.
+func warnFarStandbys(ctx context.Context, c *client.Client, id string, before, after crdt.Spec) {
 	if after.Replicate == before.Replicate || after.Replicate != storerun.ReplicateSync && after.Replicate != storerun.ReplicateStrict {
 		return
 	}

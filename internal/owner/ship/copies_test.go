@@ -147,7 +147,7 @@ func TestAShipTellsWhatFarStandbysCost(t *testing.T) {
 	} {
 		n.PeerList.Store(one.peers)
 		ctx, heard := clienttest.Listen(t)
-		ship.WarnFarStandbys(ctx, c, id, crdt.Spec{}, crdt.Spec{Name: "web", Replicate: one.mode})
+		ship.WarnOfStandbys(ctx, c, id, crdt.Spec{}, crdt.Spec{Name: "web", Replicate: one.mode})
 		got := strings.Join(heard.Texts(progress.TypeWarning), "")
 		if one.warns != (got != "") || one.warns && !(strings.Contains(got, "25ms away from a") && strings.Contains(got, "REPLICATE async")) {
 			t.Errorf("%s: got %q", one.name, got)

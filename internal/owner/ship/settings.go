@@ -242,7 +242,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		return err
 	}
 	noteGrant(ctx, before, after)
-	if WarnFarStandbys(ctx, c, i.ID, before, after); !hosts.IsMade() {
+	if WarnOfStandbys(ctx, c, i.ID, before, after); !hosts.IsMade() {
 		return nil
 	}
 	packs.Supply(ctx, c, i)

@@ -230,7 +230,7 @@ func Serve(ctx context.Context, c *client.Client, done Result) error {
 		err = context.Cause(serving)
 	}
 	if err == nil {
-		WarnFarStandbys(ctx, c, done.ID, done.Plan.Before, done.Plan.After)
+		WarnOfStandbys(ctx, c, done.ID, done.Plan.Before, done.Plan.After)
 	}
 	if err != nil || !done.Plan.LeavesHosts() {
 		return err

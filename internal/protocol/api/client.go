@@ -64,8 +64,13 @@ func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
 	return get[[]Node](ctx, c, "/v1/nodes")
 }
 
+// EntryNodes lists a few nodes through which an owner can reach the swarm. An older node lists all.
+func (c *Client) EntryNodes(ctx context.Context, owner stmt.Key) ([]Node, error) {
+	return get[[]Node](ctx, c, "/v1/nodes?entries="+owner.String())
+}
+
 // BriefNodes is Nodes for an overview: addresses, packs, operators, vouches, labels and features may be missing.
-// plan.Unwritable still applies to the labels.
+// plan.Unwritable and plan.IsWitness still apply to the labels.
 func (c *Client) BriefNodes(ctx context.Context) ([]Node, error) {
 	return get[[]Node](ctx, c, "/v1/nodes?brief=true")
 }

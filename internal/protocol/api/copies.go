@@ -25,7 +25,7 @@ type Copy struct {
 type Protection struct {
 	Slot   int      `json:"slot"`
 	Holder stmt.Key `json:"holder,omitzero"`
-	// HolderAbsent is true if the holder does not answer, or has given the replica up.
+	// HolderAbsent is true if the holder does not answer, has given the replica up, or is left because of its disk.
 	HolderAbsent bool   `json:"holder_absent"`
 	Copies       []Copy `json:"copies"` // without the holder's own; never null
 	InStep       int    `json:"standbys_in_step"`
@@ -34,6 +34,8 @@ type Protection struct {
 	OverQuota bool `json:"over_quota,omitempty"`
 	// Automatic is true if a standby would take over without the owner.
 	Automatic bool `json:"automatic_takeover"`
+	// LacksRoom is true if standbys have usable copies, and none of them could run the replica.
+	LacksRoom bool `json:"lacks_room,omitempty"`
 	// Loss is what the replica would lose if the holder never returned.
 	Loss      plan.Loss  `json:"loss"`
 	LossSince *time.Time `json:"loss_since"` // with plan.LossSinceTime, if known
@@ -88,7 +90,7 @@ func ProtectionsOf(w plan.World, spec crdt.Spec, now time.Time) (out []Protectio
 		}
 		p := Protection{
 			Slot: slot, Holder: r.Holder, HolderAbsent: r.HolderAbsent, Copies: []Copy{}, InStep: r.InStep, Wanted: r.Wanted, OverQuota: r.OverQuota,
-			Automatic: r.Automatic, Loss: r.Loss, LossSince: unixTimeOrNil(r.LossSince), Waiting: r.Waiting, NeedsOwner: r.NeedsOwner,
+			Automatic: r.Automatic, LacksRoom: r.LacksRoom, Loss: r.Loss, LossSince: unixTimeOrNil(r.LossSince), Waiting: r.Waiting, NeedsOwner: r.NeedsOwner,
 			NeedsAcceptLoss: r.NeedsAcceptLoss, Text: r.Text, Successor: r.Takeover.Node, Era: r.Takeover.Era, Epoch: r.Takeover.After,
 		}
 		for _, c := range r.Standbys {

@@ -224,6 +224,8 @@ type Self struct {
 type Health struct {
 	OK      bool   `json:"ok"`
 	Version string `json:"version"`
+	// Unwritable is true if the node cannot write to its disk, and so accepts no change.
+	Unwritable bool `json:"unwritable,omitempty"`
 }
 
 // Peer is one open connection of the answering node.

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // Node describes one node of the swarm.
@@ -123,6 +124,9 @@ func (s *server) handleNode(r *http.Request) (any, error) {
 
 func (s *server) handleNodes(r *http.Request) (any, error) {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context())).Node.Key
+	if owner := r.URL.Query().Get("entries"); owner != "" {
+		return s.listEntryNodes(v, self, owner), nil
+	}
 	out, copies, vouches := []Node{}, countStandbyCopies(v), vouchesByNode(v, CallerOf(r.Context()).Owner)
 	brief := r.URL.Query().Get("brief") == "true"
 	if brief {
@@ -139,9 +143,30 @@ func (s *server) handleNodes(r *http.Request) (any, error) {
 	return out, nil
 }
 
-// withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report a full disk.
+// maxEntryNodes keeps the answer that every command of form asks for small in a large swarm.
+const maxEntryNodes = 32
+
+// listEntryNodes prefers this node and those of an owner.
+func (s *server) listEntryNodes(v *crdt.View, self stmt.Key, owner string) []Node {
+	key, _ := stmt.ParseKey(owner) // an owner that is no key has no nodes
+	var own, others []crdt.Node
+	for _, n := range v.Nodes() {
+		if n.Key == self || n.Operator == key && !key.IsZero() && len(own) < maxEntryNodes-1 {
+			own = append(own, n)
+		} else if len(others) < maxEntryNodes {
+			others = append(others, n)
+		}
+	}
+	all := append(own, others...)
+	return lists.Map(all[:min(len(all), maxEntryNodes)], func(n crdt.Node) Node {
+		n.Holds, n.Labels = nil, nil
+		return s.describeNode(v, n, self)
+	})
+}
+
+// withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report a sick disk or a witness.
 func withoutDetails(n crdt.Node) crdt.Node {
-	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) {
+	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) && !plan.IsWitness(n.Labels) {
 		n.Labels = nil
 	}
 	return n

@@ -134,6 +134,8 @@ type Config struct {
 	// World returns a view with this node's probes. If it is nil, responses omit copies and moves.
 	World   func(v *crdt.View) plan.World
 	Version string
+	// IsUnwritable gives Health.Unwritable. It may be nil, and must not wait for the disk.
+	IsUnwritable func() bool
 	// StateUsage returns how much of its budget a member uses. It may be nil.
 	StateUsage func(member stmt.Key) uint64
 	// MemberStatements returns the raw statements that decide about a key's membership. It may be nil.
@@ -423,5 +425,5 @@ func (s *server) handleOpenAPI(w http.ResponseWriter, _ *http.Request) error {
 }
 
 func (s *server) handleHealth(*http.Request) (any, error) {
-	return Health{OK: true, Version: s.Version}, nil
+	return Health{OK: true, Version: s.Version, Unwritable: s.IsUnwritable != nil && s.IsUnwritable()}, nil
 }

@@ -45,15 +45,19 @@ type Config struct {
 	Host Host
 	// Dial opens a stream of Proto, which the other node passes to its Service.Serve.
 	Dial func(ctx context.Context, to stmt.Key) (net.Conn, error)
-	// IsDead reports whether a node has been silent for so long that nobody need wait for it.
+	// IsDead reports whether a node has been silent for so long that nobody need wait for it, or is absent; see SetAbsent.
 	IsDead func(stmt.Key) bool
 	// Admit returns a replica's owner, or an error if from may not ask this node about the replica.
 	// withCopy means that from asks this node to keep a new copy.
 	Admit func(id string, from stmt.Key, withCopy bool) (owner string, err error)
 
-	VMs     livemove.Host // nil: no VM moves with its memory
-	FS      disklog.FS    // for Dir; nil: disklog.OS
-	Speed   int64         // bytes per second for all catching up together; 0: no limit
-	OnEvent func(Event)   // must not block
-	Logger  *slog.Logger
+	VMs   livemove.Host // nil: no VM moves with its memory
+	FS    disklog.FS    // for Dir; nil: disklog.OS
+	Speed int64         // bytes per second for all catching up together; 0: no limit
+	// MostBytes returns how large a standby's copy may grow now. nil: no limit.
+	MostBytes func(id string) int64
+	// OnDiskError is called while the disk fails to read or store the data of a running VM. It may be nil.
+	OnDiskError func()
+	OnEvent     func(Event) // must not block
+	Logger      *slog.Logger
 }

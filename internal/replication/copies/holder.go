@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -40,13 +41,13 @@ type holder struct {
 	openedAt   rules.Position // its position then
 
 	// confirmed is what was confirmed when the log got the newest proposal.
-	confirmed  rules.Position
-	proposedAt time.Time
-	sentAt     time.Time
-	reportedAt time.Time
-	repaired   uint64
-	feeds      map[stmt.Key]*feed
-	badSince   map[rules.Member]time.Time
+	confirmed             rules.Position
+	proposedAt            time.Time
+	sentAt                time.Time
+	reportedAt            time.Time
+	repaired, failedReads uint64
+	feeds                 map[stmt.Key]*feed
+	badSince              map[rules.Member]time.Time
 
 	mu      sync.Mutex
 	members map[stmt.Key]contact
@@ -173,6 +174,10 @@ func (p *part) attach(ctx context.Context, h *holder) (status disklog.Status, at
 	}
 	if lead.log != nil {
 		status, err = lead.log.Status(ctx)
+		if noted := p.s.cfg.OnDiskError; noted != nil && (errors.Is(err, syscall.EIO) || status.FailedReads > h.failedReads) {
+			noted()
+		}
+		h.failedReads = status.FailedReads
 	}
 	if lead.lent && (lead.log == nil || err != nil) { // a VM has yet to start, or has ended
 		log, err := p.s.cfg.Host.RunningLog(ctx, p.id)

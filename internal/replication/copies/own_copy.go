@@ -15,13 +15,21 @@ import (
 
 var errNoCopy = errors.New("this node has no copy of the data")
 
+func (p *part) findFiles(owner string, toFollow bool) (disklog.Files, error) {
+	files, err := p.s.cfg.Host.CopyFiles(p.id, owner, toFollow)
+	if most := p.s.cfg.MostBytes; most != nil {
+		files.MostBytes = func() int64 { return most(p.id) }
+	}
+	return files, err
+}
+
 // openCopy returns errNoCopy if there is no copy that belongs to this member.
 func (p *part) openCopy(toFollow bool) (*disklog.Copy, error) {
 	m := p.membership()
 	if !m.HasCopy {
 		return nil, errNoCopy
 	}
-	files, err := p.s.cfg.Host.CopyFiles(p.id, m.Owner, toFollow)
+	files, err := p.findFiles(m.Owner, toFollow)
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +90,7 @@ func (p *part) openToFollow(epoch, forced rules.Epoch) (*disklog.Copy, error) {
 	if !isNew {
 		return p.openCopy(true)
 	}
-	files, err := p.s.cfg.Host.CopyFiles(p.id, m.Owner, true)
+	files, err := p.findFiles(m.Owner, true)
 	if err != nil {
 		return nil, err
 	}

@@ -134,7 +134,7 @@ func (p *part) step(ctx context.Context) (time.Duration, error) {
 	case m.isActive() && want.Origin != 0 && want.Origin != m.Origin:
 		return 0, p.leaveForOtherOrigin(ctx)
 	case lead.leads() && planned && !lead.lent && !want.Hold && want.HandTo.IsZero():
-		return 0, p.withDisks(ctx, func() error { return p.stopLeading(ctx) })
+		return 0, p.withDisks(ctx, func() error { return p.stopUnlessLent(ctx) })
 	case lead.leads() && want.Off && !lead.lent && isAlone(lead.rule):
 		return 0, p.withDisks(ctx, func() error { return p.endCopying() })
 	case lead.leads():

@@ -16,13 +16,15 @@ import (
 // Serve handles one stream that another node has opened, and closes it.
 func (s *Service) Serve(ctx context.Context, from stmt.Key, conn net.Conn) {
 	defer conn.Close()
-	if !s.beginServing() {
+	present := s.presence.current()
+	if present.Err() != nil || !s.beginServing() {
 		return // the sender tries again
 	}
 	defer s.streams.Done()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.life, cancel)()
+	defer context.AfterFunc(present, cancel)()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	answered := false
 	reply := func(a answer) error {

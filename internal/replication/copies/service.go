@@ -36,6 +36,8 @@ type Service struct {
 	streams sync.WaitGroup  // calls of Serve, and departures; Add needs mu and life
 
 	departures map[string]*departure // under mu
+
+	presence presence
 }
 
 // maxRequests limits the requests that wait for their answer at once.

@@ -292,8 +292,12 @@ func TestStreamIsRefused(t *testing.T) {
 		prepare func(n *node)
 		want    string
 	}{
-		"by a sealed copy":  {func(n *node) { must(n.Seal(2)); n.fs.PowerCut(); n.reopen() }, "sealed with a later epoch"},
-		"beyond MaxBytes":   {func(n *node) { n.files.MaxBytes = gib; n.reopen() }, "allows the copy 1073741824"},
+		"by a sealed copy": {func(n *node) { must(n.Seal(2)); n.fs.PowerCut(); n.reopen() }, "sealed with a later epoch"},
+		"beyond MostBytes": {func(n *node) {
+			n.Close()
+			n.files.MostBytes = func() int64 { return gib }
+			n.Copy = must(disklog.Create(n.files, origin, n.member.ID, false))
+		}, "more than this node allows"},
 		"for other data":    {func(n *node) { n.Close(); n.Copy = must(disklog.Create(n.files, origin+1, n.member.ID, false)) }, "other data"},
 		"for an empty copy": {func(n *node) { n.Close(); n.Copy = must(disklog.Create(n.files, origin, 99, false)) }, "another copy"},
 	} {

@@ -48,8 +48,8 @@ type Files struct {
 	// or shorter disk makes the copy not Whole. A disk that is another file than recorded, or larger,
 	// is always accepted, and all its extents count as written by the next Lead.
 	MayChange [Disks]bool
-	// MaxBytes limits the sum of the sizes that a stream may give the disks. 0: no limit.
-	MaxBytes int64
+	// MostBytes returns the sum of sizes up to which a stream may enlarge the disks. nil: no limit.
+	MostBytes func() int64 `json:"-"`
 }
 
 // Paths lists the files that Open opens.

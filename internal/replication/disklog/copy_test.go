@@ -194,12 +194,12 @@ func (replay) Close() error                { return nil }
 func FuzzFollow(f *testing.F) {
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		for _, n := range []*node{newHolder(t, 1, mib), newStandby(t, 2)} {
-			n.files.MaxBytes = 32 * mib
+			n.files.MostBytes = func() int64 { return 32 * mib }
 			n.reopen()
 			before, wasWhole, commits := n.image(), n.State().Whole, 0
 			err := n.Follow(context.Background(), replay{bytes.NewReader(stream)}, 1, func(rules.Position) { commits++ })
 			after := n.image()
-			if after.sizes[0]+after.sizes[1] > n.files.MaxBytes || wasWhole && commits == 0 && !after.equal(before) {
+			if after.sizes[0]+after.sizes[1] > n.files.MostBytes() || wasWhole && commits == 0 && !after.equal(before) {
 				t.Fatalf("the copy has %v after %d commits; the stream ended with %v", after, commits, err)
 			}
 			n.fs.PowerCut()

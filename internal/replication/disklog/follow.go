@@ -226,8 +226,9 @@ func (f *follower) acceptShape(fr frame) error {
 	if err := s.check(f.epoch); err != nil {
 		return err
 	}
-	if total, limit := s.Sizes[0]+s.Sizes[1], f.c.files.MaxBytes; limit > 0 && total > limit {
-		return fmt.Errorf("the disks have %d bytes, and this node allows the copy %d", total, limit)
+	total, had := s.Sizes[0]+s.Sizes[1], f.c.State().Sizes
+	if most := f.c.files.MostBytes; most != nil && total > had[0]+had[1] && total > most() {
+		return fmt.Errorf("the disks have %d MiB, which is more than this node allows their copy: %w", total>>20, syscall.ENOSPC)
 	}
 	for disk, size := range s.Sizes {
 		if size > 0 && f.c.files.Disks[disk] == "" {

@@ -2,6 +2,7 @@ package disklog
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"syscall"
 
@@ -34,6 +35,9 @@ func (l *Log) ReadAt(disk int, p []byte, off int64) error {
 		return err
 	}
 	_, err := l.disks[disk].ReadAt(p, off)
+	if errors.Is(err, syscall.EIO) {
+		l.failedReads.Add(1)
+	}
 	return err
 }
 

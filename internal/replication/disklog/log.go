@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -43,6 +44,8 @@ type Status struct {
 	Links    []Link         `json:"links,omitempty"` // the running feeds
 	Waiting  time.Duration  `json:"waiting"`         // the age of the oldest flush or write that waits for a standby
 	Repaired uint64         `json:"repaired"`        // bytes that comparisons have repaired
+	// FailedReads counts the guest's reads that the host's disk has failed.
+	FailedReads uint64 `json:"failed_reads,omitempty"`
 }
 
 // Link describes a running Feed.
@@ -103,7 +106,8 @@ type Log struct {
 	rhythm    flushRhythm
 	err       error // ErrClosed, or the failure after which the disks cannot be trusted
 
-	running sync.WaitGroup // the calls of Feed, and the sync of the floor
+	failedReads atomic.Uint64
+	running     sync.WaitGroup // the calls of Feed, and the sync of the floor
 }
 
 var _ Control = (*Log)(nil)
@@ -184,7 +188,7 @@ func (l *Log) Status(context.Context) (Status, error) {
 func (l *Log) status() Status {
 	l.raiseKept()
 	s := Status{Rule: l.rule, Position: l.position, Confirmed: l.confirmed, Kept: l.kept, Acks: slices.Clone(l.acks), Repaired: l.repaired}
-	s.Floor = l.raiseFloor()
+	s.Floor, s.FailedReads = l.raiseFloor(), l.failedReads.Load()
 	if len(l.waiters) > 0 {
 		s.Waiting = time.Since(*l.waiters[0])
 	}

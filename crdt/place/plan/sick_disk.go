@@ -1,0 +1,69 @@
+package plan
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// A node that cannot write to its disk can sign no handover that lasts, and can keep no vote. So it only sets a label,
+// and the other nodes treat its copies, its votes and its paused VMs like those of a dead node.
+
+// Such a node sets WritesLabel to WritesNothing, and DiskLabel to a DiskTrouble. Older nodes set only the former.
+const (
+	WritesLabel   = "formd.writes"
+	WritesNothing = "no"
+	DiskLabel     = "formd.disk"
+)
+
+// DiskTrouble tells why a node cannot write to its disk. It follows the words "its disk is".
+type DiskTrouble string
+
+// The troubles of a disk.
+const (
+	DiskFull       DiskTrouble = "full"
+	DiskReadOnly   DiskTrouble = "read-only"
+	DiskFailing    DiskTrouble = "failing"
+	DiskHung       DiskTrouble = "hung"
+	DiskUnwritable DiskTrouble = "unwritable" // for an unknown cause
+)
+
+// Unwritable reports whether a node with these labels cannot write to its disk.
+func Unwritable(labels map[string]string) bool { return labels[WritesLabel] == WritesNothing }
+
+// DescribeUnwritable returns the words that follow the name of an Unwritable node.
+func DescribeUnwritable(labels map[string]string) string {
+	if t := DiskTrouble(labels[DiskLabel]); slices.Contains([]DiskTrouble{DiskFull, DiskReadOnly, DiskFailing, DiskHung}, t) {
+		return "cannot write to its disk, which is " + string(t)
+	}
+	return "cannot write to its disk"
+}
+
+func (w World) isUnwritable(k stmt.Key) bool {
+	n := w.nodeRecord(k)
+	return n != nil && Unwritable(n.Labels)
+}
+
+// isOut reports whether a node can neither vote nor follow a holder.
+func (w World) isOut(k stmt.Key) bool { return w.isAbsent(k) || w.isUnwritable(k) }
+
+// whyOut returns the words that follow the name of a node that isOut.
+func (w World) whyOut(k stmt.Key) string {
+	if w.isUnwritable(k) {
+		return DescribeUnwritable(w.nodeRecord(k).Labels)
+	}
+	return "does not answer"
+}
+
+// isHolderSick reports whether the holder of a copied slot cannot write, while another node has a usable copy.
+func (w World) isHolderSick(d copiedSlot) bool {
+	return w.isUnwritable(d.holder) && slices.ContainsFunc(d.parts, func(c crdt.Claim) bool { return c.Copy.Whole && !w.isOut(c.Node) })
+}
+
+// isPausedByDisk reports whether a replica without volumes or copies waits for its node's disk. Another node then
+// runs it, and its own node takes it back as after a death; see takeback.go.
+func (w World) isPausedByDisk(s *crdt.Spec, c crdt.Claim) bool {
+	return c.Phase == crdt.ClaimUnhealthy && w.isUnwritable(c.Node) && c.Why().Code == codes.Paused && isRunnable(s) && !countsVoters(s) && !w.isPinnedByVolumes(s, c)
+}
