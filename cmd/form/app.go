@@ -175,6 +175,7 @@ func (a *app) findRoute() (w swarm.Route, err error) {
 	}
 	w.Peers, w.Ticket, err = expandTickets(w.Peers, w.Ticket)
 	w.NoNetwork = w.Ticket == nil && len(w.Peers) == 0 && cmp.Or(a.flags.api, a.getenv("FORM_API"), k.API) == ""
+	w.IsExact = len(a.flags.peers)+len(a.flags.to) > 0 || cmp.Or(a.flags.api, a.getenv("FORM_API"), a.getenv("FORM_PEER")) != ""
 	return w, err
 }
 
@@ -252,6 +253,9 @@ func (a *app) clientConfig(route swarm.Route) (none client.Config, err error) {
 	hosts, err := a.defaultHosts(k)
 	if err != nil {
 		return none, err
+	}
+	if !a.hasNoKitOrKey() {
+		route.KnownDir, route.Owner = a.kitDir().Nodes(), cmp.Or(actsFor, a.knownKey(k))
 	}
 	return client.Config{
 		Route: route, Hosts: hosts, Key: a.openKey, KnownKey: a.knownKey(k), PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,

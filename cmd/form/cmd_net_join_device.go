@@ -16,7 +16,6 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/entrynodes"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -41,7 +40,7 @@ func (a *app) joinLaunch(ctx context.Context, withNodes bool) (l agentLaunch, no
 		}
 		l = newAgentLaunch(swarm.Route{Socket: w.Socket, Peers: w.Peers}, d) // a device needs no ticket
 		if withNodes {
-			nodes, err = entrynodes.List(ctx, c.API(), d.owner, w.Peers)
+			nodes, err = swarm.ListEntries(ctx, c.API(), d.owner, w.Peers)
 		}
 		return err
 	}

@@ -130,7 +130,7 @@ func explainUnreachable(u *swarm.UnreachableError) (text string, hints []advice.
 			hints = append(hints, advice.Textf("check that formd runs on that machine and that its port is reachable from here; {form doctor} on that machine may help"))
 		}
 		if len(u.Peers) > 0 && !u.IsOneNode {
-			hints = append(hints, advice.Textf("if your network now has other servers, get a new ticket for it, and run: {form kit init --ticket TICKET}"))
+			hints = append(hints, advice.Textf("if your network has another node, name it once, and the kit remembers it: {form ls --peer ADDRESS}; {form node status} on that node prints its address"))
 		} else {
 			hints = append(hints, advice.Textf("to see which nodes are reachable: {form net peers}, {form node ls}"))
 		}

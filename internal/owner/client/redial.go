@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
@@ -19,9 +18,8 @@ const (
 	// A Redialer asks its node this often whether it still answers, and waits this long for the answer.
 	probePause   = 2 * time.Second
 	probeTimeout = 10 * time.Second
-	// spareNodes limits the nodes whose addresses a Redialer remembers. It reads them again after sparesAge.
-	spareNodes = 8
-	sparesAge  = time.Minute
+	// sparesAge is how often it reads the addresses of the other nodes.
+	sparesAge = 10 * time.Second
 )
 
 // Lender gives each call a Client. A Redialer is one, and a Client lends itself.
@@ -190,26 +188,15 @@ func socketAnswers(ctx context.Context, socket string) bool {
 	return err == nil
 }
 
-// rememberSpares reports whether it has found other nodes that are alive.
+// rememberSpares reports whether the node has answered.
 func (r *Redialer) rememberSpares(ctx context.Context, c *Client) bool {
-	nodes, err := c.API().Nodes(ctx)
+	spares, err := swarm.ListEntries(ctx, c.API(), r.cfg.Route.Owner, r.cfg.Route.Peers)
 	if err != nil {
 		c.cfg.Logger.Debug("list the nodes to connect to next", "err", err)
 		return false
 	}
-	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Self || n.Live != "alive" || len(n.Addrs) == 0 })
-	var spares []string
-	for nth := range 2 { // the first address of each node, then the second
-		for _, n := range nodes[:min(len(nodes), spareNodes)] {
-			if nth < len(n.Addrs) {
-				spares = append(spares, n.Addrs[nth])
-			}
-		}
-	}
-	if len(spares) > 0 {
-		r.turn <- struct{}{}
-		r.spares = spares
-		<-r.turn
-	}
-	return len(spares) > 0
+	r.turn <- struct{}{}
+	r.spares = spares
+	<-r.turn
+	return true
 }

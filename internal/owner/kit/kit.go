@@ -75,6 +75,9 @@ func (d Dir) Invites() string { return filepath.Join(d.Config, "invites") }
 // Quotas returns the folder that remembers the limits of other owners beyond their removal.
 func (d Dir) Quotas() string { return filepath.Join(d.Config, "quotas") }
 
+// Nodes returns the folder that remembers the addresses of each network's nodes.
+func (d Dir) Nodes() string { return filepath.Join(d.Config, "nodes") }
+
 // Servers returns the file that remembers how form node add has reached each node's server.
 func (d Dir) Servers() string { return filepath.Join(d.Config, "servers.json") }
 

@@ -26,7 +26,6 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/p2p"
@@ -45,7 +44,7 @@ const (
 // Config selects a swarm, the route to it and the key to use.
 type Config struct {
 	API    string       // unix socket of a formd; empty: use Peers
-	Peers  []string     // multiaddrs ending in /p2p/…, tried in order
+	Peers  []string     // multiaddrs ending in /p2p/…, the preferred ones first
 	Ticket *stmt.Ticket // may be nil
 	TCP    p2p.TCP      // nil, except in a simulation
 	// Key opens the owner's key. It is called at most once.
@@ -76,6 +75,8 @@ type Conn struct {
 	entry   peer.ID // the peer that answers requests about the swarm
 	apis    map[peer.ID]*api.Client
 	addrs   map[stmt.Key][]string // of nodes, as the swarm reports them
+
+	learning sync.WaitGroup // see rememberNodes
 }
 
 // Dial connects to the local daemon or a peer. The error is an *UnreachableError if none answers.
@@ -174,6 +175,7 @@ func (c *Conn) EntryPeer(ctx context.Context) (*p2p.Node, peer.ID, error) {
 
 // Close closes all connections.
 func (c *Conn) Close() error {
+	c.learning.Wait()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.local != nil {
@@ -215,67 +217,6 @@ func (c *Conn) connectEntry(ctx context.Context) error {
 		return err
 	}
 	p, err := c.dialAny(ctx, self.Node.Addrs)
-	if err != nil {
-		return err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.entry = p
-	return nil
-}
-
-// dialPeers connects to the first of the configured peers that answers.
-func (c *Conn) dialPeers(ctx context.Context) error {
-	tried := &UnreachableError{}
-	var removed error
-	for _, addr := range c.cfg.Peers {
-		err := c.dialPeer(ctx, addr)
-		switch {
-		case err == nil:
-			return nil
-		case ctx.Err() != nil:
-			return ctx.Err()
-		case errors.Is(err, p2p.ErrRefused) && codes.Of(err) == codes.NodeNotMember: // a client is no node, so the peer means itself
-			removed = err
-		case isFinalError(err):
-			return err
-		}
-		tried.Peers = append(tried.Peers, addr)
-		tried.Err = errors.Join(tried.Err, err)
-	}
-	if removed != nil {
-		return removed
-	}
-	return tried
-}
-
-// isFinalError reports whether every other peer would fail with err too.
-func isFinalError(err error) bool {
-	return errors.Is(err, p2p.ErrRefused) || errors.As(err, new(*KeyError)) || errors.Is(err, ErrNetwork)
-}
-
-func (c *Conn) dialPeer(ctx context.Context, addr string) error {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-	defer cancel()
-	name, _, err := p2p.DiscoverOver(ctx, c.cfg.TCP, addr)
-	if err != nil {
-		return err
-	}
-	var id stmt.NetworkID
-	switch t := c.cfg.Ticket; {
-	case t != nil && name == protocolName(t.Network()):
-		id = t.Network()
-	case t != nil:
-		return fmt.Errorf("%w: %s is in network %s, the ticket is for %s (%q)", ErrNetwork, addr, name, t.Network().Short(), t.Name)
-	default:
-		if id, err = parseNetwork(name); err != nil {
-			return err
-		}
-	}
-	if err := c.startNode(ctx, id); err != nil {
-		return err
-	}
-	p, err := c.node.Connect(ctx, addr)
 	if err != nil {
 		return err
 	}

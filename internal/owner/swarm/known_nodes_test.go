@@ -1,4 +1,4 @@
-package entrynodes
+package swarm
 
 import (
 	"strings"
