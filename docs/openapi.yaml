@@ -474,6 +474,8 @@ components:
         needs_proof: {type: boolean, description: "the owner is not an operator of the ingress, or DNS names another owner"}
         dns_problem: {type: string, description: why an own domain does not lead to the ingress}
         leads_here: {type: boolean, description: "the address records of an own domain name the ingress, which may not serve it yet"}
+        addresses: {type: array, items: {type: string}, description: the addresses that a served own domain resolves to}
+        own_addresses: {type: array, items: {type: string}, description: those of them that name the ingress}
         taken_by_owner: {type: boolean, description: another instance of the same owner has the name}
         port_problem: {type: string, description: no ready replica accepts a connection on the port of an own domain}
         certificate: {enum: [valid, waiting, failed], description: absent unless an own domain is served by HTTPS}
@@ -483,6 +485,7 @@ components:
       type: object
       required: [url, nodes, addresses]
       properties:
+        silent_nodes: {type: array, items: {type: string}, description: those of nodes that do not answer}
         url: {type: string, description: "an https, http, tcp or udp URL"}
         nodes: {type: array, items: {type: string}, description: "the nodes that serve it, according to their own records"}
         addresses: {type: array, items: {type: string}, description: "the known addresses of those nodes; the name must resolve to them"}

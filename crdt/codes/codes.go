@@ -77,7 +77,8 @@ const (
 	Refused       Code = "refused" // by the operator of its node
 	OverQuota     Code = "over-quota"
 	NoNode        Code = "no-node"
-	NoMemory      Code = "no-memory" // NoNode, but a node would have room for less memory
+	NoMemory      Code = "no-memory"  // NoNode, but a node would have room for less memory
+	NoIngress     Code = "no-ingress" // replicas serve, but visitors cannot reach them
 	Unsupported   Code = "unsupported"
 )
 

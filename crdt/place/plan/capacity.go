@@ -42,7 +42,7 @@ func (p *planner) countReservations() {
 			}
 			id, need := VMID(c.Instance, c.Slot), place.Need(*s)
 			vm, exists := p.VMs[id]
-			if needsOnlyDisk(c) && (!exists || vm.Phase == VMStopped) {
+			if isParked(c) || isRefused(c) && (!exists || vm.Phase == VMStopped) {
 				p.reserved[id] = crdt.Resources{Disk: max(vm.Size.Disk, need.Disk)}
 				continue
 			}
@@ -162,7 +162,7 @@ func (w World) usageByNode() map[stmt.Key]crdt.Resources {
 // eachUse calls use for each replica and each copy of s, with its node and its size.
 func (w World) eachUse(s *crdt.Spec, use func(node stmt.Key, r crdt.Resources)) {
 	for _, c := range w.Claims[s.ID] {
-		if needsOnlyDisk(c) {
+		if isRefused(c) || isParked(c) {
 			use(c.Node, crdt.Resources{Disk: place.Need(*s).Disk})
 		} else if needsRoom(c) {
 			use(c.Node, place.Need(*s))

@@ -11,9 +11,6 @@ import (
 // isParked reports whether the VM of a claim stays off for lack of room.
 func isParked(c crdt.Claim) bool { return c.Copy != nil && c.Copy.Parked }
 
-// needsOnlyDisk reports whether a claim uses none of its node's processors and memory.
-func needsOnlyDisk(c crdt.Claim) bool { return isRefused(c) || isParked(c) }
-
 // successors returns the nodes that take a slot over from an absent holder, in turn. They park it unless canRun.
 func (w World) successors(s *crdt.Spec, d copiedSlot, usedBy func(stmt.Key) crdt.Resources) (turns []stmt.Key, canRun bool) {
 	if turns = w.takeoverTurns(s, d, usedBy); len(turns) > 0 {

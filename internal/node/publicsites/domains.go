@@ -142,10 +142,12 @@ func (s *Server) Describe(ctx context.Context, id string) api.Sites {
 
 // inspectDomain adds the state of a served domain's address records and certificate.
 func (s *Server) inspectDomain(ctx context.Context, site *api.Site) {
+	s.names.resolver.forgetOlder(site.Host)
 	if err := s.names.resolver.checkResolvesHere(ctx, site.Host); err != nil {
 		site.DNSProblem = err.Error()
 	}
 	site.LeadsHere = site.DNSProblem == ""
+	site.Addresses, site.OwnAddresses = s.names.resolver.divideAddresses(ctx, site.Host)
 	if s.certificates == nil {
 		return
 	}

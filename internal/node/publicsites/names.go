@@ -67,6 +67,15 @@ func (n *siteResolver) resolveName(ctx context.Context, name string) ([]netip.Ad
 	return entry.at, entry.err
 }
 
+// forgetOlder drops a lookup that is older than foreignNameTTL, so that an owner sees a record that has just changed.
+func (n *siteResolver) forgetOlder(name string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if left := time.Until(n.cache[name].until); left > foreignNameTTL && left < ownNameTTL-foreignNameTTL {
+		delete(n.cache, name)
+	}
+}
+
 func (n *siteResolver) includesOwnAddress(at []netip.Addr) bool {
 	own := n.own()
 	return slices.ContainsFunc(at, func(a netip.Addr) bool { return slices.Contains(own, a) })
@@ -86,6 +95,18 @@ func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error
 		return nil
 	}
 	return fmt.Errorf("%w: it resolves to %s, and this node is at %s", ingress.ErrResolvesElsewhere, formatAddrs(at), cmp.Or(formatAddrs(own), "no address"))
+}
+
+// divideAddresses returns what a name resolves to, and the part that leads to this node. Behind a NAT, that may be any
+// public address.
+func (n *siteResolver) divideAddresses(ctx context.Context, name string) (all, here []netip.Addr) {
+	all, err := n.resolveName(ctx, name)
+	if err != nil { // checkResolvesHere reports it
+		return nil, nil
+	}
+	own := n.own()
+	isBehindNAT := !slices.ContainsFunc(own, isPublic) && !n.includesOwnAddress(all)
+	return all, lists.Filter(all, func(a netip.Addr) bool { return slices.Contains(own, a) || isBehindNAT && isPublic(a) })
 }
 
 func (n *siteResolver) isInOperatorDomain(name string) bool {

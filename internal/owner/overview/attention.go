@@ -67,6 +67,7 @@ func findConcerns(c *client.Client, keyless bool, self api.Self, nodes []api.Nod
 			seen[i.ID] = true
 			in.checkCopies(wholeVM(i), hosts)
 			in.checkSettings(wholeVM(i))
+			in.checkIngresses(wholeVM(i))
 		}
 		for _, r := range i.Replicas {
 			awaited[r.Node] = true
@@ -96,6 +97,8 @@ func classifyStatus(i api.Instance) (kind, words string) {
 		return "secrets-missing", "lacks secrets"
 	case i.HasCode(codes.AwaitsKey):
 		return "key-missing", "lacks its key"
+	case i.Code == codes.NoIngress:
+		return "site-unreachable", "cannot be reached by visitors"
 	case i.Code == codes.Undone:
 		return "release-undone", "has returned to its previous release"
 	case slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.CrashLoop && !r.Ready && r.Live != "dead" }):
@@ -130,7 +133,7 @@ func (in *inspector) checkStatus(i api.Instance) {
 		return
 	}
 	severity := Warning
-	if ready, _ := appinfo.Readiness(i); ready == 0 || kind == "needs-takeover" { // its writes wait
+	if ready, _ := appinfo.Readiness(i); ready == 0 || kind == "site-unreachable" || kind == "needs-takeover" { // its writes wait
 		severity = Critical
 	} else if kind == "keeps-size" {
 		severity = Notice
@@ -147,6 +150,7 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 	if status.LacksCopies(i) && i.Spec.Replicate != crdt.ReplicateOff {
 		in.addApp(Notice, "no-copies", i, "the volumes of "+i.Name+" exist on one node only", in.commands.one(i, status.CopiesRemedy))
 	}
+	ready, _ := appinfo.Readiness(i)
 	for _, p := range i.Protection {
 		name := replicaName(i, p.Slot)
 		inspect := func(i api.Instance) advice.Text {
@@ -160,7 +164,7 @@ func (in *inspector) checkCopies(i api.Instance, nodes int) {
 		}
 		switch {
 		case p.HolderAbsent, p.Waiting, p.Epoch == 0:
-		case p.LacksRoom && p.InStep > 0 && !isStopped(i):
+		case p.LacksRoom && p.InStep > 0 && ready > 0:
 			in.addApp(Warning, "no-takeover", i, name+" would stay down if its node died: "+p.Text, in.commands.one(i, func(i api.Instance) advice.Text {
 				return advice.Textf("add a node with room for it, or ship it with less MEM; to see what each node lacks: {form explain %s}", i.Name)
 			}))
@@ -196,6 +200,15 @@ func (in *inspector) describeStandbys(p api.Protection) string {
 		}
 	}
 	return text
+}
+
+// checkIngresses reports an own domain that has lost some of its ingress nodes. Its name may lead to no other.
+func (in *inspector) checkIngresses(i api.Instance) {
+	u, found := lists.Find(i.Public, func(u api.PublicURL) bool { return u.Own && len(u.Silent) > 0 && !u.IsUnreachable() })
+	if found && !isStopped(i) {
+		in.addApp(Warning, "ingress-silent", i, fmt.Sprintf("visitors reach %s at %s only if its name also leads to another ingress than %s",
+			i.Name, u.URL, lists.Join(u.Silent, " and ", in.names.Show)), remediesOf(advice.Textf("to see where it leads: {form domain check}")))
+	}
 }
 
 func (in *inspector) checkSettings(i api.Instance) {
@@ -248,7 +261,11 @@ func (in *inspector) checkNode(n api.Node, hasReplicas bool) {
 		if !hasReplicas && n.Instances == 0 && n.Copies == 0 {
 			remedies = append(remedies, advice.Textf("if it will not return: {form node forget %s}", word))
 		}
-		in.addNode(Warning, "node-dead", n.Key, " does not answer", remedies...)
+		words := " does not answer"
+		if plan.Unwritable(n.Labels) {
+			words += "; it last reported that it " + plan.DescribeUnwritable(n.Labels)
+		}
+		in.addNode(Warning, "node-dead", n.Key, words, remedies...)
 		return
 	}
 	if n.Twin != "" {

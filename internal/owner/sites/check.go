@@ -15,7 +15,7 @@ import (
 )
 
 // Check asks the ingress nodes about the caller's domains. instance, only.Host and only.Path each restrict them,
-// unless empty. If a domain works at no ingress, Check returns the findings and an error.
+// unless empty. If a domain works at no ingress, or not at each of its addresses, Check returns the findings and an error.
 func Check(ctx context.Context, c *client.Client, instance string, only domain.Rule) ([]Finding, error) {
 	all, err := List(ctx, c)
 	if err != nil {
@@ -49,17 +49,21 @@ func Check(ctx context.Context, c *client.Client, instance string, only domain.R
 				found[at].Problem = cmp.Or(found[at].Problem, d.Name+" has no ready replica")
 			}
 		}
-		if best, ok := Best(found); !ok || best.Problem != "" {
-			failed = append(failed, d.Address())
-			if !ok || len(best.Records) > 0 {
+		switch best, ok := Best(found); {
+		case !ok || best.Problem != "":
+			if failed = append(failed, d.Address()); !ok || len(best.Records) > 0 {
 				s.Advise(ctx, d.Rule)
 			}
+		case s.warnOfBadAddresses(ctx, found):
+			failed = append(failed, d.Address())
+		default:
+			s.adviseSecondIngress(ctx, found)
 		}
 		findings = append(findings, found...)
 	}
 	if len(failed) > 0 {
 		return findings, usererr.Errorf(api.ExitFailed, "not working yet: %s", strings.Join(failed, ", ")).
-			Hint("mend what the column RESULT names, and check again; a changed DNS record can take some minutes to arrive")
+			Hint("mend what the warnings and the column RESULT name, and check again; a changed DNS record can take some minutes to arrive")
 	}
 	return findings, nil
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -39,6 +40,8 @@ type Ingress struct {
 	Name string
 	api.Sites
 	Err error // it is older, or does not answer
+
+	isOwn bool // the instance's owner is its operator
 }
 
 // Survey is what the ingress nodes say about an instance.
@@ -47,6 +50,8 @@ type Survey struct {
 	Ingresses []Ingress // the owner's own come first
 	// OlderHosts run a replica, and open only the ports that its pack marks as public.
 	OlderHosts []string
+
+	isAmongStrangers bool
 }
 
 // Ask asks the live ingress nodes that would serve an instance. It prefers the owner's own.
@@ -56,6 +61,11 @@ func Ask(ctx context.Context, c *client.Client, i api.Instance) (Survey, error) 
 	if err != nil {
 		return s, err
 	}
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return s, err
+	}
+	s.isAmongStrangers = self.Network.Public || self.Network.Open
 	var own, others []api.Node
 	for _, n := range nodes {
 		if !n.Supports(plan.FeatureDomains) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) {
@@ -74,6 +84,7 @@ func Ask(ctx context.Context, c *client.Client, i api.Instance) (Survey, error) 
 	var asking sync.WaitGroup
 	for at := range s.Ingresses {
 		g := &s.Ingresses[at]
+		g.isOwn = at < len(own)
 		if g.Node, g.Name = nodes[at].Key, c.NodeName(ctx, nodes[at].Key); !nodes[at].Supports(plan.FeatureDomains) {
 			g.Err = errOlder
 			continue
@@ -188,10 +199,8 @@ func (s Survey) findProblem(f Finding, r domain.Rule) string {
 func (g Ingress) addressRecords(host string) []Record {
 	out := []Record{}
 	for _, word := range g.Addresses {
-		if a, err := netip.ParseAddr(word); err == nil && a.Is4() {
-			out = append(out, Record{host, "A", a.String()})
-		} else if err == nil {
-			out = append(out, Record{host, "AAAA", a.WithZone("").String()})
+		if a, err := netip.ParseAddr(word); err == nil {
+			out = append(out, addressRecord(host, a))
 		}
 	}
 	return out
@@ -226,20 +235,22 @@ func Best(findings []Finding) (Finding, bool) {
 
 // Advise emits the DNS records that a domain lacks, or why no ingress can serve it.
 func (s Survey) Advise(ctx context.Context, r domain.Rule) {
-	f, ok := Best(s.Findings(r))
+	chosen := s.chooseIngresses(s.Findings(r))
+	f, ok := Best(chosen)
 	switch {
 	case !ok:
 		progress.Warn(ctx, owndomain.Kind, "no ingress node serves %s, so %s leads nowhere yet\nhint: on a node with a public address, set ingress = true in formd.toml", s.Instance.Name, r.Address())
 	case len(f.Records) > 0:
 		var text strings.Builder
-		for _, record := range f.Records {
-			text.WriteString("\n  " + record.String())
-		}
+		text.WriteString(formatRecords(chosen))
 		reads := "reads the site's traffic"
 		if s.Instance.Confidential {
 			reads = "passes the site's TLS through to the guest"
 		}
 		fmt.Fprintf(&text, "\nthat is the ingress %s, which %s", f.NodeName, reads)
+		if len(chosen) > 1 {
+			fmt.Fprintf(&text, "; with %s, which does too, the site survives the death of one", lists.Join(chosen[1:], " and ", func(o Finding) string { return o.NodeName }))
+		}
 		if f.State == api.SiteUnproven {
 			fmt.Fprintf(&text, "\nit does not serve the name yet: %s", f.Reason)
 		}

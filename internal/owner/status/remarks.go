@@ -33,9 +33,11 @@ func (r Remark) Message() advice.Text {
 	return advice.Textf("%s\nhint: %s", advice.FromSentence(r.Text), r.Hint)
 }
 
-// FailureHint tells how to find out why an instance has failed. It is empty unless it has.
+// FailureHint tells how to find out why an instance has failed, or cannot be reached. It is empty otherwise.
 func FailureHint(c *client.Client, i api.Instance) advice.Text {
 	switch {
+	case i.Code == codes.NoIngress:
+		return IngressRemedy
 	case i.Status != api.StatusFailure:
 		return nil
 	case appinfo.HasLog(i), i.Code == codes.OverQuota:

@@ -33,6 +33,8 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 		}
 	case codes.KeepsSize:
 		return append(out, advice.Textf("to end this notice, ship it with DISK and VOLUME at their present sizes; to list those: {form disk ls %s}", i.Name))
+	case codes.NoIngress:
+		return append(out, IngressRemedy)
 	case codes.OverQuota:
 		out = append(out, edit.QuotaRemedy)
 	case codes.NodeSilent, codes.NoMajority:
@@ -49,6 +51,9 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 	}
 	return append(out, advice.Textf("to see why: {form explain %s}", i.Name))
 }
+
+// IngressRemedy is for a site whose ingress nodes do not answer.
+var IngressRemedy = advice.Textf("start those nodes, or make another one an ingress, and point the site's name to it: {form node add USER@HOST --ingress}, or formd run --ingress")
 
 var startNodesRemedy = advice.Textf("start the nodes that do not answer; to list them: {form node ls}")
 

@@ -81,6 +81,8 @@ type PublicURL struct {
 	URL       string     `json:"url"`
 	Nodes     []stmt.Key `json:"nodes"`     // the nodes that serve it
 	Addresses []string   `json:"addresses"` // the known addresses of Nodes; never null
+	// Silent are those of Nodes that do not answer.
+	Silent []stmt.Key `json:"silent_nodes,omitempty"`
 	// Own is true for an own domain. It works only once its DNS records exist.
 	Own bool `json:"own,omitempty"`
 }

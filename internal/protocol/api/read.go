@@ -135,6 +135,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 	}
 	i.Confidential, i.Simulated = spec.IsConfidential(), spec.Grant != nil && spec.Grant.Simulated
 	s.addCopies(&i, v, spec, now)
+	s.noteSilentIngresses(&i, v)
 	return i
 }
 

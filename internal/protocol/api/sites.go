@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"net/http"
+	"net/netip"
 	"net/url"
 	"strconv"
 	"time"
@@ -50,6 +51,9 @@ type Site struct {
 	DNSProblem string `json:"dns_problem,omitempty"`
 	// LeadsHere means that the address records of an own domain name the ingress, which may not serve it yet.
 	LeadsHere bool `json:"leads_here,omitempty"`
+	// Addresses are those that a served own domain resolves to. OwnAddresses are the ones among them that name the ingress.
+	Addresses    []netip.Addr `json:"addresses,omitempty"`
+	OwnAddresses []netip.Addr `json:"own_addresses,omitempty"`
 	// TakenByOwner means that the instance that has the name belongs to the same owner.
 	TakenByOwner bool `json:"taken_by_owner,omitempty"`
 	// PortProblem tells that no ready replica accepts a connection on the port of an own domain.
