@@ -96,6 +96,8 @@ type form struct {
 	ctx      context.Context
 	client   *client.Client
 	instance api.Instance // zero if the app does not exist
+	// memory and volume are the bytes that a ship asks for; 0 means the usual.
+	memory, volume uint64
 }
 
 var errKilled = errors.New("killed")

@@ -64,7 +64,7 @@ func TestModel(t *testing.T) {
 	}
 	r := &runner{downloads: prepareDownloads(t)}
 	if text := os.Getenv(stepsVariable); text != "" {
-		report, err := r.play(t, mustParse(t, text))
+		report, err := r.play(t, text)
 		if t.Log("\n" + report); err != nil {
 			t.Error(err)
 		}
@@ -119,13 +119,13 @@ type runner struct {
 
 func (r *runner) check(t *testing.T, s sequence) {
 	t.Parallel()
-	report, err := r.play(t, s)
+	report, err := r.play(t, s.String())
 	if err == nil {
 		return
 	}
 	if !testing.Short() && !r.hasShrunk.Swap(true) {
 		s = shrink(s, func(s sequence) bool {
-			shorter, err := r.play(t, s)
+			shorter, err := r.play(t, s.String())
 			if err != nil {
 				report = shorter
 			}
@@ -135,13 +135,14 @@ func (r *runner) check(t *testing.T, s sequence) {
 	t.Errorf("%v\n%s\nto replay it: %s='%v' go test ./cmd/formd -run TestModel", err, report, stepsVariable, s)
 }
 
-func (r *runner) play(t *testing.T, s sequence) (report string, err error) {
+// play plays the text of a sequence, or the situation of that name.
+func (r *runner) play(t *testing.T, steps string) (report string, err error) {
 	dir, err := os.MkdirTemp("/dev/shm", "model-") // in memory, because the nodes flush thousands of files
 	if err != nil {
 		dir = t.TempDir()
 	}
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^TestModel$", "-test.timeout=3m")
-	cmd.Env = append(os.Environ(), folderVariable+"="+dir, downloadsVariable+"="+r.downloads, stepsVariable+"="+s.String(),
+	cmd.Env = append(os.Environ(), folderVariable+"="+dir, downloadsVariable+"="+r.downloads, stepsVariable+"="+steps,
 		"TMPDIR="+dir, "HOME="+dir, "GOMAXPROCS=1", "GOGC=400", "GORACE=halt_on_error=1 atexit_sleep_ms=0")
 	output, err := cmd.CombinedOutput()
 	if state := cmd.ProcessState; state != nil {
@@ -153,7 +154,11 @@ func (r *runner) play(t *testing.T, s sequence) (report string, err error) {
 
 // playHere plays one sequence in virtual time, and ends the process with the nodes still running.
 func playHere(t *testing.T, dir string) {
-	steps := mustParse(t, os.Getenv(stepsVariable))
+	story, isSituation := situations[os.Getenv(stepsVariable)]
+	if !isSituation {
+		steps := mustParse(t, os.Getenv(stepsVariable))
+		story.nodes, story.play = 3, func(s *situation) { s.must(s.play(steps)) }
+	}
 	gologshim.SetDefaultHandler(slog.DiscardHandler) // libp2p would log that each connection lacks keep-alives
 	net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
 		return nil, errors.New("the simulated network has no DNS")
@@ -161,14 +166,10 @@ func playHere(t *testing.T, dir string) {
 	synctest.Test(t, func(*testing.T) {
 		time.Sleep(time.Until(time.Date(2030, time.June, 1, 12, 0, 0, 0, time.UTC)))
 		boottime.Simulate(time.Now().Add(-time.Hour))
-		s, err := startSwarm(dir, os.Getenv(downloadsVariable))
-		if err == nil {
-			err = s.play(steps)
-		}
-		if err != nil {
-			fmt.Println("FAULT:", err)
-			os.Exit(1)
-		}
+		swarm, err := startSwarm(dir, os.Getenv(downloadsVariable), story.nodes)
+		s := &situation{swarm: swarm}
+		s.must(err)
+		story.play(s)
 		os.Exit(0)
 	})
 }

@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing/synctest"
 	"time"
 
@@ -49,6 +51,21 @@ type node struct {
 	state   *crdt.Replica
 	vms     *fogvm.Fake
 	kill    func() error
+	// diskFault is what the probes of its disk meet. Its files are still written.
+	diskFault atomic.Int64 // a syscall.Errno
+}
+
+// diskHangs is a diskFault.
+const diskHangs = syscall.ETIMEDOUT
+
+func (n *node) probeDisk() error {
+	for n.diskFault.Load() == int64(diskHangs) {
+		time.Sleep(time.Second)
+	}
+	if fault := n.diskFault.Load(); fault != 0 {
+		return syscall.Errno(fault)
+	}
+	return nil
 }
 
 func keyOf(kit string) ed25519.PrivateKey {
@@ -56,28 +73,16 @@ func keyOf(kit string) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed[:])
 }
 
-func startSwarm(dir, downloads string) (s *swarm, err error) {
+func startSwarm(dir, downloads string, nodes int) (s *swarm, err error) {
 	s = &swarm{dir: dir, downloads: downloads, domains: map[string][]string{}, nodeBackups: map[string]string{}}
 	s.outside = s.net.newProcess("10.0.2.1")
 	if err := os.Mkdir(filepath.Join(dir, "nas"), 0o700); err != nil {
 		return nil, err
 	}
-	ticket := ""
-	for i := range 3 {
-		n := s.newNode(i+1, ticket)
-		if err := s.start(n); err != nil {
+	for range nodes {
+		if _, err := s.addNode(func(*config.Config) {}); err != nil {
 			return nil, err
 		}
-		if s.nodes = append(s.nodes, n); i == 0 {
-			text, err := os.ReadFile(n.cfg.InviteFile)
-			if err != nil {
-				return nil, err
-			}
-			ticket = strings.TrimSpace(string(text))
-		}
-	}
-	if s.ticket, err = stmt.ParseTicket(ticket); err != nil {
-		return nil, err
 	}
 	for _, kit := range kitNames {
 		if err := s.resetKit(kit); err != nil {
@@ -85,6 +90,26 @@ func startSwarm(dir, downloads string) (s *swarm, err error) {
 		}
 	}
 	return s, s.awaitNodes()
+}
+
+// addNode starts a node with changed settings. The first one founds the network.
+func (s *swarm) addNode(change func(*config.Config)) (*node, error) {
+	n := s.newNode(len(s.nodes) + 1)
+	if len(s.nodes) > 0 {
+		n.cfg.Join = s.ticket.String()
+	}
+	change(&n.cfg)
+	if err := s.start(n); err != nil {
+		return nil, err
+	}
+	if s.nodes = append(s.nodes, n); len(s.nodes) > 1 {
+		return n, nil
+	}
+	text, err := os.ReadFile(n.cfg.InviteFile)
+	if err == nil {
+		s.ticket, err = stmt.ParseTicket(strings.TrimSpace(string(text)))
+	}
+	return n, err
 }
 
 // allowDeploys gives the limited key the scopes of all apps, once a new one exists.
@@ -115,9 +140,9 @@ func (s *swarm) checkAgreement() error {
 	return nil
 }
 
-func (s *swarm) newNode(number int, ticket string) *node {
+func (s *swarm) newNode(number int) *node {
 	c, ip := config.Default(config.Env{Getenv: func(string) string { return s.dir }}), fmt.Sprint("10.0.0.", number)
-	c.Name, c.Join, c.Operator = fmt.Sprint("n", number), ticket, []string{stmt.KeyOf(keyOf(laptop)).String()}
+	c.Name, c.Operator = fmt.Sprint("n", number), []string{stmt.KeyOf(keyOf(laptop)).String()}
 	c.Data, c.BackupDir, c.InviteFile = filepath.Join(s.dir, c.Name), filepath.Join(s.dir, "nas"), filepath.Join(s.dir, "ticket")
 	c.Listen, c.NoMDNS, c.NoPortmap = []string{"/ip4/" + ip + "/tcp/4001"}, true, true
 	c.Web, c.Gateway, c.Mesh, c.IngressHTTPS, c.PasswordFile = config.Off, config.Off, config.Off, config.Off, config.Off
@@ -142,7 +167,7 @@ func (s *swarm) start(n *node) error {
 		return err
 	}
 	ready := make(readyLine)
-	state, ended := formd.StartSimulated(p.alive, n.cfg, p, socket, vms, ready, log)
+	state, ended := formd.StartSimulated(p.alive, n.cfg, p, socket, vms, n.probeDisk, ready, log)
 	select {
 	case <-ready:
 	case err := <-ended:

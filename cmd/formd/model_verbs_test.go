@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
@@ -72,8 +73,8 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 			return err
 		}
 		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
-			VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: true}},
-			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, Jobs: []run.Job{f.job("file")}},
+			VCPU: 1, MemoryBytes: cmp.Or(f.memory, 256<<20), DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: true}},
+			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: cmp.Or(f.volume, 1<<30)}}, Jobs: []run.Job{f.job("file")}},
 		}}
 		done, err = ship.Run(f.ctx, f.client, r)
 		return err
@@ -326,16 +327,21 @@ func (f *form) killNode() error {
 		return err
 	}
 	holder := s.listGuests()[i.ID][0].node
-	if err := holder.kill(); err != nil {
+	isAutomatic := slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic })
+	mend := func() error { return s.start(holder) }
+	if isAutomatic && f.n%3 == 0 { // it is left like a dead one
+		holder.diskFault.Store(int64(syscall.ENOSPC))
+		mend = func() error { holder.diskFault.Store(0); return nil }
+	} else if err := holder.kill(); err != nil {
 		return err
 	}
 	err = retry(func() error {
-		if slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.Automatic }) && len(s.listGuests()[i.ID]) == 0 {
+		if isAutomatic && !slices.ContainsFunc(s.listGuests()[i.ID], func(g fakeGuest) bool { return g.node != holder }) {
 			return errors.New("no standby has taken over")
 		}
 		return nil
 	})
-	if err := errors.Join(err, s.start(holder)); err != nil {
+	if err := errors.Join(err, mend()); err != nil {
 		return err
 	}
 	return s.awaitNodes()

@@ -1,0 +1,293 @@
+package main_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/overview"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testtier"
+	"github.com/formthefog/formation/internal/text/progress"
+)
+
+// situations are stories of one machine that fails. They play like the model's sequences: on whole nodes with fake VMs,
+// in virtual time. The laptop's ticket names only the first node.
+var situations = map[string]struct {
+	nodes int // at the start
+	play  func(*situation)
+}{
+	"the holder's disk is full":                  {3, func(s *situation) { s.holderGetsSick(syscall.ENOSPC, "full") }},
+	"the holder's disk is read-only":             {3, func(s *situation) { s.holderGetsSick(syscall.EROFS, "read-only") }},
+	"the holder's disk fails":                    {3, func(s *situation) { s.holderGetsSick(syscall.EIO, "failing") }},
+	"the holder's disk hangs":                    {3, func(s *situation) { s.holderGetsSick(diskHangs, "hung") }},
+	"a standby's disk is full":                   {3, (*situation).standbyFillsUp},
+	"the disk of the first of two servers fills": {1, (*situation).firstOfTwoFillsUp},
+	"the first of two servers dies":              {1, (*situation).firstOfTwoDies},
+	"two servers have a witness":                 {1, (*situation).witnessVotes},
+	"the big server dies":                        {1, (*situation).bigServerDies},
+	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
+}
+
+func TestSituations(t *testing.T) {
+	testtier.NeedSlow(t)
+	r := &runner{downloads: prepareDownloads(t)}
+	for name := range situations {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			if report, err := r.play(t, name); err != nil {
+				t.Errorf("%v\n%s", err, report)
+			}
+		})
+	}
+}
+
+// servedWithin is the promise for any one failure, without the start of the VM, which a fake one does not need.
+const servedWithin = 30 * time.Second
+
+func (s *situation) holderGetsSick(fault syscall.Errno, cause string) {
+	s.useUsualDelays()
+	holder := s.shipAndAwaitStandbys(2)
+	holder.diskFault.Store(int64(fault))
+	began := time.Now()
+	successor := s.awaitAnotherHolder(holder)
+	s.require(time.Since(began) < servedWithin, "the takeover took %v", time.Since(began))
+	s.awaitAttention("web lacks a copy", "cannot write to its disk, which is "+cause)
+	s.writeAndCheckRows(successor)
+
+	holder.diskFault.Store(0)
+	s.awaitStandbys(2)
+	s.awaitAttention()
+	s.require(s.holder() == successor, "the replica has moved again")
+}
+
+func (s *situation) standbyFillsUp() {
+	holder := s.shipAndAwaitStandbys(2)
+	sick := s.nodes[(slices.Index(s.nodes, holder)+1)%3]
+	sick.diskFault.Store(int64(syscall.ENOSPC))
+	s.awaitAttention("the copy on "+sick.cfg.Name+" is lost: its node cannot write to its disk, which is full", sick.cfg.Name+" cannot write")
+	s.writeAndCheckRows(holder)
+	sick.diskFault.Store(0)
+	s.awaitAttention()
+}
+
+// startTwoServers ships the app on the first node, which is the only ingress, and then adds a second one.
+func (s *situation) startTwoServers() (first, second *node) {
+	first = s.shipAndAwaitStandbys(0)
+	second = s.add(func(c *config.Config) { c.Ingress = false })
+	s.awaitStandbys(1)
+	return first, second
+}
+
+func (s *situation) takeOver() {
+	s.must(s.run(func(f *form) error {
+		p, err := move.PlanTakeover(f.ctx, f.client, move.TakeoverRequest{Instance: f.instance, Replica: refOf(web)})
+		if err == nil {
+			_, err = move.Takeover(f.ctx, f.client, p)
+		}
+		return err
+	}))
+}
+
+func (s *situation) firstOfTwoFillsUp() {
+	first, second := s.startTwoServers()
+	first.diskFault.Store(int64(syscall.ENOSPC))
+	s.awaitAttention("web needs a takeover by its owner", "n1 cannot write to its disk, which is full")
+	err := s.run((*form).move)
+	s.require(strings.Contains(fmt.Sprint(err), "n1 cannot write to its disk, which is full"), "the move ends with: %v", err)
+	s.takeOver()
+	s.require(s.awaitAnotherHolder(first) == second, "the second server does not run the app")
+	s.writeAndCheckRows(second)
+}
+
+func (s *situation) firstOfTwoDies() {
+	first, second := s.startTwoServers()
+	s.awaitAttention("a takeover needs its owner")
+	s.must(first.kill())
+	s.takeOver()
+	s.writeAndCheckRows(second)
+	s.awaitAttention("web cannot be reached by visitors: no ingress serves http://web.", "web has no copy in step", "n1 does not answer", "n2 is cut off")
+}
+
+func (s *situation) witnessVotes() {
+	first, second := s.startTwoServers()
+	witness := s.add(func(c *config.Config) { c.Witness, c.CPUs, c.Memory, c.Disk = true, 0, 0, 0 })
+	s.awaitAttention()
+	s.must(first.kill())
+	s.require(s.awaitAnotherHolder(first) == second, "the second server does not run the app")
+	s.writeAndCheckRows(second)
+	files, err := filepath.Glob(filepath.Join(witness.cfg.Data, config.VMFolder, "*", "*"))
+	s.require(err == nil && len(files) == 0, "the witness keeps %v (%v)", files, err)
+}
+
+func small(c *config.Config) { c.Memory, c.Disk = 1<<30, 8<<30 }
+
+func (s *situation) bigServerDies() {
+	big := s.shipAndAwaitStandbys(0)
+	s.add(small)
+	s.add(small)
+	s.awaitStandbys(2)
+	s.must(s.run(func(f *form) error { f.memory = 2 << 30; return f.shipFiles() }))
+	s.require(strings.Contains(s.said, "no standby has room for web at its new size"), "the ship says only: %s", s.said)
+	s.awaitAttention("web would stay down if its node died")
+	s.writeAndCheckRows(big)
+	s.awaitStandbys(2)
+
+	s.must(big.kill())
+	s.awaitAttention("web lacks room for its replicas: replica 0 has its data on n", "web lacks a copy", "n1 does not answer")
+	s.must(s.run((*form).backUp))
+	rented := s.add(func(c *config.Config) { c.Memory = 6 << 30 })
+	s.require(s.awaitAnotherHolder(big) == rented, "a small node runs the app")
+	s.writeAndCheckRows(rented)
+	s.must(s.run((*form).restore))
+	s.rows &^= 1 << s.written
+	s.writeAndCheckRows(rented)
+}
+
+func (s *situation) volumeOutgrowsStandby() {
+	holder := s.shipAndAwaitStandbys(0)
+	standby := s.add(small)
+	s.awaitStandbys(1)
+	s.must(s.run(func(f *form) error { f.volume = 10 << 30; return f.shipFiles() }))
+	s.require(strings.Contains(s.said, "no standby has room for web at its new size"), "the ship says only: %s", s.said)
+	s.awaitAttention("the copy on n2 is behind: its node offers 8 GiB of disk, and would need 11 GiB")
+	self, err := standby.api.Node(context.Background())
+	s.require(err == nil && self.Node.Disk == 8<<30, "the standby offers %d bytes (%v)", self.Node.Disk, err)
+	s.writeAndCheckRows(holder)
+	s.add(func(*config.Config) {})
+	s.awaitStandbys(1)
+}
+
+// situation is a swarm with the app web. A failed check ends the process.
+type situation struct {
+	*swarm
+	commands, written int
+	rows              numbers
+	said              string // by the last command
+}
+
+func (s *situation) must(err error) {
+	if err != nil {
+		fmt.Println("FAULT:", err)
+		os.Exit(1)
+	}
+}
+
+func (s *situation) require(holds bool, format string, args ...any) {
+	if !holds {
+		s.must(fmt.Errorf(format, args...))
+	}
+}
+
+func (s *situation) add(change func(*config.Config)) *node {
+	n, err := s.addNode(change)
+	s.must(err)
+	return n
+}
+
+// useUsualDelays restarts the nodes with the default of takeover-delay.
+func (s *situation) useUsualDelays() {
+	for _, n := range s.nodes {
+		n.cfg.TakeoverDelay = 0
+		s.must(errors.Join(n.kill(), s.start(n)))
+	}
+	s.must(s.awaitNodes())
+}
+
+// run runs a command of the laptop, whose kit remembers nodes.
+func (s *situation) run(verb func(*form) error) (err error) {
+	s.commands, s.said = s.commands+1, ""
+	p := s.net.newProcess("10.0.1.1")
+	defer p.kill()
+	ctx, cancel := context.WithTimeout(p.alive, patience)
+	defer cancel()
+	f := &form{command: command{kit: laptop, app: web, n: s.commands}, swarm: s.swarm}
+	f.ctx = progress.WithObserver(ctx, func(e progress.Event) { s.said += e.Text + "\n" })
+	cfg := s.configOf(laptop, s.nodes[0], p)
+	cfg.Route.KnownDir = filepath.Join(s.dir, laptop, "nodes")
+	if f.client, err = client.Dial(f.ctx, cfg); err != nil {
+		return err
+	}
+	defer f.client.Close()
+	if f.instance, err = f.client.FindWhole(f.ctx, refOf(web)); err != nil && client.ExitCode(err) != api.ExitNotFound {
+		return err
+	}
+	return verb(f)
+}
+
+func (s *situation) await(check func(*form) error) {
+	s.must(retry(func() error { return s.run(check) }))
+}
+
+func (s *situation) shipAndAwaitStandbys(n int) (holder *node) {
+	s.must(s.run((*form).shipFiles))
+	s.writeAndCheckRows(s.holder())
+	s.awaitStandbys(n)
+	return s.holder()
+}
+
+func (s *situation) awaitStandbys(n int) {
+	s.await(func(f *form) error {
+		if p, _ := f.instance.ProtectionOf(0); p.InStep != n || p.HolderAbsent {
+			return fmt.Errorf("want %d standbys in step: %s", n, p.Text)
+		}
+		return nil
+	})
+}
+
+// holder returns the node that runs the app, or nil unless exactly one does.
+func (s *situation) holder() *node {
+	running := lists.Filter(s.nodes, func(n *node) bool { return len(n.vms.Ready()) > 0 })
+	if len(running) != 1 {
+		return nil
+	}
+	return running[0]
+}
+
+// awaitAnotherHolder waits until a new holder is the only node that runs the app.
+func (s *situation) awaitAnotherHolder(former *node) *node {
+	for began := time.Now(); s.holder() == nil || s.holder() == former; time.Sleep(100 * time.Millisecond) {
+		if time.Since(began) > patience {
+			s.must(s.run(func(f *form) error { return fmt.Errorf("nobody takes over: %s", f.instance.Reason) }))
+		}
+	}
+	return s.holder()
+}
+
+func (s *situation) writeAndCheckRows(holder *node) {
+	s.written++
+	s.rows |= 1 << s.written
+	s.must(s.writeRow(s.written))
+	v, err := fakeGuest{holder.vms.Ready()[0], holder}.readVolume()
+	s.require(err == nil && v.Rows == s.rows, "the app has the rows %v, want %v (%v)", v.Rows, s.rows, err)
+}
+
+// awaitAttention waits until form ls --attention has one line for each of these texts, and no other.
+func (s *situation) awaitAttention(texts ...string) {
+	s.await(func(f *form) error {
+		all, err := overview.Read(f.ctx, f.client)
+		lines := lists.Map(all.Attention, func(c overview.Concern) string { return c.Text })
+		for _, text := range texts {
+			at := slices.IndexFunc(lines, func(line string) bool { return strings.Contains(line, text) })
+			if at < 0 {
+				return errors.Join(err, fmt.Errorf("%q is not among %q", text, lines))
+			}
+			lines = slices.Delete(lines, at, at+1)
+		}
+		if len(lines) > 0 {
+			return fmt.Errorf("these need attention too: %q", lines)
+		}
+		return err
+	})
+}
