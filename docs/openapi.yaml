@@ -988,6 +988,7 @@ components:
         running: {type: boolean, description: "a backup is being made, or was requested"}
         requested: {type: string, description: the ID of the last backup that was made on request}
         failure: {type: string, description: "why the last attempt failed, or why old backups could not be deleted after it"}
+        trouble: {type: string, description: why the running backup waits for its store}
         waits: {type: string, description: why no backup can begin}
         lacks: {type: string, description: what the last backup leaves out}
         damaged: {type: integer, description: earlier backups whose index or objects were not intact at the last one}
@@ -1004,6 +1005,7 @@ components:
       properties:
         folder: {type: string, description: its absolute path on the node}
         same_disk: {type: boolean, description: "the folder is on the file system of the node's data"}
+        versioned: {type: boolean, description: the bucket keeps deleted objects}
     LeftVolumes:
       type: object
       properties:

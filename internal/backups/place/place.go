@@ -1,7 +1,8 @@
 // Package place stores named objects in a folder or an S3-compatible store.
 //
 // Guarantees: an object appears whole or not at all, and is durable when Put returns. No name leaves
-// the place. A store is reached only with the given credentials, and only at its endpoint.
+// the place. A store is reached only with the given credentials, and only at its endpoint. A request
+// that a store fails for a passing reason is repeated for ten minutes, and no sooner than the store asks.
 //
 // Not guaranteed: Put replaces an object of the same name, because not all stores can refuse that.
 package place

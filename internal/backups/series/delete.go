@@ -47,18 +47,19 @@ func (s Series) Remove(ctx context.Context, ids ...string) error {
 }
 
 func (s Series) deleteObjects(ctx context.Context, folder string, names []string) error {
-	for _, name := range names {
+	return s.forEach(ctx, names, func(ctx context.Context, name string) error {
 		if err := s.Place.Delete(ctx, s.path(folder, name)); err != nil {
 			return fmt.Errorf("delete %s/%s: %w", folder, name, err)
 		}
-	}
-	return nil
+		return nil
+	})
 }
 
 // Sweep deletes the objects that no backup needs. node, unless it is zero, is not writing to the series.
 //
-// A writer uses only new objects, and those of an index that it has read after setting its mark. It
-// removes the mark after writing its own index. So at a moment without marks, an object that no index
+// A writer uses only new objects, and those of an index or of a marked draft that it has read after setting its
+// mark. It removes the mark after writing its own index.
+// So at a moment without marks, an object that no index
 // names can never be needed again. Listings take time, so Sweep requires two in a row that are equal.
 func (s Series) Sweep(ctx context.Context, node stmt.Key) error {
 	unused, err := s.listObjects(ctx, dataFolder, dataName)

@@ -12,6 +12,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"sync"
 
 	"github.com/klauspost/compress/zstd"
 
@@ -47,7 +48,10 @@ type Reader struct {
 	series  Series
 	owner   ed25519.PrivateKey
 	zstd    *zstd.Decoder
+	partial string // see ResumeIn
 	spool   *os.File
+
+	mu      sync.Mutex // for the transfers of Download
 	end     int64
 	spooled map[object]*io.SectionReader
 }
@@ -100,27 +104,45 @@ func (r *Reader) Download(ctx context.Context, id string) (*Content, error) {
 			isPage[p.Object] = true
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(x.Objects)) {
-		o := x.Objects[name]
-		if r.spooled[o] != nil {
-			continue
-		}
-		data, err := r.series.getObject(ctx, name, o)
-		if err != nil {
+	lacking := slices.DeleteFunc(slices.Sorted(maps.Keys(x.Objects)), func(name string) bool { return r.spooled[x.Objects[name]] != nil })
+	if r.partial != "" {
+		if err := r.series.forEach(ctx, lacking, func(ctx context.Context, name string) error { return r.collect(ctx, name, x.Objects[name]) }); err != nil {
 			return nil, err
 		}
-		if !isPage[name] {
-			if data, err = unseal(data, r.owner); err != nil {
-				return nil, damaged("%s/%s: %v", dataFolder, name, err)
-			}
-		}
-		if _, err := r.spool.WriteAt(data, r.end); err != nil {
-			return nil, fmt.Errorf("keep the backup on this machine: %w", err)
-		}
-		r.spooled[o] = io.NewSectionReader(r.spool, r.end, int64(len(data)))
-		r.end += int64(len(data))
+	}
+	if err := r.series.forEach(ctx, lacking, func(ctx context.Context, name string) error {
+		return r.spoolObject(ctx, name, x.Objects[name], isPage[name])
+	}); err != nil {
+		return nil, err
 	}
 	return c, nil
+}
+
+func (r *Reader) spoolObject(ctx context.Context, name string, o object, isPage bool) error {
+	data, err := r.take(ctx, name, o)
+	if err != nil {
+		return err
+	}
+	if !isPage {
+		if data, err = unseal(data, r.owner); err != nil {
+			return damaged("%s/%s: %v", dataFolder, name, err)
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, err := r.spool.WriteAt(data, r.end); err != nil {
+		return keepError(err)
+	}
+	r.spooled[o] = io.NewSectionReader(r.spool, r.end, int64(len(data)))
+	r.end += int64(len(data))
+	return nil
+}
+
+func keepError(err error) error {
+	if err != nil {
+		return fmt.Errorf("keep the backup on this machine: %w", err)
+	}
+	return nil
 }
 
 func unseal(box []byte, owner ed25519.PrivateKey) ([]byte, error) {

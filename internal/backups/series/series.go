@@ -50,6 +50,8 @@ type Series struct {
 	Instance string // its ID
 	Slot     int
 	Key      Key
+	// DraftFile, unless it is "", records the progress of Write, so that a later call continues an interrupted one.
+	DraftFile string
 }
 
 // The folders of a series.
@@ -99,7 +101,7 @@ func Find(ctx context.Context, p place.Place, owner ed25519.PrivateKey) (all []S
 	for _, e := range entries {
 		if m := seriesName.FindStringSubmatch(e.Name); m != nil && e.IsFolder {
 			slot, _ := strconv.Atoi(m[2]) // one or two digits
-			all = append(all, Series{p, stmt.KeyOf(owner), m[1], slot, DeriveKey(owner, m[1])})
+			all = append(all, Series{Place: p, Owner: stmt.KeyOf(owner), Instance: m[1], Slot: slot, Key: DeriveKey(owner, m[1])})
 		}
 	}
 	slices.SortFunc(all, func(a, b Series) int { return cmp.Or(cmp.Compare(a.Instance, b.Instance), a.Slot-b.Slot) })

@@ -77,10 +77,11 @@ func TestEveryListedBackupRestoresAfterAnyHistory(t *testing.T) {
 			}
 			crashing := seriesIn(hookedPlace{folder, func() error {
 				if left--; left < 0 {
-					return errors.New("crashed")
+					return place.ErrUnavailable
 				}
 				return nil
 			}})
+			crashing.DraftFile = filepath.Join(dir, stmt.KeyOf(h.key).String())
 			b, err := h.write(crashing, m, rapid.IntRange(0, 9).Draw(t, "full") == 9)
 			if err == nil {
 				known[b.ID] = m.clone()

@@ -2,6 +2,7 @@ package series
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/sha256"
@@ -74,11 +75,19 @@ func (s Series) Write(ctx context.Context, node ed25519.PrivateKey, full bool, o
 	now := time.Now()
 	w := &writer{Series: s, id: newID(now), parent: &index{}, next: &index{Made: now.Unix(), node: stmt.KeyOf(node)}, objects: map[string]object{}}
 	// The mark comes before the choice of a parent: see Sweep.
-	mark := s.path(begunFolder, w.id+writerTag(stmt.KeyOf(node)))
+	w.draft = draft{Mark: w.id + writerTag(stmt.KeyOf(node)), Objects: map[string]object{}, Pages: [diskCount]map[int64]draftPage{{}, {}}}
+	mark := s.path(begunFolder, w.draft.Mark)
 	if err := s.Place.Put(ctx, mark, []byte(w.id)); err != nil {
 		return b, fmt.Errorf("write: %w", err)
 	}
 	defer func() {
+		if err == nil && s.DraftFile != "" {
+			_ = RemoveDraft(s.DraftFile) // Prune deletes its mark, and then it does not count
+		} else if MayContinue(ctx, err) {
+			if err = errors.Join(err, w.saveDraft(true)); w.draftBytes > 0 {
+				return
+			}
+		}
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 		defer cancel()
 		// If this fails, the node's next Prune deletes the mark, or reports why it cannot.
@@ -87,6 +96,9 @@ func (s Series) Write(ctx context.Context, node ed25519.PrivateKey, full bool, o
 	if err := w.findParent(ctx, full); err != nil {
 		return b, err
 	}
+	if err := w.loadDraft(ctx); err != nil {
+		return b, fmt.Errorf("list the backups: %w", err)
+	}
 	from, err := open(w.parent.Checkpoint)
 	if err != nil {
 		return b, err
@@ -94,7 +106,9 @@ func (s Series) Write(ctx context.Context, node ed25519.PrivateKey, full bool, o
 	if w.parent.Disks[VolumesDisk].Size > 0 && from.Disks[VolumesDisk] != nil && from.Birth != w.parent.Birth && !from.MayBeginAnew {
 		return b, ErrBeganAnew
 	}
-	if err := w.writeObjects(ctx, from); err != nil {
+	w.puts = s.newTransfers(ctx)
+	err = w.writeObjects(ctx, from)
+	if err = cmp.Or(w.puts.wait(), err); err != nil {
 		return b, err
 	}
 	plain, err := cbor.Marshal(w.next)
@@ -121,6 +135,11 @@ func (s Series) Write(ctx context.Context, node ed25519.PrivateKey, full bool, o
 	return w.next.describe(w.id), nil
 }
 
+// MayContinue reports whether a Write that returned err has left its objects for the next one. Sweep would delete them.
+func MayContinue(ctx context.Context, err error) bool {
+	return err != nil && (errors.Is(err, place.ErrUnavailable) || ctx.Err() != nil) && !errors.Is(context.Cause(ctx), ErrAbandoned)
+}
+
 // writer writes one backup.
 type writer struct {
 	Series
@@ -129,6 +148,11 @@ type writer struct {
 	objects      map[string]object // those that next may use
 	names        int               // how many were given out
 	zstd         *zstd.Encoder
+	puts         transfers
+
+	draft        draft
+	draftBytes   int // when it was last saved
+	unsavedBytes int // stored since then
 
 	bundle     []byte // being filled
 	bundleName string
@@ -192,7 +216,7 @@ func (w *writer) writeObjects(ctx context.Context, from Source) (err error) {
 		return err
 	}
 	for _, p := range from.Packs {
-		entry, err := w.writePack(ctx, p)
+		entry, err := w.writePack(p)
 		if err != nil {
 			return fmt.Errorf("store pack %s: %w", p.CID, err)
 		}
@@ -202,11 +226,11 @@ func (w *writer) writeObjects(ctx context.Context, from Source) (err error) {
 		if d == nil {
 			continue
 		}
-		if x.Disks[n], err = w.writeDisk(ctx, d, w.parent.Disks[n]); err != nil {
+		if x.Disks[n], err = w.writeDisk(ctx, d, w.parent.Disks[n], w.draft.Pages[n]); err != nil {
 			return err
 		}
 	}
-	if err := w.flushBundle(ctx); err != nil {
+	if err := w.flushBundle(); err != nil {
 		return err
 	}
 	for _, name := range x.usedObjects() {
@@ -220,12 +244,17 @@ func (w *writer) newName() string {
 	return w.id + "." + strconv.Itoa(w.names)
 }
 
-func (w *writer) putObject(ctx context.Context, name string, data []byte) error {
-	if err := w.Place.Put(ctx, w.path(dataFolder, name), data); err != nil {
-		return fmt.Errorf("write: %w", err)
-	}
-	w.objects[name] = object{Size: int64(len(data)), Sum: sha256.Sum256(data)}
-	return nil
+// putObject keeps data. The object may still be on its way when it returns.
+func (w *writer) putObject(name string, data []byte) error {
+	o := object{Size: int64(len(data)), Sum: sha256.Sum256(data)}
+	w.objects[name], w.draft.Objects[name] = o, o
+	w.unsavedBytes += len(data)
+	return w.puts.start(func(ctx context.Context) error {
+		if err := w.Place.Put(ctx, w.path(dataFolder, name), data); err != nil {
+			return fmt.Errorf("write: %w", err)
+		}
+		return nil
+	})
 }
 
 func (w *writer) sealToOwner(plain []byte) ([]byte, error) {
@@ -239,16 +268,16 @@ func (w *writer) sealToOwner(plain []byte) ([]byte, error) {
 	return out.Bytes(), err
 }
 
-func (w *writer) putSealed(ctx context.Context, name string, plain []byte) error {
+func (w *writer) putSealed(name string, plain []byte) error {
 	data, err := w.sealToOwner(plain)
 	if err != nil {
 		return err
 	}
-	return w.putObject(ctx, name, data)
+	return w.putObject(name, data)
 }
 
-func (w *writer) writePack(ctx context.Context, p Pack) (packEntry, error) {
-	for _, old := range w.parent.Packs {
+func (w *writer) writePack(p Pack) (packEntry, error) {
+	for _, old := range slices.Concat(w.parent.Packs, w.draft.Packs) {
 		if old.CID == p.CID && w.mayUse(old.Pieces...) {
 			return old, nil
 		}
@@ -257,13 +286,17 @@ func (w *writer) writePack(ctx context.Context, p Pack) (packEntry, error) {
 	pieces := &pieceWriter{put: func(piece []byte) error {
 		name := w.newName()
 		stored.Pieces = append(stored.Pieces, name)
-		return w.putSealed(ctx, name, piece)
+		return w.putSealed(name, piece)
 	}}
 	err := p.Export(pieces)
 	if err == nil && len(pieces.rest) > 0 {
 		err = pieces.put(pieces.rest)
 	}
-	return stored, err
+	if err != nil {
+		return stored, err
+	}
+	w.draft.Packs = append(w.draft.Packs, stored)
+	return stored, w.saveDraft(false)
 }
 
 // pieceWriter cuts a stream into pieces of bundleSize.
@@ -282,7 +315,7 @@ func (w *pieceWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (w *writer) writeDisk(ctx context.Context, from Disk, old disk) (d disk, err error) {
+func (w *writer) writeDisk(ctx context.Context, from Disk, old disk, drafted map[int64]draftPage) (d disk, err error) {
 	d.Size = from.Size()
 	mayDiffer := from.MayDiffer
 	if old.Size != d.Size || w.parent.Checkpoint == "" {
@@ -293,7 +326,15 @@ func (w *writer) writeDisk(ctx context.Context, from Disk, old disk) (d disk, er
 		if len(old.Pages) > 0 && old.Pages[0].Number == number {
 			was, old.Pages = old.Pages[0], old.Pages[1:]
 		}
-		p, err := w.writePage(ctx, from, mayDiffer, was, old.Size)
+		differs, oldSize := mayDiffer, old.Size
+		if begun, ok := drafted[number]; ok && w.mayUse(begun.Page.Object) {
+			was, differs, oldSize = begun.Page, func(int64) bool { return true }, begun.DiskSize
+		}
+		p, err := w.writePage(ctx, from, differs, was, oldSize)
+		if _, isNew := w.draft.Objects[p.Object]; err == nil && isNew {
+			drafted[number] = draftPage{p, d.Size}
+			err = w.saveDraft(false)
+		}
 		if err != nil {
 			return d, err
 		}
@@ -345,7 +386,7 @@ func (w *writer) writePage(ctx context.Context, from Disk, mayDiffer func(int64)
 			continue
 		}
 		if sum := sha256.Sum256(content); !isUsable || sum != e.sum {
-			if e, err = w.addBlock(ctx, entry{block: n, sum: sum}, content); err != nil {
+			if e, err = w.addBlock(entry{block: n, sum: sum}, content); err != nil {
 				return was, err
 			}
 		}
@@ -359,7 +400,7 @@ func (w *writer) writePage(ctx context.Context, from Disk, mayDiffer func(int64)
 	}
 	plain, bundles := encodePage(entries)
 	p := page{Number: was.Number, Object: w.newName(), Blocks: len(entries), Bundles: bundles}
-	return p, w.putObject(ctx, p.Object, w.Key.encrypt(plain, w.path(dataFolder, p.Object)))
+	return p, w.putObject(p.Object, w.Key.encrypt(plain, w.path(dataFolder, p.Object)))
 }
 
 var zeroBlock [BlockSize]byte
@@ -368,7 +409,7 @@ func (w *writer) loadPage(ctx context.Context, p page, size int64) ([]entry, err
 	if p.Blocks == 0 {
 		return nil, nil
 	}
-	raw, err := w.getObject(ctx, p.Object, w.parent.Objects[p.Object])
+	raw, err := w.getObject(ctx, p.Object, cmp.Or(w.parent.Objects[p.Object], w.draft.Objects[p.Object]))
 	if err != nil {
 		return nil, err
 	}
@@ -376,7 +417,7 @@ func (w *writer) loadPage(ctx context.Context, p page, size int64) ([]entry, err
 }
 
 // addBlock puts a block into the current bundle, and completes its entry.
-func (w *writer) addBlock(ctx context.Context, e entry, content []byte) (entry, error) {
+func (w *writer) addBlock(e entry, content []byte) (entry, error) {
 	if len(w.bundle) == 0 {
 		w.bundleName = w.newName()
 	}
@@ -386,14 +427,14 @@ func (w *writer) addBlock(ctx context.Context, e entry, content []byte) (entry, 
 	if len(w.bundle) < bundleSize {
 		return e, nil
 	}
-	return e, w.flushBundle(ctx)
+	return e, w.flushBundle()
 }
 
-func (w *writer) flushBundle(ctx context.Context) error {
+func (w *writer) flushBundle() error {
 	if len(w.bundle) == 0 {
 		return nil
 	}
-	err := w.putSealed(ctx, w.bundleName, w.bundle)
+	err := w.putSealed(w.bundleName, w.bundle)
 	w.bundle = w.bundle[:0]
 	return err
 }

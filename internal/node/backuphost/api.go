@@ -51,7 +51,7 @@ func (b *Host) CheckPlace(ctx context.Context, spec crdt.Spec, p api.BackupPlace
 	ctx, cancel := context.WithTimeout(ctx, checkPlaceTimeout)
 	defer cancel()
 	err = series.Series{Place: to, Owner: spec.Owner, Instance: spec.ID, Slot: claims[at].Slot}.Probe(ctx)
-	if err == nil && !address.IsS3() {
+	if out.Versioned = place.IsVersioned(to); err == nil && !address.IsS3() {
 		out.Folder, out.SameDisk, err = b.places.Describe(address.To, b.cfg.Settings.Data)
 	}
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -62,7 +63,7 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 		return outcome{err: err}
 	}
 	defer release()
-	s := series.Series{Place: to, Owner: a.Spec.Owner, Instance: a.Spec.ID, Slot: a.Slot, Key: series.Key(a.schedule.Key)}
+	s := series.Series{Place: to, Owner: a.Spec.Owner, Instance: a.Spec.ID, Slot: a.Slot, Key: series.Key(a.schedule.Key), DraftFile: a.draftFile(a.VM)}
 	self := stmt.KeyOf(a.Key)
 	if (a.isFirst || a.BeganHere) && a.request == nil { // continue the schedule of the replica's previous node
 		list, err := s.List(ctx)
@@ -95,7 +96,10 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 		return from.Source, err
 	})
 	closeErr := from.Close()
-	if err != nil {
+	if series.MayContinue(ctx, err) {
+		out.err = err
+		return out
+	} else if err != nil {
 		// Without this, each attempt would use more space. The attempt's own error says more than a failure here.
 		if sweepErr := s.Sweep(ctx, self); sweepErr != nil {
 			a.Logger.Debug("cannot delete the objects of a failed backup", "instance", a.Spec.ID, "err", sweepErr)
@@ -118,6 +122,11 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 	}
 	list = slices.DeleteFunc(list, func(b series.Backup) bool { return b.Problem == nil })
 	return outcome{newest: made, isNew: true, lacks: from.Lacks, damaged: len(list), err: err}
+}
+
+// draftFile returns the series.Series.DraftFile of a VM.
+func (c Config) draftFile(vm string) string {
+	return filepath.Join(filepath.Dir(c.File), "backup-drafts", vm)
 }
 
 func (a attempt) errBeganAnew() error {

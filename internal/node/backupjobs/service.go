@@ -13,6 +13,7 @@ import (
 	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -23,8 +24,11 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -111,6 +115,7 @@ type job struct {
 	cancel      context.CancelFunc // not nil while it works
 	wasListed   bool
 	isCleaning  bool
+	trouble     string // of the running attempt
 }
 
 // New returns a Service. Call Run to start it.
@@ -156,14 +161,15 @@ func (s *Service) step(ctx context.Context, workers *sync.WaitGroup) (wait time.
 	defer s.mu.Unlock()
 	now, busy := time.Now(), map[stmt.Key]bool{}
 	start := func(j *job, work func(context.Context)) {
-		ctx, cancel := context.WithCancel(ctx)
+		ctx, end := context.WithCancelCause(ctx)
+		cancel := func() { end(series.ErrAbandoned) }
 		j.cancel, busy[j.replica.Spec.Owner] = cancel, true
 		workers.Go(func() {
 			defer func() {
 				s.mu.Lock()
 				defer s.mu.Unlock()
 				cancel()
-				j.cancel, s.unsaved = nil, true
+				j.cancel, j.trouble, s.unsaved = nil, "", true
 				s.Kick()
 			}()
 			work(ctx)
@@ -261,7 +267,7 @@ func (j *job) dueAt(now time.Time) time.Time {
 func (s *Service) checkOverdue(j *job, now time.Time) {
 	overdue := now.Sub(cmp.Or(j.LastMade, j.Since)) > j.every()+max(j.every()/2, minLateness)
 	if overdue && !j.Overdue {
-		s.cfg.OnEvent(j.replica, KindOverdue, fmt.Sprintf("is overdue with the backup of %s: %s", j.name(), cmp.Or(j.Failure, j.replica.Waits, "it has not finished yet")))
+		s.cfg.OnEvent(j.replica, KindOverdue, fmt.Sprintf("is overdue with the backup of %s: %s", j.name(), cmp.Or(j.trouble, j.Failure, j.replica.Waits, "it has not finished yet")))
 	}
 	if overdue != j.Overdue {
 		j.Overdue, s.unsaved = overdue, true
@@ -284,7 +290,13 @@ func (s *Service) runAttempt(ctx context.Context, j *job, a attempt) {
 	var out outcome
 	func() {
 		defer panics.Contain(panics.Stream, func(err error) { out.err = err })
-		out = a.run(ctx)
+		out = a.run(progress.WithObserver(ctx, func(e progress.Event) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			if j.trouble = ""; e.Kind == place.KindTrouble {
+				j.trouble = e.Text
+			}
+		}))
 	}()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -325,7 +337,7 @@ func (s *Service) runAttempt(ctx context.Context, j *job, a attempt) {
 
 // cleanUp deletes the checkpoint of a replica that has left, or has no schedule any more.
 func (s *Service) cleanUp(vm string) {
-	if err := dropCheckpoints(s.cfg.Host, vm, ""); err != nil {
+	if err := errors.Join(dropCheckpoints(s.cfg.Host, vm, ""), series.RemoveDraft(s.cfg.draftFile(vm))); err != nil {
 		s.cfg.Logger.Warn("cannot delete the checkpoint of the last backup", "instance", vm, "err", err)
 	}
 }
@@ -358,7 +370,7 @@ func (s *Service) Statuses(instance string) (list []api.BackupStatus) {
 		}
 		status := api.BackupStatus{
 			Slot: j.replica.Slot, Last: j.Last, Requested: j.requestedID, Running: j.cancel != nil || j.requested != nil,
-			Failure: j.Failure, Waits: j.replica.Waits, Lacks: j.Lacks, Damaged: j.Damaged, Overdue: j.Overdue,
+			Failure: j.Failure, Trouble: j.trouble, Waits: j.replica.Waits, Lacks: j.Lacks, Damaged: j.Damaged, Overdue: j.Overdue,
 		}
 		if j.Last != "" {
 			status.LastMade = new(j.LastMade)

@@ -12,6 +12,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -37,6 +38,11 @@ func (l *List) Download(ctx context.Context, b Listed, beside *client.Store) (*D
 	reader, err := l.newReader(b, beside)
 	if err != nil {
 		return nil, err
+	}
+	if _, isLocal := b.in.Place.(place.Folder); !isLocal {
+		if err := reader.ResumeIn(filepath.Join(filepath.Dir(beside.Dir), "partial-backups")); err != nil {
+			return nil, errors.Join(err, reader.Close())
+		}
 	}
 	d, err := downloadAndCheck(ctx, reader, b)
 	if isDamage(err) {

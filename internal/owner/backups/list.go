@@ -163,6 +163,8 @@ func (l *List) explain(err error) error {
 	switch {
 	case errors.Is(err, context.Canceled):
 		return err
+	case errors.Is(err, place.ErrUnavailable):
+		return usererr.Errorf(api.ExitFailed, "%s: %w", l.Place, err).Hint("check the endpoint, and run the command again; a restore continues its download")
 	case errors.Is(err, context.DeadlineExceeded):
 		return usererr.Errorf(api.ExitTimeout, "timed out while waiting for %s", l.Place).Hint("check that it answers, and run the command again")
 	}
@@ -276,6 +278,9 @@ func (l *List) Remove(ctx context.Context, list []Listed) error {
 		case err != nil:
 			return l.explain(err)
 		}
+	}
+	if len(l.series) > 0 && place.IsVersioned(l.series[0].Place) {
+		warnOfVersions(ctx, l.Place)
 	}
 	return nil
 }

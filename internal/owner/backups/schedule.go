@@ -239,10 +239,17 @@ func CheckPlaceOn(ctx context.Context, c *client.Client, node stmt.Key, i api.In
 	case checked.SameDisk:
 		progress.Warn(ctx, client.KindBackup, "%s on node %s is on the same disk as %s, so these backups do not survive the loss of that disk\n"+
 			"hint: use s3://BUCKET/PATH, or have the node's operator set backup-dir to another disk or a NAS", checked.Folder, name, i.Name)
+	case checked.Versioned:
+		warnOfVersions(ctx, to.To)
 	case checked.Folder != "":
 		progress.Note(ctx, client.KindBackup, "node %s writes to its folder %s", name, checked.Folder)
 	}
 	return nil
+}
+
+func warnOfVersions(ctx context.Context, to string) {
+	progress.Warn(ctx, client.KindBackup, "the bucket of %s is versioned: it keeps deleted backups, and their space, until a lifecycle rule ends them\n"+
+		"hint: unless it has one, add a rule that expires noncurrent versions (NoncurrentVersionExpiration) and their delete markers; see docs/how-to/schedule-backups.md", to)
 }
 
 // SignSchedule gives an instance a schedule, without trying its place. It returns the api.BackupStatus.Schedule

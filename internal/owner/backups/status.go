@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 
+	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -37,7 +38,14 @@ func RunNow(ctx context.Context, c *client.Client, i api.Instance, slot int, ful
 		if err != nil {
 			return made, err
 		}
-		status, err := pollBackupStatus(ctx, c, i, r, func(s api.BackupStatus) bool { return !s.Running })
+		trouble := ""
+		status, err := pollBackupStatus(ctx, c, i, r, func(s api.BackupStatus) bool {
+			if s.Trouble != trouble && s.Trouble != "" {
+				progress.Note(ctx, place.KindTrouble, "%s", s.Trouble)
+			}
+			trouble = s.Trouble
+			return !s.Running
+		})
 		if err != nil {
 			return made, err
 		}

@@ -45,8 +45,9 @@ type BackupPlace struct {
 
 // CheckedPlace describes a place in which a node has written, read and deleted an object.
 type CheckedPlace struct {
-	Folder   string `json:"folder,omitempty"`    // its absolute path on the node; empty for S3
-	SameDisk bool   `json:"same_disk,omitempty"` // the folder is on the file system of the node's data
+	Folder    string `json:"folder,omitempty"`    // its absolute path on the node; empty for S3
+	SameDisk  bool   `json:"same_disk,omitempty"` // the folder is on the file system of the node's data
+	Versioned bool   `json:"versioned,omitempty"` // the bucket keeps deleted objects
 }
 
 // BackupRequest asks a node for a backup of one replica now.
@@ -70,9 +71,10 @@ type BackupStatus struct {
 	Requested string     `json:"requested"` // the ID of the last backup that a BackupRequest has caused
 	// Failure says why the last attempt failed, or why old backups could not be deleted after it.
 	Failure string `json:"failure"`
-	Waits   string `json:"waits"`   // why no backup can begin
-	Lacks   string `json:"lacks"`   // what the last backup leaves out
-	Damaged int    `json:"damaged"` // earlier backups whose index or objects were not intact at the last one
+	Trouble string `json:"trouble,omitempty"` // why the running backup waits for its store
+	Waits   string `json:"waits"`             // why no backup can begin
+	Lacks   string `json:"lacks"`             // what the last backup leaves out
+	Damaged int    `json:"damaged"`           // earlier backups whose index or objects were not intact at the last one
 	Overdue bool   `json:"overdue"`
 	// Schedule identifies the schedule that the node follows: the SHA-256 sum of the secret's value.
 	Schedule string `json:"schedule"`
