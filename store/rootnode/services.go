@@ -11,6 +11,10 @@ import (
 // images of all services and run none of them, so they must refuse it.
 const ServicesVersion = 3
 
+// ImagePortsLabel, followed by a compose service's name, is the key of a label with the TCP ports that its image
+// names, separated by spaces. Only a service without ports and health check has it.
+const ImagePortsLabel = "formation.image-ports."
+
 // CallsServicesLabel is the key of a label that marks a pack whose app calls a Service by name. The
 // guests of older nodes do not know such names.
 const CallsServicesLabel = "formation.calls-services"

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -51,7 +52,10 @@ type inputs struct {
 	NamedByEnvFile bool     `json:"named_by_env_file,omitempty"`
 }
 
-func isInputsLabel(l store.EnvVar) bool { return strings.HasPrefix(l.Key, inputsLabel) }
+// isLaterLabel reports whether a label is one of a single service, and came after version 0381f0be.
+func isLaterLabel(l store.EnvVar) bool {
+	return strings.HasPrefix(l.Key, inputsLabel) || strings.HasPrefix(l.Key, rootnode.ImagePortsLabel)
+}
 
 // storedService is a service in the release that serves. The zero value is a new service.
 type storedService struct {
@@ -225,11 +229,11 @@ func (r *Release) addInputs() error {
 	return err
 }
 
-// OmitInputs avoids a restart whose only purpose would be to record the inputs of a service that version
+// OmitInputs avoids a restart whose only purpose would be to record the inputs or ports of a service that version
 // 0381f0be has deployed. old is its current configuration, with the same files.
 func (r *Release) OmitInputs(old store.RunConfig) error {
 	bare := r.Run
-	bare.Labels = slices.DeleteFunc(slices.Clone(bare.Labels), isInputsLabel)
+	bare.Labels = slices.DeleteFunc(slices.Clone(bare.Labels), isLaterLabel)
 	if len(bare.Labels) == 0 {
 		bare.Labels = nil
 	}

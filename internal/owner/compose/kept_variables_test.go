@@ -96,7 +96,7 @@ func TestUnsetVariablesKeepTheirStoredValues(t *testing.T) {
 		if c.after == "" && c.local == nil {
 			expectEqual(t, after+": labels", fmt.Sprint(next.Packs["shop-web"].Run.Labels), fmt.Sprint(old.Labels))
 		}
-		old.Labels = slices.DeleteFunc(old.Labels, isInputsLabel)
+		old.Labels = slices.DeleteFunc(old.Labels, isLaterLabel)
 		_, got = deployFrom(t, d, after, c.local)
 		expectEqual(t, after+", without inputs", got, cmp.Or(c.older, c.want))
 	}

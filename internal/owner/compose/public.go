@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -173,4 +174,27 @@ func (r *Release) exposePorts() error {
 		return fmt.Errorf("it has %d ports; list at most %d", len(r.Run.Expose), formfile.MaxExpose)
 	}
 	return nil
+}
+
+// noteImagePorts lets a service without any check wait for the ports of its image or of expose. A service whose
+// command runs another program than the image's is probably a worker.
+func (r *Release) noteImagePorts(imageCommand []string, inImage []store.Port) {
+	s, ports := r.service, []string{}
+	for _, text := range s.config.Expose {
+		if number, proto, _ := strings.Cut(text, "/"); parsePort(number) != 0 && proto != "udp" {
+			ports = append(ports, number)
+		}
+	}
+	command := s.config.Command
+	if len(command) == 0 && s.config.Entrypoint == nil || len(command) > 0 && (strings.HasPrefix(command[0], "-") || len(imageCommand) > 0 && command[0] == imageCommand[0]) {
+		for _, p := range inImage {
+			if p.Proto == "tcp" {
+				ports = append(ports, strconv.Itoa(p.Port))
+			}
+		}
+	}
+	if len(ports) > 0 && r.Run.Health == nil && !s.Job && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Proto == "tcp" }) {
+		value := strings.Join(ports[:min(len(ports), formfile.MaxExpose)], " ")
+		r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: rootnode.ImagePortsLabel + s.Name, Value: value})
+	}
 }

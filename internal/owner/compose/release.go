@@ -60,12 +60,14 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))
 	}
 	first, _ := r.findFirstPort() // before the image's ports are gone
+	inImage := r.Run.Expose
 	if err := r.exposePorts(); err != nil {
 		return nil, err
 	}
 	if err := r.addDomains(first); err != nil {
 		return nil, err
 	}
+	r.noteImagePorts(img.Config.Cmd, inImage)
 	if s.vm != nil {
 		r.imageVolumes, r.Run.Volumes = r.Run.Volumes, nil
 	}

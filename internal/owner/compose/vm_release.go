@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
@@ -123,9 +124,7 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 		// Dependents stop first, and get half of the time.
 		r.Run.StopTimeout = min(max(r.Run.StopTimeout, 2*p.Run.StopTimeout), run.MaxStopTimeout)
 		r.Findings, r.needsInputs = append(r.Findings, p.Findings...), r.needsInputs || p.needsInputs
-		if at := slices.IndexFunc(p.Run.Labels, isInputsLabel); at >= 0 {
-			r.Run.Labels = append(r.Run.Labels, p.Run.Labels[at])
-		}
+		r.Run.Labels = append(r.Run.Labels, lists.Filter(p.Run.Labels, isLaterLabel)...)
 	}
 	if r.Run.StopTimeout > 0 {
 		r.Run.StopTimeout = max(r.Run.StopTimeout, 2*defaultStopSeconds)
