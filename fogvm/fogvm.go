@@ -92,6 +92,8 @@ type Status struct {
 	MeshKey    string `json:"mesh_key,omitempty"`
 	// MeshKeyProof is guestwire.Status.MeshKeyProof.
 	MeshKeyProof string `json:"mesh_key_proof,omitempty"`
+	// UnsyncedSeconds is guestwire.Status.UnsyncedSeconds.
+	UnsyncedSeconds int `json:"unsynced_s,omitempty"`
 	// MeshFollows is true if the guest follows its peers when they move.
 	MeshFollows bool `json:"mesh_follows,omitempty"`
 	// MeshProblem explains why the guest is not on the mesh, or rejects data from its host.

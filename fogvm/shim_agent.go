@@ -71,7 +71,7 @@ func (s *shim) runSession(ctx context.Context, channel *guestwire.Channel, silen
 	defer s.setAgent(nil)
 	s.mu.Lock()
 	cfg := s.spec.VM.Guest
-	cfg.SSHKeys = s.keys
+	cfg.SSHKeys, cfg.SyncsOften = s.keys, s.spec.VM.Copied
 	if cfg.Mesh != nil && s.status.StartedBeside {
 		cfg.Mesh = new(*cfg.Mesh)
 		cfg.Mesh.Beside = true
@@ -209,6 +209,7 @@ func (s *shim) applyGuestStatus(g guestwire.Status) {
 	s.updateStatus(func(st *Status) {
 		st.SSHHostKey, st.MeshKey, st.MeshProblem, st.Restarts = g.SSHHostKey, g.MeshKey, g.MeshProblem, g.Restarts
 		st.Disk, st.Volumes, st.MeshFollows, st.MeshKeyProof, s.lastReport = g.Disk, g.Volumes, g.MeshFollows, g.MeshKeyProof, g
+		st.UnsyncedSeconds = g.UnsyncedSeconds
 		if st.Phase == Stopping {
 			return
 		}

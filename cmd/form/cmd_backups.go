@@ -145,7 +145,9 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 		}
 		switch {
 		case s.Overdue:
-			a.p.Warn("the backup of %s is overdue; %s: %s", name, last, cmp.Or(s.Failure, s.Waits, "the next one has not finished"))
+			a.p.Warn("the backup of %s is overdue; %s: %s", name, last, cmp.Or(s.Trouble, s.Failure, s.Waits, "the next one has not finished"))
+		case s.Trouble != "":
+			a.p.Warn("the backup of %s waits for its store; %s: %s", name, last, s.Trouble)
 		case s.Failure != "":
 			a.p.Warn("the backup of %s has failed; %s: %s", name, last, s.Failure)
 		case s.Waits != "":

@@ -57,6 +57,8 @@ type agent struct {
 	isSuccessor bool
 	// hasNewHost is set from a live move until the new host's configuration.
 	hasNewHost atomic.Bool
+	// unsyncedSeconds is guestwire.Status.UnsyncedSeconds.
+	unsyncedSeconds atomic.Int32
 
 	appCtx  context.Context
 	stopApp context.CancelFunc
@@ -262,6 +264,9 @@ func (a *agent) applyConfig(cfg guestwire.Config) error {
 			a.log.Warn("disk", "err", err)
 		}
 	}()
+	if cfg.SyncsOften {
+		a.syncOften(a.appCtx)
+	}
 	if len(cfg.Services) > 0 {
 		return a.startServiceGroup(cfg)
 	}
@@ -364,6 +369,7 @@ func (a *agent) publishStatus() {
 	s.Prepared, s.Started = a.cond.prepared, a.cond.prepared && a.cond.app != appEvent{}
 	s.Reason = guestwire.ClipReason(s.Reason)
 	s.Disk, s.Volumes = measureDiskUse(guestwire.DiskHome), measureDiskUse(volumesHome)
+	s.UnsyncedSeconds = int(a.unsyncedSeconds.Load())
 	if a.recheck != nil {
 		a.recheck.Stop()
 	}

@@ -94,7 +94,9 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 		check.Probe = func(ctx context.Context) error { return diag.checkAnyPort(ctx, !public) }
 	}
 	a.mu.Lock()
-	a.check, a.cond.hasCheck = check, check != nil
+	if a.check, a.cond.hasCheck = check, check != nil; check == nil && len(cfg.ImagePorts) > 0 {
+		a.check, a.cond.awaitsPort = health.AnyPortOf(cfg.ImagePorts), true
+	}
 	a.appCommand = func() process.Command {
 		return process.Command{Dir: dir, As: acc, Image: cfg.Image != "", Env: variables()}
 	}

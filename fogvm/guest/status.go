@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"errors"
 	"time"
 
@@ -40,6 +41,7 @@ type condition struct {
 	hasApp      bool
 	app         appEvent
 	hasCheck    bool
+	awaitsPort  bool      // there is no check, but Config.ImagePorts; the next fields are about those
 	checked     bool      // the check has a result for this run of the application
 	checkErr    error     // the check's last result
 	wasReady    bool      // ready at some time since boot
@@ -66,6 +68,16 @@ func (c condition) startGrace() time.Duration {
 		return max(c.startPeriod, health.LongestImageStart)
 	}
 	return max(c.startPeriod, steadyRun)
+}
+
+var errNotChecked = errors.New("its ports are not checked yet")
+
+// portGrace returns how long a program is not ready because it has opened no port of its image. It may never open one.
+func (c condition) portGrace() time.Duration {
+	if c.busy && !c.wasReady {
+		return 3 * steadyRun
+	}
+	return steadyRun
 }
 
 // computeStatus returns the status at time now. If time alone can change that status, recheck is
@@ -116,6 +128,9 @@ func (c condition) computeStatus(now time.Time) (s guestwire.Status, recheck tim
 	case c.hasApp && !c.app.failedAt.IsZero() && loop > 0:
 		s.Phase, s.Why, s.Reason = guestwire.PhaseUnhealthy, c.lastWhy, c.lastExit
 		recheck = loop
+	case c.awaitsPort && !c.passed && ran < c.portGrace():
+		set(guestwire.PhaseStarting, codes.Checking, "waiting: "+cmp.Or(c.checkErr, errNotChecked).Error())
+		recheck = c.portGrace() - ran
 	case c.hasCheck && !c.checked:
 		starting("", "")
 	case c.hasCheck && c.checkErr == nil:
@@ -123,7 +138,7 @@ func (c condition) computeStatus(now time.Time) (s guestwire.Status, recheck tim
 	case c.hasCheck && !c.passed && ran < c.startGrace():
 		set(guestwire.PhaseStarting, codes.Checking, "waiting: "+c.checkErr.Error())
 		recheck = c.startGrace() - ran
-	case errors.As(c.checkErr, &health.NoOpenPortError{}):
+	case c.hasCheck && errors.As(c.checkErr, &health.NoOpenPortError{}):
 		set(guestwire.PhaseReady, codes.PortUnreachable, "the program runs, but "+c.checkErr.Error())
 	case errors.As(c.checkErr, &broken):
 		if starting(codes.Checking, "waiting: "+broken.Text); ran >= settleTime {

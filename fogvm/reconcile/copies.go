@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copies"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
@@ -143,4 +144,18 @@ func standbySlots(w plan.World, out plan.Output) (slots []plan.Slot) {
 		}
 	}
 	return slots
+}
+
+// addSyncPromises publishes what the guests report about writes that their programs do not sync. No rule uses that.
+func (r *Reconciler) addSyncPromises(claims []crdt.Claim) {
+	seconds := map[string]int{}
+	for _, s := range r.cfg.VMs.List() {
+		seconds[s.ID] = s.UnsyncedSeconds
+	}
+	for i, c := range claims {
+		if s := seconds[plan.VMID(c.Instance, c.Slot)]; c.Copy != nil && slices.Contains(guestwire.UnsyncedSteps, s) {
+			claims[i].Copy = new(*c.Copy)
+			claims[i].Copy.UnsyncedSeconds = uint8(s)
+		}
+	}
 }

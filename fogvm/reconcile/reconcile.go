@@ -442,6 +442,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	}
 	r.packs.setWanted(out.Fetch, out.Keep, w, len(out.Timers.Stray) == 0)
 	r.addressClaims(view, w, out.Claims)
+	r.addSyncPromises(out.Claims)
 	// Publish a claim before its VM starts, so that other nodes know of it. If that fails, no new
 	// VM starts, but existing VMs are still run, stopped and removed.
 	claimErr := r.cfg.State.SetClaims(ctx, slices.Concat(out.Claims, out.Parts))

@@ -26,6 +26,8 @@ type Copy struct {
 	Listed  bool `cbor:"listed,omitempty"` // the record names that copy
 	// Parked is true if the holder has no room to run the VM, and only keeps the data.
 	Parked bool `cbor:"parked,omitempty"`
+	// UnsyncedSeconds is the age at which the holder's guest syncs a write by itself; 0: unknown.
+	UnsyncedSeconds uint8 `cbor:"unsynced,omitempty"`
 	// Unsafe is true while a restore is in the spec and the standbys lack some of the holder's data.
 	Unsafe bool `cbor:"unsafe,omitempty"`
 	// InStepAt is when the holder last reached this standby, in Unix seconds. A standby publishes it

@@ -35,6 +35,8 @@ type ReplicaCopies struct {
 	// LossSinceTime, in Unix seconds; 0 means unknown.
 	Loss      Loss
 	LossSince int64
+	// UnsyncedSeconds is the age up to which a write that no program has synced is lost too; 0: up to a minute.
+	UnsyncedSeconds int
 	// Unsafe is true while the standbys lack the data of a restore.
 	Unsafe bool
 	// Waiting is true while a takeover, or the holder's own start, waits. Missing are the nodes that
@@ -74,11 +76,17 @@ const (
 
 // DescribeLoss returns the loss as the object of "would lose".
 func (r ReplicaCopies) DescribeLoss() string {
+	unsynced := "the last minute"
+	if r.UnsyncedSeconds > 0 && r.UnsyncedSeconds < 60 {
+		unsynced = fmt.Sprintf("the last %d s", r.UnsyncedSeconds)
+	}
 	switch {
 	case r.Loss == LossNothing:
-		return "nothing"
-	case r.Loss == LossSeconds:
+		return "nothing but unsynced writes of " + unsynced
+	case r.Loss == LossSeconds && r.UnsyncedSeconds == 2:
 		return "the writes of the last few seconds"
+	case r.Loss == LossSeconds:
+		return "the writes of the last few seconds, and unsynced writes of " + unsynced
 	case r.Loss == LossEverything:
 		return "all its data"
 	case r.LossSince == 0:
@@ -179,7 +187,7 @@ func (w World) reportWaiting(r *ReplicaCopies, s *crdt.Spec, d copiedSlot, turns
 // reportLoss judges a takeover without the holder. It needs a majority of the voters, and every
 // standby of the record.
 func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
-	r.Voters = 1
+	r.Voters, r.UnsyncedSeconds = 1, int(d.partOf(d.holder).UnsyncedSeconds)
 	votes, listed, complete := 0, 0, true
 	for _, p := range d.peers() {
 		if p.Is(crdt.ListedVoter) && p.Node != d.holder {

@@ -53,9 +53,10 @@ type ReplicaForecast struct {
 	Verdict  Verdict  `json:"verdict"`
 	To       stmt.Key `json:"to,omitzero"` // its next node
 	WithData bool     `json:"with_data"`   // To has a copy of its disks
-	// Loss is what its disks would lose if the node never returned. LossSince is as in ReplicaCopies.
-	Loss      Loss  `json:"loss"`
-	LossSince int64 `json:"loss_since,omitempty"`
+	// Loss is what its disks would lose if the node never returned. The next two fields are as in ReplicaCopies.
+	Loss            Loss  `json:"loss"`
+	LossSince       int64 `json:"loss_since,omitempty"`
+	UnsyncedSeconds int   `json:"unsynced_seconds,omitempty"`
 	// NeedsAcceptLoss goes with NeedsOwner, as in ReplicaCopies.
 	NeedsAcceptLoss bool `json:"needs_accept_loss,omitempty"`
 	// LacksPack is true if only the dying node reports that it has the pack.
@@ -192,7 +193,7 @@ func (d *displacement) judge(before, after World, dead stmt.Key) {
 	if copied {
 		// The holder's own report counts, because a death is no partition behind which it could go on.
 		r, _ := before.CopiesOf(s, d.slot, 0)
-		d.out.Loss, d.out.LossSince = r.Loss, r.LossSince
+		d.out.Loss, d.out.LossSince, d.out.UnsyncedSeconds = r.Loss, r.LossSince, r.UnsyncedSeconds
 	}
 	node, pinned := after.deadVolumeHolder(s, claims, d.slot)
 	switch holders := after.slotHolders(s, claims, d.slot); {

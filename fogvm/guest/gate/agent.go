@@ -116,6 +116,7 @@ func (s *session) sendChanges() error {
 func (s *session) buildConfig() guestwire.Config {
 	r := s.replica
 	cfg := r.config
+	cfg.SyncsOften = r.Spec.HasCopies()
 	if cfg.SSHKeys = s.keys; !r.IsLocked() {
 		cfg.SSHHostKeySeed = r.Key.HostKeySeed(r.Launch.Slot)
 	}

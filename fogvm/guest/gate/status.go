@@ -44,6 +44,9 @@ func (r *replica) censorStatus(from guestwire.Status) guestwire.Status {
 	if slices.Contains(phases, from.Phase) {
 		s.Phase = from.Phase
 	}
+	if slices.Contains(guestwire.UnsyncedSteps, from.UnsyncedSeconds) {
+		s.UnsyncedSeconds = from.UnsyncedSeconds
+	}
 	switch code, hold := from.Why.Code, r.config.Hold; {
 	case from.Reason == "":
 	case hold != nil && code == hold.Code: // from the spec, which the host knows

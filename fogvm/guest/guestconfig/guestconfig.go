@@ -81,7 +81,9 @@ func guestConfig(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
 		g.Env = append(g.Env, guestwire.EnvVar{Key: k, Value: s.Env[k]})
 	}
-	g.Services = guestServices(s, root, slot)
+	if g.Services = guestServices(s, root, slot); len(g.Services) == 0 {
+		g.ImagePorts = imagePorts(root, "")
+	}
 	if g.Hold = holdOf(s); g.Hold != nil {
 		g.Services = nil
 		g.Entrypoint, g.Mounts, g.Health, g.Init = nil, nil, nil, guestwire.InitAgent
@@ -107,6 +109,20 @@ func mergePorts(pack []rootnode.Port, owner []string) []guestwire.Port {
 		out = append(out, guestwire.Port{Port: x.Number, Proto: x.Proto, Public: x.Public})
 	}
 	return out
+}
+
+// imagePorts reads a service's rootnode.ImagePortsLabel. "" means the only service of the pack.
+func imagePorts(root *rootnode.Root, service string) (ports []int) {
+	for _, l := range root.Run.Labels {
+		if name, ok := strings.CutPrefix(l.Key, rootnode.ImagePortsLabel); ok && (service == "" || service == name) {
+			for word := range strings.FieldsSeq(l.Value) {
+				if port, err := strconv.ParseUint(word, 10, 16); err == nil {
+					ports = append(ports, int(port))
+				}
+			}
+		}
+	}
+	return ports
 }
 
 func guestHealth(h *rootnode.Health) *guestwire.Health {
@@ -173,6 +189,7 @@ func guestServices(s *crdt.Spec, root *rootnode.Root, slot int) (out []guestwire
 			Own: root.IsNamedAfter(service.Name), Stopped: slices.Contains(strings.Split(s.Env[guestwire.StoppedVariable], ","), service.Name),
 			Config: guestConfig(&spec, alone, slot),
 		})
+		out[i].Config.ImagePorts = imagePorts(root, service.Name)
 	}
 	return out
 }

@@ -84,6 +84,17 @@ func NewCheck(cfg guestwire.Config, run func(ctx context.Context, argv []string)
 	return c, nil
 }
 
+// AnyPortOf returns a check that passes if anything listens on one of the ports.
+func AnyPortOf(ports []int) *Check {
+	return &Check{interval: defaultInterval, timeout: defaultTimeout, retries: defaultRetries, light: true, Probe: func(context.Context) error {
+		all, err := FindTCPListeners()
+		if err != nil || slices.ContainsFunc(PortsOf(all), func(port int) bool { return slices.Contains(ports, port) }) {
+			return err
+		}
+		return NoOpenPortError{Text: fmt.Sprintf("nothing listens on a port of its image (%s)", JoinPorts(ports))}
+	}}
+}
+
 func healthProbe(h guestwire.Health, run func(context.Context, []string) error) (func(context.Context) error, error) {
 	switch h.Kind {
 	case guestwire.HealthCommand:

@@ -83,7 +83,7 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 	if !r.To.IsZero() {
 		f.ToName = n.names.Show(r.To)
 	}
-	name, loss := replicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince}.DescribeLoss()
+	name, loss := replicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince, UnsyncedSeconds: r.UnsyncedSeconds}.DescribeLoss()
 	restart := advice.Plain("start " + n.dying + " again")
 	protect := []Remedy{}
 	if !n.isDead {

@@ -34,6 +34,10 @@ type Config struct {
 	EntrypointUser string  `json:"entrypoint_user,omitempty"`
 	Expose         []Port  `json:"expose,omitempty"`
 	Health         *Health `json:"health,omitempty"`
+	// ImagePorts are the TCP ports that an image names, if Expose and Health are empty. The program need not open any.
+	ImagePorts []int `json:"image_ports,omitempty"`
+	// SyncsOften is true if the disks have copies. The agent then syncs them every second.
+	SyncsOften bool `json:"syncs_often,omitempty"`
 	// Restart is RestartAlways (also when empty), RestartOnFailure or RestartNever.
 	Restart string `json:"restart,omitempty"`
 	// Init selects process 1: InitAgent (also when empty) or InitSystemd. If the root file system
@@ -180,6 +184,8 @@ type Status struct {
 	// Disk and Volumes are the usage of the two writable disks; zero means unknown.
 	Disk    DiskUse `json:"disk,omitzero"`
 	Volumes DiskUse `json:"volumes,omitzero"`
+	// UnsyncedSeconds is one of UnsyncedSteps: every older write has reached the disks. 0: the agent does not sync them.
+	UnsyncedSeconds int `json:"unsynced_s,omitempty"`
 	// MeshKey is the guest's WireGuard public key; empty until it has joined the mesh.
 	MeshKey string `json:"mesh_key,omitempty"`
 	// MeshKeyProof is crdt.Claim.MeshKeyProof. Only a confidential guest has one.
@@ -190,6 +196,9 @@ type Status struct {
 	// is bounded like Reason.
 	MeshProblem string `json:"mesh_problem,omitempty"`
 }
+
+// UnsyncedSteps are the values of Status.UnsyncedSeconds. The last one is what Linux does by itself.
+var UnsyncedSteps = []int{2, 10, 60}
 
 // ExecRequest asks for one command in the guest.
 type ExecRequest struct {
