@@ -872,6 +872,7 @@ components:
         reason: {type: string}
         pack: {type: string, description: "CID of the pack that last ran with it; empty if unknown"}
         undone: {type: boolean, description: the set-aside disk of a release that the node has undone}
+        damaged: {type: boolean, description: a checkpoint that cannot be restored until a standby has repaired it}
         before_release: {type: boolean, description: a checkpoint that the node made when a release replaced its pack}
         disk_bytes: {type: integer, description: "of a checkpoint: the size of the replica's disk, if it is included; size_bytes is 0 without volumes"}
         replaced_by: {type: string, description: "of a checkpoint: the ID of the restore that has replaced its content"}

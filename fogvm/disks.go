@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -49,6 +50,15 @@ func MeasureDisk(dir string) (DiskUsage, error) { return disks.MeasureDisk(dir) 
 // TakeCheckpoint saves the current content of a VM's volumes. The guest keeps running.
 func (m *Manager) TakeCheckpoint(ctx context.Context, id, name, why string) error {
 	return m.disks.TakeCheckpoint(ctx, id, name, why)
+}
+
+// ErrDamaged means that the host's disk has damaged a checkpoint.
+var ErrDamaged = blocks.ErrDamaged
+
+// VerifyCheckpoint reads all that a restore of a checkpoint would. After ErrDamaged, the next checkpoint builds on
+// no damaged block.
+func (m *Manager) VerifyCheckpoint(ctx context.Context, id, name string) error {
+	return m.disks.VerifyCheckpoint(ctx, id, name)
 }
 
 // Checkpoints lists a VM's checkpoints, oldest first.

@@ -236,8 +236,8 @@ func newBackupsVerifyCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "verify INSTANCE[/N]|PLACE [BACKUP...]", Short: "check that scheduled backups can be restored", Args: argsBetween(1, -1, "an INSTANCE or a PLACE"),
 		Long: `Restores all backups, or the named ones, without keeping the result: it downloads and decrypts
-them, rebuilds their disks and packs, and checks every hash. It exits 1 if any is damaged. This
-machine needs room for the download.` + backupsSourceHelp,
+them, rebuilds their disks and packs, and checks every hash. It exits 1 if any is damaged, or
+if a node with a copy may have others. This machine needs room for the download.` + backupsSourceHelp,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withBackups(cmd.Context(), args[0], from, false, func(l *backups.List) error {
 				if len(args) == 1 {
@@ -253,7 +253,10 @@ machine needs room for the download.` + backupsSourceHelp,
 				if err != nil {
 					return err
 				}
-				return backups.RequireIntact(list)
+				if err := backups.RequireIntact(list); err != nil || len(args) > 1 {
+					return err
+				}
+				return l.RequireComplete()
 			})
 		},
 	}

@@ -78,13 +78,13 @@ func readTrailer(f *os.File) (*File, error) {
 		return nil, err
 	}
 	var end [trailerSize]byte
-	if _, err := f.ReadAt(end[:], max(0, info.Size()-trailerSize)); err != nil {
-		return nil, fmt.Errorf("it is cut off: %w", err)
+	if _, err := f.ReadAt(end[:], max(0, info.Size()-trailerSize)); err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
 	}
 	magic, size := string(end[:len(fileMagic)]), int64(binary.BigEndian.Uint64(end[len(fileMagic):]))
 	b := &File{f: f, size: size, hasSums: magic == fileMagic}
 	if !b.hasSums && magic != magicWithoutSums || size <= 0 || size > info.Size() || b.mapStart()+mapSize(size)+trailerSize != info.Size() {
-		return nil, errors.New("it has no map of its blocks")
+		return nil, fmt.Errorf("%w: it has no map of its blocks", ErrDamaged)
 	}
 	b.bitmap = make([]byte, mapSize(size))
 	_, err = f.ReadAt(b.bitmap, b.mapStart())

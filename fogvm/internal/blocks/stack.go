@@ -155,6 +155,8 @@ func Merge(upper, lower string) error {
 type Snapshot struct {
 	all, newer Stack
 	hasEarlier bool
+	// Damage is the last ErrDamaged of ReadBlock.
+	Damage error
 }
 
 // Snapshot returns the content of s, which must not be empty, and takes over its files. The first
@@ -173,7 +175,13 @@ func (s *Snapshot) MayDiffer(i int64) bool { return !s.hasEarlier || s.newer.fil
 func (s *Snapshot) HasBlock(i int64) bool { return s.all.hasBlock(i) }
 
 // ReadBlock fills p, which has Size bytes, with block i.
-func (s *Snapshot) ReadBlock(i int64, p []byte) error { return s.all.readBlock(i, p) }
+func (s *Snapshot) ReadBlock(i int64, p []byte) error {
+	err := s.all.readBlock(i, p)
+	if errors.Is(err, ErrDamaged) {
+		s.Damage = err
+	}
+	return err
+}
 
 // Close closes the files.
 func (s *Snapshot) Close() error { return s.all.Close() }

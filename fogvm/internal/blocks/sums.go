@@ -6,9 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"slices"
 )
 
-// ErrDamaged means that a block is not what was written.
+// ErrDamaged means that a block or a file is not what was written.
 var ErrDamaged = errors.New("the node's disk has damaged the checkpoint")
 
 const sumSize = 4
@@ -50,7 +51,7 @@ func (b *File) readChecked(i int64, p []byte) error {
 	}
 	sum, err := b.storedSum(i)
 	if err == nil && sum != sumOf(p) {
-		err = fmt.Errorf("%w at byte %d; to use a standby's copy of it, run form move; to make an intact new one, first run form restart", ErrDamaged, i*Size)
+		err = fmt.Errorf("%w at byte %d; run the command again", ErrDamaged, i*Size)
 	}
 	return err
 }
@@ -81,6 +82,31 @@ func (s Stack) Verify() error {
 			if err := b.readChecked(i, block); err != nil {
 				return err
 			}
+		}
+	}
+	return nil
+}
+
+// Scan verifies stacks that share files, and reads each file once. It has the damaged blocks by the file's name.
+type Scan map[string][]int64
+
+// Verify is like Stack.Verify.
+func (s Scan) Verify(stack Stack) error {
+	block := make([]byte, Size)
+	for _, b := range stack {
+		damaged, isRead := s[b.f.Name()]
+		for i := int64(0); !isRead && b.hasSums && i < blockCount(b.size); i++ {
+			if !b.Has(i) || b.isZeros(i) {
+				continue
+			}
+			if err := b.readChecked(i, block); errors.Is(err, ErrDamaged) {
+				damaged = append(damaged, i)
+			} else if err != nil {
+				return err
+			}
+		}
+		if s[b.f.Name()] = damaged; slices.ContainsFunc(damaged, func(i int64) bool { return stack.fileWith(i) == b }) {
+			return fmt.Errorf("%w in %s", ErrDamaged, b.f.Name())
 		}
 	}
 	return nil

@@ -98,6 +98,9 @@ func (s *Store) BindCheckpoint(ctx context.Context, id, restore, name string, to
 	if s.IsStandby(id) {
 		return s.awaitBinding(ctx, id, restore)
 	}
+	if err := s.checkOrRepair(ctx, id, name, to.Incarnation+to.Pack != ""); err != nil {
+		return err
+	}
 	c, _, err := findCheckpoint(s.VolumesOf(id), name)
 	if err != nil {
 		return err
@@ -106,9 +109,6 @@ func (s *Store) BindCheckpoint(ctx context.Context, id, restore, name string, to
 	b := binding{Restore: restore, Checkpoint: name, Key: c.key(), Disk: to}
 	if b.isMalformed() {
 		return fmt.Errorf("the restore %.80q and its disk %.80q must be named by DNS labels", restore, to.Incarnation)
-	}
-	if err := s.checkRestorable(s.VolumesOf(id), name, b.withDisk()); err != nil {
-		return err
 	}
 	b.Made = s.Now().Unix()
 	wanted, _ := s.host.DesiredRestore(id)
@@ -167,7 +167,7 @@ func (s *Store) RestoreBound(ctx context.Context, id, restore string) error {
 		return err
 	}
 	if err := s.writeUpload(ctx, id, b); err != nil {
-		return fmt.Errorf("restore checkpoint %s: %w", b.Checkpoint, err)
+		return fmt.Errorf("restore checkpoint %s: %w", b.Checkpoint, s.noteDamage(ctx, id, err))
 	}
 	return s.ApplyRestore(ctx, id, restore)
 }

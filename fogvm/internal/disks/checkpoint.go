@@ -50,6 +50,7 @@ type Checkpoint struct {
 	Bytes     uint64 `json:"-"` // the size of the volumes' disk; 0: it has no volumes
 	DiskBytes uint64 `json:"-"` // the size of the VM's disk, which fits only Pack; 0: not included
 	Used      uint64 `json:"-"` // bytes allocated on the host
+	Damaged   bool   `json:"-"` // a part of it cannot be restored
 }
 
 var (
@@ -153,7 +154,7 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 		return false, fmt.Errorf("copy the volumes: %w", err)
 	}
 	durable.CrashPoint("volumes copied")
-	if chain := job.parts[0].chain; len(chain) > 0 && chain[0].canStandInFor(next.Checkpoint) {
+	if chain := job.parts[0].chain; len(chain) > 0 && !chain[0].Damaged && chain[0].canStandInFor(next.Checkpoint) {
 		_, changed, err := blocks.Stat(filepath.Join(part, changesFile))
 		if err != nil {
 			return false, err
@@ -193,6 +194,14 @@ func (s *Store) Checkpoints(id string) ([]Checkpoint, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	if slices.ContainsFunc(have, savedCheckpoint.isUnrecorded) {
+		if unlock, ok := s.TryLock(id); ok { // the record makes the mirror repair it
+			_, err := openToChange(s.VolumesOf(id))
+			if unlock(); err != nil {
+				s.log.Warn("checkpoints", "instance", id, "err", err)
+			}
+		}
 	}
 	var out []Checkpoint
 	for _, c := range have {

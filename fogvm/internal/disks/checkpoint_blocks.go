@@ -1,6 +1,7 @@
 package disks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,13 +17,15 @@ type OpenCheckpoint struct {
 	Disk, Volumes *blocks.Snapshot // nil: the checkpoint lacks that part
 	// Birth changes when the VM's volumes begin empty. It follows them to other nodes.
 	Birth string
+
+	noteDamage func(error) error
 }
 
 // Close closes the checkpoint's files.
 func (c OpenCheckpoint) Close() (err error) {
 	for _, s := range []*blocks.Snapshot{c.Disk, c.Volumes} {
 		if s != nil {
-			err = errors.Join(err, s.Close())
+			err = errors.Join(err, s.Close(), c.noteDamage(s.Damage))
 		}
 	}
 	return err
@@ -37,9 +40,10 @@ func (s *Store) OpenCheckpoint(ctx context.Context, id, name, since string) (ope
 	}
 	defer unlock()
 	c, all, err := findCheckpoint(s.VolumesOf(id), name)
-	if err != nil {
+	if err = cmp.Or(err, c.refuseDamaged(true)); err != nil {
 		return open, err
 	}
+	open.noteDamage = func(err error) error { return s.noteDamage(ctx, id, err) }
 	if !c.isChained() {
 		return open, fmt.Errorf("checkpoint %s has whole disks, and no map of their blocks", name)
 	}

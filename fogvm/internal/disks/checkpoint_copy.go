@@ -34,7 +34,7 @@ func (j *copyJob) planCopy(p part, disk string, have []savedCheckpoint) error {
 	}
 	chain := chainOf(have, p, uint64(info.Size()))
 	var newest checkpointNote
-	if len(chain) > 0 {
+	if len(chain) > 0 && !chain[0].Damaged { // only a whole copy has the blocks that replace the damaged ones
 		newest = chain[0].checkpointNote
 	}
 	if p == diskPart {

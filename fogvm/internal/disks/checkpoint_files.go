@@ -1,6 +1,7 @@
 package disks
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -62,17 +63,27 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 				return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err)
 			}
 		}
-		if c.checkpointNote, err = readCheckpointNote(c.dir); err != nil && c.isChained() {
+		c.checkpointNote, err = readCheckpointNote(c.dir)
+		isNoteLost := isStructural(err) || errors.Is(err, fs.ErrNotExist) && exists(c.dir)
+		if isNoteLost {
+			c.checkpointNote = checkpointNote{}
+		} else if err != nil && c.isChained() {
 			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err) // the chain needs its Seq
+		}
+		areFilesLost := c.Seq > 0 && !c.Dropped && !slices.ContainsFunc(c.parts[:], func(p savedPart) bool { return p.bytes > 0 || p.isDamaged })
+		for p, saved := range c.parts {
+			if areFilesLost || isNoteLost && len(saved.files) > 0 {
+				c.parts[p].lose()
+			}
 		}
 		c.Name = e.Name()
 		volumes, disk := c.parts[volumesPart], c.parts[diskPart]
 		c.Bytes, c.DiskBytes, c.Used = volumes.bytes, disk.bytes, volumes.used+disk.used
-		if c.Bytes+c.DiskBytes > 0 { // otherwise it is incomplete
+		if c.Bytes+c.DiskBytes > 0 || volumes.isDamaged || disk.isDamaged { // otherwise it is incomplete
 			out = append(out, c)
 		}
 	}
-	slices.SortStableFunc(out, func(a, b savedCheckpoint) int { return b.Seq - a.Seq })
+	loseDependents(out)
 	return out, nil
 }
 
@@ -86,14 +97,16 @@ func readCheckpointNote(dir string) (note checkpointNote, err error) {
 }
 
 // changesIn lists a part's changes files in a checkpoint's folder, newest first.
-func changesIn(dir string, p part) ([]string, error) {
+func changesIn(dir string, p part) ([]string, error) { return filesIn(dir, changesFiles[p]) }
+
+func filesIn(dir, name string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return nil, err
 	}
 	var found []string
 	for _, e := range entries {
-		if e.Name() == changesFiles[p] || strings.HasPrefix(e.Name(), changesFiles[p]+".") {
+		if e.Name() == name || strings.HasPrefix(e.Name(), name+".") {
 			found = append(found, filepath.Join(dir, e.Name()))
 		}
 	}
@@ -125,7 +138,7 @@ func findCheckpoint(volumes, name string) (c savedCheckpoint, all []savedCheckpo
 // WriteCheckpoint writes the volumes' disk of a checkpoint in the folder volumes to the file to.
 func WriteCheckpoint(to, volumes, name string) error {
 	c, all, err := findCheckpoint(volumes, name)
-	if err != nil {
+	if err = cmp.Or(err, c.refuseDamaged(false)); err != nil {
 		return err
 	}
 	return c.writePart(to, all, volumesPart)
@@ -133,7 +146,9 @@ func WriteCheckpoint(to, volumes, name string) error {
 
 // partsToUse returns the volumes, if c has any, and with withDisk its disk. It never returns none.
 func (c savedCheckpoint) partsToUse(withDisk bool) (parts []part, err error) {
-	switch {
+	switch err := c.refuseDamaged(withDisk); {
+	case err != nil:
+		return nil, err
 	case withDisk && c.DiskBytes == 0:
 		return nil, fmt.Errorf("checkpoint %s does not include the disk", c.Name)
 	case withDisk:
@@ -157,7 +172,7 @@ func (c savedCheckpoint) writePart(to string, all []savedCheckpoint, p part) err
 	}
 	out, err := os.OpenFile(to, os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err == nil {
-		err = stack.Write(out)
+		err = cmp.Or(stack.Verify(), stack.Write(out)) // a standby has not checked it before it takes over
 		err = errors.Join(err, durable.SyncFile(out), out.Close())
 	}
 	return errors.Join(err, stack.Close())
@@ -165,6 +180,9 @@ func (c savedCheckpoint) writePart(to string, all []savedCheckpoint, p part) err
 
 // dropCheckpoint needs the replica's lock.
 func (s *Store) dropCheckpoint(volumes, name string) error {
+	if _, err := openToChange(volumes); err != nil { // without it, others would seem to build on nothing
+		return err
+	}
 	c, _, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return err
@@ -187,13 +205,13 @@ func (s *Store) dropCheckpoint(volumes, name string) error {
 // compactCheckpoints deletes dropped checkpoints and passes their files to the next newer ones. The
 // content of all other checkpoints is intact after every step.
 func (s *Store) compactCheckpoints(volumes string) error {
-	all, err := openCheckpoints(volumes)
+	all, err := openToChange(volumes)
 	if err != nil {
 		return err
 	}
 	var newer []savedCheckpoint // those that stay
 	for _, c := range all {
-		if !c.isChained() {
+		if !c.isChained() && !c.Dropped {
 			continue
 		}
 		for p := range partCount {
@@ -230,7 +248,7 @@ func removeEmptyCheckpoints(volumes string) error {
 		for p := range partCount {
 			files, err := changesIn(dir, p)
 			errs = append(errs, err)
-			empty = empty && err == nil && len(files) == 0 && !exists(filepath.Join(dir, wholeFiles[p]))
+			empty = empty && err == nil && len(files) == 0 && !exists(filepath.Join(dir, wholeFiles[p])) && !exists(filepath.Join(dir, damageFiles[p]))
 		}
 		if empty {
 			errs = append(errs, os.RemoveAll(dir))

@@ -51,7 +51,7 @@ func (s *Store) RequestRestore(id, name string) error {
 func (s *Store) RequestRestoreWithDisk(id, name string, to DiskTarget) error {
 	dir := s.VolumesOf(id)
 	if name != "" {
-		if err := s.checkRestorable(dir, name, to != DiskTarget{}); err != nil {
+		if err := s.noteDamage(context.Background(), id, s.checkRestorable(dir, name, to != DiskTarget{})); err != nil {
 			return err
 		}
 	}

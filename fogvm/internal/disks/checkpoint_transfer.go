@@ -28,7 +28,7 @@ func (s *Store) SendCheckpointWithDisk(ctx context.Context, id, name string, w i
 
 func (s *Store) send(ctx context.Context, id, name string, withDisk bool, w io.Writer, sizes func(disk, volumes int64) error) (err error) {
 	var open openSources
-	defer func() { err = errors.Join(err, open.close()) }()
+	defer func() { err = s.noteDamage(ctx, id, errors.Join(err, open.close())) }()
 	from, err := s.openCheckpoint(ctx, id, name, withDisk, &open)
 	var size [partCount]int64
 	for p, source := range from {

@@ -72,6 +72,11 @@ func (s *Store) CheckpointsStamp(id string) (string, error) {
 			// It is called often, so it reads only the notes. One that is missing counts as a change too.
 			note, err := readCheckpointNote(filepath.Join(root, e.Name()))
 			fmt.Fprintln(sum, e.Name(), note.Made.UnixNano(), note.Dropped, err == nil)
+			for _, name := range damageFiles {
+				if exists(filepath.Join(root, e.Name(), name)) {
+					fmt.Fprintln(sum, name)
+				}
+			}
 		}
 	}
 	bindings, bindingsErr := s.readBindings(id)
@@ -88,7 +93,7 @@ func (s *Store) SendCheckpoints(ctx context.Context, id string, conn io.ReadWrit
 	if speed > 0 {
 		m.limiter = rate.NewLimiter(rate.Limit(speed), mirrorChunk)
 	}
-	defer func() { err = m.finish(err) }()
+	defer func() { err = s.noteDamage(ctx, id, m.finish(err)) }()
 	own, err := m.takeInventory(nil)
 	if err == nil {
 		own.Bindings, err = s.readBindings(id)
@@ -115,7 +120,7 @@ func (s *Store) SendCheckpoints(ctx context.Context, id string, conn io.ReadWrit
 // ReceiveCheckpoints is the standby's part of the mirror. The caller closes conn when ctx ends.
 func (s *Store) ReceiveCheckpoints(ctx context.Context, id string, conn io.ReadWriter) (err error) {
 	m := mirror{s, id, &mirrorConn{ctx: ctx, conn: conn}}
-	defer func() { err = m.finish(err) }()
+	defer func() { err = s.noteDamage(ctx, id, m.finish(err)) }()
 	theirs, err := m.receiveInventory()
 	if err != nil {
 		return err
@@ -163,7 +168,7 @@ func (m mirror) withCheckpoints(do func(all []savedCheckpoint) error) error {
 		return err
 	}
 	defer unlock()
-	all, err := openCheckpoints(m.volumes())
+	all, err := openToChange(m.volumes())
 	if err != nil {
 		return err
 	}
@@ -186,8 +191,11 @@ func (m mirror) takeInventory(deleted []string) (v inventory, err error) {
 	err = m.withCheckpoints(func(all []savedCheckpoint) error {
 		var present []string
 		for _, c := range slices.Backward(all) {
-			if !c.Dropped {
-				v.Have[c.Name], present = c.key(), append(present, c.key())
+			if c.Dropped || c.Damaged && c.Made.IsZero() {
+				continue
+			}
+			if present = append(present, c.key()); !c.Damaged { // the other node then sends its own
+				v.Have[c.Name] = c.key()
 			}
 		}
 		var known []string
@@ -242,7 +250,7 @@ func (m mirror) makeRoot() error {
 func (m mirror) freeNames(holder inventory) error {
 	return m.withCheckpoints(func(all []savedCheckpoint) error {
 		for _, c := range all {
-			if _, taken := holder.Have[c.Name]; !taken || c.Dropped || holder.has(c.Checkpoint) {
+			if _, taken := holder.Have[c.Name]; !taken || c.Dropped || holder.has(c.Checkpoint) || c.Damaged && c.Made.IsZero() {
 				continue
 			}
 			renamed := c.Checkpoint

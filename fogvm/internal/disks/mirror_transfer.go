@@ -77,7 +77,7 @@ func (m mirror) sendMissing(theirs inventory) error {
 		return err
 	}
 	for _, c := range list {
-		if _, taken := theirs.Have[c.Name]; taken {
+		if _, taken := theirs.Have[c.Name]; taken || c.Damaged {
 			continue // if by another checkpoint, the next exchange frees the name
 		}
 		if err := m.sendOne(c, theirs); err != nil {
@@ -135,12 +135,12 @@ func (m mirror) sendOne(c Checkpoint, theirs inventory) (err error) {
 }
 
 func checkpointWithKey(all []savedCheckpoint, key string) (savedCheckpoint, bool) {
-	return lists.Find(all, func(c savedCheckpoint) bool { return !c.Dropped && c.key() == key })
+	return lists.Find(all, func(c savedCheckpoint) bool { return !c.Dropped && !c.Damaged && c.key() == key })
 }
 
 // nearestShared returns the checkpoint of the other node that is closest to c in the chain of a part.
 func nearestShared(c savedCheckpoint, all []savedCheckpoint, p part, theirs inventory) (savedCheckpoint, bool) {
-	shared := slices.DeleteFunc(chainOf(all, p, c.parts[p].bytes), func(o savedCheckpoint) bool { return o.Dropped || !theirs.has(o.Checkpoint) })
+	shared := slices.DeleteFunc(chainOf(all, p, c.parts[p].bytes), func(o savedCheckpoint) bool { return o.Dropped || o.Damaged || !theirs.has(o.Checkpoint) })
 	if len(shared) == 0 || c.parts[p].whole != "" {
 		return savedCheckpoint{}, false
 	}
@@ -230,6 +230,9 @@ func (m mirror) receiveOne(o offer) (err error) {
 			if t.Size > 0 && !t.Raw && topOfChain(all, part(p), o.Sizes[p]) != tops[p] {
 				return errors.New("the checkpoints changed during the transfer, which will be repeated")
 			}
+		}
+		if err := m.makeWayForRepair(o.Checkpoint, all); err != nil {
+			return err
 		}
 		return m.install(dir, o.Checkpoint, all)
 	})

@@ -57,19 +57,35 @@ type savedPart struct {
 	whole string   // or else a raw disk
 	bytes uint64   // the size of the disk
 	used  uint64   // bytes allocated on the host
+
+	isDamaged    bool     // see checkpoint_damage.go
+	isUnrecorded bool     // it is lost, and openToChange has yet to record that
+	lost         []string // the changes files that it then takes out of the chain
 }
 
 func readPart(dir string, p part) (saved savedPart, err error) {
 	if saved.files, err = changesIn(dir, p); err != nil {
 		return saved, err
 	}
-	of := saved.files
-	if len(of) > 0 {
-		size, _, err := blocks.Stat(of[0])
-		if err != nil {
+	if saved.isDamaged, saved.bytes, err = readDamage(dir, p); err != nil {
+		return saved, err
+	}
+	of, err := filesIn(dir, lostPrefix+changesFiles[p])
+	if err != nil {
+		return saved, err
+	}
+	if len(saved.files) > 0 {
+		isInterrupted := len(of) > 0
+		of = append(of, saved.files...)
+		stack, err := blocks.OpenStack(saved.files)
+		if err == nil {
+			saved.bytes, err = uint64(blocks.DiskSize(stack)), stack.Close()
+		}
+		if isStructural(err) || isInterrupted {
+			saved.lose()
+		} else if err != nil {
 			return saved, err
 		}
-		saved.bytes = uint64(size)
 	} else if info, err := os.Stat(filepath.Join(dir, wholeFiles[p])); err == nil {
 		saved.whole, saved.bytes = filepath.Join(dir, wholeFiles[p]), uint64(info.Size())
 		of = []string{saved.whole}

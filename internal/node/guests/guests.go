@@ -90,7 +90,7 @@ func (g Service) Disks(instance string) []api.Disk {
 		for _, c := range list {
 			out = append(out, api.Disk{
 				Slot: slot, Name: c.Name, State: api.DiskCheckpoint, Bytes: c.Bytes, DiskBytes: c.DiskBytes, Used: c.Used, HasData: true, Since: new(c.Made.UTC()), Reason: c.Why, Pack: c.Pack,
-				BeforeRelease: c.Auto == fogvm.AutoRelease, ReplacedBy: c.ReplacedBy,
+				BeforeRelease: c.Auto == fogvm.AutoRelease, ReplacedBy: c.ReplacedBy, Damaged: c.Damaged,
 			})
 		}
 	}
@@ -112,16 +112,32 @@ func SlotOf(vm, instance string) (slot int, ok bool) {
 	return slot, ok && err == nil
 }
 
+// takeIntact makes a checkpoint that would restore. One of changes builds on older blocks, which may be damaged.
+func (g Service) takeIntact(ctx context.Context, vm string, r api.CheckpointRequest) (err error) {
+	take := g.vms.TakeCheckpoint
+	if r.WithDisk {
+		take = g.vms.TakeCheckpointWithDisk
+	}
+	for range 2 {
+		if err := take(ctx, vm, r.Name, r.Why); err != nil {
+			return err
+		}
+		if err = g.vms.VerifyCheckpoint(ctx, vm, r.Name); !errors.Is(err, fogvm.ErrDamaged) {
+			return err
+		}
+		if dropErr := g.vms.DropCheckpoint(vm, r.Name); dropErr != nil {
+			return errors.Join(err, dropErr)
+		}
+	}
+	return err
+}
+
 // Checkpoint applies r to the volumes of a replica on this node.
 func (g Service) Checkpoint(ctx context.Context, owner stmt.Key, instance string, r api.CheckpointRequest) error {
 	vm, err := plan.VMID(instance, r.Slot), error(nil)
 	switch r.Verb {
 	case api.CheckpointTake:
-		take := g.vms.TakeCheckpoint
-		if r.WithDisk {
-			take = g.vms.TakeCheckpointWithDisk
-		}
-		err = take(ctx, vm, r.Name, r.Why)
+		err = g.takeIntact(ctx, vm, r)
 	case api.CheckpointReturn:
 		err = g.vms.RequestRestoreWithDisk(vm, r.Name, diskTarget(r.Disk))
 	case api.CheckpointBind:

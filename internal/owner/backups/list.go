@@ -226,6 +226,15 @@ func (l *List) Newest(id string) (newest Listed, err error) {
 	return newest, nil
 }
 
+// RequireComplete fails if the list may lack the newest backups.
+func (l *List) RequireComplete() error {
+	if len(l.silent) == 0 {
+		return nil
+	}
+	return usererr.Errorf(api.ExitFailed, "%s may have newer backups, and its folder cannot be read", strings.Join(l.silent, " or ")).
+		Hint("try again later, or name the backups to check")
+}
+
 // FindNewest returns the newest of one replica's backups. Within a series, the order of the list counts.
 func FindNewest(list []Listed) (newest Listed) {
 	for _, b := range list {

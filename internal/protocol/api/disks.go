@@ -35,6 +35,8 @@ type Disk struct {
 	Pack string `json:"pack"`
 	// BeforeRelease is true for a checkpoint that the node made when a release replaced Pack.
 	BeforeRelease bool `json:"before_release,omitempty"`
+	// Damaged is true for a checkpoint that cannot be restored until a standby has repaired it.
+	Damaged bool `json:"damaged,omitempty"`
 	// Undone is true for the set-aside disk of a release that failed, and that the node has undone.
 	Undone bool `json:"undone,omitempty"`
 	// DiskBytes is the size of the replica's disk in a checkpoint, or 0 if the checkpoint has only
