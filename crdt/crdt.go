@@ -314,3 +314,6 @@ func EncodeSpec(s Spec) ([]byte, error) { return state.EncodeSpec(s) }
 
 // DecodeSpec is [state.DecodeSpec].
 func DecodeSpec(raw []byte) (Spec, error) { return state.DecodeSpec(raw) }
+
+// CheckCopiesFit refuses the removal of a node by its operator, if one revocation cannot list the node's last copies.
+func CheckCopiesFit(all []stmt.NodeCopies) error { return state.CheckCopiesFit(all) }

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -77,8 +78,8 @@ func (v *View) hasTrusted(spec *Spec, node stmt.Key) bool {
 	})
 }
 
-// CopiesRemovedWith returns the list for the revocation of a node or an invite. It has room for 300
-// replicas of one node. It omits those of which a remaining host has a whole copy: the list is permanent,
+// CopiesRemovedWith returns the list for the revocation of a node or an invite. See SplitCopies.
+// It omits those of which a remaining host has a whole copy: the list is permanent,
 // and would hold back a slot that the owner removes and adds again.
 func (s Local) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
 	isRemoved := func(node stmt.Key) bool {
@@ -118,7 +119,11 @@ func (s Local) CopiesRemovedWith(key stmt.Key) []stmt.NodeCopies {
 	slices.SortFunc(found, func(a, b removedCopy) int {
 		return cmp.Or(bytes.Compare(a.tag[:], b.tag[:]), a.node.Compare(b.node))
 	})
-	return packCopies(slices.Compact(found))
+	var all []stmt.NodeCopies
+	for _, c := range slices.Compact(found) {
+		all = addCopy(all, c)
+	}
+	return all
 }
 
 type removedCopy struct {
@@ -134,21 +139,35 @@ func showsData(c Claim) bool {
 	return c.Phase == ClaimRunning || c.Phase == ClaimUnhealthy || c.Phase == ClaimStopped || c.Phase == ClaimLaunching
 }
 
-// packCopies groups the first copies by node, as far as they fit into a revocation.
-func packCopies(copies []removedCopy) (out []stmt.NodeCopies) {
-	size := 0
-	for _, c := range copies {
-		at := slices.IndexFunc(out, func(had stmt.NodeCopies) bool { return had.Node == c.node })
-		if size += len(c.tag); at < 0 {
-			size += nodeCopiesBytes
-		}
-		if size > maxCopiesBytes {
-			break
-		}
-		if at < 0 {
-			at, out = len(out), append(out, stmt.NodeCopies{Node: c.node})
-		}
-		out[at].Slots = append(out[at].Slots, c.tag[:]...)
+func addCopy(list []stmt.NodeCopies, c removedCopy) []stmt.NodeCopies {
+	at := slices.IndexFunc(list, func(had stmt.NodeCopies) bool { return had.Node == c.node })
+	if at < 0 {
+		at, list = len(list), append(list, stmt.NodeCopies{Node: c.node})
 	}
-	return out
+	list[at].Slots = append(list[at].Slots, c.tag[:]...)
+	return list
+}
+
+// SplitCopies divides a result of CopiesRemovedWith into lists that each fit into a revocation: 300 replicas of one node.
+// It returns at least one.
+func SplitCopies(all []stmt.NodeCopies) [][]stmt.NodeCopies {
+	lists, size := make([][]stmt.NodeCopies, 1), 0
+	for _, had := range all {
+		size += nodeCopiesBytes
+		for rest := had.Slots; len(rest) >= len(slotTag{}); rest = rest[len(slotTag{}):] {
+			if size += len(slotTag{}); size > maxCopiesBytes {
+				lists, size = append(lists, nil), nodeCopiesBytes+len(slotTag{})
+			}
+			lists[len(lists)-1] = addCopy(lists[len(lists)-1], removedCopy{had.Node, slotTag(rest)})
+		}
+	}
+	return lists
+}
+
+// CheckCopiesFit refuses a node's removal by its operator, who can sign only one list of SplitCopies.
+func CheckCopiesFit(all []stmt.NodeCopies) error {
+	if len(SplitCopies(all)) > 1 {
+		return errors.New("the node has the last copies of more than 300 replicas, and only the root key can record so many")
+	}
+	return nil
 }

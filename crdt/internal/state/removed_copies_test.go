@@ -59,9 +59,10 @@ func TestTheLargestRevocationFitsIntoAStatement(t *testing.T) {
 	for len(operators) < stmt.MaxOperators {
 		operators = append(operators, stmt.Key{byte(len(operators))})
 	}
-	had := packCopies(slices.Repeat([]removedCopy{{node: node}}, 1000))
-	if got := len(had[0].Slots) / len(slotTag{}); got != 300 {
-		t.Errorf("the list has %d replicas", got)
+	lists := SplitCopies([]stmt.NodeCopies{{Node: node, Slots: make([]byte, 901*len(slotTag{}))}})
+	had := lists[0]
+	if first, last := len(had[0].Slots)/len(slotTag{}), len(lists[len(lists)-1][0].Slots)/len(slotTag{}); len(lists) != 4 || first != 300 || last != 1 {
+		t.Errorf("of %d lists, the first has %d replicas, and the last %d", len(lists), first, last)
 	}
 	bases := slices.Repeat([]stmt.BaseBody{{Name: long, CID: long}}, stmt.MaxBases)
 	body := stmt.MemberBody{Key: node, Role: stmt.RoleNode, Revoked: true}.WithBases(bases).WithCopies(had)

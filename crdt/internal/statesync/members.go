@@ -3,6 +3,7 @@ package statesync
 import (
 	"context"
 	"crypto/ed25519"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"maps"
@@ -27,6 +28,20 @@ func (r *Replica) signMember(ctx context.Context, m stmt.MemberBody, epoch, seq 
 	return err
 }
 
+// signRemoval signs a revocation with the copies that go with it. Those that do not fit come first, in revocations
+// of invites that never existed. Nodes of every version read the lists of all the root's revocations.
+func (r *Replica) signRemoval(ctx context.Context, m stmt.MemberBody, had []stmt.NodeCopies) error {
+	lists := state.SplitCopies(had)
+	for _, list := range lists[1:] {
+		seed := sha256.Sum256(fmt.Append(nil, "formation/removed-copies", list))
+		rest := stmt.MemberBody{Key: stmt.KeyOf(ed25519.NewKeyFromSeed(seed[:])), Revoked: true, OfInvite: true}
+		if err := r.signMember(ctx, rest.WithCopies(list), 0, 0); err != nil && !errors.Is(err, state.ErrStale) {
+			return err
+		}
+	}
+	return r.signMember(ctx, m.WithCopies(lists[0]), 0, 0)
+}
+
 // AdmitMember admits key to role, unless it has the role. This node must have the root key.
 func (r *Replica) AdmitMember(ctx context.Context, key stmt.Key, role stmt.Role) error {
 	v := r.View()
@@ -38,12 +53,12 @@ func (r *Replica) AdmitMember(ctx context.Context, key stmt.Key, role stmt.Role)
 
 // RevokeMember revokes key permanently. This node must have the root key.
 func (r *Replica) RevokeMember(ctx context.Context, key stmt.Key) error {
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Revoked: true}.WithCopies(r.CopiesRemovedWith(key)), 0, 0)
+	return r.signRemoval(ctx, stmt.MemberBody{Key: key, Revoked: true}, r.CopiesRemovedWith(key))
 }
 
 // RevokeNode permanently revokes only the node role of key. This node must have the root key.
 func (r *Replica) RevokeNode(ctx context.Context, key stmt.Key) error {
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithCopies(r.CopiesRemovedWith(key)), 0, 0)
+	return r.ForgetNode(ctx, key, nil)
 }
 
 // NameOperator sets a node's operator; zero means none. The latest statement wins. This node must
@@ -80,7 +95,7 @@ const publicEpoch = 1 << 32
 
 // ForgetNode is like RevokeNode, but the node's base names in bases still count afterwards.
 func (r *Replica) ForgetNode(ctx context.Context, key stmt.Key, bases []stmt.BaseBody) error {
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases).WithCopies(r.CopiesRemovedWith(key)), 0, 0)
+	return r.signRemoval(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), r.CopiesRemovedWith(key))
 }
 
 // AdmitOwner admits key as an owner with quota q, and also as an operator if role is RoleOperator.
@@ -215,7 +230,7 @@ func (r *Replica) RevokeInvite(ctx context.Context, invite stmt.Key) error {
 	if _, err := r.Submit(ctx, raws...); err != nil {
 		return err
 	}
-	return r.signMember(ctx, stmt.MemberBody{Key: invite, Revoked: true, OfInvite: true}.WithCopies(had), 0, 0)
+	return r.signRemoval(ctx, stmt.MemberBody{Key: invite, Revoked: true, OfInvite: true}, had)
 }
 
 // CopiesRemovedWith is [state.Local.CopiesRemovedWith], unless the configuration replaces it.

@@ -35,7 +35,11 @@ func (s *Own) Leave(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	body := stmt.MemberBody{Key: self, Role: stmt.RoleNode, Revoked: true}.WithBases(s.cfg.State.View().BasesOf(self)).WithCopies(s.cfg.State.CopiesRemovedWith(self))
+	had := s.cfg.State.CopiesRemovedWith(self)
+	if err := crdt.CheckCopiesFit(had); err != nil {
+		return api.Problemf(api.ExitNotAllowed, "%v", err).WithHint("first run form node drain, or run form node forget on a node that has the root key")
+	}
+	body := stmt.MemberBody{Key: self, Role: stmt.RoleNode, Revoked: true}.WithBases(s.cfg.State.View().BasesOf(self)).WithCopies(had)
 	raw, err := stmt.SignMember(s.cfg.Identity.Key, s.cfg.Identity.Network(), body, via, 0, 0)
 	if err != nil {
 		return err

@@ -114,6 +114,9 @@ func forgetAsOperator(ctx context.Context, c *client.Client, n api.Node, bases [
 	if err != nil && client.Code(err) != codes.NoEndpoint { // an older node knows no copies
 		return api.Forgotten{}, err
 	}
+	if err := crdt.CheckCopiesFit(has.Copies); err != nil {
+		return api.Forgotten{}, usererr.Errorf(api.ExitNotAllowed, "%w; nothing was changed", err).Hint("run this command on a node that has the root key")
+	}
 	body := stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases).WithCopies(has.Copies)
 	raw, err := stmt.SignMember(key, network, body, n.OperatorsStatement, 0, 0)
 	if err != nil {
