@@ -27,7 +27,7 @@ func (r *Runner) Report(_ context.Context, instance string) (api.JobReport, erro
 		status := r.describeJob(i, job.Name)
 		status.Job = job
 		out.Jobs = append(out.Jobs, status)
-		for _, run := range r.readLedger(instance, job.Name).Runs {
+		for _, run := range i.withLostRuns(r.readLedger(instance, job.Name)).Runs {
 			if run.State != ledger.Withdrawn {
 				out.Runs = append(out.Runs, describeRun(job.Name, run))
 			}
@@ -40,7 +40,7 @@ func (r *Runner) Report(_ context.Context, instance string) (api.JobReport, erro
 // describeJob fills all of a status but its Job.
 func (r *Runner) describeJob(i Instance, name string) (s api.JobStatus) {
 	w := r.findWorker(i.Spec.ID, name)
-	l := w.ledger()
+	l := i.withLostRuns(w.ledger())
 	if last, ok := l.LastEnded(); ok {
 		if s.Problem = describeFailure(last); s.Problem == "" && last.Missed > 0 {
 			s.Problem = "has missed " + phrase.Count(last.Missed, "run") + " before its last one"

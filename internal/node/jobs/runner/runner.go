@@ -168,6 +168,7 @@ type Instance struct {
 	Slots  []int        // whose VMs run on this node
 
 	previous map[string]crdt.Job
+	dead     []stmt.Key // have a claim
 }
 
 // HasJobs reports whether an instance, or the release that it may return to, has jobs that nodes run.
@@ -182,6 +183,8 @@ func Describe(w plan.World, s crdt.Spec, slots []int) Instance {
 	for _, c := range w.Claims[s.ID] {
 		if _, dead := w.Dead[c.Node]; !dead {
 			i.Claims = append(i.Claims, c)
+		} else {
+			i.dead = append(i.dead, c.Node)
 		}
 	}
 	if before, has := s.Previous(); has {
@@ -191,6 +194,17 @@ func Describe(w plan.World, s crdt.Spec, slots []int) Instance {
 		}
 	}
 	return i
+}
+
+// withLostRuns shows the runs of dead nodes as lost. Only a leader records that, and a replica may wait for its node.
+func (i Instance) withLostRuns(l ledger.Ledger) ledger.Ledger {
+	for _, r := range l.Runs {
+		if r.State == ledger.Running && slices.Contains(i.dead, r.Node) {
+			r.State, r.Reason, r.Rev = ledger.Lost, "its node does not answer", r.Rev+1
+			l = l.With(r)
+		}
+	}
+	return l
 }
 
 // limitJobs bounds the work that a spec can cause. It allows more than form does, because two devices may add jobs at once.
