@@ -82,6 +82,8 @@ const (
 	timerUncopied  = "uncopied"  // since when checkpoints fail to reach that target
 	timerGaveUp    = "gave-up"   // when a move to that node failed
 
+	timerScaledAway = "scaled-away" // since when the spec lacks the slot
+
 	timerSwitching  = "switching"   // since when the VM is paused for the target of a live move
 	timerLiveFailed = "live-failed" // when the first live move failed
 )
@@ -204,8 +206,10 @@ func (p *planner) rolesIn(s *crdt.Spec, own []crdt.Claim) []*slotRole {
 // slots. kept is true if this node runs one of the copied slots, or tries to take one over.
 func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others []crdt.Claim, kept bool) {
 	for _, r := range roles {
-		// A slot that is scaled away keeps its parts, so that it returns with its data.
-		if r.Slot.Slot >= r.spec.Replicas || !r.data.exists() {
+		if !r.data.exists() {
+			continue
+		} else if r.Slot.Slot >= r.spec.Replicas {
+			p.planScaledAway(r)
 			continue
 		}
 		own = slices.DeleteFunc(own, func(c crdt.Claim) bool { return c.Slot == r.Slot.Slot })
@@ -230,6 +234,17 @@ func (p *planner) planCopiedSlots(roles []*slotRole, own []crdt.Claim) (others [
 		}
 	}
 	return own, kept
+}
+
+// scaledAwayRetention is how long a slot that is scaled away keeps its standbys.
+const scaledAwayRetention = 7 * 24 * time.Hour
+
+// planScaledAway lets a slot's holder end the copying in time, as if the owner had turned copies off. The holder keeps
+// the data, and without a holder every copy stays. So the slot returns with its data.
+func (p *planner) planScaledAway(r *slotRole) {
+	if r.isMember() && r.data.holder == p.Self && r.status.Whole && p.hasLasted(CopyTimer{Slot: r.Slot, Kind: timerScaledAway}, scaledAwayRetention) {
+		r.want.Off, r.want.Mode, r.want.Hold, r.want.Voters = true, "", true, []stmt.Key{p.Self}
+	}
 }
 
 func (r *slotRole) hasOtherCopy(self stmt.Key) bool {
