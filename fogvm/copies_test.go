@@ -194,6 +194,9 @@ func TestReleaseAndRollbackReachTheStandby(t *testing.T) {
 	a.leave()
 
 	b.hold(2)
+	b.sync(t, second) // a rollback that the holder has not carried out
+	b.await(t, b.r, vm.ID, "refused", failedWith("only its former node has disk 2"))
+	second.Incarnation = "3"
 	b.run(second) // a release that comes with the takeover
 	b.expect("\x00", "v2")
 	b.run(vm)

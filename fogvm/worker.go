@@ -440,6 +440,10 @@ func (w *worker) makeWayForRelease(ctx context.Context, want VM) error {
 		if err := w.borrowDisks(ctx, want); err != nil {
 			return err
 		}
+		if err := w.m.disks.CheckDiskIsHere(w.id, want.Incarnation); err != nil {
+			w.resetStatus(want, Failed, codes.AwaitsData, err.Error())
+			return err
+		}
 	}
 	if w.have.VM.VolumeBytes > 0 && w.have.VM.Pack != want.Pack {
 		w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout)
@@ -465,7 +469,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 			return fmt.Errorf("start VM: %w", err)
 		}
 	}
-	if err := os.MkdirAll(w.dir, 0o700); err != nil {
+	if err := errors.Join(os.MkdirAll(w.dir, 0o700), w.m.disks.ForgetDisksElsewhere(w.id)); err != nil {
 		return fmt.Errorf("start VM: %w", err)
 	}
 	if diskHasData(w.dir) {

@@ -168,7 +168,7 @@ func (s *Store) VerifyCheckpoint(ctx context.Context, id, name string) (err erro
 	if err != nil {
 		return err
 	}
-	from, err := s.openCheckpoint(ctx, id, name, c.DiskBytes > 0, &open)
+	from, err := s.openCheckpoint(ctx, id, name, c.DiskBytes > 0 || c.parts[diskPart].isDamaged, &open)
 	for _, source := range from {
 		if stack, hasSums := source.(blocks.Stack); hasSums && err == nil {
 			err = stack.Verify()

@@ -35,6 +35,9 @@ type label struct {
 	// SwitchedOff keeps a VM off on its next node, if its guest has powered it off.
 	SwitchedOff ending `json:"switched_off,omitzero"`
 
+	// Aside names the disks that the VM's holder has set aside, and that no other node has.
+	Aside []string `json:"aside,omitempty"`
+
 	VolumesExist bool   `json:"volumes_exist,omitempty"`
 	HasVolumes   bool   `json:"has_volumes,omitempty"`
 	Restored     string `json:"restored,omitempty"`
@@ -64,6 +67,10 @@ func LabelOf(run string) ([]byte, error) {
 		// The state is not synced. If a power cut has damaged it, the VM starts on this node too.
 		if err := durable.ReadJSON(filepath.Join(run, StateFile), &l.SwitchedOff); err != nil || l.SwitchedOff.Why.Code != codes.SwitchedOff {
 			l.SwitchedOff, l.VM.Restart = ending{}, 0
+		}
+		var err error
+		if l.Aside, err = namesSetAside(run); err != nil {
+			return nil, err
 		}
 	}
 	volumes := VolumeDir(run)
@@ -152,6 +159,11 @@ func (s *Store) makeRunDir(id, owner string, l label) error {
 	}
 	if err := errors.Join(durable.SaveJSON(filepath.Join(run, DefinitionFile), label{VM: l.VM}), setDataMark(run, l.HasData)); err != nil {
 		return err
+	}
+	if len(l.Aside) > 0 {
+		if err := durable.SaveJSON(filepath.Join(run, elsewhereFile), l.Aside); err != nil {
+			return err
+		}
 	}
 	if l.SwitchedOff != (ending{}) {
 		if err := durable.SaveJSON(filepath.Join(run, StateFile), l.SwitchedOff); err != nil {
