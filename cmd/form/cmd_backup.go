@@ -13,10 +13,10 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 	storerun "github.com/formthefog/formation/store/run"

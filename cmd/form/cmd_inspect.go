@@ -15,11 +15,11 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 )

@@ -9,12 +9,12 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 

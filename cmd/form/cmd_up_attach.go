@@ -8,12 +8,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
 	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 const attachLines = 200 // earlier log lines to show

@@ -24,9 +24,9 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/admin"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 // swarm is three nodes, each of them an ingress, and the kits of one owner.

@@ -12,13 +12,13 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )

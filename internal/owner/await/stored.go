@@ -8,9 +8,9 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 

@@ -5,9 +5,9 @@ import (
 	"context"
 
 	"github.com/formthefog/formation/internal/backups/place"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )

@@ -9,11 +9,11 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 )

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/progress"
 )

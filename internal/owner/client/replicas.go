@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 // RecordPackSent tells later waits that a node has just received a pack, so that they excuse an earlier failed fetch.

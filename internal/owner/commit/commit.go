@@ -16,7 +16,6 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm/build"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -27,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"

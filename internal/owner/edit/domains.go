@@ -6,10 +6,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/domain/typed"
 	"github.com/formthefog/formation/internal/protocol/sitepass"

@@ -7,9 +7,9 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"

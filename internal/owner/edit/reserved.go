@@ -6,8 +6,8 @@ import (
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/release"

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/usererr"
 	storerun "github.com/formthefog/formation/store/run"

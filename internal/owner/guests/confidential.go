@@ -12,9 +12,9 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 

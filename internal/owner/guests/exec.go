@@ -14,9 +14,9 @@ import (
 	"unicode"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/usererr"
 )

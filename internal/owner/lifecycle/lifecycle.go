@@ -14,12 +14,12 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 )

@@ -14,7 +14,6 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -22,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"

@@ -8,11 +8,11 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 )

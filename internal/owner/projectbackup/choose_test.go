@@ -13,10 +13,10 @@ import (
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/backups/place"
 	"github.com/formthefog/formation/internal/backups/series"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 // saved describes the only backup of an instance of the project blog.

@@ -15,12 +15,12 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	storerun "github.com/formthefog/formation/store/run"

@@ -9,9 +9,9 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 // SecretKeepers are the nodes that get an instance's secrets from other nodes, without being their

@@ -11,13 +11,13 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/admin"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/history"
 )
 

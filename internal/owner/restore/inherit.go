@@ -7,7 +7,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -15,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"

@@ -13,7 +13,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -23,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"

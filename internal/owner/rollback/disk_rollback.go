@@ -13,7 +13,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -21,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"

@@ -9,11 +9,11 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/store"
 )
 

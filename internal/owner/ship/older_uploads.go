@@ -8,10 +8,10 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"

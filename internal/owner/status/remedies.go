@@ -5,13 +5,13 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
 	storerun "github.com/formthefog/formation/store/run"
 )

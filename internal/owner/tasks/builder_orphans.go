@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/nodebuild"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 

@@ -10,7 +10,6 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/owner/appinfo"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/logs"
@@ -18,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/owner/usage"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/advice"
 )
