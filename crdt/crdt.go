@@ -20,6 +20,7 @@ type (
 	Device         = state.Device
 	Scopes         = state.Scopes
 	Publication    = state.Publication
+	Webhooks       = state.Webhooks
 	Vouch          = state.Vouch
 	Vouches        = state.Vouches
 	ActorID        = state.ActorID
@@ -99,6 +100,7 @@ const (
 	ScopeAll              = state.ScopeAll
 	MaxHosts              = state.MaxHosts
 	MaxPublications       = state.MaxPublications
+	MaxWebhookNodes       = state.MaxWebhookNodes
 	MaxRecords            = state.MaxRecords
 	MaxVouches            = state.MaxVouches
 	MaxVouchInstances     = state.MaxVouchInstances
@@ -298,6 +300,11 @@ const (
 	HostsLabel = state.HostsLabel
 	HostsNamed = state.HostsNamed
 )
+
+// SignWebhooks signs an owner's webhooks, which replace the earlier ones if Seq is higher.
+func SignWebhooks(key ed25519.PrivateKey, network stmt.NetworkID, w Webhooks) ([]byte, error) {
+	return state.SignWebhooks(key, network, w)
+}
 
 // SignPublication signs an owner's publication of a pack, or its withdrawal. Errors wrap ErrInvalid.
 func SignPublication(key ed25519.PrivateKey, network stmt.NetworkID, p Publication) ([]byte, error) {

@@ -310,6 +310,17 @@ paths:
       summary: The raw records of an instance's releases, or without an instance those of the owner's deletions, in base64
       parameters: [{name: key, in: path, required: true, schema: {type: string}}, {name: instance, in: query, schema: {type: string}}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
+  /v1/owners/{key}/webhooks:
+    get:
+      summary: The raw statement with an owner's encrypted webhooks, in base64
+      parameters: [{name: key, in: path, required: true, schema: {type: string}}]
+      responses: {"200": {description: none or one statement, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
+  /v1/webhooks/try:
+    post:
+      summary: Connect to a URL under the rules for the caller's guests, and with send post a test message (the owner's own key)
+      requestBody:
+        content: {application/json: {schema: {type: object, required: [url], properties: {url: {type: string}, send: {type: boolean}}}}}
+      responses: {"200": {description: the node has reached it, content: {application/json: {schema: {type: object}}}}}
   /v1/statements:
     post:
       summary: Submit signed statements (unix socket and libp2p). With an instance, the node refuses all of them (409) unless it has that revision

@@ -27,7 +27,8 @@ func newLsCommand(a *app) *cobra.Command {
 		Use: "ls", Short: "list instances", Args: noArgs(),
 		Long: `Lists your instances. If any has copies, three more columns describe the least protected replica of
 each. COPIES counts those in step, with the holder's own. TAKEOVER tells whether a standby would
-take over by itself. AT RISK is what the death of the holder would lose now.
+take over by itself. AT RISK is what the death of the holder would lose now of the writes that
+programs have synced.
 
 With --attention, the command lists what needs attention in your instances and in the nodes, gravest
 first, with the next steps. The exit code is 0 even if it finds something.`,

@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -24,7 +24,7 @@ var copiesHeader = []string{"COPIES", "TAKEOVER", "AT RISK"}
 // copiesCells sums up the copies of an instance's least protected replica. The holder's own counts.
 func copiesCells(i api.Instance) []string {
 	if len(i.Protection) == 0 {
-		if status.LacksCopies(i) {
+		if appinfo.LacksCopies(i) {
 			return []string{"off", "", string(plan.LossEverything)}
 		}
 		return make([]string, len(copiesHeader))

@@ -90,7 +90,10 @@ func newRootCommand(a *app) *cobra.Command {
 		}
 		return nil
 	}
-	root.PersistentPostRun = func(*cobra.Command, []string) { cancel() }
+	root.PersistentPostRun = func(cmd *cobra.Command, _ []string) {
+		a.refreshWebhooks(cmd)
+		cancel()
+	}
 	root.SetFlagErrorFunc(explainFlagError)
 	addCommands(a, root)
 	root.AddCommand(newCheckSyntaxCommand())
@@ -121,7 +124,7 @@ func addCommands(a *app, root *cobra.Command) {
 	add("change", "Change instances:", newStartCommand, newStopCommand, newRestartCommand, newUpdateCommand, newScaleCommand,
 		newRollbackCommand, newRmCommand, newEnvCommand, newSecretCommand, newDomainCommand, newSiteCommand, newJobsCommand)
 	add("watch", "Watch instances:", newLsCommand, newStatusCommand, newLogsCommand, newInspectCommand, newExplainCommand, newURLsCommand,
-		newReleasesCommand, newEventsCommand, newTopCommand, newWaitCommand, newUICommand, newUsageCommand, newVerifyCommand)
+		newReleasesCommand, newEventsCommand, newNotifyCommand, newTopCommand, newWaitCommand, newUICommand, newUsageCommand, newVerifyCommand)
 	add("reach", "Connect to instances:", newExecCommand, newShellCommand, newSSHCommand, newCpCommand, newRunCommand, newSSHConfigCommand, newProxyCommand, newForwardCommand)
 	add("data", "Keep and move data:", newBackupsCommand, newRestoreCommand, newCheckpointCommand, newCloneCommand, newDiskCommand, newMoveCommand, newTakeoverCommand)
 	add("swarm", "Manage the swarm:", newNodeCommand, newMemberCommand, newNetCommand, newDoctorCommand, newSimCommand)

@@ -44,7 +44,7 @@ func (d *formd) openAPI() error {
 		readAccessLog = d.accessLog.Read
 	}
 	state := submit.New(submit.Config{State: d.state, Identity: d.id, Terms: d.terms, Now: d.now, Logger: d.log})
-	h := api.NewHandler(api.Config{
+	answers := api.Config{
 		State: state, OwnerOfKey: state.OwnerOfKey, AwaitTurn: d.openTurns(place),
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.membership.Leave, SecretSalts: d.secrets.Salts,
 		Placement: place, Packs: stored, Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
@@ -54,8 +54,10 @@ func (d *formd) openAPI() error {
 		IsUnwritable: func() bool { return d.diskWatch.Verdict().Trouble != "" },
 		Publishers:   d.id.TrustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.Record, CopiesRemovedWith: d.state.CopiesRemovedWith,
 		OnRefusal: d.streams.Refusals.RecordRequest,
-	})
-	return d.listenAPI(host, h, operatorMetrics)
+	}
+	d.openWebhooks(answers)
+	answers.TryWebhook = d.notifier.Try
+	return d.listenAPI(host, api.NewHandler(answers), operatorMetrics)
 }
 
 // listenAPI opens the API for peers, on the unix socket and on the web address, and the address of the metrics.

@@ -40,6 +40,7 @@ type swarm struct {
 	scopes         []string            // of the limited key
 	domains        map[string][]string // by app; see noteDomains
 	nodeBackups    map[string]string   // by app: the ID of its last backup, if a node has made that
+	webhook        inbox
 }
 
 type node struct {
@@ -167,7 +168,7 @@ func (s *swarm) start(n *node) error {
 		return err
 	}
 	ready := make(readyLine)
-	state, ended := formd.StartSimulated(p.alive, n.cfg, p, socket, vms, n.probeDisk, ready, log)
+	state, ended := formd.StartSimulated(p.alive, n.cfg, p, socket, vms, n.probeDisk, s.webhook.receive, ready, log)
 	select {
 	case <-ready:
 	case err := <-ended:

@@ -39,6 +39,7 @@ import (
 	"github.com/formthefog/formation/internal/node/metrics"
 	"github.com/formthefog/formation/internal/node/nodekeys"
 	"github.com/formthefog/formation/internal/node/nodelog"
+	"github.com/formthefog/formation/internal/node/notifier"
 	"github.com/formthefog/formation/internal/node/offer"
 	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/internal/node/publicports"
@@ -129,6 +130,7 @@ type formd struct {
 	doctor     *doctor.Doctor
 	uses       *events.UseRecorder
 	backups    *backuphost.Host
+	notifier   *notifier.Notifier
 	jobs       *runner.Runner
 	usage      *ledger.Ledger
 	disk       *offer.Disk

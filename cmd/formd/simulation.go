@@ -16,11 +16,12 @@ import (
 // simulation replaces the host's sockets, so that a test can run whole nodes in virtual time. It is zero
 // in the program.
 type simulation struct {
-	tcp       p2p.TCP
-	udp       conn.Bind
-	socket    net.Listener // of the local API
-	vms       *fogvm.Fake
-	probeDisk func() error
+	tcp         p2p.TCP
+	udp         conn.Bind
+	socket      net.Listener // of the local API
+	vms         *fogvm.Fake
+	probeDisk   func() error
+	callWebhook func(url string, body []byte) error
 }
 
 func (s simulation) listenTCP(address string) (net.Listener, error) {

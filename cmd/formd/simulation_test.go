@@ -15,9 +15,9 @@ import (
 )
 
 // StartSimulated runs a node for the model test until ctx ends: without signals, and without the host's sockets.
-func StartSimulated(ctx context.Context, c config.Config, tcp p2p.TCP, socket net.Listener, vms *fogvm.Fake, probeDisk func() error, stdout, stderr io.Writer) (_ *crdt.Replica, ended chan error) {
+func StartSimulated(ctx context.Context, c config.Config, tcp p2p.TCP, socket net.Listener, vms *fogvm.Fake, probeDisk func() error, callWebhook func(url string, body []byte) error, stdout, stderr io.Writer) (_ *crdt.Replica, ended chan error) {
 	d := newNode(c, stdout, stderr)
-	d.sim = simulation{tcp: tcp, udp: silentUDP{}, socket: socket, vms: vms, probeDisk: probeDisk}
+	d.sim = simulation{tcp: tcp, udp: silentUDP{}, socket: socket, vms: vms, probeDisk: probeDisk, callWebhook: callWebhook}
 	ctx, d.stop = context.WithCancelCause(ctx)
 	ended = make(chan error, 1)
 	if err := d.open(); err != nil {

@@ -2,20 +2,25 @@ package main_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/notify"
 	"github.com/formthefog/formation/internal/owner/overview"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -37,6 +42,10 @@ var situations = map[string]struct {
 	"the first of two servers dies":              {1, (*situation).firstOfTwoDies},
 	"two servers have a witness":                 {1, (*situation).witnessVotes},
 	"the big server dies":                        {1, (*situation).bigServerDies},
+	"the webhook hears of the first node":        {3, func(s *situation) { s.webhookHearsOfDeath(0) }},
+	"the webhook hears of the last node":         {3, func(s *situation) { s.webhookHearsOfDeath(2) }},
+	"the webhook is down for a while":            {3, (*situation).webhookIsDown},
+	"a server is installed anew":                 {1, (*situation).serverIsInstalledAnew},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 }
 
@@ -167,6 +176,93 @@ func (s *situation) volumeOutgrowsStandby() {
 	s.writeAndCheckRows(holder)
 	s.add(func(*config.Config) {})
 	s.awaitStandbys(1)
+}
+
+// inbox is a webhook.
+type inbox struct {
+	mu       sync.Mutex
+	isDown   bool
+	messages []string
+}
+
+func (in *inbox) receive(_ string, body []byte) error {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.isDown {
+		return errors.New("it answers 502 Bad Gateway")
+	}
+	var message struct{ Text string }
+	if body != nil {
+		err := json.Unmarshal(body, &message)
+		in.messages = append(in.messages, message.Text)
+		return err
+	}
+	return nil
+}
+
+// hears lets time pass, and checks that one message with each of these texts has come, and no other.
+func (s *situation) hears(within time.Duration, texts ...string) {
+	time.Sleep(within)
+	s.webhook.mu.Lock()
+	defer s.webhook.mu.Unlock()
+	s.require(slices.EqualFunc(s.webhook.messages, texts, strings.Contains), "the webhook has heard %q, want %q", s.webhook.messages, texts)
+	s.webhook.messages = nil
+}
+
+func (s *situation) addWebhook() {
+	s.useUsualDelays()
+	s.shipAndAwaitStandbys(2)
+	s.must(s.run(func(f *form) error {
+		if _, err := notify.Add(f.ctx, f.client, "https://hooks.test/secret"); err != nil {
+			return err
+		}
+		_, err := notify.Test(f.ctx, f.client, "")
+		return err
+	}))
+	s.hears(time.Minute, "test: ")
+}
+
+func (s *situation) webhookHearsOfDeath(n int) {
+	s.addWebhook()
+	death := s.nodes[n].cfg.Name + " does not answer"
+	s.must(s.nodes[n].kill())
+	s.hears(time.Minute, "warning: "+death)
+	s.hears(2 * time.Minute)
+	s.must(s.start(s.nodes[n]))
+	s.hears(2*time.Minute, "over: "+death)
+
+	s.must(errors.Join(s.nodes[n].kill(), s.start(s.nodes[n])))
+	s.hears(2 * time.Minute)
+}
+
+func (s *situation) webhookIsDown() {
+	s.addWebhook()
+	setDown := func(isDown bool) {
+		s.webhook.mu.Lock()
+		defer s.webhook.mu.Unlock()
+		s.webhook.isDown = isDown
+	}
+	setDown(true)
+	s.must(s.nodes[2].kill())
+	s.hears(time.Minute)
+	setDown(false)
+	s.hears(time.Minute, "n3 does not answer")
+}
+
+func (s *situation) serverIsInstalledAnew() {
+	_, second := s.startTwoServers()
+	nameBoth := func(f *form) error {
+		_, err := hosting.Resolve(f.ctx, f.client, client.Hosts{"n1", "n2"}, []stmt.Key{s.nodes[0].key, second.key}, nil)
+		return err
+	}
+	s.must(second.kill())
+	heir := s.add(func(c *config.Config) { c.Name = "n2" })
+	s.await(func(f *form) error {
+		if err := nameBoth(f); err != nil || !strings.Contains(s.said, heir.key.String()+" in place of n2") {
+			return fmt.Errorf("naming the hosts says %q (%v)", s.said, err)
+		}
+		return nil
+	})
 }
 
 // situation is a swarm with the app web. A failed check ends the process.

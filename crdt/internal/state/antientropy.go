@@ -292,7 +292,7 @@ func kindRank(k stmt.Kind) int {
 	switch k {
 	case stmt.KindMember:
 		return rankMember
-	case stmt.KindBase, stmt.KindVouch, stmt.KindPublish:
+	case stmt.KindBase, stmt.KindVouch, stmt.KindPublish, stmt.KindWebhooks:
 		return rankBase
 	case stmt.KindOwner:
 		return rankOwner
@@ -369,6 +369,7 @@ func registerName(st *stmt.Statement) (k shortID, ok bool) {
 			return k, false
 		}
 		h.Write([]byte{byte(p.Slot)})
+	case stmt.KindWebhooks:
 	default:
 		return k, false
 	}

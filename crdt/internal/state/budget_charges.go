@@ -35,6 +35,7 @@ const (
 	chargeClaim
 	chargeBase
 	chargePublication
+	chargeWebhooks
 )
 
 // charge is a statement that counts against a budget. The fields after class are its name, so two
@@ -126,6 +127,9 @@ func (s *State) chargesOf(key stmt.Key) []charge {
 	for _, p := range published {
 		add(charge{rec: p.rec, class: chargePublication, index: p.Slot})
 	}
+	if w, ok := s.webhooks.get(key); ok {
+		add(charge{rec: w.rec, class: chargeWebhooks})
+	}
 	slices.SortFunc(out, charge.compare)
 	return out
 }
@@ -171,6 +175,8 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 		add.class, add.name = chargeBase, read.base.Name
 	case stmt.KindPublish:
 		add.class, add.index = chargePublication, read.publication.Slot
+	case stmt.KindWebhooks:
+		add.class = chargeWebhooks
 	default:
 		return add, nil, false
 	}
@@ -204,6 +210,8 @@ func (s *State) dropCharged(key stmt.Key, c charge) {
 		s.dropBase(baseKey{key, c.name})
 	case chargePublication:
 		s.dropPublications(key, func(slot int) bool { return slot == c.index })
+	case chargeWebhooks:
+		s.dropWebhooks(key)
 	}
 }
 

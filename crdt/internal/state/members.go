@@ -392,6 +392,7 @@ func (s *State) evictUnauthorised(key stmt.Key) {
 	}
 	if s.checkRole(key, stmt.KindPublish) != nil {
 		out = append(out, s.dropPublications(key, func(int) bool { return true })...)
+		out = append(out, s.dropWebhooks(key)...)
 	}
 	slices.SortFunc(out, bytes.Compare) // which statements fit in pending must not depend on map order
 	if s.checkRole(key, stmt.KindSpec) != nil {

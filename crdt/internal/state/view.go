@@ -26,6 +26,7 @@ type View struct {
 	members      *memberView
 	vouchers     *shards[stmt.Key, voucher]
 	publications *shards[stmt.Key, []storedPublication]
+	webhooks     *shards[stmt.Key, storedWebhooks]
 	records      *shards[stmt.Key, []*recordPart]
 	bases        []Base // by (Name, Publisher)
 	devices      map[stmt.Key][]Device

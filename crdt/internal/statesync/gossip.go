@@ -76,12 +76,15 @@ func decodeGossip(msg []byte) ([][]byte, error) {
 // batchStatements splits statements into gossip messages, and keeps their order.
 func batchStatements(sts []*stmt.Statement) (batches [][][]byte) {
 	size := 0
-	hasRecords := false // an older node forwards no message that has a record
+	var newKind stmt.Kind // of the last batch; an older node forwards no message with a kind that it does not know
 	for _, st := range sts {
-		n, isRecord := len(batches), st.Kind == stmt.KindRecord
-		if n == 0 || isRecord != hasRecords || size+len(st.Raw) > gossipBatch || len(batches[n-1]) == maxGossipStmts {
+		n, kind := len(batches), st.Kind
+		if kind != stmt.KindRecord && kind != stmt.KindWebhooks {
+			kind = ""
+		}
+		if n == 0 || kind != newKind || size+len(st.Raw) > gossipBatch || len(batches[n-1]) == maxGossipStmts {
 			batches = append(batches, nil)
-			size, hasRecords = 0, isRecord
+			size, newKind = 0, kind
 			n++
 		}
 		batches[n-1] = append(batches[n-1], st.Raw)

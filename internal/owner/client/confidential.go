@@ -22,7 +22,7 @@ import (
 const KindConfidential progress.Kind = "confidential"
 
 // Unprotected is the text that accompanies all output about an instance that accepts simulated evidence.
-const Unprotected = "UNPROTECTED: it accepts simulated processors, so its hosts can read and change it"
+const Unprotected = appinfo.Unprotected
 
 // LoadSpecs returns an owner's verified statements without the secrets, and remembers the confidential instances.
 func (c *Client) LoadSpecs(ctx context.Context, owner stmt.Key) (*crdt.View, error) {

@@ -130,6 +130,10 @@ func Resolve(ctx context.Context, c *client.Client, h client.Hosts, has []stmt.K
 			var n api.Node
 			if n, err = client.MatchNode(present, word); err != nil {
 				n, err = client.MatchNode(nodes, word)
+			} else if heir, ok := lists.Find(nodes, func(o api.Node) bool { return o.Name == word && o.Key != n.Key && o.Live != "dead" }); ok && n.Live == "dead" {
+				// Any node can take a name, so the owner must choose.
+				progress.Warn(ctx, client.KindHosts, "two nodes have the name %s: it means the present host %s, which does not answer, and not %s\n"+
+					"hint: if the latter is that server, installed anew, repeat the command with %[3]s in place of %[1]s", word, n.Key, heir.Key)
 			}
 			if key = n.Key; err == nil && IsProtected(g) {
 				err = requireUnforgeable(c, word, n)

@@ -1,7 +1,6 @@
 package overview
 
 import (
-	"cmp"
 	"slices"
 
 	"github.com/ipfs/go-cid"
@@ -75,12 +74,6 @@ func (c commands) remedies(i api.Instance, find func(api.Instance) []advice.Text
 // one is remedies for a single remedy.
 func (c commands) one(i api.Instance, find func(api.Instance) advice.Text) []Remedy {
 	return c.remedies(i, func(i api.Instance) []advice.Text { return []advice.Text{find(i)} })
-}
-
-// wholeVM returns the instance that a compose service runs in.
-func wholeVM(i api.Instance) api.Instance {
-	i.Name, i.Service, i.RunsIn = cmp.Or(i.RunsIn, i.Name), "", ""
-	return i
 }
 
 // nodeWord returns a word that names only this node in a command.

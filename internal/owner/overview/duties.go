@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/jobs"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/advice"
-	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/attention"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
@@ -46,13 +46,14 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 		asking.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout)
 			defer cancel()
-			in := &inspector{commands: commands}
-			in.checkBackups(i, backups.Statuses(ctx, c, i))
-			if len(i.Spec.Jobs) > 0 && !isStopped(i) {
+			own := attention.OfBackups(i, backups.Statuses(ctx, c, i))
+			if len(i.Spec.Jobs) > 0 && !appinfo.IsStopped(i) {
 				report, err := jobs.Report(ctx, c, i)
-				in.checkJobs(i, report.Jobs, err)
+				if own = append(own, attention.OfJobs(i, report.Jobs)...); err != nil {
+					own = append(own, attention.OfApp(Notice, jobsUnknown, i, fmt.Sprintf("the state of the jobs of %s is unknown: %v", i.Name, err)))
+				}
 			}
-			found[n] = in.found
+			found[n] = adviser{commands: commands}.advise(own)
 			return nil
 		})
 	}
@@ -61,40 +62,10 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 }
 
 // WithDuties returns the concerns of Read and of CheckDuties, gravest first.
-func WithDuties(attention, duties []Concern) []Concern {
-	all := append(slices.Clone(attention), duties...)
-	slices.SortStableFunc(all, func(a, b Concern) int { return compareSeverities(a.Severity, b.Severity) })
+func WithDuties(found, duties []Concern) []Concern {
+	all := append(slices.Clone(found), duties...)
+	slices.SortStableFunc(all, func(a, b Concern) int { return attention.Compare(a.Severity, b.Severity) })
 	return all
 }
 
-func (in *inspector) checkBackups(i api.Instance, list []api.BackupStatus) {
-	remedies := in.commands.one(i, func(i api.Instance) advice.Text {
-		return advice.Textf("to see its backups: {form backups ls %s}", i.Name)
-	})
-	for _, s := range list {
-		name := replicaName(i, s.Slot)
-		switch {
-		case s.Overdue:
-			in.addApp(Warning, "backup-overdue", i, fmt.Sprintf("the backup of %s is overdue: %s", name, cmp.Or(s.Failure, s.Waits, "the next one has not finished")), remedies)
-		case s.Failure != "":
-			in.addApp(Warning, "backup-failed", i, fmt.Sprintf("the backup of %s has failed: %s", name, s.Failure), remedies)
-		case s.Waits != "":
-			in.addApp(Notice, "backup-waits", i, fmt.Sprintf("the backups of %s wait: %s", name, s.Waits), remedies)
-		}
-		if s.Damaged > 0 {
-			in.addApp(Warning, "backup-damaged", i, name+" has "+phrase.Count(s.Damaged, "damaged backup"), remedies)
-		}
-	}
-}
-
-func (in *inspector) checkJobs(i api.Instance, list []api.JobStatus, unanswered error) {
-	remedies := in.commands.one(i, func(i api.Instance) advice.Text { return advice.Textf("to see its runs: {form jobs %s}", i.Name) })
-	if unanswered != nil {
-		in.addApp(Notice, "jobs-unknown", i, fmt.Sprintf("the state of the jobs of %s is unknown: %v", i.Name, unanswered), remedies)
-	}
-	for _, j := range list {
-		if j.Problem != "" {
-			in.addApp(Warning, "job-failed", i, fmt.Sprintf("the job %s of %s %s", j.Name, i.Name, j.Problem), remedies)
-		}
-	}
-}
+const jobsUnknown = "jobs-unknown"

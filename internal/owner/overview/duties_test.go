@@ -1,17 +1,19 @@
 package overview
 
 import (
-	"errors"
+	"slices"
 	"testing"
 
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/attention"
 )
 
 func TestConcernsAboutJobsAndBackups(t *testing.T) {
-	in := &inspector{}
-	in.checkBackups(healthyApp(), []api.BackupStatus{{}, {Waits: "it is starting"}, {Failure: "no space", Damaged: 2}, {Overdue: true, Failure: "no space"}})
-	in.checkJobs(healthyApp(), []api.JobStatus{{}, {Job: api.Job{Name: "tidy"}, Problem: "has failed with exit code 7"}}, nil)
-	in.checkJobs(healthyApp(), nil, errors.New("n1 does not answer"))
+	duties := adviser{}.advise(slices.Concat(
+		attention.OfBackups(healthyApp(), []api.BackupStatus{{}, {Waits: "it is starting"}, {Failure: "no space", Damaged: 2}, {Overdue: true, Failure: "no space"}}),
+		attention.OfJobs(healthyApp(), []api.JobStatus{{}, {Job: api.Job{Name: "tidy"}, Problem: "has failed with exit code 7"}}),
+		[]attention.Finding{attention.OfApp(Notice, jobsUnknown, healthyApp(), "n1 does not answer")},
+	))
 	const want = `critical failed
 warning backup-failed; backups ls web
 warning backup-damaged; backups ls web
@@ -20,7 +22,7 @@ warning job-failed; jobs web
 notice no-copies
 notice backup-waits; backups ls web
 notice jobs-unknown; jobs web`
-	if got := summary(WithDuties([]Concern{{Severity: Critical, Kind: "failed"}, {Severity: Notice, Kind: "no-copies"}}, in.found)); got != want {
+	if got := summary(WithDuties([]Concern{{Finding: attention.Finding{Severity: Critical, Kind: "failed"}}, {Finding: attention.Finding{Severity: Notice, Kind: "no-copies"}}}, duties)); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

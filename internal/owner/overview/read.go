@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/attention"
 )
 
 // Read returns the swarm as the connected node sees it now.
@@ -46,7 +47,7 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 	if err := g.Wait(); err != nil {
 		return Swarm{}, err
 	}
-	names := nameNodes(nodes)
+	names := attention.NameNodes(nodes)
 	s := Swarm{
 		Network: self.Network.Name, Self: self.Node.Key, Caller: Caller{Socket: c.IsOperator(self), Keyless: owner == nil},
 		Nodes: compactNodes(nodes, names), Apps: make([]App, 0, len(list)), Paths: findPaths(self.Node.Key, nodes, mesh, peers),

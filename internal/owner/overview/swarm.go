@@ -89,17 +89,6 @@ type Copy struct {
 	State crdt.CopyState `json:"state"`
 }
 
-// nameNodes returns the names of nodes as form shows them.
-func nameNodes(nodes []api.Node) crdt.NodeNames {
-	return crdt.NameNodes(func(yield func(stmt.Key, string) bool) {
-		for _, n := range nodes {
-			if !yield(n.Key, n.Name) {
-				return
-			}
-		}
-	})
-}
-
 func compactNodes(nodes []api.Node, names crdt.NodeNames) []Node {
 	out := make([]Node, 0, len(nodes))
 	for _, n := range nodes {
@@ -114,7 +103,7 @@ func compactNodes(nodes []api.Node, names crdt.NodeNames) []Node {
 
 func compactApp(i api.Instance, caller stmt.Key) App {
 	a := App{
-		ID: i.ID, Name: i.Name, RunsIn: i.RunsIn, Status: i.Status, Reason: i.Reason, Code: i.Code, Stopped: isStopped(i),
+		ID: i.ID, Name: i.Name, RunsIn: i.RunsIn, Status: i.Status, Reason: i.Reason, Code: i.Code, Stopped: appinfo.IsStopped(i),
 		Confidential: i.Confidential, Simulated: i.Simulated, URLs: []string{}, Replicas: []Replica{}, Copies: []Copy{},
 	}
 	if i.Owner != caller {
@@ -135,5 +124,3 @@ func compactApp(i api.Instance, caller stmt.Key) App {
 	}
 	return a
 }
-
-func isStopped(i api.Instance) bool { return i.Desired.Phase == string(crdt.PhaseStopped) }

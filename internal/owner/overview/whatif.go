@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/attention"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -144,7 +145,7 @@ func predictDeath(ctx context.Context, c *client.Client, node string, listsAll b
 // describeForecast words the parts of a forecast that concern the instances in list, and sums the others up. caller
 // is nil without a key.
 func describeForecast(f plan.Forecast, dyingNode api.Node, nodes []api.Node, list []api.Instance, caller *stmt.Key) Outcome {
-	n, dying := narrator{names: nameNodes(nodes), commands: newCommands(list, caller == nil)}, dyingNode.Key
+	n, dying := narrator{names: attention.NameNodes(nodes), commands: newCommands(list, caller == nil)}, dyingNode.Key
 	n.commands.caller = caller
 	n.dying, n.isDead = n.names.Show(dying), dyingNode.Live == "dead"
 	o := Outcome{Node: dying, Name: n.dying, Replicas: []ReplicaFate{}, Copies: []CopyFate{}, Voters: []VoterFate{}, Sites: []SiteFate{}}

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/attention"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
@@ -38,7 +39,7 @@ func newFate(i api.Instance) Fate {
 }
 
 func (f Fate) compare(o Fate) int {
-	return cmp.Or(compareSeverities(f.Severity, o.Severity), strings.Compare(f.Name, o.Name))
+	return cmp.Or(attention.Compare(f.Severity, o.Severity), strings.Compare(f.Name, o.Name))
 }
 
 // Fates returns the common part of all lines: the network, replicas, copies, voters and sites.
@@ -83,7 +84,7 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 	if !r.To.IsZero() {
 		f.ToName = n.names.Show(r.To)
 	}
-	name, loss := replicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince, UnsyncedSeconds: r.UnsyncedSeconds}.DescribeLoss()
+	name, loss := attention.ReplicaName(i, r.Slot), plan.ReplicaCopies{Loss: r.Loss, LossSince: r.LossSince, UnsyncedSeconds: r.UnsyncedSeconds}.DescribeLoss()
 	restart := advice.Plain("start " + n.dying + " again")
 	protect := []Remedy{}
 	if !n.isDead {
@@ -102,7 +103,7 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 		f.Remedies = n.commands.one(i, func(i api.Instance) advice.Text { return status.TakeoverRemedy(i, r.Slot, r.NeedsAcceptLoss) })
 	case r.Verdict == plan.StaysOff:
 		f.Text = fmt.Sprintf("%s is stopped, and would lose %s if %s never returned", name, loss, n.dying)
-		if status.LacksCopies(i) {
+		if appinfo.LacksCopies(i) {
 			if f.Severity, f.Remedies = Warning, protect; n.isDead {
 				f.Remedies = remediesOf(restart)
 			}
@@ -153,7 +154,7 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 		return n.describeCopyWithoutHolder(i, c)
 	}
 	f := CopyFate{Fate: newFate(i), Slot: c.Slot, To: c.To, Left: c.InStep + 1, Automatic: c.Automatic}
-	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step", replicaName(i, c.Slot), f.Left, max(f.Left, c.Wanted+1))
+	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step", attention.ReplicaName(i, c.Slot), f.Left, max(f.Left, c.Wanted+1))
 	if c.WritesWait {
 		f.Text += ", so its writes would wait"
 	}
@@ -183,7 +184,7 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 
 func (n narrator) describeCopyWithoutHolder(i api.Instance, c plan.CopyForecast) CopyFate {
 	f := CopyFate{Fate: newFate(i), Slot: c.Slot, Left: c.InStep, Automatic: c.Automatic, isLast: c.IsLast}
-	name, holder := replicaName(i, c.Slot), n.names.Show(c.Holder)
+	name, holder := attention.ReplicaName(i, c.Slot), n.names.Show(c.Holder)
 	f.Severity, f.Remedies = Critical, remediesOf(advice.Plain(n.beforeDeath()+"start "+holder+" again"))
 	f.Text = fmt.Sprintf("%s would keep %d of %d copies in step, because its holder %s does not answer", name, f.Left, max(f.Left, c.Wanted+1), holder)
 	switch {
@@ -201,7 +202,7 @@ func (n narrator) describeVoters(i api.Instance, v plan.VoterForecast) VoterFate
 	f := VoterFate{Fate: newFate(i), Slot: v.Slot, Voters: v.Voters, Left: v.Left, Majority: v.Majority}
 	name, effect := i.Name, "none of its replicas could run"
 	if v.Slot >= 0 {
-		name, effect = "the copies of "+replicaName(i, v.Slot), "its standbys could not change, and its writes might wait for its owner"
+		name, effect = "the copies of "+attention.ReplicaName(i, v.Slot), "its standbys could not change, and its writes might wait for its owner"
 	}
 	f.Text = fmt.Sprintf("%s would keep %d of %d voters, a majority", name, v.Left, v.Voters)
 	if v.Majority {
@@ -298,7 +299,7 @@ func (n narrator) describeOthers(t othersTally, word string) []NetworkFate {
 		if count == 0 {
 			return
 		}
-		if parts = append(parts, phrase.Count(count, noun)+" "+words); compareSeverities(severity, f.Severity) < 0 {
+		if parts = append(parts, phrase.Count(count, noun)+" "+words); attention.Compare(severity, f.Severity) < 0 {
 			f.Severity = severity
 		}
 	}

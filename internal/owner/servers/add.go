@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/notify"
 	"github.com/formthefog/formation/internal/owner/rootshell"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -87,6 +88,7 @@ func (p *AddPlan) Apply(ctx context.Context) (done Added, err error) {
 		done.Address = ip.String()
 	}
 	p.warnOfNode(ctx, self, node, ip)
+	notify.Refresh(ctx, p.swarm)
 	return done, nil
 }
 

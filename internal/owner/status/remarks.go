@@ -84,9 +84,9 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 func remarksOnCopies(i api.Instance) (all []Remark) {
 	switch {
 	case slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }): // the copies stay until a holder ends them
-	case LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
+	case appinfo.LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
 		return []Remark{{Text: i.Name + ": its copies are off, so its volumes exist on one node only"}}
-	case LacksCopies(i):
+	case appinfo.LacksCopies(i):
 		all = append(all, Remark{i.Name + ": its volumes exist on one node only", CopiesRemedy(i)})
 	}
 	for _, p := range i.Protection {

@@ -24,7 +24,7 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 	}
 	switch i.Code {
 	case codes.NoNode, codes.NoMemory:
-		if HasDeadHost(i) {
+		if appinfo.HasDeadHost(i) {
 			out = append(out, startNodesRemedy)
 		}
 		out = append(out, RoomRemedy(i))
@@ -56,11 +56,6 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 var IngressRemedy = advice.Textf("start those nodes, or make another one an ingress, and point the site's name to it: {form node add USER@HOST --ingress}, or formd run --ingress")
 
 var startNodesRemedy = advice.Textf("start the nodes that do not answer; to list them: {form node ls}")
-
-// HasDeadHost reports whether a replica is on a node that does not answer, and no other node has taken it over.
-func HasDeadHost(i api.Instance) bool {
-	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live == "dead" })
-}
 
 // RoomRemedy lets a further node run an instance. A node that merely joins is not among its named hosts.
 func RoomRemedy(i api.Instance) advice.Text {
@@ -113,9 +108,6 @@ func secretRemedies(i api.Instance) (out []advice.Text) {
 func KeepPreviousRemedy(i api.Instance) advice.Text {
 	return advice.Textf("to keep the previous release for good: {form disk rollback %s}", i.Name)
 }
-
-// LacksCopies reports whether an instance has volumes, and only their own node keeps them.
-func LacksCopies(i api.Instance) bool { return appinfo.HasVolumes(i) && !i.HasCopies() }
 
 // CopiesRemedy turns an instance's copies on.
 func CopiesRemedy(i api.Instance) advice.Text {

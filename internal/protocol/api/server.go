@@ -148,6 +148,8 @@ type Config struct {
 	OwnerOfKey func(key stmt.Key) stmt.Key
 	// AwaitTurn waits a limited time for changes of an instance that have entered at other nodes. It may be nil.
 	AwaitTurn func(ctx context.Context, instance string)
+	// TryWebhook connects to a URL under the rules for an owner's guests. It may be nil.
+	TryWebhook func(ctx context.Context, owner stmt.Key, trial WebhookTrial) error
 	// Leave removes this node from its network. It may be nil.
 	Leave func(ctx context.Context) error
 	// Publishers are the keys whose base names this node trusts.
@@ -169,8 +171,7 @@ type server struct {
 	forecasts  sync.Mutex // one at a time, because each may take a second in a large swarm
 }
 
-// NewHandler returns the API's handler. It is safe for concurrent use and trusts only CallerOf.
-func NewHandler(c Config) http.Handler {
+func newServer(c Config) *server {
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if c.Now == nil {
 		c.Now = time.Now
@@ -190,7 +191,13 @@ func NewHandler(c Config) http.Handler {
 	if c.OnUse == nil {
 		c.OnUse = func(Use) {}
 	}
-	s := &server{Config: c}
+	return &server{Config: c}
+}
+
+// NewHandler returns the API's handler. It is safe for concurrent use and trusts only CallerOf.
+func NewHandler(c Config) http.Handler {
+	s := newServer(c)
+	c = s.Config
 	mux := http.NewServeMux()
 	allow := map[string][]string{}
 	for _, r := range s.routes() {
@@ -305,6 +312,8 @@ func (s *server) routes() []route {
 		{"GET", "/v1/owners/{key}/vouches", public, withPathKey(s.handleVouchStatements)},
 		{"GET", "/v1/owners/{key}/publications", public, withPathKey(s.handlePublicationStatements)},
 		{"GET", "/v1/owners/{key}/records", public, withPathKey(s.handleRecordStatements)},
+		{"GET", "/v1/owners/{key}/webhooks", public, withPathKey(s.handleWebhookStatements)},
+		{"POST", "/v1/webhooks/try", owner, withBody(s.handleWebhookTrial)},
 		{"POST", "/v1/statements", member, withBody(s.handleSubmit)},
 		{"GET", "/v1/packs", public, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", public, s.handlePack},

@@ -1,0 +1,22 @@
+package appinfo
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// Unprotected describes a confidential instance that accepts simulated processors.
+const Unprotected = "UNPROTECTED: it accepts simulated processors, so its hosts can read and change it"
+
+// IsStopped reports whether the owner wants an instance stopped.
+func IsStopped(i api.Instance) bool { return i.Desired.Phase == string(crdt.PhaseStopped) }
+
+// HasDeadHost reports whether a replica is on a node that does not answer.
+func HasDeadHost(i api.Instance) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live == "dead" })
+}
+
+// LacksCopies reports whether an instance has volumes, and no copies of them.
+func LacksCopies(i api.Instance) bool { return HasVolumes(i) && !i.HasCopies() }
