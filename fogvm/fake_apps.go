@@ -84,12 +84,33 @@ func (v *fakeVM) serveTCP(c net.Conn) {
 		_, _ = io.Copy(c, r) // ends with the client
 		return
 	}
-	for {
-		line, err := r.ReadString('\n')
-		if err != nil || line == "\r\n" || line == "\n" {
-			break
+	request, err := r.ReadString('\n')
+	for line := request; err == nil && line != "\r\n" && line != "\n"; {
+		line, err = r.ReadString('\n')
+	}
+	status, body := "200 OK", "hello from "+v.vm.ID+"\n"
+	var method string
+	var row uint16
+	if _, err := fmt.Sscanf(request, "%s /rows/%d ", &method, &row); err == nil {
+		if body, err = v.useRows(method, int(row)); err != nil {
+			status, body = "500 Internal Server Error", err.Error()
 		}
 	}
-	body := "hello from " + v.vm.ID + "\n"
-	fmt.Fprintf(c, "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", len(body), body)
+	fmt.Fprintf(c, "HTTP/1.1 %s\r\nContent-Type: text/plain\r\nContent-Length: %d\r\nConnection: close\r\n\r\n%s", status, len(body), body)
+}
+
+// useRows is the app of a scenario's site. POST stores a row on the volume. GET tells which rows below that one exist.
+func (v *fakeVM) useRows(method string, row int) (string, error) {
+	const rowSize = 1024
+	if method == "POST" {
+		return "", v.useDisk("volumes", int64(row*rowSize), []byte{1}, true)
+	}
+	stored, digits := make([]byte, 1), make([]byte, row)
+	for i := range digits {
+		if err := v.useDisk("volumes", int64(i*rowSize), stored, false); err != nil {
+			return "", err
+		}
+		digits[i] = '0' + stored[0]
+	}
+	return string(digits), nil
 }

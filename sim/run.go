@@ -56,6 +56,16 @@ func Refuses(p *scenario.Plan) error {
 	if p.Workload.Confidential > 0 || p.Expect.Keys > 0 {
 		return fmt.Errorf("scenario %s: the des tier cannot run a confidential instance", p.Name)
 	}
+	if p.Workload.Site || p.Expect.Served > 0 || p.Expect.Truthful > 0 {
+		return fmt.Errorf("scenario %s: the des tier cannot run a site", p.Name)
+	}
+	for _, s := range p.Steps {
+		if actions[s.Do] == nil {
+			return fmt.Errorf("scenario %s: the des tier cannot do: %s", p.Name, s.Do)
+		} else if s.Do == "loss" && s.Node != "" {
+			return fmt.Errorf("scenario %s: the des tier cannot do: loss at one node", p.Name)
+		}
+	}
 	return nil
 }
 

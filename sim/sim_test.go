@@ -50,7 +50,7 @@ var slowScenarios = []string{"byzantine", "chaos", "churn-threefold", "copies", 
 func TestScenarios(t *testing.T) {
 	for _, s := range Library() {
 		if Refuses(expand(t, s, 0, 0)) != nil {
-			continue // package live runs it
+			continue // another tier runs it
 		}
 		t.Run(s.Name, func(t *testing.T) {
 			if slices.Contains(slowScenarios, s.Name) {
@@ -254,12 +254,13 @@ const (
 )
 
 func TestEveryVerbHasAnAction(t *testing.T) {
+	needRealHosts := []string{"disk-errors", "disk-hang", "reinstall"}
 	for _, v := range scenario.Verbs {
-		if actions[v.Name] == nil {
+		if actions[v.Name] == nil && !slices.Contains(needRealHosts, v.Name) {
 			t.Errorf("nothing does %s", v.Name)
 		}
 	}
-	if len(actions) != len(scenario.Verbs) {
+	if len(actions)+len(needRealHosts) != len(scenario.Verbs) {
 		t.Errorf("%d actions, %d verbs", len(actions), len(scenario.Verbs))
 	}
 }

@@ -68,7 +68,7 @@ func (f *simFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&f.tier, "tier", tierDES, "simulator: des (virtual time), live (real hosts in virtual time), proc (real daemons; needs root) or vm (real VMs too)")
 	cmd.Flags().DurationVar(&f.span, "for", 0, "run only this much of the scenario (0: all)")
 	cmd.Flags().StringVar(&f.logs, "logs", "", "folder for the daemons' logs in the tiers proc and vm")
-	cmd.Flags().StringVar(&f.base, "base", "", "CAR file with the base for the VMs of tier vm")
+	cmd.Flags().StringVar(&f.base, "base", "", "CAR file with the base for the VMs of tier vm, or with the pack of a site")
 	cmd.Flags().BoolVar(&f.once, "once", false, "skip the second run, which checks that the events repeat")
 }
 
@@ -85,8 +85,8 @@ func (f *simFlags) loadPlan(cmd *cobra.Command, name string) (*scenario.Plan, er
 	if err != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "%v", err)
 	}
-	if !cmd.Flags().Changed("tier") && sim.Refuses(p) != nil {
-		f.tier = tierLive
+	if able := capableTiers(p); !cmd.Flags().Changed("tier") && sim.Refuses(p) != nil && len(able) > 0 {
+		f.tier = able[0]
 	}
 	switch {
 	case f.span < 0:

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/tools"
+	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/proc"
 	"github.com/formthefog/formation/sim/scenario"
@@ -51,6 +52,7 @@ func capableTiers(p *scenario.Plan) (tiers []string) {
 			if len(p.Tiers) > 0 && !slices.Contains(p.Tiers, t) {
 				continue
 			}
+			err = sim.Refuses(p)
 		case tierLive:
 			err = live.Refuses(p)
 		default:

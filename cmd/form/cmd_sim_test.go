@@ -178,7 +178,7 @@ func TestTiersAreDocumented(t *testing.T) {
 		{"takeovers", scenario.Expect{Takeovers: "some"}}, {"takeover-budget", scenario.Expect{Budget: true}}, {"no-false-deaths", scenario.Expect{Alive: true}},
 		{"side-serves", scenario.Expect{Sides: 1}}, {"side-stops", scenario.Expect{Stops: 1}}, {"served-always", scenario.Expect{Always: true}},
 		{"sleepers-take-nothing", scenario.Expect{Slept: true}}, {"delivery-p99", scenario.Expect{Delivery: 1}}, {"sends", scenario.Expect{Sends: 1}},
-		{"keys", scenario.Expect{Keys: 1}},
+		{"keys", scenario.Expect{Keys: 1}}, {"served", scenario.Expect{Served: 1}}, {"truthful", scenario.Expect{Truthful: 1}},
 	} {
 		row(e.name, func(tier string) *scenario.Plan {
 			return &scenario.Plan{Scenario: &scenario.Scenario{Tiers: []string{tier}, Expect: e.is}, Nodes: 6}

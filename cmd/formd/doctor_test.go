@@ -42,7 +42,7 @@ func TestNodeWithWrongClock(t *testing.T) {
 	t.Parallel()
 	first := newProc(t).start()
 	wrong := newProc(t, "--join", first.ticket())
-	wrong.env = []string{"FORMD_TEST_AHEAD=24h"}
+	wrong.env = []string{"FORMATION_SIM_CLOCK=24h"}
 	wrong.start()
 	for _, p := range []*proc{first, wrong} {
 		testwait.UntilNil(t, 60*time.Second, "the log reports that the clocks differ", func() error {

@@ -35,9 +35,6 @@ import (
 // TestMain lets the test binary act as formd, so that tests can start and kill real processes.
 func TestMain(m *testing.M) {
 	if os.Getenv("FORMD_TEST_MAIN") == "1" || len(os.Args) == 3 && os.Args[1] == "vm" { // a shim has no environment
-		if ahead, err := time.ParseDuration(os.Getenv("FORMD_TEST_AHEAD")); err == nil {
-			wallClock = func() time.Time { return time.Now().Add(ahead) }
-		}
 		os.Exit(Main(os.Args[1:], os.Stdout, os.Stderr))
 	}
 	os.Exit(m.Run())

@@ -156,13 +156,13 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 func TestExpiredTicketAdmitsNobody(t *testing.T) {
 	t.Parallel()
 	first := newProc(t)
-	first.env = []string{"FORMD_TEST_AHEAD=48h"}
+	first.env = []string{"FORMATION_SIM_CLOCK=48h"}
 	first.start()
 	inv := first.createInvite(api.InviteRequest{Seconds: 60})
 	second := newProc(t, "--join", inv.Ticket)
 	first.kill()
 	first.args = append(first.args, "--listen", strings.Split(first.addrs[0], "/p2p/")[0])
-	first.env = []string{"FORMD_TEST_AHEAD=96h"}
+	first.env = []string{"FORMATION_SIM_CLOCK=96h"}
 	first.start()
 	second.launch()
 	second.waitDoctorFails("never admitted", "a peer says: the invite in the ticket expired at", "the peer's clock", "form net invite")

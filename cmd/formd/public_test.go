@@ -142,7 +142,7 @@ func TestANewcomerLearnsWhyItCannotJoin(t *testing.T) {
 	late := web.newcomer(t)
 	late.env = nil
 	late.startFails(api.ExitUnreachable, "SSL_CERT_FILE")
-	late.env = []string{web.trust, "FORMD_TEST_AHEAD=1000h"}
+	late.env = []string{web.trust, "FORMATION_SIM_CLOCK=1000h"}
 	late.startFails(api.ExitNotAllowed, "expired at", "clock is wrong")
 	late.env = []string{web.trust}
 	late.launch()

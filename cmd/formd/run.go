@@ -150,7 +150,7 @@ type formd struct {
 }
 
 func newNode(c config.Config, stdout, stderr io.Writer) *formd {
-	d := &formd{cfg: c, stdout: stdout, stderr: stderr, now: wallClock, started: time.Now()}
+	d := &formd{cfg: c, stdout: stdout, stderr: stderr, now: wallClock(), started: time.Now()}
 	d.log = d.names.AddTo(nodelog.New(c, stderr))
 	return d
 }

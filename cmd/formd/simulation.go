@@ -3,6 +3,7 @@ package main
 import (
 	"net"
 	"net/netip"
+	"os"
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
@@ -45,5 +46,11 @@ func (s simulation) listenSocket(path string) (net.Listener, error) {
 	return serving.ListenSocket(path)
 }
 
-// wallClock reads the host's clock. Tests replace it to simulate a wrong clock.
-var wallClock = time.Now
+// wallClock returns the host's clock. Tests and form sim make it wrong by the duration in FORMATION_SIM_CLOCK.
+func wallClock() func() time.Time {
+	offset, err := time.ParseDuration(os.Getenv("FORMATION_SIM_CLOCK"))
+	if err != nil { // it is not set
+		return time.Now
+	}
+	return func() time.Time { return time.Now().Add(offset) }
+}

@@ -106,7 +106,7 @@ func TestOwnersAndOperatorsSeeTheirUsageAndNobodyElseDoes(t *testing.T) {
 	if sums, exit := sum(r.c, own); exit != api.ExitUnreachable || len(sums.Rows) != 1 {
 		t.Errorf("without the holder, the exit code is %d, with %+v", exit, sums.Rows)
 	}
-	holder.env = []string{"FORMD_TEST_AHEAD=10m"}
+	holder.env = []string{"FORMATION_SIM_CLOCK=10m"}
 	holder.start()
 	r.use(holder)
 	onHolder := func(s *usage.SumRequest) { s.Instance, s.Nodes = "db", []string{holder.key.String()} }

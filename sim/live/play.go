@@ -111,6 +111,9 @@ func Refuses(p *scenario.Plan) error {
 		if (steps[s.Do] == nil || !hasFleet && (s.Do == "corrupt" || s.Do == "lie")) && !seen[s.Do] {
 			no("cannot do: %s", s.Do)
 		}
+		if s.Do == "loss" && s.Node != "" {
+			no("cannot do: loss at one node")
+		}
 		if s.Do == "lie" && s.Kind != "" && !slices.Contains(lies, s.Kind) && !seen[s.Kind] {
 			no("cannot do: lie with kind %s", s.Kind)
 		}

@@ -3,6 +3,7 @@ package proc
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -24,8 +25,9 @@ var actions = map[string]action{
 		r.doAfter(s.For, func(context.Context) error { return r.startNode(n) })
 		return r.crashNode(n, s.Kind)
 	}),
-	"change": restartInstance,
-	"crash":  atNode(func(r *run, n *node, s scenario.Step, _ *rand.Rand) error { return r.crashNode(n, s.Kind) }),
+	"change":     restartInstance,
+	"clock-jump": atNode(moveClock),
+	"crash":      atNode(func(r *run, n *node, s scenario.Step, _ *rand.Rand) error { return r.crashNode(n, s.Kind) }),
 	"cut": atNode(func(r *run, n *node, s scenario.Step, rng *rand.Rand) error {
 		for o := range r.nodes {
 			if o != n.i && rng.Float64() < shareOf(s) {
@@ -35,10 +37,12 @@ var actions = map[string]action{
 		r.seen["cut"]++
 		return nil
 	}),
-	"delete":    deleteInstance,
-	"disk-full": atNode(diskFull),
-	"drain":     drainAction(true),
-	"heal":      func(_ context.Context, r *run, _ scenario.Step, _ *rand.Rand) error { r.healNetwork(); return nil },
+	"delete":      deleteInstance,
+	"disk-errors": breakDisk(diskFails),
+	"disk-full":   breakDisk(diskIsFull),
+	"disk-hang":   breakDisk(diskHangs),
+	"drain":       drainAction(true),
+	"heal":        func(_ context.Context, r *run, _ scenario.Step, _ *rand.Rand) error { r.healNetwork(); return nil },
 	"isolate": atNode(func(r *run, n *node, _ scenario.Step, _ *rand.Rand) error {
 		r.splitOff([]int{n.i})
 		return nil
@@ -48,11 +52,9 @@ var actions = map[string]action{
 		r.seen["kill"]++
 		return n.powerOff()
 	}),
-	"loss": func(_ context.Context, r *run, s scenario.Step, _ *rand.Rand) error {
-		r.loss = s.Share
-		return nil
-	},
+	"loss":      setLoss,
 	"partition": partitionSwarm,
+	"reinstall": atNode(reinstallNode),
 	"scale":     scaleInstance,
 	"ship":      shipInstance,
 	"slow": atNode(func(r *run, n *node, s scenario.Step, _ *rand.Rand) error {
@@ -186,13 +188,32 @@ func pauseAction(word string, do func(n *node, on bool) error) func(*run, *node,
 	}
 }
 
-func diskFull(r *run, n *node, s scenario.Step, _ *rand.Rand) error {
-	if n.full {
+// moveClock restarts a daemon with another time, because all processes of a host share its real clock.
+func moveClock(r *run, n *node, s scenario.Step, _ *rand.Rand) error {
+	n.clockOffset += s.By
+	n.env = append(n.env, ClockVariable+"="+n.clockOffset.String()) // the last value counts
+	if n.cmd == nil {
 		return nil
 	}
-	r.seen["disk full"]++
-	r.doAfter(s.For, func(context.Context) error { return n.freeDisk() })
-	return n.fillDisk()
+	err := r.crashNode(n, "")
+	n.cmd = nil
+	return errors.Join(err, r.startNode(n))
+}
+
+// setLoss sets the loss of one node, or of the whole network.
+func setLoss(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) error {
+	if s.Node != "" {
+		return atNode(func(_ *run, n *node, _ scenario.Step, _ *rand.Rand) error { n.loss = s.Share; return nil })(ctx, r, s, rng)
+	}
+	r.setCommonLoss(s.Share)
+	return nil
+}
+
+func (r *run) setCommonLoss(share float64) {
+	r.loss = share
+	for _, n := range r.nodes {
+		n.loss = 0
+	}
 }
 
 func drainAction(on bool) action {
@@ -357,13 +378,20 @@ func (r *run) shipWorkload(ctx context.Context) error {
 			return err
 		}
 	}
-	limit := calmLimit
-	if r.Base != "" {
-		limit = bootLimit
+	if w.Site {
+		return r.openSite(ctx)
 	}
-	ok, why, err := r.pollUntil(ctx, limit, r.isSettled)
+	ok, why, err := r.pollUntil(ctx, r.startLimit(), r.isSettled)
 	if err == nil && !ok {
-		err = fmt.Errorf("the initial instances do not run after %v: %s", limit, why)
+		err = fmt.Errorf("the initial instances do not run after %v: %s", r.startLimit(), why)
 	}
 	return err
+}
+
+// startLimit is how long an instance may need to run.
+func (r *run) startLimit() time.Duration {
+	if r.Base != "" {
+		return bootLimit
+	}
+	return calmLimit
 }

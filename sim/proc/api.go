@@ -11,7 +11,9 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // client calls one daemon's API (docs/openapi.yaml) over its unix socket.
@@ -113,9 +115,35 @@ type (
 			Partition string
 		}
 		Replicas []struct {
-			Node  stmt.Key
-			Slot  int
-			Ready bool
+			Node      stmt.Key
+			Slot      int
+			Ready     bool
+			StartedAt time.Time `json:"started_at"`
+			ReadyAt   time.Time `json:"ready_at"`
+		}
+		Status, Reason string
+		Public         []struct{ URL string }
+		Protection     []struct {
+			Holder       stmt.Key
+			HolderAbsent bool `json:"holder_absent"`
+			Automatic    bool `json:"automatic_takeover"`
+			InStep       int  `json:"standbys_in_step"`
+			Text         string
+			Copies       []struct {
+				Node  stmt.Key
+				State crdt.CopyState
+			}
 		}
 	}
+	nodeEntry struct {
+		Key    stmt.Key
+		Live   string
+		Labels map[string]string
+	}
 )
+
+// findEntry returns the zero value for a node that is not listed.
+func findEntry(nodes []nodeEntry, key stmt.Key) nodeEntry {
+	e, _ := lists.Find(nodes, func(e nodeEntry) bool { return e.Key == key })
+	return e
+}

@@ -37,6 +37,11 @@ func (r *run) checkAtEnd(ctx context.Context) error {
 		}
 		r.addNote("settled %v after the end", time.Since(ended).Round(time.Millisecond))
 	}
+	if r.site != nil {
+		if err := r.checkSite(ctx); err != nil {
+			return err
+		}
+	}
 	if err := r.checkAcknowledged(ctx); err != nil {
 		return err
 	}
@@ -59,7 +64,7 @@ func (r *run) checkAtEnd(ctx context.Context) error {
 func (r *run) endFaults(ctx context.Context) error {
 	r.scheduled = nil
 	r.healNetwork()
-	r.loss = r.Plan.Network.Loss
+	r.setCommonLoss(r.Plan.Network.Loss)
 	if err := r.updateFirewalls(ctx); err != nil {
 		return err
 	}
@@ -70,7 +75,7 @@ func (r *run) endFaults(ctx context.Context) error {
 		if r.h.wire != nil {
 			r.h.wire.setExtraDelay(n.i, 0)
 		}
-		if err := errors.Join(n.freeDisk(), r.wakeNode(n), r.startNode(n)); err != nil {
+		if err := errors.Join(r.repairDisk(ctx, n), r.installAgain(ctx, n), r.wakeNode(n), r.startNode(n)); err != nil {
 			return err
 		}
 	}

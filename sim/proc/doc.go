@@ -18,9 +18,10 @@
 //   - The same seed gives the same schedule, but not the same run. There is no hash of events.
 //   - A busy host cannot be told from a slow daemon. It also delays the frames of the in-process
 //     switch.
-//   - Writes survive a kill, of a daemon or a whole node, even if they are not synced. Package des
-//     models what a power cut loses.
+//   - Writes survive a kill, of a daemon or a whole node, even if they are not synced. Only disk-errors
+//     loses them. Package des models what a power cut loses.
 //   - A VM counts as running only once its entrypoint writes output.
 //
-// The package needs Linux, root, ip and nft, and /dev/net/tun for the in-process switch.
+// The package needs Linux, root, ip and nft, /dev/net/tun for the in-process switch, and mkfs.ext4 and
+// loop devices for disks that hang or fail.
 package proc

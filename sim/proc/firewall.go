@@ -2,7 +2,9 @@ package proc
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/internal/lists"
@@ -14,8 +16,9 @@ func nodeAddress(n int) netip.Addr { return netip.AddrFrom4([4]byte{44, 128, 0, 
 
 // firewall describes the packets that a node drops.
 type firewall struct {
-	from []netip.Addr // senders whose packets are all dropped
-	loss float64      // of the rest
+	from     []netip.Addr           // senders whose packets are all dropped
+	loss     float64                // of the rest
+	lossFrom map[netip.Addr]float64 // of single senders' packets
 }
 
 const lossUnit = 10_000
@@ -27,12 +30,20 @@ func (w firewall) nftRules() string {
 	if len(w.from) > 0 {
 		fmt.Fprintf(&b, "\t\tip saddr { %s } drop\n", lists.Join(w.from, ", ", netip.Addr.String))
 	}
-	switch n := int(w.loss*lossUnit + 0.5); {
-	case n >= lossUnit: // numgen cannot express that
-		b.WriteString("\t\tiifname != \"lo\" drop\n")
-	case n > 0:
-		fmt.Fprintf(&b, "\t\tiifname != \"lo\" numgen random mod %d < %d drop\n", lossUnit, n)
+	for _, from := range slices.SortedFunc(maps.Keys(w.lossFrom), netip.Addr.Compare) {
+		b.WriteString(dropRule("ip saddr "+from.String(), w.lossFrom[from]))
 	}
-	b.WriteString("\t}\n}\n")
+	b.WriteString(dropRule(`iifname != "lo"`, w.loss) + "\t}\n}\n")
 	return b.String()
+}
+
+// dropRule returns the rule that drops a share of the packets that match, or "".
+func dropRule(match string, share float64) string {
+	switch n := int(share*lossUnit + 0.5); {
+	case n >= lossUnit: // numgen cannot express that
+		return "\t\t" + match + " drop\n"
+	case n > 0:
+		return fmt.Sprintf("\t\t%s numgen random mod %d < %d drop\n", match, lossUnit, n)
+	}
+	return ""
 }

@@ -131,9 +131,9 @@ func (h *host) path(parts ...string) string {
 	return filepath.Join(append([]string{h.dir}, parts...)...)
 }
 
-// createNodes creates the nodes, each with a file system of at most size bytes. It connects them by
+// createNodes creates the nodes, each with a file system. It connects them by
 // a bridge or, if l is not nil, by a wire.
-func (h *host) createNodes(ctx context.Context, nodes int, size int64, l *linkConfig) error {
+func (h *host) createNodes(ctx context.Context, nodes int, disk diskConfig, l *linkConfig) error {
 	if err := os.MkdirAll(base, 0o700); err != nil {
 		return err
 	}
@@ -148,12 +148,8 @@ func (h *host) createNodes(ctx context.Context, nodes int, size int64, l *linkCo
 		return err
 	}
 	for n := range nodes {
-		at := h.diskDir(n)
-		if err := os.MkdirAll(at, 0o700); err != nil {
+		if err := h.createDisk(ctx, n, disk); err != nil {
 			return err
-		}
-		if err := syscall.Mount("formsim", at, "tmpfs", syscall.MS_NODEV|syscall.MS_NOSUID, fmt.Sprintf("size=%d,mode=0700", size)); err != nil {
-			return fmt.Errorf("mount %s: %w", at, err)
 		}
 	}
 	return nil
@@ -218,14 +214,6 @@ func (h *host) connectByWire(ctx context.Context, nodes int, l *linkConfig) erro
 	h.wire = newWire(l, ends)
 	return nil
 }
-
-// Sizes of a node's file system, in bytes. The used part takes the host's memory.
-const (
-	diskSize   = 32 << 20
-	diskSizeVM = 2 << 30 // for the base, twice during its fetch, and the VMs' disks
-)
-
-func (h *host) diskDir(n int) string { return h.path(fmt.Sprint("node", n), "disk") }
 
 func runCommands(ctx context.Context, all ...[]string) error {
 	for _, args := range all {
@@ -362,7 +350,19 @@ func commandOf(pid int) string {
 
 const killLimit = 10 * time.Second
 
+// thawDisks lets the processes that wait for a hung disk be killed.
+func (h *host) thawDisks() error {
+	mounts, err := h.listMounts()
+	for _, at := range mounts {
+		err = errors.Join(err, thawDisk(at))
+	}
+	return err
+}
+
 func (h *host) removeAll(ctx context.Context) error {
+	if err := h.thawDisks(); err != nil {
+		return err
+	}
 	if err := h.killThose(h.runProcesses); err != nil {
 		return err
 	}
@@ -377,8 +377,8 @@ func (h *host) removeAll(ctx context.Context) error {
 		return err
 	}
 	for _, at := range mounts {
-		if err := syscall.Unmount(at, 0); err != nil {
-			return fmt.Errorf("unmount %s: %w", at, err)
+		if err := unmount(at); err != nil {
+			return err
 		}
 	}
 	spaces, err := h.listNamespaces()

@@ -14,11 +14,12 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/sim/regions"
+	"github.com/formthefog/formation/sim/scenario"
 )
 
 func skipUnlessAble(t *testing.T) {
 	t.Helper()
-	if err := checkPrerequisites(Tier); err != nil {
+	if err := checkPrerequisites(Config{Plan: &scenario.Plan{Scenario: &scenario.Scenario{}}}); err != nil {
 		t.Skip(err)
 	}
 }
@@ -50,7 +51,7 @@ func createHost(t *testing.T, pid, nodes int, l *linkConfig) *host {
 		}
 		h.mustLeave(t)
 	})
-	must(t, h.createNodes(t.Context(), nodes, diskSize, l))
+	must(t, h.createNodes(t.Context(), nodes, diskConfig{size: diskSize}, l))
 	return h
 }
 

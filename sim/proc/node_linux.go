@@ -8,7 +8,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
@@ -38,8 +37,11 @@ type node struct {
 	poweredOffAt time.Time // the last powerOff
 	ready        bool      // the daemon has reported ready
 	survivingVMs []int     // VMs that ran when its daemon was killed, and must survive
-	full         bool      // its disk is full
-	hadFull      bool      // its disk was full at some time since the daemon started
+	clockOffset  time.Duration
+	isErased     bool    // it waits to be installed again
+	loss         float64 // of its packets, in both directions
+	diskFault    string  // empty if its disk works
+	hadDiskFault bool    // its disk had a fault at some time since the daemon started
 }
 
 type daemonEvent struct {
@@ -70,7 +72,7 @@ func (n *node) startDaemon(tell chan<- daemonEvent) (err error) {
 		return err
 	}
 	done := make(chan struct{})
-	n.cmd, n.done, n.killed, n.ready, n.hadFull = cmd, done, false, false, n.full
+	n.cmd, n.done, n.killed, n.ready, n.hadDiskFault = cmd, done, false, false, n.diskFault != ""
 	go func() {
 		said := false
 		for sc := bufio.NewScanner(io.LimitReader(out, 1<<20)); sc.Scan(); {
@@ -100,6 +102,8 @@ func (n *node) applyEvent(h daemonEvent) (ended bool) {
 }
 
 func (n *node) isUp() bool { return n.cmd != nil && n.ready && !n.stopped && !n.killed }
+
+func (n *node) isWell() bool { return n.isUp() && n.diskFault == "" && n.loss == 0 }
 
 func (n *node) signalDaemon(s syscall.Signal) error {
 	if n.cmd == nil {
@@ -152,35 +156,6 @@ func (n *node) setStopped(on bool) error {
 	}
 	n.stopped = on
 	return n.signalDaemon(s)
-}
-
-func (n *node) fillerPath() string { return filepath.Join(n.h.diskDir(n.i), "filler") }
-
-func (n *node) fillDisk() (err error) {
-	f, err := os.OpenFile(n.fillerPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, f.Close()) }()
-	n.full, n.hadFull = true, true
-	for block := make([]byte, 1<<20); len(block) > 0; block = block[:len(block)/2] {
-		for err == nil {
-			_, err = f.Write(block)
-		}
-		if !errors.Is(err, syscall.ENOSPC) {
-			return err
-		}
-		err = nil
-	}
-	return nil
-}
-
-func (n *node) freeDisk() error {
-	n.full = false
-	if err := os.Remove(n.fillerPath()); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	return nil
 }
 
 func (n *node) logTail() string {

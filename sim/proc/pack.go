@@ -8,12 +8,16 @@ import (
 	"os"
 	"path/filepath"
 
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/sim/scenario"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 // addPack puts the pack of all instances into a node's store: on the base from a CAR file, or a fake
-// one if car is empty. The same seed gives the same pack.
-func addPack(ctx context.Context, dir, scratch, car string, seed uint64) (cid string, err error) {
+// one if car is empty. For a site, the file has the pack itself. The same seed gives the same pack.
+func addPack(ctx context.Context, dir, scratch, car string, p *scenario.Plan) (id string, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", err
 	}
@@ -22,12 +26,23 @@ func addPack(ctx context.Context, dir, scratch, car string, seed uint64) (cid st
 		return "", err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
-	key := newOwner(seed, 0).key
+	if p.Workload.Site && car != "" {
+		pack, err := importCAR(ctx, s, car)
+		if err != nil {
+			return "", err
+		}
+		return pack.String(), s.Pin(ctx, pack)
+	}
+	key := newOwner(p.Seed, 0).key
 	root := store.Root{Name: "sim", Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30}}
+	if p.Workload.Site {
+		root.Run.Volumes, root.Run.Expose = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}}, []store.Port{{Port: sitePort, Proto: "tcp", Public: true}}
+	}
 	if car == "" {
 		err = fillFakePack(ctx, s, &root, scratch, key)
 	} else {
-		err = fillTickPack(ctx, s, &root, car)
+		root.Run.Entrypoint = []string{"/bin/sh", "-c", tickScript}
+		root.Base, err = importCAR(ctx, s, car)
 	}
 	if err != nil {
 		return "", err
@@ -64,14 +79,14 @@ func fillFakePack(ctx context.Context, s *store.Store, root *store.Root, scratch
 // tickScript is the entrypoint of real VMs. Its output shows that they run.
 const tickScript = "while :; do echo tick; sleep 0.5; done"
 
-// fillTickPack makes root the pack of real VMs, on the base from a CAR file.
-func fillTickPack(ctx context.Context, s *store.Store, root *store.Root, car string) error {
+// sitePort is the port on which a site serves its rows.
+const sitePort = 8080
+
+func importCAR(ctx context.Context, s *store.Store, car string) (cid.Cid, error) {
 	f, err := os.Open(car)
 	if err != nil {
-		return err
+		return cid.Undef, err
 	}
 	defer func() { _ = f.Close() }() // only read
-	root.Run.Entrypoint = []string{"/bin/sh", "-c", tickScript}
-	root.Base, err = s.Import(ctx, f)
-	return err
+	return s.Import(ctx, f)
 }

@@ -32,7 +32,7 @@ type Config struct {
 	// environment.
 	Formd []string
 	Env   []string
-	// Base is a CAR file with the base image for real VMs. If it is empty, the fake driver is used.
+	// Base is a CAR file with the base image for real VMs, or with the pack of a site. If it is empty, the fake driver is used.
 	Base string
 	// Logs is an existing folder for the daemons' logs. If it is empty, they are discarded.
 	Logs string
@@ -69,7 +69,7 @@ const (
 	// Settles and Agrees are as in package sim.
 	Settles des.Invariant = "settles"
 	Agrees  des.Invariant = "agrees"
-	// DaemonsStay requires that a daemon ends only if it is killed or its disk is full.
+	// DaemonsStay requires that a daemon ends only if it is killed or its disk has a fault.
 	DaemonsStay des.Invariant = "daemons-stay"
 	// LeavesNothing requires that a daemon that shuts down leaves no process, mount or socket, and
 	// that the run leaves nothing at all.
@@ -78,7 +78,15 @@ const (
 	MachinesStay des.Invariant = "machines-stay"
 	// ListedAsSigned requires that a node's API lists the instances as their owners signed them.
 	ListedAsSigned des.Invariant = "listed-as-signed"
+	// RowsKept requires that a site has every row that it has confirmed to its visitor.
+	RowsKept des.Invariant = "rows-kept"
+	// SiteServes and StatusTrue are expect.served and expect.truthful.
+	SiteServes des.Invariant = "site-serves"
+	StatusTrue des.Invariant = "status-true"
 )
+
+// ClockVariable is the variable that tells a daemon how wrong its clock is, as a duration.
+const ClockVariable = "FORMATION_SIM_CLOCK"
 
 // The random streams of these tiers, distinct from those of a plan.
 const (

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-func plan(t *testing.T, text string) *scenario.Plan {
+func parsePlan(t *testing.T, text string) *scenario.Plan {
 	t.Helper()
 	s, err := scenario.Parse("x", []byte(text))
 	must(t, err)
@@ -32,7 +32,7 @@ schedule:
 expect: {settle: 1m, agree: 30s}
 sometimes: [crash]
 `
-	if err := Refuse(plan(t, can), Tier); err != nil {
+	if err := Refuse(parsePlan(t, can), Tier); err != nil {
 		t.Errorf("refused: %v", err)
 	}
 	for _, c := range []struct{ from, to, want string }{
@@ -47,7 +47,7 @@ sometimes: [crash]
 		{"agree: 30s", "takeovers: some, deaths: 3s", "expect.deaths; expect.takeovers"},
 		{"[crash]", "[bit rot]", "sometimes: bit rot"},
 	} {
-		err := Refuse(plan(t, strings.Replace(can, c.from, c.to, 1)), Tier)
+		err := Refuse(parsePlan(t, strings.Replace(can, c.from, c.to, 1)), Tier)
 		if err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%q for %q: %v, want %q", c.to, c.from, err, c.want)
 		}
@@ -70,7 +70,7 @@ sometimes: [crash]
 		{"instances: 2", "instances: 5", "10 VMs (at most 8)"},
 		{"crash, node: up, kind: daemon", "ship, node: up, replicas: 5", "9 VMs (at most 8)"},
 	} {
-		err := Refuse(plan(t, strings.Replace(machines, c.from, c.to, 1)), TierVM)
+		err := Refuse(parsePlan(t, strings.Replace(machines, c.from, c.to, 1)), TierVM)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%q with machines: %v, want %q", c.to, err, c.want)
 		}

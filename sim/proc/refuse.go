@@ -5,12 +5,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/formthefog/formation/sim/scenario"
 )
 
 // countedEvents are the events that a scenario's "sometimes" may name in these tiers.
-var countedEvents = []string{"a machine outlived its daemon", "a write failed", "crash", "cut", "disk full", "heal", "kill", "partition", "restart", "slow", "stall", "suspend"}
+var countedEvents = []string{"a machine outlived its daemon", "a write failed", "crash", "cut", "disk errors", "disk full", "disk hung", "heal", "kill", "partition", "reinstall", "restart", "slow", "stall", "suspend"}
 
 // Refuse returns an error that names each part of a plan that the tier cannot carry out or check.
 func Refuse(p *scenario.Plan, tier string) error {
@@ -32,6 +33,8 @@ func Refuse(p *scenario.Plan, tier string) error {
 	no(p.Scenario.Newcomers > 0, "newcomers")
 	no(p.Workload.Changes != scenario.Span{}, "workload.changes")
 	no(p.Workload.Replicate != "", "workload.replicate")
+	no(p.Workload.Site && linkConfigOf(p) != nil, "workload.site with delayed, duplicated or damaged frames")
+	no(p.Workload.Site && p.End > maxSiteRun, "workload.site for more than %v", maxSiteRun)
 	e := p.Expect
 	no(e.Deaths > 0, "expect.deaths")
 	no(e.Moves != "", "expect.moves")
@@ -49,7 +52,7 @@ func Refuse(p *scenario.Plan, tier string) error {
 		no(!slices.Contains(countedEvents, w), "sometimes: %s", w)
 	}
 	for _, s := range p.Steps {
-		no(!slices.Contains(verbs, s.Do) || tier == TierVM && s.Do == "disk-full", "%s", s.Do)
+		no(!slices.Contains(verbs, s.Do) || tier == TierVM && s.Do == "disk-full" && !p.Workload.Site, "%s", s.Do)
 		no(s.Kind == "machine" && tier != TierVM, "%s with kind machine", s.Do)
 		no(s.Operators != "", "%s with operators", s.Do)
 		no(s.PackMiB != 0, "%s with pack-mib", s.Do)
@@ -59,6 +62,14 @@ func Refuse(p *scenario.Plan, tier string) error {
 		return nil
 	}
 	return fmt.Errorf("scenario %s: the %s tier cannot do: %s", p.Name, tier, strings.Join(cannot, "; "))
+}
+
+// maxSiteRun keeps a visitor below the 65,535 rows of a fake VM.
+const maxSiteRun = 2 * time.Hour
+
+// needsRealDisks reports whether a plan's faults may need more of a disk than a file system in memory has.
+func needsRealDisks(p *scenario.Plan) bool {
+	return p.Workload.Site || slices.ContainsFunc(p.Steps, func(s scenario.Step) bool { return s.Do == "disk-errors" || s.Do == "disk-hang" })
 }
 
 const maxDrawnReplicas = 3
@@ -77,6 +88,6 @@ func maxVMsOf(p *scenario.Plan) int {
 
 // verbs lists the verbs that these tiers carry out, sorted.
 var verbs = []string{
-	"bounce", "change", "crash", "cut", "delete", "disk-full", "drain", "heal", "isolate", "kill", "loss", "partition",
-	"scale", "ship", "slow", "stall", "start", "suspend", "undrain",
+	"bounce", "change", "clock-jump", "crash", "cut", "delete", "disk-errors", "disk-full", "disk-hang", "drain", "heal", "isolate", "kill",
+	"loss", "partition", "reinstall", "scale", "ship", "slow", "stall", "start", "suspend", "undrain",
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -33,7 +34,7 @@ func Run(ctx context.Context, cfg Config) (res *Result, err error) {
 	if err := Refuse(cfg.Plan, cfg.tierName()); err != nil {
 		return nil, err
 	}
-	if err := checkPrerequisites(cfg.tierName()); err != nil {
+	if err := checkPrerequisites(cfg); err != nil {
 		return nil, err
 	}
 	if cfg.Note == nil {
@@ -71,12 +72,15 @@ func Run(ctx context.Context, cfg Config) (res *Result, err error) {
 	return r.res, nil
 }
 
-func checkPrerequisites(tier string) error {
+func checkPrerequisites(cfg Config) error {
 	if os.Geteuid() != 0 {
 		return fmt.Errorf("%w: this user is not root", ErrUnable)
 	}
 	tools := []string{"ip", "nft"}
-	if tier == TierVM {
+	if needsRealDisks(cfg.Plan) {
+		tools = append(tools, "mkfs.ext4", "mount")
+	}
+	if cfg.Base != "" {
 		tools = append(tools, "qemu-system-x86_64")
 	}
 	for _, tool := range tools {
@@ -108,6 +112,7 @@ type run struct {
 	appliedRules []string          // the last nft rules of each node
 	scheduled    []scheduledAction // sorted by time
 	began        time.Time
+	site         *site // nil without workload.site
 }
 
 func (r *run) now() time.Duration { return time.Since(r.began) }
@@ -137,11 +142,7 @@ func (r *run) noteLogTails(err error) error {
 // startSwarm creates the nodes, starts their daemons and ships the workload.
 func (r *run) startSwarm(ctx context.Context) error {
 	r.began = time.Now()
-	size := int64(diskSize)
-	if r.Base != "" {
-		size = diskSizeVM
-	}
-	if err := r.h.createNodes(ctx, r.Plan.Nodes, size, linkConfigOf(r.Plan)); err != nil {
+	if err := r.h.createNodes(ctx, r.Plan.Nodes, r.diskConfig(), linkConfigOf(r.Plan)); err != nil {
 		return err
 	}
 	if err := r.prepareNodes(ctx); err != nil {
@@ -202,11 +203,15 @@ func (r *run) prepareNodes(ctx context.Context) error {
 			"run", "--config", config, "--data", data, "--api", "unix://" + socket, "--vm-driver", driver, "--stop-vms",
 			"--web", "off", "--metrics", "off", "--no-mdns", "--no-portmap", "--mesh", "off", "--accept", "any",
 			"--listen", fmt.Sprintf("/ip4/%s/tcp/51820", at), "--listen", fmt.Sprintf("/ip4/%s/udp/51820/quic-v1", at),
-			"--cpus", "16", "--memory", "32G", "--disk", "200G",
 		})
+		if r.Plan.Workload.Site {
+			n.args = append(n.args, siteFlags(i)...)
+		} else {
+			n.args = append(n.args, "--cpus", "16", "--memory", "32G", "--disk", "200G")
+		}
 		n.env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, runEnvVar + "=" + r.h.id}, r.Env...)
 		if i < initialHolders {
-			pack, err := addPack(ctx, filepath.Join(data, "store"), dir, r.Base, r.Plan.Seed)
+			pack, err := addPack(ctx, filepath.Join(data, "store"), dir, r.Base, r.Plan)
 			if err != nil {
 				return fmt.Errorf("pack: %w", err)
 			}
@@ -292,8 +297,17 @@ func (r *run) playSchedule(ctx context.Context) error {
 	r.began = time.Now()
 	defer func() { r.res.Real = r.now().Round(time.Millisecond) }()
 	r.resetObservations(ctx)
+	if r.site != nil {
+		r.doAfter(0, r.watchStatus)
+	}
+	var late time.Duration // the schedule stands still while a site heals
 	for _, s := range r.Plan.Steps {
-		if err := r.advanceTo(ctx, s.At); err != nil {
+		err := r.advanceTo(ctx, s.At+late)
+		if err == nil && s.Node.IsRole() {
+			s, err = r.resolveRole(ctx, s)
+			late = r.now() - s.At
+		}
+		if err != nil {
 			return err
 		}
 		begun := r.now()
@@ -307,7 +321,7 @@ func (r *run) playSchedule(ctx context.Context) error {
 		r.recordStep(begun, s.N, s.String())
 		r.recordChanges(ctx)
 	}
-	if err := r.advanceTo(ctx, r.Plan.End); err != nil {
+	if err := r.advanceTo(ctx, r.Plan.End+late); err != nil {
 		return err
 	}
 	if err := r.checkAtEnd(ctx); err != nil {
@@ -365,13 +379,13 @@ func (r *run) doAfter(d time.Duration, do func(context.Context) error) {
 const restartAfter = 2 * time.Second
 
 // handleDaemonEvent restarts a daemon that ended, as a service manager would. That breaks
-// DaemonsStay unless its disk was full.
+// DaemonsStay unless its disk had a fault.
 func (r *run) handleDaemonEvent(h daemonEvent) error {
 	if !h.n.applyEvent(h) {
 		return nil
 	}
 	n := h.n
-	if !n.hadFull {
+	if !n.hadDiskFault {
 		r.reportBroken(DaemonsStay, "the daemon of n%d ended unexpectedly (%v): %s", n.i, h.err, n.logTail())
 	}
 	r.seen["a daemon ended without room on disk"]++
@@ -381,7 +395,7 @@ func (r *run) handleDaemonEvent(h daemonEvent) error {
 
 // startNode starts a node's daemon, unless it is running or the node is gone.
 func (r *run) startNode(n *node) error {
-	if n.cmd != nil || n.gone {
+	if n.cmd != nil || n.gone || n.isErased {
 		return nil
 	}
 	r.seen["restart"]++
@@ -393,8 +407,11 @@ func (r *run) startNode(n *node) error {
 
 func (r *run) updateFirewalls(ctx context.Context) error {
 	for _, n := range r.nodes {
-		w := firewall{loss: r.loss}
-		for o := range r.nodes {
+		w := firewall{loss: max(r.loss, n.loss), lossFrom: map[netip.Addr]float64{}}
+		for o, other := range r.nodes {
+			if o != n.i {
+				w.lossFrom[nodeAddress(o)] = other.loss
+			}
 			if r.cuts[[2]int{o, n.i}] {
 				w.from = append(w.from, nodeAddress(o))
 			}
@@ -443,6 +460,12 @@ func (r *run) shutDownAll() {
 func (r *run) cleanUp(ctx context.Context) error {
 	if r.ticks != nil {
 		r.ticks.stop()
+	}
+	if r.site != nil && r.site.visitor != nil {
+		r.site.visitor.stop()
+	}
+	if err := r.h.thawDisks(); err != nil {
+		return err
 	}
 	for _, n := range r.nodes {
 		if err := n.killDaemon(); err != nil { // reap the daemons here, and nowhere else

@@ -161,7 +161,7 @@ func TestPlansThatNeedAWire(t *testing.T) {
 		{"network: {damage: 0.1}", "heal", true},
 		{"network: {}", "slow, node: up, by: 100ms, for: 1s", true},
 	} {
-		p := plan(t, strings.NewReplacer("NETWORK", c.network, "VERB", c.verb).Replace(text))
+		p := parsePlan(t, strings.NewReplacer("NETWORK", c.network, "VERB", c.verb).Replace(text))
 		if l := linkConfigOf(p); (l != nil) != c.want || l != nil && (l.at != nil) != p.Network.Regions {
 			t.Errorf("%s, %s: %+v", c.network, c.verb, l)
 		}

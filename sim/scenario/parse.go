@@ -105,18 +105,27 @@ func (s *Scenario) validate() error {
 	say(w.After >= 0 && (w.After == 0 || w.Changes.Max > 0 && w.After < s.Until.Max), "workload.changes-after: %v needs workload.changes, and must be before until", w.After)
 	say(w.Confidential >= 0 && w.Confidential <= 64, "workload.confidential: %d replicas, at most 64", w.Confidential)
 	say(w.Confidential <= 0 || slices.Equal(s.Tiers, []string{"live"}), "workload.confidential: needs tiers: [live]")
+	say(!w.Site || w.Instances == Count{} && len(s.Tiers) > 0 && !slices.Contains(s.Tiers, "des") && !slices.Contains(s.Tiers, "live"),
+		"workload.site: needs tiers: [proc] or [vm], and excludes workload.instances")
 	e := s.Expect
+	say(e.Served == 0 && e.Truthful == 0 || min(e.Served, e.Truthful) >= 0 && w.Site, "expect.served and expect.truthful: must be positive, and need workload.site")
 	say(e.Keys == 0 || e.Keys > 0 && w.Confidential > 0, "expect.keys: must be positive, and needs workload.confidential")
 	say(slices.Contains([]string{"", "lost", "none"}, e.Moves), "expect.moves: %q is not one of lost, none", e.Moves)
 	say(slices.Contains([]string{"", "some", "none"}, e.Takeovers), "expect.takeovers: %q is not one of some, none", e.Takeovers)
 	say(len(s.Schedule) <= maxEntries, "schedule: %d entries, at most %d", len(s.Schedule), maxEntries)
 	for i := range s.Schedule {
 		say(s.Schedule[i].Lifetimes == Span{} || s.Until != Span{}, "until: required when an entry has lifetimes")
+		say(w.Site || !s.Schedule[i].namesRole(), "line %d: the roles %v need workload.site", s.Schedule[i].line, roles)
 		if err := s.Schedule[i].validate(); err != nil {
 			bad = append(bad, fmt.Errorf("line %d: %w", s.Schedule[i].line, err))
 		}
 	}
 	return errors.Join(bad...)
+}
+
+func (e *Entry) namesRole() bool {
+	return e.Node.IsRole() || slices.ContainsFunc(e.Choose, func(c Choice) bool { return c.Node.IsRole() }) ||
+		slices.ContainsFunc(e.Each, func(a Action) bool { return a.Node.IsRole() })
 }
 
 func (e *Entry) validate() error {

@@ -59,6 +59,9 @@ type Workload struct {
 	// Confidential is the number of replicas of one further instance, which is confidential. Only
 	// the tier live runs it.
 	Confidential int `yaml:"confidential"`
+	// Site asks for one app with a volume and a standby, behind two ingresses, and for a visitor who adds rows
+	// to it. Only the tiers proc and vm run it.
+	Site bool `yaml:"site"`
 	// Changes is the mean interval between changes by owners. Zero means no changes.
 	Changes Span `yaml:"changes"`
 	// After is when the changes begin. A swarm that has just started has no gossip meshes yet.
@@ -96,6 +99,10 @@ type Expect struct {
 	// Keys limits the time from the last step until each confidential guest on an honest host has
 	// its key.
 	Keys time.Duration `yaml:"keys"`
+	// Served limits how long the visitor of a site waits, besides one start of its VM. Truthful limits how long
+	// the status may be wrong.
+	Served   time.Duration `yaml:"served"`
+	Truthful time.Duration `yaml:"truthful"`
 }
 
 // Entry is one item of a schedule: one or more actions, done once or repeatedly.

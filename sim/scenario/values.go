@@ -79,7 +79,22 @@ const (
 	Each    Pick = "each"   // every node, in random order
 )
 
-var picks = []Pick{Any, Up, Down, Running, Serving, Clogged, Drained, Honest, Each}
+// The roles of nodes in the site of Workload.Site.
+const (
+	First   Pick = "first" // has founded the network
+	Ingress Pick = "ingress"
+	Holder  Pick = "holder"
+	Standby Pick = "standby"
+	Witness Pick = "witness"
+)
+
+var (
+	roles = []Pick{First, Ingress, Holder, Standby, Witness}
+	picks = append([]Pick{Any, Up, Down, Running, Serving, Clogged, Drained, Honest, Each}, roles...)
+)
+
+// IsRole reports whether p needs Workload.Site.
+func (p Pick) IsRole() bool { return slices.Contains(roles, p) }
 
 // Number returns the node's number, if p is one.
 func (p Pick) Number() (int, bool) {
