@@ -85,8 +85,8 @@ func (f *simFlags) loadPlan(cmd *cobra.Command, name string) (*scenario.Plan, er
 	if err != nil {
 		return nil, usererr.Errorf(api.ExitUsage, "%v", err)
 	}
-	if able := capableTiers(p); !cmd.Flags().Changed("tier") && sim.Refuses(p) != nil && len(able) > 0 {
-		f.tier = able[0]
+	if !cmd.Flags().Changed("tier") && sim.Refuses(p) != nil && len(p.Tiers) > 0 {
+		f.tier = p.Tiers[0]
 	}
 	switch {
 	case f.span < 0:

@@ -47,7 +47,7 @@ func (h *host) diskDir(n int) string { return h.path(fmt.Sprint("node", n), "dis
 // createDisk gives a node an empty file system.
 func (h *host) createDisk(ctx context.Context, n int, d diskConfig) error {
 	at := h.diskDir(n)
-	if err := os.MkdirAll(at, 0o700); err != nil {
+	if err := errors.Join(os.MkdirAll(at, 0o700), os.RemoveAll(at+".img")); err != nil {
 		return err
 	}
 	if d.isReal {
@@ -129,6 +129,11 @@ func (r *run) repairDisk(ctx context.Context, n *node) error {
 		return thawDisk(n.h.diskDir(n.i))
 	case diskFails:
 		if err := n.unmountDisk(); err != nil {
+			return err
+		}
+		// The other daemons' mount namespaces keep the failed file system, and a mount of the same file would share it.
+		image := n.h.diskDir(n.i) + ".img"
+		if err := runCommands(ctx, []string{"cp", "--sparse=always", image, image + ".new"}, []string{"mv", image + ".new", image}); err != nil {
 			return err
 		}
 		if err := n.h.mountRealDisk(ctx, n.i); err != nil {

@@ -200,7 +200,7 @@ func (r *run) prepareNodes(ctx context.Context) error {
 		socket, data, at := filepath.Join(dir, "api.sock"), filepath.Join(r.h.diskDir(i), "data"), nodeAddress(i)
 		n.client = newClient(socket)
 		n.args = slices.Concat(r.Formd, []string{
-			"run", "--config", config, "--data", data, "--api", "unix://" + socket, "--vm-driver", driver, "--stop-vms",
+			"run", "--name", fmt.Sprint("n", i), "--config", config, "--data", data, "--api", "unix://" + socket, "--vm-driver", driver, "--stop-vms",
 			"--web", "off", "--metrics", "off", "--no-mdns", "--no-portmap", "--mesh", "off", "--accept", "any",
 			"--listen", fmt.Sprintf("/ip4/%s/tcp/51820", at), "--listen", fmt.Sprintf("/ip4/%s/udp/51820/quic-v1", at),
 		})
@@ -388,7 +388,7 @@ func (r *run) handleDaemonEvent(h daemonEvent) error {
 	if !n.hadDiskFault {
 		r.reportBroken(DaemonsStay, "the daemon of n%d ended unexpectedly (%v): %s", n.i, h.err, n.logTail())
 	}
-	r.seen["a daemon ended without room on disk"]++
+	r.seen["a daemon ended on a faulty disk"]++
 	r.doAfter(restartAfter, func(context.Context) error { return r.startNode(n) })
 	return nil
 }

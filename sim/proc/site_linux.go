@@ -23,6 +23,9 @@ const (
 	witnessNode = 4
 )
 
+// siteDisk is the size of the app's disk and volumes together.
+const siteDisk = 4 << 30
+
 // siteFlags returns the flags that give a node its part in a site.
 func siteFlags(n int) []string {
 	small := []string{"--cpus", "1", "--memory", "128M", "--disk", "1G"}
@@ -60,7 +63,7 @@ type fault struct {
 func (r *run) openSite(ctx context.Context) error {
 	const name = "site"
 	spec := r.newSpec(name, 1, "", nil)
-	spec.Replicate, spec.Copies, spec.Expose = crdt.ReplicateSync, 2, []string{fmt.Sprint(sitePort, "/tcp public")}
+	spec.DiskBytes, spec.Replicate, spec.Copies, spec.Expose = siteDisk, crdt.ReplicateSync, 2, []string{fmt.Sprint(sitePort, "/tcp public")}
 	spec.Labels = map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept}
 	spec.Operators = []stmt.Key{r.nodes[serverA].key, r.nodes[serverB].key, r.nodes[witnessNode].key}
 	if err := r.shipThrough(ctx, r.ownerAt(0), r.nodes[serverA], spec); err != nil {

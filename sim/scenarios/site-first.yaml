@@ -3,10 +3,10 @@ nodes: 6
 tiers: [proc, vm]
 workload: {site: true}
 schedule:
-  - {at: 1s, do: disk-hang, node: first, for: 40s}
-  - {then: 41s, do: disk-full, node: first, for: 40s}
-  - {then: 41s, do: disk-errors, node: first, for: 40s}
+  - {at: 1s, do: disk-full, node: first, for: 40s}
   - {then: 41s, do: bounce, node: first, for: 40s}
+  - {then: 41s, do: disk-errors, node: first, for: 40s}
+  - {then: 41s, do: disk-hang, node: first, for: 40s}
   - {then: 41s, do: suspend, node: first, for: 40s}
   - {then: 41s, do: cut, node: first, share: 1}
   - {then: 40s, do: heal}

@@ -3,10 +3,10 @@ nodes: 6
 tiers: [proc, vm]
 workload: {site: true}
 schedule:
-  - {at: 1s, do: disk-hang, node: holder, for: 40s}
-  - {then: 41s, do: disk-full, node: holder, for: 40s}
-  - {then: 41s, do: disk-errors, node: holder, for: 40s}
+  - {at: 1s, do: disk-full, node: holder, for: 40s}
   - {then: 41s, do: bounce, node: holder, for: 40s}
+  - {then: 41s, do: disk-errors, node: holder, for: 40s}
+  - {then: 41s, do: disk-hang, node: holder, for: 40s}
   - {then: 41s, do: suspend, node: holder, for: 40s}
   - {then: 41s, do: cut, node: holder, share: 1}
   - {then: 40s, do: heal}

@@ -3,10 +3,10 @@ nodes: 6
 tiers: [proc, vm]
 workload: {site: true}
 schedule:
-  - {at: 1s, do: disk-hang, node: ingress, for: 40s}
-  - {then: 41s, do: disk-full, node: ingress, for: 40s}
-  - {then: 41s, do: disk-errors, node: ingress, for: 40s}
+  - {at: 1s, do: disk-full, node: ingress, for: 40s}
   - {then: 41s, do: bounce, node: ingress, for: 40s}
+  - {then: 41s, do: disk-errors, node: ingress, for: 40s}
+  - {then: 41s, do: disk-hang, node: ingress, for: 40s}
   - {then: 41s, do: suspend, node: ingress, for: 40s}
   - {then: 41s, do: cut, node: ingress, share: 1}
   - {then: 40s, do: heal}

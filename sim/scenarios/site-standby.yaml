@@ -3,10 +3,10 @@ nodes: 6
 tiers: [proc, vm]
 workload: {site: true}
 schedule:
-  - {at: 1s, do: disk-hang, node: standby, for: 40s}
-  - {then: 41s, do: disk-full, node: standby, for: 40s}
-  - {then: 41s, do: disk-errors, node: standby, for: 40s}
+  - {at: 1s, do: disk-full, node: standby, for: 40s}
   - {then: 41s, do: bounce, node: standby, for: 40s}
+  - {then: 41s, do: disk-errors, node: standby, for: 40s}
+  - {then: 41s, do: disk-hang, node: standby, for: 40s}
   - {then: 41s, do: suspend, node: standby, for: 40s}
   - {then: 41s, do: cut, node: standby, share: 1}
   - {then: 40s, do: heal}

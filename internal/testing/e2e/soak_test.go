@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/sim/proc"
 	"github.com/formthefog/formation/sim/record"
@@ -57,7 +58,7 @@ type procRun struct {
 
 func startProc(t *testing.T, scenario string, args ...string) *procRun {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	t.Cleanup(cancel)
 	r := &procRun{lines: make(chan string)}
 	r.Cmd = exec.CommandContext(ctx, filepath.Join(requireEnv(t, "FORMATION_BIN"), "form"), append([]string{"sim", "run", scenario, "--tier", "proc", "--seed", "1"}, args...)...)
@@ -173,6 +174,40 @@ func TestE2EFarApart(t *testing.T) {
 	}
 	if after := hostState(t); after != before {
 		t.Errorf("the host's state changed; after the run:\n%s\nbefore:\n%s", after, before)
+	}
+}
+
+// playSite runs the faults of one role in a site, and returns what the visitor saw of each.
+func playSite(t *testing.T, role string, args ...string) (cells []string) {
+	r := startProc(t, "site-"+role, append(args, "--json")...)
+	err := r.end()
+	var res proc.Result
+	if jerr := json.Unmarshal([]byte(r.out.String()), &res); err != nil || jerr != nil {
+		t.Fatalf("%v, %v:\n%s\n%s", err, jerr, r.out.String(), strings.Join(r.talk, "\n"))
+	}
+	cells = lists.Filter(res.Notes, func(note string) bool { return strings.HasPrefix(note, role+", ") })
+	t.Log(strings.Join(cells, "\n"))
+	return cells
+}
+
+// The holder's disk fills up, and then its successor is killed.
+func TestE2ESiteSurvivesItsHolder(t *testing.T) {
+	requireRoot(t)
+	if cells := playSite(t, "holder", "--for", "75s"); len(cells) != 2 {
+		t.Errorf("want two faults: %q", cells)
+	}
+}
+
+func TestE2ESiteSurvivesEveryFault(t *testing.T) {
+	testtier.NeedAll(t)
+	requireRoot(t)
+	for _, role := range []string{"first", "ingress", "holder", "standby", "witness"} {
+		t.Run(role, func(t *testing.T) {
+			t.Parallel()
+			if cells := playSite(t, role); len(cells) != 9 {
+				t.Errorf("want nine faults: %q", cells)
+			}
+		})
 	}
 }
 
