@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/node/metrics"
 	"github.com/formthefog/formation/internal/node/usage/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/siteurls"
 )
 
 func (d *formd) openDoctor(host *hostInfo) {
@@ -32,7 +33,7 @@ func (d *formd) openMetrics(host *hostInfo, place *placement) {
 		Self: d.id.NodeKey(), Version: versionText(), Data: d.cfg.Data, Node: d.node, State: d.state, Placement: place, Mesh: d.mesh, Usage: d.usage,
 		World: place.worldOf, Capacity: host.Capacity, VMs: d.vms.List, Leases: d.leases.Stats, Backups: d.backups.Statuses, Jobs: d.jobs.Stats,
 		Events: d.recorder.Counts, DroppedEvents: d.history.Dropped, ClockOffset: d.doctor.ClockOffset,
-		IsSynchronised: d.isSynchronised, IsDiskWritable: d.isDiskWritable,
+		IsSynchronised: d.isSynchronised, IsDiskWritable: d.isDiskWritable, PublicURLs: siteurls.Cache(d.id.Full().Zone),
 		RefusedConnections: d.admission.RefusalCounts, RefusedRequests: d.streams.Refusals.Counts,
 	})
 }

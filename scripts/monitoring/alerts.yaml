@@ -90,6 +90,14 @@ groups:
           summary: "{{ $value }} replicas have too few copies in step, so the death of a node may lose data or need the owner"
           action: "find the instance with: form ls --all. To list its standbys, run: form inspect INSTANCE"
 
+      - alert: FormationSiteUnreachable
+        expr: ceil(quantile by (job) (0.5, formd_sites_unreachable unless on (instance) formd_synchronised == 0)) > 0
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "visitors cannot reach {{ $value }} instances, because their ingress nodes do not answer"
+          action: "start those nodes, or point the names to another ingress. To find them, run: form ls --attention"
+
       - alert: FormationCapacityLow
         expr: sum by (job) (formd_memory_free_bytes) / sum by (job) (formd_memory_offered_bytes) < 0.1 or sum by (job) (formd_disk_free_bytes) / sum by (job) (formd_disk_offered_bytes) < 0.1
         for: 30m

@@ -182,6 +182,15 @@ tests:
       - expr: 'ALERTS{alertname="FormationCopiesMissing",alertstate="firing"}'
         eval_time: 1h
         exp_samples: [{labels: 'ALERTS{alertname="FormationCopiesMissing",alertstate="firing",job="formation",severity="warn"}', value: 1}]
+  # The only ingress restarts. Later it dies.
+  - interval: 1m
+    input_series:
+      - {series: 'formd_sites_unreachable{instance="n1",job="formation"}', values: '0x9 1 0x9 1x10'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="FormationSiteUnreachable",alertstate="firing"}', eval_time: 12m, exp_samples: []}
+      - expr: 'ALERTS{alertname="FormationSiteUnreachable",alertstate="firing"}'
+        eval_time: 25m
+        exp_samples: [{labels: 'ALERTS{alertname="FormationSiteUnreachable",alertstate="firing",job="formation",severity="page"}', value: 1}]
   # An S3 server restarts, and the next attempt succeeds. Later its access key is revoked.
   - interval: 1m
     input_series:

@@ -147,7 +147,9 @@ func CountCopies(w plan.World) CopyCensus {
 		ByLoss:  map[plan.Loss]int{plan.LossNothing: 0, plan.LossSeconds: 0, plan.LossSinceTime: 0, plan.LossEverything: 0},
 	}
 	// A small network cannot have all the copies that a spec asks for, and its operator knows that.
-	possible := lists.Count(w.Nodes, func(n crdt.Node) bool { return n.Labels[plan.CopiesLabel] == plan.CopiesKept }) - 1
+	possible := lists.Count(w.Nodes, func(n crdt.Node) bool {
+		return n.Labels[plan.CopiesLabel] == plan.CopiesKept && !plan.IsWitness(n.Labels)
+	}) - 1
 	for _, spec := range w.Instances {
 		for _, p := range api.ProtectionsOf(w, spec, time.Time{}) {
 			if p.Holder.IsZero() || !spec.HasCopies() {

@@ -35,6 +35,7 @@ type Config struct {
 	Usage prometheus.Collector // what owners use; only for the operator
 
 	World          func(*crdt.View) plan.World
+	PublicURLs     func(v *crdt.View, id string) []api.PublicURL
 	Capacity       func() api.Capacity
 	VMs            func() []fogvm.Status
 	Leases         func() reconcile.LeaseStats

@@ -5,7 +5,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/doctor"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 var nodeMetrics = map[string]metricHelp{
@@ -28,6 +31,7 @@ var nodeMetrics = map[string]metricHelp{
 	"copies_behind_bytes":     {"Data that those copies have yet to receive.", nil},
 	"replicas_copied":         {"Replicas with copies, by what the death of their holder would lose now: nothing, last-seconds, since (a copy is older) or everything.", []string{"loss"}},
 	"replicas_missing_copies": {"Replicas that have fewer copies in step than their owners ask for and the network has nodes, or that wait for their owner's takeover.", nil},
+	"sites_unreachable":       {"Running instances that visitors cannot reach, because the ingress nodes of their names or ports do not answer.", nil},
 	"takeovers_total":         {"Replicas that this node has taken over from nodes that failed or left.", nil},
 	"vm_ends_total":           {"VMs that ended on this node, by cause. With cause=asked, the node decided to stop the VM.", []string{"cause"}},
 	"history_dropped_total":   {"Events that were dropped before they could be written to the disk.", nil},
@@ -67,11 +71,21 @@ func newNodeCollector(cfg Config) *collector {
 		gauge("copies_behind_bytes", float64(copies.BehindBytes))
 		gauge("replicas_missing_copies", float64(len(copies.Short)))
 
+		gauge("sites_unreachable", float64(countUnreachableSites(cfg, v)))
+
 		takeovers, ends := cfg.Events()
 		count("takeovers_total", float64(takeovers))
 		sendEach(count, "vm_ends_total", ends)
 		count("history_dropped_total", float64(cfg.DroppedEvents()))
 	}}
+}
+
+func countUnreachableSites(cfg Config, v *crdt.View) int {
+	w := cfg.World(v)
+	return lists.Count(w.Instances, func(s crdt.Spec) bool {
+		_, found := api.FindUnreachable(api.WithSilent(cfg.PublicURLs(v, s.ID), func(k stmt.Key) bool { _, dead := w.Dead[k]; return dead }))
+		return found && s.Phase == crdt.PhaseRunning
+	})
 }
 
 func twinMetric(s *crdt.Replica) prometheus.Collector {

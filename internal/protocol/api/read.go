@@ -123,7 +123,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		Status: word, Reason: reason, Code: statusCode(code, reason),
 		Desired:  Desired{Replicas: spec.Replicas, Phase: string(spec.Phase)},
 		Replicas: s.visibleReplicas(v, spec),
-		Public:   append([]PublicURL{}, s.PublicURLs(v, spec.ID)...),
+		Public:   s.PublicURLs(v, spec.ID),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
 			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: policy.ServedDomains(v, spec),
