@@ -115,19 +115,29 @@ func (w World) CopiesOf(s *crdt.Spec, slot int, now int64) (r ReplicaCopies, ok 
 	r.Holder, r.HolderAbsent, r.Unsafe = d.holder, !live, d.partOf(d.holder).Unsafe
 	used := w.usageByNode()
 	turns, canRun := w.successors(s, d, func(k stmt.Key) crdt.Resources { return used[k] })
-	w.reportStandbys(&r, d, used, now)
+	lacksPack := live && w.hasPackAlone(d.holder, s.Pack)
+	w.reportStandbys(&r, d, used, lacksPack, now)
 	if len(r.Standbys) < min(r.Wanted, w.countHosts()-1) {
 		allowed, counts := w.standbyQuota(s.Owner)[Slot{s.ID, slot}]
 		r.OverQuota = counts && allowed <= len(r.Standbys)
 	}
 	w.reportWaiting(&r, s, d, turns)
 	w.reportLoss(&r, s, d)
-	r.Automatic, r.LacksRoom = r.Automatic && canRun && !r.NeedsOwner, len(turns) > 0 && !canRun
+	r.Automatic, r.LacksRoom = r.Automatic && canRun && !r.NeedsOwner && !lacksPack, len(turns) > 0 && !canRun
 	r.Text = w.copiesText(r, s, d, turns)
 	return r, true
 }
 
-func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, used map[stmt.Key]crdt.Resources, now int64) {
+// hasPackAlone reports whether a pack is known to be on one node, and on no other that answers.
+func (w World) hasPackAlone(k stmt.Key, pack string) bool {
+	own := w.nodeRecord(k)
+	return own != nil && slices.Contains(own.Holds, pack) && !slices.ContainsFunc(w.Nodes, func(n crdt.Node) bool {
+		return n.Key != k && (slices.Contains(n.Holds, pack) || len(n.Holds) == crdt.MaxHolds) && !w.isDead(n.Key)
+	})
+}
+
+// reportStandbys calls no copy in step with lacksPack, because its node could not start the replica.
+func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, used map[stmt.Key]crdt.Resources, lacksPack bool, now int64) {
 	peers := slices.Clone(d.peers())
 	for _, c := range d.parts { // the holder may be forgotten, or may not have named its peers yet
 		if c.Copy.HasCopy && !slices.ContainsFunc(peers, func(p crdt.CopyPeer) bool { return p.Node == c.Node }) {
@@ -152,6 +162,8 @@ func (w World) reportStandbys(r *ReplicaCopies, d copiedSlot, used map[stmt.Key]
 		case c.State != crdt.CopyInStep:
 		case r.HolderAbsent:
 			c.InStepAt = d.partOf(p.Node).InStepAt
+		case lacksPack:
+			c.State, c.InStepAt, c.Problem = crdt.CopyCatchingUp, now, "its node has the data, but not yet the pack"
 		default:
 			c.InStepAt = now
 		}

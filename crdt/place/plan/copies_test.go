@@ -299,15 +299,19 @@ func TestReportOfCopies(t *testing.T) {
 		want      string
 	}{
 		{"three copies", []int{2, 3}, func(*copySwarm) {}, true, "2 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute"},
-		{"async", []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, true, "2 of 2 standbys in step; the death of n1 would lose the writes of the last few seconds"},
+		{"async", []int{2, 3}, func(c *copySwarm) { c.spec.Replicate = crdt.ReplicateAsync }, true, "2 of 2 standbys in step; the death of n1 would lose the writes of the last few seconds, and unsynced writes of the last minute"},
 		{"alone", nil, func(*copySwarm) {}, false, "0 of 2 standbys in step; the death of n1 would lose all its data"},
 		{"a voter is dead", []int{2, 3}, func(c *copySwarm) { c.kill(3) }, false,
 			"1 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute, and a takeover would need the owner: form takeover db"},
 		{"the standby is behind", []int{2}, func(c *copySwarm) {
 			c.edit(1, func(s *CopyStatus) { s.Peers[0].State, s.Peers[0].InStepAt = crdt.CopyCatchingUp, 60 })
 		}, false, "0 of 2 standbys in step; the death of n1 would lose any writes since 1970-01-01T00:01:00Z"},
+		{"no standby has the pack", []int{2, 3}, func(c *copySwarm) { c.node(1).Holds = []string{"A"} }, false,
+			"0 of 2 standbys in step; the death of n1 would lose any writes since 1970-01-01T00:01:40Z"},
+		{"one standby has the pack", []int{2, 3}, func(c *copySwarm) { c.node(1).Holds, c.node(3).Holds = []string{"A"}, []string{"A"} }, true,
+			"2 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute"},
 		{"the standbys are small", []int{2, 3}, func(c *copySwarm) { c.node(2).Total.Memory, c.node(3).Labels[WritesLabel] = 1, WritesNothing }, false,
-			"2 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute, but no standby can run it: n2 may not run it: too small: 0 MiB of memory, needs 1024; n3 cannot write to its disk"},
+			"1 of 2 standbys in step; the death of n1 would lose nothing but unsynced writes of the last minute, but no standby can run it: n2 may not run it: too small: 0 MiB of memory, needs 1024; n3 cannot write to its disk"},
 	} {
 		c := newCopySwarm(t, 3)
 		c.start(tt.standbys...)
