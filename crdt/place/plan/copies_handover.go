@@ -139,7 +139,12 @@ func (p *planner) hasFailedHere(r *slotRole, c crdt.Claim) bool {
 func (p *planner) chooseTarget(r *slotRole, move crdt.Move, ordered bool) (target stmt.Key, failure string) {
 	s := r.spec
 	if !move.To.IsZero() {
-		if why := p.targetRefusal(s, r.data, move.To); why != "" {
+		// A former holder that has just returned gives its claim up in a moment. Until then it is not prepared.
+		isBack := r.before.Handover == 0 && !p.World.isOut(move.To) &&
+			slices.ContainsFunc(r.claims, func(c crdt.Claim) bool {
+				return c.Node == move.To && c.Slot == r.Slot.Slot && c.Phase != crdt.ClaimFailed
+			})
+		if why := p.targetRefusal(s, r.data, move.To); why != "" && !isBack {
 			return target, p.World.nodeName(move.To) + " " + why
 		}
 		return move.To, ""
