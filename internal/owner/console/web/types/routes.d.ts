@@ -127,6 +127,7 @@ declare namespace Go.api {
     running: boolean;
     requested: string;
     failure: string;
+    trouble?: string;
     waits: string;
     lacks: string;
     damaged: number;
@@ -333,6 +334,7 @@ declare namespace Go.api {
     standbys_wanted: number;
     over_quota?: boolean;
     automatic_takeover: boolean;
+    lacks_room?: boolean;
     loss: string;
     loss_since: string | null;
     waiting: boolean;
@@ -347,6 +349,7 @@ declare namespace Go.api {
     url: string;
     nodes: Array<string>;
     addresses: Array<string>;
+    silent_nodes?: Array<string>;
     own?: boolean;
   }
   interface Quota {
@@ -725,6 +728,7 @@ declare namespace Go.client {
     reason: string;
     pack: string;
     before_release?: boolean;
+    damaged?: boolean;
     undone?: boolean;
     disk_bytes?: number;
     restored?: string;
@@ -1292,6 +1296,8 @@ declare namespace Go.sites {
     needs_proof?: boolean;
     dns_problem?: string;
     leads_here?: boolean;
+    addresses?: Array<string>;
+    own_addresses?: Array<string>;
     taken_by_owner?: boolean;
     port_problem?: string;
     certificate?: string;
