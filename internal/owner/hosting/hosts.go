@@ -169,7 +169,9 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 	}
 	for _, n := range l.Allowed() {
 		name := c.NodeName(ctx, n.Key)
-		if why := WhyIneligible(s, ForCaller(c, n)); why != "" {
+		if plan.IsWitness(n.Labels) && len(l.Allowed()) > 1 {
+			continue // it is named so that it may vote
+		} else if why := WhyIneligible(s, ForCaller(c, n)); why != "" {
 			problems = append(problems, name+": "+why)
 		} else if name != n.Key.Short() {
 			able = append(able, name+" ("+n.Key.Short()+")")

@@ -63,10 +63,9 @@ func (a adviser) advise(found []attention.Finding) []Concern {
 
 // generalAdvice names no app.
 var generalAdvice = map[string]advice.Text{
-	attention.ManualTakeover: advice.Textf("any small third machine can vote: {form node add USER@HOST --witness}"),
-	attention.NoCopies:       advice.Textf("to add a node: {form member invite}"),
-	attention.IngressSilent:  advice.Textf("to see where it leads: {form domain check}"),
-	attention.Leaving:        advice.Textf("to finish, repeat the {form update} that has changed its hosts"),
+	attention.NoCopies:      advice.Textf("to add a node: {form member invite}"),
+	attention.IngressSilent: advice.Textf("to see where it leads: {form domain check}"),
+	attention.Leaving:       advice.Textf("to finish, repeat the {form update} that has changed its hosts"),
 }
 
 func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text {
@@ -74,6 +73,10 @@ func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text 
 	switch f.Kind {
 	case attention.NoCopies:
 		text = status.CopiesRemedy(i)
+	case attention.ManualTakeover:
+		if text = advice.Textf("any small third machine can vote: {form node add USER@HOST --witness}"); len(i.Spec.Operators) > 0 {
+			return []advice.Text{text, advice.Textf("only its named hosts may vote, so name that one too: {form update %s --on NODE,…}", i.Name)}
+		}
 	case attention.NoTakeover:
 		text = advice.Textf("add a node with room for it, or ship it with less MEM; to see what each node lacks: {form explain %s}", i.Name)
 	case attention.NoCopyInStep, attention.CopiesMissing:

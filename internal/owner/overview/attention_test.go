@@ -81,7 +81,13 @@ func TestConcernsAboutAnApp(t *testing.T) {
 		}, "critical needs-takeover; takeover web/0 --accept-loss; explain web"},
 		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, Epoch: 1}} }, "critical no-copy-in-step; inspect web"},
 		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, InStep: 1, Epoch: 1}} }, "warning copies-missing; inspect web"},
-		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 4, InStep: 2, Epoch: 1}} }, ""}, // every node has one
+		{func(i *api.Instance) {
+			i.Protection = []api.Protection{{Wanted: 4, InStep: 2, Epoch: 1, Automatic: true}}
+		}, ""}, // every node has one
+		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, InStep: 2, Epoch: 1}} }, "notice manual-takeover; node add USER@HOST --witness"},
+		{func(i *api.Instance) {
+			i.Protection = []api.Protection{{Wanted: 2, InStep: 2, Epoch: 1, LacksRoom: true}}
+		}, "warning no-takeover; explain web"},
 		{func(i *api.Instance) {
 			i.Spec.Labels, i.Spec.Frozen, i.Simulated = map[string]string{plan.VolumesLabel: plan.VolumesKept}, true, true
 		}, "warning unprotected; inspect web\nwarning frozen; restart web\nnotice no-copies; update web --replicate sync"},
