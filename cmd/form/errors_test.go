@@ -69,10 +69,10 @@ func TestExplainError(t *testing.T) {
 	}
 }
 
-func TestSilentNodesHintAtATicketOnlyIfNoneAnswers(t *testing.T) {
+func TestSilentNodesHintAtAnotherNodeOnlyIfNoneAnswers(t *testing.T) {
 	for _, isOne := range []bool{false, true} {
 		_, hints, _ := (&app{}).explainError(&swarm.UnreachableError{Peers: []string{"/ip4/x", "/ip4/y"}, Err: errors.New("dial"), IsOneNode: isOne})
-		if all := advice.Join(hints, "\n").String(); strings.Contains(all, "form node add") || strings.Contains(all, "--ticket") == isOne {
+		if all := advice.Join(hints, "\n").String(); strings.Contains(all, "form node add") || strings.Contains(all, "--peer") == isOne {
 			t.Errorf("only one node is silent = %v: %s", isOne, all)
 		}
 	}

@@ -207,14 +207,14 @@ func TestOwnerCompletesATakeoverOnTwoNodes(t *testing.T) {
 	}
 }
 
-func TestUnreadableCheckpointsAreNotListedAsNone(t *testing.T) {
+func TestACutOffCheckpointIsListedAsDamagedUntilItIsRepaired(t *testing.T) {
 	r := newCopiesRig(t)
 	holder, i := r.awaitHolder(nil, 1), r.instance("db")
 	r.must(checkpoints.Create(r.ctx, r.c, i, i.Replicas, "cut", false))
 	r.must(os.Truncate(filepath.Join(holder.dir, "data", "vms", ".volumes", i.ID+"-0", "checkpoints", "cut", "changes"), 100))
 	all, err := r.c.SurveyDisks(r.ctx, i, false, verbs.SurveyTimeout)
 	r.must(err)
-	if !slices.ContainsFunc(all.Disks, func(d verbs.NodeDisk) bool { return strings.Contains(d.Reason, "checkpoint cut") }) {
+	if !slices.ContainsFunc(all.Disks, func(d verbs.NodeDisk) bool { return d.Name == "cut" && (d.Damaged || d.Bytes > 0) }) {
 		t.Errorf("the list is %+v", all.Disks)
 	}
 }

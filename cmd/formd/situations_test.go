@@ -153,10 +153,11 @@ func (s *situation) bigServerDies() {
 	s.writeAndCheckRows(big)
 	s.awaitStandbys(2)
 
-	s.must(big.kill())
+	invite, err := big.api.Invite(context.Background(), api.InviteRequest{})
+	s.must(errors.Join(err, big.kill()))
 	s.awaitAttention("web lacks room for its replicas: replica 0 has its data on n", "web lacks a copy", "n1 does not answer")
 	s.must(s.run((*form).backUp))
-	rented := s.add(func(c *config.Config) { c.Memory = 6 << 30 })
+	rented := s.add(func(c *config.Config) { c.Memory, c.Join = 6<<30, invite.Ticket })
 	s.require(s.awaitAnotherHolder(big) == rented, "a small node runs the app")
 	s.writeAndCheckRows(rented)
 	s.must(s.run((*form).restore))

@@ -231,8 +231,8 @@ var frontEndOnly = regexp.MustCompile(`"(flag|golang.org/x/term|github.com/(spf1
 
 func TestClientServesEveryFrontEnd(t *testing.T) {
 	var files []string
-	for _, name := range strings.Fields(`admin appinfo await backups checkpoints client commit deploy edit guests hosting keyholder
-		lifecycle logs move packs publish readers restore rollback secrets ship status tasks`) {
+	for _, name := range strings.Fields(`admin await backups checkpoints client commit deploy edit guests hosting keyholder
+		lifecycle logs move notify packs publish readers restore rollback secrets ship status tasks`) {
 		more, err := filepath.Glob("../../internal/owner/" + name + "/*.go")
 		if err != nil || len(more) == 0 {
 			t.Fatalf("%s: %d files: %v", name, len(more), err)

@@ -61,7 +61,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Expose:  []rootnode.Port{{Port: 443, Proto: "tcp", Public: true, Sticky: true}},
 		Health:  &rootnode.Health{Kind: "http", Port: 443, Path: "/up", Host: "shop", Interval: 1000, Timeout: 1000, Retries: 3},
 		Restart: "never", Init: "agent", Partition: "fence", Replicas: 3, GPU: []rootnode.GPU{{Model: "H100", Count: 1}},
-		Labels: []rootnode.EnvVar{{Key: "version", Value: "1.2"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
+		Labels: []rootnode.EnvVar{{Key: "version", Value: "1.2"}, {Key: rootnode.ImagePortsLabel + "web", Value: "80 443"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
 	}
 	all.Replicate = run.Replication{Mode: run.ReplicateSync, Copies: 2}
 	command := rootnode.RunConfig{Health: &rootnode.Health{Kind: "cmd", Command: []string{"true"}}}
@@ -87,12 +87,13 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Partition":       "it is the swarm's: the guest does not see a split",
 		"Replicas":        "it is the owner's, when the pack is shipped",
 		"Services":        "TestServicesArriveInTheGuest covers them",
-		"Labels":          "they are for people, who read them in the pack",
+		"Labels.Scope":    "a label has none",
 		"Expose.Sticky":   "it is for ingress nodes, which have it from the owner's spec",
 		"Expose.ServedAs": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c rootnode.RunConfig) any { return convert(c) }, all, command)
 	runtest.CheckComplete(t, runtest.Exceptions{
 		"Services":       "TestServicesArriveInTheGuest covers them",
+		"SyncsOften":     "the shim adds it for a VM with copies",
 		"Member":         "the VM's agent adds it",
 		"Hold":           "it comes from the owner's spec",
 		"Task":           "Of adds it from the owner's spec",

@@ -8,8 +8,10 @@ import (
 
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -91,6 +93,16 @@ func TestKeysArriveInThePack(t *testing.T) {
 
 func TestWorkerDoesNotWaitForThePortsOfItsImage(t *testing.T) {
 	expectEqual(t, "ports", releaseOf(t, "environment: [ROLE=worker]", nil).Run.Expose, nil)
+}
+
+func TestAServiceWithoutACheckWaitsForThePortsOfItsImage(t *testing.T) {
+	for keys, want := range map[string]string{
+		"user: www": "80", "command: serve --fast": "80", "command: --fast": "80", "expose: [9000, 53/udp]": "9000 80",
+		"command: work": "", "entrypoint: /other": "", "ports: [8080:80]": "",
+	} {
+		label, _ := lists.Find(releaseOf(t, keys+"\n    healthcheck: {disable: true}", nil).Run.Labels, func(l store.EnvVar) bool { return l.Key == rootnode.ImagePortsLabel+"web" })
+		expectEqual(t, keys, label.Value, want)
+	}
 }
 
 func TestSecretsStayOutOfThePack(t *testing.T) {

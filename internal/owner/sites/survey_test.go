@@ -2,9 +2,11 @@ package sites
 
 import (
 	"errors"
+	"net/netip"
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -52,6 +54,48 @@ func TestAdviceLeavesARightAddressAlone(t *testing.T) {
 	} {
 		if said := listenToAdvice(t, surveyShop(elsewhere, c.s1)); !strings.Contains(said, c.want) || strings.Contains(said, "shop.test. A") != c.namesAddress {
 			t.Errorf("with %+v, the advice is:\n%s", c.s1.Sites.Sites, said)
+		}
+	}
+}
+
+// withKeys gives each ingress a key of its own.
+func withKeys(answers ...Ingress) []Ingress {
+	for at := range answers {
+		answers[at].Node = stmt.Key{byte(at + 1)}
+	}
+	return answers
+}
+
+func TestAdviceNamesSeveralIngressesButNoStranger(t *testing.T) {
+	lacksRecord := api.Site{State: api.SiteServed, DNSProblem: "it has no address"}
+	var answers []Ingress
+	for _, n := range "1234" {
+		answers = append(answers, answerWith("s"+string(n), "192.0.2."+string(n), lacksRecord))
+	}
+	s := surveyShop(withKeys(answers...)...)
+	if said := listenToAdvice(t, s); strings.Count(said, "shop.test. A ") != enoughIngresses {
+		t.Errorf("in a private network, the advice is:\n%s", said)
+	}
+	s.isAmongStrangers, s.Ingresses[0].isOwn, s.Ingresses[1].isOwn = true, true, true
+	if said := listenToAdvice(t, s); strings.Count(said, "shop.test. A ") != 2 || strings.Contains(said, "192.0.2.3") {
+		t.Errorf("among strangers, the advice is:\n%s", said)
+	}
+}
+
+func TestEveryAddressOfANameIsJudged(t *testing.T) {
+	first, second := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	servedAt := func(a netip.Addr, certificate string) Ingress {
+		return answerWith("s", a.String(), api.Site{State: api.SiteServed, LeadsHere: true, Certificate: certificate, Addresses: []netip.Addr{first, second}, OwnAddresses: []netip.Addr{a}})
+	}
+	for want, other := range map[string]Ingress{
+		"":                                servedAt(second, api.CertificateValid),
+		"where it does not work":          servedAt(second, api.CertificateFailed),
+		"A 192.0.2.2 leads to no ingress": {Name: "s2", Err: errors.New("it does not answer")},
+	} {
+		s, said := surveyShop(withKeys(servedAt(first, api.CertificateValid), other)...), ""
+		found := s.warnOfBadAddresses(progress.WithObserver(t.Context(), func(e progress.Event) { said += e.Text }), s.Findings(shop))
+		if found != (want != "") || !strings.Contains(said, want) {
+			t.Errorf("found %v, said %q; want %q", found, said, want)
 		}
 	}
 }

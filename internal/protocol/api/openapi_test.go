@@ -2,6 +2,7 @@ package api
 
 import (
 	"fmt"
+	"net/netip"
 	"os"
 	"reflect"
 	"regexp"
@@ -23,6 +24,8 @@ var answers = map[string]reflect.Type{
 	"GET /v1/owners/{key}/publications": reflect.TypeFor[Statements](),
 	"GET /v1/owners/{key}/records":      reflect.TypeFor[Statements](),
 	"GET /v1/owners/{key}/vouches":      reflect.TypeFor[Statements](),
+	"GET /v1/owners/{key}/webhooks":     reflect.TypeFor[Statements](),
+	"POST /v1/webhooks/try":             reflect.TypeFor[struct{}](),
 	"POST /v1/node/shutdown":            reflect.TypeFor[Shutdown](),
 	"POST /v1/node/drain":               reflect.TypeFor[DrainRequest](), "GET /v1/nodes": reflect.TypeFor[Node](), "GET /v1/nodes/names": reflect.TypeFor[NodeName](), "POST /v1/nodes/{key}/forget": reflect.TypeFor[Forgotten](), "POST /v1/nodes/{key}/operator": reflect.TypeFor[NodeOperator](), "GET /v1/peers": reflect.TypeFor[Peer](), "GET /v1/mesh": reflect.TypeFor[Mesh](),
 	"GET /v1/nodes/{key}/what-if": reflect.TypeFor[plan.Forecast](),
@@ -73,7 +76,9 @@ func TestOpenAPISchemas(t *testing.T) {
 	}
 	want := map[string]map[string]string{}
 	for _, typ := range answers {
-		shapes(typ, want)
+		if typ.Name() != "" { // an empty object needs no schema
+			shapes(typ, want)
+		}
 	}
 	shapes(reflect.TypeFor[Problem](), want)
 	got := documentedSchemas(schemas)
@@ -178,7 +183,7 @@ func shape(typ reflect.Type, into map[string]map[string]string) string {
 		shapes(typ, into)
 		return typ.Name()
 	case typ.Kind() == reflect.Slice, typ.Kind() == reflect.Array:
-		if e := typ.Elem(); e.Kind() == reflect.Struct {
+		if e := typ.Elem(); e.Kind() == reflect.Struct && e != reflect.TypeFor[netip.Addr]() {
 			return "array of " + shape(e, into)
 		}
 		return "array"

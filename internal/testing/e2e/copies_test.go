@@ -93,7 +93,25 @@ ENTRYPOINT ["/usr/lib/postgresql/15/bin/postgres", "-D", "/var/lib/postgresql/15
 		read:  `runuser -u postgres -- psql -Atc "select n from rows where body = repeat(md5(n::text), 8)"`}, 20)
 }
 
-// TestE2ECopiesOfAServer does the same to a server whose /etc changes.
+// TestE2ECopiesOfUnsyncedFiles kills the host of a program that never syncs twenty times. A file counts as confirmed
+// three seconds after it was closed.
+func TestE2ECopiesOfUnsyncedFiles(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
+	if !hasRealVMs(t) {
+		t.Skip("needs guests")
+	}
+	f, dir := newFleet(t, 3, "--takeover-delay", "2s"), t.TempDir()
+	u := f.as(f.nodes[0])
+	u.setUp()
+	must(t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME uploads\nMEM 256M\nNOCOPY\nVOLUME /data 1G\nENTRYPOINT [\"sleep\", \"infinity\"]\n"), 0o644))
+	u.must("ship", dir, "--wait=all", "--timeout", "10m")
+	f.killHostsInTurn(counter{name: "uploads",
+		write: `for n in $(seq $1 $(($1 + 999))); do printf '%16384s\n' $n >/data/$n; (sleep 3; echo $n) & sleep 0.05; done`,
+		read:  `cd /data; awk 'length == 16384 && $1 == FILENAME { print $1 }' [0-9]*`}, 20)
+}
+
+// TestE2ECopiesOfAServer kills the host of a server whose /etc changes twenty times.
 func TestE2ECopiesOfAServer(t *testing.T) {
 	testtier.NeedAll(t)
 	t.Parallel()
