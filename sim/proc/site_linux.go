@@ -53,7 +53,7 @@ type site struct {
 	longestFalse time.Duration
 }
 
-// fault is a step that has hit a role. What the visitor sees until the next one counts for it.
+// fault is a step that has hit a role. The visits until the next fault count for it.
 type fault struct {
 	what string
 	at   time.Time
