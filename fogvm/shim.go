@@ -165,7 +165,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Fenced || m.hasResumed()): // a fenced VM may never have had a lease
 		why := exitReason(m, exit, consoleTail.String())
 		if hung {
-			why = fmt.Errorf("%s within %v", endedNoBoot, templateWakeTimeout)
+			why = fmt.Errorf("%s within %v", endedNoBoot, s.firstTimeout)
 		}
 		s.log.Warn("the VM did not start from its template; booting it", "reason", why)
 		if err := s.from.Devices.Close(); err != nil {
@@ -197,11 +197,10 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 // totalBootTimeout limits the time until a guest's agent answers. After firstBootTimeout the guest
 // is booted again: a kernel that hangs during boot never recovers, but usually boots at the next
 // attempt (seen once in several thousand emulated boots). A healthy emulated boot can take a minute
-// on a busy host.
+// on a busy host. A start from a template gets as long, because a boot would be slower still there.
 const (
-	totalBootTimeout    = 10 * time.Minute
-	firstBootTimeout    = 90 * time.Second
-	templateWakeTimeout = 30 * time.Second
+	totalBootTimeout = 10 * time.Minute
+	firstBootTimeout = 90 * time.Second
 )
 
 // awaitExit waits for QEMU to exit, and handles stop requests meanwhile. asked is true after a
@@ -211,8 +210,6 @@ func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool,
 	timeout := min(left, s.firstTimeout+s.waited)
 	if s.spec.VM.Fenced {
 		timeout = left // it boots only once it has a lease
-	} else if m.from != nil {
-		timeout = templateWakeTimeout
 	}
 	boot := time.NewTimer(timeout)
 	defer boot.Stop()
@@ -226,7 +223,7 @@ func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool,
 		case <-ctx.Done():
 			waiting = false
 		case <-began:
-			began, timeout = nil, min(left, templateWakeTimeout)
+			began, timeout = nil, min(left, s.firstTimeout)
 			boot.Reset(timeout)
 		case <-boot.C:
 			switch up := !s.currentStatus().AgentAt.IsZero(); {

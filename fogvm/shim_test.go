@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -187,14 +188,16 @@ func TestOnlyAHungBootIsEnded(t *testing.T) {
 }
 
 // Each attempt gets more time, up to the total. A fenced VM, which may be paused, gets the total at
-// once.
+// once. A start from a template gets as long as a first boot.
 func TestAHungBootIsTriedAgain(t *testing.T) {
 	for _, c := range []struct {
 		fenced bool
+		from   *templates.Template
 		want   []time.Duration // the total wait after each boot
 	}{
-		{false, []time.Duration{2, 6, 10}},
-		{true, []time.Duration{10}},
+		{false, nil, []time.Duration{2, 6, 10}},
+		{true, nil, []time.Duration{10}},
+		{false, &templates.Template{}, []time.Duration{2}},
 	} {
 		s := &shim{
 			keeper: testKeeper(t, t.TempDir()).answer, totalTimeout: 10 * time.Millisecond, firstTimeout: 2 * time.Millisecond, stop: make(chan bool, 1),
@@ -206,7 +209,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 			must(t, cmd.Start())
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
-			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{signal: cmd.Process.Signal, exited: exited}); !hung || s.waited != want*time.Millisecond {
+			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{signal: cmd.Process.Signal, exited: exited, from: c.from}); !hung || s.waited != want*time.Millisecond {
 				t.Errorf("fenced: %v; hung: %v after a total wait of %v, want hung after %v ms", c.fenced, hung, s.waited, int(want))
 			}
 		}
