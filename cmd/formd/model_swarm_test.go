@@ -168,7 +168,7 @@ func (s *swarm) start(n *node) error {
 		return err
 	}
 	ready := make(readyLine)
-	state, ended := formd.StartSimulated(p.alive, n.cfg, p, socket, vms, n.probeDisk, s.webhook.receive, ready, log)
+	state, ended := formd.StartSimulated(p.alive, n.cfg, p, socket, vms, n.probeDisk, s.webhook.reachedFrom(n), ready, log)
 	select {
 	case <-ready:
 	case err := <-ended:

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -45,6 +46,7 @@ var situations = map[string]struct {
 	"the webhook hears of the first node":        {3, func(s *situation) { s.webhookHearsOfDeath(0) }},
 	"the webhook hears of the last node":         {3, func(s *situation) { s.webhookHearsOfDeath(2) }},
 	"the webhook is down for a while":            {3, (*situation).webhookIsDown},
+	"the speaker cannot reach the webhook":       {3, (*situation).speakerLosesItsUplink},
 	"a server is installed anew":                 {1, (*situation).serverIsInstalledAnew},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 }
@@ -183,12 +185,20 @@ func (s *situation) volumeOutgrowsStandby() {
 type inbox struct {
 	mu       sync.Mutex
 	isDown   bool
+	onlyFrom *node // the others cannot connect; nil: all can
 	messages []string
 }
 
-func (in *inbox) receive(_ string, body []byte) error {
+func (in *inbox) reachedFrom(n *node) func(url string, body []byte) error {
+	return func(_ string, body []byte) error { return in.receive(n, body) }
+}
+
+func (in *inbox) receive(from *node, body []byte) error {
 	in.mu.Lock()
 	defer in.mu.Unlock()
+	if in.onlyFrom != nil && from != in.onlyFrom {
+		return &net.OpError{Op: "dial", Err: syscall.ENETUNREACH}
+	}
 	if in.isDown {
 		return errors.New("it answers 502 Bad Gateway")
 	}
@@ -248,6 +258,18 @@ func (s *situation) webhookIsDown() {
 	s.hears(time.Minute)
 	setDown(false)
 	s.hears(time.Minute, "n3 does not answer")
+}
+
+// The holder is the first to speak.
+func (s *situation) speakerLosesItsUplink() {
+	s.addWebhook()
+	others := lists.Filter(s.nodes, func(n *node) bool { return n != s.holder() })
+	s.webhook.mu.Lock()
+	s.webhook.onlyFrom = others[0]
+	s.webhook.mu.Unlock()
+	s.must(others[1].kill())
+	s.hears(time.Minute, others[1].cfg.Name+" does not answer")
+	s.hears(2 * time.Minute)
 }
 
 func (s *situation) serverIsInstalledAnew() {

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 
@@ -21,8 +22,8 @@ import (
 func (d *formd) openWebhooks(answers api.Config) {
 	d.notifier = notifier.New(notifier.Config{
 		Key: d.id.Key, Name: d.record.Name, File: d.dataPath("webhooks.json"), Read: api.NewReader(answers, d.id.NodeKey()),
-		Statements:  func() ([]crdt.Webhooks, bool) { return d.state.View().WebhooksFor(d.id.NodeKey()), d.rec.Deciding() },
-		CheckDuties: d.checkDuties, IsStranger: d.terms.IsLimited, Logger: d.log.With("part", "webhooks"),
+		Statements: func() ([]crdt.Webhooks, bool) { return d.state.View().WebhooksFor(d.id.NodeKey()), d.rec.Deciding() },
+		Dial:       d.streams.Dialer(notifier.Proto), CheckDuties: d.checkDuties, IsStranger: d.terms.IsLimited, Logger: d.log.With("part", "webhooks"),
 		Call: func(ctx context.Context, owner stmt.Key, h webhook.Hook, body []byte) error {
 			if d.sim.callWebhook != nil {
 				return d.sim.callWebhook(h.URL(), body)
@@ -32,6 +33,11 @@ func (d *formd) openWebhooks(answers api.Config) {
 		OnEvent: func(owner stmt.Key, kind, text string) {
 			d.recorder.Record(history.PastEvent{Kind: kind, Text: text, Owner: owner})
 		},
+	})
+	d.streams.HandleNodes(notifier.Proto, func(ctx context.Context, from stmt.Key, c net.Conn) {
+		if err := d.notifier.Serve(ctx, from, c); err != nil {
+			d.log.Debug("cannot call a webhook for another node", "peer", from, "err", err)
+		}
 	})
 }
 

@@ -16,7 +16,10 @@ import (
 	"github.com/formthefog/formation/internal/protocol/webhook"
 )
 
-const callTimeout = 10 * time.Second
+const (
+	callTimeout    = 10 * time.Second
+	connectTimeout = 7 * time.Second // shorter, so that its error shows that nothing was sent
+)
 
 // ErrNotAllowed means that the guests of a webhook's owner could not reach it from this node either.
 var ErrNotAllowed = errors.New("the node's operator does not allow that")
@@ -26,7 +29,7 @@ var ErrNotAllowed = errors.New("the node's operator does not allow that")
 func Call(ctx context.Context, h webhook.Hook, body []byte, check func(netip.AddrPort) error) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	dialer := &net.Dialer{Control: func(_, address string, _ syscall.RawConn) error {
+	dialer := &net.Dialer{Timeout: connectTimeout, Control: func(_, address string, _ syscall.RawConn) error {
 		to, err := netip.ParseAddrPort(address)
 		if err != nil {
 			return err

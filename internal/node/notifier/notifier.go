@@ -54,6 +54,7 @@ type Config struct {
 	IsStranger func(owner stmt.Key) bool
 	// Call is the function Call under the rules for an owner's guests.
 	Call    func(ctx context.Context, owner stmt.Key, h webhook.Hook, body []byte) error
+	Dial    func(ctx context.Context, node stmt.Key) (net.Conn, error) // opens a stream of Proto
 	OnEvent func(owner stmt.Key, kind, text string)
 	Logger  *slog.Logger
 }
@@ -63,6 +64,7 @@ type Notifier struct {
 	cfg     Config
 	self    stmt.Key
 	trials  *rate.Limiter
+	relayed *rate.Limiter
 	opened  map[[32]byte][]webhook.Hook // by the hash of their box
 	watches map[string]*watch           // by owner and webhook
 	saved   string
@@ -78,7 +80,7 @@ type watch struct {
 
 // New reads Config.File.
 func New(c Config) *Notifier {
-	n := &Notifier{cfg: c, self: stmt.KeyOf(c.Key), trials: rate.NewLimiter(1, 20)}
+	n := &Notifier{cfg: c, self: stmt.KeyOf(c.Key), trials: rate.NewLimiter(1, 20), relayed: rate.NewLimiter(1, 20)}
 	if err := jsonfile.ReadIfExists(c.File, &n.watches); err != nil { // at worst, the node repeats itself
 		c.Logger.Warn("cannot read what the webhooks were told", "err", err)
 		n.watches = nil
@@ -111,6 +113,7 @@ func (n *Notifier) step(ctx context.Context, list []crdt.Webhooks) {
 		}
 		opened[box] = hooks
 		s := n.observe(ctx, w)
+		others := lists.Filter(w.Nodes, func(k stmt.Key) bool { return k != n.self && !s.isDead(k) })
 		for _, h := range lists.Unique(hooks) {
 			name := w.Owner.String() + " " + h.ID()
 			one := n.watches[name]
@@ -122,7 +125,7 @@ func (n *Notifier) step(ctx context.Context, list []crdt.Webhooks) {
 			}
 			watches[name] = one
 			if due := one.Topics.update(s, time.Now()); len(due) > 0 && !time.Now().Before(one.retryAt) {
-				calls.Go(func() { n.tell(ctx, w.Owner, h, one, due[:min(len(due), webhook.MaxEvents)]) })
+				calls.Go(func() { n.tell(ctx, w.Owner, h, one, due[:min(len(due), webhook.MaxEvents)], others) })
 			}
 		}
 	}
@@ -158,12 +161,9 @@ func (n *Notifier) observe(ctx context.Context, w crdt.Webhooks) scene {
 	return s
 }
 
-func (n *Notifier) tell(ctx context.Context, owner stmt.Key, h webhook.Hook, w *watch, keys []string) {
-	body, err := webhook.Encode(n.cfg.Name, lists.Map(keys, func(key string) webhook.Event { return w.Topics[key].event() }))
-	if err == nil {
-		err = n.cfg.Call(ctx, owner, h, body)
-	}
-	if err != nil {
+func (n *Notifier) tell(ctx context.Context, owner stmt.Key, h webhook.Hook, w *watch, keys []string, others []stmt.Key) {
+	events := lists.Map(keys, func(key string) webhook.Event { return w.Topics[key].event() })
+	if err := n.deliver(ctx, h, message{owner, h.ID(), events}, others); err != nil {
 		if w.backOff == 0 && ctx.Err() == nil {
 			n.cfg.OnEvent(owner, KindFailed, fmt.Sprintf("cannot call the webhook %s: %v", h.ID(), withoutAddress(err)))
 		}
@@ -213,13 +213,11 @@ func (n *Notifier) Try(ctx context.Context, owner stmt.Key, trial api.WebhookTri
 	if !n.trials.Allow() {
 		return api.Problemf(api.ExitUnreachable, "the node has tried too many webhooks; try again in a minute")
 	}
-	var body []byte
 	if trial.Send {
 		test := attention.Finding{Severity: attention.Notice, Kind: webhook.Test, Name: n.cfg.Name, Text: "Formation will report here what needs attention"}
-		body, err = webhook.Encode(n.cfg.Name, []webhook.Event{{State: webhook.Test, Finding: test}})
-	}
-	if err == nil {
-		err = n.cfg.Call(ctx, owner, h, body)
+		err = n.post(ctx, h, message{Owner: owner, Events: []webhook.Event{{State: webhook.Test, Finding: test}}})
+	} else {
+		err = n.cfg.Call(ctx, owner, h, nil)
 	}
 	switch {
 	case errors.Is(err, ErrNotAllowed):
