@@ -26,26 +26,42 @@ func (a *agent) syncOften(ctx context.Context) {
 	if err := applySysctls("/proc/sys", dirtyLimits); err != nil {
 		a.log.Warn("cannot limit unsynced writes", "err", err)
 	}
-	go func() {
-		var promise unsyncedPromise
-		previous, warned := time.Now(), false
-		for range wakeup.Every(ctx, syncInterval) {
-			began := time.Now()
-			err := a.forEachDisk(syncFolder)
-			if err != nil && !warned {
-				a.log.Warn("cannot sync the disks", "err", err)
-			}
-			if warned = err != nil; err == nil {
-				promise.note(time.Now(), time.Since(previous)) // the previous sync may have missed a write just after its start
-				previous = began
-			} else {
-				promise.note(time.Now(), time.Hour)
-			}
-			if a.unsyncedSeconds.Swap(int32(promise.seconds)) != int32(promise.seconds) {
-				a.publishStatus()
-			}
+	warned := false
+	go keepSyncing(ctx, func() bool {
+		err := a.forEachDisk(syncFolder)
+		if err != nil && !warned {
+			a.log.Warn("cannot sync the disks", "err", err)
 		}
-	}()
+		warned = err != nil
+		return err == nil
+	}, func(seconds int) {
+		if a.unsyncedSeconds.Swap(int32(seconds)) != int32(seconds) {
+			a.publishStatus()
+		}
+	})
+}
+
+// keepSyncing calls sync once per syncInterval, and reports what it can promise. A slow sync weakens the promise while
+// it runs, because the host may die before it ends.
+func keepSyncing(ctx context.Context, sync func() (succeeded bool), report func(seconds int)) {
+	var promise unsyncedPromise
+	covered := time.Now() // every earlier write is on the disks
+	for range wakeup.Every(ctx, syncInterval) {
+		began, result := time.Now(), make(chan bool, 1)
+		go func() { result <- sync() }()
+		succeeded := false
+		for isRunning := true; isRunning; report(promise.seconds) {
+			select {
+			case succeeded = <-result:
+				isRunning = false
+			case <-time.After(syncInterval / 4):
+			}
+			promise.note(time.Now(), time.Since(covered))
+		}
+		if succeeded {
+			covered = began
+		}
+	}
 }
 
 // unsyncedPromise is the lowest of guestwire.UnsyncedSteps that has held for a while.
@@ -54,7 +70,7 @@ type unsyncedPromise struct {
 	since   time.Time
 }
 
-// note records how long a write may have waited for the sync that has just ended.
+// note records how long a write may have waited for a sync.
 func (p *unsyncedPromise) note(now time.Time, age time.Duration) {
 	steps := guestwire.UnsyncedSteps
 	at := slices.IndexFunc(steps, func(seconds int) bool { return age <= time.Duration(seconds)*time.Second })

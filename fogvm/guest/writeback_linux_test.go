@@ -1,7 +1,9 @@
 package guest
 
 import (
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -22,5 +24,27 @@ func TestASlowSyncWeakensThePromiseForAMinute(t *testing.T) {
 		if p.note(now, step.age); p.seconds != step.want {
 			t.Errorf("after %v and a write that waited %v, the promise is %d s, want %d", step.after, step.age, p.seconds, step.want)
 		}
+	}
+}
+
+func TestASyncThatHangsOrFailsWeakensThePromiseAtOnce(t *testing.T) {
+	for _, hangs := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			var promised atomic.Int64
+			began := time.Now()
+			go keepSyncing(t.Context(), func() bool {
+				works := time.Since(began) <= 5*time.Second
+				if hangs && !works {
+					<-t.Context().Done()
+				}
+				return works
+			}, func(seconds int) { promised.Store(int64(seconds)) })
+			for _, step := range []struct{ atMillis, want int64 }{{5100, 2}, {8100, 10}, {16100, 60}} {
+				<-time.After(time.Duration(step.atMillis)*time.Millisecond - time.Since(began))
+				if got := promised.Load(); got != step.want {
+					t.Errorf("hangs: %v; after %v the promise is %d s, want %d", hangs, time.Since(began), got, step.want)
+				}
+			}
+		})
 	}
 }
