@@ -165,7 +165,7 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 			return false, durable.SaveJSON(filepath.Join(chain[0].dir, checkpointFile), newest)
 		}
 	}
-	err = durable.SaveJSON(filepath.Join(part, checkpointFile), next)
+	err = saveNewNote(part, next)
 	if err == nil {
 		err = os.Rename(part, filepath.Join(dir, checkpointsDir, c.Name))
 	}

@@ -25,6 +25,8 @@ import (
 //   - A block does not match its sum. The files stay in the chain, because later checkpoints may have another block there.
 //   - A file or a note is unreadable, so nobody knows which blocks it had. The files of that part, and of all that
 //     build on it, are lost: they get lostPrefix, and later checkpoints build on the ones before.
+//
+// A whole disk that is cut off needs no such file: its size shows that, and nothing builds on it.
 var damageFiles = [partCount]string{"damaged", "system-damaged"} // JSON: the size of the disk, or 0
 
 const lostPrefix = "lost-"
@@ -39,6 +41,31 @@ func isStructural(err error) bool {
 // lose takes a part out of its chain, in memory.
 func (p *savedPart) lose() {
 	p.lost, p.files, p.isDamaged, p.isUnrecorded = append(p.lost, p.files...), nil, true, true
+}
+
+// isCutOff reports whether a part that is a whole disk has lost its end, or its file.
+func (n checkpointNote) isCutOff(dir string, p part) bool {
+	info, err := os.Stat(filepath.Join(dir, wholeFiles[p]))
+	if err != nil {
+		return n.WholeBytes[p] > 0 && errors.Is(err, fs.ErrNotExist)
+	}
+	return uint64(info.Size()) < max(n.WholeBytes[p], 1)
+}
+
+// markMissingFiles compares the parts with the note.
+func (c *savedCheckpoint) markMissingFiles(isNoteLost bool) {
+	for p := range partCount {
+		if c.isCutOff(c.dir, p) {
+			c.parts[p].isDamaged, c.parts[p].bytes = true, c.WholeBytes[p]
+		}
+	}
+	isPresent := func(p savedPart) bool { return p.bytes > 0 || p.isDamaged }
+	areAllLost := c.Seq > 0 && !slices.ContainsFunc(c.parts[:], isPresent)
+	for p, saved := range c.parts {
+		if !c.Dropped && (areAllLost || c.HasChanges[p] && !isPresent(saved)) || isNoteLost && len(saved.files) > 0 {
+			c.parts[p].lose()
+		}
+	}
 }
 
 // loseDependents marks the parts that build on lost ones, and sorts all, newest first. A lost part without Seq may
@@ -110,11 +137,19 @@ func (c savedCheckpoint) recordDamage(p part) error {
 	return durable.SaveJSON(filepath.Join(c.dir, damageFiles[p]), c.parts[p].bytes)
 }
 
+// loadKnownKeys reads a knownFile. A damaged one counts as empty: at worst, a deleted checkpoint comes back.
+func loadKnownKeys(path string) (known []string, err error) {
+	if err = durable.ReadJSONIfExists(path, &known); isStructural(err) {
+		return nil, nil
+	}
+	return known, err
+}
+
 // forgetKeys removes keys from the knownFile, so that the absence of those checkpoints is no deletion.
 func forgetKeys(volumes string, forget func(key string) bool) error {
-	var known []string
 	path := filepath.Join(volumes, checkpointsDir, knownFile)
-	if err := durable.ReadJSONIfExists(path, &known); err != nil || !slices.ContainsFunc(known, forget) {
+	known, err := loadKnownKeys(path)
+	if err != nil || !slices.ContainsFunc(known, forget) {
 		return err
 	}
 	return durable.SaveJSON(path, slices.DeleteFunc(known, forget))
@@ -188,7 +223,9 @@ func (s *Store) checkOrRepair(ctx context.Context, id, name string, withDisk boo
 	defer cancel()
 	for wakeup.Sleep(ctx, 200*time.Millisecond) {
 		if c, _, err := findCheckpoint(volumes, name); err == nil && !c.Damaged {
-			return s.checkRestorable(volumes, name, withDisk)
+			if err := s.checkRestorable(volumes, name, withDisk); !errors.Is(err, fs.ErrNotExist) { // the next repair merges files
+				return err
+			}
 		}
 	}
 	return err

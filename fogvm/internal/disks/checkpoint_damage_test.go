@@ -15,13 +15,14 @@ var damages = map[string]struct {
 	apply   func(dir string) error
 	damaged []string
 }{
-	"cut off":       {func(dir string) error { return os.Truncate(filepath.Join(dir, changesFile), 100_000) }, []string{"three", "two"}},
-	"disk cut off":  {func(dir string) error { return os.Truncate(filepath.Join(dir, changesFiles[diskPart]), 0) }, []string{"three", "two"}},
-	"note cut off":  {func(dir string) error { return os.Truncate(filepath.Join(dir, checkpointFile), 20) }, []string{"three", "two"}},
-	"note deleted":  {func(dir string) error { return os.Remove(filepath.Join(dir, checkpointFile)) }, []string{"three", "two"}},
-	"files deleted": {func(dir string) error { return removeFiles(dir, changesFiles) }, []string{"three", "two"}},
-	"shared block":  {func(dir string) error { return rot(dir, 3) }, []string{"three", "two"}},
-	"own block":     {func(dir string) error { return rot(dir, 1) }, []string{"two"}},
+	"cut off":          {func(dir string) error { return os.Truncate(filepath.Join(dir, changesFile), 100_000) }, []string{"three", "two"}},
+	"disk cut off":     {func(dir string) error { return os.Truncate(filepath.Join(dir, changesFiles[diskPart]), 0) }, []string{"three", "two"}},
+	"note cut off":     {func(dir string) error { return os.Truncate(filepath.Join(dir, checkpointFile), 20) }, []string{"three", "two"}},
+	"note deleted":     {func(dir string) error { return os.Remove(filepath.Join(dir, checkpointFile)) }, []string{"three", "two"}},
+	"files deleted":    {func(dir string) error { return removeFiles(dir, changesFiles) }, []string{"three", "two"}},
+	"one file deleted": {func(dir string) error { return os.Remove(filepath.Join(dir, changesFile)) }, []string{"three", "two"}},
+	"shared block":     {func(dir string) error { return rot(dir, 3) }, []string{"three", "two"}},
+	"own block":        {func(dir string) error { return rot(dir, 1) }, []string{"two"}},
 }
 
 func rot(dir string, block int) error {
@@ -123,4 +124,42 @@ func TestADeletedDamagedCheckpointDoesNotReturn(t *testing.T) {
 	delete(want, "two")
 	holder.mirrorTo(standby)
 	holder.expect(want)
+}
+
+func TestTheMirrorRepairsTheWholeDiskThatARestoreHasKept(t *testing.T) {
+	for kind, damage := range map[string]func(path string) error{
+		"cut off": func(path string) error { return os.Truncate(path, blocks.Size) },
+		"empty":   func(path string) error { return os.Truncate(path, 0) },
+		"deleted": os.Remove,
+	} {
+		for _, on := range []string{"holder", "standby"} {
+			t.Run(kind+" on the "+on, func(t *testing.T) {
+				holder, standby := newMember(t), newMember(t)
+				holder.takeThree()
+				must(t, holder.restoreCheckpoint(t.Context(), mirrorVM, restoreRequest{ReturnTo: "one"}))
+				holder.mirrorTo(standby)
+				want, m := holder.contents(), map[string]member{"holder": holder, "standby": standby}[on]
+				kept, err := filepath.Glob(filepath.Join(m.VolumesOf(mirrorVM), checkpointsDir, beforePrefix+"*", "*[ws]")) // raw or changes
+				if err != nil || len(kept) != 1 {
+					t.Fatalf("the restore has kept %v: %v", kept, err)
+				}
+				must(t, damage(kept[0]))
+				if err := m.RequestRestore(mirrorVM, filepath.Base(filepath.Dir(kept[0]))); !errors.Is(err, blocks.ErrDamaged) {
+					t.Errorf("restoring it gives %v", err)
+				}
+				holder.mirrorTo(standby)
+				holder.expect(want)
+			})
+		}
+	}
+}
+
+func TestADamagedListOfKnownCheckpointsStopsNoMirror(t *testing.T) {
+	holder, standby := newMember(t), newMember(t)
+	holder.takeThree()
+	holder.mirrorTo(standby)
+	must(t, os.Truncate(filepath.Join(holder.VolumesOf(mirrorVM), checkpointsDir, knownFile), 5))
+	holder.take("four")
+	holder.mirrorTo(standby)
+	standby.expect(holder.contents())
 }

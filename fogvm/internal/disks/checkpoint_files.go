@@ -32,6 +32,18 @@ type checkpointNote struct {
 	Mark     string `json:"mark,omitempty"`      // identifies its copy; see CopyRequest.Since
 	DiskMark string `json:"disk_mark,omitempty"` // like Mark, for its copy of the disk
 	Dropped  bool   `json:"dropped,omitempty"`   // deleted, but later checkpoints may need its files
+	// These tell which files it was made with, so that a missing or shorter one shows. Older notes lack them.
+	WholeBytes [partCount]uint64 `json:"whole_bytes,omitzero"`
+	HasChanges [partCount]bool   `json:"has_changes,omitzero"`
+}
+
+// saveNewNote writes the note of a checkpoint whose files are all in dir.
+func saveNewNote(dir string, note checkpointNote) error {
+	for p := range partCount {
+		note.WholeBytes[p], _ = diskSizes(filepath.Join(dir, wholeFiles[p]))
+		note.HasChanges[p] = exists(filepath.Join(dir, changesFiles[p]))
+	}
+	return durable.SaveJSON(filepath.Join(dir, checkpointFile), note)
 }
 
 type savedCheckpoint struct {
@@ -46,7 +58,16 @@ func (c savedCheckpoint) isChained() bool {
 
 // openCheckpoints lists all complete checkpoints, including dropped ones that others still need.
 // The chained ones come first, newest first.
-func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
+func openCheckpoints(volumes string) (all []savedCheckpoint, err error) {
+	for range 10 { // unless the caller has the replica's lock, a merge or a repair may remove files meanwhile
+		if all, err = scanCheckpoints(volumes); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	return all, err
+}
+
+func scanCheckpoints(volumes string) ([]savedCheckpoint, error) {
 	root := filepath.Join(volumes, checkpointsDir)
 	entries, err := durable.ReadDirIfExists(root)
 	if err != nil {
@@ -70,12 +91,7 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 		} else if err != nil && c.isChained() {
 			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err) // the chain needs its Seq
 		}
-		areFilesLost := c.Seq > 0 && !c.Dropped && !slices.ContainsFunc(c.parts[:], func(p savedPart) bool { return p.bytes > 0 || p.isDamaged })
-		for p, saved := range c.parts {
-			if areFilesLost || isNoteLost && len(saved.files) > 0 {
-				c.parts[p].lose()
-			}
-		}
+		c.markMissingFiles(isNoteLost)
 		c.Name = e.Name()
 		volumes, disk := c.parts[volumesPart], c.parts[diskPart]
 		c.Bytes, c.DiskBytes, c.Used = volumes.bytes, disk.bytes, volumes.used+disk.used
@@ -245,10 +261,11 @@ func removeEmptyCheckpoints(volumes string) error {
 		}
 		dir := filepath.Join(volumes, checkpointsDir, e.Name())
 		empty := true
+		note, _ := readCheckpointNote(dir) // without one, only the files count
 		for p := range partCount {
 			files, err := changesIn(dir, p)
 			errs = append(errs, err)
-			empty = empty && err == nil && len(files) == 0 && !exists(filepath.Join(dir, wholeFiles[p])) && !exists(filepath.Join(dir, damageFiles[p]))
+			empty = empty && err == nil && len(files) == 0 && !exists(filepath.Join(dir, wholeFiles[p])) && !exists(filepath.Join(dir, damageFiles[p])) && !note.isCutOff(dir, p)
 		}
 		if empty {
 			errs = append(errs, os.RemoveAll(dir))

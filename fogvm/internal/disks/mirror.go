@@ -72,8 +72,8 @@ func (s *Store) CheckpointsStamp(id string) (string, error) {
 			// It is called often, so it reads only the notes. One that is missing counts as a change too.
 			note, err := readCheckpointNote(filepath.Join(root, e.Name()))
 			fmt.Fprintln(sum, e.Name(), note.Made.UnixNano(), note.Dropped, err == nil)
-			for _, name := range damageFiles {
-				if exists(filepath.Join(root, e.Name(), name)) {
+			for p, name := range damageFiles {
+				if dir := filepath.Join(root, e.Name()); exists(filepath.Join(dir, name)) || note.isCutOff(dir, part(p)) {
 					fmt.Fprintln(sum, name)
 				}
 			}
@@ -198,9 +198,9 @@ func (m mirror) takeInventory(deleted []string) (v inventory, err error) {
 				v.Have[c.Name] = c.key()
 			}
 		}
-		var known []string
 		path := filepath.Join(m.root(), knownFile)
-		if err := durable.ReadJSONIfExists(path, &known); err != nil {
+		known, err := loadKnownKeys(path)
+		if err != nil {
 			return err
 		}
 		seen := map[string]bool{}
@@ -217,8 +217,7 @@ func (m mirror) takeInventory(deleted []string) (v inventory, err error) {
 		if slices.Equal(slices.Sorted(slices.Values(now)), slices.Sorted(slices.Values(known))) {
 			return nil
 		}
-		err := m.makeRoot()
-		if err == nil {
+		if err = m.makeRoot(); err == nil {
 			err = durable.SaveJSON(path, now)
 		}
 		if isDiskFull(err) && len(known) > 0 {

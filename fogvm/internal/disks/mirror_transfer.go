@@ -308,7 +308,7 @@ func (m mirror) install(dir string, c Checkpoint, all []savedCheckpoint) error {
 	if exists(at) {
 		return fmt.Errorf("%w: %s already exists", ErrCheckpointName, c.Name)
 	}
-	if err := durable.SaveJSON(filepath.Join(dir, checkpointFile), note); err != nil {
+	if err := saveNewNote(dir, note); err != nil {
 		return err
 	}
 	if err := os.Rename(dir, at); err != nil {

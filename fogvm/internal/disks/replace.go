@@ -136,7 +136,10 @@ func (s *Store) moveToCheckpoint(present partPaths, to string, c Checkpoint) err
 	if err != nil {
 		return errors.Join(err, removeEmptyCheckpoints(to))
 	}
-	return durable.SyncFolder(kept)
+	if err := durable.SyncFolder(kept); err != nil {
+		return err
+	}
+	return saveNewNote(kept, checkpointNote{Checkpoint: c})
 }
 
 // runDirOf returns the run directory of one of a VM's disks. Unless the VM has that disk now, the
