@@ -86,14 +86,14 @@ func TestIsBusy(t *testing.T) {
 		return v, g.CPUTime() - v.cpu
 	}
 	t.Run("waits", func(t *testing.T) {
-		if v, took := run(t, "sleep 0.5"); v.isBusy(time.Now()) {
+		if v, took := run(t, "sleep 0.5"); v.measureLoad(time.Now()) > busyLoad {
 			t.Errorf("%s of CPU time in half a second counted as busy", took)
 		}
 	})
 	t.Run("computes", func(t *testing.T) {
 		// On a loaded machine, this takes longer than its CPU time.
 		v, took := run(t, "i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done")
-		if took == 0 || !v.isBusy(v.cpuAt.Add(took*3/2)) {
+		if took == 0 || v.measureLoad(v.cpuAt.Add(took*3/2)) <= busyLoad {
 			t.Errorf("%s of CPU time in %s did not count as busy", took, took*3/2)
 		}
 	})

@@ -34,11 +34,11 @@ type diagnoser struct {
 	cpuAt time.Time
 }
 
-// isBusy reports whether the application used more than half a CPU since the previous call.
-func (d *diagnoser) isBusy(now time.Time) bool {
+// measureLoad returns how many CPUs the application has used since the previous call.
+func (d *diagnoser) measureLoad(now time.Time) float64 {
 	took, passed := d.group.CPUTime()-d.cpu, now.Sub(d.cpuAt)
 	d.cpu, d.cpuAt = d.cpu+took, now
-	return took > passed/2
+	return float64(took) / float64(max(passed, 1))
 }
 
 // explainExit returns why a run of the application ended, with a fix, or "" if that is unknown.

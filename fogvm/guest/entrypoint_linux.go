@@ -259,8 +259,12 @@ func (a *agent) refreshStatus() {
 	if note == "" && diag != nil && healthcheck {
 		code, note = codes.PortUnreachable, diag.explainLoopbackPort()
 	}
-	disk, busy := cmp.Or(diagnose.DescribeFullDisk(guestwire.DiskHome, "disk", "DISK"), diagnose.DescribeFullDisk(volumesHome, "volume disk", "VOLUME")), diag != nil && diag.isBusy(time.Now())
-	a.updateCondition(func(c *condition) { c.diskProblem, c.noteCode, c.note, c.busy = disk, code, note, busy })
+	disk := cmp.Or(diagnose.DescribeFullDisk(guestwire.DiskHome, "disk", "DISK"), diagnose.DescribeFullDisk(volumesHome, "volume disk", "VOLUME"))
+	a.updateCondition(func(c *condition) {
+		if c.diskProblem, c.noteCode, c.note = disk, code, note; diag != nil {
+			c.noteLoad(time.Now(), diag.measureLoad(time.Now()))
+		}
+	})
 }
 
 // oomNoticeTime is how long the status of a healthy guest mentions an out-of-memory kill.

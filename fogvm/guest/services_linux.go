@@ -41,6 +41,8 @@ type serviceGroup struct {
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced whenever a status changes
 	proven  bool          // see combineStatuses
+	// bootEnds limits how long a proven release waits for its backends after a boot. Their visitors would get errors.
+	bootEnds time.Time
 }
 
 // member is a service while the VM runs. serviceGroup.mu guards serviceState and the last three fields.
@@ -68,7 +70,7 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 		sum := sha256.Sum256(fmt.Append(nil, variables))
 		g.release += fmt.Sprintf(" %x", sum[:2]) // too short to confirm a guessed password
 	}
-	g.proven = fileMatches(provenMark, g.release, 0o600)
+	g.proven, g.bootEnds = fileMatches(provenMark, g.release, 0o600), time.Now().Add(longestPortWait)
 	cfg.Services = assignSeeds(cfg.Services)
 	for i := range cfg.Services {
 		s := &cfg.Services[i]
@@ -157,7 +159,10 @@ func (g *serviceGroup) setStatus(m *member, s guestwire.Status) {
 	close(g.changed)
 	g.changed = make(chan struct{})
 	all := lists.Map(g.members, func(m *member) serviceState { return m.serviceState })
-	combined, allWell := combineStatuses(all, g.proven)
+	if !hasStartingBackend(all) {
+		g.bootEnds = time.Time{}
+	}
+	combined, allWell := combineStatuses(all, g.proven && time.Now().After(g.bootEnds))
 	if allWell && !g.proven {
 		g.proven = true
 		if err := writeFile(provenMark, g.release, 0o600); err != nil {

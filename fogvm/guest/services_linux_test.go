@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -44,6 +45,32 @@ func TestTheStatusOfASharedVM(t *testing.T) {
 		s, _ := combineStatuses(c.all, c.proven)
 		if got := fmt.Sprintf("%s %s %s", s.Phase, s.Why.Code, s.Reason); got != c.want {
 			t.Errorf("got %q, want %q", got, c.want)
+		}
+	}
+}
+
+func TestAfterABootASharedVMWaitsForItsBackends(t *testing.T) {
+	const starting, ready, crashed = guestwire.PhaseStarting, guestwire.PhaseReady, guestwire.PhaseUnhealthy
+	for name, c := range map[string]struct {
+		ports     []int
+		dependsOn []run.Dependency
+		timeLeft  time.Duration
+		php, want []guestwire.Phase // of the second service in turn, and of the VM
+	}{
+		"it has a port":      {[]int{9000}, nil, time.Hour, []guestwire.Phase{starting, ready, starting}, []guestwire.Phase{starting, ready, ready}},
+		"it is a dependency": {nil, []run.Dependency{{Service: "php"}}, time.Hour, []guestwire.Phase{starting, crashed}, []guestwire.Phase{starting, ready}},
+		"it takes too long":  {[]int{9000}, nil, -time.Second, []guestwire.Phase{starting}, []guestwire.Phase{ready}},
+		"it is a worker":     {nil, nil, time.Hour, []guestwire.Phase{starting}, []guestwire.Phase{ready}},
+	} {
+		web := &member{serviceState: serviceState{status: guestwire.Status{Phase: ready},
+			Service: &guestwire.Service{Name: "web", DependsOn: c.dependsOn, Config: guestwire.Config{Expose: []guestwire.Port{{Port: 80, Public: true}}}}}}
+		php := &member{serviceState: serviceState{Service: &guestwire.Service{Name: "php", Config: guestwire.Config{ImagePorts: c.ports}}}}
+		g := &serviceGroup{vm: &agent{statuses: make(chan guestwire.Status, 1)}, members: []*member{php, web}, changed: make(chan struct{}),
+			proven: true, bootEnds: time.Now().Add(c.timeLeft)}
+		for step, phase := range c.php {
+			if g.setStatus(php, guestwire.Status{Phase: phase}); g.vm.cond.services.Phase != c.want[step] {
+				t.Errorf("%s: in step %d the VM is %s, want %s", name, step, g.vm.cond.services.Phase, c.want[step])
+			}
 		}
 	}
 }

@@ -82,6 +82,18 @@ func combineStatuses(all []serviceState, proven bool) (s guestwire.Status, allWe
 	return s, worst == nil
 }
 
+// hasStartingBackend reports whether a service is still starting that others may need for their answers: one with a port,
+// or one that they depend on.
+func hasStartingBackend(all []serviceState) bool {
+	return slices.ContainsFunc(all, func(m serviceState) bool {
+		needsIt := func(o serviceState) bool {
+			return slices.ContainsFunc(o.DependsOn, func(d run.Dependency) bool { return d.Service == m.Name })
+		}
+		return !m.Stopped && !m.Job && m.describe().Phase == guestwire.PhaseStarting &&
+			(len(m.Config.Expose)+len(m.Config.ImagePorts) > 0 || slices.ContainsFunc(all, needsIt))
+	})
+}
+
 // severity orders the services that are not well by how much they explain.
 func (s serviceState) severity() int {
 	if !s.status.Started && s.status.Phase == guestwire.PhaseStarting {

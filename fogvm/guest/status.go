@@ -48,7 +48,8 @@ type condition struct {
 	lastExit    string    // the cause of the last restart
 	lastWhy     codes.Why // of lastExit
 	diskProblem string    // set if a disk is full
-	busy        bool      // the application uses more than half a CPU
+	busy        bool      // the application uses more than busyLoad
+	workedAt    time.Time // when it last used more than idleLoad
 	note        string    // a warning to show while the guest is ready
 	noteCode    codes.Code
 
@@ -74,10 +75,23 @@ var errNotChecked = errors.New("its ports are not checked yet")
 
 // portGrace returns how long a program is not ready because it has opened no port of its image. It may never open one.
 func (c condition) portGrace() time.Duration {
-	if c.busy && !c.wasReady {
-		return 3 * steadyRun
+	if c.wasReady || c.workedAt.IsZero() {
+		return steadyRun
 	}
-	return steadyRun
+	return min(max(steadyRun, c.workedAt.Sub(c.app.since)+setUpPause), longestPortWait)
+}
+
+const (
+	// busyLoad and idleLoad are shares of a CPU. A program that copies files uses far less than busyLoad.
+	busyLoad, idleLoad = 0.5, 0.05
+	setUpPause         = 20 * time.Second // a set-up may be idle for so long
+	longestPortWait    = 3 * time.Minute
+)
+
+func (c *condition) noteLoad(now time.Time, load float64) {
+	if c.busy = load > busyLoad; load > idleLoad {
+		c.workedAt = now
+	}
 }
 
 // computeStatus returns the status at time now. If time alone can change that status, recheck is
