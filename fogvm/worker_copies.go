@@ -178,6 +178,14 @@ func (w *worker) leaveNode(ctx context.Context) error {
 	if err := w.findAndStopVM(ctx); err != nil {
 		return err
 	}
+	err := w.putDisksAway(ctx)
+	if err != nil { // the VM stays listed, as on a full disk
+		w.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopped, false })
+	}
+	return err
+}
+
+func (w *worker) putDisksAway(ctx context.Context) error {
 	store, isMember := w.m.disks, w.m.isMember(w.id)
 	w.m.copyMu.Lock()
 	if store.IsStandby(w.id) || isMember && store.HasCopy(w.id) {

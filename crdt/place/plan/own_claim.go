@@ -127,13 +127,13 @@ func (p *planner) keepFailedClaim(c crdt.Claim) {
 }
 
 // releaseClaim gives up a claim. The VM is no longer wanted, and the claim stays in phase
-// "draining" until the VM is gone.
+// "draining" until the VM is gone. On a sick disk it need only be off, because putting its files away needs writes.
 func (p *planner) releaseClaim(c crdt.Claim, code codes.Code, reason string) {
 	slot := Slot{c.Instance, c.Slot}
 	if _, recorded := p.reasons[slot]; !recorded {
 		p.recordReason(Decision{Slot: slot, Reason: reason})
 	}
-	if _, exists := p.VMs[VMID(c.Instance, c.Slot)]; !exists {
+	if vm, exists := p.VMs[VMID(c.Instance, c.Slot)]; !exists || vm.Phase == VMStopped && p.World.isUnwritable(p.Self) {
 		return
 	}
 	c.Phase, c.Ready = crdt.ClaimDraining, false

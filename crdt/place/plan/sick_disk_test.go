@@ -70,3 +70,36 @@ func TestAMoveWaitsForAFormerHolderThatHasJustReturned(t *testing.T) {
 		t.Errorf("the move is %s: %s", state, why)
 	}
 }
+
+func TestAFormerHolderThatCannotPutItsDisksAwayGivesItsClaimUp(t *testing.T) {
+	for phase, claims := range map[VMPhase]int{VMRunning: 1, VMStopped: 0} {
+		c := newCopySwarm(t, 3)
+		c.start(2, 3)
+		c.fillDisk(1)
+		c.record(db0, 2, 2, 3)
+		c.step(c.key(2), c.hosts[2])
+		c.hosts[1].vms[VMID("db", 0)] = VMStatus{Phase: phase}
+		if c.step(c.key(1), c.hosts[1]); len(c.hosts[1].out.Claims) != claims {
+			t.Errorf("while its VM is %s, it has the claims %v", phase, c.hosts[1].out.Claims)
+		}
+	}
+}
+
+func TestAShipWaitsForNoStandbyThatCannotWrite(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.start(2, 3)
+	c.fillDisk(3)
+	if got := c.world().WantedHolders(c.spec.Pack); got != 2 {
+		t.Errorf("%d nodes should store the pack, want 2", got)
+	}
+}
+
+func TestAHolderThatBecomesAWitnessHandsItsReplicaOver(t *testing.T) {
+	c := newCopySwarm(t, 3)
+	c.start(2, 3)
+	c.node(1).Labels[WitnessLabel], c.node(1).Total = WitnessVotes, crdt.Resources{}
+	c.pass(0)
+	if got := targetOf(c.hosts[1].out.Claims[0].Copy); got != c.key(2) {
+		t.Errorf("the replica does not move to n2: %s", c)
+	}
+}

@@ -103,7 +103,7 @@ func (w World) WantedHolders(pack string) int {
 			continue
 		}
 		for _, k := range w.spareNodes(s, w.Claims[s.ID]) {
-			if !w.isDead(k) { // a dead standby keeps its role
+			if !w.isDead(k) && !w.isUnwritable(k) { // such a standby keeps its role, and stores nothing
 				nodes[k] = true
 			}
 		}

@@ -193,6 +193,9 @@ func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
 	if !acceptsOwnerOf(n.Labels[AcceptLabel], s) {
 		return "does not accept this owner's instances"
 	}
+	if IsWitness(n.Labels) {
+		return "is a witness, which only votes"
+	}
 	if why := hardwareReason(n, s); why != "" {
 		return why
 	}

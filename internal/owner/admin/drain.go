@@ -37,12 +37,13 @@ func Drain(ctx context.Context, c *client.Client, on, wait bool) (left int, err 
 }
 
 type remainingReplica struct {
-	instance string // name
-	volumes  bool   // it has volumes without copies, so it cannot move
-	copied   bool
-	replica  api.Replica
-	hosts    []stmt.Key // this node, and those with other slots of the instance
-	named    crdt.Spec  // has what decides about the instance's named hosts
+	instance  string // name
+	volumes   bool   // it has volumes without copies, so it cannot move
+	copied    bool
+	lacksRoom bool // on all its standbys
+	replica   api.Replica
+	hosts     []stmt.Key // this node, and those with other slots of the instance
+	named     crdt.Spec  // has what decides about the instance's named hosts
 }
 
 // replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
@@ -64,7 +65,8 @@ func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool)
 			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
 			if r.Node == node && (runs || idle) {
 				named := crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
-				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies(), i.HasCopies(), r, hosts, named})
+				p, _ := i.ProtectionOf(r.Slot)
+				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})
 			}
 		}
 	}
@@ -86,15 +88,22 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 	if len(nodes) == 0 {
 		return ", and no other node accepts replicas: all are draining or down"
 	}
+	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return plan.IsWitness(n.Labels) || plan.Unwritable(n.Labels) })
+	if len(nodes) == 0 {
+		return ", and no other node accepts replicas: those that answer are witnesses, or cannot write to their disks"
+	}
 	var stuck []string
+	why := ""
 	for _, l := range left {
+		if l.lacksRoom {
+			why += fmt.Sprintf("; %s/%d waits for a node with room for it", l.instance, l.replica.Slot)
+		}
 		if !l.volumes && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
 			stuck = append(stuck, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
 		}
 	}
-	why := ""
 	if len(stuck) > 0 {
-		why = fmt.Sprintf("; %s cannot move, because every other node already runs that instance: scale it down, or add a node", strings.Join(stuck, ", "))
+		why += fmt.Sprintf("; %s cannot move, because every other node already runs that instance: scale it down, or add a node", strings.Join(stuck, ", "))
 	}
 	if names := namesWithVolumes(left); len(names) > 0 {
 		why += fmt.Sprintf("; %s cannot move, because volumes without copies stay on their node", strings.Join(names, ", "))
@@ -112,7 +121,7 @@ func namesWithoutOtherHost(ctx context.Context, c *client.Client, left []remaini
 		if err != nil {
 			return nil, err
 		}
-		if !slices.ContainsFunc(hosts.Allowed(), func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
+		if !slices.ContainsFunc(hosts.Allowed(), func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) && !plan.IsWitness(n.Labels) }) {
 			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -23,6 +24,13 @@ func TestDrainSaysWhyAReplicaStays(t *testing.T) {
 	}
 	if got := whyNotMoved(left(here, second, third), nodes, here); !strings.Contains(got, "wide/2 cannot move, because every other node already runs that instance") {
 		t.Errorf("whyNotMoved with no free node = %q, want the reason that the replica cannot move", got)
+	}
+	if got := whyNotMoved([]remainingReplica{{instance: "big", lacksRoom: true}}, nodes, here); !strings.Contains(got, "big/0 waits for a node with room") {
+		t.Errorf("whyNotMoved with small standbys = %q", got)
+	}
+	nodes[1].Labels, nodes[2].Labels = map[string]string{plan.WitnessLabel: plan.WitnessVotes}, map[string]string{plan.WritesLabel: plan.WritesNothing}
+	if got := whyNotMoved(left(here), nodes, here); !strings.Contains(got, "witnesses, or cannot write") {
+		t.Errorf("whyNotMoved with a witness and a full disk = %q", got)
 	}
 }
 

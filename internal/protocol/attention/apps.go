@@ -94,7 +94,7 @@ func ofCopies(i api.Instance, nodes int, names crdt.NodeNames) (found []Finding)
 		case p.InStep > 0 && p.InStep >= min(p.Wanted, nodes-1) && !p.Automatic:
 			add(Notice, ManualTakeover, "if the node of "+name+" dies, a takeover needs its owner, because too few other nodes can vote")
 		case p.InStep >= p.Wanted:
-		case nodes == 1:
+		case nodes == 1 && p.InStep == 0:
 			add(Notice, NoCopies, "the data of "+name+" exists on one node only, because the swarm has no other")
 		case p.InStep == 0:
 			add(Critical, NoCopyInStep, name+" has no copy in step: "+describeStandbys(p, names))
