@@ -62,7 +62,7 @@ type RefusedError struct {
 	Peer   peer.ID
 	Reason string
 	ByPeer bool       // the peer refused this node, not the reverse
-	Code   codes.Code // of Reason, if ByPeer is set
+	Code   codes.Code // of Reason, if ByPeer is set; codes.NodeSilent if the peer gave no verdict
 }
 
 // ErrorCode returns e.Code, for codes.Of.

@@ -168,7 +168,7 @@ func (n *Node) runAdmission(c network.Conn) {
 		n.gate.markFailed(c, err)
 	}
 	if !wakeup.Wait(ctx, pr.done) {
-		n.gate.markFailed(c, &RefusedError{Peer: c.RemotePeer(), Reason: "it did not complete admission in time"})
+		n.gate.markFailed(c, &RefusedError{Peer: c.RemotePeer(), Reason: "it did not complete admission in time", Code: codes.NodeSilent})
 	}
 	if !n.gate.mayOpen(c) {
 		n.recordStall(c, time.Since(began))

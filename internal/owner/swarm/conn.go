@@ -308,7 +308,7 @@ func (c *Conn) dialAny(ctx context.Context, addrs []string) (peer.ID, error) {
 	results := make(chan result, len(addrs))
 	for _, a := range addrs {
 		go func() {
-			p, err := c.node.Connect(ctx, a)
+			p, err := c.connect(ctx, a)
 			results <- result{p, err}
 		}()
 	}

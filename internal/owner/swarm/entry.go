@@ -108,7 +108,7 @@ func (c *Conn) dialPeer(ctx context.Context, addr string, checksDisk bool) (peer
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	p, err := c.node.Connect(ctx, addr)
+	p, err := c.connect(ctx, addr)
 	if err != nil || !checksDisk {
 		return p, err
 	}
@@ -118,6 +118,15 @@ func (c *Conn) dialPeer(ctx context.Context, addr string, checksDisk bool) (peer
 	health, err := node.Health(ctx)
 	if err == nil && health.Unwritable {
 		err = errCannotWrite
+	}
+	return p, err
+}
+
+// connect reports a node that hangs during the admission as silent. A refusal would end the search, and blame the key.
+func (c *Conn) connect(ctx context.Context, addr string) (peer.ID, error) {
+	p, err := c.node.Connect(ctx, addr)
+	if refused, ok := errors.AsType[*p2p.RefusedError](err); ok && refused.Code == codes.NodeSilent {
+		return p, errors.New("it accepts connections, and then hangs")
 	}
 	return p, err
 }

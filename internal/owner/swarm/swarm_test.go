@@ -288,6 +288,17 @@ func TestDialSkipsARemovedNode(t *testing.T) {
 	}
 }
 
+func TestANodeThatHangsInTheAdmissionIsUnreachable(t *testing.T) {
+	t.Parallel()
+	hung, gate := serve(t, stmt.NewNetworkID("test", stmt.Key{}))
+	gate.mu.Lock()
+	defer gate.mu.Unlock()
+	_, err := Dial(t.Context(), Config{Peers: hung.Addrs()[:1], Key: func() (ed25519.PrivateKey, error) { return newKey(t, 2), nil }})
+	if !isUnreachable(err) || errors.Is(err, p2p.ErrRefused) {
+		t.Errorf("got %v, want no refusal", err)
+	}
+}
+
 func TestDialErrors(t *testing.T) {
 	id := stmt.NewNetworkID("test", stmt.Key{})
 	n, _ := serve(t, id)
