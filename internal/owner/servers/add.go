@@ -92,7 +92,15 @@ func (p *AddPlan) Apply(ctx context.Context) (done Added, err error) {
 	return done, nil
 }
 
+// needsQEMU reports whether a server that was installed as a witness is to run VMs.
+func (p *AddPlan) needsQEMU() bool { return p.server.has("stand-in") && !p.settings.Witness }
+
 func (p *AddPlan) install(ctx context.Context) error {
+	if p.needsQEMU() {
+		if err := p.server.do(ctx, "qemu", nil, "installing QEMU", "install QEMU"); err != nil {
+			return err
+		}
+	}
 	if p.pack.Path == "" {
 		return nil
 	}

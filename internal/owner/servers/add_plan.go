@@ -149,6 +149,9 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 	if err := p.planIngress(ctx); err != nil {
 		return err
 	}
+	if p.needsQEMU() {
+		p.addStep("install QEMU")
+	}
 	for _, key := range s.keys {
 		edited, err := settings{s.Config, []string{key}}.edit(f["settings"])
 		if err != nil {

@@ -14,6 +14,7 @@ fact addresses hostname -I
 fact listeners sh -c 'cat /proc/net/tcp /proc/net/tcp6 | sed -n "s/^ *[0-9]*: [0-9A-F]*:\([0-9A-F]*\) [0-9A-F:]* 0A .*/\1/p"'
 fact package dpkg-query -W -f '${db:Status-Abbrev}|${Version}' formation
 fact package-sum cat $installed_sum
+fact stand-in yes_if test -e /var/lib/dpkg/info/formation-witness.list
 fact supported yes_if grep -q FORMATION_NO_START /var/lib/dpkg/info/formation.postinst
 fact own-unit yes_if test -e /etc/systemd/system/formd.service -o -e /usr/local/bin/formd
 fact active yes_if systemctl -q is-active formd.service

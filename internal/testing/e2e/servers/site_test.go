@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -112,6 +113,21 @@ func TestFourStepsToASite(t *testing.T) {
 	me.must("node", "add", "deputy@two", "--sudo-password-file", l.path("password"), "--ingress", "--set", acme)
 	me.awaitCopies("shop", 1)
 	lap("a second node has a copy")
+
+	const qemu = "/usr/bin/qemu-system-x86_64"
+	three := l.newBareServer("three")
+	me.must("node", "add", "root@three", "--witness")
+	testwait.Until(t, patience(t), "the witness to vote", func() bool {
+		return decode[api.Instance](me, "inspect", "shop").Protection[0].Automatic
+	})
+	if three.has(qemu) {
+		t.Error("the witness has QEMU")
+	}
+	if me.expect(0, []string{"node", "add", "root@three", "--witness=false"}, "install QEMU"); !three.has(qemu) {
+		t.Error("the former witness lacks QEMU")
+	}
+	me.must("node", "rm", "three")
+	lap("a witness has come and gone")
 
 	const findVM = `grep -l ^qemu-system /proc/[0-9]*/comm 2>/dev/null || true`
 	vms := strings.Fields(one.sh(findVM))
