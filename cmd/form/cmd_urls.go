@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/sites"
+	"github.com/formthefog/formation/internal/owner/status"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -21,6 +22,11 @@ the addresses that the DNS names must point to.`,
 		RunE: a.onInstance(func(_ context.Context, _ *client.Client, i api.Instance, _ []string) error {
 			if len(i.Public) == 0 {
 				a.p.Note("%s", sites.ExplainNoURLs(i))
+			}
+			for _, u := range i.Public {
+				if u.IsUnreachable() {
+					a.p.Warn("no ingress of %s answers\nhint: %s", u.URL, status.IngressRemedy)
+				}
 			}
 			return answerEach(a, i.Public, func(u api.PublicURL) string { return u.URL })
 		}),

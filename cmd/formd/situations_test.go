@@ -18,11 +18,13 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/owner/notify"
 	"github.com/formthefog/formation/internal/owner/overview"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -47,6 +49,7 @@ var situations = map[string]struct {
 	"the webhook hears of the last node":         {3, func(s *situation) { s.webhookHearsOfDeath(2) }},
 	"the webhook is down for a while":            {3, (*situation).webhookIsDown},
 	"the speaker cannot reach the webhook":       {3, (*situation).speakerLosesItsUplink},
+	"a node joins after the webhook":             {1, (*situation).nodeJoinsAfterWebhook},
 	"a server is installed anew":                 {1, (*situation).serverIsInstalledAnew},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 }
@@ -134,6 +137,18 @@ func (s *situation) firstOfTwoDies() {
 func (s *situation) witnessVotes() {
 	first, second := s.startTwoServers()
 	witness := s.add(func(c *config.Config) { c.Witness, c.CPUs, c.Memory, c.Disk = true, 0, 0, 0 })
+	s.awaitAttention()
+	s.must(s.run(func(f *form) error {
+		_, err := admin.PlanForget(f.ctx, f.client, admin.ForgetRequest{Node: witness.cfg.Name, Force: true})
+		return err
+	}))
+	s.require(strings.Contains(s.said, "a takeover needs its owner"), "a plan to remove the witness says only: %s", s.said)
+	s.must(s.run(func(f *form) error {
+		return f.updateSettings(ship.Settings{On: client.Hosts{"n1", "n2"}})
+	}))
+	s.require(strings.Contains(s.said, "a takeover needs its owner"), "hosts without the witness give only: %s", s.said)
+	s.awaitAttention("a takeover needs its owner")
+	s.must(s.run(func(f *form) error { return f.updateSettings(ship.Settings{On: client.Hosts{"n1", "n2", "n3"}}) }))
 	s.awaitAttention()
 	s.must(first.kill())
 	s.require(s.awaitAnotherHolder(first) == second, "the second server does not run the app")
@@ -258,6 +273,27 @@ func (s *situation) webhookIsDown() {
 	s.hears(time.Minute)
 	setDown(false)
 	s.hears(time.Minute, "n3 does not answer")
+}
+
+func (s *situation) nodeJoinsAfterWebhook() {
+	first := s.shipAndAwaitStandbys(0)
+	s.must(s.run(func(f *form) error { _, err := notify.Add(f.ctx, f.client, "https://hooks.test/secret"); return err }))
+	s.add(small)
+	awaitUninformed := func(count int) {
+		s.await(func(f *form) error {
+			found, err := overview.CheckDuties(f.ctx, f.client)
+			if len(found) != count || count > 0 && found[0].Kind != "webhooks-unknown" {
+				return errors.Join(err, fmt.Errorf("want %d nodes without the webhook: %v", count, found))
+			}
+			return err
+		})
+	}
+	awaitUninformed(1)
+	s.must(s.run(func(f *form) error { _, err := notify.Test(f.ctx, f.client, ""); return err }))
+	awaitUninformed(0)
+	s.hears(time.Minute, "test: ")
+	s.must(first.kill())
+	s.hears(time.Minute, "n1 does not answer")
 }
 
 // The holder is the first to speak.

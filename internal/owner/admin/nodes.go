@@ -56,8 +56,19 @@ func PlanForget(ctx context.Context, c *client.Client, r ForgetRequest) (p Forge
 	if p.bases, err = basesToKeep(ctx, c, n.Key, r.DropBases); err != nil {
 		return p, err
 	}
-	p.Emptied, err = warnLostData(ctx, c, n.Key)
-	return p, err
+	if p.Emptied, err = warnLostData(ctx, c, n.Key); err != nil {
+		return p, err
+	}
+	return p, warnOfLastVoters(ctx, c, n.Key)
+}
+
+// warnOfLastVoters tells if the removal of a node leaves too few for automatic takeovers.
+func warnOfLastVoters(ctx context.Context, c *client.Client, node stmt.Key) error {
+	nodes, err := c.API().BriefNodes(ctx)
+	if len(nodes) == 3 && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node }) && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Copies > 0 }) {
+		progress.Warn(ctx, client.KindCopies, "with the two nodes that are left, a takeover needs its owner\nhint: any small third machine can vote: {form node add USER@HOST --witness}")
+	}
+	return err
 }
 
 // warnLostData tells which data goes with a node, and returns the replicas that would start with empty volumes.

@@ -184,6 +184,9 @@ func Check(ctx context.Context, c *client.Client, l List) error {
 		return e.Hint("name other hosts with --on; to list the nodes: {form node ls}")
 	}
 	progress.Note(ctx, client.KindHosts, "hosts of %s: %s", s.Name, strings.Join(able, ", "))
+	if s.HasCopies() && len(l.Allowed()) == 2 && len(l.Nodes) > 2 {
+		progress.Warn(ctx, client.KindHosts, "only the two hosts of %s may vote, so a takeover needs its owner\nhint: name a third node with --on; a witness is enough", s.Name)
+	}
 	for _, text := range problems {
 		progress.Warn(ctx, client.KindHosts, "not all hosts of %s can run it now: %s", s.Name, text)
 	}

@@ -12,12 +12,22 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-// chooseNodes returns the nodes that are to know the caller's webhooks. Those of present keep their order.
-func chooseNodes(ctx context.Context, c *client.Client, present []stmt.Key) ([]stmt.Key, error) {
-	owner, err := c.Owner()
-	if err != nil {
+// ListUninformed returns the nodes that should know an owner's webhooks, and have come after they were last renewed.
+// It needs no key.
+func ListUninformed(ctx context.Context, c *client.Client, owner stmt.Key) ([]stmt.Key, error) {
+	if has, err := c.API().Supports(ctx, plan.FeatureWebhooks); err != nil || !has {
 		return nil, err
 	}
+	w, _, err := readStatement(ctx, c, owner)
+	if err != nil || len(w.Box) == 0 || len(w.Nodes) == crdt.MaxWebhookNodes {
+		return nil, err
+	}
+	chosen, err := chooseNodes(ctx, c, owner, w.Nodes)
+	return slices.DeleteFunc(chosen, func(k stmt.Key) bool { return slices.Contains(w.Nodes, k) }), err
+}
+
+// chooseNodes returns the nodes that are to know an owner's webhooks. Those of present keep their order.
+func chooseNodes(ctx context.Context, c *client.Client, owner stmt.Key, present []stmt.Key) ([]stmt.Key, error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		return nil, err

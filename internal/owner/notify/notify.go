@@ -56,16 +56,30 @@ func load(ctx context.Context, c *client.Client) (r *register, err error) {
 	if r.key, err = c.Key(); err != nil {
 		return nil, err
 	}
-	if r.network, err = c.Network(ctx); err != nil {
+	if r.Webhooks, r.network, err = readStatement(ctx, c, stmt.KeyOf(r.key)); err != nil {
 		return nil, err
 	}
-	raws, err := c.API().WebhookStatements(ctx, stmt.KeyOf(r.key))
-	if err != nil {
-		return nil, err
-	}
-	r.Webhooks, _ = client.ViewOf(r.network, stmt.Key{}, raws).WebhooksBy(stmt.KeyOf(r.key))
 	r.hooks, err = webhook.Open(r.Webhooks, r.key)
 	return r, err
+}
+
+func readStatement(ctx context.Context, c *client.Client, owner stmt.Key) (w crdt.Webhooks, network stmt.NetworkID, err error) {
+	if network, err = c.Network(ctx); err != nil {
+		return w, network, err
+	}
+	raws, err := c.API().WebhookStatements(ctx, owner)
+	w, _ = client.ViewOf(network, stmt.Key{}, raws).WebhooksBy(owner)
+	return w, network, err
+}
+
+// renew gives the webhooks to the nodes that have come since, and takes them from those that have gone.
+func (r *register) renew(ctx context.Context) error {
+	nodes, err := chooseNodes(ctx, r.c, stmt.KeyOf(r.key), r.Nodes)
+	if err != nil || len(nodes) == 0 || slices.Equal(nodes, r.Nodes) {
+		return err
+	}
+	r.Nodes = nodes
+	return r.sign(ctx)
 }
 
 // sign replaces the statement by one with r's hooks and nodes.
@@ -127,7 +141,7 @@ func Add(ctx context.Context, c *client.Client, url string) (Listed, error) {
 	if r.hooks = lists.Unique(append(r.hooks, h)); len(r.hooks) > webhook.MaxHooks {
 		return Listed{}, usererr.Errorf(api.ExitFailed, "you have %d webhooks, which is the limit", webhook.MaxHooks).Hint("to remove one: {form notify rm ID}")
 	}
-	if r.Nodes, err = chooseNodes(ctx, c, r.Nodes); err != nil {
+	if r.Nodes, err = chooseNodes(ctx, c, stmt.KeyOf(r.key), r.Nodes); err != nil {
 		return Listed{}, err
 	}
 	errs := r.try(ctx, h, false)
@@ -180,12 +194,19 @@ func (r *register) warnOf(ctx context.Context, h webhook.Hook, errs []error) {
 }
 
 // Test sends one message to each webhook that a word names, or with "" to all. It fails unless every node can reach them.
+// It first gives them to new nodes.
 func Test(ctx context.Context, c *client.Client, word string) (tested []Listed, err error) {
 	r, err := load(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	hooks, err := r.find(word)
+	if err == nil {
+		err = r.renew(ctx)
+	}
+	if err != nil {
+		return nil, err
+	}
 	for _, h := range hooks {
 		errs := r.try(ctx, h, true)
 		if r.warnOf(ctx, h, errs); cmp.Or(errs...) != nil {
@@ -212,19 +233,14 @@ func Remove(ctx context.Context, c *client.Client, word string) (Listed, error) 
 	return r.describe(hooks[0]), r.sign(ctx)
 }
 
-// Refresh gives the caller's webhooks to the nodes that have come since, and takes them from those that have gone. It does
+// Refresh renews the choice of the nodes that know the caller's webhooks. It does
 // nothing for a limited key, on an older node, or without webhooks.
 func Refresh(ctx context.Context, c *client.Client) {
 	r, err := load(ctx, c)
 	if err != nil || len(r.hooks) == 0 {
 		return // the command before has succeeded, and the next one tries again
 	}
-	nodes, err := chooseNodes(ctx, c, r.Nodes)
-	if err == nil && len(nodes) > 0 && !slices.Equal(nodes, r.Nodes) {
-		r.Nodes = nodes
-		err = r.sign(ctx)
-	}
-	if err != nil && ctx.Err() == nil {
+	if err := r.renew(ctx); err != nil && ctx.Err() == nil {
 		progress.Warn(ctx, Kind, "new nodes may not know your webhooks: %v\nhint: to see which do: {form notify ls}", err)
 	}
 }

@@ -117,6 +117,9 @@ func (a adviser) adviseOnNode(f attention.Finding) []advice.Text {
 		return []advice.Text{advice.Plain("free some space on its host, or repair the disk under --data"), status}
 	}
 	remedies := []advice.Text{advice.Plain("start formd on its host, or check the routes and firewalls"), status}
+	if heir, ok := lists.Find(a.nodes, func(o api.Node) bool { return o.Name != "" && o.Name == n.Name && o.Live != "dead" }); ok {
+		remedies = append(remedies, advice.Textf("%s has the same name; if that is this server, installed anew, instances with named hosts need that ID in {form update --on}", heir.Key))
+	}
 	if !a.awaited[n.Key] && n.Instances == 0 && n.Copies == 0 {
 		remedies = append(remedies, advice.Textf("if it will not return: {form node forget %s}", word))
 	}

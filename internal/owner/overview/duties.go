@@ -8,19 +8,23 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/jobs"
+	"github.com/formthefog/formation/internal/owner/notify"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/attention"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 )
 
 // appsAskedAtOnce leaves a client room for its other requests.
 const appsAskedAtOnce = 8
 
-// CheckDuties returns the concerns about scheduled jobs and backups. Only each app's own nodes know these, so it
+// CheckDuties returns the concerns about webhooks, scheduled jobs and backups. It asks each app's own nodes, so it
 // takes longer than Read. It skips the apps whose nodes the caller may not ask.
 func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 	owner, err := c.OwnerFilter()
@@ -58,7 +62,19 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 		})
 	}
 	err = cmp.Or(asking.Wait(), ctx.Err())
-	return append([]Concern{}, slices.Concat(found...)...), err
+	return append(checkWebhooks(ctx, c, *owner), slices.Concat(found...)...), err
+}
+
+func checkWebhooks(ctx context.Context, c *client.Client, owner stmt.Key) []Concern {
+	nodes, err := notify.ListUninformed(ctx, c, owner)
+	if err != nil { // as for a limited key
+		c.Logger().Debug("cannot check the webhooks", "err", err)
+	}
+	return lists.OrEmpty(lists.Map(nodes, func(node stmt.Key) Concern {
+		f := attention.Finding{Severity: Warning, Kind: "webhooks-unknown", Node: node, Name: c.NodeName(ctx, node)}
+		f.Text = f.Name + " does not know your webhooks yet, so it would report no failure"
+		return Concern{f, remediesOf(advice.Textf("to give them to it: {form notify test}"))}
+	}))
 }
 
 // WithDuties returns the concerns of Read and of CheckDuties, gravest first.

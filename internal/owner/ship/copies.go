@@ -146,8 +146,12 @@ func WarnOfStandbys(ctx context.Context, c *client.Client, id string, before, af
 		c.Logger().Debug("cannot check the room on the standbys", "err", err)
 	}
 	if p, found := lists.Find(i.Protection, func(p api.Protection) bool { return p.LacksRoom }); found {
-		progress.Warn(ctx, client.KindCopies, "no standby has room for %s at its new size, so it would stay down if %s died\n"+
-			"hint: add a node with room for it; to see what each node lacks: {form explain %[1]s}", after.Name, c.NodeName(ctx, p.Holder))
+		loss := ""
+		if after.DiskBytes > before.DiskBytes {
+			loss = "; a copy that cannot grow gets no further writes"
+		}
+		progress.Warn(ctx, client.KindCopies, "no standby has room for %s at its new size, so it would stay down if %s died%s\n"+
+			"hint: add a node with room for it; to see what each node lacks: {form explain %[1]s}", after.Name, c.NodeName(ctx, p.Holder), loss)
 	}
 }
 
