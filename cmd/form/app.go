@@ -43,6 +43,7 @@ type app struct {
 	parsed        bool     // the command line was accepted, so later errors are not usage errors
 	openedKey     ed25519.PrivateKey
 	typedPassword string                // set if the user typed the key's password
+	overdueStep   string                // see withTimeout
 	via           via                   // --via of the commands that connect to guests
 	store         *client.Store         // nil until it is needed
 	client        *client.Client        // nil before the first connection

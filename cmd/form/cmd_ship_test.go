@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 )
 
@@ -77,6 +78,19 @@ func TestServeUntilStored(t *testing.T) {
 				t.Errorf("says %q", got)
 			}
 		})
+	}
+}
+
+func TestATimeoutNamesTheStepThatItEnds(t *testing.T) {
+	a := &app{}
+	ctx, cancel := a.withTimeout(t.Context(), time.Hour)
+	progress.Start(ctx, "", "building").Done()
+	step := progress.Start(ctx, "", "waiting")
+	step.Title("1 peer has the pack")
+	cancel()
+	step.Done()
+	if text, _, _ := a.explainError(context.DeadlineExceeded); text != "timed out (1 peer has the pack)" {
+		t.Errorf("the error is %q", text)
 	}
 }
 

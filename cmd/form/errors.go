@@ -68,6 +68,8 @@ func (a *app) explainError(err error) (text string, hints []advice.Text, code in
 	case written:
 	case badKit:
 		return text, []advice.Text{advice.Textf("correct the file, or write a new one: {form kit init --force}")}, api.ExitUsage
+	case code == api.ExitTimeout && a.overdueStep != "":
+		text += " (" + a.overdueStep + ")"
 	case len(hints) > 0:
 	case isRefused && code == api.ExitNotAllowed:
 		text, hints = strings.Replace(text, refused.Reason, phrase.Refusal(refused.Reason), 1), a.refusedHints(refused)

@@ -85,7 +85,7 @@ func newRootCommand(a *app) *cobra.Command {
 		}
 		if a.flags.timeout > 0 {
 			var ctx context.Context
-			ctx, cancel = context.WithTimeout(cmd.Context(), a.flags.timeout)
+			ctx, cancel = a.withTimeout(cmd.Context(), a.flags.timeout)
 			cmd.SetContext(ctx)
 		}
 		return nil
