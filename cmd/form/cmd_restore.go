@@ -154,6 +154,9 @@ has kept.`,
 			if o.acceptLoss {
 				return usererr.Errorf(api.ExitUsage, "--accept-loss applies only with --deleted").Hint("omit it")
 			}
+			if len(args) == 2 {
+				return errRestoreWithName(args[0], args[1])
+			}
 			if err := argsBetween(1, 1, "one FILE, or -")(cmd, args); err != nil {
 				return err
 			}
@@ -170,6 +173,14 @@ has kept.`,
 	c.Flags().BoolVar(&o.isNew, "new", false, "only create an instance; fail instead of replacing the data of one that has the name")
 	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before replacing volumes; without a terminal, form never asks")
 	return o.project.addTo(c)
+}
+
+// errRestoreWithName is for a file and an instance as arguments, in either order.
+func errRestoreWithName(name, file string) error {
+	if strings.ContainsAny(name, "./") && !strings.ContainsAny(file, "./") {
+		name, file = file, name
+	}
+	return usererr.Errorf(api.ExitUsage, "form restore takes one FILE, or -; 2 given").Hint("to choose the instance: {form restore %s --name %s}", file, name)
 }
 
 // commandWords returns the arguments that repeat a restore of source, whose own name is usual.

@@ -25,7 +25,7 @@ var commandGuesses = []guess{
 	{"", "sh bash attach console", "for a shell: form shell INSTANCE; for the console in a browser: form ui"},
 	{"", "kill pause suspend", "did you mean: form stop"},
 	{"", "resume unpause", "did you mean: form start"},
-	{"", "history release", "did you mean: form releases"},
+	{"", "release", "did you mean: form releases"},
 	{"", "undo revert", "did you mean: form rollback"},
 	{"", "set edit resize", "to change settings: form update INSTANCE --env K=V --memory 1G"},
 	{"", "open port ports ips", "did you mean: form urls"},

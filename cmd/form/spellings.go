@@ -60,7 +60,7 @@ var aliases = map[string][]string{
 	"inspect": {"info", "describe"}, "jobs": {"job"}, "key": {"keys"}, "logs": {"log"}, "ls": {"ps", "apps", "instances"}, "member": {"members"},
 	"net": {"network"}, "node": {"nodes"}, "node status": {"inspect"}, "pack": {"packs"}, "restart": {"reboot"}, "rm": {"destroy"},
 	"secret": {"secrets"}, "secret rm": {"unset"}, "ship": {"deploy"}, "site log": {"logs"}, "top": {"stats"},
-	"ui": {"dashboard"}, "urls": {"url"},
+	"releases": {"history"}, "ui": {"dashboard"}, "urls": {"url"},
 }
 
 // addSpellings adds the twins, synonyms and aliases to the tree of the shown commands.

@@ -25,7 +25,7 @@ func TestGuessesReachTheirCommand(t *testing.T) {
 		"ps -a": "ls", "deploy --name web": "ship", "stop web db": "stop", "exec -it web sh -l": "exec", "delete -f web": "rm",
 		"secrets unset web A": "secret rm", "secrets list web": "secret ls", "snapshot delete web one": "checkpoint rm", "build .": "build",
 		"backup ls web": "backups ls", "--config backup backup list --project blog": "backups ls", "backup create web -o f": "backups create",
-		"compose up -d": "compose up", "shell web": "shell", "apps": "ls", "drain beta --wait": "drain",
+		"compose up -d": "compose up", "shell web": "shell", "apps": "ls", "history web": "releases", "drain beta --wait": "drain",
 		// These words are instances.
 		"backup ls -o f": "backup", "backup -qo f create": "backup", "backup web": "backup", "jobs list": "jobs", "exec backup ls": "exec",
 	} {
@@ -43,6 +43,7 @@ func TestWrongGuessesGetAHint(t *testing.T) {
 	hints := map[string]string{
 		"run nginx": "form ship", "run -dp 80:80 nginx": "form ship", "deploy --port 80": "--public", "build -t web .": "--name",
 		"backup ls": "usage: form backups ls", "invite": "mean: form member invite\n", "add": "form domain add, form jobs add", "shp --wait": "form ship",
+		"restore db db.backup": "form restore db.backup --name db\n", "restore db.backup db": "form restore db.backup --name db\n",
 		"undrain beta": "form node undrain beta\n", "ls --kit k": "--config", "node drian beta": "form node drain beta\n",
 	}
 	for _, g := range commandGuesses {
