@@ -44,7 +44,7 @@ func copiesCells(i api.Instance) []string {
 		} else {
 			inStep = min(inStep, p.InStep+1)
 		}
-		if p.Successor.IsZero() {
+		if p.Successor.IsZero() || p.LacksRoom {
 			takeover = "none"
 		} else if !p.Automatic && takeover != "none" {
 			takeover = "manual"

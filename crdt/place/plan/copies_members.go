@@ -58,7 +58,17 @@ func (p *planner) chooseStandbys(r *slotRole, n int, target stmt.Key) []stmt.Key
 		chosen = append(chosen, k)
 	}
 	chosen = append(chosen, weak...)
+	for i := 0; i < len(p.World.Nodes) && len(chosen) < n; i++ { // a node that is too small for the VM still saves the data
+		if node := &p.World.Nodes[i]; node.Key != p.Self && !slices.Contains(chosen, node.Key) && p.World.mayKeepData(r.spec, node) && p.mayGetCopy(r.spec, node) {
+			chosen = append(chosen, node.Key)
+		}
+	}
 	return slices.Clip(chosen[:min(len(chosen), n)])
+}
+
+// mayKeepData reports whether n runs VMs at all, and only its size could keep it from running s.
+func (w World) mayKeepData(s *crdt.Spec, n *crdt.Node) bool {
+	return n.Total.Memory > 0 && Welcomes(n.Labels, s) && !w.isExcluded(s, n)
 }
 
 // presentMembers returns the other nodes that have a role, those that were wanted for it first. listed

@@ -180,7 +180,7 @@ func (p *planner) checkNewCopy(s *crdt.Spec, slot int, from stmt.Key) error {
 		return errors.New("it does not know the sender as the replica's holder")
 	case p.self == nil || !p.acceptsOwner(s):
 		return errors.New("it does not accept this owner's instances")
-	case p.World.ineligibleReason(p.self, s) != "":
+	case p.World.ineligibleReason(p.self, s) != "" && !p.World.mayKeepData(s, p.self):
 		return errors.New("it may not run the instance: " + p.World.ineligibleReason(p.self, s))
 	case p.ownUsage.Disk-min(p.reserved[VMID(s.ID, slot)].Disk, p.ownUsage.Disk)+place.Need(*s).Disk > p.self.Total.Disk:
 		return errors.New("its disk is taken")
