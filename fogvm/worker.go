@@ -437,11 +437,12 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 // makeWayForRelease stops the VM, and sets its disk aside.
 func (w *worker) makeWayForRelease(ctx context.Context, want VM) error {
 	if w.currentVM() == nil { // a refusal must not repeat the checkpoint
-		if err := w.borrowDisks(ctx, want); err != nil {
+		// Each loan ends the streams to the standbys, so the check comes first. A loan that moves disks repeats the step.
+		if err := w.m.disks.CheckDiskIsHere(w.id, want.Incarnation); err != nil {
+			w.resetStatus(want, Failed, codes.LacksDisk, err.Error())
 			return err
 		}
-		if err := w.m.disks.CheckDiskIsHere(w.id, want.Incarnation); err != nil {
-			w.resetStatus(want, Failed, codes.AwaitsData, err.Error())
+		if err := w.borrowDisks(ctx, want); err != nil {
 			return err
 		}
 	}

@@ -52,6 +52,7 @@ const (
 	AwaitsCopy   Code = "awaits-copy"   // the VM's start, or its writes, wait for copies on other nodes
 	AwaitsKey    Code = "waits-for-key" // a confidential guest
 	OlderDisk    Code = "older-disk"    // a confidential guest refuses its disk
+	LacksDisk    Code = "lacks-disk"    // only a former holder has the disk that a rollback returns to
 
 	// From the planner.
 	AwaitsData    Code = "waits-for-data"

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -126,6 +127,7 @@ func (p *planner) hasFailedHere(r *slotRole, c crdt.Claim) bool {
 	switch {
 	case r.before.Handover != 0: // the claim shows the VM as stopped
 		return r.part.FailedAt != 0
+	case c.Why().Code == codes.LacksDisk && c.SpecGeneration == r.spec.Generation: // it goes on until it meets that disk
 	case c.Phase != crdt.ClaimFailed || isOutdatedFailure(r.spec, c):
 		r.part.FailedAt = 0
 		return false

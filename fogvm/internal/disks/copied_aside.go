@@ -38,7 +38,7 @@ func (s *Store) CheckDiskIsHere(id, incarnation string) error {
 	var elsewhere []string
 	err := durable.ReadJSONIfExists(filepath.Join(s.runDir(id), elsewhereFile), &elsewhere)
 	if err == nil && slices.Contains(elsewhere, incarnation) && !exists(s.asidePath(id, incarnation)) {
-		return fmt.Errorf("only its former node has disk %s, so it does not start empty; move it back there, or undo the rollback with form rollback", incarnation)
+		return fmt.Errorf("only its former node has disk %s, so it does not start empty; start that node, or undo the rollback with form rollback", incarnation)
 	}
 	return err
 }

@@ -326,7 +326,8 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 		if p.Disks = DisksReturn; next.HasCopies() { // only then does a guest know its last disk
 			grant.AllowOlder(next, appinfo.SlotsOf(next)...)
 		}
-	case slices.ContainsFunc(appinfo.LiveHosts(i), func(k stmt.Key) bool { return slices.Contains(disks.Silent, k) }):
+	case slices.ContainsFunc(appinfo.LiveHosts(i), func(k stmt.Key) bool { return slices.Contains(disks.Silent, k) }),
+		slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent && !p.Successor.IsZero() }):
 		return usererr.Errorf(api.ExitUnreachable, "a node of %s does not answer, and may have the disk of release %d; nothing was changed", i.Name, p.Release).
 			Hint("check its nodes, and run the command again: {form status %s}", i.Name)
 	case next.HasCopies() && !appinfo.SpecHasVolumes(*next): // the disk is where such an instance keeps its data
