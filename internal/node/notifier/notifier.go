@@ -139,7 +139,7 @@ func (n *Notifier) observe(ctx context.Context, w crdt.Webhooks) scene {
 	for _, node := range nodes {
 		byKey[node.Key], isOwn[node.Key] = node, slices.Contains(w.Nodes, node.Key)
 	}
-	s := scene{self: n.self, speaker: n.self, shared: attention.Find(nodes, instances), runsHere: func(app string) bool { return runsHere[app] }}
+	s := scene{self: n.self, shared: attention.Find(nodes, instances), runsHere: func(app string) bool { return runsHere[app] }}
 	for _, i := range instances {
 		for _, r := range i.Replicas {
 			isOwn[r.Node], runsHere[i.ID] = true, runsHere[i.ID] || r.Node == n.self
@@ -150,9 +150,7 @@ func (n *Notifier) observe(ctx context.Context, w crdt.Webhooks) scene {
 	}
 	s.isDead = func(k stmt.Key) bool { return byKey[k].Key != k || byKey[k].Live == "dead" }
 	// A node with a broken disk may count as dead without knowing it, so it yields.
-	if k, ok := lists.Find(w.Nodes, func(k stmt.Key) bool { return !s.isDead(k) && !plan.Unwritable(byKey[k].Labels) }); ok {
-		s.speaker = k
-	}
+	s.speakers = lists.Filter(w.Nodes, func(k stmt.Key) bool { return !s.isDead(k) && !plan.Unwritable(byKey[k].Labels) })
 	isAnyDead := slices.ContainsFunc(s.shared, func(f attention.Finding) bool { return f.Kind == attention.NodeDead && isOwn[f.Node] })
 	s.matters = func(f attention.Finding) bool {
 		return f.Severity != attention.Notice && (f.Node.IsZero() || isOwn[f.Node] || !n.cfg.IsStranger(w.Owner)) &&

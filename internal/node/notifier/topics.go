@@ -37,7 +37,8 @@ func topicKey(f attention.Finding) string { return fmt.Sprint(f.Kind, f.App, f.N
 
 // scene is what a node sees of one owner at one moment.
 type scene struct {
-	self, speaker stmt.Key // the speaker tells what all nodes see
+	self          stmt.Key
+	speakers      []stmt.Key // that are well, in their order; the first tells what all nodes see
 	isDead        func(stmt.Key) bool
 	shared, local []attention.Finding
 	matters       func(attention.Finding) bool // enough to begin a topic
@@ -80,8 +81,8 @@ func (all topics) update(s scene, now time.Time) (due []string) {
 	return due
 }
 
-// teller returns the node that tells the topic's next event. An end comes from the node that has told the beginning:
-// a speaker that returns knows nothing of its own death.
+// teller returns the node that tells the topic's next event. An end comes from the node that has told the beginning,
+// or else from any but the node that it is about: a speaker that returns knows nothing of its own death.
 func (t *topic) teller(s scene) stmt.Key {
 	switch {
 	case t.IsLocal:
@@ -89,7 +90,12 @@ func (t *topic) teller(s scene) stmt.Key {
 	case t.isGone && !s.isDead(t.ToldBy):
 		return t.ToldBy
 	}
-	return s.speaker
+	for _, k := range s.speakers {
+		if !t.isGone || k != t.Finding.Node {
+			return k
+		}
+	}
+	return s.self
 }
 
 func (all topics) markTold(key string, by stmt.Key) {
