@@ -75,6 +75,7 @@ type Conn struct {
 	entry   peer.ID // the peer that answers requests about the swarm
 	apis    map[peer.ID]*api.Client
 	addrs   map[stmt.Key][]string // of nodes, as the swarm reports them
+	isDead  map[stmt.Key]bool     // as of the same report
 
 	learning sync.WaitGroup // see rememberNodes
 }

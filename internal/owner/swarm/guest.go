@@ -120,6 +120,8 @@ func (c *Conn) connectNode(ctx context.Context, node stmt.Key) (peer.ID, error) 
 	if err != nil {
 		return "", err
 	}
+	ctx, cancel := context.WithTimeout(ctx, c.dialLimit(node))
+	defer cancel()
 	if _, err := c.dialAny(ctx, addrs); err != nil {
 		c.forgetAddrs(node)
 		return "", fmt.Errorf("node %s: %w", node, err)
@@ -132,6 +134,17 @@ func (c *Conn) forgetAddrs(node stmt.Key) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.addrs, node)
+}
+
+// dialLimit is short for a node that the swarm takes for dead, because many steps of a command may ask it. It still
+// gets a try: this machine may reach both sides of a partition.
+func (c *Conn) dialLimit(node stmt.Key) time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.isDead[node] {
+		return 2 * time.Second
+	}
+	return dialTimeout
 }
 
 func (c *Conn) addrsOf(ctx context.Context, node stmt.Key) ([]string, error) {
@@ -147,9 +160,9 @@ func (c *Conn) addrsOf(ctx context.Context, node stmt.Key) ([]string, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.addrs = make(map[stmt.Key][]string, len(nodes))
+	c.addrs, c.isDead = make(map[stmt.Key][]string, len(nodes)), map[stmt.Key]bool{}
 	for _, n := range nodes {
-		c.addrs[n.Key] = n.Addrs
+		c.addrs[n.Key], c.isDead[n.Key] = n.Addrs, n.Live == "dead"
 	}
 	// A node behind NAT may not know the address at which this machine reaches it.
 	known = slices.DeleteFunc(slices.Clone(c.cfg.Peers), func(addr string) bool {
