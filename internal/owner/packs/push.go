@@ -34,7 +34,16 @@ const maxPushTries = 8
 // PushPack makes a node fetch a pack from this process. It asks the entry node. If that node
 // refuses the owner's packs, PushPack tries nodes that accept them.
 func PushPack(ctx context.Context, c *client.Client, id cid.Cid) error {
-	refused := PushToEntry(ctx, c, id, "pack")
+	self, err := c.API().Node(ctx)
+	if err != nil {
+		return err
+	}
+	var refused error = usererr.Errorf(api.ExitNotAllowed, "a witness keeps no packs, and no other node accepts them").Hint("to list the nodes: {form node ls}")
+	if plan.IsWitness(self.Node.Labels) {
+		c.Offer(id, nil)
+	} else {
+		refused = PushToEntry(ctx, c, id, "pack")
+	}
 	if api.ExitCode(refused) != api.ExitNotAllowed {
 		return refused
 	}
@@ -174,13 +183,13 @@ func AcceptingNodes(nodes []api.Node, s crdt.Spec, without stmt.Key) []stmt.Key 
 		switch {
 		case n.Live == "dead":
 			return 2
-		case n.Live != "alive" || n.Draining:
+		case n.Live != "alive" || n.Draining || plan.Unwritable(n.Labels):
 			return 1
 		}
 		return 0
 	}
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
-		return n.Key == without || !plan.Welcomes(n.Labels, &s)
+		return n.Key == without || plan.IsWitness(n.Labels) || !plan.Welcomes(n.Labels, &s)
 	})
 	slices.SortStableFunc(nodes, func(x, y api.Node) int { return cmp.Compare(likely(x), likely(y)) })
 	return lists.Map(nodes, func(n api.Node) stmt.Key { return n.Key })
