@@ -170,7 +170,7 @@ func (a *app) askBackupStatuses(ctx context.Context, c *client.Client, list []ap
 	for _, i := range list {
 		switch {
 		case i.Spec.Backups == api.BackupSchedule{}:
-		case backups.MayAskNodes(c, i):
+		case c.MayAskNodes(i):
 			all[i.ID] = backups.Statuses(ctx, c, i)
 		default:
 			a.p.Note("hint: the state of the backups of %s needs its owner's key: {form backups ls %[1]s}", i.Name)

@@ -12,7 +12,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/jobs"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -242,7 +241,7 @@ func (a *app) askJobStatuses(ctx context.Context, c *client.Client, list []api.I
 		if len(i.Spec.Jobs) == 0 {
 			continue
 		}
-		if !backups.MayAskNodes(c, i) {
+		if !c.MayAskNodes(i) {
 			a.p.Note("hint: the state of the jobs of %s needs its owner's key: {form jobs %[1]s}", i.Name)
 			continue
 		}

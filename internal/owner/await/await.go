@@ -35,6 +35,9 @@ func Running(ctx context.Context, c *client.Client, i api.Instance, all bool) er
 	if stopped, err := checkRuns(nil, i); stopped {
 		return err
 	}
+	if err := outlastSilentHosts(ctx, c, i); err != nil {
+		return err
+	}
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
 	last := make(chan api.Instance, 1)

@@ -82,8 +82,3 @@ func Statuses(ctx context.Context, c *client.Client, i api.Instance) (list []api
 	}
 	return list
 }
-
-// MayAskNodes reports whether the caller can ask an instance's nodes about it without a password prompt.
-func MayAskNodes(c *client.Client, i api.Instance) bool {
-	return !c.Config().Keyless && (c.Config().KeyNeedsPrompt == nil || !c.Config().KeyNeedsPrompt()) && c.RequireOwner(i) == nil
-}

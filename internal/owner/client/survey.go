@@ -215,3 +215,8 @@ func HasDisk(all []NodeDisk, r api.Replica, name string) bool {
 		return d.Node == r.Node && d.Slot == r.Slot && d.Name == name && (d.State == api.DiskInUse || d.State == api.DiskAside)
 	})
 }
+
+// MayAskNodes reports whether the caller can ask an instance's nodes about it without a password prompt.
+func (c *Client) MayAskNodes(i api.Instance) bool {
+	return !c.cfg.Keyless && (c.cfg.KeyNeedsPrompt == nil || !c.cfg.KeyNeedsPrompt()) && c.RequireOwner(i) == nil
+}

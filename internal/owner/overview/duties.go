@@ -43,7 +43,7 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 		if len(i.Spec.Jobs) == 0 && i.Spec.Backups == (api.BackupSchedule{}) {
 			continue
 		}
-		if !backups.MayAskNodes(c, i) {
+		if !c.MayAskNodes(i) {
 			progress.Note(ctx, client.KindBackup, "hint: the state of the jobs and backups of %s needs its owner's key: {form jobs %[1]s}; {form backups ls %[1]s}", i.Name)
 			continue
 		}
