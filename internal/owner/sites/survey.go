@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -327,7 +328,7 @@ func Announce(ctx context.Context, c *client.Client, i api.Instance) error {
 
 // ExplainNoURLs tells why an instance has no public URL.
 func ExplainNoURLs(i api.Instance) string {
-	if len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) == 0 && len(i.Spec.Domains) == 0 {
+	if !appinfo.WantsVisitors(i) {
 		return i.Name + " has no public port; EXPOSE a port as public in a Formfile, or use --public with form ship or form up"
 	}
 	return i.Name + " has no URL: no known ingress node serves it, or another instance competes for the same name or port"

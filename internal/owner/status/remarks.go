@@ -64,6 +64,9 @@ func Hints(ctx context.Context, c *client.Client, i api.Instance) ([]advice.Text
 // Remarks tell what protects an instance's data, which replicas are fake or not restored, and which nodes it has not left yet.
 func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	all := remarksOnCopies(i)
+	if appinfo.LacksIngress(i) && len(i.Spec.Domains) > 0 {
+		all = append(all, Remark{i.Name + ": no ingress serves its domains", IngressRemedy})
+	}
 	for _, r := range FakeReplicas(i) {
 		all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is fake: its node %s starts no VMs", i.Name, r.Slot, nodeName(r.Node))})
 	}

@@ -52,8 +52,8 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 	return append(out, advice.Textf("to see why: {form explain %s}", i.Name))
 }
 
-// IngressRemedy is for a site whose ingress nodes do not answer.
-var IngressRemedy = advice.Textf("start those nodes, or make another one an ingress, and point the site's name to it: {form node add USER@HOST --ingress}, or formd run --ingress")
+// IngressRemedy is for a site that has no ingress that answers.
+var IngressRemedy = advice.Textf("start an ingress, or make another node one, and point the site's name to it: {form node add USER@HOST --ingress}, or formd run --ingress")
 
 var startNodesRemedy = advice.Textf("start the nodes that do not answer; to list them: {form node ls}")
 

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -20,3 +21,14 @@ func HasDeadHost(i api.Instance) bool {
 
 // LacksCopies reports whether an instance has volumes, and no copies of them.
 func LacksCopies(i api.Instance) bool { return HasVolumes(i) && !i.HasCopies() }
+
+// WantsVisitors reports whether an instance has a public port or a domain.
+func WantsVisitors(i api.Instance) bool {
+	return len(i.Spec.Domains) > 0 || len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) > 0
+}
+
+// LacksIngress reports whether an instance is ready for visitors, and has no URL.
+func LacksIngress(i api.Instance) bool {
+	ready, _ := Readiness(i)
+	return ready > 0 && len(i.Public) == 0 && WantsVisitors(i)
+}

@@ -27,7 +27,7 @@ func classifyStatus(i api.Instance) (kind, words string) {
 	case i.HasCode(codes.AwaitsKey):
 		return "key-missing", "lacks its key"
 	case i.Code == codes.NoIngress:
-		return "site-unreachable", "cannot be reached by visitors"
+		return SiteUnreachable, "cannot be reached by visitors"
 	case i.Code == codes.Undone:
 		return "release-undone", "has returned to its previous release"
 	case slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.CrashLoop && !r.Ready && r.Live != "dead" }):
@@ -62,7 +62,7 @@ func ofStatus(i api.Instance) []Finding {
 		return nil
 	}
 	severity := Warning
-	if ready, _ := appinfo.Readiness(i); ready == 0 || kind == "site-unreachable" || kind == "needs-takeover" { // its writes wait
+	if ready, _ := appinfo.Readiness(i); ready == 0 || kind == SiteUnreachable || kind == "needs-takeover" { // its writes wait
 		severity = Critical
 	} else if kind == "keeps-size" {
 		severity = Notice
@@ -133,6 +133,13 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 	}
 	for _, k := range i.Spec.Leaving {
 		found = append(found, OfApp(Notice, Leaving, i, fmt.Sprintf("%s is still leaving %s, which may be able to read it until then", i.Name, names.Show(k))))
+	}
+	if appinfo.LacksIngress(i) {
+		severity := Notice // many networks have no ingress on purpose
+		if len(i.Spec.Domains) > 0 {
+			severity = Critical
+		}
+		found = append(found, OfApp(severity, SiteUnreachable, i, i.Name+" cannot be reached by visitors: no ingress serves it, or another instance competes for its name or port"))
 	}
 	// An own domain may lead to no other ingress than those that it has lost.
 	if u, ok := lists.Find(i.Public, func(u api.PublicURL) bool { return u.Own && len(u.Silent) > 0 && !u.IsUnreachable() }); ok && !appinfo.IsStopped(i) {

@@ -49,23 +49,24 @@ type Finding struct {
 
 // The kinds of findings, except those of an app's status.
 const (
-	NoCopies       = "no-copies"
-	NoTakeover     = "no-takeover"
-	ManualTakeover = "manual-takeover"
-	NoCopyInStep   = "no-copy-in-step"
-	CopiesMissing  = "copies-missing"
-	IngressSilent  = "ingress-silent"
-	Unprotected    = "unprotected"
-	Frozen         = "frozen"
-	Leaving        = "leaving"
-	BackupOverdue  = "backup-overdue"
-	BackupFailed   = "backup-failed"
-	BackupWaits    = "backup-waits"
-	BackupDamaged  = "backup-damaged"
-	JobFailed      = "job-failed"
-	NodeDead       = "node-dead"
-	NodeTwin       = "node-twin"
-	NodeDiskFull   = "node-disk-full"
+	NoCopies        = "no-copies"
+	NoTakeover      = "no-takeover"
+	ManualTakeover  = "manual-takeover"
+	NoCopyInStep    = "no-copy-in-step"
+	CopiesMissing   = "copies-missing"
+	IngressSilent   = "ingress-silent"
+	SiteUnreachable = "site-unreachable" // also a kind of status
+	Unprotected     = "unprotected"
+	Frozen          = "frozen"
+	Leaving         = "leaving"
+	BackupOverdue   = "backup-overdue"
+	BackupFailed    = "backup-failed"
+	BackupWaits     = "backup-waits"
+	BackupDamaged   = "backup-damaged"
+	JobFailed       = "job-failed"
+	NodeDead        = "node-dead"
+	NodeTwin        = "node-twin"
+	NodeDiskFull    = "node-disk-full"
 )
 
 // OfApp returns a finding about an app.
