@@ -15,15 +15,19 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/owner/admin"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/move"
 	"github.com/formthefog/formation/internal/owner/notify"
 	"github.com/formthefog/formation/internal/owner/overview"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -50,6 +54,12 @@ var situations = map[string]struct {
 	"the webhook is down for a while":            {3, (*situation).webhookIsDown},
 	"the speaker cannot reach the webhook":       {3, (*situation).speakerLosesItsUplink},
 	"a node joins after the webhook":             {1, (*situation).nodeJoinsAfterWebhook},
+	"small servers join a big app":               {1, (*situation).smallServersJoin},
+	"the last ingress is gone":                   {1, (*situation).lastIngressIsGone},
+	"a wait begins as the holder dies":           {3, (*situation).waitBeginsAtTheDeath},
+	"the node that has told of a death dies":     {3, (*situation).tellerDies},
+	"the holder dies before a rollback":          {3, func(s *situation) { s.holderDiesBeforeRollback(false) }},
+	"the holder returns for a rollback":          {3, func(s *situation) { s.holderDiesBeforeRollback(true) }},
 	"a server is installed anew":                 {1, (*situation).serverIsInstalledAnew},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 }
@@ -127,8 +137,15 @@ func (s *situation) firstOfTwoFillsUp() {
 
 func (s *situation) firstOfTwoDies() {
 	first, second := s.startTwoServers()
+	s.must(s.run((*form).shipFiles))
 	s.awaitAttention("a takeover needs its owner")
 	s.must(first.kill())
+	s.awaitAttention("web needs a takeover by its owner", "n1 does not answer", "n2 is cut off")
+	err := s.run(func(f *form) error {
+		_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance})
+		return err
+	})
+	s.require(strings.Contains(fmt.Sprint(err), "may have the disk of release 1"), "a rollback without the holder ends with: %v", err)
 	s.takeOver()
 	s.writeAndCheckRows(second)
 	s.awaitAttention("web cannot be reached by visitors: no ingress serves http://web.", "web has no copy in step", "n1 does not answer", "n2 is cut off")
@@ -157,6 +174,48 @@ func (s *situation) witnessVotes() {
 	s.require(err == nil && len(files) == 0, "the witness keeps %v (%v)", files, err)
 }
 
+func (s *situation) lastIngressIsGone() {
+	only := s.shipAndAwaitStandbys(0)
+	only.cfg.Ingress = false
+	s.must(errors.Join(only.kill(), s.start(only)))
+	s.awaitAttention("web cannot be reached by visitors", "exists on one node only")
+}
+
+func (s *situation) waitBeginsAtTheDeath() {
+	s.must(s.shipAndAwaitStandbys(2).kill())
+	s.must(s.run(func(f *form) error { return await.Running(f.ctx, f.client, f.instance, true) }))
+	s.require(s.holder() != nil, "the wait has ended while no node runs the app")
+}
+
+// The app is stopped meanwhile, so that the holder cannot carry the rollback out.
+func (s *situation) holderDiesBeforeRollback(returns bool) {
+	holder := s.shipAndAwaitStandbys(2)
+	s.must(s.run((*form).shipFiles))
+	s.writeAndCheckRows(holder)
+	s.awaitStandbys(2)
+	setPhase := func(phase crdt.Phase) {
+		s.must(s.run(func(f *form) error {
+			return edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Phase = phase })
+		}))
+	}
+	setPhase(crdt.PhaseStopped)
+	s.must(s.run(func(f *form) error {
+		_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance})
+		return err
+	}))
+	s.must(errors.Join(retry(s.checkAgreement), holder.kill()))
+	setPhase(crdt.PhaseRunning)
+	<-time.After(time.Minute) // both standbys try
+	s.awaitAttention("only its former node has disk", "web lacks a copy", holder.cfg.Name+" does not answer")
+	if returns {
+		s.must(s.start(holder))
+	} else {
+		s.must(s.run((*form).rollBack))
+	}
+	s.require((s.awaitAnotherHolder(nil) == holder) == returns, "a node without the disk runs the app")
+	s.writeAndCheckRows(s.holder())
+}
+
 func small(c *config.Config) { c.Memory, c.Disk = 1<<30, 8<<30 }
 
 func (s *situation) bigServerDies() {
@@ -179,6 +238,21 @@ func (s *situation) bigServerDies() {
 	s.writeAndCheckRows(rented)
 	s.must(s.run((*form).restore))
 	s.rows &^= 1 << s.written
+	s.writeAndCheckRows(rented)
+}
+
+func (s *situation) smallServersJoin() {
+	s.must(s.run(func(f *form) error { f.memory = 2 << 30; return f.shipFiles() }))
+	big := s.holder()
+	s.writeAndCheckRows(big)
+	s.add(small)
+	s.add(small)
+	s.awaitStandbys(2)
+	s.awaitAttention("web would stay down if its node died")
+
+	s.must(big.kill())
+	rented := s.add(func(c *config.Config) { c.Bootstrap = []string{s.nodes[1].address} }) // its ticket names only the dead node
+	s.require(s.awaitAnotherHolder(big) == rented, "a small node runs the app")
 	s.writeAndCheckRows(rented)
 }
 
@@ -294,6 +368,30 @@ func (s *situation) nodeJoinsAfterWebhook() {
 	s.hears(time.Minute, "test: ")
 	s.must(first.kill())
 	s.hears(time.Minute, "n1 does not answer")
+}
+
+func (s *situation) tellerDies() {
+	s.addWebhook()
+	var speakers []*node
+	s.must(s.run(func(f *form) error {
+		hooks, err := notify.List(f.ctx, f.client)
+		s.must(err)
+		speakers = slices.SortedFunc(slices.Values(s.nodes), func(a, b *node) int {
+			return slices.Index(hooks[0].Nodes, a.key) - slices.Index(hooks[0].Nodes, b.key)
+		})
+		return nil
+	}))
+	s.must(speakers[0].kill())
+	s.hears(2*time.Minute, speakers[0].cfg.Name+" does not answer")
+	s.must(errors.Join(s.start(speakers[0]), s.awaitNodes(), speakers[1].kill()))
+	s.must(retry(func() error {
+		s.webhook.mu.Lock()
+		defer s.webhook.mu.Unlock()
+		if all := strings.Join(s.webhook.messages, "\n"); !strings.Contains(all, "over: "+speakers[0].cfg.Name) {
+			return fmt.Errorf("the webhook has heard only %q", all)
+		}
+		return nil
+	}))
 }
 
 // The holder is the first to speak.
