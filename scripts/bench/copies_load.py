@@ -132,6 +132,20 @@ def change(mebibytes):
     return []
 
 
+def write_unsynced(files, kibibytes):
+    """Writes new files of that size without a sync, and returns the time. It then deletes them."""
+    names, content = ["/data/unsynced-%d" % i for i in range(int(files))], os.urandom(int(kibibytes) << 10)
+    start = time.monotonic()
+    for name in names:
+        with open(name, "wb") as f:
+            f.write(content)
+    took = time.monotonic() - start
+    for name in names:
+        os.remove(name)
+    os.sync()
+    return [took]
+
+
 class Handler(socketserver.StreamRequestHandler):
     def handle(self):
         for line in self.rfile:

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"syscall"
 	"time"
@@ -29,7 +30,13 @@ func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
 		if s.id, err = s.ship(ctx, pack, "copied"); err != nil {
 			return err
 		}
-		if e.Wanted.MatchString("copies-commit-ratio") || e.Wanted.MatchString("copies-overwrite-commit-ratio") {
+		againstPlain := []step{
+			{"copies-commit-ratio", s.commitStep("copied", "plain", growingLog, 100)},
+			{"copies-overwrite-commit-ratio", s.commitStep("copied", "plain", reusedLog, 100)},
+			{"copies-unsynced-files-ratio", s.unsyncedStep(4000, 16)},
+			{"copies-unsynced-bulk-ratio", s.unsyncedStep(256, 1024)},
+		}
+		if slices.ContainsFunc(againstPlain, func(s step) bool { return e.Wanted.MatchString(s.figure) }) {
 			if _, err := s.ship(ctx, pack, "plain", "--replicate", "off"); err != nil {
 				return err
 			}
@@ -40,13 +47,11 @@ func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
 		if err := s.awaitPack(ctx, pack); err != nil {
 			return err
 		}
-		return measureWanted(ctx, e, out, func() error { return s.nodes[0].awaitCopies(ctx, s.id, 2) }, []step{
-			{"copies-commit-ratio", s.commitStep("copied", "plain", growingLog, 100)},
-			{"copies-overwrite-commit-ratio", s.commitStep("copied", "plain", reusedLog, 100)},
+		return measureWanted(ctx, e, out, func() error { return s.nodes[0].awaitCopies(ctx, s.id, 2) }, slices.Concat(againstPlain, []step{
 			{"copies-sent-ratio", s.sentPerWritten},
 			{"copies-hang-stall", s.stallOfHangs},
 			{"copies-move-pause", s.pauseOfMoves},
-		})
+		}))
 	})
 }
 
@@ -76,6 +81,24 @@ func measureWanted(ctx context.Context, e *env, out map[string]float64, prepare 
 
 func (o *owner) commitStep(ours, theirs, load string, turns int) func(context.Context) (float64, error) {
 	return func(ctx context.Context) (float64, error) { return o.compareCommits(ctx, ours, theirs, load, turns) }
+}
+
+// unsyncedStep compares a program that never syncs in both guests. Only that of "copied" syncs by itself.
+func (s nearSwarm) unsyncedStep(files, kibibytes int) func(context.Context) (float64, error) {
+	return func(ctx context.Context) (float64, error) {
+		const turns = 5
+		apps := [2]*app{s.openApp(ctx, "copied"), s.openApp(ctx, "plain")}
+		var took [2][]float64
+		var err error
+		for range turns {
+			for i, a := range apps {
+				took[i] = append(took[i], a.ask(fmt.Sprint("write_unsynced ", files, kibibytes), 1)...)
+				err = errors.Join(err, s.nodes[0].awaitCopies(ctx, s.id, 2))
+			}
+		}
+		s.e.logf("copies: %d unsynced files of %d KiB take %.2f s with copies, and %.2f s without", files, kibibytes, took[0], took[1])
+		return median(took[0]) / median(took[1]), errors.Join(err, apps[0].close(), apps[1].close())
+	}
 }
 
 // sentPerWritten compares all that the holder's node sends during commits with what the guest writes.

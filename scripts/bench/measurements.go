@@ -36,6 +36,8 @@ var measurements = []measurement{
 		Figures: []figure{
 			{Name: "copies-commit-ratio", Unit: "x", Target: 1.4, AtMost: true},
 			{Name: "copies-overwrite-commit-ratio", Unit: "x", Target: 1.4, AtMost: true},
+			{Name: "copies-unsynced-files-ratio", Unit: "x", Target: 2, AtMost: true},
+			{Name: "copies-unsynced-bulk-ratio", Unit: "x", Target: 2, AtMost: true},
 			{Name: "copies-sent-ratio", Unit: "x", Target: 1.1, AtMost: true},
 			{Name: "copies-hang-stall", Unit: "s", Target: 0.2, AtMost: true},
 			{Name: "copies-move-pause", Unit: "s", Target: 0.3, AtMost: true},
