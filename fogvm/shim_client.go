@@ -95,6 +95,9 @@ func (q *qemuHypervisor) accelerator() (name, warning string) {
 	return q.accelName, q.warning
 }
 
+// wantsFixedAddresses reports whether tests have traded their guests' random addresses for speed (decision 83).
+func wantsFixedAddresses() bool { return os.Getenv("FORMATION_TEST_FIXED_ADDRESSES") != "" }
+
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 
 func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
@@ -142,7 +145,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 
 // define returns the definition of a VM in the run directory dir.
 func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error) {
-	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz,
+	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, FixedAddresses: wantsFixedAddresses(),
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return spec, fmt.Errorf("%w (hint: install qemu-system-x86)", err)

@@ -54,7 +54,8 @@ func sealableFile() (*os.File, error) { return memfile.New("template", unix.MFD_
 // fillTemplate runs a VM with t as its memory. The VM mounts an owner's layers, so it is confined
 // like a guest, with its own user and cgroup. It has no network.
 func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templates.Recipe, t *templates.Template) (err error) {
-	spec, cache := vmspec.Spec{VM: r.VM, Accel: r.Accel, CounterKHz: q.counterKHz}, filepath.Join(q.cfg.Dir, cacheDir)
+	spec := vmspec.Spec{VM: r.VM, Accel: r.Accel, CounterKHz: q.counterKHz, FixedAddresses: wantsFixedAddresses()}
+	cache := filepath.Join(q.cfg.Dir, cacheDir)
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return err
 	}

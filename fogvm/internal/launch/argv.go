@@ -100,6 +100,9 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 	if accel == "tcg" && spec.CounterKHz != 0 {
 		kernelLine += fmt.Sprintf(" tsc_early_khz=%d", spec.CounterKHz)
 	}
+	if accel == "tcg" && spec.FixedAddresses {
+		kernelLine += " norandmaps"
+	}
 	cpu += noNesting
 	if c := vm.Confidential; c != nil {
 		if kernelLine = c.Boot.CommandLine; !c.Simulated {

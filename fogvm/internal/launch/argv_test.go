@@ -62,6 +62,17 @@ func TestEmulatedGuestGetsTheTSCRate(t *testing.T) {
 	}
 }
 
+func TestOnlyAnEmulatedGuestOfATestHasFixedAddresses(t *testing.T) {
+	for _, accel := range []string{"tcg", "kvm"} {
+		for _, asked := range []bool{true, false} {
+			argv := strings.Join(qemuArgv(vmspec.Spec{Accel: accel, FixedAddresses: asked}, descriptors{}), " ")
+			if strings.Contains(argv, "norandmaps") != (asked && accel == "tcg") {
+				t.Errorf("%s, asked for: %t: %s", accel, asked, argv)
+			}
+		}
+	}
+}
+
 func TestNoGuestGetsPageMergingOrNestedVirtualisation(t *testing.T) {
 	for how, fd := range map[string]descriptors{"booted": {}, "from a template": {ram: 9}, "making a template": {ram: 9, template: true}} {
 		want := map[string][]string{"-machine": {"mem-merge=off"}, "-cpu": {"vmx=off", "svm=off"}}
@@ -90,7 +101,7 @@ func TestConfidentialArgvGolden(t *testing.T) {
 	for name, argv := range map[string][]string{
 		"snp": qemuArgv(vmspec.Spec{QEMU: "qemu", Accel: "kvm", VM: replica},
 			descriptors{qmp: 3, console: 4, agent: 5, nic: 6, kernel: 7, initrd: 8, disk: 9, volumes: 10, firmware: 11, trees: 12, lowers: []int{13, 14}}),
-		"simulated-keeper": qemuArgv(vmspec.Spec{QEMU: "qemu", Accel: "tcg", VM: keeper, EditsKernel: true, CounterKHz: 2400000},
+		"simulated-keeper": qemuArgv(vmspec.Spec{QEMU: "qemu", Accel: "tcg", VM: keeper, EditsKernel: true, CounterKHz: 2400000, FixedAddresses: true},
 			descriptors{qmp: 3, console: 4, agent: 5, nic: 6, kernel: 7, initrd: 8, firmware: 9, hashes: 10}),
 	} {
 		golden.Check(t, "testdata/argv-"+name+".txt", strings.Join(argv, "\n")+"\n")

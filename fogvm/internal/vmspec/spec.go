@@ -27,6 +27,8 @@ type Spec struct {
 	StopTimeout time.Duration `json:"stop_timeout"`
 	// CounterKHz is the TSC rate for an emulated guest (see package tsc); 0: unknown.
 	CounterKHz uint64 `json:"counter_khz,omitempty"`
+	// FixedAddresses is for tests: an emulated guest does not randomise its programs' addresses.
+	FixedAddresses bool `json:"fixed_addresses,omitempty"`
 	// Egress is Config.Egress.
 	Egress []netip.Prefix `json:"egress,omitempty"`
 	// Limits apply until the Manager sends others; nil: none.

@@ -142,6 +142,8 @@ func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHo
 		"REPO=" + imagetest.Must(filepath.Abs(repoRoot)), "http_proxy=http://" + proxy, "no_proxy=localhost", packer.MirrorsVariable + "=*=http://" + proxy}
 	if testtier.All() {
 		h.env = append(h.env, "TEMPLATES=1")
+	} else {
+		h.env = append(h.env, "FORMATION_TEST_FIXED_ADDRESSES=1")
 	}
 	var listener net.Listener
 	if err := h.ns.Do(func() (err error) { listener, err = net.Listen("tcp", proxy); return err }); err != nil {
