@@ -64,6 +64,17 @@ this node, last 5m0s: 1 of 4 moves
 	}
 }
 
+func TestURLsWarnsOfADeadIngress(t *testing.T) {
+	h := newHome(t)
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Expose: []string{"80/tcp public"}})
+	h.daemon.dead = stmt.KeyOf(testKey(3))
+	h.daemon.public = map[string][]api.PublicURL{id: {{URL: "https://web.example.org", Nodes: []stmt.Key{h.daemon.dead}}}}
+	code, out, talk := h.form("urls", "web")
+	if code != api.ExitOK || out != "https://web.example.org\n" || !strings.Contains(talk, "no ingress of https://web.example.org answers") {
+		t.Errorf("exit %d, %q, %q", code, out, talk)
+	}
+}
+
 // get, inspect and --json show an instance's URLs. If it has none, get explains why.
 func TestPublicURLs(t *testing.T) {
 	h := newHome(t)

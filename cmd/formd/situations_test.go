@@ -55,6 +55,7 @@ var situations = map[string]struct {
 	"the speaker cannot reach the webhook":       {3, (*situation).speakerLosesItsUplink},
 	"a node joins after the webhook":             {1, (*situation).nodeJoinsAfterWebhook},
 	"small servers join a big app":               {1, (*situation).smallServersJoin},
+	"the laptop ships through a witness":         {1, (*situation).shipThroughWitness},
 	"the last ingress is gone":                   {1, (*situation).lastIngressIsGone},
 	"a wait begins as the holder dies":           {3, (*situation).waitBeginsAtTheDeath},
 	"the node that has told of a death dies":     {3, (*situation).tellerDies},
@@ -153,7 +154,7 @@ func (s *situation) firstOfTwoDies() {
 
 func (s *situation) witnessVotes() {
 	first, second := s.startTwoServers()
-	witness := s.add(func(c *config.Config) { c.Witness, c.CPUs, c.Memory, c.Disk = true, 0, 0, 0 })
+	witness := s.add(onlyVotes)
 	s.awaitAttention()
 	s.must(s.run(func(f *form) error {
 		_, err := admin.PlanForget(f.ctx, f.client, admin.ForgetRequest{Node: witness.cfg.Name, Force: true})
@@ -172,6 +173,19 @@ func (s *situation) witnessVotes() {
 	s.writeAndCheckRows(second)
 	files, err := filepath.Glob(filepath.Join(witness.cfg.Data, config.VMFolder, "*", "*"))
 	s.require(err == nil && len(files) == 0, "the witness keeps %v (%v)", files, err)
+}
+
+func onlyVotes(c *config.Config) { c.Witness, c.CPUs, c.Memory, c.Disk = true, 0, 0, 0 }
+
+func (s *situation) shipThroughWitness() {
+	witness := s.add(onlyVotes)
+	slices.Reverse(s.nodes) // the laptop asks the first
+	s.must(s.run((*form).shipFiles))
+	s.must(s.run(func(f *form) error {
+		packs, err := witness.api.Packs(f.ctx)
+		s.require(len(packs) == 0, "the witness has %+v", packs)
+		return err
+	}))
 }
 
 func (s *situation) lastIngressIsGone() {
@@ -417,6 +431,9 @@ func (s *situation) serverIsInstalledAnew() {
 	s.await(func(f *form) error {
 		if err := nameBoth(f); err != nil || !strings.Contains(s.said, heir.key.String()+" in place of n2") {
 			return fmt.Errorf("naming the hosts says %q (%v)", s.said, err)
+		}
+		if all, err := overview.Read(f.ctx, f.client); !strings.Contains(fmt.Sprint(all.Attention), heir.key.String()+" has the same name") {
+			return fmt.Errorf("no remedy names the new node: %v (%v)", all.Attention, err)
 		}
 		return nil
 	})

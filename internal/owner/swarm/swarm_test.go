@@ -147,7 +147,7 @@ func serve(t *testing.T, id stmt.NetworkID) (*p2p.Node, *gatekeeper) {
 	return serveAs(t, id, newKey(t, 9), nil)
 }
 
-func serveAs(t *testing.T, id stmt.NetworkID, key ed25519.PrivateKey, refuse error) (*p2p.Node, *gatekeeper) {
+func serveAs(t *testing.T, id stmt.NetworkID, key ed25519.PrivateKey, refuse error, others ...api.Node) (*p2p.Node, *gatekeeper) {
 	t.Helper()
 	gate := &gatekeeper{self: stmt.KeyOf(key), net: id, refuse: refuse}
 	n, err := p2p.New(p2p.Config{Key: key, Network: protocolName(id), Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Admission: gate})
@@ -168,7 +168,7 @@ func serveAs(t *testing.T, id stmt.NetworkID, key ed25519.PrivateKey, refuse err
 	node := api.Node{Key: gate.self, Addrs: n.Addrs()}
 	answer("/v1/health", api.Health{OK: true, Version: "test"})
 	answer("/v1/node", api.Self{Node: node, Network: api.Network{ID: id.String()}})
-	answer("/v1/nodes", []api.Node{node})
+	answer("/v1/nodes", append(others, node))
 	streams := &queue{conns: make(chan net.Conn), done: make(chan struct{})}
 	srv := &http.Server{Handler: mux}
 	go func() { _ = srv.Serve(streams) }() // ends with Close
@@ -296,6 +296,24 @@ func TestANodeThatHangsInTheAdmissionIsUnreachable(t *testing.T) {
 	_, err := Dial(t.Context(), Config{Peers: hung.Addrs()[:1], Key: func() (ed25519.PrivateKey, error) { return newKey(t, 2), nil }})
 	if !isUnreachable(err) || errors.Is(err, p2p.ErrRefused) {
 		t.Errorf("got %v, want no refusal", err)
+	}
+}
+
+func TestADeadNodeGetsOnlyAShortTry(t *testing.T) {
+	t.Parallel()
+	id := stmt.NewNetworkID("test", stmt.Key{})
+	hung, gate := serve(t, id)
+	gate.mu.Lock()
+	defer gate.mu.Unlock()
+	entry, _ := serveAs(t, id, newKey(t, 8), nil, api.Node{Key: gate.self, Addrs: hung.Addrs(), Live: "dead"})
+	c, err := Dial(t.Context(), Config{Peers: entry.Addrs()[:1], Key: func() (ed25519.PrivateKey, error) { return newKey(t, 2), nil }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	began := time.Now()
+	if err := c.Reach(t.Context(), gate.self); !isUnreachable(err) || time.Since(began) > 2*dialTimeout/3 {
+		t.Errorf("after %v: %v; want an unreachable node, well before the usual limit", time.Since(began), err)
 	}
 }
 
