@@ -179,6 +179,7 @@ func onlyVotes(c *config.Config) { c.Witness, c.CPUs, c.Memory, c.Disk = true, 0
 
 func (s *situation) shipThroughWitness() {
 	witness := s.add(onlyVotes)
+	s.must(s.awaitNodes())
 	slices.Reverse(s.nodes) // the laptop asks the first
 	s.must(s.run((*form).shipFiles))
 	s.must(s.run(func(f *form) error {

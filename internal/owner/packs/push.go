@@ -41,10 +41,7 @@ func PushPack(ctx context.Context, c *client.Client, id cid.Cid) error {
 	var refused error = usererr.Errorf(api.ExitNotAllowed, "a witness keeps no packs, and no other node accepts them").Hint("to list the nodes: {form node ls}")
 	if plan.IsWitness(self.Node.Labels) {
 		c.Offer(id, nil)
-	} else {
-		refused = PushToEntry(ctx, c, id, "pack")
-	}
-	if api.ExitCode(refused) != api.ExitNotAllowed {
+	} else if refused = PushToEntry(ctx, c, id, "pack"); api.ExitCode(refused) != api.ExitNotAllowed {
 		return refused
 	}
 	_, entry, err := c.EntryPeer(ctx)
