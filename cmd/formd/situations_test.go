@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/notify"
 	"github.com/formthefog/formation/internal/owner/overview"
 	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -157,6 +158,11 @@ func (s *situation) witnessVotes() {
 	witness := s.add(onlyVotes)
 	s.awaitAttention()
 	s.must(s.run(func(f *form) error {
+		readers, err := secrets.Set(f.ctx, f.client, f.instance, "TOKEN", []byte("tulip"), nil)
+		s.require(readers == 2, "%d nodes are said to read a secret (%v)", readers, err)
+		return err
+	}))
+	s.must(s.run(func(f *form) error {
 		_, err := admin.PlanForget(f.ctx, f.client, admin.ForgetRequest{Node: witness.cfg.Name, Force: true})
 		return err
 	}))
@@ -173,6 +179,8 @@ func (s *situation) witnessVotes() {
 	s.writeAndCheckRows(second)
 	files, err := filepath.Glob(filepath.Join(witness.cfg.Data, config.VMFolder, "*", "*"))
 	s.require(err == nil && len(files) == 0, "the witness keeps %v (%v)", files, err)
+	files, err = filepath.Glob(filepath.Join(witness.cfg.Data, "secrets", "*"))
+	s.require(err == nil && len(files) == 0, "the witness has secrets: %v (%v)", files, err)
 }
 
 func onlyVotes(c *config.Config) { c.Witness, c.CPUs, c.Memory, c.Disk = true, 0, 0, 0 }

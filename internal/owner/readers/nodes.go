@@ -53,6 +53,11 @@ func loadNodeFacts(ctx context.Context, c *client.Client, v *crdt.View, spec crd
 	return f, err
 }
 
+// listCopies leaves out the nodes that only vote.
+func (f nodeFacts) listCopies() []crdt.Claim {
+	return slices.DeleteFunc(slices.Clone(f.signed.Copies(f.hosts.Spec.ID)), func(c crdt.Claim) bool { return !c.Copy.HasCopy })
+}
+
 // listReaders also returns the nodes that only a statement names, and that the connected node does not list.
 func (f nodeFacts) listReaders() (out []Reader) {
 	spec, keepers := f.hosts.Spec, f.findKeepers()
@@ -112,8 +117,7 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 		running = "ran a replica when it last answered"
 	}
 	runs := add(among(f.signed.Claims(spec.ID)), slices.ContainsFunc(f.reported.Replicas, func(o api.Replica) bool { return o.Node == n.Key }), running, allParts, nil)
-	copies := slices.DeleteFunc(slices.Clone(f.signed.Copies(spec.ID)), func(c crdt.Claim) bool { return !c.Copy.HasCopy })
-	isPresent := runs || add(among(copies), slices.Contains(appinfo.PresentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
+	isPresent := runs || add(among(f.listCopies()), slices.Contains(appinfo.PresentHosts(f.reported), n.Key), "keeps a copy", []string{PartDisk, PartFiles}, allParts)
 	votes := !isPresent && add(among(f.signed.Copies(spec.ID)), false, "votes on takeovers", nil, allParts)
 	storesDisks := false
 	if !isPresent {

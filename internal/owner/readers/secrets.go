@@ -64,7 +64,7 @@ func (f nodeFacts) findKeepers() SecretKeepers {
 	}
 	k, spec := SecretKeepers{leftAt: f.former.LeftAt}, f.hosts.Spec
 	var waiting []stmt.Key // a running replica waits only for newer values
-	for _, c := range slices.Concat(f.signed.Claims(spec.ID), f.signed.Copies(spec.ID)) {
+	for _, c := range slices.Concat(f.signed.Claims(spec.ID), f.listCopies()) {
 		if c.Why().Code == codes.AwaitsSecrets && c.Phase != crdt.ClaimRunning {
 			waiting = append(waiting, c.Node)
 		} else if c.Owner == spec.Owner {
