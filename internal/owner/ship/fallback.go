@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
@@ -63,11 +64,17 @@ func warnKeptSettings(ctx context.Context, r edit.ServingRelease, p *Plan) {
 	}
 }
 
+// longestPortWait is how long fogvm/guest may wait for the ports of an image, which a healthy program need not open.
+const longestPortWait = 3 * time.Minute
+
 // readyLimitOf returns how long a release of root may take to become ready in an instance.
 func readyLimitOf(i api.Instance, root *store.Root) time.Duration {
 	limit := max(DefaultReadyWithin, appinfo.ReadyLimit(i)) + time.Duration(root.Run.StartPeriod)*time.Second
 	if h := root.Run.Health; h != nil {
 		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
+	}
+	if slices.ContainsFunc(root.Run.Labels, func(l store.EnvVar) bool { return strings.HasPrefix(l.Key, rootnode.ImagePortsLabel) }) {
+		limit += longestPortWait
 	}
 	return limit
 }
