@@ -30,13 +30,15 @@ func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
 		if s.id, err = s.ship(ctx, pack, "copied"); err != nil {
 			return err
 		}
-		againstPlain := []step{
+		commits := []step{
 			{"copies-commit-ratio", s.commitStep("copied", "plain", growingLog, 100)},
 			{"copies-overwrite-commit-ratio", s.commitStep("copied", "plain", reusedLog, 100)},
+		}
+		unsynced := []step{ // they come last, because they fill the memory that a move sends
 			{"copies-unsynced-files-ratio", s.unsyncedStep(4000, 16)},
 			{"copies-unsynced-bulk-ratio", s.unsyncedStep(256, 1024)},
 		}
-		if slices.ContainsFunc(againstPlain, func(s step) bool { return e.Wanted.MatchString(s.figure) }) {
+		if slices.ContainsFunc(slices.Concat(commits, unsynced), func(s step) bool { return e.Wanted.MatchString(s.figure) }) {
 			if _, err := s.ship(ctx, pack, "plain", "--replicate", "off"); err != nil {
 				return err
 			}
@@ -47,11 +49,11 @@ func benchNearCopies(ctx context.Context, e *env) (map[string]float64, error) {
 		if err := s.awaitPack(ctx, pack); err != nil {
 			return err
 		}
-		return measureWanted(ctx, e, out, func() error { return s.nodes[0].awaitCopies(ctx, s.id, 2) }, slices.Concat(againstPlain, []step{
+		return measureWanted(ctx, e, out, func() error { return s.nodes[0].awaitCopies(ctx, s.id, 2) }, slices.Concat(commits, []step{
 			{"copies-sent-ratio", s.sentPerWritten},
 			{"copies-hang-stall", s.stallOfHangs},
 			{"copies-move-pause", s.pauseOfMoves},
-		}))
+		}, unsynced))
 	})
 }
 
