@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -266,10 +265,9 @@ func (s *execSession) feedStdin(input *guestwire.StdinQueue, out *guestwire.Fram
 // copyOutput sends the command's output until the command has ended and the output is drained. It
 // returns the exit code. If the client disconnects, the command gets SIGHUP.
 func (s *execSession) copyOutput(ctx context.Context, out *guestwire.FrameWriter, gone <-chan struct{}) int {
-	var busy atomic.Int32
 	var copies sync.WaitGroup
 	for t, f := range s.outputs {
-		copies.Go(func() { copyFrames(out, t, f, &busy) })
+		copies.Go(func() { copyFrames(out, t, f) })
 	}
 	copied := make(chan struct{})
 	go func() {
@@ -285,53 +283,50 @@ func (s *execSession) copyOutput(ctx context.Context, out *guestwire.FrameWriter
 	case <-ctx.Done():
 		status = process.StopGroup(s.pid, s.exited, syscall.SIGTERM, 2*time.Second)
 	}
-	// A background child may keep a pipe open for ever, so do not wait for the end of file. Stop
-	// when the pipes are empty and no frame is being sent.
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for quiet := 0; quiet < 2; {
-		select {
-		case <-copied:
-			return process.ExitCode(status)
-		case <-gone:
-			return process.ExitCode(status)
-		case <-tick.C:
-			if busy.Load() == 0 && s.isDrained() {
-				quiet++
-			} else {
-				quiet = 0
-			}
-		}
+	for _, f := range s.outputs {
+		_ = f.SetReadDeadline(time.Now().Add(outputSilence)) // cannot fail: pipes and terminals are in the poller
+	}
+	select {
+	case <-copied:
+	case <-gone:
 	}
 	return process.ExitCode(status)
 }
 
-// copyFrames sends f's data as frames. It increments busy while it sends one.
-func copyFrames(out *guestwire.FrameWriter, t guestwire.FrameType, f *os.File, busy *atomic.Int32) {
-	buf := make([]byte, guestwire.MaxFrame)
+// outputSilence ends the output of a command that has exited. The end of file may never come,
+// because a child in the background can keep the pipe open.
+const outputSilence = 100 * time.Millisecond
+
+// copyFrames sends f's data as frames, until the end of file. Once f has a read deadline, it also
+// ends when f is empty and has been silent. Only this goroutine can know that nothing is left to
+// send, however long it was kept from running.
+func copyFrames(out *guestwire.FrameWriter, t guestwire.FrameType, f *os.File) {
+	buf, silent := make([]byte, guestwire.MaxFrame), true
 	for {
 		n, err := f.Read(buf)
-		if n > 0 {
-			busy.Add(1)
-			werr := out.Send(t, buf[:n])
-			busy.Add(-1)
-			if werr != nil {
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			if silent && !isReadable(f) {
 				return
 			}
+			silent, err = true, f.SetReadDeadline(time.Now().Add(outputSilence))
+		}
+		if n > 0 {
+			silent, err = false, out.Send(t, buf[:n])
 		}
 		if err != nil {
-			return // end of file, or EIO from a terminal that nobody has open
+			return // end of file, EIO from a terminal that nobody has open, or a client that is gone
 		}
 	}
 }
 
-func (s *execSession) isDrained() bool {
-	for _, f := range s.outputs {
-		if unread, err := countUnread(f); err == nil && unread > 0 { // a closed file has nothing pending
-			return false
-		}
-	}
-	return true
+// isReadable also sees the bytes that are still on their way through a terminal, unlike countUnread.
+func isReadable(f *os.File) (readable bool) {
+	err := withDescriptor(f, func(fd int) error {
+		n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+		readable = n > 0
+		return err
+	})
+	return readable || errors.Is(err, unix.EINTR)
 }
 
 // countUnread returns the number of bytes that wait in a pipe or terminal.

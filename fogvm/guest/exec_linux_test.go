@@ -9,6 +9,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"os/signal"
 	"syscall"
 	"testing"
@@ -78,6 +79,42 @@ func TestExecPassesInput(t *testing.T) {
 	want := sha256.Sum256(input)
 	if err != nil || code != 0 || !bytes.HasPrefix(out.Bytes(), []byte(hex.EncodeToString(want[:]))) {
 		t.Errorf("code %d, %v, %q", code, err, out.String())
+	}
+}
+
+func TestExecEndsAlthoughAChildKeepsItsOutputOpen(t *testing.T) {
+	for name, tty := range map[string]bool{"pipes": false, "terminal": true} {
+		t.Run(name, func(t *testing.T) {
+			// The child reads until the session closes its input.
+			argv := []string{"sh", "-c", `trap "" HUP; exec 3<&0; cat <&3 & head -c 300000 /dev/zero`}
+			client, _ := execRequestOn(t, guestwire.ExecRequest{Argv: argv, Workdir: "/", TTY: tty})
+			silent, input := io.Pipe()
+			defer input.Close()
+			var out bytes.Buffer
+			code, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Stdin: silent, Stdout: &out, Stderr: io.Discard})
+			if err != nil || code != 0 || out.Len() != 300000 {
+				t.Errorf("code %d, %v, %d bytes of 300000", code, err, out.Len())
+			}
+		})
+	}
+}
+
+// A busy host can keep one of the guest's processors from running for longer than any deadline.
+func TestOutputIsSentHoweverLateItsCopyRuns(t *testing.T) {
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer r.Close()
+	defer w.Close()
+	_, err = w.WriteString("last words")
+	if err = errors.Join(err, r.SetReadDeadline(time.Unix(1, 0))); err != nil {
+		t.Fatal(err)
+	}
+	var sent bytes.Buffer
+	copyFrames(guestwire.NewFrameWriter(&sent), guestwire.FrameStdout, r)
+	if _, payload, err := guestwire.ReadFrame(&sent); err != nil || string(payload) != "last words" {
+		t.Errorf("sent %q, %v", payload, err)
 	}
 }
 
