@@ -17,6 +17,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/guest/login"
@@ -183,14 +185,33 @@ func CopyOutput(w io.Writer, r *os.File, limit time.Duration) (finish func() str
 	tail, copied := &bounded.Tail{Max: tailBytes}, make(chan struct{})
 	go func() {
 		defer close(copied)
-		_, _ = io.Copy(io.MultiWriter(w, tail), r)
+		both := io.MultiWriter(w, tail)
+		if _, err := io.Copy(both, r); errors.Is(err, os.ErrDeadlineExceeded) {
+			_, _ = both.Write(readRest(r)) // on a busy host, this goroutine may not have run for all that time
+		}
 	}()
 	return func() string {
 		wakeup.WaitAtMost(limit, copied)
-		r.Close()
+		defer r.Close()
+		if r.SetReadDeadline(time.Now()) != nil {
+			r.Close()
+		}
 		<-copied
 		return tail.String()
 	}
+}
+
+// readRest returns what a pipe in the poller has now, whatever its deadline.
+func readRest(r *os.File) []byte {
+	rest, n := make([]byte, 64<<10), 0
+	if raw, err := r.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { // after any error, there is no rest
+			if waiting, err := unix.IoctlGetInt(int(fd), unix.TIOCINQ); err == nil && waiting > 0 {
+				n, _ = unix.Read(int(fd), rest)
+			}
+		})
+	}
+	return rest[:max(n, 0)]
 }
 
 // WatchOrphan returns a channel that delivers the exit status of an inherited child once. ok is
