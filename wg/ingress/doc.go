@@ -16,7 +16,7 @@
 //   - X-Forwarded-For contains the client's address, and never a value that the client sent. Only
 //     [Config.TrustedProxies] can name another client than their own address.
 //   - Connections are limited in total and per client (for IPv6, per /64). Every wait that a client
-//     can cause is limited too.
+//     can cause is limited too, except in a WebSocket or a gRPC call.
 //   - The ingress never has the key of a [Service.PassThrough] site, and forwards no request for it.
 //     It retries only the dialling of such a site's connections.
 //

@@ -55,7 +55,8 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	whole := false // stays false if the proxy aborts, which it does by panicking
 	defer func() { g.stats.countResponse(noted.status, whole) }()
 	paced := &stallLimitedWriter{ResponseWriter: noted, rc: http.NewResponseController(w), stall: g.cfg.Limits.Stall}
-	if r.Body != nil && r.Body != http.NoBody {
+	// The body of a gRPC call is a stream, which may be quiet for days. HTTP/2's pings find a client that is gone.
+	if r.Body != nil && r.Body != http.NoBody && !sitelink.NeedsHTTP2(r) {
 		body := &stallLimitedBody{ReadCloser: r.Body, rc: paced.rc, stall: g.cfg.Limits.Stall}
 		defer body.finish()
 		r.Body = body
@@ -101,6 +102,10 @@ func (g *Ingress) newTransport(http2 bool) http.RoundTripper {
 	var protocols http.Protocols
 	protocols.SetHTTP1(!http2)
 	protocols.SetUnencryptedHTTP2(http2)
+	answer := g.cfg.Limits.Answer
+	if http2 { // a gRPC stream sends its header only with its first message, and calls bring their own deadlines
+		answer = 0
+	}
 	return &http.Transport{
 		Protocols: &protocols,
 		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
@@ -119,7 +124,7 @@ func (g *Ingress) newTransport(http2 bool) http.RoundTripper {
 		DisableCompression:     true,
 		MaxIdleConnsPerHost:    64,
 		IdleConnTimeout:        30 * time.Second,
-		ResponseHeaderTimeout:  g.cfg.Limits.Answer,
+		ResponseHeaderTimeout:  answer,
 		MaxResponseHeaderBytes: 256 << 10,
 		ExpectContinueTimeout:  time.Second,
 		ForceAttemptHTTP2:      http2,
