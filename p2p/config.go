@@ -163,9 +163,13 @@ type Config struct {
 	// each peer and for the whole node apply to them, and not the lower ones for each protocol.
 	Numerous []string
 	// Tunnels lists protocols with a stream for each connection of somebody else, such as a site's
-	// visitor. Each may have 1,024 streams with a peer, or 192 over QUIC, and leaves room for the
+	// visitor. Each may have TunnelsPerPeer streams with a peer, or 192 over QUIC, and leaves room for the
 	// node's own streams.
-	Tunnels []string
+	Tunnels        []string
+	TunnelsPerPeer int // 0 means 1,024
+	// Bulk lists protocols that may fill the uplink. Their writes wait here, so that other data waits only a few
+	// hundredths of a second behind them.
+	Bulk []string
 	// Portmap asks the router for a port by UPnP or NAT-PMP.
 	Portmap bool
 	// ClientOnly configures a node for a CLI: it does not listen, serve DHT records, gossip or

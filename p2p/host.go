@@ -97,7 +97,7 @@ func newResources(cfg *Config, g *gate, refused func(peer.ID, error), used *acti
 	scaling := rcmgr.DefaultLimits
 	limitServices(&scaling)
 	limits := liftProtocolLimits(limitsFor(scaling.AutoScale(), cfg.Network), cfg.Numerous, cfg.Network)
-	limiter := rcmgr.NewFixedLimiter(addTunnelLimits(limits, cfg.Tunnels, cfg.Network))
+	limiter := rcmgr.NewFixedLimiter(addTunnelLimits(limits, cfg))
 	burst := rate.Limit{RPS: perIPRate, Burst: perIPBurst}
 	rm, err := rcmgr.NewResourceManager(limiter,
 		rcmgr.WithMetricsDisabled(),

@@ -2,6 +2,7 @@ package p2p
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -25,12 +26,15 @@ func (n *Node) Open(ctx context.Context, p peer.ID, proto string) (net.Conn, err
 	}
 	ctx = network.WithAllowLimitedConn(ctx, proto)
 	s, err := n.host.NewStream(ctx, p, protocolID(proto, n.cfg.Network))
+	if errors.Is(err, network.ErrResourceLimitExceeded) {
+		err = &LimitError{Limit: "libp2p's limit of streams", Err: err}
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open %s to %s: %w", proto, p, err)
 	}
 	if slices.Contains(n.cfg.Tunnels, proto) && isCrowdedQUIC(s.Conn()) {
 		s.Reset()
-		return nil, fmt.Errorf("open %s to %s over QUIC: %w", proto, p, network.ErrResourceLimitExceeded)
+		return nil, fmt.Errorf("open %s to %s: %w", proto, p, errCrowdedQUIC)
 	}
 	return streamConn{s}, nil
 }

@@ -1,16 +1,16 @@
 package p2p
 
 import (
+	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/libp2p/go-libp2p/core/network"
-	"github.com/libp2p/go-libp2p/core/protocol"
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 	ma "github.com/multiformats/go-multiaddr"
 )
 
 const (
-	tunnelsPerPeer = 1024
 	// tunnelsOverQUIC is below the 256 streams that the library lets each side of a QUIC connection open.
 	tunnelsOverQUIC = 192
 	// streamWindow is the memory that the multiplexer reserves for a stream, also for an idle one.
@@ -19,21 +19,38 @@ const (
 
 // addTunnelLimits makes room for the streams of Config.Tunnels. A protocol reaches its limit before the
 // memory of its peer or the node is used up, so a crowd of visitors cannot block probes or copies.
-func addTunnelLimits(limits rcmgr.ConcreteLimitConfig, protocols []string, network string) rcmgr.ConcreteLimitConfig {
-	if len(protocols) == 0 {
-		return limits
-	}
-	has := limits.ToPartialLimitConfig()
-	out := rcmgr.PartialLimitConfig{Protocol: map[protocol.ID]rcmgr.ResourceLimits{}, ProtocolPeer: map[protocol.ID]rcmgr.ResourceLimits{}}
-	out.PeerDefault.Memory = has.PeerDefault.Memory + tunnelsPerPeer*streamWindow
-	out.System.Memory = has.System.Memory + tunnelsPerPeer*streamWindow
-	total := min(tunnelsPerPeer+rcmgr.LimitVal(has.System.Memory/2/streamWindow), has.System.StreamsInbound/2)
-	for _, name := range protocols {
-		id := protocolID(name, network)
-		out.Protocol[id] = rcmgr.ResourceLimits{Streams: total, StreamsInbound: total, StreamsOutbound: total}
-		out.ProtocolPeer[id] = rcmgr.ResourceLimits{Streams: tunnelsPerPeer, StreamsInbound: tunnelsPerPeer, StreamsOutbound: tunnelsPerPeer}
+func addTunnelLimits(limits rcmgr.ConcreteLimitConfig, cfg *Config) rcmgr.ConcreteLimitConfig {
+	each := rcmgr.LimitVal(cmp.Or(cfg.TunnelsPerPeer, 1024))
+	total := each + each/4 // one peer cannot take all
+	out := limits.ToPartialLimitConfig()
+	for _, name := range cfg.Tunnels {
+		id := protocolID(name, cfg.Network)
+		out.Protocol[id], out.ProtocolPeer[id] = addStreams(rcmgr.ResourceLimits{}, total), addStreams(rcmgr.ResourceLimits{}, each)
+		out.System, out.PeerDefault = addStreams(out.System, total), addStreams(out.PeerDefault, each)
 	}
 	return out.Build(limits)
+}
+
+func addStreams(l rcmgr.ResourceLimits, n rcmgr.LimitVal) rcmgr.ResourceLimits {
+	l.Streams += n
+	l.StreamsInbound += n
+	l.StreamsOutbound += n
+	l.Memory += rcmgr.LimitVal64(n) * streamWindow
+	return l
+}
+
+// LimitError means that this node has too many streams to open another.
+type LimitError struct {
+	Limit string // such as "the limit of 192 streams …"
+	Err   error
+}
+
+func (e *LimitError) Error() string { return e.Limit + ": " + e.Err.Error() }
+func (e *LimitError) Unwrap() error { return e.Err }
+
+var errCrowdedQUIC = &LimitError{
+	Limit: fmt.Sprintf("the limit of %d streams between two nodes that cannot connect by TCP", tunnelsOverQUIC),
+	Err:   network.ErrResourceLimitExceeded,
 }
 
 // isCrowdedQUIC reports whether further tunnels on c would make the node's own streams wait.

@@ -12,8 +12,8 @@ import (
 )
 
 func TestTunnelsAreManyAndLeaveRoomForOtherStreams(t *testing.T) {
-	for listen, want := range map[string]int{"/ip4/127.0.0.1/tcp/0": 1000, "/ip4/127.0.0.1/udp/0/quic-v1": 180} {
-		configure := func(c *Config) { c.Listen, c.Tunnels = []string{listen}, []string{"visit/1"} }
+	for listen, want := range map[string]int{"/ip4/127.0.0.1/tcp/0": 5000, "/ip4/127.0.0.1/udp/0/quic-v1": 180} {
+		configure := func(c *Config) { c.Listen, c.Tunnels, c.TunnelsPerPeer = []string{listen}, []string{"visit/1"}, 5000 }
 		ingress, _ := start(t, configure)
 		host, _ := start(t, configure)
 		for _, proto := range []string{"visit/1", "probe/1"} {
@@ -39,7 +39,7 @@ func TestTunnelsAreManyAndLeaveRoomForOtherStreams(t *testing.T) {
 		for ; err == nil; opened++ {
 			err = open("visit/1")
 		}
-		if opened < want || !errors.Is(err, network.ErrResourceLimitExceeded) {
+		if _, named := errors.AsType[*LimitError](err); opened < want || !named || !errors.Is(err, network.ErrResourceLimitExceeded) {
 			t.Errorf("%s: %d tunnels, want %d and then a refusal: %v", listen, opened, want, err)
 		}
 		for range 32 {

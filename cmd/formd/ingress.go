@@ -18,7 +18,7 @@ func (d *formd) openIngress() (err error) {
 	}
 	d.sites, err = publicsites.New(publicsites.Config{
 		Settings: d.cfg, Identity: d.id, State: d.state, Terms: d.terms, Ticket: d.published, Peers: d.streams, Dialer: d.public,
-		Live: d.prober.Live, AccessLog: d.accessLog, Logger: d.log.With("part", "ingress"),
+		Visitors: d.visitors, OnLimit: d.recordLimit, Live: d.prober.Live, AccessLog: d.accessLog, Logger: d.log.With("part", "ingress"),
 		Listen: func(flag, address string) (net.Listener, error) {
 			l, err := d.sim.listenTCP(address)
 			if err != nil {
@@ -31,6 +31,11 @@ func (d *formd) openIngress() (err error) {
 		return err
 	}
 	return d.metrics.AddIngress(d.sites.Stats)
+}
+
+func (d *formd) recordLimit(instance, limit string) {
+	spec, _ := d.state.View().Instance(instance)
+	d.recorder.RecordLimit(spec, limit)
 }
 
 // describeSites implements api.Config.Sites.

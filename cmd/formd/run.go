@@ -140,9 +140,10 @@ type formd struct {
 
 	strangerLimits api.StrangerLimits
 
-	gateway string // host:port, or off
-	public  *publicports.Ports
-	sites   *publicsites.Server // nil unless this node is an ingress
+	gateway  string // host:port, or off
+	public   *publicports.Ports
+	visitors int                 // see offer.Visitors
+	sites    *publicsites.Server // nil unless this node is an ingress
 
 	metrics *metrics.Metrics
 	servers []server
@@ -282,6 +283,9 @@ func (d *formd) openState() (err error) {
 }
 
 func (d *formd) openNetwork() (err error) {
+	if d.visitors, err = offer.Visitors(); err != nil {
+		return err
+	}
 	if d.admission, err = admission.New(admission.Config{
 		Identity: d.id, State: d.state, Now: d.now, YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(),
 	}); err != nil {
@@ -294,7 +298,7 @@ func (d *formd) openNetwork() (err error) {
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, membership.KnownAddrs(d.state.View(), d.id.NodeKey())),
 		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.HandleRefusalProof, Logger: d.log.With("part", "p2p"),
-		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy},
+		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy}, TunnelsPerPeer: d.visitors,
 	}
 	d.mesh, err = mesh.New(mesh.Config{Settings: d.cfg, Identity: d.id, ListenUDP: d.sim.listenUDP, Warn: d.warnAtStart, Logger: d.log})
 	if err != nil {

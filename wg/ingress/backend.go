@@ -23,9 +23,10 @@ type backendKey struct {
 // backend is one port of a replica, with its health and its open connections.
 type backend struct {
 	backendKey
-	name   string // unique host name in the URLs passed to a transport
-	dialer Dialer
-	run    int64 // Replica.Run
+	name     string // unique host name in the URLs passed to a transport
+	dialer   Dialer
+	run      int64         // Replica.Run
+	dialling chan struct{} // a value for each connection that is being opened
 
 	mu            sync.Mutex
 	conns         map[*backendConn]struct{}
@@ -45,7 +46,8 @@ type backend struct {
 }
 
 func newBackend(k backendKey, name string, d Dialer) *backend {
-	return &backend{backendKey: k, name: name, dialer: d, conns: map[*backendConn]struct{}{}, guests: map[string]*guestInfo{}, certified: map[string]time.Time{}}
+	return &backend{backendKey: k, name: name, dialer: d, dialling: make(chan struct{}, maxDialling),
+		conns: map[*backendConn]struct{}{}, guests: map[string]*guestInfo{}, certified: map[string]time.Time{}}
 }
 
 // errBackendClosed means that the replica is gone or its drain timeout has expired.
@@ -57,12 +59,20 @@ type dialError struct{ err error }
 func (e *dialError) Error() string { return "open a connection to the replica: " + e.err.Error() }
 func (e *dialError) Unwrap() error { return e.err }
 
-const dialTimeout = 10 * time.Second
+const (
+	dialTimeout = 10 * time.Second
+	// maxDialling lets a crowd wait here. On its way to the replica, it would overflow the queues of new connections.
+	maxDialling = 256
+)
 
 // dial opens a connection that closes with the backend. Every error is a *dialError.
 func (b *backend) dial(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
+	if !wakeup.Put(ctx, b.dialling, struct{}{}) {
+		return nil, &dialError{ctx.Err()}
+	}
+	defer func() { <-b.dialling }()
 	raw, err := b.dialer.Dial(ctx, b.replica, b.network, b.port)
 	if err != nil {
 		return nil, &dialError{err}

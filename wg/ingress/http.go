@@ -2,6 +2,7 @@ package ingress
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,7 +17,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/sitelink"
-	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -45,12 +45,13 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	if creditRequest(r, to.site); g.redirectRequest(w, r, to) {
 		return
 	}
-	if !wakeup.TryPut(g.requestSlots, struct{}{}) {
-		g.stats.countRefusal(refusedRequests)
+	release, ok := g.requestSlots.Take(cmp.Or(to.site.instance, to.key), to.site.owner)
+	if !ok {
+		g.stats.countRefusalAt(refusedRequests, to.site.instance)
 		writeUnavailable(w)
 		return
 	}
-	defer func() { <-g.requestSlots }()
+	defer release()
 	noted := &statusWriter{ResponseWriter: w}
 	whole := false // stays false if the proxy aborts, which it does by panicking
 	defer func() { g.stats.countResponse(noted.status, whole) }()

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/slots"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics/httppanics"
 )
@@ -54,7 +55,7 @@ type Service struct {
 	Sticky bool
 	// Owner identifies the service's owner for [Certificates.SetSites].
 	Owner string
-	// Instance is for the caller; the ingress only repeats it in [Served].
+	// Instance names the services that have one share of [Limits.Requests]. The ingress repeats it in [Served].
 	Instance string
 	// Changing means that a replica is being replaced. While none answers, requests and TCP
 	// connections wait; see Limits.Hold.
@@ -88,7 +89,7 @@ type Desired struct {
 // Limits restricts the resources that clients can use. A zero field means its default.
 type Limits struct {
 	Conns, ConnsOfOne int           // concurrent connections: in total, and per client
-	Requests          int           // concurrent HTTP requests
+	Requests          int           // concurrent HTTP requests; no instance and no owner gets all
 	Flows, FlowsOfOne int           // concurrent UDP flows: in total, and per client
 	Header            time.Duration // to receive a request's header
 	Stall             time.Duration // for a client or replica to read or write its next bytes
@@ -136,6 +137,9 @@ type Config struct {
 	TrustedProxies []netip.Prefix
 	// OnServed is called after each request for a site, and must not block. It may be nil.
 	OnServed func(Served)
+	// OnLimit is called for each client that a limit refuses, with a phrase that names the limit. instance is
+	// [Service.Instance], or empty if the client's site is not known yet. It may be nil.
+	OnLimit func(instance, limit string)
 	// Host is the local address for plain ports. Empty means all addresses.
 	Host   string
 	Limits Limits
@@ -151,7 +155,7 @@ type Ingress struct {
 	proxied      *clientLimiter // limits the requests of each client behind a trusted proxy
 	wake         chan struct{}
 	wakeGuests   chan struct{}
-	requestSlots chan struct{} // limits concurrent HTTP requests
+	requestSlots *slots.Pool // limits concurrent HTTP requests
 
 	waiting atomic.Int64 // clients in awaitReplica
 
@@ -181,12 +185,12 @@ func New(c Config) (*Ingress, error) {
 	}
 	c.Limits.setDefaults()
 	connsOfOne := clientLimit{c.Limits.ConnsOfOne, refusedConnsOfOne}
-	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), requestSlots: make(chan struct{}, c.Limits.Requests),
+	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), requestSlots: slots.New(c.Limits.Requests),
 		stats: newCounters(), limiter: newClientLimiter(clientLimit{c.Limits.Conns, refusedConns}, connsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
 		sites: map[string]*service{}, ports: map[Port]*service{}, replaced: make(chan struct{}),
 		wakeGuests: make(chan struct{}, 1), guestOrders: map[string]*guestOrders{}}
 	g.plain, g.grpc = g.newTransport(false), g.newTransport(true)
-	g.proxy = g.newProxy()
+	g.proxy, g.stats.onRefusal = g.newProxy(), g.reportLimit
 	g.limiter.proxies, g.proxied = c.TrustedProxies, newClientLimiter(clientLimit{math.MaxInt, refusedConns}, connsOfOne)
 	return g, nil
 }

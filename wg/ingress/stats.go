@@ -53,8 +53,9 @@ type Stats struct {
 
 // counters is the source of Stats. It is safe for concurrent use.
 type counters struct {
-	repeated atomic.Uint64
-	ports    atomic.Int64
+	repeated  atomic.Uint64
+	ports     atomic.Int64
+	onRefusal func(reason, instance string)
 
 	mu       sync.Mutex
 	requests map[string]uint64
@@ -80,7 +81,10 @@ func newCounters() *counters {
 	}
 }
 
-func (c *counters) countRefusal(reason string) {
+func (c *counters) countRefusal(reason string) { c.countRefusalAt(reason, "") }
+
+func (c *counters) countRefusalAt(reason, instance string) {
+	c.onRefusal(reason, instance)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.refused[reason]++

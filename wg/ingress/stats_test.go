@@ -164,7 +164,7 @@ func TestStats(t *testing.T) {
 		{"no site", func() { answer(ask("GET", "y.example", "/200")) }, "refused site 1"},
 		{"no free request slot", func() {
 			held = ask("GET", "x.example", "/hold")
-			testwait.Until(t, 20*time.Second, "the request slot to be in use", func() bool { return len(f.requestSlots) == 1 })
+			testwait.Until(t, 20*time.Second, "the request slot to be in use", func() bool { return f.requestSlots.Free() == 0 })
 			answer(ask("GET", "x.example", "/200"))
 		}, "refused requests 1"},
 		{"the client leaves", func() { _ = held.Close() }, "requests none 1"},

@@ -40,6 +40,12 @@ func NewRepeatLimiter(now func() time.Time) *RepeatLimiter {
 	return &RepeatLimiter{now: now, messages: map[string]*repeatedMessage{}}
 }
 
+// ShouldReport allows the first event with a key, and its repeats only at growing intervals.
+func (r *RepeatLimiter) ShouldReport(key string) bool {
+	_, report := r.shouldReport(firstRepeatInterval, key)
+	return report
+}
+
 // ShouldReportBurst is shouldReport, but lets the first five occurrences through.
 func (r *RepeatLimiter) ShouldReportBurst(key string) (missed int, report bool) {
 	for i := range 5 {

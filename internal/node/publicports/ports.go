@@ -26,16 +26,9 @@ import (
 	"github.com/formthefog/formation/internal/node/sitegate"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
-	"github.com/formthefog/formation/p2p/fair"
+	"github.com/formthefog/formation/internal/slots"
+	"github.com/formthefog/formation/p2p"
 )
-
-// Limits on concurrent streams to public ports.
-const (
-	maxPublicStreamsPerNode = 1024
-	maxPublicStreams        = 4096
-)
-
-var errTooManyPublicStreams = errors.New("too many streams to public ports")
 
 // VMs is the part of *fogvm.Manager that reaches the ports of guests.
 type VMs interface {
@@ -52,19 +45,21 @@ type Config struct {
 	Refusals *refusals.List
 	Peers    serving.Streams
 	Secret   func(instance, name string) []byte // the present value, if this node has it
+	Visitors int                                // connections at once, to all guests
+	OnLimit  func(instance, limit string)
 	Logger   *slog.Logger
 }
 
 // Ports has both ends of api.ProtoPublic.
 type Ports struct {
 	cfg   Config
-	slots *fair.Semaphore
+	slots *slots.Pool
 	gate  *sitegate.Gate
 }
 
 // New returns Ports. Sites with a password answer only while Run runs.
 func New(c Config) *Ports {
-	p := &Ports{cfg: c, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
+	p := &Ports{cfg: c, slots: slots.New(c.Visitors)}
 	p.gate = sitegate.New(p.passwordRuleOf, c.Logger)
 	return p
 }
@@ -113,19 +108,13 @@ func (p *Ports) connect(ctx context.Context, vm string, r api.PublicRequest) (ne
 // HandleStream serves api.ProtoPublic to nodes of the network.
 func (p *Ports) HandleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
-	slot := p.slots.Acquire(from, func() { c.Close() })
-	if slot == nil {
-		p.cfg.Peers.Refusals.Record(from, serving.RefusedRate, errTooManyPublicStreams)
-		return
-	}
-	defer p.slots.Release(slot)
 	var req api.PublicRequest
 	var inner net.Conn
 	ok := p.cfg.Peers.AcceptRequest(from, c, &req, func() (err error) {
 		if err := api.CheckStream(api.ProtoPublic, p.cfg.Peers.Caller(from), p.cfg.View(), nil); err != nil {
 			return err
 		}
-		inner, err = p.dialPort(ctx, req)
+		inner, err = p.dialInSlot(req, from, func() (net.Conn, error) { return p.dialPort(ctx, req) })
 		return err
 	})
 	if inner != nil {
@@ -143,10 +132,20 @@ func (p *Ports) Dial(ctx context.Context, replica, network string, port int) (ne
 		return nil, err
 	}
 	req := api.PublicRequest{Instance: instance, Slot: at.Slot, Port: port, Proto: network}
-	if at.Node == p.cfg.Self {
-		return p.dialPort(ctx, req)
+	host := peer.ID(at.Node.PeerID())
+	return p.dialInSlot(req, host, func() (net.Conn, error) {
+		if at.Node == p.cfg.Self {
+			return p.dialPort(ctx, req)
+		}
+		return p.dialHost(ctx, host, req)
+	})
+}
+
+func (p *Ports) dialHost(ctx context.Context, host peer.ID, req api.PublicRequest) (net.Conn, error) {
+	c, err := p.cfg.Peers.Open(ctx, host, api.ProtoPublic)
+	if limit, ok := errors.AsType[*p2p.LimitError](err); ok {
+		p.cfg.OnLimit(req.Instance, limit.Limit)
 	}
-	c, err := p.cfg.Peers.Open(ctx, peer.ID(at.Node.PeerID()), api.ProtoPublic)
 	if err != nil {
 		return nil, err
 	}
