@@ -59,5 +59,5 @@ func (c *Config) protectsPeer(pid protocol.ID) bool {
 		return false
 	}
 	name, ours = strings.CutSuffix(name, "/"+c.Network)
-	return ours && pid != helloID(c.Network) && !slices.Contains(c.Background, name)
+	return ours && pid != helloID(c.Network) && name != protoEcho && !slices.Contains(c.Background, name)
 }

@@ -12,8 +12,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/formthefog/formation/p2p/exchange"
-	"github.com/formthefog/formation/p2p/panics"
 	dht "github.com/libp2p/go-libp2p-kad-dht"
 	"github.com/libp2p/go-libp2p/core/host"
 	"github.com/libp2p/go-libp2p/core/metrics"
@@ -23,6 +21,9 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/discovery/mdns"
 	"github.com/libp2p/go-libp2p/p2p/protocol/circuitv2/relay"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/p2p/exchange"
+	"github.com/formthefog/formation/p2p/panics"
 )
 
 // Node is one member's endpoint in the network. Its methods are safe for concurrent use.
@@ -39,6 +40,7 @@ type Node struct {
 	gate           *gate
 	penalties      *penalties
 	rtts           *rttTable
+	pacers         pacers
 	stalls         stalledAddrs
 	streamsRefused atomic.Uint64
 	refusals       lastFailures[*RefusedError] // of this node, by its peers
@@ -115,6 +117,8 @@ func (n *Node) startServices(p parsedAddrs) (err error) {
 		n.serveHello(s)
 	})
 	n.inner.Network().Notify(notifiee{n})
+	n.pacers.byPeer = map[peer.ID]*sharedPacer{}
+	n.Handle(protoEcho, serveEcho)
 
 	mode := []dht.Option{dht.Mode(dht.ModeServer)}
 	if n.cfg.ClientOnly {

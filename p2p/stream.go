@@ -36,7 +36,7 @@ func (n *Node) Open(ctx context.Context, p peer.ID, proto string) (net.Conn, err
 		s.Reset()
 		return nil, fmt.Errorf("open %s to %s: %w", proto, p, errCrowdedQUIC)
 	}
-	return streamConn{s}, nil
+	return n.newConn(s, proto), nil
 }
 
 // Handle serves a bare protocol name to admitted peers. h runs in its own goroutine and owns the
@@ -48,7 +48,7 @@ func (n *Node) Handle(proto string, h func(ctx context.Context, from peer.ID, c 
 			return
 		}
 		defer n.tasks.done()
-		h(n.ctx, s.Conn().RemotePeer(), streamConn{s})
+		h(n.ctx, s.Conn().RemotePeer(), n.newConn(s, proto))
 	})
 }
 
