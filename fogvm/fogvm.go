@@ -106,6 +106,10 @@ type Status struct {
 	BridgeAddress string `json:"bridge_address,omitempty"`
 	BridgeProblem string `json:"bridge_problem,omitempty"`
 
+	// Limit names the last limit that the guest's network has reached. LimitReports counts up when it is set.
+	Limit        string `json:"limit,omitempty"`
+	LimitReports int    `json:"limit_reports,omitempty"`
+
 	// Size is from the last start, and stays while the VM is stopped. Zero: none, or unknown.
 	Size Size `json:"size,omitzero"`
 	// HasData is true once a guest has run long enough to leave data on the disk.

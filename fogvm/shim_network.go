@@ -5,6 +5,9 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"time"
+
+	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -33,6 +36,16 @@ func (s *shim) watchBridgeAddress(ctx context.Context, dhcp *os.File) {
 	if err != nil && ctx.Err() == nil {
 		s.log.Warn("cannot watch the guest's address on the bridge", "err", err)
 		s.updateStatus(func(st *Status) { st.BridgeProblem, st.BridgeAddress = err.Error(), "" })
+	}
+}
+
+// limitReporter returns a function that puts a limit in the status, at most once a minute. It does not block.
+func (s *shim) limitReporter() func(limit string) {
+	rarely := rate.Sometimes{Interval: time.Minute}
+	return func(limit string) {
+		rarely.Do(func() {
+			go s.updateStatus(func(st *Status) { st.Limit, st.LimitReports = limit, st.LimitReports+1 })
+		})
 	}
 }
 

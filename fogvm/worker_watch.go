@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -44,7 +45,7 @@ func (w *worker) applyStatus(s Status) {
 	if s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && !s.isLockedOut() && time.Since(s.AgentAt) >= steadyRun || w.hasMarkedDisk() {
 		w.markHasData()
 	}
-	w.emitBridgeEvents(s)
+	w.emitNetworkEvents(s)
 	before := w.currentStatus()
 	if s.ShimPID != 0 && s.ShimPID == before.ShimPID && !before.AgentAt.IsZero() && s.StartedAt.After(before.StartedAt) {
 		w.m.emitEvent(Event{ID: w.id, Kind: Rebooted})
@@ -61,7 +62,7 @@ func (w *worker) applyStatus(s Status) {
 	})
 }
 
-func (w *worker) emitBridgeEvents(s Status) {
+func (w *worker) emitNetworkEvents(s Status) {
 	w.mu.Lock()
 	before := w.status
 	w.mu.Unlock()
@@ -70,6 +71,9 @@ func (w *worker) emitBridgeEvents(s Status) {
 	}
 	if s.BridgeProblem != "" && s.BridgeProblem != before.BridgeProblem {
 		w.m.emitEvent(Event{ID: w.id, Kind: NotOnBridge, Reason: s.BridgeProblem})
+	}
+	if s.ShimPID == before.ShimPID && s.LimitReports > before.LimitReports {
+		w.m.emitEvent(Event{ID: w.id, Kind: LimitReached, Reason: guestwire.ClipReason(s.Limit)})
 	}
 }
 

@@ -29,7 +29,16 @@ type forwardLimits struct {
 	udpIdle  time.Duration // a UDP flow ends after this long without datagrams
 }
 
-var defaultLimits = forwardLimits{tcp: 512, udp: 1024, udpIdle: time.Minute}
+// limitsFor returns the limits of a guest with so many bytes of memory.
+func limitsFor(memory uint64) forwardLimits {
+	return forwardLimits{tcp: int(min(max(memory/(64<<10), 2048), 16384)), udp: 1024, udpIdle: time.Minute}
+}
+
+// Beyond so many open connections, new ones get small buffers. The stack's own have 1 to 4 MiB.
+const (
+	roomyConnections = 256
+	smallTCPBuffer   = 128 << 10
+)
 
 // forwarder proxies the guest's outgoing connections through the host, if their destination is
 // allowed. It is safe for concurrent use.
@@ -38,7 +47,8 @@ type forwarder struct {
 	allowed []netip.Prefix // in addition to the public internet
 	log     *slog.Logger
 	shaper  shaper
-	onFlow  func(Flow) // may be nil
+	onFlow  func(Flow)         // may be nil
+	onLimit func(limit string) // may be nil
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	host    func() ([]netip.Prefix, error)
 	ctx     context.Context // ends all connections
@@ -51,7 +61,7 @@ type forwarder struct {
 
 func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &forwarder{limits: limits, allowed: cfg.Egress, log: cfg.Logger, onFlow: cfg.OnFlow, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
+	f := &forwarder{limits: limits, allowed: cfg.Egress, log: cfg.Logger, onFlow: cfg.OnFlow, onLimit: cfg.OnLimit, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
 		tcpSlots: make(chan struct{}, limits.tcp), udpSlots: make(chan struct{}, limits.udp)}
 	f.shaper.set(cfg.Limits)
 	return f
@@ -148,9 +158,16 @@ func (f *forwarder) logRefusal(network string, to netip.AddrPort, err error) {
 	f.log.Info("blocked a connection from the guest", "network", network, "to", to.String())
 }
 
+func (f *forwarder) reportLimit(most int, of string) {
+	if f.onLimit != nil && f.ctx.Err() == nil { // close takes all slots
+		f.onLimit(fmt.Sprintf("its limit of %d outgoing %s", most, of))
+	}
+}
+
 // openTCP runs in its own goroutine.
 func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 	if !wakeup.TryPut(f.tcpSlots, struct{}{}) {
+		f.reportLimit(f.limits.tcp, "connections")
 		r.Complete(true)
 		return
 	}
@@ -169,6 +186,10 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 		outside.Close()
 		return
 	}
+	if len(f.tcpSlots) > roomyConnections {
+		ep.SocketOptions().SetSendBufferSize(smallTCPBuffer, true)
+		ep.SocketOptions().SetReceiveBufferSize(smallTCPBuffer, true)
+	}
 	inside := f.shapeStream(gonet.NewTCPConn(&queue, ep))
 	stop := context.AfterFunc(f.ctx, func() {
 		ep.Abort()
@@ -181,6 +202,7 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 // openUDP is called by the goroutine that reads the guest's frames.
 func (f *forwarder) openUDP(r *udp.ForwarderRequest) {
 	if !wakeup.TryPut(f.udpSlots, struct{}{}) {
+		f.reportLimit(f.limits.udp, "UDP flows")
 		return
 	}
 	var queue waiter.Queue

@@ -26,6 +26,7 @@ import (
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // nicWriter is a guest's end of the wire: frames as QEMU sends them.
@@ -244,6 +245,8 @@ func TestTCPConnectionsAreBounded(t *testing.T) {
 		}
 		return c, nil
 	}
+	limits := make(chan string, 1)
+	n.forward.onLimit = func(limit string) { wakeup.TryPut(limits, limit) }
 	var conns []net.Conn
 	for range 2 {
 		c, err := open()
@@ -258,6 +261,8 @@ func TestTCPConnectionsAreBounded(t *testing.T) {
 	if c, err := open(); err == nil {
 		c.Close()
 		t.Error("a connection above the limit was accepted")
+	} else if got := <-limits; got != "its limit of 2 outgoing connections" {
+		t.Errorf("the limit is %q", got)
 	}
 	if !echoed(conns[1], 5*time.Second) {
 		t.Error("an open connection broke after another was refused")

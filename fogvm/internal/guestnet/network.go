@@ -58,14 +58,17 @@ type Config struct {
 	Egress []netip.Prefix `json:"egress,omitempty"`
 	// Limits apply until Network.SetLimits replaces them.
 	Limits Limits `json:"limits,omitzero"`
+	// Memory is the guest's, in bytes. Its limit of outgoing connections grows with it.
+	Memory uint64 `json:"memory,omitempty"`
+	// OnLimit, if not nil, gets a phrase for each connection or flow that is one too many. It must not block.
+	OnLimit func(limit string) `json:"-"`
 	// OnFlow, if not nil, gets the guest's outgoing flows. It is called concurrently, and the flow waits for it.
 	OnFlow func(Flow)   `json:"-"`
 	Logger *slog.Logger `json:"-"`
 }
 
-// NewNetwork builds a guest's network. Unlike virtualnetwork.New, it can be closed, and has no control
-// API, no switch, no addresses that lead to the host's loopback, and no unbounded forwarders.
-func NewNetwork(cfg Config) (*Network, error) { return newNetwork(defaultLimits, cfg) }
+// NewNetwork builds a guest's network. None of its addresses leads to the host's loopback.
+func NewNetwork(cfg Config) (*Network, error) { return newNetwork(limitsFor(cfg.Memory), cfg) }
 
 func newNetwork(limits forwardLimits, cfg Config) (*Network, error) {
 	n, err := assembleNetwork(newForwarder(limits, cfg))

@@ -135,3 +135,5 @@ func TestFullSocketTakesNoPartOfAFrame(t *testing.T) {
 		}
 	}
 }
+
+var defaultLimits = limitsFor(0)

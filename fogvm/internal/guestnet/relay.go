@@ -50,14 +50,15 @@ type bulkBuffer [8 * (mtu - 52)]byte
 var bulkBuffers = sync.Pool{New: func() any { return new(bulkBuffer) }}
 
 // copyStream is io.Copy with a large buffer while data is waiting, and a small one otherwise. A guest
-// may have hundreds of idle connections.
+// may have thousands of idle connections.
 func copyStream(to io.Writer, from io.Reader) error {
-	small := make([]byte, 16<<10)
+	const busy = 16 << 10       // after a shorter read, the next is likely to wait
+	small := make([]byte, 4000) // few messages have exactly this size
 	for {
 		n, err := copyOnce(to, from, small)
 		if n == len(small) && err == nil {
 			bulk := bulkBuffers.Get().(*bulkBuffer)
-			for n >= len(small) && err == nil {
+			for n = busy; n >= busy && err == nil; {
 				n, err = copyOnce(to, from, bulk[:])
 			}
 			bulkBuffers.Put(bulk)

@@ -49,7 +49,7 @@ func serve(allowed, profile string) error {
 		}
 		defer pprof.StopCPUProfile()
 	}
-	n, err := guestnet.NewNetwork(guestnet.Config{Egress: []netip.Prefix{egress}, Logger: slog.Default()})
+	n, err := guestnet.NewNetwork(guestnet.Config{Egress: []netip.Prefix{egress}, Memory: 512 << 20, Logger: slog.Default()})
 	if err != nil {
 		return err
 	}
