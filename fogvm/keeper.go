@@ -14,6 +14,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"strconv"
 	"strings"
 	"sync"
@@ -72,6 +73,8 @@ type keeper struct {
 // and that call of RunShim becomes the shim. The shim and QEMU die with the keeper.
 // SIGTERM and SIGHUP shut the guest down gracefully; SIGINT ends it at once.
 func RunShim(ctx context.Context, dir string) error {
+	// Most of the heap is garbage from the start of packages that only formd uses.
+	defer time.AfterFunc(10*time.Second, debug.FreeOSMemory).Stop()
 	var err error
 	switch os.Getenv(shimVariable) {
 	case "":

@@ -10,9 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/containers/gvisor-tap-vsock/pkg/services/dhcp"
-	"github.com/containers/gvisor-tap-vsock/pkg/tap"
-	"github.com/containers/gvisor-tap-vsock/pkg/types"
 	"github.com/miekg/dns"
 	"golang.org/x/net/netutil"
 	"gvisor.dev/gvisor/pkg/buffer"
@@ -35,7 +32,7 @@ import (
 // one guest on it, and connections from the host into the guest.
 type Network struct {
 	stack   *stack.Stack
-	link    *tap.LinkEndpoint
+	link    gatewayCard
 	wire    *frameWriter
 	forward *forwarder
 	names   *resolver
@@ -79,23 +76,18 @@ func newNetwork(limits forwardLimits, cfg Config) (*Network, error) {
 }
 
 func assembleNetwork(forward *forwarder) (*Network, error) {
-	cfg := &types.Configuration{MTU: mtu, Subnet: guestwire.Subnet, GatewayIP: guestwire.Gateway, Protocol: types.QemuProtocol}
-	gateway, subnet := netip.MustParseAddr(guestwire.Gateway), netip.MustParsePrefix(guestwire.Subnet)
-	link, err := tap.NewLinkEndpoint(false, mtu, gatewayMAC, guestwire.Gateway, nil)
-	if err != nil {
-		return nil, err
-	}
-	n := &Network{link: link, wire: &frameWriter{}, forward: forward}
-	link.Connect(n.wire)
+	gateway, subnet := gatewayAddress, netip.MustParsePrefix(guestwire.Subnet)
+	n := &Network{wire: &frameWriter{}, forward: forward}
+	n.link = newGatewayCard(n.wire)
 	n.stack = stack.New(stack.Options{
 		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, arp.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol, icmp.NewProtocol4},
 	})
-	if err := n.configureStack(link, gateway, subnet); err != nil {
+	if err := n.configureStack(n.link, gateway, subnet); err != nil {
 		n.Close()
 		return nil, err
 	}
-	if err := n.startServers(cfg, gateway, subnet); err != nil {
+	if err := n.startServers(gateway, subnet); err != nil {
 		n.Close()
 		return nil, err
 	}
@@ -127,7 +119,7 @@ func (n *Network) configureStack(link stack.LinkEndpoint, gateway netip.Addr, su
 }
 
 // startServers runs DNS and DHCP on the gateway; they end with the stack.
-func (n *Network) startServers(cfg *types.Configuration, gateway netip.Addr, subnet netip.Prefix) error {
+func (n *Network) startServers(gateway netip.Addr, subnet netip.Prefix) error {
 	at := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(gateway.As4()), Port: 53}
 	datagrams, err := gonet.DialUDP(n.stack, &at, nil, ipv4.ProtocolNumber)
 	if err != nil {
@@ -143,18 +135,10 @@ func (n *Network) startServers(cfg *types.Configuration, gateway netip.Addr, sub
 		{PacketConn: throttledPacketConn{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.serveUDP)},
 		{Listener: netutil.LimitListener(listener, maxQueries), Handler: dns.HandlerFunc(n.names.serveTCP)},
 	}
-	pool := tap.NewIPPool(&net.IPNet{IP: subnet.Masked().Addr().AsSlice(), Mask: net.CIDRMask(subnet.Bits(), 32)})
-	pool.Reserve(gateway.AsSlice(), gatewayMAC)
-	pool.Reserve(net.ParseIP(guestwire.Address), GuestMAC)
-	leases, err := dhcp.New(cfg, n.stack, pool)
-	if err != nil {
-		return err
+	for _, server := range names {
+		n.servers.Go(func() { _ = server.ActivateAndServe() }) // it fails only when the stack is closed
 	}
-	for _, serve := range []func() error{names[0].ActivateAndServe, names[1].ActivateAndServe, leases.Serve} {
-		// serve fails only when the stack is closed.
-		n.servers.Go(func() { _ = serve() })
-	}
-	return nil
+	return n.startDHCP(subnet)
 }
 
 // JoinMesh passes the guest's mesh datagrams to m, until leave is called. Call it before Serve. zone
@@ -226,7 +210,7 @@ func (n *Network) handleGuestFrame(view *buffer.View, gateway tcpip.LinkAddress)
 	view.TrimFront(header.EthernetMinimumSize)
 	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: splitHeaders(view)})
 	defer pkt.DecRef()
-	n.link.DeliverNetworkPacket(protocol, pkt)
+	n.link.InjectInbound(protocol, pkt)
 }
 
 // DialTCP connects to a port of the guest.
