@@ -16,6 +16,8 @@ type (
 	BridgeError = guestnet.BridgeError
 	// MeshPort carries the datagrams of a guest's WireGuard.
 	MeshPort = guestnet.MeshPort
+	// MeshQueue collects datagrams for a MeshPort.
+	MeshQueue = guestnet.MeshQueue
 	// MeshLocation is the real address of one of the guest's peers, identified by its WireGuard key.
 	MeshLocation = guestnet.MeshLocation
 )
@@ -24,6 +26,9 @@ type (
 func GuestsMayReach(to netip.Addr, egress []netip.Prefix) (bool, error) {
 	return guestnet.MayReach(to, egress)
 }
+
+// NewMeshQueue returns an empty queue.
+func NewMeshQueue() *MeshQueue { return guestnet.NewMeshQueue() }
 
 // NewMeshPort wraps either end of the connection. Fake VMs use it for the guest's end.
 func NewMeshPort(c net.Conn) *MeshPort { return guestnet.NewMeshPort(c) }

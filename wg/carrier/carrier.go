@@ -144,16 +144,6 @@ func (c *Carrier) SetStations(device [32]byte, stations map[string]Station) {
 	c.table.Set(keys)
 }
 
-// Send sends a datagram from the named station to a host's virtual address or to a real address. It
-// drops a datagram that it cannot send.
-func (c *Carrier) Send(station string, b []byte, to netip.AddrPort) {
-	e := c.resolveHost(&endpoint{to: to})
-	if station == ownDevice || !c.table.Out(b, station, e.to) {
-		return
-	}
-	c.routeDatagrams([][]byte{b}, e)
-}
-
 // resolveHost maps a real address of a known host to its virtual address. A station that heard from
 // the host before the address was verified replies to the real address, and the reply must reach
 // the host by any path.

@@ -1,7 +1,6 @@
 package guestnet
 
 import (
-	"bytes"
 	"context"
 	"net"
 	"net/netip"
@@ -14,9 +13,6 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// maxMeshQueue limits the guest's datagrams that wait for formd. Further ones are dropped.
-const maxMeshQueue = 512
-
 // Mesh relays mesh datagrams between the guest's NIC and formd. It outlives both QEMU and
 // formd, and drops datagrams for a side that is absent. The zero value is ready to use.
 type Mesh struct {
@@ -25,18 +21,13 @@ type Mesh struct {
 	mu    sync.Mutex
 	table addressTable
 	wire  *frameWriter         // nil while QEMU is not running
-	port  *meshQueue           // nil while formd is not connected
+	port  *formdLink           // nil while formd is not connected
 	where []guestwire.Location // the latest locations of the guest's peers
 }
 
-type meshQueue struct {
+type formdLink struct {
 	c     net.Conn
-	queue chan meshOut
-}
-
-type meshOut struct {
-	b  []byte
-	to netip.AddrPort
+	queue *MeshQueue
 }
 
 func (m *Mesh) setWriter(w *frameWriter) {
@@ -60,21 +51,54 @@ func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !known || m.port == nil {
 		return true
 	}
-	wakeup.TryPut(m.port.queue, meshOut{bytes.Clone(b), to})
+	m.port.queue.Add(b, to)
 	return true
 }
 
-func (m *Mesh) deliverToGuest(buf, b []byte, from netip.AddrPort) []byte {
+func (m *Mesh) deliverToGuest(ctx context.Context, datagrams [][]byte, from netip.AddrPort) error {
+	limit := &m.currentShaper().receive
+	for _, b := range datagrams {
+		if err := limit.wait(ctx, len(b)+packetCost); err != nil {
+			return err
+		}
+	}
 	m.mu.Lock()
 	at, ok := m.table.virtualAddress(from)
 	w := m.wire
 	m.mu.Unlock()
 	if !ok || w == nil {
-		return buf
+		return nil
 	}
-	buf = appendMeshFrame(buf[:0], b, at)
-	w.sendFrame(buf)
-	return buf
+	frames := meshBuffers.Get().(*[]byte)
+	defer meshBuffers.Put(frames)
+	*frames = (*frames)[:0]
+	for _, b := range datagrams {
+		*frames = appendMeshFrame(*frames, b, at)
+	}
+	w.sendFrames(*frames, len(datagrams))
+	return nil
+}
+
+// sendToFormd sends frames at once, or in turns with the guest's connections if its speed is limited.
+func (m *Mesh) sendToFormd(ctx context.Context, port *MeshPort, frames []byte) error {
+	for limit := &m.currentShaper().send; len(frames) > 0; {
+		n, cost := firstFrames(frames, limit.turn(len(frames)))
+		if err := limit.wait(ctx, cost); err != nil {
+			return err
+		}
+		if err := port.sendFrames(frames[:n]); err != nil {
+			return err
+		}
+		frames = frames[n:]
+	}
+	return nil
+}
+
+func (m *Mesh) currentShaper() *shaper {
+	if s := m.shaper.Load(); s != nil {
+		return s
+	}
+	return new(shaper)
 }
 
 // setLocations stores the addresses of peers, and returns them translated to virtual addresses.
@@ -99,8 +123,8 @@ func (m *Mesh) Locations() []guestwire.Location {
 }
 
 // attachFormd makes c the only connection from formd.
-func (m *Mesh) attachFormd(c net.Conn) *meshQueue {
-	q := &meshQueue{c, make(chan meshOut, maxMeshQueue)}
+func (m *Mesh) attachFormd(c net.Conn) *formdLink {
+	q := &formdLink{c, NewMeshQueue()}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.port != nil {
@@ -110,7 +134,7 @@ func (m *Mesh) attachFormd(c net.Conn) *meshQueue {
 	return q
 }
 
-func (m *Mesh) detachFormd(q *meshQueue) {
+func (m *Mesh) detachFormd(q *formdLink) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.port == q {
@@ -130,30 +154,25 @@ func (m *Mesh) Serve(ctx context.Context, c net.Conn, reply func() bool, located
 	var writing sync.WaitGroup
 	defer writing.Wait()
 	defer cancel()
+	port := NewMeshPort(c)
 	writing.Go(func() {
 		defer panics.Contain(panics.Packet, nil)
 		defer c.Close()
-		port := NewMeshPort(c)
-		for out := range wakeup.Values(ctx, q.queue) {
-			if s := m.shaper.Load(); s != nil && s.send.wait(ctx, len(out.b)+packetCost) != nil {
-				return
-			}
-			if port.Send(out.b, out.to) != nil {
+		for wakeup.Wait(ctx, q.queue.ready) {
+			if q.queue.take(func(frames []byte) error { return m.sendToFormd(ctx, port, frames) }) != nil {
 				return // formd has disconnected
 			}
 		}
 	})
-	var buf []byte
 	for {
-		b, from, where, err := readMeshFrame(c)
+		b, from, where, err := readMeshFrame(port.r)
 		switch {
 		case err != nil:
 			return
 		case from.IsValid():
-			if s := m.shaper.Load(); s != nil && s.receive.wait(ctx, len(b)+packetCost) != nil {
+			if all, err := port.withFollowing(b, from); err != nil || m.deliverToGuest(ctx, all, from) != nil {
 				return
 			}
-			buf = m.deliverToGuest(buf, b, from)
 		default:
 			located(m.setLocations(where))
 		}

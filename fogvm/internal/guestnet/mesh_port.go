@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"sync"
@@ -15,11 +14,12 @@ import (
 )
 
 // MeshPort carries the datagrams of a guest's WireGuard. They are untrusted; only their size is
-// checked. Only one goroutine at a time may call Receive; the other methods are safe for concurrent
-// use.
+// checked. Only one goroutine at a time may call Receive or ReceiveAll; the other methods are safe for
+// concurrent use.
 type MeshPort struct {
-	conn net.Conn
-	r    *bufio.Reader
+	conn  net.Conn
+	r     *bufio.Reader
+	batch [][]byte // of ReceiveAll
 
 	mu  sync.Mutex
 	buf []byte
@@ -59,9 +59,19 @@ func (p *MeshPort) Send(b []byte, addr netip.AddrPort) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.buf = binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+meshAddressSize+len(b)))
-	p.buf = appendMeshAddress(append(p.buf, meshFrameDatagram), addr)
-	return p.writeFrame(append(p.buf, b...))
+	p.buf = appendDatagram(p.buf[:0], b, addr)
+	return p.writeFrames(p.buf)
+}
+
+func appendDatagram(frames, b []byte, addr netip.AddrPort) []byte {
+	frames = binary.BigEndian.AppendUint16(frames, uint16(1+meshAddressSize+len(b)))
+	return append(appendMeshAddress(append(frames, meshFrameDatagram), addr), b...)
+}
+
+func (p *MeshPort) sendFrames(frames []byte) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.writeFrames(frames)
 }
 
 // Locate sends all known addresses of the guest's peers.
@@ -73,12 +83,11 @@ func (p *MeshPort) Locate(where []MeshLocation) error {
 	for _, l := range where {
 		p.buf = appendMeshAddress(append(p.buf, l.Key[:]...), l.At)
 	}
-	return p.writeFrame(p.buf)
+	return p.writeFrames(p.buf)
 }
 
-func (p *MeshPort) writeFrame(frame []byte) error {
-	p.buf = frame
-	if _, err := p.conn.Write(frame); err != nil {
+func (p *MeshPort) writeFrames(frames []byte) error {
+	if _, err := p.conn.Write(frames); err != nil {
 		return fmt.Errorf("mesh port: %w", err)
 	}
 	return nil
@@ -95,18 +104,43 @@ func (p *MeshPort) Receive() (b []byte, addr netip.AddrPort, err error) {
 	}
 }
 
-// readMeshFrame reads a frame: a datagram, when addr is valid, or locations.
-func readMeshFrame(r io.Reader) (b []byte, addr netip.AddrPort, where []MeshLocation, err error) {
-	var size [2]byte
-	if _, err := io.ReadFull(r, size[:]); err != nil {
+// ReceiveAll is Receive with the next datagrams too, if they have the same address and have arrived already.
+func (p *MeshPort) ReceiveAll() (all [][]byte, addr netip.AddrPort, err error) {
+	b, addr, err := p.Receive()
+	if err != nil {
+		return nil, addr, err
+	}
+	all, err = p.withFollowing(b, addr)
+	return all, addr, err
+}
+
+func (p *MeshPort) withFollowing(b []byte, addr netip.AddrPort) (_ [][]byte, err error) {
+	for p.batch = append(p.batch[:0], b); p.hasDatagramOf(addr); p.batch = append(p.batch, b) {
+		if b, _, _, err = readMeshFrame(p.r); err != nil {
+			return nil, err
+		}
+	}
+	return p.batch, nil
+}
+
+func (p *MeshPort) hasDatagramOf(addr netip.AddrPort) bool {
+	next, _ := p.r.Peek(p.r.Buffered()) // cannot fail
+	return len(next) >= 3+meshAddressSize && len(next) >= 2+int(binary.BigEndian.Uint16(next)) &&
+		next[2] == meshFrameDatagram && meshAddressOf(next[3:]) == addr
+}
+
+// readMeshFrame reads a frame: a datagram, when addr is valid, or locations. b is a part of r's buffer.
+func readMeshFrame(r *bufio.Reader) (b []byte, addr netip.AddrPort, where []MeshLocation, err error) {
+	size, err := takeBytes(r, 2)
+	if err != nil {
 		return nil, addr, nil, err
 	}
-	n := int(binary.BigEndian.Uint16(size[:]))
+	n := int(binary.BigEndian.Uint16(size))
 	if n < 1 || n > maxMeshFrame {
 		return nil, addr, nil, fmt.Errorf("%w: %d bytes", errMeshFrame, n)
 	}
-	frame := make([]byte, n)
-	if _, err := io.ReadFull(r, frame); err != nil {
+	frame, err := takeBytes(r, n)
+	if err != nil {
 		return nil, addr, nil, fmt.Errorf("%w: %w", errMeshFrame, err)
 	}
 	kind, rest := frame[0], frame[1:]

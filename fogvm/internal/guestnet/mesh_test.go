@@ -1,6 +1,7 @@
 package guestnet
 
 import (
+	"bufio"
 	"bytes"
 	"context"
 	"encoding/binary"
@@ -342,7 +343,8 @@ func FuzzMeshFrame(f *testing.F) {
 	f.Add([]byte{0, 1, 3})
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r := bytes.NewReader(in)
-		b, addr, where, err := readMeshFrame(r)
+		buffered := bufio.NewReaderSize(r, 64<<10)
+		b, addr, where, err := readMeshFrame(buffered)
 		if err != nil {
 			return
 		}
@@ -353,7 +355,7 @@ func FuzzMeshFrame(f *testing.F) {
 		} else {
 			err = p.Locate(where)
 		}
-		if read := in[:len(in)-r.Len()]; err != nil || !bytes.Equal(again.Bytes(), read) || int(binary.BigEndian.Uint16(in)) != len(read)-2 {
+		if read := in[:len(in)-r.Len()-buffered.Buffered()]; err != nil || !bytes.Equal(again.Bytes(), read) || int(binary.BigEndian.Uint16(in)) != len(read)-2 {
 			t.Fatalf("frame %x was re-encoded as %x", read, again.Bytes())
 		}
 	})

@@ -182,7 +182,7 @@ func (n *Network) Serve(ctx context.Context, nic net.Conn) error {
 	n.wire.setNIC(nic)
 	defer n.wire.setNIC(nil)
 	gateway := n.link.LinkAddress()
-	frames := &filteredNIC{Conn: nic}
+	frames := &filteredNIC{Conn: nic, intercept: n.interceptFrame}
 	for {
 		frame, err := frames.nextFrame()
 		if err != nil {
@@ -192,15 +192,16 @@ func (n *Network) Serve(ctx context.Context, nic net.Conn) error {
 	}
 }
 
+func (n *Network) interceptFrame(frame []byte) bool {
+	defer panics.Contain(panics.Packet, nil)
+	n.sent.add(len(frame), 1)
+	return n.mesh != nil && n.mesh.interceptFrame(frame)
+}
+
 // handleGuestFrame releases the view.
 func (n *Network) handleGuestFrame(view *buffer.View, gateway tcpip.LinkAddress) {
 	defer panics.Contain(panics.Packet, nil)
 	frame := view.AsSlice()
-	n.sent.add(len(frame))
-	if n.mesh != nil && n.mesh.interceptFrame(frame) {
-		view.Release()
-		return
-	}
 	to := header.Ethernet(frame)
 	if a := to.DestinationAddress(); a != gateway && a != header.EthernetBroadcastAddress {
 		view.Release()
@@ -262,7 +263,7 @@ func (n *Network) Counters() Counters {
 
 type frameCounter struct{ bytes, packets atomic.Uint64 }
 
-func (c *frameCounter) add(size int) {
+func (c *frameCounter) add(size, frames int) {
 	c.bytes.Add(uint64(size))
-	c.packets.Add(1)
+	c.packets.Add(uint64(frames))
 }

@@ -42,8 +42,7 @@ func splitHeaders(packet *buffer.View) buffer.Buffer {
 }
 
 // frameWriter writes the stack's frames to the NIC, with QEMU's length prefix. It drops frames
-// while no NIC is attached. It replaces gvisor-tap-vsock's switch, which crashes when a NIC closes
-// under load.
+// while no NIC is attached.
 type frameWriter struct {
 	mu      sync.Mutex
 	nic     io.Writer
@@ -73,19 +72,19 @@ func (w *frameWriter) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *s
 			w.parts = append(w.parts, v.AsSlice()[skip:])
 		}
 	}
-	w.writeParts(pkt.Size())
+	w.writeParts(pkt.Size(), 1)
 }
 
-// sendFrame expects a frame that already has its length prefix.
-func (w *frameWriter) sendFrame(frame []byte) {
+// sendFrames expects so many frames, each with its length prefix.
+func (w *frameWriter) sendFrames(frames []byte, count int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.parts = append(w.parts[:0], frame)
-	w.writeParts(len(frame) - lengthPrefix)
+	w.parts = append(w.parts[:0], frames)
+	w.writeParts(len(frames)-count*lengthPrefix, count)
 }
 
 // writeParts needs mu.
-func (w *frameWriter) writeParts(frameSize int) {
+func (w *frameWriter) writeParts(size, frames int) {
 	if w.nic == nil {
 		return
 	}
@@ -94,42 +93,83 @@ func (w *frameWriter) writeParts(frameSize int) {
 		w.nic = nil // the reading side reports the error
 		return
 	}
-	w.received.add(frameSize)
+	w.received.add(size, frames)
 }
 
 // filteredNIC reads QEMU's frames and drops those that a hostile guest could use against the host:
 // malformed frames, and frames to special addresses. The forwarder checks all other destinations.
 type filteredNIC struct {
 	net.Conn
-	r      *bufio.Reader
-	prefix [lengthPrefix]byte
+	// intercept, if not nil, sees each allowed frame first, and reports whether it has handled it.
+	intercept func(frame []byte) bool
+
+	r     *bufio.Reader
+	ahead int // the most bytes that r may fetch at once
 }
 
-// nicReadAhead lets one read fetch several small frames. Most of a large frame bypasses this buffer.
-const nicReadAhead = 8 << 10
+// One read fetches many small frames. After a large frame it fetches little, so that most of the next one goes
+// straight into the stack's buffer.
+const (
+	smallFrame   = 2 << 10
+	nicReadAhead = 64 << 10
+)
 
-// nextFrame returns the next allowed frame. The caller must release it.
+func (f *filteredNIC) Read(p []byte) (int, error) { return f.Conn.Read(p[:min(len(p), f.ahead)]) }
+
+// nextFrame returns the next frame for the stack. The caller must release it.
 func (f *filteredNIC) nextFrame() (*buffer.View, error) {
 	if f.r == nil {
-		f.r = bufio.NewReaderSize(f.Conn, nicReadAhead)
+		f.r, f.ahead = bufio.NewReaderSize(f, nicReadAhead), nicReadAhead
 	}
 	for {
-		if _, err := io.ReadFull(f.r, f.prefix[:]); err != nil {
+		prefix, err := takeBytes(f.r, lengthPrefix)
+		if err != nil {
 			return nil, err
 		}
-		n := binary.BigEndian.Uint32(f.prefix[:])
+		n := binary.BigEndian.Uint32(prefix)
 		if n > maxNICFrame {
 			return nil, fmt.Errorf("NIC frame of %d bytes", n)
 		}
-		frame := buffer.NewViewSize(int(n))
-		_, err := io.ReadFull(f.r, frame.AsSlice())
-		if err == nil && frameAllowed(frame.AsSlice()) {
-			return frame, nil
-		}
-		if frame.Release(); err != nil {
-			return nil, err
+		if frame, err := f.readFrame(int(n)); frame != nil || err != nil {
+			return frame, err
 		}
 	}
+}
+
+// readFrame returns nil for a frame that is not for the stack.
+func (f *filteredNIC) readFrame(n int) (*buffer.View, error) {
+	if f.ahead = nicReadAhead; n <= smallFrame {
+		frame, err := takeBytes(f.r, n)
+		if err != nil || !f.isForStack(frame) {
+			return nil, err
+		}
+		return buffer.NewViewWithData(frame), nil
+	}
+	f.ahead = 4 * smallFrame
+	view := buffer.NewViewSize(n)
+	frame := view.AsSlice()
+	start, err := takeBytes(f.r, min(n, f.r.Buffered()))
+	if err == nil {
+		_, err = io.ReadFull(f.Conn, frame[copy(frame, start):])
+	}
+	if err != nil || !f.isForStack(frame) {
+		view.Release()
+		return nil, err
+	}
+	return view, nil
+}
+
+func (f *filteredNIC) isForStack(frame []byte) bool {
+	return frameAllowed(frame) && (f.intercept == nil || !f.intercept(frame))
+}
+
+// takeBytes reads without a copy. The bytes are valid until r next fills its buffer.
+func takeBytes(r *bufio.Reader, n int) ([]byte, error) {
+	b, err := r.Peek(n)
+	if err == nil {
+		_, err = r.Discard(n)
+	}
+	return b[:len(b):len(b)], err
 }
 
 var guestMAC = [6]byte(mustParseMAC(GuestMAC))

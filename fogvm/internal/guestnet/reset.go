@@ -48,7 +48,7 @@ func (n *Network) Reset(connections []Connection) error {
 	}
 	for _, c := range connections[:min(len(connections), maxConnections)] {
 		if c.Remote.Addr().Is4() {
-			n.wire.sendFrame(probeFrame(c))
+			n.wire.sendFrames(probeFrame(c), 1)
 		}
 	}
 	return nil

@@ -41,12 +41,24 @@ type guestStations struct {
 	watch      func(context.Context) <-chan *crdt.View
 	statements func(owner stmt.Key) [][]byte
 	dead       func() map[stmt.Key]time.Duration // nodes that do not answer
-	// set replaces the stations and the hosts that they talk to. send sends a station's datagram.
+	// set replaces the stations and the hosts that they talk to. send sends a station's datagrams.
 	set  func(map[string]carrier.Station, []peer.ID)
-	send func(station string, b []byte, to netip.AddrPort)
+	send func(station string, datagrams [][]byte, to netip.AddrPort)
 	log  *slog.Logger
 
 	problems map[string]string // the last logged problem of each VM; only run uses it
+	synced   stationInputs     // only run uses it
+}
+
+// stationInputs is all that the guests' peers depend on. Finding those takes time for each pair of guests.
+type stationInputs struct {
+	view   *crdt.View
+	guests map[string]meshGuest
+	dead   []stmt.Key
+}
+
+func (a stationInputs) equals(b stationInputs) bool {
+	return a.view == b.view && slices.Equal(a.dead, b.dead) && maps.EqualFunc(a.guests, b.guests, func(a, b meshGuest) bool { return a.key == b.key })
 }
 
 // GuestMesh returns the mesh settings that the reconciler passes to guests.
@@ -79,7 +91,7 @@ func bestEndpoint(all []netip.AddrPort) netip.AddrPort {
 	return best
 }
 
-// Guests are synchronised at most once per stationsPace, and at least once per stationsRefresh.
+// Guests are synchronised at most once per stationsPace. Changes of VMs and dead hosts show within stationsRefresh.
 const (
 	stationsPace    = 300 * time.Millisecond
 	stationsRefresh = 2 * time.Second
@@ -159,7 +171,12 @@ func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
 
 // syncGuests brings the links and the stations in line with the running guests.
 func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[string]*guestLink, running *sync.WaitGroup) {
-	guests := s.runningGuests(v)
+	guests, dead := s.runningGuests(v), s.dead()
+	now := stationInputs{v, guests, slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare)}
+	if now.equals(s.synced) {
+		return
+	}
+	s.synced = now
 	for id, l := range links {
 		if g, ok := guests[id]; !ok || g.key != l.key {
 			l.end()
@@ -169,7 +186,6 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 	stations := make(map[string]carrier.Station, len(guests))
 	hosts := map[stmt.Key]bool{}
 	bundles := map[stmt.Key]statementBundle{}
-	dead := s.dead()
 	for _, id := range slices.Sorted(maps.Keys(guests)) {
 		g := guests[id]
 		l, known := links[id]
@@ -193,7 +209,7 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 			l.end = end
 			running.Go(func() { l.run(linked) })
 		}
-		stations[id] = carrier.Station{Public: g.key, Deliver: l.deliverDatagram}
+		stations[id] = carrier.Station{Public: g.key, Deliver: l.out.Add}
 	}
 	var ids []peer.ID
 	for _, k := range slices.SortedFunc(maps.Keys(hosts), stmt.Key.Compare) {
@@ -226,9 +242,9 @@ type guestLink struct {
 	s   *guestStations
 	end context.CancelFunc
 
-	out              chan inboundDatagram
-	locationsChanged chan struct{} // signals a change of where; capacity 1
-	bundleChanged    chan struct{} // signals a change of bundle; capacity 1
+	out              *fogvm.MeshQueue // for the guest
+	locationsChanged chan struct{}    // signals a change of where; capacity 1
+	bundleChanged    chan struct{}    // signals a change of bundle; capacity 1
 
 	mu     sync.Mutex
 	where  []peerLocation
@@ -251,22 +267,8 @@ func newStatementBundle(raws [][]byte) statementBundle {
 	return t
 }
 
-// inboundDatagram is a datagram for the guest.
-type inboundDatagram struct {
-	b    []byte
-	from netip.AddrPort
-}
-
-// maxInbound is how many datagrams may wait for a guest. More are dropped.
-const maxInbound = 512
-
 func newGuestLink(id string, key wgtypes.Key, s *guestStations) *guestLink {
-	return &guestLink{id: id, key: key, s: s, out: make(chan inboundDatagram, maxInbound), locationsChanged: make(chan struct{}, 1), bundleChanged: make(chan struct{}, 1)}
-}
-
-// deliverDatagram implements [carrier.Station.Deliver].
-func (l *guestLink) deliverDatagram(b []byte, from netip.AddrPort) {
-	wakeup.TryPut(l.out, inboundDatagram{slices.Clone(b), from})
+	return &guestLink{id: id, key: key, s: s, out: fogvm.NewMeshQueue(), locationsChanged: make(chan struct{}, 1), bundleChanged: make(chan struct{}, 1)}
 }
 
 func (l *guestLink) setLocations(where []peerLocation) {

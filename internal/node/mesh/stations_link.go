@@ -70,17 +70,17 @@ func (l *guestLink) forwardDatagrams(ctx context.Context, port *fogvm.MeshPort) 
 				return
 			case <-l.locationsChanged:
 				err = port.Locate(l.currentLocations())
-			case in := <-l.out:
-				err = port.Send(in.b, in.from)
+			case <-l.out.Ready():
+				err = l.out.SendTo(port)
 			}
 		}
 	})
 	for {
-		b, to, err := port.Receive()
+		all, to, err := port.ReceiveAll()
 		if err != nil {
 			return err
 		}
-		l.s.send(l.id, b, to)
+		l.s.send(l.id, all, to)
 	}
 }
 

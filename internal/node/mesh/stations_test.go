@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"encoding/base64"
@@ -159,11 +160,13 @@ func (h *hosted) start() {
 			defer h.mu.Unlock()
 			h.stations, h.hosts = behind, hosts
 		},
-		send: func(station string, b []byte, to netip.AddrPort) {
+		send: func(station string, all [][]byte, to netip.AddrPort) {
 			h.mu.Lock()
 			f := h.sent
 			h.mu.Unlock()
-			f(station, b, to)
+			for _, b := range all {
+				f(station, bytes.Clone(b), to)
+			}
 		}}
 	h.run(func(ctx context.Context) error { s.run(ctx); return nil })
 }
@@ -273,6 +276,10 @@ func TestDeadHostsAreNotLocated(t *testing.T) {
 			t.Errorf("%d dead hosts: %d locations, want %d; hosts %v", len(dead), got, want, hosts)
 		}
 	}
+	s.set = func(map[string]carrier.Station, []peer.ID) {
+		t.Error("the peers were computed again, although nothing has changed")
+	}
+	s.syncGuests(ctx, s.synced.view, links, &running)
 }
 
 func TestBestEndpoint(t *testing.T) {
