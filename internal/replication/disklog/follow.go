@@ -30,13 +30,14 @@ type follower struct {
 	reshaped bool         // since the last commit
 	inStep   bool         // the stream has had a commit
 	raised   raisedBounds // by frames that were written in place
-	pending  int64        // bytes since the last commit
+	pending  int64        // bytes in the journal since the last commit
+	writes   pendingWrites
 	unsynced int64
 	needs    [Disks]int64 // room for the pending frames of a catch-up
 
-	lastSent time.Time
-	sendErr  error
-	block    []byte
+	lastSent    time.Time
+	sendErr     error
+	block, part []byte
 }
 
 // Follow receives the stream of a Feed or a Give in epoch e, until the stream or ctx ends. It seals the
@@ -242,7 +243,6 @@ func (f *follower) acceptShape(fr frame) error {
 // store keeps a frame that changes the copy: in the journal, or in place if there is nothing to protect.
 func (f *follower) store(fr frame, encoded []byte) error {
 	c := f.c
-	f.pending += int64(len(encoded))
 	f.unsynced += int64(len(encoded))
 	var err error
 	if !c.now.Whole {
@@ -250,8 +250,8 @@ func (f *follower) store(fr frame, encoded []byte) error {
 		err = c.applyFrame(fr)
 	} else if f.pending > 3*(f.shape.Sizes[0]+f.shape.Sizes[1])+16*journalLimit {
 		err = errors.New("the stream has sent several times the size of the disks without a commit")
-	} else if err = f.countNeed(fr); err == nil {
-		err = c.journal.add(encoded)
+	} else {
+		err = f.journalFrame(fr, encoded)
 	}
 	if err != nil || f.unsynced < syncEvery {
 		return err
@@ -292,6 +292,9 @@ func (f *follower) commit(mark frame, encoded []byte) error {
 		if err := f.checkRoom(); err != nil {
 			return err
 		}
+		if err := j.renewSums(f.showProgress); err != nil {
+			return err
+		}
 		if err := j.add(encoded); err != nil {
 			return err
 		}
@@ -307,7 +310,7 @@ func (f *follower) commit(mark frame, encoded []byte) error {
 		f.reshaped = false
 	}
 	c.publish()
-	j.committed = j.end
+	j.committed, j.committedSum, f.writes = j.end, j.sum, pendingWrites{}
 	f.send(positionFrame(kindAck, mark.position()))
 	err := c.applyJournal(f.showProgress)
 	if err == nil && (f.reshaped || j.end > journalLimit) {

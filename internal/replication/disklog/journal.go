@@ -32,6 +32,9 @@ type journal struct {
 	committed int64 // the end of the last durable commit
 	applied   int64 // the disks have the records before this offset, perhaps unsynced
 
+	committedSum  uint32
+	isOverwritten bool // checksums after the last commit are wrong
+
 	record, frame []byte
 	reader        *bufio.Reader
 }
@@ -51,10 +54,34 @@ func (j *journal) add(encoded []byte) error {
 	return nil
 }
 
+// overwrite replaces content after the last commit. Until renewSums, the journal ends there for a reader.
+func (j *journal) overwrite(content []byte, at int64) error {
+	j.isOverwritten = true
+	_, err := j.file.WriteAt(content, at)
+	return err
+}
+
+// renewSums makes the checksums fit overwritten content. The commit's own checksum covers all records, so it is
+// valid after a power cut only if each of them has its last content.
+func (j *journal) renewSums(progress func()) error {
+	if !j.isOverwritten {
+		return nil
+	}
+	j.sum, j.isOverwritten = j.committedSum, false
+	return j.readRecords(j.committed, j.end, func(_ frame, stored uint32, end int64) (err error) {
+		progress()
+		if j.sum = crc32.Update(j.sum, castagnoli, j.frame); j.sum != stored {
+			_, err = j.file.WriteAt(order.AppendUint32(nil, j.sum), end-int64(len(j.frame))-crc32.Size)
+		}
+		return err
+	})
+}
+
 // reset empties the journal, once the meta file has the new salt.
 func (j *journal) reset(salt uint64) error {
 	used := j.end > j.committed
 	j.salt, j.sum, j.end, j.committed, j.applied = salt, 0, 0, 0, 0
+	j.committedSum, j.isOverwritten = 0, false
 	info, err := j.file.Stat()
 	if err != nil {
 		return err
@@ -74,11 +101,23 @@ var errJournalEnds = errors.New("the journal of the copy is damaged")
 // walk visits the records between two offsets, each with the offset of its end. The records from the
 // journal's start have their checksums verified. It returns errJournalEnds at an invalid record.
 func (j *journal) walk(from, to int64, visit func(f frame, end int64) error) error {
+	var sum uint32
+	return j.readRecords(from, to, func(f frame, stored uint32, end int64) error {
+		if from == 0 {
+			if sum = crc32.Update(sum, castagnoli, j.frame); sum != stored {
+				return errJournalEnds
+			}
+		}
+		return visit(f, end)
+	})
+}
+
+// readRecords is walk without checksums. j.frame has the encoding of the visited frame.
+func (j *journal) readRecords(from, to int64, visit func(f frame, sum uint32, end int64) error) error {
 	if j.reader == nil {
 		j.reader = bufio.NewReaderSize(nil, blockSize)
 	}
 	j.reader.Reset(io.NewSectionReader(j.file, from, to-from))
-	var sum uint32
 	var header [recordHeader]byte
 	for off := from; off < to; {
 		var f frame
@@ -91,14 +130,11 @@ func (j *journal) walk(from, to int64, visit func(f frame, end int64) error) err
 		} else if err != nil {
 			return err
 		}
-		if from == 0 {
-			sum = crc32.Update(sum, castagnoli, j.frame)
-		}
-		if order.Uint64(header[:]) != j.salt || from == 0 && order.Uint32(header[8:]) != sum {
+		if order.Uint64(header[:]) != j.salt {
 			return errJournalEnds
 		}
 		off += recordHeader + int64(len(j.frame))
-		if err := visit(f, off); err != nil {
+		if err := visit(f, order.Uint32(header[8:]), off); err != nil {
 			return err
 		}
 	}
