@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"math/bits"
 	"syscall"
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
@@ -148,12 +149,13 @@ func (l *Log) nextPosition() rules.Position {
 const (
 	minLookAhead = 4096
 	maxLookAhead = 1 << 20
+	maxGroup     = 64 // extents for one sync
 )
 
 // lookAhead tracks the bounds that are stored ahead of the writes.
 type lookAhead struct {
 	reserved map[extent]rules.Position
-	// recent counts the syncs of bounds, and halves every minLookAhead writes. Writes that are scattered
+	// recent counts reservations, and halves every minLookAhead writes. Writes that are scattered
 	// over a large disk so look further ahead, and the extents stay reserved until their next write.
 	recent uint64
 }
@@ -168,8 +170,12 @@ func (l *Log) reserve(x extent, at rules.Position) error {
 		return nil
 	}
 	at.Seq += min(max(minLookAhead, 64*a.recent), maxLookAhead)
-	if err := l.c.bounds.write(x, at); err != nil {
-		return err
+	group := l.groupOf(x, at)
+	for _, y := range group {
+		l.c.bounds.unsaved[y] = true // so the next checkpoint lowers it again
+		if err := l.c.bounds.write(y, at); err != nil {
+			return err
+		}
 	}
 	if err := l.c.bounds.file.Sync(); err != nil {
 		return l.fail(err)
@@ -177,9 +183,24 @@ func (l *Log) reserve(x extent, at rules.Position) error {
 	if a.reserved == nil {
 		a.reserved = map[extent]rules.Position{}
 	}
-	a.reserved[x] = at
-	a.recent++
+	for _, y := range group {
+		a.reserved[y] = at
+	}
+	a.recent += uint64(len(group))
 	return nil
+}
+
+// groupOf returns the extents to reserve up to a position together with x. While syncs are frequent, one of them
+// covers the neighbours too. A holder that crashes soon afterwards has to compare those.
+func (l *Log) groupOf(x extent, at rules.Position) (group []extent) {
+	size := int64(extentSize) << bits.Len64(min(l.ahead.recent/16, maxGroup-1))
+	first := x.offset() / size * size
+	for off := first; off < min(first+size, l.shape.Sizes[x.disk()]); off += extentSize {
+		if y := extentAt(x.disk(), off); l.ahead.reserved[y].Before(at) {
+			group = append(group, y)
+		}
+	}
+	return group
 }
 
 // Grow makes a disk larger, on all copies.
