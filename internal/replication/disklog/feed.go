@@ -43,6 +43,7 @@ type feed struct {
 	taken, acked int64 // bytes from the queue: in all, and up to the last ack
 	streaming    bool
 	isSpare      bool // no flush needed its last ack
+	lag          lag
 	// free is what the guest has written, and the feed may therefore send beyond its speed.
 	free int64
 	// losing says that the guest writes faster than the feed catches up. The guest may then write

@@ -162,31 +162,3 @@ func (l *Log) await(ready func() (bool, time.Duration)) error {
 	}
 	return l.err
 }
-
-// awaitRoom slows the guest down to the fastest standby of the record. If none of them follows the log,
-// it slows the guest down for a member whose catch-up would otherwise never end, unless that one hangs.
-func (l *Log) awaitRoom() error {
-	return l.await(func() (bool, time.Duration) {
-		waits := false
-		for _, f := range l.feeds {
-			if f.streaming && (slices.Contains(l.rule.Chosen.Standbys, f.to) || slices.Contains(l.rule.Newest().Standbys, f.to)) {
-				if f.queued < queueLimit/2 {
-					return true, 0
-				}
-				waits = true
-			}
-		}
-		if waits {
-			return false, 0
-		}
-		for _, f := range l.feeds {
-			if f.losing && time.Since(f.began)-time.Duration(f.wrote.Load()) < 2*heartbeat {
-				if f.credit > 0 {
-					return true, 0
-				}
-				waits = true
-			}
-		}
-		return !waits, heartbeat
-	})
-}

@@ -63,24 +63,30 @@ func TestWaitingFlushEnds(t *testing.T) {
 	}
 }
 
-func TestHungStandbyStallsNothingWhileAnotherIsInStep(t *testing.T) {
+// A guest that fills the queue within a second cannot know yet that the standby hangs.
+func TestHungStandbyStallsOnlyABurstWhileAnotherIsInStep(t *testing.T) {
 	disklog.SetQueueLimit(t, 256*kib)
-	synctest.Test(t, func(t *testing.T) {
-		g := newGroup(t, 2, gib)
-		g.links[0].hangs.Store(true)
-		began := time.Now()
-		for i := range int64(64) {
-			g.commit(i%8*mib, 32*kib)
-		}
-		if link := status(g.log).Links[0]; time.Since(began) > 10*time.Millisecond || link.Streaming {
-			t.Errorf("the guest waited %v, and the link is %+v", time.Since(began), link)
-		}
-		g.links[0].hangs.Store(false)
-		g.expectEqual()
-		if sent := g.links[0].sent.Load(); sent > mib {
-			t.Errorf("the standby got %d bytes, although the writes overlap", sent)
-		}
-	})
+	for pause, most := range map[time.Duration]time.Duration{200 * time.Millisecond: 10 * time.Millisecond, 0: 1100 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newGroup(t, 2, gib)
+			g.links[0].hangs.Store(true)
+			var waited time.Duration
+			for i := range int64(64) {
+				time.Sleep(pause)
+				began := time.Now()
+				g.commit(i%8*mib, 32*kib)
+				waited += time.Since(began)
+			}
+			if link := status(g.log).Links[0]; waited > most || link.Streaming {
+				t.Errorf("the guest waited %v, and the link is %+v", waited, link)
+			}
+			g.links[0].hangs.Store(false)
+			g.expectEqual()
+			if sent := g.links[0].sent.Load(); sent > mib {
+				t.Errorf("the standby got %d bytes, although the writes overlap", sent)
+			}
+		})
+	}
 }
 
 func TestGuestSlowsDownToItsOnlyStandby(t *testing.T) {

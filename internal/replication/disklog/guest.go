@@ -57,8 +57,8 @@ func (l *Log) Extent(disk int, off, n int64) (length int64, hole bool, err error
 	return min(next-off, n), false, err
 }
 
-// WriteAt writes to a disk, and does not keep p. After ENOSPC the write may be repeated. WriteAt waits if
-// even the fastest standby is far behind.
+// WriteAt writes to a disk, and does not keep p. After ENOSPC the write may be repeated. WriteAt waits
+// while standbys are far behind.
 func (l *Log) WriteAt(disk int, p []byte, off int64) error {
 	if err := l.checkRange(disk, off, int64(len(p))); err != nil {
 		return err
@@ -69,7 +69,7 @@ func (l *Log) WriteAt(disk int, p []byte, off int64) error {
 			_, err := l.disks[disk].WriteAt(part, off)
 			return err
 		}, func() []byte {
-			return appendContent(nil, disk, part, off, false)
+			return appendContent(make([]byte, 0, len(part)+headerSize*(1+len(part)/maxPayload)), disk, part, off, false)
 		})
 		if err != nil {
 			return err
@@ -107,7 +107,9 @@ func (l *Log) Zero(disk int, off, n int64) error {
 
 // change gives a change within one extent its position, carries it out, and queues it for the feeds.
 func (l *Log) change(disk int, off, n int64, carryOut func() error, encode func() []byte) error {
-	if err := l.awaitRoom(); err != nil {
+	l.admitting.take()
+	defer l.admitting.release()
+	if err := l.await(l.hasRoom); err != nil {
 		return err
 	}
 	l.writing.take()
@@ -129,6 +131,7 @@ func (l *Log) change(disk int, off, n int64, carryOut func() error, encode func(
 	if err == nil && len(l.feeds) > 0 {
 		e.encoded = encode()
 	}
+	l.queuedSoFar += int64(len(e.encoded)) + entryCost
 	flushIsNear := l.rhythm.noteWrite()
 	for _, f := range l.feeds {
 		f.enqueue(e)

@@ -80,9 +80,10 @@ type Log struct {
 
 	// The locks, in the order in which they are taken. position, shape and the copy's bounds change only
 	// with both writing and mu.
-	writing turn
-	syncing turn
-	mu      sync.Mutex
+	admitting turn // from a write's wait for room until it is queued
+	writing   turn
+	syncing   turn
+	mu        sync.Mutex
 
 	ahead      lookAhead // guarded by writing
 	comparison comparison
@@ -106,6 +107,7 @@ type Log struct {
 	rhythm    flushRhythm
 	err       error // ErrClosed, or the failure after which the disks cannot be trusted
 
+	queuedSoFar int64 // what all writes have counted in a feed's queue; guarded by mu
 	failedReads atomic.Uint64
 	running     sync.WaitGroup // the calls of Feed, and the sync of the floor
 }
@@ -129,7 +131,7 @@ func (c *Copy) Lead(rule rules.Rule) (*Log, error) {
 	}
 	at := c.now.Position
 	l := &Log{
-		c: c, origin: c.now.Origin, disks: c.disks, writing: make(turn, 1), syncing: make(turn, 1),
+		c: c, origin: c.now.Origin, disks: c.disks, admitting: make(turn, 1), writing: make(turn, 1), syncing: make(turn, 1),
 		comparison: comparison{pacing: make(turn, 1), running: make(turn, 1)},
 		rule:       rule, shape: c.now.shape, position: at, synced: at, confirmed: at, answered: answeredFlushes{overdue: at},
 		floor: floor{noted: at, durable: at}, doubted: c.now.Doubted,
