@@ -132,6 +132,11 @@ func (d disk) WriteAt(p []byte, off int64) error {
 	return d.withLog(func(log *disklog.Log) error { return log.WriteAt(d.number, p, off) })
 }
 
+func (d disk) WriteWouldWait() bool {
+	log := d.Log()
+	return log != nil && log.WriteWouldWait()
+}
+
 func (d disk) Zero(off, n int64) error {
 	return d.withLog(func(log *disklog.Log) error { return log.Zero(d.number, off, n) })
 }

@@ -2,7 +2,7 @@
 // handshake, flush, FUA, trim, write-zeroes, structured replies and block status.
 //
 // Guarantees:
-//   - Reads and writes go on while a flush waits.
+//   - Reads and writes go on while a flush waits, and reads also while writes wait.
 //   - A client can make the server hold at most maxInFlight buffers of MaxPayload bytes, and cannot
 //     make it reach outside the disk.
 //
@@ -17,6 +17,7 @@ import (
 	"errors"
 	"io"
 	"sync"
+	"sync/atomic"
 	"syscall"
 )
 
@@ -28,6 +29,8 @@ type Disk interface {
 	Size() int64
 	ReadAt(p []byte, off int64) error
 	WriteAt(p []byte, off int64) error
+	// WriteWouldWait reports whether WriteAt would now wait for more than the host's cache.
+	WriteWouldWait() bool
 	Zero(off, n int64) error
 	// Flush makes all writes durable that have returned.
 	Flush() error
@@ -54,8 +57,9 @@ type session struct {
 	structured  bool // the client understands structured replies
 	blockStatus bool // the client has selected allocationContext
 
-	slots    chan struct{} // one value for each request in flight
-	requests sync.WaitGroup
+	slots         chan struct{} // one value for each request in flight
+	requests      sync.WaitGroup
+	waitingWrites atomic.Int32 // a further write would wait behind them
 
 	sending sync.Mutex
 	sendErr error // the first

@@ -21,6 +21,7 @@ type memoryDisk struct {
 	flushes int
 	failure error         // of writes
 	gate    chan struct{} // flushes wait until it is closed; nil: they do not
+	room    chan struct{} // the same for writes
 }
 
 func (d *memoryDisk) Size() int64 { return int64(len(d.data)) }
@@ -37,7 +38,12 @@ func (d *memoryDisk) ReadAt(p []byte, off int64) error {
 	return d.with(off, int64(len(p)), func(b []byte) { copy(p, b) })
 }
 
+func (d *memoryDisk) WriteWouldWait() bool { return d.room != nil }
+
 func (d *memoryDisk) WriteAt(p []byte, off int64) error {
+	if d.room != nil {
+		<-d.room
+	}
 	return d.with(off, int64(len(p)), func(b []byte) { copy(b, p) })
 }
 
@@ -142,6 +148,28 @@ func TestReadsAndWritesGoOnWhileAFlushWaits(t *testing.T) {
 			c.expect(waits, 0)
 		})
 	}
+}
+
+func TestReadsGoOnWhileAWriteWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := &memoryDisk{data: make([]byte, page), room: make(chan struct{})}
+		c := connect(t, disk)
+		expectContent := func(want string) {
+			c.call(request{command: cmdRead, cookie: 2, offset: 9, length: 4}, 0)
+			if got := string(c.receive(4)); got != want {
+				t.Errorf("read %q, want %q", got, want)
+			}
+		}
+		write := request{command: cmdWrite, flags: flagFUA, cookie: 1, offset: 10, length: 2}
+		c.send(write.bytes())
+		synctest.Wait()
+		expectContent("\x00\x00\x00\x00")
+		close(disk.room)
+		c.expect(write, 0)
+		if expectContent("\x00ww\x00"); disk.flushCount() != 1 {
+			t.Error("the write was not flushed")
+		}
+	})
 }
 
 func TestInvalidRequestsAreRefusedAndTheStreamGoesOn(t *testing.T) {

@@ -81,7 +81,7 @@ func (s *session) isValid(r request) bool {
 	return inside && r.flags&^allowed == 0
 }
 
-// serveRequests carries writes out itself, because they only reach the host's cache. Each request that
+// serveRequests carries a write out itself if it only reaches the host's cache. Each request that
 // may wait for a device or a standby gets a goroutine.
 func (s *session) serveRequests() error {
 	for {
@@ -103,7 +103,7 @@ func (s *session) serveRequests() error {
 				return err
 			}
 		default:
-			s.serveInBackground(r)
+			s.inBackground(func() { s.serveOther(r) })
 		}
 	}
 }
@@ -111,46 +111,66 @@ func (s *session) serveRequests() error {
 // serveWrite returns only errors of the connection.
 func (s *session) serveWrite(r request) (err error) {
 	var data []byte
-	if n := int(r.length); n <= inputBuffer {
+	release, waits := func() {}, s.waitingWrites.Load() > 0 || s.disk.WriteWouldWait()
+	if n := int(r.length); n <= inputBuffer && !waits {
 		if data, err = s.in.Peek(n); err == nil {
 			_, err = s.in.Discard(n) // data stays valid until the next read
 		}
 	} else {
-		buffer, release := takeBuffer(n)
-		defer release()
-		data = buffer[:n]
+		data, release = takeBuffer(n)
+		data = data[:n]
 		_, err = io.ReadFull(s.in, data)
 	}
 	if err != nil {
 		return err
 	}
+	if waits {
+		s.waitingWrites.Add(1)
+		s.inBackground(func() {
+			err := s.disk.WriteAt(data, int64(r.offset))
+			s.waitingWrites.Add(-1)
+			release()
+			s.finishChange(r, err)
+		})
+		return nil
+	}
+	defer release()
 	if failure := s.disk.WriteAt(data, int64(r.offset)); failure != nil || r.flags&flagFUA == 0 {
 		s.sendResult(r, errorNumber(failure))
 	} else {
-		s.serveInBackground(request{command: cmdFlush, cookie: r.cookie})
+		s.inBackground(func() { s.finishChange(r, nil) })
 	}
 	return nil
 }
 
-func (s *session) serveInBackground(r request) {
+func (s *session) inBackground(serve func()) {
 	s.slots <- struct{}{}
 	s.requests.Go(func() {
 		defer func() { <-s.slots }()
-		switch r.command {
-		case cmdRead:
-			s.serveRead(r)
-		case cmdBlockStatus:
-			s.serveBlockStatus(r)
-		case cmdFlush:
-			s.sendResult(r, errorNumber(s.disk.Flush()))
-		default:
-			err := s.disk.Zero(int64(r.offset), int64(r.length))
-			if err == nil && r.flags&flagFUA != 0 {
-				err = s.disk.Flush()
-			}
-			s.sendResult(r, errorNumber(err))
-		}
+		serve()
 	})
+}
+
+// serveOther serves any valid request but a write.
+func (s *session) serveOther(r request) {
+	switch r.command {
+	case cmdRead:
+		s.serveRead(r)
+	case cmdBlockStatus:
+		s.serveBlockStatus(r)
+	case cmdFlush:
+		s.sendResult(r, errorNumber(s.disk.Flush()))
+	default:
+		s.finishChange(r, s.disk.Zero(int64(r.offset), int64(r.length)))
+	}
+}
+
+// finishChange answers a request that has changed the disk, after the flush that it may ask for.
+func (s *session) finishChange(r request, err error) {
+	if err == nil && r.flags&flagFUA != 0 {
+		err = s.disk.Flush()
+	}
+	s.sendResult(r, errorNumber(err))
 }
 
 // serveRead reads the data behind its header, so that one system call sends both.
