@@ -361,6 +361,8 @@ func (c *Recorder) RecordCopyEvent(v copies.Event) {
 		e.Kind, e.Text, log = "copy-given-up", "no longer holds the data of "+name, c.cfg.Logger.Info
 	case copies.Repaired:
 		e.Kind, e.Text = "copy-repaired", "repaired a copy of "+name
+	case copies.WritesSlowed:
+		e.Text = "slows down the writes of " + name
 	case copies.CopySaved:
 		e.Text = fmt.Sprintf("saved its earlier data of %s as a checkpoint", name)
 	case copies.CopyRemoved:

@@ -22,4 +22,5 @@ const (
 	Repaired       EventKind = "repaired"
 	CopySaved      EventKind = "copy-saved"
 	CopyRemoved    EventKind = "copy-removed"
+	WritesSlowed   EventKind = "writes-slowed"
 )

@@ -46,6 +46,7 @@ type holder struct {
 	sentAt                time.Time
 	reportedAt            time.Time
 	repaired, failedReads uint64
+	backlog               backlog
 	feeds                 map[stmt.Key]*feed
 	badSince              map[rules.Member]time.Time
 
@@ -135,6 +136,9 @@ func (p *part) stepAsHolder(ctx context.Context, want Want) (time.Duration, erro
 		p.emit(Repaired, stmt.Key{}, fmt.Sprintf("%d KiB differed between the copies", (status.Repaired-h.repaired+1023)>>10))
 	}
 	h.repaired = status.Repaired
+	if text := h.backlog.look(status.Links); text != "" {
+		p.emit(WritesSlowed, stmt.Key{}, text)
+	}
 	if lead.rule.Holds() {
 		p.report(h, lead.rule, want, status.Floor)
 	}
