@@ -34,8 +34,9 @@ type qemuProcess struct {
 	checkMayRun  func() error        // returns nil while the VM may run
 	from         *templates.Template // the template that it resumes; nil: it boots
 	namedRAM     bool                // see machine.NamedRAM
-	resumed      chan struct{}       // closed when a VM from a template first runs; nil: it boots
-	migrated     chan string         // buffered: the result of QEMU's last migration
+	hasBalloon   bool
+	resumed      chan struct{} // closed when a VM from a template first runs; nil: it boots
+	migrated     chan string   // buffered: the result of QEMU's last migration
 
 	disks   *logged.Disks  // nil: QEMU uses the files of the disks
 	serving sync.WaitGroup // of the connections to disks
@@ -81,6 +82,7 @@ func attachQEMU(child launch.Child, spec vmspec.Spec, from *templates.Template, 
 		stderr: &bounded.Tail{Max: tailSize}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
 		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
 		disks: log, nbdNodes: map[string]string{}, namedRAM: from != nil || spec.Arrival != nil && spec.Arrival.Machine.NamedRAM,
+		hasBalloon: spec.HasBalloon(from != nil),
 	}
 	if from != nil && !spec.MakesTemplate() {
 		m.from, m.resumed = from, make(chan struct{})

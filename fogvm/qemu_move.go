@@ -53,8 +53,11 @@ func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (vmspec
 	for _, name := range slices.Sorted(maps.Keys(cpu.Model.Props)) {
 		fmt.Fprintln(sum, name, cpu.Model.Props[name])
 	}
+	if m.hasBalloon { // a node that knows no balloon then asks for a restart, before any memory is sent
+		fmt.Fprintln(sum, "balloon")
+	}
 	return vmspec.Machine{Type: strings.TrimSuffix(kind, "-machine"), QEMU: fmt.Sprintf("%d.%d", version.QEMU.Major, version.QEMU.Minor),
-		NamedRAM: m.namedRAM, Accel: accel, Processor: hex.EncodeToString(sum.Sum(nil))}, nil
+		NamedRAM: m.namedRAM, Balloon: m.hasBalloon, Accel: accel, Processor: hex.EncodeToString(sum.Sum(nil))}, nil
 }
 
 // beginMigration runs the QMP command name on a new socket, and returns the other end. Nothing resumes

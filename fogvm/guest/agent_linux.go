@@ -21,6 +21,7 @@ import (
 
 	"github.com/formthefog/formation/internal/guest/applog"
 	"github.com/formthefog/formation/internal/guest/diagnose"
+	"github.com/formthefog/formation/internal/guest/freemem"
 	"github.com/formthefog/formation/internal/guest/health"
 	"github.com/formthefog/formation/internal/guest/jobtable"
 	"github.com/formthefog/formation/internal/guest/login"
@@ -267,6 +268,9 @@ func (a *agent) applyConfig(cfg guestwire.Config) error {
 	if cfg.SyncsOften {
 		a.syncOften(a.appCtx)
 	}
+	if a.mayStart == nil { // otherwise this is the agent of one service
+		a.workers.Go(func() { a.returnFreeMemory(cfg) })
+	}
 	if len(cfg.Services) > 0 {
 		return a.startServiceGroup(cfg)
 	}
@@ -304,6 +308,16 @@ func (a *agent) applyConfig(cfg guestwire.Config) error {
 		}
 	}
 	return a.startApp(cfg, env)
+}
+
+func (a *agent) returnFreeMemory(cfg guestwire.Config) {
+	root := "/"
+	if cfg.Image != "" || len(cfg.Services) > 0 {
+		root = toolboxRoot
+	}
+	if err := freemem.Return(a.appCtx, func(module string) { LoadModules(root, module) }); err != nil {
+		a.log.Warn("cannot return all free memory to the host", "err", err)
+	}
 }
 
 // setUpVM runs the steps that are needed only once per boot.

@@ -161,6 +161,9 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 	if vm.Confidential == nil {
 		add("-device", "virtio-rng-pci")
 	}
+	if spec.HasBalloon(fd.ram != 0) {
+		add("-device", "virtio-balloon-pci", "free-page-reporting=on", "addr=0xe") // the disks keep their slots
+	}
 	if !vm.IsKeyKeeper() {
 		add("-netdev", "socket", "id=nic", fmt.Sprintf("fd=%d", fd.nic))
 		add("-device", "virtio-net-pci", "netdev=nic", "mac="+guestnet.GuestMAC, "romfile=")

@@ -55,6 +55,15 @@ type Spec struct {
 // HasLog reports whether the shim serves the writable disks to QEMU.
 func (s Spec) HasLog() bool { return s.Rule != nil || s.Arrival != nil }
 
+// HasBalloon reports whether the guest can return its free memory. QEMU would try to free the memory of a VM from
+// a template in the template's own file, which other VMs share.
+func (s Spec) HasBalloon(withTemplate bool) bool {
+	if s.Arrival != nil {
+		return s.Arrival.Machine.Balloon
+	}
+	return !withTemplate && s.VM.Confidential == nil
+}
+
 // MakesTemplate reports whether the VM runs only to be saved as a template.
 func (s Spec) MakesTemplate() bool { return s.VM.DiskBytes == 0 && s.VM.Confidential == nil }
 
@@ -71,6 +80,7 @@ type Machine struct {
 	Type       string       `json:"type"`                // QEMU's, with its version
 	QEMU       string       `json:"qemu"`                // major and minor version
 	NamedRAM   bool         `json:"named_ram,omitempty"` // the memory has an ID, as after a start from a template
+	Balloon    bool         `json:"balloon,omitempty"`   // see Spec.HasBalloon
 	Accel      string       `json:"accel"`
 	Processor  string       `json:"processor"` // a hash of the model and features that the guest sees
 	CounterKHz uint64       `json:"counter_khz,omitempty"`
