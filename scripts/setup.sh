@@ -68,6 +68,8 @@ gnumeric|ssconvert|opens a usage report in a real spreadsheet
 fi
 if [ "${1:-}" = bench ]; then
 	needs+="restic|restic|the backups that ours are measured against
+caddy|caddy|the proxy that the ingress is measured against
+fio|fio|the loads for disks
 passt|passt|the user-mode network that ours is measured against
 qemu-utils|qemu-nbd|the target of QEMU's mirror, which copies are measured against
 "

@@ -41,6 +41,11 @@ type guestStack struct {
 	argv []string // serves the NIC's socket at descriptor 3; nil: QEMU's own user network
 }
 
+func passtStack(flags ...string) guestStack {
+	return guestStack{"passt", 65520, append([]string{"passt", "--foreground", "--quiet", "--fd", "3", "--ipv4-only",
+		"--address", guestwire.Address, "--netmask", "24", "--gateway", guestwire.Gateway, "--no-map-gw"}, flags...)}
+}
+
 // measureGuestNet measures one TCP connection through each stack, in each direction. An emulated guest
 // would be slower than any of them. So the guest is the host's kernel in a network namespace, and this
 // program carries the frames between its tap device and the stack.
@@ -48,7 +53,7 @@ func measureGuestNet(ctx context.Context, e *env) (map[string]float64, error) {
 	ours, untuned := filepath.Join(e.Dir, "ours"), filepath.Join(e.Dir, "untuned")
 	stacks := []guestStack{
 		{"ours", guestwire.MTU, []string{ours, "-profile", os.Getenv(profileEnv), guestNetOutside}},
-		{"passt", 65520, []string{"passt", "--foreground", "--quiet", "--fd", "3", "--ipv4-only", "--address", guestwire.Address, "--netmask", "24", "--gateway", guestwire.Gateway, "--no-map-gw"}},
+		passtStack(),
 		{"untuned", 1500, []string{untuned, guestNetOutside}},
 		{"slirp", 1500, nil},
 	}

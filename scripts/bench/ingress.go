@@ -56,7 +56,7 @@ func measureIngress(ctx context.Context, e *env) (map[string]float64, error) {
 	var rates [2]float64
 	for range 2 {
 		for i, address := range []string{ours, bare} {
-			n, err := requestsPerSecond(ctx, address)
+			n, err := requestsPerSecond(ctx, nil, address, ingressSite)
 			if err != nil {
 				return nil, err
 			}
@@ -94,16 +94,16 @@ func serveIngress(ctx context.Context, e *env, d ingress.Dialer) (address string
 }
 
 // requestsPerSecond measures the rate over kept-alive connections. Any bad response is an error.
-func requestsPerSecond(ctx context.Context, address string) (float64, error) {
+func requestsPerSecond(ctx context.Context, dial dialFunc, address, site string) (float64, error) {
 	var answered atomic.Int64
 	var clients errgroup.Group
 	began := time.Now()
 	for range ingressClients {
 		clients.Go(func() error {
-			t := &http.Transport{DisableCompression: true}
+			t := &http.Transport{DialContext: dial, DisableCompression: true}
 			defer t.CloseIdleConnections()
 			for time.Since(began) < ingressWindow {
-				if err := requestOnce(ctx, t, address); err != nil {
+				if err := requestOnce(ctx, t, address, site); err != nil {
 					return err
 				}
 				answered.Add(1)
@@ -115,12 +115,12 @@ func requestsPerSecond(ctx context.Context, address string) (float64, error) {
 	return float64(answered.Load()) / time.Since(began).Seconds(), err
 }
 
-func requestOnce(ctx context.Context, t http.RoundTripper, address string) error {
+func requestOnce(ctx context.Context, t http.RoundTripper, address, site string) error {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/", nil)
 	if err != nil {
 		return err
 	}
-	r.Host = ingressSite
+	r.Host = site
 	res, err := t.RoundTrip(r)
 	if err != nil {
 		return err

@@ -138,6 +138,8 @@ func runChildOrMeasure(ctx context.Context) error {
 		return runPeerChild(ctx, os.Getenv(peerEnv))
 	case os.Getenv(stateEnv) != "":
 		return runStateChild(ctx, os.Getenv(stateEnv))
+	case os.Getenv(tapEnv) != "":
+		return execTappedQEMU(os.Getenv(tapEnv), os.Args[1:])
 	case os.Getenv(meshEnv) != "":
 		return serveDevice(ctx, os.Getenv(meshEnv))
 	}

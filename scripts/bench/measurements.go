@@ -118,6 +118,41 @@ var measurements = []measurement{
 		Run:     measureIngress,
 	},
 	{
+		Figures: []figure{
+			{Name: "load-websockets", Unit: "connections", Target: webSockets},
+			{Name: "load-second-site-failures", Unit: "requests", AtMost: true},
+			{Name: "load-requests-ratio", Unit: "x", Target: 0.8},
+			{Name: "load-requests-far-ratio", Unit: "x", Target: 0.6},
+			{Name: "load-connect-ratio", Unit: "x", Target: 2, AtMost: true},
+		},
+		Run: benchVisitors,
+	},
+	{
+		Figures: []figure{
+			{Name: "load-copies-cpu-ratio", Unit: "x", Target: 0.6, AtMost: true},
+			{Name: "load-copies-in-step", Unit: "%", Target: 100},
+			{Name: "load-copies-journal-ratio", Unit: "x", Target: 1.2, AtMost: true},
+			{Name: "load-uplink-read-added", Unit: "ms", Target: 100, AtMost: true},
+			{Name: "load-uplink-page-added", Unit: "ms", Target: 100, AtMost: true},
+		},
+		Run: benchBusyCopies,
+	},
+	{Figures: fioFigures(), Timeout: 15 * time.Minute, Run: benchFio},
+	{
+		Figures: []figure{
+			{Name: "load-mesh-near-cpu-ratio", Unit: "x", Target: 0.25, AtMost: true},
+			{Name: "load-mesh-far-cpu-ratio", Unit: "x", Target: 0.5, AtMost: true},
+		},
+		Run: benchGuestMesh,
+	},
+	{
+		Figures: []figure{
+			{Name: "memory-returned-ratio", Unit: "x", Target: 1.2, AtMost: true},
+			{Name: "memory-keeper-and-shim", Unit: "MiB", Target: 25, AtMost: true},
+		},
+		Run: benchMemory,
+	},
+	{
 		Figures: []figure{{Name: "mesh-dns-ratio", Unit: "x", Target: 0.8}},
 		Rounds:  3,
 		Run:     measureDNS,

@@ -47,9 +47,14 @@ func Open(source Source, rule copyrules.Rule) (*Disks, error) {
 	if err != nil {
 		return nil, err
 	}
+	return Attached(source, log), nil
+}
+
+// Attached returns the Disks of an open Log.
+func Attached(source Source, log *disklog.Log) *Disks {
 	d := Detached(source, Sizes{})
 	d.log.Store(log)
-	return d, nil
+	return d
 }
 
 func openLog(source Source, rule copyrules.Rule) (*disklog.Log, error) {
