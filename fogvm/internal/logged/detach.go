@@ -128,6 +128,11 @@ func (d disk) ReadAt(p []byte, off int64) error {
 	return nil
 }
 
+func (d disk) ReadCached(p []byte, off int64) bool {
+	log := d.Log()
+	return log != nil && log.ReadCached(d.number, p, off)
+}
+
 func (d disk) WriteAt(p []byte, off int64) error {
 	return d.withLog(func(log *disklog.Log) error { return log.WriteAt(d.number, p, off) })
 }

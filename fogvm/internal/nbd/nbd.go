@@ -28,6 +28,8 @@ type Disk interface {
 	// Size is read once for each connection.
 	Size() int64
 	ReadAt(p []byte, off int64) error
+	// ReadCached is ReadAt if that needs no wait and succeeds, and reports whether it has read.
+	ReadCached(p []byte, off int64) bool
 	WriteAt(p []byte, off int64) error
 	// WriteWouldWait reports whether WriteAt would now wait for more than the host's cache.
 	WriteWouldWait() bool

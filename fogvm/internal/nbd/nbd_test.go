@@ -38,6 +38,11 @@ func (d *memoryDisk) ReadAt(p []byte, off int64) error {
 	return d.with(off, int64(len(p)), func(b []byte) { copy(p, b) })
 }
 
+// ReadCached has only odd offsets, so that the tests take both ways.
+func (d *memoryDisk) ReadCached(p []byte, off int64) bool {
+	return off%2 == 1 && d.ReadAt(p, off) == nil
+}
+
 func (d *memoryDisk) WriteWouldWait() bool { return d.room != nil }
 
 func (d *memoryDisk) WriteAt(p []byte, off int64) error {

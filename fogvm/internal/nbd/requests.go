@@ -102,6 +102,7 @@ func (s *session) serveRequests() error {
 			if err := s.serveWrite(r); err != nil {
 				return err
 			}
+		case r.command == cmdRead && s.serveCachedRead(r):
 		default:
 			s.inBackground(func() { s.serveOther(r) })
 		}
@@ -173,8 +174,23 @@ func (s *session) finishChange(r request, err error) {
 	s.sendResult(r, errorNumber(err))
 }
 
-// serveRead reads the data behind its header, so that one system call sends both.
 func (s *session) serveRead(r request) {
+	s.sendData(r, func(p []byte, off int64) bool {
+		err := s.disk.ReadAt(p, off)
+		if err != nil {
+			s.sendResult(r, errorNumber(err))
+		}
+		return err == nil
+	})
+}
+
+// serveCachedRead answers a small read if the host's cache has it. Waking another thread would take longer.
+func (s *session) serveCachedRead(r request) bool {
+	return r.length <= smallPayload && len(s.slots) == 0 && s.sendData(r, s.disk.ReadCached)
+}
+
+// sendData reads the data behind its header, so that one system call sends both.
+func (s *session) sendData(r request, read func(p []byte, off int64) bool) bool {
 	buffer, release := takeBuffer(int(r.length))
 	defer release()
 	head := appendSimpleReply(buffer[:0], r, 0)
@@ -182,11 +198,11 @@ func (s *session) serveRead(r request) {
 		head = be.AppendUint64(appendChunkHeader(buffer[:0], r, chunkData, 8+r.length), r.offset)
 	}
 	reply := buffer[:len(head)+int(r.length)]
-	if err := s.disk.ReadAt(reply[len(head):], int64(r.offset)); err != nil {
-		s.sendResult(r, errorNumber(err))
-		return
+	ok := read(reply[len(head):], int64(r.offset))
+	if ok {
+		s.send(reply)
 	}
-	s.send(reply)
+	return ok
 }
 
 func (s *session) serveBlockStatus(r request) {

@@ -42,6 +42,15 @@ func (l *Log) ReadAt(disk int, p []byte, off int64) error {
 	return err
 }
 
+// ReadCached is ReadAt for a range that is wholly in the host's cache. It reports whether it has read.
+func (l *Log) ReadCached(disk int, p []byte, off int64) bool {
+	if l.checkRange(disk, off, int64(len(p))) != nil {
+		return false
+	}
+	f, isReal := l.disks[disk].(osFile)
+	return isReal && f.readCached(p, off)
+}
+
 // Extent returns the length of the hole or the data at off, up to n bytes.
 func (l *Log) Extent(disk int, off, n int64) (length int64, hole bool, err error) {
 	if err := l.checkRange(disk, off, n); err != nil {

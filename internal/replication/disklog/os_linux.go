@@ -8,6 +8,15 @@ import (
 
 func (f osFile) Sync() error { return f.call("sync", unix.Fdatasync) }
 
+func (f osFile) readCached(p []byte, off int64) bool {
+	var n int
+	err := f.call("read", func(fd int) (err error) {
+		n, err = unix.Preadv2(fd, [][]byte{p}, off, unix.RWF_NOWAIT)
+		return err
+	})
+	return err == nil && n == len(p)
+}
+
 func (f osFile) Punch(off, n int64) error {
 	err := f.call("punch", func(fd int) error {
 		return unix.Fallocate(fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, n)

@@ -14,3 +14,5 @@ func (f osFile) Stat() (Info, error) {
 	err := f.call("stat", func(fd int) error { return unix.Fstat(fd, &s) })
 	return Info{Size: s.Size, Identity: Identity{Inode: s.Ino}, Modified: s.Mtim.Nano()}, err
 }
+
+func (osFile) readCached([]byte, int64) bool { return false }
