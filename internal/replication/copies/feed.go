@@ -137,7 +137,8 @@ func (p *part) feedOnce(ctx context.Context, h *holder, node stmt.Key, f *feed) 
 		return false, nil
 	}
 	paced := &pacedConn{Conn: conn, ctx: ctx, pace: p.s.pace, isFree: f.streaming.Load}
-	err = lead.log.Feed(ctx, a.Member, paced, 0)
+	defer p.endRest(h)
+	err = lead.log.Feed(ctx, a.Member, wakingConn{paced, p, h}, 0)
 	if err != nil && p.leadState().runs == lead.runs {
 		f.setProblem(&f.lastError, "its stream has ended: "+err.Error())
 	}
@@ -162,6 +163,7 @@ func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f 
 		}
 		if sent := f.sentStamp.Load(); err == nil && (sent == nil || *sent != stamp) {
 			f.sentStamp.Store(nil)
+			p.endRest(h)
 			if err = p.sendCheckpoints(ctx, h, node); err == nil {
 				_, err = p.changeMembership(func(m *membership) error {
 					if m.isActive() {
@@ -175,11 +177,14 @@ func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f 
 			f.setProblem(&f.mirrorFail, "its checkpoints are not copied: "+err.Error())
 			pause = min(2*pause, 10*failedRetry)
 			failedStamp, retryAt = stamp, time.Now().Add(pause)
+			p.endRest(h)
 			continue
 		}
 		f.setProblem(&f.mirrorFail, "")
 		f.hasMirrored.Store(true)
-		f.sentStamp.Store(&stamp)
+		if f.sentStamp.Swap(&stamp) == nil || !retryAt.IsZero() {
+			p.endRest(h)
+		}
 		pause, retryAt = checkpointsEvery, time.Time{}
 	}
 }

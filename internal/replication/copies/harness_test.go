@@ -11,6 +11,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -73,6 +74,8 @@ type node struct {
 	key   stmt.Key
 	disk  *memfs.FS
 	speed int64
+
+	seemsDead atomic.Bool
 
 	mu      sync.Mutex
 	fs      *memfs.FS // of this boot
@@ -239,7 +242,7 @@ func (n *node) isDead(k stmt.Key) bool {
 	o := n.swarm.nodes[k[0]-1]
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.service == nil && time.Since(o.downAt) > 5*time.Second
+	return o.seemsDead.Load() || o.service == nil && time.Since(o.downAt) > 5*time.Second
 }
 
 func (n *node) dial(ctx context.Context, k stmt.Key) (net.Conn, error) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -50,7 +51,10 @@ type holder struct {
 	feeds                 map[stmt.Key]*feed
 	badSince              map[rules.Member]time.Time
 
+	mayRest atomic.Bool // see endRest
+
 	mu      sync.Mutex
+	reports map[stmt.Key]acceptedReport
 	members map[stmt.Key]contact
 	later   rules.Voter // the latest that a member has told of later epochs
 }
@@ -63,7 +67,7 @@ type contact struct {
 
 func (p *part) beginHolder(ctx context.Context, epoch rules.Epoch, expected []stmt.Key) {
 	p.endHolder()
-	h := &holder{epoch: epoch, began: time.Now(), expected: expected, runs: -1,
+	h := &holder{epoch: epoch, began: time.Now(), expected: expected, runs: -1, reports: map[stmt.Key]acceptedReport{},
 		feeds: map[stmt.Key]*feed{}, badSince: map[rules.Member]time.Time{}, members: map[stmt.Key]contact{}}
 	h.ctx, h.end = context.WithCancel(ctx)
 	p.holder = h
@@ -116,6 +120,8 @@ func (p *part) stepAsHolder(ctx context.Context, want Want) (time.Duration, erro
 	if later.Accepted.Epoch > h.epoch && later.Accepted.Holder != p.self() || p.self().ID == 0 || own.Promised.Era() > h.epoch.Era() {
 		return 0, p.yieldTo(ctx, later.Accepted)
 	}
+	// A rest may end right after the status was taken. So a step rests only if the last one has armed endRest.
+	wasArmed := h.mayRest.Load()
 	status, attached, err := p.attach(ctx, h)
 	if !attached {
 		return 5 * busyTick, err
@@ -131,6 +137,8 @@ func (p *part) stepAsHolder(ctx context.Context, want Want) (time.Duration, erro
 		return p.tryWithBackOff(ctx, func() error { return p.renewEpoch(ctx, want) }), nil
 	}
 	p.keepFeeds(h, lead.rule, want, status)
+	rests := p.judgeRest(h, status.Links)
+	h.mayRest.Store(rests)
 	defer func() { p.showPeers(h, status) }()
 	if status.Repaired > h.repaired {
 		p.emit(Repaired, stmt.Key{}, fmt.Sprintf("%d KiB differed between the copies", (status.Repaired-h.repaired+1023)>>10))
@@ -140,9 +148,13 @@ func (p *part) stepAsHolder(ctx context.Context, want Want) (time.Duration, erro
 		p.emit(WritesSlowed, stmt.Key{}, text)
 	}
 	if lead.rule.Holds() {
-		p.report(h, lead.rule, want, status.Floor)
+		p.report(h, lead.rule, want, status)
 	}
-	return p.changeRecord(ctx, h, lead.rule, want, status)
+	pause, err := p.changeRecord(ctx, h, lead.rule, want, status)
+	if rests && wasArmed && pause == holderTick && len(p.leadState().rule.Pending) == 0 {
+		pause = restingTick
+	}
+	return pause, err
 }
 
 // yieldTo ends the epoch for a later record, and remembers that record.
@@ -370,7 +382,7 @@ func (p *part) announce(h *holder, before, now rules.Record) {
 
 // report sends the record and the floor to all members when that is due, and sooner to a wanted voter
 // that has yet to become a member.
-func (p *part) report(h *holder, rule rules.Rule, want Want, floor rules.Position) {
+func (p *part) report(h *holder, rule rules.Rule, want Want, status disklog.Status) {
 	nodes := distinctNodes(slices.Concat(nodesOf(rule.Chosen.Members()), want.Voters))
 	h.mu.Lock()
 	isNew := slices.ContainsFunc(nodes, func(k stmt.Key) bool { _, asked := h.members[k]; return !asked })
@@ -386,9 +398,16 @@ func (p *part) report(h *holder, rule rules.Rule, want Want, floor rules.Positio
 	}
 	h.reportedAt = time.Now()
 	for _, node := range nodes {
+		if h.hasReport(node, rule.Chosen, status) {
+			continue
+		}
 		h.tasks.Go(func() {
-			a, err := p.ask(h.ctx, node, request{Op: opAccept, Origin: rule.Chosen.Origin, Epoch: h.epoch, Record: rule.Chosen, Floor: floor})
-			p.noteAnswer(h, node, a, err)
+			a, err := p.ask(h.ctx, node, request{Op: opAccept, Origin: rule.Chosen.Origin, Epoch: h.epoch, Record: rule.Chosen, Floor: status.Floor})
+			if p.noteAnswer(h, node, a, err); err == nil && a.Refusal == "" {
+				h.mu.Lock()
+				defer h.mu.Unlock()
+				h.reports[node] = acceptedReport{a.Member, rule.Chosen, status.Floor, time.Now()}
+			}
 		})
 	}
 }

@@ -21,13 +21,14 @@ import (
 // after the last read, where the queued writes have made the follower's content exact.
 type feed struct {
 	*sender
-	l       *Log
-	to      rules.Member
-	wakeUp  chan struct{}
-	needed  chan struct{}  // isSpare has turned false
-	limiter *rate.Limiter  // nil: no bound
-	sizes   [Disks]int64   // of the last shape that was sent
-	exactAt rules.Position // earlier commits are left out
+	l        *Log
+	to       rules.Member
+	wakeUp   chan struct{}
+	needed   chan struct{}  // isSpare has turned false
+	limiter  *rate.Limiter  // nil: no bound
+	sizes    [Disks]int64   // of the last shape that was sent
+	exactAt  rules.Position // earlier commits are left out
+	pingedAt time.Time
 
 	// Guarded by Log.mu.
 	queue        []*entry
@@ -44,6 +45,9 @@ type feed struct {
 	streaming    bool
 	isSpare      bool // no flush needed its last ack
 	lag          lag
+	rests        bool
+	changedAt    time.Time // of the guest's last write, or the feed's start
+	restedAt     time.Time // the end of the last rest
 	// free is what the guest has written, and the feed may therefore send beyond its speed.
 	free int64
 	// losing says that the guest writes faster than the feed catches up. The guest may then write
@@ -56,7 +60,7 @@ type feed struct {
 // Feed implements Control.
 func (l *Log) Feed(ctx context.Context, to rules.Member, conn io.ReadWriteCloser, speed int64) error {
 	f := &feed{sender: newSender(ctx, conn), l: l, to: to, wakeUp: make(chan struct{}, 1), needed: make(chan struct{}, 1), spilled: map[extent]*pageSet{}}
-	if speed > 0 {
+	if f.changedAt = f.began; speed > 0 {
 		f.limiter = rate.NewLimiter(rate.Limit(speed), 2*blockSize)
 	}
 	l.mu.Lock()
@@ -98,7 +102,7 @@ func (f *feed) leave() {
 
 func (f *feed) link() Link {
 	return Link{
-		Member: f.to, Streaming: f.streaming, Silent: time.Since(f.began) - time.Duration(f.heard.Load()),
+		Member: f.to, Streaming: f.streaming, Silent: f.silence(), Idle: f.isIdle(), Rests: f.rests,
 		BehindBytes: uint64(f.uncompared + f.spilledBytes + f.queued + f.taken - f.acked), SentBytes: f.sent.Load(),
 	}
 }
@@ -263,7 +267,8 @@ func (f *feed) idle(tick <-chan time.Time) error {
 	case <-f.wakeUp:
 	case <-f.ctx.Done():
 	case <-tick:
-		if !f.markNow() {
+		if f.rest(); !f.markNow() {
+			f.pingedAt = time.Now()
 			return f.put(frame{kind: kindPing})
 		}
 	}

@@ -54,8 +54,12 @@ type Link struct {
 	// Streaming says that the member has a whole commit of this epoch, and follows the log. Otherwise
 	// it is catching up.
 	Streaming bool `json:"streaming"`
-	// Silent is the time since the member's last sign of life. A working link has one every 500 ms.
+	// Silent is the time since the member's last sign of life. A working link has one every 500 ms, or rests.
 	Silent time.Duration `json:"silent"`
+	// Idle says that the guest has written nothing for a minute. The link then Rests between rare heartbeats. That
+	// time is no silence, and it ends with a write to the connection.
+	Idle  bool `json:"idle,omitempty"`
+	Rests bool `json:"rests,omitempty"`
 	// BehindBytes is an estimate. An extent that is still to be compared counts in full.
 	BehindBytes uint64 `json:"behind_bytes"`
 	SentBytes   uint64 `json:"sent_bytes"`

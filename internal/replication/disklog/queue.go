@@ -3,6 +3,7 @@ package disklog
 import (
 	"errors"
 	"math/bits"
+	"time"
 
 	rules "github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -54,7 +55,7 @@ func (f *feed) enqueue(e *entry) {
 	f.queued += cost
 	f.unmarked += cost
 	if e.n > 0 {
-		cost = max(cost, pageSize)
+		cost, f.changedAt = max(cost, pageSize), time.Now()
 		f.free = min(f.free+cost, queueLimit)
 		f.credit = max(f.credit-cost, -queueLimit/8)
 	}
@@ -62,7 +63,8 @@ func (f *feed) enqueue(e *entry) {
 		f.spill()
 	}
 	// A small write waits for its commit, so that both travel in one piece.
-	if e.n == 0 || f.queued >= blockSize || !f.streaming {
+	if e.n == 0 || f.queued >= blockSize || !f.streaming || f.rests {
+		f.endRest()
 		wakeup.Send(f.wakeUp)
 	}
 }
