@@ -137,17 +137,32 @@ func findDevice(devices []crdt.Device, key stmt.Key) crdt.Device {
 // OfReplica returns the peers of the replica that node runs: the devices that may reach it, its owner's other
 // replicas, and their next VMs. It returns nil if the replica's claim does not count.
 func OfReplica(s State, owner stmt.Key, instance string, slot int, node stmt.Key) []Party {
+	return PartiesOf(s, owner).OfReplica(instance, slot, node)
+}
+
+// Parties are those of one owner. They are read from the state once, for any number of its replicas.
+type Parties struct {
+	present, withNext []Party
+	devices           []crdt.Device
+}
+
+// PartiesOf reads an owner's parties.
+func PartiesOf(s State, owner stmt.Key) Parties {
 	all := ownerParties(s, owner)
+	return Parties{all, withNextVMs(s, owner, slices.Clone(all)), s.Devices(owner)}
+}
+
+// OfReplica is the function [OfReplica] for this owner.
+func (all Parties) OfReplica(instance string, slot int, node stmt.Key) []Party {
 	self := func(p Party) bool {
 		return p.Device.IsZero() && p.Instance == instance && p.Slot == slot && p.Node == node
 	}
-	at := slices.IndexFunc(all, self)
+	at := slices.IndexFunc(all.present, self)
 	if at < 0 {
 		return nil
 	}
-	name, devices := all[at].Name, s.Devices(owner)
-	return limitPeers(slices.DeleteFunc(withNextVMs(s, owner, all), func(p Party) bool {
-		return self(p) || !p.Device.IsZero() && !findDevice(devices, p.Device).MayReachPorts(name)
+	return limitPeers(slices.DeleteFunc(slices.Clone(all.withNext), func(p Party) bool {
+		return self(p) || !p.Device.IsZero() && !findDevice(all.devices, p.Device).MayReachPorts(all.present[at].Name)
 	}))
 }
 

@@ -185,7 +185,7 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 	}
 	stations := make(map[string]carrier.Station, len(guests))
 	hosts := map[stmt.Key]bool{}
-	bundles := map[stmt.Key]statementBundle{}
+	bundles, parties := map[stmt.Key]statementBundle{}, map[stmt.Key]policy.Parties{}
 	for _, id := range slices.Sorted(maps.Keys(guests)) {
 		g := guests[id]
 		l, known := links[id]
@@ -195,9 +195,10 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 		}
 		if _, ok := bundles[g.claim.Owner]; !ok {
 			bundles[g.claim.Owner] = newStatementBundle(s.statements(g.claim.Owner))
+			parties[g.claim.Owner] = policy.PartiesOf(v, g.claim.Owner)
 		}
 		l.setStatements(bundles[g.claim.Owner])
-		where := peerLocations(v, g.claim)
+		where := peerLocations(parties[g.claim.Owner], g.claim)
 		for _, p := range where {
 			hosts[p.host] = true
 		}
@@ -225,9 +226,9 @@ type peerLocation struct {
 }
 
 // peerLocations returns the hosts of a guest's peers. Devices have none: they connect to the guest.
-func peerLocations(v *crdt.View, c crdt.Claim) []peerLocation {
+func peerLocations(parties policy.Parties, c crdt.Claim) []peerLocation {
 	var out []peerLocation
-	for _, p := range policy.OfReplica(v, c.Owner, c.Instance, c.Slot, c.Node) {
+	for _, p := range parties.OfReplica(c.Instance, c.Slot, c.Node) {
 		if !p.Node.IsZero() {
 			out = append(out, peerLocation{p.Key, p.Node})
 		}
