@@ -16,7 +16,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -33,7 +32,7 @@ type swarm struct {
 // withSwarm calls f with a swarm of one node, and then ends all of its processes. Instances that f
 // ships before it adds nodes therefore run on the first.
 func withSwarm(ctx context.Context, e *env, flags []string, f func(context.Context, *swarm) error) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Minute)
 	defer cancel()
 	first, err := startHost(ctx, e, "n0", flags...)
 	if err != nil {
@@ -91,8 +90,7 @@ func (h *vmHost) awaitCopies(ctx context.Context, id string, inStep int) error {
 			return false, err
 		}
 		r := instance.Replicas[0]
-		following := slices.DeleteFunc(slices.Clone(r.Copies), func(c api.Copy) bool { return c.State != crdt.CopyInStep })
-		return r.Node.String() == h.peer && r.Ready && len(following) == inStep, nil
+		return r.Node.String() == h.peer && r.Ready && countInStep(r) == inStep, nil
 	})
 	if err != nil {
 		return fmt.Errorf("%w; the instance: %+v", err, instance)

@@ -15,9 +15,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-
-	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 const (
@@ -106,7 +103,7 @@ func (w *standbyWatch) run(ctx, until context.Context, l *lab, id string) error 
 		}
 		w.looks++
 		for _, r := range instance.Replicas {
-			if len(slices.DeleteFunc(r.Copies, func(c api.Copy) bool { return c.State != crdt.CopyInStep })) == 2 {
+			if countInStep(r) == 2 {
 				w.inStep++
 			}
 		}

@@ -35,18 +35,25 @@ type lab struct {
 	taps        *net.UnixListener
 }
 
-// withLab runs the programs of a released commit, or those of the checkout if commit is empty.
+// usePrograms selects the programs of a released commit, or those of the checkout if commit is empty, and gives
+// them a folder of their own.
+func (e *env) usePrograms(ctx context.Context, commit string) error {
+	e.Dir = filepath.Join(e.Dir, "lab"+commit)
+	if e.atEnd(func() error { return os.RemoveAll(e.Dir) }); commit == "" {
+		return nil
+	}
+	build := exec.CommandContext(ctx, "scripts/released.sh", commit)
+	build.Stderr = e.Log
+	folder, err := build.Output()
+	e.Bin = strings.TrimSpace(string(folder))
+	return err
+}
+
 func withLab(ctx context.Context, outer *env, commit string, f func(context.Context, *lab) error) error {
 	_, err := withCleanups(*outer, func(e *env) (_ any, err error) {
-		if e.Dir = filepath.Join(e.Dir, "lab"+commit); commit != "" {
-			build := exec.CommandContext(ctx, "scripts/released.sh", commit)
-			build.Stderr = e.Log
-			folder, err := build.Output()
-			if e.Bin = strings.TrimSpace(string(folder)); err != nil {
-				return nil, err
-			}
+		if err := e.usePrograms(ctx, commit); err != nil {
+			return nil, err
 		}
-		e.atEnd(func() error { return os.RemoveAll(e.Dir) })
 		l := new(lab)
 		if l.taps, err = listenForTaps(ctx, e); err != nil {
 			return nil, err
@@ -101,9 +108,9 @@ func (l *lab) startVM(ctx context.Context, name string, node int, withVolume boo
 }
 
 // hostTime returns the processor time that all nodes and the shims of some VMs use during work.
-func (l *lab) hostTime(work func() error, vms ...*tappedVM) (sum time.Duration, err error) {
+func (s *swarm) hostTime(work func() error, vms ...*tappedVM) (sum time.Duration, err error) {
 	var pids []int
-	for _, n := range l.nodes {
+	for _, n := range s.nodes {
 		pids = append(pids, n.cmd.Process.Pid)
 	}
 	for _, vm := range vms {
@@ -117,20 +124,20 @@ func (l *lab) hostTime(work func() error, vms ...*tappedVM) (sum time.Duration, 
 		}
 		return failures
 	}
-	l.startProfiles()
+	s.startProfiles()
 	err = errors.Join(add(-1), work(), add(1))
-	l.e.logf("processor time of the nodes, and then the shims: %v", each)
+	s.e.logf("processor time of the nodes, and then the shims: %v", each)
 	return sum, err
 }
 
 // startProfiles profiles the next three seconds of each node, if profileEnv names a file.
-func (l *lab) startProfiles() {
-	for i, n := range l.nodes {
+func (s *swarm) startProfiles() {
+	for i, n := range s.nodes {
 		if path := os.Getenv(profileEnv); path != "" {
 			go func() {
 				profile, err := n.get(context.Background(), "/debug/pprof/profile?seconds=3")
-				if err := errors.Join(err, os.WriteFile(fmt.Sprintf("%s.%s.n%d", path, filepath.Base(l.e.Dir), i), profile, 0o600)); err != nil {
-					l.e.logf("profile: %v", err)
+				if err := errors.Join(err, os.WriteFile(fmt.Sprintf("%s.%s.n%d", path, filepath.Base(s.e.Dir), i), profile, 0o600)); err != nil {
+					s.e.logf("profile: %v", err)
 				}
 			}()
 		}

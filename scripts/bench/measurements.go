@@ -108,6 +108,13 @@ var measurements = []measurement{
 		},
 		Run: measureIdle,
 	},
+	{
+		Figures: []figure{
+			{Name: "idle-volumes-traffic-ratio", Unit: "x", Target: 0.1, AtMost: true},
+			{Name: "idle-volumes-cpu-ratio", Unit: "x", Target: 3, AtMost: true},
+		},
+		Run: benchIdleVolumes,
+	},
 	{Figures: []figure{{Name: "image-convert-rate", Unit: "MB/s", Target: 25}}, Run: benchImageConversion},
 	{Figures: []figure{{Name: "image-moved-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Timeout: 10 * time.Minute, Run: benchImageSharing},
 	{Figures: []figure{{Name: "image-ship-ratio", Unit: "x", Target: 1.1, AtMost: true}}, Timeout: 10 * time.Minute, Run: benchImageShip},
