@@ -26,7 +26,10 @@ type sharedPacer struct {
 	streams int
 }
 
-func serveEcho(_ context.Context, _ peer.ID, c net.Conn) { pacer.Echo(c) }
+func serveEcho(ctx context.Context, _ peer.ID, c net.Conn) {
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	pacer.Echo(c)
+}
 
 // newConn returns the connection for a stream of a bare protocol name.
 func (n *Node) newConn(s network.Stream, proto string) net.Conn {

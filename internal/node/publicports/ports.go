@@ -114,7 +114,14 @@ func (p *Ports) HandleStream(ctx context.Context, from peer.ID, c net.Conn) {
 		if err := api.CheckStream(api.ProtoPublic, p.cfg.Peers.Caller(from), p.cfg.View(), nil); err != nil {
 			return err
 		}
-		inner, err = p.dialInSlot(req, from, func() (net.Conn, error) { return p.dialPort(ctx, req) })
+		hasSlot := false
+		inner, err = p.dialInSlot(req, from, func() (net.Conn, error) {
+			hasSlot = true
+			return p.dialPort(ctx, req)
+		})
+		if !hasSlot {
+			p.cfg.Peers.Refusals.Record(from, serving.RefusedRate, err)
+		}
 		return err
 	})
 	if inner != nil {

@@ -1,0 +1,47 @@
+package publicports
+
+import (
+	"errors"
+	"net"
+	"testing"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/node/identity"
+	"github.com/formthefog/formation/internal/node/nodetest"
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+func TestOneIngressLeavesConnectionsForAnother(t *testing.T) {
+	var limits []string
+	id := &identity.Identity{Key: nodetest.NewKey(t)}
+	id.Name = "test"
+	state := nodetest.OpenState(t, id)
+	p := New(Config{Visitors: 32, View: state.View, OnLimit: func(_, limit string) { limits = append(limits, limit) }})
+	dial := func(ingress peer.ID, failure error) (net.Conn, error) {
+		return p.dialInSlot(api.PublicRequest{}, ingress, func() (net.Conn, error) {
+			c, _ := net.Pipe()
+			return c, failure
+		})
+	}
+	if _, err := dial("first", net.ErrClosed); !errors.Is(err, net.ErrClosed) {
+		t.Errorf("a failed dial returns %v", err)
+	}
+	var open []net.Conn
+	for c, err := dial("first", nil); err == nil; c, err = dial("first", nil) {
+		open = append(open, c)
+	}
+	if len(open) != 28 || len(limits) != 1 || limits[0] != "their share of the node's 32 connections to guests" {
+		t.Errorf("%d connections, and then the limits %q", len(open), limits)
+	}
+	other, err := dial("second", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range append(open, other) {
+		c.Close()
+	}
+	if free := p.slots.Free(); free != 32 {
+		t.Errorf("%d slots are free at the end", free)
+	}
+}
