@@ -48,7 +48,7 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 	release, ok := g.requestSlots.Take(cmp.Or(to.site.instance, to.key), to.site.owner)
 	if !ok {
 		g.stats.countRefusalAt(refusedRequests, to.site.instance)
-		writeUnavailable(w)
+		refuseCrowded(w, r)
 		return
 	}
 	defer release()

@@ -1,6 +1,20 @@
 package ingress
 
-import "fmt"
+import (
+	"fmt"
+	"net/http"
+	"time"
+)
+
+// refuseCrowded also frees the connection for other sites. The server would otherwise wait for the request's body.
+func refuseCrowded(w http.ResponseWriter, r *http.Request) {
+	if r.ProtoMajor == 1 {
+		w.Header().Set("Connection", "close")
+		_ = http.NewResponseController(w).SetReadDeadline(time.Now().Add(time.Second)) // fails only on a broken connection
+	}
+	w.Header().Set("Retry-After", "1")
+	http.Error(w, "this site has too many visitors; try again", http.StatusServiceUnavailable)
+}
 
 // reportLimit tells Config.OnLimit of a refusal, if its metric label is that of a limit.
 func (g *Ingress) reportLimit(label, instance string) {

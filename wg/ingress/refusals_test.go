@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"strings"
 	"testing"
 	"time"
 )
@@ -26,8 +27,11 @@ func TestCrowdedSiteLeavesRoomAndNamesItsLimit(t *testing.T) {
 		fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: chat.example\r\n\r\n")
 		<-arrived
 	}
-	if status, _ := f.get("www.chat.example", "/"); status != http.StatusServiceUnavailable {
-		t.Fatalf("a further visitor got %d", status)
+	upload := dialWithDeadline(t, f.address)
+	defer upload.Close()
+	fmt.Fprint(upload, "POST / HTTP/1.1\r\nHost: www.chat.example\r\nContent-Length: 2\r\n\r\nx")
+	if answer, err := io.ReadAll(upload); err != nil || !strings.HasPrefix(string(answer), "HTTP/1.1 503") {
+		t.Fatalf("a further visitor with a slow upload got %q, %v", answer, err)
 	}
 	if got := <-limits; got != "chat: their share of the ingress's 16 open requests" {
 		t.Errorf("the limit is %q", got)
