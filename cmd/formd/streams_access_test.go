@@ -126,9 +126,10 @@ func (k *keyring) protocols() (names []string) {
 	if err != nil {
 		k.t.Fatal(err)
 	}
+	ofP2P := []string{"hello/1", "bulk/1", "echo/1"} // package p2p serves them, and tests whom it admits
 	for _, id := range all {
 		name, ours := strings.CutPrefix(string(id), "/formd/")
-		if name, ok := strings.CutSuffix(name, "/"+k.net.String()); ours && ok && name != "hello/1" && name != "bulk/1" {
+		if name, ok := strings.CutSuffix(name, "/"+k.net.String()); ours && ok && !slices.Contains(ofP2P, name) {
 			names = append(names, name)
 		}
 	}
