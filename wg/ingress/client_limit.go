@@ -1,9 +1,11 @@
 package ingress
 
 import (
+	"container/list"
 	"net"
 	"net/netip"
 	"sync"
+	"time"
 )
 
 // clientLimiter limits connections or flows, in total and per client.
@@ -14,6 +16,7 @@ type clientLimiter struct {
 	mu       sync.Mutex
 	taken    int
 	byClient map[netip.Prefix]int
+	idle     list.List // of *limitedConn, oldest first
 }
 
 type clientLimit struct {
@@ -80,7 +83,11 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		who := l.clientOf(c.RemoteAddr())
-		if refusal := l.limiter.tryAcquire(who); refusal != "" {
+		refusal := l.limiter.tryAcquire(who)
+		for refusal == l.limiter.total.reason && l.limiter.closeOldestIdle() {
+			refusal = l.limiter.tryAcquire(who)
+		}
+		if refusal != "" {
 			l.stats.countRefusal(refusal)
 			_ = c.Close() // the client is refused anyway
 			continue
@@ -97,6 +104,10 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 type limitedConn struct {
 	net.Conn
 	release func()
+
+	// These are under clientLimiter.mu.
+	idle      *list.Element // nil while it has a request
+	idleSince time.Time
 }
 
 func (c *limitedConn) Close() error {

@@ -347,7 +347,7 @@ func (g *Ingress) runHTTPServer(ctx, base context.Context, l net.Listener, h htt
 			http.Error(w, err.Error(), http.StatusInternalServerError)
 		}), Protocols: &protocols, TLSConfig: certificates,
 		HTTP2:             &http.HTTP2Config{MaxConcurrentStreams: 100, SendPingTimeout: limits.Stall, WriteByteTimeout: limits.Stall},
-		ReadHeaderTimeout: limits.Header, IdleTimeout: limits.Idle, MaxHeaderBytes: maxHeader,
+		ReadHeaderTimeout: limits.Header, IdleTimeout: limits.Idle, MaxHeaderBytes: maxHeader, ConnState: g.limiter.noteState,
 		BaseContext: func(net.Listener) context.Context { return base },
 		ErrorLog:    slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 	}
