@@ -153,7 +153,7 @@ func (p *hostParts) newSwarm(parts *closers, cfg *Config, key crypto.PrivKey, bu
 	parts.add(out.Close)
 
 	muxers := []upgrader.StreamMuxer{{ID: yamux.ID, Muxer: yamux.DefaultTransport}}
-	security, err := transportSecurity(key, muxers)
+	security, err := transportSecurity(key, id, muxers)
 	if err != nil {
 		return nil, nil, err
 	}

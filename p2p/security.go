@@ -15,6 +15,8 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/net/upgrader"
 	"github.com/libp2p/go-libp2p/p2p/security/noise"
 	libp2ptls "github.com/libp2p/go-libp2p/p2p/security/tls"
+
+	"github.com/formthefog/formation/p2p/internal/fasttls"
 )
 
 // transportSecurity lets hosts connect even if their clocks disagree. A host that a wrong clock
@@ -22,9 +24,9 @@ import (
 // right time from them (decision 35).
 //
 // TLS refuses a certificate whose dates do not fit the verifier's clock, and libp2p dates a
-// certificate by its creator's clock. Noise has no dates, so TCP prefers it and keeps TLS for peers
-// that ask for it. QUIC supports only TLS, so it uses a certificate that is valid at any time.
-func transportSecurity(key crypto.PrivKey, muxers []upgrader.StreamMuxer) ([]sec.SecureTransport, error) {
+// certificate by its creator's clock. So QUIC and package fasttls use a certificate that is valid at any
+// time. Older peers get Noise over TCP, which has no dates but takes more processor time.
+func transportSecurity(key crypto.PrivKey, self peer.ID, muxers []upgrader.StreamMuxer) ([]sec.SecureTransport, error) {
 	byNoise, err := noise.New(noise.ID, key, muxers)
 	if err != nil {
 		return nil, fmt.Errorf("noise: %w", err)
@@ -33,7 +35,15 @@ func transportSecurity(key crypto.PrivKey, muxers []upgrader.StreamMuxer) ([]sec
 	if err != nil {
 		return nil, fmt.Errorf("TLS: %w", err)
 	}
-	return []sec.SecureTransport{byNoise, byTLS}, nil
+	certificate, err := timelessCertificate()
+	if err != nil {
+		return nil, err
+	}
+	identity, err := libp2ptls.NewIdentity(key, libp2ptls.WithCertTemplate(certificate))
+	if err != nil {
+		return nil, fmt.Errorf("TLS: %w", err)
+	}
+	return []sec.SecureTransport{fasttls.Transport{Identity: identity, Self: self, Muxer: muxers[0].ID}, byNoise, byTLS}, nil
 }
 
 // timelessCertificate returns the certificate template of one host. Dates add no security: the
