@@ -36,8 +36,13 @@ func (n *Node) newConn(s network.Stream, proto string) net.Conn {
 	if !slices.Contains(n.cfg.Bulk, proto) {
 		return streamConn{s}
 	}
+	return n.newBulkConn(n.ctx, s)
+}
+
+// newBulkConn uses its peer's pacer until ctx ends, or until it is closed.
+func (n *Node) newBulkConn(ctx context.Context, s network.Stream) bulkConn {
 	p, release := n.retainPacer(s.Conn().RemotePeer())
-	ctx, cancel := context.WithCancel(n.ctx)
+	ctx, cancel := context.WithCancel(ctx)
 	context.AfterFunc(ctx, release)
 	return bulkConn{streamConn{s}, p, ctx, cancel}
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
@@ -145,6 +146,7 @@ func (n *Node) startServices(p parsedAddrs) (err error) {
 		n.blocks, err = exchange.New(exchange.Config{
 			Host: n.host, Router: n.dht, Network: n.cfg.Network,
 			Blocks: n.cfg.Blocks, Source: n.cfg.Source, MayGet: n.cfg.MayGet, Logger: n.log,
+			Pace:  func(ctx context.Context, s network.Stream) io.Writer { return n.newBulkConn(ctx, s) },
 			Broke: func(p peer.ID, err error) { n.Broke(p, Blocks, err) }, Full: n.streamRefused,
 		})
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -54,6 +55,8 @@ type Config struct {
 	// MayGet reports whether a peer may have a block over bitswap, or a description that starts with it.
 	// A refused block seems absent. nil allows all.
 	MayGet func(p peer.ID, block cid.Cid) bool
+	// Pace, if not nil, returns the writer for the answers on a bulk stream. It is needed until ctx ends.
+	Pace func(ctx context.Context, s network.Stream) io.Writer
 	// Broke is called for a peer that violated the protocol, and Full for a peer that exceeded the
 	// stream limit. Both are optional.
 	Broke, Full func(p peer.ID, err error)

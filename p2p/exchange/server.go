@@ -56,6 +56,9 @@ func (e *Exchange) serveStream(ctx context.Context, s network.Stream) {
 
 func (e *Exchange) answerRequests(ctx context.Context, s network.Stream, from peer.ID) error {
 	out := &frameWriter{w: bufio.NewWriterSize(s, 64<<10), s: s}
+	if e.cfg.Pace != nil {
+		out.w.Reset(e.cfg.Pace(ctx, s))
+	}
 	in := bufio.NewReaderSize(s, 4<<10)
 	buf := make([]byte, 0, 512)
 	for {
