@@ -31,6 +31,8 @@ type waitReason struct {
 
 func (w *waitReason) Error() string { return w.text }
 
+var errUnfinishedOverride = &waitReason{text: "a takeover that its owner has forced was not finished", needsOwner: true}
+
 // stepAsCandidate tries a takeover if one is due, and returns the time until the next step.
 func (p *part) stepAsCandidate(ctx context.Context, want Want) time.Duration {
 	return p.tryWithBackOff(ctx, func() error { return p.takeOver(ctx, want) })
@@ -121,7 +123,7 @@ func (p *part) gatherPromisesAfter(ctx context.Context, want Want, answers map[s
 		if a.Voter.Promised.Era() <= max(newest.Epoch.Era(), override.Era) {
 			seen = max(seen, a.Voter.Promised)
 		} else if answers[node] = (answer{}); node == self.Node {
-			return nil, nil, &waitReason{text: "a takeover that its owner has forced was not finished", needsOwner: true}
+			return nil, nil, errUnfinishedOverride
 		}
 	}
 	trial := rules.NewTakeover(self, seen, override)
@@ -134,6 +136,9 @@ func (p *part) gatherPromisesAfter(ctx context.Context, want Want, answers map[s
 		if trial.Promised(a.Member, a.Voter); node != self.Node {
 			members = append(members, node)
 		}
+	}
+	if trial.Record.IsZero() && !newest.IsZero() { // all that know the record have promised a later era
+		return nil, nil, errUnfinishedOverride
 	}
 	if err := p.checkProspects(&trial, answers); err != nil {
 		return nil, nil, err
