@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	rules "github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/replication/disklog"
 	"github.com/formthefog/formation/internal/replication/disklog/memfs"
 )
@@ -117,4 +118,36 @@ func TestScatteredWritesRarelyWaitForASync(t *testing.T) {
 			t.Errorf("%d writes took %d syncs", writes, syncs)
 		}
 	})
+}
+
+func TestAsyncBurstRunsAheadByWhatTheStandbyTakesInTime(t *testing.T) {
+	disklog.SetQueueLimit(t, 256*kib)
+	for _, c := range []struct {
+		mode  rules.Mode
+		speed int64
+		waits bool
+	}{{rules.Async, mib, false}, {rules.Async, 100 * kib, true}, {rules.Sync, mib, true}} {
+		synctest.Test(t, func(t *testing.T) {
+			g := newGroup(t, 1, gib)
+			r := status(g.log).Rule
+			r.Chosen.Mode = c.mode
+			must(g.log.SetRule(t.Context(), r))
+			g.links[0].speed.Store(c.speed)
+			burst := func(pieces int64) time.Duration {
+				defer time.Sleep(10 * time.Second)
+				began := time.Now()
+				for i := range pieces {
+					if g.write(i*8*kib, 8*kib); !status(g.log).Links[0].Streaming {
+						t.Fatalf("%+v: the standby is out of step", c)
+					}
+				}
+				return time.Since(began)
+			}
+			burst(256) // shows the speed
+			if took := burst(76); took > 20*time.Millisecond != c.waits {
+				t.Errorf("%+v: the burst took %v", c, took)
+			}
+			g.expectEqual()
+		})
+	}
 }

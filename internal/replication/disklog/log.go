@@ -111,7 +111,8 @@ type Log struct {
 	rhythm    flushRhythm
 	err       error // ErrClosed, or the failure after which the disks cannot be trusted
 
-	queuedSoFar int64 // what all writes have counted in a feed's queue; guarded by mu
+	queuedSoFar int64     // what all writes have counted in a feed's queue; guarded by mu
+	speed       linkSpeed // guarded by mu
 	failedReads atomic.Uint64
 	running     sync.WaitGroup // the calls of Feed, and the sync of the floor
 }

@@ -81,14 +81,17 @@ func (l *Log) hasRoom() (ok bool, again time.Duration) {
 	if least == math.MaxInt64 {
 		return l.hasCredit(), heartbeat
 	}
+	now := progress{time.Now(), l.queuedSoFar - least}
+	beyondHalf := func(n int64) int64 { return min(max(n-queueLimit/2, 0), l.burstLimit()) }
+	ahead, mayBeAhead := beyondHalf(least), beyondHalf(l.speed.allowance(least, now))
 	for _, f := range l.feeds {
 		if !follows(f) {
 			f.lag = lag{}
-		} else if left := f.lag.patience(f.queued, least, progress{time.Now(), l.queuedSoFar - least}); left > 0 && f.isAlive() {
+		} else if left := f.lag.patience(f.queued-ahead, least-ahead, now); left > 0 && f.isAlive() {
 			again = min(left, heartbeat/4)
 		}
 	}
-	return least < queueLimit/2 && again == 0, again
+	return least < queueLimit/2+mayBeAhead && again == 0, again
 }
 
 // isAlive counts answers too, because one write to a slow link may take long.

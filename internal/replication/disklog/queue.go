@@ -59,7 +59,7 @@ func (f *feed) enqueue(e *entry) {
 		f.free = min(f.free+cost, queueLimit)
 		f.credit = max(f.credit-cost, -queueLimit/8)
 	}
-	if f.queued > queueLimit {
+	if f.queued > queueLimit+f.l.burstLimit() {
 		f.spill()
 	}
 	// A small write waits for its commit, so that both travel in one piece.
