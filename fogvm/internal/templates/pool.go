@@ -50,11 +50,12 @@ type Pool struct {
 
 type poolEntry struct {
 	Recipe
-	made     *Template // nil: there is none
-	due      time.Time // the earliest time to make it
-	wanted   time.Time // when a VM last needed it
-	failures int
-	refused  bool // the lack of memory has been logged
+	made      *Template // nil: there is none
+	madeBytes int64     // its memory at first
+	due       time.Time // the earliest time to make it
+	wanted    time.Time // when a VM last needed it
+	failures  int
+	refused   bool // the lack of memory has been logged
 }
 
 // NewPool returns an empty Pool.
@@ -153,7 +154,7 @@ func (p *Pool) Put(r Recipe, made *Template) {
 		k = &poolEntry{Recipe: r, wanted: time.Now()}
 		p.entries[r.Key] = k
 	}
-	k.made, k.refused = made, false
+	k.made, k.madeBytes, k.refused = made, made.allocatedBytes(), false
 }
 
 // nextToMake returns the entry whose template should be made now, or nil.
@@ -179,6 +180,7 @@ func (p *Pool) nextToMake(wanted []Recipe) (*poolEntry, error) {
 	if available < templateReserve/2 {
 		p.dropUnused(used, "the host is short of memory", func(*poolEntry) bool { return true })
 	}
+	p.dropUnused(used, "a VM has filled its holes, so a new one is smaller", func(k *poolEntry) bool { return k.made.allocatedBytes() > k.madeBytes+int64(k.VM.MemoryBytes/2) })
 	for _, r := range wanted {
 		k, size, limit := p.entries[r.Key], r.VM.MemoryBytes, total/templateShare
 		if k.made != nil || now.Before(k.due) {

@@ -116,6 +116,20 @@ func TestTemplatePool(t *testing.T) {
 			r.available = 8 << 30
 			r.after(time.Minute, "base a", "base a")
 		},
+		"a template that a moved VM has filled is made again": func(t *testing.T, r *poolRig) {
+			r.after(time.Minute, "a", "a")
+			k := r.entries["a"]
+			k.VM.MemoryBytes, r.used = 1<<20, map[string]uint64{"a": 1 << 20}
+			if _, err := k.made.Memory.Write(make([]byte, 1<<20)); err != nil {
+				t.Fatal(err)
+			}
+			r.after(time.Minute, "a", "a")
+			whileUsed := r.tries
+			r.used = nil
+			if r.after(time.Minute, "a", "a"); whileUsed != 1 || r.tries != 2 {
+				t.Errorf("%d were made while a VM used it, and %d in all", whileUsed, r.tries)
+			}
+		},
 		"a failing template is retried with backoff": func(t *testing.T, r *poolRig) {
 			r.failure = errors.New("no QEMU")
 			r.after(time.Hour, "a", "")

@@ -5,6 +5,7 @@ package templates
 import (
 	"errors"
 	"os"
+	"syscall"
 
 	"github.com/formthefog/formation/fogvm/internal/memfile"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
@@ -38,6 +39,15 @@ func (t *Template) Duplicate() (*Template, error) {
 
 // OpenMemory reopens the memory file, because each QEMU needs its own descriptor.
 func (t *Template) OpenMemory() (*os.File, error) { return memfile.Reopen(t.Memory, os.O_RDWR) }
+
+// allocatedBytes returns the size of the memory without its holes, or 0 if that is unknown.
+func (t *Template) allocatedBytes() int64 {
+	info, err := t.Memory.Stat()
+	if err != nil {
+		return 0
+	}
+	return info.Sys().(*syscall.Stat_t).Blocks * 512
+}
 
 // Close closes this handle.
 func (t *Template) Close() error { return errors.Join(t.Memory.Close(), t.Devices.Close()) }
