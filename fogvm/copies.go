@@ -221,6 +221,9 @@ func (m *Manager) ReceiveCheckpoints(ctx context.Context, id string, conn io.Rea
 	return m.disks.ReceiveCheckpoints(ctx, id, conn)
 }
 
+// CheckpointsTouched returns a channel that closes when this Manager may have changed the CheckpointsStamp of a VM.
+func (m *Manager) CheckpointsTouched(id string) <-chan struct{} { return m.disks.NextWork(id) }
+
 // CheckpointsStamp returns a text that changes when the set of a VM's checkpoints does.
 func (m *Manager) CheckpointsStamp(id string) (string, error) {
 	if err := checkVMID(id); err != nil {

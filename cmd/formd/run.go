@@ -390,7 +390,10 @@ func (d *formd) openReconciler() (err error) {
 	if err := d.openCopies(); err != nil {
 		return err
 	}
-	d.disk = offer.NewDisk(offer.DiskConfig{Settings: d.cfg, First: d.record.Total.Disk, IsWritable: d.isDiskWritable, Logger: d.log})
+	d.disk = offer.NewDisk(offer.DiskConfig{
+		Settings: d.cfg, First: d.record.Total.Disk, IsWritable: d.isDiskWritable, Logger: d.log,
+		CountReplicas: func() int { return max(len(d.vms.List()), len(d.copies.Statuses())) },
+	})
 	d.openCatalogue()
 	d.secrets = reconcile.NewSecretStore(reconcile.SecretStoreConfig{
 		Key: d.id.Key, Streams: d.streams, View: d.state.View, Dir: d.dataPath("secrets"),

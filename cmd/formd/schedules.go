@@ -23,7 +23,7 @@ import (
 func (d *formd) openJobs() (err error) {
 	log := d.log.With("part", "jobs")
 	d.jobs, err = runner.New(runner.Config{
-		Self: d.id.NodeKey(), Dir: d.dataPath("jobs"), List: d.listJobInstances, Find: d.findJobInstance, Now: d.now, Logger: log,
+		Self: d.id.NodeKey(), Dir: d.dataPath("jobs"), List: d.newJobLister(), Find: d.findJobInstance, Now: d.now, Logger: log,
 		Dial: d.streams.Dialer(api.ProtoJobs),
 		Exec: func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error) {
 			c, err := d.vms.OpenExec(ctx, plan.VMID(instance, slot), req)
@@ -47,18 +47,28 @@ func (d *formd) openJobs() (err error) {
 	return nil
 }
 
-func (d *formd) listJobInstances() (list []runner.Instance, known bool) {
-	if !d.rec.Deciding() {
-		return nil, false
-	}
-	v := d.state.View()
+// newJobLister returns a function for the runner's loop, which calls it every second.
+func (d *formd) newJobLister() func() (list []runner.Instance, known bool) {
+	var seen *crdt.View
 	var specs []crdt.Spec
+	return func() ([]runner.Instance, bool) {
+		if !d.rec.Deciding() {
+			return nil, false
+		}
+		if v := d.state.View(); v != seen {
+			seen, specs = v, d.listSpecsWithJobs(v)
+		}
+		return d.describeJobInstances(seen, specs...), true
+	}
+}
+
+func (d *formd) listSpecsWithJobs(v *crdt.View) (specs []crdt.Spec) {
 	for _, c := range v.ClaimsBy(d.id.NodeKey()) {
 		if s, ok := v.Instance(c.Instance); ok && runner.HasJobs(&s) && !slices.ContainsFunc(specs, func(o crdt.Spec) bool { return o.ID == s.ID }) {
 			specs = append(specs, s)
 		}
 	}
-	return d.describeJobInstances(v, specs...), true
+	return specs
 }
 
 func (d *formd) findJobInstance(id string) (runner.Instance, bool) {

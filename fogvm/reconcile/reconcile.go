@@ -77,8 +77,11 @@ type Reconciler struct {
 	lastRecord string                  // the last published node record, as text
 	decided    []plan.Decision         // of the last step whose claims were published
 	evictions  evictions
+	roots      rootCache
 	homes      *slotHomes
 	ownHomes   map[string]crdt.Home // of this node's claims, by VM ID
+
+	onlyRefreshes bool // nothing has happened since the last step
 }
 
 // New loads what an earlier run left in cfg.Dir.
@@ -278,6 +281,7 @@ func (r *Reconciler) loop(ctx context.Context) error {
 			wait = min(wait, max(wake-r.cfg.Now(), 0))
 		}
 		timer.Reset(wait)
+		r.onlyRefreshes = false
 		select {
 		case <-ctx.Done():
 			return nil
@@ -308,6 +312,7 @@ func (r *Reconciler) loop(ctx context.Context) error {
 		case <-r.cfg.Leases.Changed():
 		case <-r.kick:
 		case <-timer.C:
+			r.onlyRefreshes = wait == refreshEvery
 		}
 	}
 }

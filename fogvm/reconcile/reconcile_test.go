@@ -514,7 +514,7 @@ func TestDefine(t *testing.T) {
 		ID: "abc", Name: "web", VCPU: 2, MemoryBytes: 2 << 30, DiskBytes: 10 << 30, Env: map[string]string{"PORT": "81", "B": "c"},
 		SSHKeys: []string{"ssh-ed25519 OWNER"}, Expose: []string{"8080/tcp", "9090", "bad"},
 	}
-	vm, err := defineVM(context.Background(), s, spec, plan.VM{
+	vm, err := defineVM(context.Background(), s, new(rootCache), spec, plan.VM{
 		ID: "abc-1", Slot: plan.Slot{Instance: "abc", Slot: 1}, Pack: pack, Run: true, Incarnation: "inc", Restart: 7,
 	})
 	must(t, err)
@@ -524,7 +524,7 @@ func TestDefine(t *testing.T) {
 	if err := vm.Validate(); err != nil {
 		t.Error(err)
 	}
-	if _, err := defineVM(context.Background(), s, spec, plan.VM{Pack: cidOf("absent").String()}); !errors.Is(err, store.ErrNotFound) {
+	if _, err := defineVM(context.Background(), s, new(rootCache), spec, plan.VM{Pack: cidOf("absent").String()}); !errors.Is(err, store.ErrNotFound) {
 		t.Errorf("absent pack: %v", err)
 	}
 }

@@ -104,6 +104,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	r.mu.Lock()
 	before := maps.Clone(r.applied)
 	r.mu.Unlock()
+	r.roots.beginStep()
 	desired, applied := make([]fogvm.VM, 0, len(want)), map[string]vmDefinition{}
 	broken := map[string]definitionError{}
 	for _, v := range want {
@@ -153,7 +154,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	if changed {
 		r.Kick()
 	}
-	if r.cfg.SetDeletedFunc != nil {
+	if r.cfg.SetDeletedFunc != nil && !r.onlyRefreshes { // each call makes the host read the notes of all disks
 		r.cfg.SetDeletedFunc(func(id, owner string) bool {
 			k, err := stmt.ParseKey(owner)
 			if err != nil {
@@ -199,7 +200,7 @@ func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.V
 		previous, _ := s.Previous()
 		s = &previous
 	}
-	vm, err := defineVM(ctx, r.cfg.Content, s, v)
+	vm, err := defineVM(ctx, r.cfg.Content, &r.roots, s, v)
 	if err == nil && s.IsConfidential() {
 		err = r.makeConfidential(ctx, &vm, *s, v)
 	}
@@ -251,7 +252,7 @@ type definitionError struct {
 
 // defineVM builds a VM from a spec and its pack. It uses the size that placement counted, and
 // ignores the pack's own.
-func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogvm.VM, error) {
+func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Spec, v plan.VM) (fogvm.VM, error) {
 	if s == nil {
 		return fogvm.VM{}, fmt.Errorf("instance %s is unknown", v.Instance)
 	}
@@ -259,17 +260,16 @@ func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fo
 	if err != nil {
 		return fogvm.VM{}, fmt.Errorf("pack %q: %w", v.Pack, err)
 	}
-	root, err := content.Pack(ctx, c)
-	if guard, has := content.(PackGuard); has && err == nil {
-		err = guard.CheckUse(ctx, s.Owner, c)
-	}
+	roots, err := cache.load(ctx, content, c)
 	if err != nil {
-		return fogvm.VM{}, fmt.Errorf("pack %s: %w", c, err)
+		return fogvm.VM{}, err
 	}
-	base, err := content.Base(ctx, root.Base)
-	if err != nil {
-		return fogvm.VM{}, fmt.Errorf("base %s: %w", root.Base, err)
+	if guard, has := content.(PackGuard); has {
+		if err := guard.CheckUse(ctx, s.Owner, c); err != nil {
+			return fogvm.VM{}, fmt.Errorf("pack %s: %w", c, err)
+		}
 	}
+	root, base := roots.pack, roots.base
 	if err := checkProtection(s, root); err != nil {
 		return fogvm.VM{}, err
 	}

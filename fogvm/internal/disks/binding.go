@@ -65,6 +65,7 @@ func (s *Store) changeBindings(id string, change func([]binding) []binding) erro
 	if slices.Equal(before, after) {
 		return nil
 	}
+	defer s.noteWork(id)
 	return durable.SaveJSON(filepath.Join(s.VolumesOf(id), bindingsFile), after)
 }
 

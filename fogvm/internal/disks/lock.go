@@ -28,6 +28,7 @@ func (s *Store) lockIfFree(id string) (unlock func(), busy <-chan struct{}) {
 	released := make(chan struct{})
 	s.locked[id] = released
 	return func() {
+		defer s.noteWork(id)
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		delete(s.locked, id)
@@ -45,5 +46,17 @@ func (s *Store) lock(ctx context.Context, id string) (unlock func(), err error) 
 		if !wakeup.Wait(ctx, busy) {
 			return nil, fmt.Errorf("the volumes of %s are being copied: %w", id, ctx.Err())
 		}
+	}
+}
+
+// NextWork returns a channel that closes when the Store may have changed a VM's checkpoints or bindings.
+func (s *Store) NextWork(id string) <-chan struct{} {
+	next, _ := s.nextWork.LoadOrStore(id, make(chan struct{}))
+	return next.(chan struct{})
+}
+
+func (s *Store) noteWork(id string) {
+	if next, isAwaited := s.nextWork.LoadAndDelete(id); isAwaited {
+		close(next.(chan struct{}))
 	}
 }

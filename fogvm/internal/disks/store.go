@@ -124,6 +124,7 @@ type Store struct {
 	bindingsMu sync.Mutex // held while a bindingsFile changes
 	asideMu    sync.Mutex // held while folders move, or the note of any volumes changes
 
+	nextWork  sync.Map // by VM: the channel of NextWork
 	space     reservations
 	admitting sync.Mutex   // held by admitFirstAuto
 	firstAuto atomic.Int64 // bytes of the first automatic checkpoints that are being made

@@ -46,8 +46,9 @@ type guestStations struct {
 	send func(station string, datagrams [][]byte, to netip.AddrPort)
 	log  *slog.Logger
 
-	problems map[string]string // the last logged problem of each VM; only run uses it
-	synced   stationInputs     // only run uses it
+	problems map[string]string     // the last logged problem of each VM; only run uses it
+	synced   stationInputs         // only run uses it
+	claims   map[string]crdt.Claim // this node's in the last view, by VM ID
 }
 
 // stationInputs is all that the guests' peers depend on. Finding those takes time for each pair of guests.
@@ -141,9 +142,11 @@ type meshGuest struct {
 
 // runningGuests returns this node's guests by VM ID.
 func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
-	claims := map[string]crdt.Claim{}
-	for _, c := range v.ClaimsBy(s.self) {
-		claims[plan.VMID(c.Instance, c.Slot)] = c
+	if v != s.synced.view {
+		s.claims = map[string]crdt.Claim{}
+		for _, c := range v.ClaimsBy(s.self) {
+			s.claims[plan.VMID(c.Instance, c.Slot)] = c
+		}
 	}
 	out := map[string]meshGuest{}
 	problems := map[string]string{}
@@ -154,7 +157,7 @@ func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
 		if vm.MeshProblem != s.problems[vm.ID] {
 			s.log.Warn("mesh: a guest's problem report changed", "vm", vm.ID, "problem", vm.MeshProblem)
 		}
-		c, claimed := claims[vm.ID]
+		c, claimed := s.claims[vm.ID]
 		key, err := wgtypes.ParseKey(vm.MeshKey)
 		if claimed && err == nil && vm.ShimPID != 0 {
 			out[vm.ID] = meshGuest{c, key}

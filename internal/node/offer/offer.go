@@ -136,16 +136,21 @@ const diskOfferInterval = 10 * time.Second
 
 // DiskConfig has the dependencies of a Disk.
 type DiskConfig struct {
-	Settings   config.Config
-	First      uint64      // the offer in bytes, until Run has measured it
-	IsWritable func() bool // whether the state and lease votes can be written
-	Logger     *slog.Logger
+	Settings      config.Config
+	First         uint64      // the offer in bytes, until Run has measured it
+	IsWritable    func() bool // whether the state and lease votes can be written
+	CountReplicas func() int  // on this node, with copies
+	Logger        *slog.Logger
 }
 
 // Disk tracks how much disk space this node can offer.
 type Disk struct {
 	cfg   DiskConfig
 	bytes atomic.Uint64
+
+	// Only Run uses these; see isDue.
+	measuredAt time.Time
+	freeThen   uint64
 }
 
 // NewDisk measures nothing yet.
@@ -161,10 +166,23 @@ func (o *Disk) Bytes() uint64 { return o.bytes.Load() }
 // Run measures the disk until ctx ends, and calls changed whenever the offer changes.
 func (o *Disk) Run(ctx context.Context, changed func()) {
 	for ok := true; ok; ok = wakeup.Sleep(ctx, diskOfferInterval) {
-		if o.updateOffer() {
+		if o.isDue() && o.updateOffer() {
 			changed()
 		}
 	}
+}
+
+// isDue lets a node with many replicas and copies walk their files less often, while its free space hardly changes.
+func (o *Disk) isDue() bool {
+	const pausePerReplica = time.Second / 2
+	var st unix.Statfs_t
+	err := unix.Statfs(filepath.Join(o.cfg.Settings.Data, config.VMFolder), &st)
+	isSteady := err == nil && max(st.Bavail, o.freeThen)-min(st.Bavail, o.freeThen) < o.freeThen/128 && o.cfg.IsWritable() && o.Bytes() > 0
+	if isSteady && time.Since(o.measuredAt) < time.Duration(o.cfg.CountReplicas())*pausePerReplica {
+		return false
+	}
+	o.measuredAt, o.freeThen = time.Now(), st.Bavail
+	return true
 }
 
 // updateOffer measures the disk and reports whether the offer changed. It ignores a difference

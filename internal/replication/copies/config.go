@@ -56,6 +56,9 @@ type Config struct {
 	Speed int64         // bytes per second for all catching up together; 0: no limit
 	// MostBytes returns how large a standby's copy may grow now. nil: no limit.
 	MostBytes func(id string) int64
+	// CheckpointsTouched returns a channel that closes when Host.CheckpointsStamp may have changed. If it is nil, a
+	// resting holder keeps polling.
+	CheckpointsTouched func(id string) <-chan struct{}
 	// OnDiskError is called while the disk fails to read or store the data of a running VM. It may be nil.
 	OnDiskError func()
 	OnEvent     func(Event) // must not block

@@ -23,6 +23,7 @@ import (
 type feed struct {
 	end         context.CancelFunc
 	retry       chan struct{}          // there is a new log
+	broke       chan struct{}          // it has stopped streaming
 	streaming   atomic.Bool            // it has caught up
 	hasMirrored atomic.Bool            // the holder has got the checkpoints that only this node had
 	sentStamp   atomic.Pointer[string] // of the checkpoints that the node has got; nil while it lacks some
@@ -67,14 +68,16 @@ func (p *part) keepFeeds(h *holder, rule rules.Rule, want Want, status disklog.S
 		f := h.feeds[node]
 		if f == nil && node != p.s.cfg.Self {
 			ctx, end := context.WithCancel(h.ctx)
-			f = &feed{end: end, retry: make(chan struct{}, 1)}
+			f = &feed{end: end, retry: make(chan struct{}, 1), broke: make(chan struct{}, 1)}
 			h.feeds[node], h.proposedAt = f, time.Now()
 			h.tasks.Go(func() { p.feedLog(ctx, h, node, f) })
 			h.tasks.Go(func() { p.feedCheckpoints(ctx, h, node, f) })
 		}
 		if f != nil {
 			link, _ := linkTo(status, node)
-			f.streaming.Store(link.Streaming)
+			if f.streaming.Store(link.Streaming); !link.Streaming {
+				wakeup.Send(f.broke)
+			}
 		}
 	}
 }
@@ -101,6 +104,7 @@ func (p *part) feedLog(ctx context.Context, h *holder, node stmt.Key, f *feed) {
 		if f.streaming.Swap(false) && time.Since(began) > silenceLimit {
 			pause = 0
 		}
+		wakeup.Send(f.broke)
 		pause = min(max(2*pause, firstRetry/2), limit)
 		select {
 		case <-ctx.Done():
@@ -152,11 +156,16 @@ const checkpointsEvery = time.Second
 func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f *feed) {
 	var failedStamp string
 	var retryAt time.Time
-	for pause := checkpointsEvery; wakeup.Sleep(ctx, checkpointsEvery); {
-		if !f.streaming.Load() || !p.leadState().rule.Holds() {
+	tick := func() { wakeup.Sleep(ctx, checkpointsEvery) }
+	for pause, wait := checkpointsEvery, tick; ; {
+		if wait(); ctx.Err() != nil {
+			return
+		}
+		if wait = tick; !f.streaming.Load() || !p.leadState().rule.Holds() {
 			f.sentStamp.Store(nil) // it may be a new copy when it returns
 			continue
 		}
+		rest := p.watchCheckpoints(ctx, h, f)
 		stamp, err := p.s.cfg.Host.CheckpointsStamp(p.id)
 		if stamp == failedStamp && time.Now().Before(retryAt) {
 			continue // a change ends the pause, because the owner may have deleted a damaged checkpoint
@@ -186,6 +195,9 @@ func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f 
 			p.endRest(h)
 		}
 		pause, retryAt = checkpointsEvery, time.Time{}
+		if rest != nil {
+			wait = rest
+		}
 	}
 }
 

@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"context"
 	"net"
 	"time"
 
@@ -35,6 +36,23 @@ func (p *part) judgeRest(h *holder, links []disklog.Link) bool {
 func (p *part) endRest(h *holder) {
 	if h.mayRest.Swap(false) {
 		wakeup.Send(p.wake)
+	}
+}
+
+// watchCheckpoints returns nil unless the holder rests. The function waits until the checkpoints have changed
+// since this call. The wait is limited, because only a look at the files finds one that has vanished.
+func (p *part) watchCheckpoints(ctx context.Context, h *holder, f *feed) (rest func()) {
+	if p.s.cfg.CheckpointsTouched == nil || !h.mayRest.Load() {
+		return nil
+	}
+	touched := p.s.cfg.CheckpointsTouched(p.id)
+	return func() {
+		select {
+		case <-ctx.Done():
+		case <-touched:
+		case <-time.After(time.Minute):
+		case <-f.broke:
+		}
 	}
 }
 

@@ -58,6 +58,9 @@ const (
 	// longer, so that requests cannot keep the node measuring for more than a twentieth of the time.
 	minSamplePause   = 200 * time.Millisecond
 	samplePauseRatio = 20
+	// A node with many replicas and copies walks their files less often, unless somebody asks.
+	cheapStorages   = 10
+	pausePerStorage = time.Second / 2
 )
 
 // Ledger implements api.Usage and prometheus.Collector. It is safe for concurrent use.
@@ -71,6 +74,8 @@ type Ledger struct {
 	isClosed   bool
 	account    *account  // nil without db
 	freshUntil time.Time // of the last sample
+	storage    []fogvm.Storage
+	storageAt  time.Time
 }
 
 // New returns a Ledger. It opens the database when that is first needed.
@@ -113,7 +118,11 @@ func (l *Ledger) sample(ctx context.Context) error {
 	s := sample{wall: l.cfg.Now(), uptime: l.cfg.Uptime(), boot: l.cfg.Boot, describe: l.cfg.Describe}
 	var runsErr, storageErr error
 	s.runs, runsErr = l.cfg.Host.ReadUsage(context.WithoutCancel(ctx))
-	s.storage, storageErr = l.cfg.Host.MeasureStorage()
+	if time.Since(l.storageAt) >= time.Duration(len(l.storage)-cheapStorages)*pausePerStorage {
+		l.storage, storageErr = l.cfg.Host.MeasureStorage()
+		l.storageAt = began
+	}
+	s.storage = l.storage
 	if err := errors.Join(runsErr, storageErr); err != nil {
 		l.cfg.Logger.Warn("cannot measure everything that VMs use", "err", err)
 	}
@@ -151,6 +160,7 @@ func (l *Ledger) refresh(ctx context.Context) error {
 	if l.db != nil && time.Now().Before(l.freshUntil) {
 		return nil
 	}
+	l.storage = nil
 	return l.sample(ctx)
 }
 
