@@ -96,6 +96,8 @@ type Status struct {
 	UnsyncedSeconds int `json:"unsynced_s,omitempty"`
 	// MeshFollows is true if the guest follows its peers when they move.
 	MeshFollows bool `json:"mesh_follows,omitempty"`
+	// MeshTakesLarge is true if the shim knows MeshLocation.Large.
+	MeshTakesLarge bool `json:"mesh_takes_large,omitempty"`
 	// MeshProblem explains why the guest is not on the mesh, or rejects data from its host.
 	MeshProblem string `json:"mesh_problem,omitempty"`
 	// CanChangeShims is true if the guest's agent accepts another shim, as a live move requires.

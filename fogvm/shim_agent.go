@@ -209,7 +209,7 @@ func (s *shim) applyGuestStatus(g guestwire.Status) {
 	s.updateStatus(func(st *Status) {
 		st.SSHHostKey, st.MeshKey, st.MeshProblem, st.Restarts = g.SSHHostKey, g.MeshKey, g.MeshProblem, g.Restarts
 		st.Disk, st.Volumes, st.MeshFollows, st.MeshKeyProof, s.lastReport = g.Disk, g.Volumes, g.MeshFollows, g.MeshKeyProof, g
-		st.UnsyncedSeconds = g.UnsyncedSeconds
+		st.UnsyncedSeconds, st.MeshTakesLarge = g.UnsyncedSeconds, g.MeshKey != ""
 		if st.Phase == Stopping {
 			return
 		}

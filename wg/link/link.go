@@ -14,6 +14,7 @@ package link
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"slices"
@@ -32,6 +33,8 @@ type Config struct {
 
 	// Sources maps peers to the one of Addresses that is their source address instead of the first.
 	Sources map[netip.Addr]netip.Addr
+	// MTUs maps peers to the size of their packets, where that is not MTU.
+	MTUs map[netip.Addr]int
 
 	// Host is true on a machine with networks of its own, and false in a guest. On a host, routes
 	// also avoid the name servers and private networks behind the default route.
@@ -61,7 +64,7 @@ func Set(c Config) (inTheWay []netip.Prefix, err error) {
 	}
 	routes, inTheWay := routesAvoiding(c.Prefixes, c.Peers, foreign, append(private, servers...))
 	routes = slices.DeleteFunc(routes, func(p netip.Prefix) bool { return slices.Contains(servers, p) })
-	for peer := range c.Sources { // any order: each gets its own route
+	for _, peer := range slices.AppendSeq(slices.Collect(maps.Keys(c.Sources)), maps.Keys(c.MTUs)) { // any order: each gets its own route
 		if p := netip.PrefixFrom(peer, peer.BitLen()); !slices.Contains(routes, p) && slices.ContainsFunc(routes, p.Overlaps) {
 			routes = append(routes, p)
 		}
@@ -134,18 +137,26 @@ func setRoutes(dev netlink.Link, want []netip.Prefix, c Config) error {
 	missing := slices.Clone(want)
 	for _, r := range have {
 		p, ok := prefixOf(r.Dst)
-		if i := slices.Index(missing, p); ok && i >= 0 && r.Src.Equal(c.sourceOf(p)) {
+		if i := slices.Index(missing, p); ok && i >= 0 && r.Src.Equal(c.sourceOf(p)) && r.MTU == c.mtuOf(p) {
 			missing = slices.Delete(missing, i, i+1)
 		} else if err := netlink.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
 			return err
 		}
 	}
 	for _, p := range missing {
-		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: toIPNet(p), Protocol: routeProtocol, Scope: netlink.SCOPE_LINK, Src: c.sourceOf(p)}); err != nil {
+		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: toIPNet(p), Protocol: routeProtocol, Scope: netlink.SCOPE_LINK, Src: c.sourceOf(p), MTU: c.mtuOf(p)}); err != nil {
 			return fmt.Errorf("%s: %w", p, err)
 		}
 	}
 	return nil
+}
+
+// mtuOf returns 0 for a route that has the interface's MTU.
+func (c Config) mtuOf(p netip.Prefix) int {
+	if !p.IsSingleIP() {
+		return 0
+	}
+	return c.MTUs[p.Addr()]
 }
 
 // sourceOf returns the source address for packets to p. Without one, the kernel's choice would

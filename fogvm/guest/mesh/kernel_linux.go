@@ -34,13 +34,13 @@ func OpenKernel(private wg.Key) (Interface, error) {
 type kernelInterface struct{ *kernel.Device }
 
 func (k kernelInterface) Address(own []netip.Addr, space wg.Space) error {
-	return k.addressWithSources(own, nil, space)
+	return k.addressWithSources(own, nil, nil, space)
 }
 
 var _ sourceRouter = kernelInterface{}
 
-func (k kernelInterface) addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, space wg.Space) error {
-	inTheWay, err := link.Set(link.Config{Name: k.Name(), MTU: guestwire.MeshMTU, Addresses: own, Sources: sources,
+func (k kernelInterface) addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, mtus map[netip.Addr]int, space wg.Space) error {
+	inTheWay, err := link.Set(link.Config{Name: k.Name(), MTU: guestwire.MeshMTU, Addresses: own, Sources: sources, MTUs: mtus,
 		Prefixes: []netip.Prefix{space.Prefix6(), space.Prefix4()}})
 	if err == nil && len(inTheWay) > 0 {
 		err = fmt.Errorf("the guest has other routes to %v, which bypass the mesh", inTheWay)

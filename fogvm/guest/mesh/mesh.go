@@ -39,9 +39,9 @@ type Interface interface {
 	Close() error
 }
 
-// sourceRouter is an Interface that can send to single peers from another address than its first.
+// sourceRouter is an Interface that can send to single peers from another address than its first, or larger packets.
 type sourceRouter interface {
-	addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, space wg.Space) error
+	addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, mtus map[netip.Addr]int, space wg.Space) error
 }
 
 // Config configures a [Mesh]. Only Names is optional.
@@ -63,9 +63,10 @@ type Mesh struct {
 	mu        sync.Mutex
 	image     bool // the guest runs a container image
 	endpoints map[wg.Key]netip.AddrPort
-	stream    net.Conn // the current update stream
-	learned   [][]byte // from Learn, until a verifier has them
-	logPeers  func()   // nil without LogRefusals
+	isLarge   map[wg.Key]bool // see guestwire.Location
+	stream    net.Conn        // the current update stream
+	learned   [][]byte        // from Learn, until a verifier has them
+	logPeers  func()          // nil without LogRefusals
 
 	// Set by Start. mu guards verifier, savedHash, refused, lastRefusal and lastProblem.
 	pin         Pin
@@ -174,16 +175,16 @@ func (m *Mesh) Start(ctx context.Context, cfg guestwire.Config, problem func(str
 
 // Locate implements [guest.Mesh].
 func (m *Mesh) Locate(where []guestwire.Location) {
-	next := make(map[wg.Key]netip.AddrPort, len(where))
+	next, isLarge := make(map[wg.Key]netip.AddrPort, len(where)), map[wg.Key]bool{}
 	for _, l := range where[:min(len(where), guestwire.MaxLocations)] {
 		key, err := wgtypes.ParseKey(l.Key)
 		if err == nil && guestwire.MeshVirtual.Contains(l.At.Addr()) && l.At.Port() != 0 {
-			next[key] = l.At
+			next[key], isLarge[key] = l.At, l.Large
 		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.endpoints = next
+	m.endpoints, m.isLarge = next, isLarge
 	if m.verifier != nil {
 		m.configurePeers()
 	}
@@ -299,7 +300,7 @@ func (m *Mesh) configurePeers() int {
 	}
 	var err error
 	if dev, ok := m.dev.(sourceRouter); ok {
-		err = dev.addressWithSources(plan.local, plan.sources, m.space)
+		err = dev.addressWithSources(plan.local, plan.sources, plan.mtus, m.space)
 	} else {
 		err = m.dev.Address(plan.local, m.space)
 	}

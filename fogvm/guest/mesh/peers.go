@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/meshaddr"
 	"github.com/formthefog/formation/wg"
 )
@@ -25,6 +26,7 @@ type addressPlan struct {
 	local []netip.Addr
 	// sources has, for each peer address that needs one, another source than that first address.
 	sources map[netip.Addr]netip.Addr
+	mtus    map[netip.Addr]int // of the peers that take large packets
 }
 
 // ownParty returns the guest as its peers see it. Before the node's claim has arrived, it uses the
@@ -54,7 +56,7 @@ func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []policy.Part
 		return located || p == self
 	}
 	assigned := meshaddr.Assign(m.space, members, all, isLocated)
-	plan := addressPlan{self: assigned[0], peers: assigned[1 : 1+len(parties)], sources: map[netip.Addr]netip.Addr{}}
+	plan := addressPlan{self: assigned[0], peers: assigned[1 : 1+len(parties)], sources: map[netip.Addr]netip.Addr{}, mtus: map[netip.Addr]int{}}
 	if !claimed && self.HasMoved() && m.space.MayClaim(self.Home4, self.SlotIdentity()) {
 		plan.self.Slot.V4 = self.Home4 // the home's admission arrives with the claim
 		plan.self.Named.V4 = self.Home4
@@ -90,6 +92,9 @@ func (m *Mesh) planAddresses(own crdt.Claim, claimed bool, parties []policy.Part
 			}
 			if source != first && slices.Contains(plan.local, source) && !slices.Contains(plan.local, to) {
 				plan.sources[to] = source
+			}
+			if m.isLarge[wg.Key(p.Key)] && !slices.Contains(plan.local, to) {
+				plan.mtus[to] = guestwire.LargeMeshMTU
 			}
 		}
 	}

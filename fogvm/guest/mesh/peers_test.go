@@ -21,7 +21,7 @@ type routingInterface struct {
 	sources map[netip.Addr]netip.Addr
 }
 
-func (r *routingInterface) addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, space wg.Space) error {
+func (r *routingInterface) addressWithSources(own []netip.Addr, sources map[netip.Addr]netip.Addr, _ map[netip.Addr]int, space wg.Space) error {
 	r.sources = sources
 	return r.Address(own, space)
 }

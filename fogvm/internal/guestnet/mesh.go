@@ -26,8 +26,9 @@ type Mesh struct {
 }
 
 type formdLink struct {
-	c     net.Conn
-	queue *MeshQueue
+	c       net.Conn
+	queue   *MeshQueue
+	largeAt netip.AddrPort // the address to which this formd takes large datagrams; under Mesh.mu
 }
 
 func (m *Mesh) setWriter(w *frameWriter) {
@@ -51,7 +52,9 @@ func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !known || m.port == nil {
 		return true
 	}
-	m.port.queue.Add(b, to)
+	if len(b) <= maxDatagram || to == m.port.largeAt {
+		m.port.queue.AddLarge(b, to)
+	}
 	return true
 }
 
@@ -109,7 +112,10 @@ func (m *Mesh) setLocations(where []MeshLocation) []guestwire.Location {
 	m.where = nil
 	for _, l := range where {
 		if at, ok := m.table.virtualAddress(l.At); ok {
-			m.where = append(m.where, guestwire.Location{Key: KeyText(l.Key), At: at})
+			m.where = append(m.where, guestwire.Location{Key: KeyText(l.Key), At: at, Large: l.Large})
+		}
+		if l.Large && m.port != nil {
+			m.port.largeAt = l.At
 		}
 	}
 	return m.where
@@ -124,7 +130,7 @@ func (m *Mesh) Locations() []guestwire.Location {
 
 // attachFormd makes c the only connection from formd.
 func (m *Mesh) attachFormd(c net.Conn) *formdLink {
-	q := &formdLink{c, NewMeshQueue()}
+	q := &formdLink{c: c, queue: NewMeshQueue()}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.port != nil {

@@ -11,9 +11,12 @@ import (
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-// maxDatagram is the largest datagram of the mesh. It fits the host's Ethernet, and every version of
-// formd and the shim ends a MeshPort that carries a larger one.
+// maxDatagram is the largest datagram between two hosts. It fits their Ethernet, and the released versions of
+// formd and the shim end a MeshPort that carries a larger one.
 const maxDatagram = 1500 - header.IPv4MinimumSize - header.UDPMinimumSize
+
+// maxLargeDatagram is the largest between two guests of one host. WireGuard adds 32 bytes.
+const maxLargeDatagram = guestwire.LargeMeshMTU + 32
 
 func isForMesh(frame []byte) bool {
 	return len(frame) >= header.EthernetMinimumSize+header.IPv4MinimumSize && binary.BigEndian.Uint16(frame[12:]) == 0x0800 &&
@@ -28,7 +31,7 @@ func meshDatagram(frame []byte) (b []byte, to netip.AddrPort, ok bool) {
 		return nil, to, false
 	}
 	udp := header.UDP(ip.Payload())
-	if len(udp) < header.UDPMinimumSize || len(udp) > header.UDPMinimumSize+maxDatagram || int(udp.Length()) != len(udp) || udp.SourcePort() != guestwire.MeshPort || udp.DestinationPort() == 0 {
+	if len(udp) < header.UDPMinimumSize || len(udp) > header.UDPMinimumSize+maxLargeDatagram || int(udp.Length()) != len(udp) || udp.SourcePort() != guestwire.MeshPort || udp.DestinationPort() == 0 {
 		return nil, to, false
 	}
 	b = udp.Payload()
@@ -39,7 +42,7 @@ func meshDatagram(frame []byte) (b []byte, to netip.AddrPort, ok bool) {
 }
 
 // appendMeshFrame appends a frame, with QEMU's length prefix, that delivers b to the guest's
-// WireGuard. b has at most maxDatagram bytes.
+// WireGuard. b has at most maxLargeDatagram bytes.
 func appendMeshFrame(buf, b []byte, from netip.AddrPort) []byte {
 	const headers = header.EthernetMinimumSize + header.IPv4MinimumSize + header.UDPMinimumSize
 	buf = binary.BigEndian.AppendUint32(buf, uint32(headers+len(b)))

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -29,19 +30,24 @@ type MeshPort struct {
 type MeshLocation struct {
 	Key [32]byte
 	At  netip.AddrPort
+	// Large allows large datagrams to At. The shims of released versions end a port that carries it.
+	Large bool
 }
 
 // Kinds of frames between formd and a shim. The kind follows a uint16 length of the rest.
 const (
 	meshFrameDatagram  = 1 // an address, then the datagram
 	meshFrameLocations = 2 // pairs of key and address; the complete list
+	meshFrameFlagged   = 3 // the same, with a byte after each pair: 1 for MeshLocation.Large
 )
 
 const (
 	meshAddressSize  = 18 // an IPv6 or IPv4-mapped address, and a port
 	meshLocationSize = 32 + meshAddressSize
-	maxMeshFrame     = 1 + guestwire.MaxLocations*meshLocationSize
+	maxMeshFrame     = 1 + guestwire.MaxLocations*(meshLocationSize+1)
 )
+
+var locationSizes = map[byte]int{meshFrameLocations: meshLocationSize, meshFrameFlagged: meshLocationSize + 1}
 
 var errMeshFrame = errors.New("invalid mesh frame")
 
@@ -79,11 +85,24 @@ func (p *MeshPort) Locate(where []MeshLocation) error {
 	where = where[:min(len(where), guestwire.MaxLocations)]
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.buf = append(binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+len(where)*meshLocationSize)), meshFrameLocations)
+	kind := kindOfLocations(where)
+	p.buf = append(binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+len(where)*locationSizes[kind])), kind)
 	for _, l := range where {
 		p.buf = appendMeshAddress(append(p.buf, l.Key[:]...), l.At)
+		if l.Large {
+			p.buf = append(p.buf, 1)
+		} else if kind == meshFrameFlagged {
+			p.buf = append(p.buf, 0)
+		}
 	}
 	return p.writeFrames(p.buf)
+}
+
+func kindOfLocations(where []MeshLocation) byte {
+	if slices.ContainsFunc(where, func(l MeshLocation) bool { return l.Large }) {
+		return meshFrameFlagged
+	}
+	return meshFrameLocations
 }
 
 func (p *MeshPort) writeFrames(frames []byte) error {
@@ -145,16 +164,18 @@ func readMeshFrame(r *bufio.Reader) (b []byte, addr netip.AddrPort, where []Mesh
 	}
 	kind, rest := frame[0], frame[1:]
 	switch {
-	case kind == meshFrameDatagram && len(rest) >= meshAddressSize && len(rest) <= meshAddressSize+maxDatagram:
+	case kind == meshFrameDatagram && len(rest) >= meshAddressSize && len(rest) <= meshAddressSize+maxLargeDatagram:
 		if addr = meshAddressOf(rest); !addr.IsValid() || addr.Port() == 0 {
 			return nil, netip.AddrPort{}, nil, fmt.Errorf("%w: no address", errMeshFrame)
 		}
 		return rest[meshAddressSize:], addr, nil, nil
-	case kind == meshFrameLocations && len(rest)%meshLocationSize == 0:
-		for ; len(rest) > 0; rest = rest[meshLocationSize:] {
-			where = append(where, MeshLocation{[32]byte(rest[:32]), meshAddressOf(rest[32:])})
+	case locationSizes[kind] > 0 && len(rest)%locationSizes[kind] == 0:
+		for ; len(rest) > 0 && (kind == meshFrameLocations || rest[meshLocationSize] <= 1); rest = rest[locationSizes[kind]:] {
+			where = append(where, MeshLocation{[32]byte(rest[:32]), meshAddressOf(rest[32:]), kind == meshFrameFlagged && rest[meshLocationSize] == 1})
 		}
-		return nil, addr, where, nil
+		if len(rest) == 0 && len(where) <= guestwire.MaxLocations && kind == kindOfLocations(where) {
+			return nil, addr, where, nil
+		}
 	}
 	return nil, addr, nil, fmt.Errorf("%w: kind %d, %d bytes", errMeshFrame, kind, n)
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// maxMeshQueue limits the datagrams in a MeshQueue. Further ones are dropped.
-const maxMeshQueue = 512
+// The limits of a MeshQueue, in datagrams and bytes. Further datagrams are dropped.
+const maxMeshQueue, maxMeshQueueBytes = 512, 2 << 20
 
 // MeshQueue collects datagrams for a MeshPort, so that one system call sends all that have come meanwhile. No
 // datagram waits for a later one. It is safe for concurrent use.
@@ -28,9 +28,16 @@ func NewMeshQueue() *MeshQueue { return &MeshQueue{ready: make(chan struct{}, 1)
 
 // Add copies a datagram, or drops it. It never blocks.
 func (q *MeshQueue) Add(b []byte, addr netip.AddrPort) {
+	if len(b) <= maxDatagram {
+		q.AddLarge(b, addr)
+	}
+}
+
+// AddLarge is Add for a port whose other end takes large datagrams.
+func (q *MeshQueue) AddLarge(b []byte, addr netip.AddrPort) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(b) > maxDatagram || q.count == maxMeshQueue {
+	if len(b) > maxLargeDatagram || q.count == maxMeshQueue || q.frames != nil && len(*q.frames) >= maxMeshQueueBytes {
 		return
 	}
 	if q.frames == nil {

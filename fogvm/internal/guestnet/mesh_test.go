@@ -300,6 +300,27 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 	r.hears(largest)
 }
 
+func TestLargeDatagramsGoOnlyWhereFormdAllowsThem(t *testing.T) {
+	r := newMeshRig(t)
+	port, near, far := r.formd(), addrPort("[fd00::7]:1"), addrPort("[fd00::8]:1")
+	if err := port.Locate([]MeshLocation{{At: far}, {At: near, Large: true}}); err != nil {
+		t.Fatal(err)
+	}
+	testwait.Until(t, time.Minute, "the shim stores the locations", func() bool { return len(r.mesh.Locations()) == 2 })
+	told, large := r.mesh.Locations(), strings.Repeat("x", maxLargeDatagram)
+	if told[0].Large || !told[1].Large {
+		t.Errorf("the guest learns %+v", told)
+	}
+	r.mesh.interceptFrame(fromGuest(large, told[0].At))
+	r.mesh.interceptFrame(fromGuest(large, told[1].At))
+	receives(t, port, large, near)
+
+	older := r.formd()
+	r.mesh.interceptFrame(fromGuest(large, told[1].At))
+	r.mesh.interceptFrame(fromGuest("small", told[1].At))
+	receives(t, older, "small", near)
+}
+
 // A formd that does not read blocks neither the guest nor the next formd.
 func TestDatagramsOfTheMeshAreDropped(t *testing.T) {
 	r := newMeshRig(t)
@@ -326,7 +347,7 @@ func FuzzMeshDatagram(f *testing.F) {
 			return
 		}
 		b, to, ok := meshDatagram(frame)
-		if ok && (len(b) > maxDatagram || !guestwire.MeshVirtual.Contains(to.Addr()) || to.Port() == 0) {
+		if ok && (len(b) > maxLargeDatagram || !guestwire.MeshVirtual.Contains(to.Addr()) || to.Port() == 0) {
 			t.Fatalf("%d bytes to %s", len(b), to)
 		}
 	})
@@ -336,7 +357,7 @@ func FuzzMeshDatagram(f *testing.F) {
 func FuzzMeshFrame(f *testing.F) {
 	var b bytes.Buffer
 	p := NewMeshPort(pipeTo{&b})
-	if err := errors.Join(p.Send([]byte("hello"), remoteN(1)), p.Locate([]MeshLocation{{[32]byte{1}, remoteN(2)}}), p.Locate(nil)); err != nil {
+	if err := errors.Join(p.Send([]byte("hello"), remoteN(1)), p.Locate([]MeshLocation{{[32]byte{1}, remoteN(2), true}}), p.Locate(nil)); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b.Bytes())
@@ -351,7 +372,9 @@ func FuzzMeshFrame(f *testing.F) {
 		var again bytes.Buffer
 		p := NewMeshPort(pipeTo{&again})
 		if addr.IsValid() {
-			err = p.Send(b, addr)
+			q := NewMeshQueue()
+			q.AddLarge(b, addr)
+			err = q.SendTo(p)
 		} else {
 			err = p.Locate(where)
 		}

@@ -59,7 +59,7 @@ type stationInputs struct {
 }
 
 func (a stationInputs) equals(b stationInputs) bool {
-	return a.view == b.view && slices.Equal(a.dead, b.dead) && maps.EqualFunc(a.guests, b.guests, func(a, b meshGuest) bool { return a.key == b.key })
+	return a.view == b.view && slices.Equal(a.dead, b.dead) && maps.EqualFunc(a.guests, b.guests, func(a, b meshGuest) bool { return a.key == b.key && a.takesLarge == b.takesLarge })
 }
 
 // GuestMesh returns the mesh settings that the reconciler passes to guests.
@@ -136,8 +136,9 @@ func (s *guestStations) run(ctx context.Context) {
 
 // meshGuest is a local guest that has a mesh key.
 type meshGuest struct {
-	claim crdt.Claim
-	key   wgtypes.Key
+	claim      crdt.Claim
+	key        wgtypes.Key
+	takesLarge bool
 }
 
 // runningGuests returns this node's guests by VM ID.
@@ -160,11 +161,11 @@ func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
 		c, claimed := s.claims[vm.ID]
 		key, err := wgtypes.ParseKey(vm.MeshKey)
 		if claimed && err == nil && vm.ShimPID != 0 {
-			out[vm.ID] = meshGuest{c, key}
+			out[vm.ID] = meshGuest{c, key, vm.MeshTakesLarge}
 		}
 		if next := vm.Next; claimed && next != nil && next.ShimPID != 0 {
 			if key, err := wgtypes.ParseKey(next.MeshKey); err == nil {
-				out[fogvm.NextID(vm.ID)] = meshGuest{c, key}
+				out[fogvm.NextID(vm.ID)] = meshGuest{c, key, next.MeshTakesLarge}
 			}
 		}
 	}
@@ -187,7 +188,10 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 		}
 	}
 	stations := make(map[string]carrier.Station, len(guests))
-	hosts := map[stmt.Key]bool{}
+	hosts, takesLarge := map[stmt.Key]bool{}, map[wgtypes.Key]bool{}
+	for _, g := range guests { // any order: independent
+		takesLarge[g.key] = g.takesLarge
+	}
 	bundles, parties := map[stmt.Key]statementBundle{}, map[stmt.Key]policy.Parties{}
 	for _, id := range slices.Sorted(maps.Keys(guests)) {
 		g := guests[id]
@@ -202,8 +206,8 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 		}
 		l.setStatements(bundles[g.claim.Owner])
 		where := peerLocations(parties[g.claim.Owner], g.claim)
-		for _, p := range where {
-			hosts[p.host] = true
+		for i, p := range where {
+			hosts[p.host], where[i].isLarge = true, g.takesLarge && p.host == s.self && takesLarge[p.key]
 		}
 		// Omit peers on dead hosts, so that the guest's DNS omits them too (fogvm/guest/mesh). The
 		// carrier still accepts datagrams from those hosts.
@@ -213,7 +217,11 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 			l.end = end
 			running.Go(func() { l.run(linked) })
 		}
-		stations[id] = carrier.Station{Public: g.key, Deliver: l.out.Add}
+		deliver := l.out.Add
+		if g.takesLarge {
+			deliver = l.out.AddLarge
+		}
+		stations[id] = carrier.Station{Public: g.key, Deliver: deliver}
 	}
 	var ids []peer.ID
 	for _, k := range slices.SortedFunc(maps.Keys(hosts), stmt.Key.Compare) {
@@ -224,8 +232,9 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 
 // peerLocation is the host of one of a guest's peers.
 type peerLocation struct {
-	key  [32]byte
-	host stmt.Key
+	key     [32]byte
+	host    stmt.Key
+	isLarge bool
 }
 
 // peerLocations returns the hosts of a guest's peers. Devices have none: they connect to the guest.
@@ -233,7 +242,7 @@ func peerLocations(parties policy.Parties, c crdt.Claim) []peerLocation {
 	var out []peerLocation
 	for _, p := range parties.OfReplica(c.Instance, c.Slot, c.Node) {
 		if !p.Node.IsZero() {
-			out = append(out, peerLocation{p.Key, p.Node})
+			out = append(out, peerLocation{key: p.Key, host: p.Node})
 		}
 	}
 	return out
@@ -298,7 +307,7 @@ func (l *guestLink) currentLocations() []fogvm.MeshLocation {
 	defer l.mu.Unlock()
 	out := make([]fogvm.MeshLocation, len(l.where))
 	for i, p := range l.where {
-		out[i] = fogvm.MeshLocation{Key: p.key, At: carrier.Address(peer.ID(p.host.PeerID()))}
+		out[i] = fogvm.MeshLocation{Key: p.key, At: carrier.Address(peer.ID(p.host.PeerID())), Large: p.isLarge}
 	}
 	return out
 }

@@ -16,6 +16,8 @@ const (
 	MeshPort = 51820
 	// MeshMTU is small enough for paths with an unknown MTU.
 	MeshMTU = 1280
+	// LargeMeshMTU is for a peer whose Location is Large.
+	LargeMeshMTU = 16000
 	// MeshInterface is the name of the WireGuard interface in the guest.
 	MeshInterface = "wg0"
 	// MaxLocations limits the number of peer locations that a guest receives.
@@ -50,6 +52,8 @@ type MeshConfig struct {
 type Location struct {
 	Key string         `json:"key"` // as Status.MeshKey
 	At  netip.AddrPort `json:"at"`  // in MeshVirtual
+	// Large is true if the whole path to the peer carries packets of LargeMeshMTU.
+	Large bool `json:"large,omitempty"`
 }
 
 // Limits for one update message.
