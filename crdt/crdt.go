@@ -38,6 +38,7 @@ type (
 	Spec           = state.Spec
 	Restore        = state.Restore
 	Backups        = state.Backups
+	Reservation    = state.Reservation
 	Job            = state.Job
 	Move           = state.Move
 	MoveResult     = state.MoveResult

@@ -120,7 +120,7 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 			return false, fmt.Sprintf("label %s=%s missing", k, spec.Labels[k])
 		}
 	}
-	if ok, what := checkCapacity(Need(spec), c.Total); !ok {
+	if ok, what := checkCapacity(Room(spec), c.Total); !ok {
 		return false, "too small: " + what
 	}
 	return true, ""
@@ -296,6 +296,13 @@ func Need(spec crdt.Spec) crdt.Resources {
 	return crdt.Resources{
 		CPUs: min(max(r.CPUs, 1), crdt.MaxVCPU), Memory: min(r.Memory, crdt.MaxMemory), Disk: min(r.Disk, crdt.MaxDisk),
 	}
+}
+
+// Room returns the part of Need that a replica takes from its node's offer. Quotas count all of Need.
+func Room(spec crdt.Spec) crdt.Resources {
+	r := Need(spec)
+	r.Memory -= spec.BorrowedMemory()
+	return r
 }
 
 // OutOfBounds returns a one-line reason if one of spec's sizes is not allowed, or else "".

@@ -51,7 +51,7 @@ type fieldKey struct {
 }
 
 func keyOf(spec crdt.Spec) fieldKey {
-	k := fieldKey{id: spec.ID, region: spec.Region, gpu: spec.GPU, critical: len(spec.Critical) > 0, need: Need(spec), owner: spec.Owner}
+	k := fieldKey{id: spec.ID, region: spec.Region, gpu: spec.GPU, critical: len(spec.Critical) > 0, need: Room(spec), owner: spec.Owner}
 	for _, list := range spec.Vouches {
 		for i, b := range list.Sum {
 			k.vouches[i] ^= b

@@ -30,6 +30,7 @@ type Spec struct {
 	Recreate    uint64 // raise it to recreate the replicas with empty disks
 	VCPU        int
 	MemoryBytes uint64
+	Reservation Reservation
 	DiskBytes   uint64
 	// Disk names each replica's disk; set it with NameDisk. A node without a disk of this name
 	// creates an empty one. Older versions leave it empty; the name is then derived from Pack,

@@ -31,6 +31,7 @@ type Fallback struct {
 	Recreate    uint64            `cbor:"recreate,omitempty"`
 	VCPU        int               `cbor:"vcpu,omitempty"`
 	MemoryBytes uint64            `cbor:"mem,omitempty"`
+	Borrowed    uint64            `cbor:"borrowed,omitempty"` // its BorrowedMemory
 	DiskBytes   uint64            `cbor:"disk,omitempty"`
 	Expose      []string          `cbor:"expose,omitempty"`
 	Env         map[string]string `cbor:"env,omitempty"`
@@ -90,7 +91,7 @@ func (s *Spec) SetFallback(previous *Spec, secrets []FormerSecret, within time.D
 		From: s.Generation + 1, For: s.ReleaseID(), Seconds: uint64((min(max(within, 1), MaxReadyWithin) + time.Second - 1) / time.Second),
 		Pack: previous.Pack, Disk: previous.Disk, Restart: previous.Restart, Recreate: previous.Recreate,
 		VCPU: previous.VCPU, MemoryBytes: previous.MemoryBytes, DiskBytes: previous.DiskBytes, Expose: previous.Expose, Secrets: secrets,
-		Env: maps.Clone(previous.Env),
+		Env: maps.Clone(previous.Env), Borrowed: previous.BorrowedMemory(),
 	}
 	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
 		if was, had := previous.Env[k]; !had {
@@ -129,7 +130,8 @@ func (s *Spec) Previous() (p Spec, ok bool) {
 	p, f := *s, &s.Fallback
 	p.Fallback, p.Generation = Fallback{}, f.From-1
 	p.Pack, p.Disk, p.Restart, p.Recreate, p.Expose = f.Pack, f.Disk, f.Restart, f.Recreate, f.Expose
-	p.VCPU, p.MemoryBytes, p.DiskBytes = f.VCPU, f.MemoryBytes, f.DiskBytes
+	p.VCPU, p.DiskBytes = f.VCPU, f.DiskBytes
+	p.SetMemory(f.MemoryBytes, f.Borrowed)
 	p.Jobs = f.previousJobs(s.Jobs)
 	if f.OtherKeys {
 		p.SSHKeys = f.SSHKeys

@@ -113,6 +113,8 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.VCPU, raw, readInt, isValidVCPU)
 	case keyMemory:
 		return setIfValid(&s.MemoryBytes, raw, stmt.Uint, isValidMemory)
+	case keyReservation:
+		return setIfValid(&s.Reservation, raw, readStruct[Reservation], Reservation.isValid)
 	case keyDisk:
 		return setIfValid(&s.DiskBytes, raw, stmt.Uint, isValidDisk)
 	case keyDiskName:
@@ -228,6 +230,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffValue(&d, keyRecreate, old.Recreate, s.Recreate)
 	diffValue(&d, keyVCPU, uint64(old.VCPU), uint64(s.VCPU))
 	diffValue(&d, keyMemory, old.MemoryBytes, s.MemoryBytes)
+	d.diffReservation(old.Reservation, s.Reservation)
 	diffValue(&d, keyDisk, old.DiskBytes, s.DiskBytes)
 	diffValue(&d, keyDiskName, old.Disk, s.Disk)
 	diffList(&d, keySSH, old.SSHKeys, s.SSHKeys)

@@ -65,10 +65,10 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 	case !p.World.peersAcceptNext(s, c):
 		return false
 	}
-	id, need := nextID(VMID(c.Instance, c.Slot)), place.Need(*s)
+	id, need := nextID(VMID(c.Instance, c.Slot)), place.Room(*s)
 	if vm.Next == nil {
 		both := *s
-		both.VCPU, both.MemoryBytes = need.CPUs+vm.Size.CPUs, need.Memory+vm.Size.Memory
+		both.VCPU, both.MemoryBytes = need.CPUs+vm.Size.CPUs, place.Need(*s).Memory+vm.Size.Memory+vm.Borrowed
 		if !p.World.fitsQuota(&both) {
 			return false
 		}

@@ -40,7 +40,7 @@ func (p *planner) countReservations() {
 			if c.Node != p.Self {
 				continue
 			}
-			id, need := VMID(c.Instance, c.Slot), place.Need(*s)
+			id, need := VMID(c.Instance, c.Slot), place.Room(*s)
 			vm, exists := p.VMs[id]
 			if isParked(c) || isRefused(c) && (!exists || vm.Phase == VMStopped) {
 				p.reserved[id] = crdt.Resources{Disk: max(vm.Size.Disk, need.Disk)}
@@ -101,7 +101,7 @@ func (p *planner) tryReserveAs(id string, s *crdt.Spec) string {
 	if p.self == nil {
 		return ""
 	}
-	need, part, has := place.Need(*s), p.reserved[id], p.self.Total
+	need, part, has := place.Room(*s), p.reserved[id], p.self.Total
 	switch {
 	case need.CPUs > part.CPUs && p.reservedTotal.CPUs-part.CPUs+need.CPUs > has.CPUs*CPUOvercommit:
 		return reasonNoCPUs
@@ -139,8 +139,8 @@ func (p *planner) refuseChange(s *crdt.Spec, c crdt.Claim, why string) bool {
 	return true
 }
 
-// CPUOvercommit is how many virtual CPUs a node runs for each core that it offers. Memory and disk
-// are never overcommitted.
+// CPUOvercommit is how many virtual CPUs a node runs for each core that it offers. Disk and reserved
+// memory are never overcommitted.
 const CPUOvercommit = 4
 
 // usageByNode returns the resources that each node's claims and copies use at the current specs. The
@@ -165,7 +165,7 @@ func (w World) eachUse(s *crdt.Spec, use func(node stmt.Key, r crdt.Resources)) 
 		if isRefused(c) || isParked(c) {
 			use(c.Node, crdt.Resources{Disk: place.Need(*s).Disk})
 		} else if needsRoom(c) {
-			use(c.Node, place.Need(*s))
+			use(c.Node, place.Room(*s))
 		}
 	}
 	for _, c := range w.Copies[s.ID] {
@@ -194,7 +194,10 @@ func noRoomReason(n *crdt.Node, used crdt.Resources, s *crdt.Spec) string {
 	if n.Full {
 		return "its budget of state has no room for another replica"
 	}
-	return shortfallReason(n, used, place.Need(*s))
+	if IsShortOfMemory(n.Labels) {
+		return "its host is short of memory"
+	}
+	return shortfallReason(n, used, place.Room(*s))
 }
 
 // shortfallReason is noRoomReason for a replica of size r.

@@ -62,14 +62,18 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 		return handover{}
 	}
 	failed := r.part.Parked || p.hasFailedHere(r, *c)
-	if !s.HasCopies() || p.self == nil || !ordered && !failed && !p.self.Draining && !p.leavesWithHost(s) && !p.World.isExcluded(s, p.self) {
+	if !s.HasCopies() || p.self == nil {
+		return handover{}
+	}
+	mustLeave := ordered || failed || p.self.Draining || p.leavesWithHost(s) || p.World.isExcluded(s, p.self)
+	if !mustLeave && p.Sheds != VMID(s.ID, c.Slot) {
 		return handover{}
 	}
 	if r.before.Handover == 0 && !failed && !p.leavesWithHost(s) && p.awaitsTrial(s, *c) {
 		return handover{}
 	}
 	p.keepLiveFailure(r)
-	target, failure := p.chooseTarget(r, move, ordered)
+	target, failure := p.chooseTarget(r, move, ordered, func(k stmt.Key) bool { return mustLeave || p.couldLendAll(s, k) })
 	if !target.IsZero() {
 		p.out.Moving++
 	}
@@ -138,7 +142,7 @@ func (p *planner) hasFailedHere(r *slotRole, c crdt.Claim) bool {
 
 // chooseTarget returns the node that the replica moves to, or why there is none. It keeps the present
 // target while that is possible.
-func (p *planner) chooseTarget(r *slotRole, move crdt.Move, ordered bool) (target stmt.Key, failure string) {
+func (p *planner) chooseTarget(r *slotRole, move crdt.Move, ordered bool, suits func(stmt.Key) bool) (target stmt.Key, failure string) {
 	s := r.spec
 	if !move.To.IsZero() {
 		// A former holder that has just returned gives its claim up in a moment. Until then it is not prepared.
@@ -153,7 +157,7 @@ func (p *planner) chooseTarget(r *slotRole, move crdt.Move, ordered bool) (targe
 	}
 	able := func(k stmt.Key) bool {
 		_, gaveUp := p.out.Timers.Copies[CopyTimer{r.Slot, timerGaveUp, k}]
-		return k != p.Self && (ordered || !gaveUp) && p.targetRefusal(s, r.data, k) == ""
+		return k != p.Self && (ordered || !gaveUp) && suits(k) && p.targetRefusal(s, r.data, k) == ""
 	}
 	if target = targetOf(r.before); able(target) {
 		return target, ""
@@ -185,6 +189,8 @@ func (p *planner) targetRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key) string {
 		return "is draining"
 	case n.Labels[LeavingLabel] == LeavingNow:
 		return "is shutting down"
+	case IsShortOfMemory(n.Labels):
+		return "is short of memory"
 	case d.partOf(k).FailedAt >= max(s.Generation, 1):
 		return "has failed to run it"
 	}

@@ -150,7 +150,7 @@ func (w World) takeoverRefusal(s *crdt.Spec, d copiedSlot, k stmt.Key, used crdt
 	if why := w.ineligibleReason(n, s); why != "" {
 		return "may not run it: " + why
 	}
-	need := place.Need(*s)
+	need := place.Room(*s)
 	if part.HasCopy {
 		need.Disk, used.Disk = 0, 0
 	}

@@ -177,7 +177,7 @@ func (w World) hasSameRankings(before World, b *Index) bool {
 func (b *Index) findFullNodes(w, before World, sameNodes bool) {
 	seen := map[crdt.Resources]bool{}
 	for i := range w.Instances {
-		if need := place.Need(w.Instances[i]); !seen[need] {
+		if need := place.Room(w.Instances[i]); !seen[need] {
 			seen[need] = true
 			b.needs = append(b.needs, need)
 		}

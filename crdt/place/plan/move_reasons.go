@@ -38,6 +38,8 @@ func (w World) ExplainDeparture(s *crdt.Spec, c crdt.Claim, name string) string 
 		return name + " " + w.ineligibleReason(n, s)
 	case n.Draining, c.Why().Code == codes.NodeDraining:
 		return name + " was draining"
+	case IsShortOfMemory(n.Labels) && s.HasCopies():
+		return name + " was short of memory"
 	}
 	return ""
 }

@@ -43,6 +43,8 @@ type Input struct {
 	MayStartBeside bool
 	// Leaving is true if this node's host is about to shut down; see LeavingLabel.
 	Leaving bool
+	// Sheds is the ID of a VM with copies that should leave, because this host is short of memory.
+	Sheds string
 	// KeyKeepers is the number of this node's key keepers, which take memory like replicas.
 	KeyKeepers int
 	// Timers is the Output.Timers of the previous call; the zero value at first.
@@ -144,6 +146,8 @@ type VMStatus struct {
 	// Size is the largest size that the VM was defined with and may still have. Zero means unknown;
 	// the size in the spec is then assumed.
 	Size crdt.Resources
+	// Borrowed is the memory that it may use beyond Size.
+	Borrowed uint64
 	// DiskBytes and VolumeBytes are the sizes of its two disks on this host. Volumes that its pack does not use
 	// count here, but not in Size.
 	DiskBytes, VolumeBytes uint64

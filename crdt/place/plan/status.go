@@ -321,7 +321,7 @@ func (w World) shortageReason(s *crdt.Spec, nobody string) cause {
 			elsewhere = append(elsewhere, text)
 		} else {
 			why = append(why, text)
-			if n != nil && w.isAvailable(n) && used[n.Key].Memory+place.Need(*s).Memory > n.Total.Memory && code != codes.Refused {
+			if n != nil && w.isAvailable(n) && (IsShortOfMemory(n.Labels) || used[n.Key].Memory+place.Room(*s).Memory > n.Total.Memory) && code != codes.Refused {
 				code = codes.NoMemory
 			}
 		}

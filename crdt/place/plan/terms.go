@@ -177,7 +177,7 @@ func (w World) sharesByNode() map[stmt.Key]ownerShares {
 		s := &w.Instances[i]
 		w.eachUse(s, func(node stmt.Key, r crdt.Resources) {
 			if shares := out[node]; shares != nil {
-				shares.add(s.Owner, r)
+				shares.add(s.Owner, withBorrowed(s, r))
 			}
 		})
 	}
@@ -193,7 +193,7 @@ func (w World) limitReason(n *crdt.Node, s *crdt.Spec, need crdt.Resources) stri
 	if w.shares == nil {
 		w.shares = w.sharesByNode()
 	}
-	return exceededTerm(n, w.shares[n.Key], s.Owner, need)
+	return exceededTerm(n, w.shares[n.Key], s.Owner, withBorrowed(s, need))
 }
 
 // limitReason is like World.limitReason, but counts this node's own reservations. The VM replaced does
@@ -207,13 +207,13 @@ func (p *planner) limitReason(n *crdt.Node, s *crdt.Spec, need crdt.Resources, r
 		instance, _, _ := strings.Cut(id, "-")
 		owner := p.VMs[id].Owner
 		if s := p.World.findSpec(instance); s != nil {
-			owner = s.Owner
+			owner, r = s.Owner, withBorrowed(s, r)
 		}
 		if id != replaced {
 			shares.add(owner, r)
 		}
 	}
-	return exceededTerm(n, shares, s.Owner, need)
+	return exceededTerm(n, shares, s.Owner, withBorrowed(s, need))
 }
 
 // exceededTerm checks only the resources of which need has any, so that a copy is not refused for memory.

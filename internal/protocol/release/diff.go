@@ -119,7 +119,7 @@ func DiffValues(kind string, from, to map[string]string) (changes []Change) {
 // describe returns the values of a spec's release as text, by kind and name.
 func describe(s crdt.Spec) map[string]map[string]string {
 	settings := map[string]string{
-		"CPUs": strconv.Itoa(s.VCPU), "memory": phrase.Bytes(s.MemoryBytes), "storage": phrase.Bytes(s.DiskBytes),
+		"CPUs": strconv.Itoa(s.VCPU), "memory": phrase.Memory(s.MemoryBytes, s.BorrowedMemory()), "storage": phrase.Bytes(s.DiskBytes),
 		"ports": strings.Join(s.Expose, ", "), "partition": s.Partition, "GPU": s.GPU,
 	}
 	maps.DeleteFunc(settings, func(_, value string) bool { return value == "" })

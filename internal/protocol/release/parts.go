@@ -34,7 +34,7 @@ const (
 
 // fields assigns each field of crdt.Spec.
 var fields = map[Part][]string{
-	Release: {"Pack", "Disk", "VCPU", "MemoryBytes", "DiskBytes", "Expose", "Partition", "GPU"},
+	Release: {"Pack", "Disk", "VCPU", "MemoryBytes", "Reservation", "DiskBytes", "Expose", "Partition", "GPU"},
 	Policy: {
 		"Name", "Replicas", "SSHKeys", "KitKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant",
 		"Replicate", "Copies", "Backups", "JobsPaused", "Needs", "Delegates", "Unknown",

@@ -1,0 +1,32 @@
+package plan
+
+import (
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// A node whose host is short of memory sets MemoryLabel to MemoryShort, and gets no new replicas. It still takes over
+// a replica whose copy it keeps, because that replica may have nowhere else to go.
+const (
+	MemoryLabel = "formd.memory"
+	MemoryShort = "short"
+)
+
+// IsShortOfMemory reports whether a node with these labels refuses new replicas for lack of memory.
+func IsShortOfMemory(labels map[string]string) bool { return labels[MemoryLabel] == MemoryShort }
+
+// withBorrowed returns what a replica or a copy of s with the size r counts for an operator's limits.
+func withBorrowed(s *crdt.Spec, r crdt.Resources) crdt.Resources {
+	if r.Memory > 0 && s.BorrowedMemory() > 0 {
+		r.Memory = max(r.Memory, s.MemoryBytes)
+	}
+	return r
+}
+
+// couldLendAll reports whether a node has room for all that a replica may borrow. A replica that left for a
+// smaller node would only take the shortage along.
+func (p *planner) couldLendAll(s *crdt.Spec, k stmt.Key) bool {
+	n := p.World.nodeRecord(k)
+	return n != nil && p.usedBy(k).Memory+place.Need(*s).Memory <= n.Total.Memory
+}
