@@ -58,6 +58,8 @@ type Fake struct {
 
 	mu  sync.Mutex
 	vms map[string]*fakeVM // by run directory
+	// See SetMemoryUse.
+	hostMemory, usedByEach uint64
 }
 
 func (f *Fake) faultOf(op, id string) error {
@@ -369,12 +371,15 @@ func (v *fakeVM) stop(ctx context.Context, force bool) error {
 	return nil
 }
 
-func (v *fakeVM) call(_ context.Context, req shimwire.Request) error {
+func (v *fakeVM) call(ctx context.Context, req shimwire.Request) error {
 	if err := v.f.faultOf(req.Op, v.vm.ID); err != nil {
 		return err
 	}
 	if req.Op == shimwire.OpGrow {
 		return v.growDisks(req.Grow)
+	}
+	if req.Op == shimwire.OpStop {
+		return v.stop(ctx, req.Force)
 	}
 	if req.Op == shimwire.OpHold {
 		v.setLease(req.Until)

@@ -151,6 +151,8 @@ type Size struct {
 	MemoryBytes uint64 `json:"memory_bytes"`
 	DiskBytes   uint64 `json:"disk_bytes"`
 	VolumeBytes uint64 `json:"volume_bytes,omitempty"`
+	// BorrowedBytes is as in VM.
+	BorrowedBytes uint64 `json:"borrowed_bytes,omitempty"`
 }
 
 // LogOptions select what Logs returns.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 
+	"github.com/formthefog/formation/fogvm/internal/pressure"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copyrules"
@@ -22,6 +23,9 @@ type hypervisor interface {
 	adopt(ctx context.Context, dir string) (runningVM, error)
 	// accelerator returns the accelerator's name, and a warning for the operator or "".
 	accelerator() (name, warning string)
+	measureMemory() (pressure.Host, error)
+	// measureResident returns the bytes of the host's memory that a running VM occupies.
+	measureResident(Status) (uint64, error)
 }
 
 // runningVM is the Manager's handle on a started VM.

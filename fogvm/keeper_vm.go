@@ -3,6 +3,7 @@ package fogvm
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 	"sync"
@@ -87,6 +88,11 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 	}
 	if err := v.group.AddProcess(child.PID); err != nil {
 		k.log.Warn("VM runs outside its cgroup", "err", err)
+	}
+	if spec.VM.BorrowedBytes > 0 { // if formd is down or too slow, the kernel still spares the VMs with a stated size
+		if err := os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", child.PID), []byte("1000"), 0); err != nil {
+			k.log.Warn("cannot mark the VM as the first to end in a shortage of memory", "err", err)
+		}
 	}
 	run := &qemuRun{Child: child, ended: make(chan struct{})}
 	v.launched, reply.PID, files = true, child.PID, child.Sockets

@@ -51,6 +51,7 @@ type Manager struct {
 	invalid     map[string]Status // desired VMs that failed validation
 	expected    []VM              // see Expect
 	draining    bool              // Shutdown: stop everything, keep disks
+	shortage    Shortage
 	workers     map[string]*worker
 	nextWorkers map[string]*worker          // of the VMs that run beside those of workers
 	isDeleted   func(id, owner string) bool // see Discard; nil before its first call
@@ -141,6 +142,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	group.Go(func() error { m.tidyCopies(ctx); return nil })
 	group.Go(func() error { m.followLimits(ctx); return nil })
 	group.Go(func() error { m.maintainTemplates(ctx); return nil })
+	group.Go(func() error { m.guardMemory(ctx); return nil })
 	for {
 		m.mu.Lock()
 		for _, w := range m.allWorkers() {

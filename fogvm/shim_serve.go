@@ -103,6 +103,8 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 		s.serveUsage(ctx, c)
 	case shimwire.OpLimits:
 		s.serveLimits(ctx, c)
+	case shimwire.OpHeadroom:
+		s.sendReply(c, s.passHeadroom(req.Headroom))
 	case shimwire.OpHold:
 		s.setLease(req.Until)
 		s.sendReply(c, nil)

@@ -10,8 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/prometheus/procfs"
-
+	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/internal/templates"
@@ -107,18 +106,8 @@ func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]templates.Recipe, error) {
 }
 
 func (*qemuHypervisor) HostMemory() (total, available uint64, err error) {
-	proc, err := procfs.NewDefaultFS()
-	if err != nil {
-		return 0, 0, err
-	}
-	info, err := proc.Meminfo()
-	if err != nil {
-		return 0, 0, err
-	}
-	if info.MemTotalBytes == nil || info.MemAvailableBytes == nil {
-		return 0, 0, errors.New("the kernel does not report the available memory")
-	}
-	return *info.MemTotalBytes, *info.MemAvailableBytes, nil
+	m, err := cgroup.ReadHostMemory()
+	return m.Total, m.Available, err
 }
 
 // TemplatesInUse finds shims by their sockets, because testing a lock can break a shim's start.
@@ -146,7 +135,8 @@ func (q *qemuHypervisor) TemplatesInUse() (map[string]uint64, error) {
 
 // templateRecipes lists the templates that a VM can start from, fastest first.
 func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templates.Recipe, error) {
-	if vm.Confidential != nil || q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
+	// A VM from a template could not return what it has borrowed; see vmspec.Spec.HasBalloon.
+	if vm.Confidential != nil || vm.BorrowedBytes > 0 || q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
 		return nil, nil
 	}
 	qemu, err := exec.LookPath(q.cfg.QEMU)

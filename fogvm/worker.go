@@ -68,6 +68,7 @@ type worker struct {
 	usesDisks    bool      // see claimDisks
 	disksMoved   bool      // the service for copies has changed dir
 	deposed      bool      // KillVM has ended inst
+	starved      string    // why the host ends inst for lack of memory; "": it does not
 	frozen       runningVM // see worker_move.go; nil: none
 	expects      bool      // the memory of a VM is arriving
 }
@@ -184,7 +185,7 @@ func (w *worker) currentStatus() Status {
 type identity struct{ owner, hostname string }
 
 func sizeOf(vm VM) Size {
-	return Size{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes}
+	return Size{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, BorrowedBytes: vm.BorrowedBytes, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes}
 }
 
 // setDefinition records the definition that dir is prepared for; nil: none.
@@ -240,7 +241,7 @@ func (w *worker) setCurrentVM(inst runningVM) {
 		w.loan = loan{open: true} // further work needs a new one
 	}
 	w.mu.Lock()
-	w.inst, w.conns, w.deposed = inst, newOpenConns(), false
+	w.inst, w.conns, w.deposed, w.starved = inst, newOpenConns(), false, ""
 	w.mu.Unlock()
 	wakeup.Send(w.m.vmsChanged)
 }

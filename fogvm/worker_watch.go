@@ -102,7 +102,7 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 		return // the stream also ends with the Manager
 	}
 	w.mu.Lock()
-	deposed := w.deposed
+	deposed, starved := w.deposed, w.starved
 	w.mayRun = true
 	w.mu.Unlock()
 	w.setCurrentVM(nil)
@@ -124,6 +124,9 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	w.mu.Unlock()
 	if !s.StartedAt.IsZero() && time.Since(s.StartedAt) > steadyRun {
 		w.failures = 0
+	}
+	if starved != "" {
+		s.setReason(codes.OutOfMemory, starved)
 	}
 	code := s.Why.Or(s.Reason).Code
 	if code == codes.SwitchedOff {

@@ -39,6 +39,7 @@ type agent struct {
 	output   *applog.Buffer // entrypoint output for the host
 	statuses chan guestwire.Status
 	power    chan guestwire.Power
+	headroom chan int64
 	workers  sync.WaitGroup // supervisors and joiners; they end with appCtx
 	keys     *login.Keyring
 	secrets  *secretstore.Store
@@ -84,7 +85,7 @@ type agent struct {
 func newAgent(log *slog.Logger, mesh Mesh) *agent {
 	a := &agent{
 		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: process.NewReaper(), output: applog.NewBuffer(guestwire.LogBufferBytes),
-		statuses: make(chan guestwire.Status, 1), power: make(chan guestwire.Power, 1), grace: 10 * time.Second,
+		statuses: make(chan guestwire.Status, 1), power: make(chan guestwire.Power, 1), headroom: make(chan int64, 1), grace: 10 * time.Second,
 		keys:    &login.Keyring{Write: applyKeys},
 		secrets: &secretstore.Store{Dir: guestwire.SecretsDir}, private: privateFiles{root: "/", disk: guestwire.DiskHome},
 	}
@@ -192,6 +193,11 @@ func (a *agent) HandleControl(m guestwire.Control) {
 	case m.Time != 0:
 		if err := StepClock(time.Unix(0, m.Time)); err != nil {
 			a.log.Error("set time", "err", err)
+		}
+	case m.Headroom != nil:
+		select {
+		case a.headroom <- *m.Headroom:
+		default: // the host repeats it
 		}
 	case m.Locate != nil:
 		if a.mesh != nil {
@@ -315,7 +321,7 @@ func (a *agent) returnFreeMemory(cfg guestwire.Config) {
 	if cfg.Image != "" || len(cfg.Services) > 0 {
 		root = toolboxRoot
 	}
-	if err := freemem.Return(a.appCtx, func(module string) { LoadModules(root, module) }); err != nil {
+	if err := freemem.Return(a.appCtx, a.headroom, func(module string) { LoadModules(root, module) }); err != nil {
 		a.log.Warn("cannot return all free memory to the host", "err", err)
 	}
 }

@@ -48,6 +48,9 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	if r.cfg.Writes != nil && !r.cfg.Writes() {
 		labels[plan.WritesLabel] = plan.WritesNothing
 	}
+	if r.cfg.MemoryShortage().IsShort {
+		labels[plan.MemoryLabel] = plan.MemoryShort
+	}
 	if isLeaving {
 		labels[plan.LeavingLabel] = plan.LeavingNow
 	}

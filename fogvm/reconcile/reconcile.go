@@ -90,6 +90,9 @@ func New(cfg Config) (*Reconciler, error) {
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now
 	}
+	if cfg.MemoryShortage == nil {
+		cfg.MemoryShortage = func() fogvm.Shortage { return fogvm.Shortage{} }
+	}
 	if cfg.Leases == nil {
 		cfg.Leases = noLeases{}
 	}
@@ -421,7 +424,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	out := plan.Plan(plan.Input{
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
 		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses, Secrets: secrets,
-		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers,
+		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers, Sheds: r.cfg.MemoryShortage().Sheds,
 		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(), Leaving: leaving != nil, KeyKeepers: len(keepers),
 	})
 	if !r.isAwake() {

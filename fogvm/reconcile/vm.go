@@ -41,7 +41,7 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 		if d, defined := r.applied[id]; defined {
 			vm.Owner = d.Owner
 			vm.Size = crdt.Resources{
-				CPUs: max(vm.Size.CPUs, d.VCPU), Memory: max(vm.Size.Memory, d.MemoryBytes), Disk: max(vm.Size.Disk, d.DiskBytes+d.VolumeBytes),
+				CPUs: max(vm.Size.CPUs, d.VCPU), Memory: max(vm.Size.Memory, d.MemoryBytes-d.BorrowedBytes), Disk: max(vm.Size.Disk, d.DiskBytes+d.VolumeBytes),
 			}
 			if missing := unsetSecrets(d.VM); vm.Why.Code == codes.Held && len(missing) > 0 && len(missing) < len(d.MissingSecrets) {
 				vm.Reason = guestwire.ClipReason(guestconfig.HeldReason(missing))
@@ -83,8 +83,8 @@ func planStatusOf(s fogvm.Status) plan.VMStatus {
 		Booted: !s.AgentAt.IsZero(),
 		Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
 		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Fenced: s.Fenced,
-		Size:      crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
-		DiskBytes: s.Size.DiskBytes, VolumeBytes: s.KeptVolumeBytes, Restored: s.Restored,
+		Size:      crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes - s.Size.BorrowedBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
+		DiskBytes: s.Size.DiskBytes, VolumeBytes: s.KeptVolumeBytes, Restored: s.Restored, Borrowed: s.Size.BorrowedBytes,
 		HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used, Restarts: s.Restarts, Serves: s.Serves, StartedBeside: s.StartedBeside,
 	}
 	if s.Next != nil {
@@ -281,7 +281,7 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Sp
 	}
 	vm := fogvm.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced, Copied: v.Copied,
-		VCPU: size.CPUs, MemoryBytes: size.Memory, DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
+		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
 		Settings: plan.SettingsToken(s), Guest: config, NeedsRestore: v.NeedsRestore,
 	}
 	setStopTimeout(&vm, s.Partition)

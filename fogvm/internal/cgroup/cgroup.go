@@ -110,7 +110,7 @@ func unifiedParent(own string) string {
 
 // cgroupAncestors returns own and the cgroups above it, nearest first.
 func cgroupAncestors(own string) (dirs []string) {
-	for dir := own; durable.CanStat(filepath.Join(dir, "cgroup.procs")); dir = filepath.Dir(dir) {
+	for dir := own; own != "" && durable.CanStat(filepath.Join(dir, "cgroup.procs")); dir = filepath.Dir(dir) {
 		dirs = append(dirs, dir)
 	}
 	return dirs

@@ -67,6 +67,9 @@ const noNesting = ",vmx=off,svm=off"
 // guests, and one guest could find out another's data by timing its writes.
 const machineType = "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off,mem-merge=off"
 
+// defaultRAM is the ID that QEMU gives the memory by itself. Both ends of a live move need the same ID.
+const defaultRAM = "pc.ram"
+
 // memorySize gives an emulated guest 8 KiB less than its VM has. QEMU before 9.0 loses writes of such a
 // guest during a live move if the size is a multiple of 256 KiB. It then clears its bitmap of changed
 // pages by a shortcut, which leaves those pages writable in the emulator's TLB.
@@ -96,6 +99,11 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 		if machine = arrival.Machine.Type + strings.TrimPrefix(machine, "q35"); arrival.Machine.NamedRAM {
 			machine += ",memory-backend=ram"
 		}
+	}
+	// Linux refuses a single mapping that exceeds the host's memory, unless it is marked as not reserved.
+	borrows := vm.BorrowedBytes > 0 && !strings.Contains(machine, "memory-backend")
+	if borrows {
+		machine += ",memory-backend=" + defaultRAM
 	}
 	if accel == "tcg" && spec.CounterKHz != 0 {
 		kernelLine += fmt.Sprintf(" tsc_early_khz=%d", spec.CounterKHz)
@@ -142,6 +150,9 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 			add("-incoming", "defer")
 		}
 		add("-object", "memory-backend-file", "id=ram", "size="+memory, fmt.Sprintf("mem-path=/proc/self/fd/%d", fd.ram), "share="+share, "merge=off")
+	}
+	if borrows {
+		add("-object", "memory-backend-ram", "id="+defaultRAM, "size="+memory, "merge=off", "reserve=off")
 	}
 	if arrival != nil {
 		if add("-incoming", "defer"); arrival.Machine.NamedRAM {

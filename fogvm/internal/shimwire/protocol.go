@@ -99,6 +99,8 @@ type Request struct {
 	Grow Growth `json:"grow,omitzero"`
 	// Move is a step of a live move, such as moveSend.
 	Move string `json:"move,omitempty"`
+	// Headroom is as in guestwire.Control.
+	Headroom int64 `json:"headroom,omitempty"`
 }
 
 // The values of Request.Op.
@@ -121,6 +123,7 @@ const (
 	OpLog       = "log"       // one call of a logged.Remote
 	OpMove      = "move"      // one step of a live move; see fogvm/move_protocol.go
 	OpUsage     = "usage"     // a line of JSON VMUsage; shims of released versions refuse it
+	OpHeadroom  = "headroom"  // passes Headroom to the guest; shims of released versions refuse it
 	OpMesh      = "mesh"      // the frames of a MeshPort
 	OpCustody   = "custody"   // one custody.Call to a confidential guest, and its Reply
 	OpOwner     = "owner"     // the bytes of an owner's stream to a confidential guest

@@ -78,6 +78,8 @@ type VM struct {
 	VCPU        int    `json:"vcpu"`
 	MemoryBytes uint64 `json:"memory_bytes"`
 	DiskBytes   uint64 `json:"disk_bytes"`
+	// BorrowedBytes is the part of MemoryBytes that the guest may use only while its host can spare it.
+	BorrowedBytes uint64 `json:"borrowed_bytes,omitempty"`
 	// VolumeBytes is the size of the disk for Guest's volumes, with the rules of DiskBytes; 0: no
 	// volumes. That disk belongs to the VM's ID, regardless of Incarnation.
 	VolumeBytes uint64 `json:"volume_bytes,omitempty"`
@@ -150,6 +152,8 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d vCPUs: want 1 to %d", v.VCPU, MaxVCPU)
 	case v.MemoryBytes < MinMemory || v.MemoryBytes > MaxMemory || v.MemoryBytes%(1<<20) != 0:
 		return fmt.Errorf("%d bytes of memory: want whole MiB from 128 MiB to 256000 MiB", v.MemoryBytes)
+	case v.BorrowedBytes >= v.MemoryBytes:
+		return fmt.Errorf("%d bytes of borrowed memory: want less than its %d bytes", v.BorrowedBytes, v.MemoryBytes)
 	case v.Kernel == "" || v.Initrd == "":
 		return errors.New("no kernel or no modules archive")
 	case v.IsKeyKeeper():

@@ -2,7 +2,7 @@
 //
 // The kernel's balloon driver reports free blocks of 2 MiB, and QEMU drops them. A program that ends leaves much of
 // its memory in smaller pieces, so this package lets the kernel join those. The guest can use all its memory again at
-// any time. Its page cache stays.
+// any time. Its page cache stays, unless the host is short of memory.
 package freemem
 
 import (
@@ -12,9 +12,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
-
-	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
@@ -25,24 +24,60 @@ const (
 	reportedOrder = 9
 )
 
-// Return works until ctx ends, if the VM has a balloon. It leaves the guest's first moments to its app.
-func Return(ctx context.Context, loadModule func(name string)) error {
-	if !wakeup.Sleep(ctx, interval) || !hasBalloon() {
-		return nil
-	}
-	loadModule("virtio_balloon")
-	for least, ok := 0, true; ok; ok = wakeup.Sleep(ctx, interval) {
-		now, err := readSmallPieces()
-		if least = min(least, now); err == nil && now >= least+worthJoining {
-			if err = os.WriteFile("/proc/sys/vm/compact_memory", []byte("1"), 0); err == nil {
-				least, err = readSmallPieces()
-			}
+// Return works until ctx ends, if the VM has a balloon. It leaves the guest's first moments to its app, unless the
+// host is short. headroom delivers each guestwire.Control.Headroom.
+func Return(ctx context.Context, headroom <-chan int64, loadModule func(name string)) error {
+	var limit cacheLimit
+	var pieces joiner
+	load := sync.OnceFunc(func() { loadModule("virtio_balloon") })
+	canReturn := sync.OnceValue(hasBalloon)
+	for wait := interval; ; {
+		var told *int64
+		select {
+		case <-ctx.Done():
+			return nil
+		case bytes := <-headroom:
+			told = &bytes
+		case <-time.After(wait):
+		}
+		if !canReturn() {
+			return nil
+		}
+		load()
+		text, err := os.ReadFile("/proc/meminfo")
+		if err != nil {
+			return err
+		}
+		use := parseUse(string(text))
+		if told != nil {
+			limit.set(use, *told)
+		}
+		if limit.isExceeded(use) {
+			err = dropCache(use)
+		}
+		if err == nil && (told != nil && *told < 0 || time.Since(pieces.at) >= interval) {
+			err = pieces.join()
 		}
 		if err != nil {
 			return err
 		}
+		wait = limit.nextCheck(use)
 	}
-	return nil
+}
+
+type joiner struct {
+	at    time.Time // of the last call
+	least int       // bytes in small pieces, since they were last joined
+}
+
+func (j *joiner) join() error {
+	now, err := readSmallPieces()
+	if j.at, j.least = time.Now(), min(j.least, now); err == nil && now >= j.least+worthJoining {
+		if err = os.WriteFile("/proc/sys/vm/compact_memory", []byte("1"), 0); err == nil {
+			j.least, err = readSmallPieces()
+		}
+	}
+	return err
 }
 
 func hasBalloon() bool {

@@ -149,6 +149,9 @@ func (c *Conn) StartService() error { return c.sendMessage(Control{Start: true})
 // SetTime sends the current time. The guest steps its clock if that is far off.
 func (c *Conn) SetTime(now time.Time) error { return c.sendMessage(Control{Time: now.UnixNano()}) }
 
+// SetHeadroom sends Control.Headroom.
+func (c *Conn) SetHeadroom(bytes int64) error { return c.sendMessage(Control{Headroom: &bytes}) }
+
 // Power requests an orderly shutdown or reboot, and does not wait for it. The channel ends when the
 // guest has stopped.
 func (c *Conn) Power(p Power) error { return c.sendMessage(Control{Power: &p}) }

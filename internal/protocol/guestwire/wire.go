@@ -56,6 +56,9 @@ type Control struct {
 	Start     bool      `json:"start,omitempty"` // lets the program of a Service start
 	// Locate replaces the known locations of peers. They are unverified hints.
 	Locate *[]Location `json:"locate,omitempty"`
+	// Headroom is how many more bytes the guest should use at most, if it can drop page cache. It may be negative.
+	// The host repeats it every few seconds while it matters.
+	Headroom *int64 `json:"headroom,omitempty"`
 	// Statements come from a gate; see MeshLearner.
 	Statements [][]byte `json:"statements,omitempty"`
 }
