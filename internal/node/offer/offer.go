@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -44,12 +45,12 @@ func Measure(c config.Config) (crdt.Resources, error) {
 		r.CPUs = runtime.NumCPU()
 	}
 	var info unix.Sysinfo_t
-	if err := unix.Sysinfo(&info); err != nil {
+	total, err := fogvm.HostMemory()
+	if err := errors.Join(err, unix.Sysinfo(&info)); err != nil {
 		return r, fmt.Errorf("memory of this host: %w", err)
 	}
-	if total := info.Totalram * uint64(info.Unit); r.Memory == 0 {
-		// The host keeps an eighth, and at least 512 MiB.
-		r.Memory = total - min(total, max(total/8, 512<<20))
+	if r.Memory == 0 {
+		r.Memory = spareMemory(total, r.CPUs)
 	} else if c.VMDriver != fogvm.DriverFake {
 		r.Memory = min(r.Memory, total+info.Totalswap*uint64(info.Unit))
 	}
@@ -60,6 +61,13 @@ func Measure(c config.Config) (crdt.Resources, error) {
 	}
 	r.Disk = offeredDisk(c, room)
 	return r, nil
+}
+
+// spareMemory leaves the host its own part, and the cost of as many small VMs as the node could get.
+func spareMemory(total uint64, cpus int) uint64 {
+	const leastKept, smallVM = 256 << 20, 256 << 20
+	rest := total - min(total, max(total/16, leastKept))
+	return rest - fogvm.VMCost*min(uint64(cpus)*plan.CPUOvercommit, rest/(smallVM+fogvm.VMCost))
 }
 
 // offeredDisk returns the disk offer of a node that has room bytes for the disks of VMs.

@@ -105,3 +105,15 @@ func TestOfferCountsOwnDisks(t *testing.T) {
 		t.Errorf("offer: %+v, %v", r, err)
 	}
 }
+
+func TestMemoryOfferLeavesWhatEachVMCosts(t *testing.T) {
+	for _, c := range []struct {
+		mib  uint64
+		cpus int
+		want uint64
+	}{{200, 1, 0}, {950, 1, 598}, {1950, 2, 1310}, {8192, 4, 6144}, {65536, 16, 55296}} {
+		if got := spareMemory(c.mib<<20, c.cpus) >> 20; got != c.want {
+			t.Errorf("%+v: %d MiB", c, got)
+		}
+	}
+}
