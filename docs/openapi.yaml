@@ -581,6 +581,7 @@ components:
         restart: {type: integer}
         vcpu: {type: integer}
         memory_bytes: {type: integer}
+        borrowed_memory_bytes: {type: integer, description: "the part of memory_bytes that no node reserves"}
         disk_bytes: {type: integer}
         env: {type: object, additionalProperties: {type: string}}
         ssh_keys: {type: array, items: {type: string}}

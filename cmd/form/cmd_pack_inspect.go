@@ -89,7 +89,7 @@ func writePack(w io.Writer, v packJSON, p *store.Root) {
 		{"cid", v.CID}, {"kind", "pack"}, {"name", p.Name}, {"published", published}, {"ipfs root", v.IPFSRoot},
 		{"description", p.Description}, {"author", packer.AuthorOf(p.Author)},
 		{"base", p.Base.String()}, {"parent", parent}, {"message", p.Message},
-		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Memory(r.MemoryBytes, r.BorrowedBytes)},
 		{"disk", phrase.Bytes(r.DiskBytes)}, {"replicas", replicas},
 		{"users", users}, {"env", env},
 		{"workdir", r.Workdir}, {"entrypoint", packer.QuoteArgs(r.Entrypoint)},

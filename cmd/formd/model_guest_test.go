@@ -101,6 +101,7 @@ func (g fakeGuest) describe(f facts) error {
 		return err
 	}
 	f.set("guest's files", string(version))
+	f.set("guest borrows memory", g.BorrowedBytes > 0)
 	v, err := g.readVolume()
 	var uploads numbers
 	for name := range v.Files {

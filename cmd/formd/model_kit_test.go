@@ -98,6 +98,7 @@ type form struct {
 	instance api.Instance // zero if the app does not exist
 	// memory and volume are the bytes that a ship asks for; 0 means the usual.
 	memory, volume uint64
+	borrowed       uint64 // of memory
 }
 
 var errKilled = errors.New("killed")

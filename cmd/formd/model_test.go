@@ -393,6 +393,7 @@ func (a app) facts(name string) facts {
 		return f
 	}
 	f.set("guest's files", a.serves.files)
+	f.set("guest borrows memory", name == shop) // its compose file states no size
 	f.set("guest's variable", a.serves.variable)
 	f.set("guest's secret", a.serves.secret)
 	f.set("form secret get", a.serves.secret)

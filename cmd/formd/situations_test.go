@@ -63,6 +63,9 @@ var situations = map[string]struct {
 	"the holder dies before a rollback":          {3, func(s *situation) { s.holderDiesBeforeRollback(false) }},
 	"the holder returns for a rollback":          {3, func(s *situation) { s.holderDiesBeforeRollback(true) }},
 	"a server is installed anew":                 {1, (*situation).serverIsInstalledAnew},
+	"an app borrows more than its host has":      {1, (*situation).borrowerOutgrowsHost},
+	"a host runs out of memory":                  {1, (*situation).hostRunsOutOfMemory},
+	"an idle app gets a checkpoint":              {3, (*situation).idleAppGetsCheckpoint},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 }
 

@@ -91,6 +91,9 @@ type RunConfig struct {
 	GPU         []GPU    `json:"gpu,omitempty" cbor:"gpu,omitempty"`               // requested devices
 	Labels      []EnvVar `json:"labels,omitempty" cbor:"labels,omitempty"`         // free annotations, without a scope
 
+	// BorrowedBytes is the part of MemoryBytes that a node lends only while it can spare it.
+	BorrowedBytes uint64 `json:"borrowed_memory_bytes,omitempty" cbor:"borrowed,omitempty"`
+
 	// Services, if set, run instead of an entrypoint. A service comes after those that it depends on.
 	Services []Service `json:"services,omitempty" cbor:"services,omitempty"`
 

@@ -30,6 +30,9 @@ func NodeStateText(n api.Node) string {
 	if plan.Unwritable(n.Labels) {
 		s += ", cannot write its disk"
 	}
+	if plan.IsShortOfMemory(n.Labels) {
+		s += ", short of memory"
+	}
 	if n.Twin != "" {
 		s += ", two hosts run with its key"
 	}

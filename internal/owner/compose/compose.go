@@ -84,6 +84,7 @@ type Service struct {
 	Replicas    int          `json:"replicas"`
 	VCPU        int          `json:"vcpu"`
 	MemoryBytes uint64       `json:"memory_bytes"`
+	Borrowed    uint64       `json:"borrowed_memory_bytes,omitempty"` // as store.RunConfig.BorrowedBytes
 	DiskBytes   uint64       `json:"disk_bytes"`
 	Restart     string       `json:"restart"`
 	Job         bool         `json:"job"` // another service waits for it to complete

@@ -237,6 +237,9 @@ func (r *Release) OmitInputs(old store.RunConfig) error {
 	if len(bare.Labels) == 0 {
 		bare.Labels = nil
 	}
+	if old.BorrowedBytes == 0 { // it begins to borrow with its next change
+		bare.BorrowedBytes = 0
+	}
 	old.Aliases, old.Confidential = bare.Aliases, bare.Confidential // both are decided later
 	same, err := isSameConfig(bare, old)
 	if same && !r.needsInputs {

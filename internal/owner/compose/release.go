@@ -51,7 +51,7 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	if s.Job && len(cfg.Entrypoint) == 0 {
 		return nil, errors.New("another service waits for it to complete, but it has no command; set command")
 	}
-	cfg.VCPU, cfg.MemoryBytes, cfg.DiskBytes = s.VCPU, s.MemoryBytes, s.DiskBytes
+	cfg.VCPU, cfg.MemoryBytes, cfg.BorrowedBytes, cfg.DiskBytes = s.VCPU, s.MemoryBytes, s.Borrowed, s.DiskBytes
 	cfg.Restart, cfg.Project, cfg.Aliases = s.Restart, s.project, s.Aliases
 	cfg.StopTimeout, cfg.Hosts, cfg.Sysctls = s.settings.StopTimeout, s.settings.Hosts, s.settings.Sysctls
 	cfg.Replicate, cfg.Jobs = s.settings.Replicate, s.settings.Jobs

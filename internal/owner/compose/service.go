@@ -24,6 +24,8 @@ const (
 	// defaultMemory is more than a Formfile's: a container without a limit has all of its
 	// host's memory, and MySQL or a JVM does not start in 512 MiB.
 	defaultMemory = 1 << 30
+	// defaultReserved is the part of defaultMemory that a node reserves.
+	defaultReserved = 256 << 20
 	// kernelMemory is added to a limit, which in Docker counts the program alone.
 	kernelMemory = 64 << 20
 	extension    = "x-formation"
@@ -291,7 +293,9 @@ func (t *translator) translateSize(s *Service) {
 	}
 	memory := max(limit.MemoryBytes, c.MemLimit)
 	if memory <= 0 {
-		memory = max(defaultMemory-kernelMemory, reserved.MemoryBytes, c.MemReservation)
+		least := max(defaultReserved-kernelMemory, reserved.MemoryBytes, c.MemReservation)
+		memory = max(defaultMemory-kernelMemory, least)
+		s.Borrowed = roundToMiB(uint64(memory)) - roundToMiB(uint64(least))
 	}
 	if s.MemoryBytes = max(roundToMiB(uint64(memory)+kernelMemory), formfile.MinMemoryBytes); s.MemoryBytes > formfile.MaxMemoryBytes {
 		t.addFinding(Refusal, either("mem_limit", "deploy", "resources"), "a VM has at most %dM of memory", formfile.MaxMemoryBytes>>20)

@@ -55,6 +55,7 @@ func (vm *SharedVM) asService() *Service {
 		for _, name := range s.ListCopies() {
 			all.Replicas, all.Public, all.DependsOn = 1, all.Public || s.Public, append(all.DependsOn, s.DependsOn...)
 			all.VCPU, all.MemoryBytes, all.DiskBytes = max(all.VCPU, s.VCPU), all.MemoryBytes+s.MemoryBytes, max(all.DiskBytes, s.DiskBytes)
+			all.Borrowed += s.Borrowed
 			for secret, value := range s.Secrets {
 				if name != vm.own {
 					secret = run.ServiceSecret(name, secret)
@@ -93,7 +94,7 @@ type Part struct {
 // parts has the members with replicas, in their order. It fails with a message for the owner.
 func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 	r, img := &Release{Variables: map[string]string{}, service: s}, &image.Image{}
-	r.Run = store.RunConfig{VCPU: s.VCPU, MemoryBytes: s.MemoryBytes, DiskBytes: s.DiskBytes}
+	r.Run = store.RunConfig{VCPU: s.VCPU, MemoryBytes: s.MemoryBytes, BorrowedBytes: s.Borrowed, DiskBytes: s.DiskBytes}
 	r.Run.Project, r.Run.Aliases = s.project, s.Aliases
 	var names []string
 	for _, p := range parts {

@@ -159,7 +159,7 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 func (d *Plan) describeFailure(ctx context.Context, i api.Instance, reason string) *usererr.Error {
 	e := usererr.Errorf(api.ExitFailed, "%s", reason).Hint("to see its placement: {form explain %s}", i.Name)
 	if i.HasCode(codes.OutOfMemory) || i.HasCode(codes.NoMemory) {
-		e.Hint("mem_limit sets the memory of a service; the default is 1 GiB")
+		e.Hint("mem_limit sets the memory of a service; without it, a service reserves 256 MiB and may use 1 GiB")
 	}
 	if !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return !r.Ready && r.Live != "dead" }) {
 		return e

@@ -49,7 +49,8 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	}
 	jobspec.Replace(s, jobs)
 	s.Pack = id.String()
-	s.VCPU, s.MemoryBytes, s.DiskBytes = root.Run.VCPU, root.Run.MemoryBytes, root.Run.HostDisk()
+	s.VCPU, s.DiskBytes = root.Run.VCPU, root.Run.HostDisk()
+	s.SetMemory(root.Run.MemoryBytes, root.Run.BorrowedBytes)
 	s.Labels = maps.Clone(s.Labels)
 	setLabelIf(len(root.Run.Volumes) > 0, s, plan.VolumesLabel, plan.VolumesKept)
 	setLabelIf(root.Run.Image != "", s, plan.ImagesLabel, plan.ImagesRun)

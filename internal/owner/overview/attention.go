@@ -114,6 +114,8 @@ func (a adviser) adviseOnNode(f attention.Finding) []advice.Text {
 	switch f.Kind {
 	case attention.NodeTwin:
 		return []advice.Text{advice.Plain(api.TwinFix), status}
+	case attention.NodeLacksMemory:
+		return []advice.Text{advice.Textf("add memory or a node, or stop an app; to see what each uses: {form top}"), status}
 	case attention.NodeDiskFull:
 		return []advice.Text{advice.Plain("free some space on its host, or repair the disk under --data"), status}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -138,7 +139,7 @@ const farRoundTrip = 10 * time.Millisecond
 // signed, so a failed check is no error.
 func WarnOfStandbys(ctx context.Context, c *client.Client, id string, before, after crdt.Spec) {
 	warnFarStandbys(ctx, c, id, before, after)
-	if !before.HasCopies() || !after.HasCopies() || after.MemoryBytes <= before.MemoryBytes && after.VCPU <= before.VCPU && after.DiskBytes <= before.DiskBytes {
+	if !before.HasCopies() || !after.HasCopies() || place.Room(after).Memory <= place.Room(before).Memory && after.VCPU <= before.VCPU && after.DiskBytes <= before.DiskBytes {
 		return
 	}
 	i, err := c.API().Instance(ctx, id)

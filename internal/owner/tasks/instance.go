@@ -65,7 +65,7 @@ func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 	s := crdt.Spec{
 		Name: source.Name[:min(len(source.Name), crdt.MaxWord-len(suffix))] + suffix,
 		Pack: source.Pack, Replicas: 1, Phase: crdt.PhaseRunning, SSHKeys: source.SSHKeys,
-		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
+		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, Reservation: source.Reservation, DiskBytes: source.DiskBytes, GPU: source.GPU,
 		Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
 	}
 	s.Env = client.Edits{Set: map[string]string{guestwire.TaskVariable: t.String()}, Drop: appinfo.VolumesVariables}.ApplyTo(source.Env)
@@ -79,11 +79,14 @@ func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 		if delete(s.Labels, place.ArchLabel); r.root.Arch != "" {
 			s.Labels[place.ArchLabel] = r.root.Arch
 		}
-		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
+		s.Pack, s.VCPU, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.DiskBytes
+		s.SetMemory(r.root.Run.MemoryBytes, r.root.Run.BorrowedBytes)
 	} else if source.Labels[plan.VolumesLabel] != "" {
 		s.DiskBytes = min(s.DiskBytes, TaskDisk)
 	}
-	s.MemoryBytes, s.DiskBytes = cmp.Or(r.Memory, s.MemoryBytes), cmp.Or(r.Disk, s.DiskBytes)
+	if s.DiskBytes = cmp.Or(r.Disk, s.DiskBytes); r.Memory > 0 {
+		s.SetMemory(r.Memory, 0)
+	}
 	s.NameDisk(t.ID)
 	return s
 }

@@ -85,7 +85,7 @@ func packFields(p *store.Root) [][2]string {
 	}
 	return append([][2]string{
 		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", AuthorOf(p.Author)},
-		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Bytes(r.MemoryBytes)}, {"disk", phrase.Bytes(r.DiskBytes)},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", phrase.Memory(r.MemoryBytes, r.BorrowedBytes)}, {"disk", phrase.Bytes(r.DiskBytes)},
 		{"users", users}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
 		{"entrypoint", QuoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
 		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},

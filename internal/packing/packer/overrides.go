@@ -261,7 +261,7 @@ func (o Overrides) apply(cfg *store.RunConfig) (note string, err error) {
 func (v override) applyTo(cfg *store.RunConfig) {
 	switch v.flag {
 	case "memory":
-		cfg.MemoryBytes = v.number
+		cfg.MemoryBytes, cfg.BorrowedBytes = v.number, 0
 	case "confidential":
 		cfg.Confidential = v.value
 	case "cpus":

@@ -106,22 +106,23 @@ type Desired struct {
 
 // Spec holds the owner's other settings. Sizes are in bytes.
 type Spec struct {
-	Restart     uint64            `json:"restart"`
-	VCPU        int               `json:"vcpu"`
-	MemoryBytes uint64            `json:"memory_bytes"`
-	DiskBytes   uint64            `json:"disk_bytes"`
-	Env         map[string]string `json:"env,omitempty"`
-	SSHKeys     []string          `json:"ssh_keys,omitempty"`
-	Expose      []string          `json:"expose,omitempty"`
-	Labels      map[string]string `json:"labels,omitempty"`
-	Region      string            `json:"region,omitempty"`
-	Operators   []stmt.Key        `json:"operators,omitempty"`
-	Partition   string            `json:"partition,omitempty"`
-	Voters      []stmt.Key        `json:"voters,omitempty"` // the partition contract needs a majority of them
-	GPU         string            `json:"gpu,omitempty"`
-	Delegates   []stmt.Key        `json:"delegates,omitempty"` // other keys that may change the instance
-	Replicate   string            `json:"replicate,omitempty"` // sync, strict, async or off; absent is like off
-	Copies      int               `json:"copies,omitempty"`    // with the holder's; absent means the default
+	Restart       uint64            `json:"restart"`
+	VCPU          int               `json:"vcpu"`
+	MemoryBytes   uint64            `json:"memory_bytes"`
+	BorrowedBytes uint64            `json:"borrowed_memory_bytes,omitempty"`
+	DiskBytes     uint64            `json:"disk_bytes"`
+	Env           map[string]string `json:"env,omitempty"`
+	SSHKeys       []string          `json:"ssh_keys,omitempty"`
+	Expose        []string          `json:"expose,omitempty"`
+	Labels        map[string]string `json:"labels,omitempty"`
+	Region        string            `json:"region,omitempty"`
+	Operators     []stmt.Key        `json:"operators,omitempty"`
+	Partition     string            `json:"partition,omitempty"`
+	Voters        []stmt.Key        `json:"voters,omitempty"` // the partition contract needs a majority of them
+	GPU           string            `json:"gpu,omitempty"`
+	Delegates     []stmt.Key        `json:"delegates,omitempty"` // other keys that may change the instance
+	Replicate     string            `json:"replicate,omitempty"` // sync, strict, async or off; absent is like off
+	Copies        int               `json:"copies,omitempty"`    // with the holder's; absent means the default
 	// AnyHost means that the owner has chosen not to name hosts in Operators. Leaving are former hosts
 	// that may still hand over.
 	AnyHost bool       `json:"any_host,omitempty"`

@@ -164,9 +164,9 @@ func (s *server) listEntryNodes(v *crdt.View, self stmt.Key, owner string) []Nod
 	})
 }
 
-// withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report a sick disk or a witness.
+// withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report trouble or a witness.
 func withoutDetails(n crdt.Node) crdt.Node {
-	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) && !plan.IsWitness(n.Labels) {
+	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) && !plan.IsShortOfMemory(n.Labels) && !plan.IsWitness(n.Labels) {
 		n.Labels = nil
 	}
 	return n

@@ -125,7 +125,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		Replicas: s.visibleReplicas(v, spec),
 		Public:   s.PublicURLs(v, spec.ID),
 		Spec: Spec{
-			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
+			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, BorrowedBytes: spec.BorrowedMemory(), DiskBytes: spec.DiskBytes,
 			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: policy.ServedDomains(v, spec),
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,

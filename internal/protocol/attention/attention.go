@@ -67,6 +67,7 @@ const (
 	NodeDead        = "node-dead"
 	NodeTwin        = "node-twin"
 	NodeDiskFull    = "node-disk-full"
+	NodeLacksMemory = "node-short-of-memory"
 )
 
 // OfApp returns a finding about an app.
@@ -109,6 +110,9 @@ func ofHealth(n api.Node, names crdt.NodeNames) (found []Finding) {
 	}
 	if plan.Unwritable(n.Labels) {
 		found = append(found, OfNode(Warning, NodeDiskFull, n.Key, names, " "+plan.DescribeUnwritable(n.Labels)))
+	}
+	if plan.IsShortOfMemory(n.Labels) {
+		found = append(found, OfNode(Warning, NodeLacksMemory, n.Key, names, " is short of memory, and gets no new replicas"))
 	}
 	return found
 }
