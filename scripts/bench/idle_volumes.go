@@ -21,11 +21,17 @@ const volumesSettle, volumesWindow = 70 * time.Second, time.Minute
 type idleCost struct{ bytes, cpu float64 }
 
 func benchIdleVolumes(ctx context.Context, e *env) (map[string]float64, error) {
-	ours, err := measureIdleVolumes(ctx, *e, "", 20, 100, 200)
+	counts, values := []int{100}, map[string]float64{}
+	if e.Wanted.MatchString("idle-volumes-cpu-ratio") {
+		counts = append(counts, 20, 200)
+	}
+	ours, err := measureIdleVolumes(ctx, *e, "", counts...)
 	if err != nil {
 		return nil, err
 	}
-	values := map[string]float64{"idle-volumes-cpu-ratio": ours[200].cpu / ours[20].cpu}
+	if many, ok := ours[200]; ok {
+		values["idle-volumes-cpu-ratio"] = many.cpu / ours[20].cpu
+	}
 	if !e.Wanted.MatchString("idle-volumes-traffic-ratio") {
 		return values, nil
 	}
