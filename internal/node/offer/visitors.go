@@ -5,16 +5,18 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm"
 )
 
 // Visitors returns how many connections of visitors this node carries at once, as an ingress or as a guest's host.
 func Visitors() (int, error) {
-	var info unix.Sysinfo_t
+	memory, err := fogvm.HostMemory()
 	var files unix.Rlimit
-	if err := errors.Join(unix.Sysinfo(&info), unix.Getrlimit(unix.RLIMIT_NOFILE, &files)); err != nil {
+	if err := errors.Join(err, unix.Getrlimit(unix.RLIMIT_NOFILE, &files)); err != nil {
 		return 0, fmt.Errorf("limits of this host: %w", err)
 	}
-	return visitorsFor(info.Totalram*uint64(info.Unit), files.Cur), nil
+	return visitorsFor(memory, files.Cur), nil
 }
 
 // visitorsFor leaves descriptors for the node's own work: a visitor needs two, and an idle browser one.
