@@ -109,7 +109,7 @@ func (p *planner) tryReserveAs(id string, s *crdt.Spec) string {
 		return reasonNoMemory
 	case need.Disk > part.Disk && p.reservedTotal.Disk-part.Disk+need.Disk > has.Disk:
 		return reasonNoDisk
-	case maxResources(part, need) != part:
+	case maxResources(part, need) != part, s.BorrowedMemory() > p.VMs[id].Borrowed:
 		if why := p.limitReason(p.self, s, need, id); why != "" {
 			return "its node has no room: " + why
 		}
