@@ -99,7 +99,7 @@ func (g *Ingress) newProxy() http.Handler {
 }
 
 // newTransport returns a transport to backends: HTTP/2 for gRPC, or HTTP/1, which all apps support.
-func (g *Ingress) newTransport(http2 bool) http.RoundTripper {
+func (g *Ingress) newTransport(http2 bool, idle time.Duration) http.RoundTripper {
 	var protocols http.Protocols
 	protocols.SetHTTP1(!http2)
 	protocols.SetUnencryptedHTTP2(http2)
@@ -124,13 +124,17 @@ func (g *Ingress) newTransport(http2 bool) http.RoundTripper {
 		},
 		DisableCompression:     true,
 		MaxIdleConnsPerHost:    64,
-		IdleConnTimeout:        30 * time.Second,
+		IdleConnTimeout:        idle,
 		ResponseHeaderTimeout:  answer,
 		MaxResponseHeaderBytes: 256 << 10,
 		ExpectContinueTimeout:  time.Second,
 		ForceAttemptHTTP2:      http2,
 	}
 }
+
+// How long a connection to a replica stays open between requests. Many apps close theirs after a few seconds, and a
+// request that meets that moment fails. So one that cannot be repeated gets only a connection that was just in use.
+const usualIdle, briefIdle = 30 * time.Second, 500 * time.Millisecond
 
 // retryingTransport sends a request to a replica, and retries on another if that is safe.
 type retryingTransport struct{ *Ingress }
@@ -145,6 +149,8 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	via := g.plain
 	if sitelink.NeedsHTTP2(r) {
 		via = g.grpc
+	} else if !isIdempotent(r) || r.Body != nil {
+		via = g.brief
 	}
 	err := error(errNoReplica)
 	tried := map[*backend]bool{}

@@ -7,8 +7,11 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 func TestIdleConnectionMakesWayForANewVisitor(t *testing.T) {
@@ -39,4 +42,24 @@ func TestIdleConnectionMakesWayForANewVisitor(t *testing.T) {
 	if busyErr, idleErr := ask(busy, "y"), ask(idle, get); busyErr != nil || idleErr == nil {
 		t.Errorf("the upload ends with %v, and the idle connection with %v", busyErr, idleErr)
 	}
+}
+
+func TestUploadNeverUsesAConnectionThatItsAppMayBeClosing(t *testing.T) {
+	t.Parallel()
+	r := listenReplica(t, "a")
+	var closed atomic.Int32
+	app := &http.Server{Handler: echoHandler("a"), ConnState: func(_ net.Conn, state http.ConnState) {
+		if state == http.StateClosed {
+			closed.Add(1)
+		}
+	}}
+	go func() { _ = app.Serve(r.l) }() // ends with Close
+	defer app.Close()
+	f := run(t, replicas{"a": r}, nil)
+	f.serves("web.test", 80, "a")
+	f.get("web.test", "/")
+	if _, _, err := f.request(f.client, http.MethodPost, "web.test", "/", "an order"); err != nil || r.dialled() != 2 {
+		t.Fatalf("%d connections (%v)", r.dialled(), err)
+	}
+	testwait.Until(t, usualIdle/2, "the ingress closes the upload's connection", func() bool { return closed.Load() == 1 })
 }

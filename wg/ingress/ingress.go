@@ -160,6 +160,7 @@ type Ingress struct {
 	waiting atomic.Int64 // clients in awaitReplica
 
 	plain, grpc http.RoundTripper
+	brief       http.RoundTripper // see briefIdle
 
 	mu              sync.Mutex
 	sites           map[string]*service
@@ -189,7 +190,7 @@ func New(c Config) (*Ingress, error) {
 		stats: newCounters(), limiter: newClientLimiter(clientLimit{c.Limits.Conns, refusedConns}, connsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
 		sites: map[string]*service{}, ports: map[Port]*service{}, replaced: make(chan struct{}),
 		wakeGuests: make(chan struct{}, 1), guestOrders: map[string]*guestOrders{}}
-	g.plain, g.grpc = g.newTransport(false), g.newTransport(true)
+	g.plain, g.brief, g.grpc = g.newTransport(false, usualIdle), g.newTransport(false, briefIdle), g.newTransport(true, usualIdle)
 	g.proxy, g.stats.onRefusal = g.newProxy(), g.reportLimit
 	g.limiter.proxies, g.proxied = c.TrustedProxies, newClientLimiter(clientLimit{math.MaxInt, refusedConns}, connsOfOne)
 	return g, nil
