@@ -13,9 +13,11 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/launch"
@@ -37,6 +39,9 @@ type Manager struct {
 	wake    chan struct{} // desired changed; buffered
 
 	vmsChanged chan struct{} // wakes followLimits; buffered
+
+	crowdCheck rate.Sometimes
+	isCrowded  atomic.Bool
 
 	keptLogs  vmlog.Archive
 	deletions chan struct{} // wakes tidyLogs; buffered
@@ -75,6 +80,7 @@ func New(cfg Config) (*Manager, error) {
 		invalid: map[string]Status{}, workers: map[string]*worker{}, nextWorkers: map[string]*worker{}}
 	m.keptLogs.Dir, m.deletions = filepath.Join(dir, keptLogsDir), make(chan struct{}, 1)
 	m.copiesEnded, m.vmsChanged = make(chan struct{}, 1), make(chan struct{}, 1)
+	m.crowdCheck.Interval = 50 * time.Millisecond
 	m.disks = disks.NewStore(disks.Options{Dir: dir, CheckpointEvery: cfg.CheckpointEvery, Host: diskHost{m}, Logger: cfg.Logger})
 	switch cfg.Driver {
 	case "", DriverQEMU:

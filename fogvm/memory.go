@@ -33,6 +33,20 @@ func (m *Manager) MemoryShortage() Shortage {
 	return m.shortage
 }
 
+// IsCrowded reports whether the host lacks the memory for another visitor, beside so many open connections. It
+// always has room for a few, so that its sites stay up.
+func (m *Manager) IsCrowded(open int) bool {
+	const few = 512
+	if open < few {
+		return false
+	}
+	m.crowdCheck.Do(func() {
+		host, err := m.hyp.measureMemory() // guardMemory logs the error
+		m.isCrowded.Store(err == nil && host.IsCrowded())
+	})
+	return m.isCrowded.Load()
+}
+
 // guardMemory carries out the orders of package pressure until ctx ends. It never waits for a VM.
 func (m *Manager) guardMemory(ctx context.Context) {
 	var judge pressure.Judge

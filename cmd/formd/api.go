@@ -107,7 +107,7 @@ func (d *formd) openStreams() {
 	d.node.Handle(api.ProtoBackups, d.backups.FolderHandler(d.streams))
 	d.public = publicports.New(publicports.Config{
 		Self: d.id.NodeKey(), VMs: d.vms, View: d.state.View, Refusals: d.terms.Refusals, Peers: d.streams,
-		Secret: d.secrets.CurrentValue, Visitors: d.visitors, OnLimit: d.recordLimit, Logger: d.log.With("part", "passwords"),
+		Secret: d.secrets.CurrentValue, Visitors: d.visitors, IsCrowded: d.vms.IsCrowded, OnLimit: d.recordLimit, Logger: d.log.With("part", "passwords"),
 	})
 	d.node.Handle(api.ProtoPublic, d.public.HandleStream)
 	d.streams.Handle(mesh.Proto, d.mesh.StreamHandler(func(p peer.ID) bool { return d.admission.MayStay(d.state.View(), p) }, d.streams.Refusals.Record))

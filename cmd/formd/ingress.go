@@ -18,7 +18,7 @@ func (d *formd) openIngress() (err error) {
 	}
 	d.sites, err = publicsites.New(publicsites.Config{
 		Settings: d.cfg, Identity: d.id, State: d.state, Terms: d.terms, Ticket: d.published, Peers: d.streams, Dialer: d.public,
-		Visitors: d.visitors, OnLimit: d.recordLimit, Live: d.prober.Live, AccessLog: d.accessLog, Logger: d.log.With("part", "ingress"),
+		Visitors: d.visitors, IsCrowded: d.vms.IsCrowded, OnLimit: d.recordLimit, Live: d.prober.Live, AccessLog: d.accessLog, Logger: d.log.With("part", "ingress"),
 		Listen: func(flag, address string) (net.Listener, error) {
 			l, err := d.sim.listenTCP(address)
 			if err != nil {

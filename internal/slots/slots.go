@@ -57,3 +57,10 @@ func (p *Pool) Free() int {
 	defer p.mu.Unlock()
 	return p.free
 }
+
+// Taken returns the number of slots for which Take got this party first.
+func (p *Pool) Taken(party string) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.taken[share{0, party}]
+}

@@ -12,6 +12,7 @@ import (
 type clientLimiter struct {
 	total, perClient clientLimit
 	proxies          proxyRanges
+	isCrowded        func(open int) bool // may be nil
 
 	mu       sync.Mutex
 	taken    int
@@ -92,6 +93,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 			_ = c.Close() // the client is refused anyway
 			continue
 		}
+		l.limiter.relieveMemory()
 		l.stats.addOpen(l.kind, 1)
 		return &limitedConn{Conn: c, release: sync.OnceFunc(func() {
 			l.limiter.release(who)

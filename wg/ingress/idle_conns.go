@@ -32,6 +32,15 @@ func (g *clientLimiter) noteState(c net.Conn, state http.ConnState) {
 	}
 }
 
+// relieveMemory follows each new connection.
+func (g *clientLimiter) relieveMemory() {
+	g.mu.Lock()
+	open := g.taken
+	if g.mu.Unlock(); g.isCrowded != nil && g.isCrowded(open) {
+		g.closeOldestIdle()
+	}
+}
+
 // closeOldestIdle reports whether it has found a connection to close.
 func (g *clientLimiter) closeOldestIdle() bool {
 	c := g.takeOldestIdle()

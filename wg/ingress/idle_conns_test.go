@@ -63,3 +63,18 @@ func TestUploadNeverUsesAConnectionThatItsAppMayBeClosing(t *testing.T) {
 	}
 	testwait.Until(t, usualIdle/2, "the ingress closes the upload's connection", func() bool { return closed.Load() == 1 })
 }
+
+func TestIdleConnectionIsClosedForANewOneWhileMemoryIsShort(t *testing.T) {
+	t.Parallel()
+	f := run(t, nil, func(c *Config) { c.IsCrowded = func(open int) bool { return open > 1 } })
+	idle, closed := dialWithDeadline(t, f.address), make(chan error, 1)
+	go func() {
+		_, sendErr := fmt.Fprint(idle, "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n")
+		_, err := io.ReadAll(idle)
+		closed <- errors.Join(sendErr, err)
+	}()
+	testwait.Until(t, time.Minute, "the idle connection ends", func() bool { return dialWithDeadline(t, f.address).Close() == nil && len(closed) > 0 })
+	if err := <-closed; err != nil {
+		t.Error(err)
+	}
+}

@@ -137,6 +137,9 @@ type Config struct {
 	TrustedProxies []netip.Prefix
 	// OnServed is called after each request for a site, and must not block. It may be nil.
 	OnServed func(Served)
+	// IsCrowded reports whether memory is too short for more than so many connections. Each new one then replaces
+	// an idle one, if there is any. It may be nil.
+	IsCrowded func(open int) bool
 	// OnLimit is called for each client that a limit refuses, with a phrase that names the limit. instance is
 	// [Service.Instance], or empty if the client's site is not known yet. It may be nil.
 	OnLimit func(instance, limit string)
@@ -192,6 +195,7 @@ func New(c Config) (*Ingress, error) {
 		wakeGuests: make(chan struct{}, 1), guestOrders: map[string]*guestOrders{}}
 	g.plain, g.brief, g.grpc = g.newTransport(false, usualIdle), g.newTransport(false, briefIdle), g.newTransport(true, usualIdle)
 	g.proxy, g.stats.onRefusal = g.newProxy(), g.reportLimit
+	g.limiter.isCrowded = c.IsCrowded
 	g.limiter.proxies, g.proxied = c.TrustedProxies, newClientLimiter(clientLimit{math.MaxInt, refusedConns}, connsOfOne)
 	return g, nil
 }

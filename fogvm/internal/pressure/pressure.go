@@ -126,3 +126,6 @@ func shareHeadroom(h Host, guests []Guest) map[string]int64 {
 	}
 	return headroom
 }
+
+// IsCrowded reports whether further visitors would soon make the host stop a guest.
+func (h Host) IsCrowded() bool { return h.Available+h.FreeSwap < h.margin()*5/8 }

@@ -39,15 +39,16 @@ type VMs interface {
 
 // Config has the dependencies of Ports.
 type Config struct {
-	Self     stmt.Key
-	VMs      VMs
-	View     func() *crdt.View
-	Refusals *refusals.List
-	Peers    serving.Streams
-	Secret   func(instance, name string) []byte // the present value, if this node has it
-	Visitors int                                // connections at once, to all guests
-	OnLimit  func(instance, limit string)
-	Logger   *slog.Logger
+	Self      stmt.Key
+	VMs       VMs
+	View      func() *crdt.View
+	Refusals  *refusals.List
+	Peers     serving.Streams
+	Secret    func(instance, name string) []byte // the present value, if this node has it
+	Visitors  int                                // connections at once, to all guests
+	IsCrowded func(open int) bool                // as in fogvm.Manager
+	OnLimit   func(instance, limit string)
+	Logger    *slog.Logger
 }
 
 // Ports has both ends of api.ProtoPublic.

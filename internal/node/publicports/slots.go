@@ -13,11 +13,16 @@ import (
 // one. It has a share too, so that one ingress cannot shut a site for the others.
 func (p *Ports) dialInSlot(req api.PublicRequest, other peer.ID, dial func() (net.Conn, error)) (net.Conn, error) {
 	spec, _ := p.cfg.View().Instance(req.Instance) // the host refuses an unknown one
+	refuse := func(limit string) error {
+		p.cfg.OnLimit(req.Instance, limit)
+		return api.Problemf(api.ExitUnreachable, "the visitors of %s have reached %s", spec.Name, limit)
+	}
+	if p.cfg.IsCrowded(p.slots.Taken(spec.ID + string(other))) { // a quiet site keeps its visitors
+		return nil, refuse("what the node's free memory allows")
+	}
 	release, ok := p.slots.Take(spec.ID+string(other), spec.ID, spec.Owner.String(), string(other))
 	if !ok {
-		limit := fmt.Sprintf("their share of the node's %d connections to guests", p.cfg.Visitors)
-		p.cfg.OnLimit(req.Instance, limit)
-		return nil, api.Problemf(api.ExitUnreachable, "the visitors of %s have reached %s", spec.Name, limit)
+		return nil, refuse(fmt.Sprintf("their share of the node's %d connections to guests", p.cfg.Visitors))
 	}
 	c, err := dial()
 	if err != nil {

@@ -17,7 +17,11 @@ func TestOneIngressLeavesConnectionsForAnother(t *testing.T) {
 	id := &identity.Identity{Key: nodetest.NewKey(t)}
 	id.Name = "test"
 	state := nodetest.OpenState(t, id)
-	p := New(Config{Visitors: 32, View: state.View, OnLimit: func(_, limit string) { limits = append(limits, limit) }})
+	fitsMemory := 100
+	p := New(Config{
+		Visitors: 32, View: state.View, OnLimit: func(_, limit string) { limits = append(limits, limit) },
+		IsCrowded: func(open int) bool { return open >= fitsMemory },
+	})
 	dial := func(ingress peer.ID, failure error) (net.Conn, error) {
 		return p.dialInSlot(api.PublicRequest{}, ingress, func() (net.Conn, error) {
 			c, _ := net.Pipe()
@@ -33,6 +37,10 @@ func TestOneIngressLeavesConnectionsForAnother(t *testing.T) {
 	}
 	if len(open) != 28 || len(limits) != 1 || limits[0] != "their share of the node's 32 connections to guests" {
 		t.Errorf("%d connections, and then the limits %q", len(open), limits)
+	}
+	fitsMemory = 10
+	if _, err := dial("first", nil); err == nil || limits[len(limits)-1] != "what the node's free memory allows" {
+		t.Errorf("on a crowded host: %v, and the limits %q", err, limits)
 	}
 	other, err := dial("second", nil)
 	if err != nil {

@@ -59,6 +59,7 @@ type Config struct {
 	Peers     serving.Streams
 	Dialer    ingress.Dialer
 	Visitors  int // requests at once
+	IsCrowded func(open int) bool
 	OnLimit   func(instance, limit string)
 	Live      func(node stmt.Key) string                       // see reconcile.Prober.Live
 	Listen    func(flag, address string) (net.Listener, error) // flag has set the address
@@ -80,7 +81,7 @@ func (s *Server) open() (err error) {
 	if s.routes.Low, s.routes.High, err = nodelabel.ParsePorts(s.cfg.Settings.IngressPorts); err != nil {
 		return api.Problemf(api.ExitUsage, "%v", err)
 	}
-	c := ingress.Config{Dialer: s.cfg.Dialer, OnLimit: s.cfg.OnLimit, Logger: s.cfg.Logger}
+	c := ingress.Config{Dialer: s.cfg.Dialer, IsCrowded: s.cfg.IsCrowded, OnLimit: s.cfg.OnLimit, Logger: s.cfg.Logger}
 	c.Limits.Requests, c.Limits.Conns = s.cfg.Visitors, s.cfg.Visitors*3/2 // browsers keep idle connections
 	s.cfg.Ticket.OnChange = func() { wakeup.Send(s.rebuild) }
 	s.chains = &publicChains{network: chain.Chain{Name: s.cfg.Identity.Name, Root: s.cfg.Identity.Root, Settings: s.cfg.Identity.Settings}, state: s.cfg.State}
