@@ -36,6 +36,9 @@ func (n *Node) Open(ctx context.Context, p peer.ID, proto string) (net.Conn, err
 		s.Reset()
 		return nil, fmt.Errorf("open %s to %s: %w", proto, p, errCrowdedQUIC)
 	}
+	if slices.Contains(n.cfg.Tunnels, proto) && s.Conn().ConnState().StreamMultiplexer != "" {
+		return tunnelConn{streamConn{s}}, nil
+	}
 	return n.newConn(s, proto), nil
 }
 

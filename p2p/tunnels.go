@@ -61,3 +61,13 @@ func isCrowdedQUIC(c network.Conn) bool {
 	own := slices.DeleteFunc(c.GetStreams(), func(s network.Stream) bool { return s.Stat().Direction != network.DirOutbound })
 	return len(own) > tunnelsOverQUIC
 }
+
+// tunnelConn is a tunnel that this node has opened over yamux. Unlike QUIC, yamux does not tell a writer that its
+// reader has closed, so the host of a cancelled download would wait for ever.
+type tunnelConn struct{ streamConn }
+
+// Close still delivers what was written: after the end of a stream, a reset only fails the peer's writes.
+func (c tunnelConn) Close() error {
+	_, _ = c.CloseWrite(), c.Reset() // as in streamConn.Close
+	return nil
+}
