@@ -34,12 +34,6 @@ func limitsFor(memory uint64) forwardLimits {
 	return forwardLimits{tcp: int(min(max(memory/(64<<10), 2048), 16384)), udp: 1024, udpIdle: time.Minute}
 }
 
-// Beyond so many open connections, new ones get small buffers. The stack's own have 1 to 4 MiB.
-const (
-	roomyConnections = 256
-	smallTCPBuffer   = 128 << 10
-)
-
 // forwarder proxies the guest's outgoing connections through the host, if their destination is
 // allowed. It is safe for concurrent use.
 type forwarder struct {
@@ -47,6 +41,7 @@ type forwarder struct {
 	allowed []netip.Prefix // in addition to the public internet
 	log     *slog.Logger
 	shaper  shaper
+	buffers bufferGuard
 	onFlow  func(Flow)         // may be nil
 	onLimit func(limit string) // may be nil
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
@@ -69,6 +64,7 @@ func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 
 // attachToStack makes f the handler of every packet in s that has no endpoint yet.
 func (f *forwarder) attachToStack(s *stack.Stack) {
+	f.buffers = bufferGuard{stack: s, limit: mostBuffered, onReset: func() { f.reportLimit(mostBuffered>>20, "MiB that wait for slow readers") }}
 	// The stack drops SYNs beyond this number. Every slot may wait for a silent address, and the
 	// further handshakes are refused at once.
 	handshakes := f.limits.tcp + 16
@@ -160,14 +156,14 @@ func (f *forwarder) logRefusal(network string, to netip.AddrPort, err error) {
 
 func (f *forwarder) reportLimit(most int, of string) {
 	if f.onLimit != nil && f.ctx.Err() == nil { // close takes all slots
-		f.onLimit(fmt.Sprintf("its limit of %d outgoing %s", most, of))
+		f.onLimit(fmt.Sprintf("its limit of %d %s", most, of))
 	}
 }
 
 // openTCP runs in its own goroutine.
 func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 	if !wakeup.TryPut(f.tcpSlots, struct{}{}) {
-		f.reportLimit(f.limits.tcp, "connections")
+		f.reportLimit(f.limits.tcp, "outgoing connections")
 		r.Complete(true)
 		return
 	}
@@ -186,10 +182,7 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 		outside.Close()
 		return
 	}
-	if len(f.tcpSlots) > roomyConnections {
-		ep.SocketOptions().SetSendBufferSize(smallTCPBuffer, true)
-		ep.SocketOptions().SetReceiveBufferSize(smallTCPBuffer, true)
-	}
+	f.buffers.fit(ep)
 	inside := f.shapeStream(gonet.NewTCPConn(&queue, ep))
 	stop := context.AfterFunc(f.ctx, func() {
 		ep.Abort()
@@ -202,7 +195,7 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 // openUDP is called by the goroutine that reads the guest's frames.
 func (f *forwarder) openUDP(r *udp.ForwarderRequest) {
 	if !wakeup.TryPut(f.udpSlots, struct{}{}) {
-		f.reportLimit(f.limits.udp, "UDP flows")
+		f.reportLimit(f.limits.udp, "outgoing UDP flows")
 		return
 	}
 	var queue waiter.Queue

@@ -133,13 +133,17 @@ func (c shapedDatagrams) Write(p []byte) (int, error) {
 }
 
 // shapedStream is the stack's end of a TCP connection of the guest.
-type shapedStream struct{ shapedDatagrams }
+type shapedStream struct {
+	shapedDatagrams
+	buffers *bufferGuard
+}
 
 func (c shapedStream) Read(p []byte) (int, error) {
 	return c.shapedDatagrams.Read(p[:c.shaper.send.turn(len(p))])
 }
 
 func (c shapedStream) Write(p []byte) (written int, err error) {
+	c.buffers.count(len(p))
 	for written < len(p) && err == nil {
 		var n int
 		n, err = c.shapedDatagrams.Write(p[written:][:c.shaper.receive.turn(len(p)-written)])
@@ -154,4 +158,6 @@ func (f *forwarder) shapeDatagrams(c net.Conn) shapedDatagrams {
 	return shapedDatagrams{c, f.ctx, &f.shaper}
 }
 
-func (f *forwarder) shapeStream(c net.Conn) shapedStream { return shapedStream{f.shapeDatagrams(c)} }
+func (f *forwarder) shapeStream(c net.Conn) shapedStream {
+	return shapedStream{f.shapeDatagrams(c), &f.buffers}
+}

@@ -207,6 +207,7 @@ func (n *Network) handleGuestFrame(view *buffer.View, gateway tcpip.LinkAddress)
 		view.Release()
 		return // the network has no other hosts
 	}
+	n.forward.buffers.count(len(frame))
 	protocol := to.Type()
 	view.TrimFront(header.EthernetMinimumSize)
 	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: splitHeaders(view)})
@@ -227,6 +228,12 @@ func (n *Network) DialTCP(ctx context.Context, port int) (net.Conn, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("guest port %d: %w", port, err)
+	}
+	if from, ok := c.LocalAddr().(*net.TCPAddr); ok {
+		id := stack.TransportEndpointID{LocalAddress: tcpip.AddrFromSlice(from.IP), LocalPort: uint16(from.Port), RemoteAddress: to.Addr, RemotePort: to.Port}
+		if ep, ok := n.stack.FindTransportEndpoint(ipv4.ProtocolNumber, tcp.ProtocolNumber, id, nicID).(tcpip.Endpoint); ok { // gonet hides it
+			n.forward.buffers.fit(ep)
+		}
 	}
 	return n.forward.shapeStream(c), nil
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/formthefog/formation/p2p/panics"
@@ -44,10 +45,28 @@ func Relay(a, b net.Conn, abort func(net.Conn)) {
 	b.Close()
 }
 
-// bulkBuffer holds eight of the largest TCP segments, whose headers have 52 bytes.
-type bulkBuffer [8 * (mtu - 52)]byte
+// segmentBytes is the content of the largest TCP segment, whose headers have 52 bytes.
+const segmentBytes = mtu - 52
 
-var bulkBuffers = sync.Pool{New: func() any { return new(bulkBuffer) }}
+var (
+	bulkBuffers    = sync.Pool{New: func() any { return new(make([]byte, 8*segmentBytes)) }}
+	segmentBuffers = sync.Pool{New: func() any { return new(make([]byte, segmentBytes)) }}
+	busyStreams    atomic.Int64
+)
+
+// takeBuffer gives bulk buffers only to a few streams at once, because each slow reader keeps its buffer.
+func takeBuffer() (_ []byte, release func()) {
+	const few = 32
+	pool := &bulkBuffers
+	if busyStreams.Add(1) > few {
+		pool = &segmentBuffers
+	}
+	b := pool.Get().(*[]byte)
+	return *b, func() {
+		pool.Put(b)
+		busyStreams.Add(-1)
+	}
+}
 
 // copyStream is io.Copy with a large buffer while data is waiting, and a small one otherwise. A guest
 // may have thousands of idle connections.
@@ -57,11 +76,11 @@ func copyStream(to io.Writer, from io.Reader) error {
 	for {
 		n, err := copyOnce(to, from, small)
 		if n == len(small) && err == nil {
-			bulk := bulkBuffers.Get().(*bulkBuffer)
+			bulk, release := takeBuffer()
 			for n = busy; n >= busy && err == nil; {
-				n, err = copyOnce(to, from, bulk[:])
+				n, err = copyOnce(to, from, bulk)
 			}
-			bulkBuffers.Put(bulk)
+			release()
 		}
 		if err == io.EOF {
 			return nil
