@@ -111,8 +111,11 @@ func (m *Manager) setShortage(s Shortage) {
 	before := m.shortage
 	m.shortage = s
 	if m.mu.Unlock(); s != before {
-		m.log.Warn("the host's memory", "short", s.IsShort, "should_move", s.Sheds)
+		m.log.Warn("a shortage of memory has begun, changed or ended", "short", s.IsShort, "should_move", s.Sheds)
 		wakeup.Send(m.changed)
+	}
+	if s.Sheds != before.Sheds && s.Sheds != "" {
+		m.emitEvent(Event{ID: s.Sheds, Kind: BorrowsTooMuch})
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/logs"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // shipBorrower puts an app of 2 GiB on a first node that offers 1 GiB.
@@ -28,6 +30,12 @@ func (s *situation) borrowerOutgrowsHost() {
 	s.awaitAttention("n1 is short of memory", "a takeover needs its owner")
 	<-time.After(time.Minute)
 	s.require(s.holder() == first, "the app has left for a node that is just as small")
+
+	s.must(s.run(func(f *form) error {
+		events := logs.RecentEvents(f.ctx, f.client, api.HistoryOptions{Instance: f.instance.ID})
+		s.require(strings.Contains(fmt.Sprint(events), "is short of memory, and moves web/0"), "the events are %v", events)
+		return nil
+	}))
 
 	large := s.add(func(*config.Config) {})
 	s.require(s.awaitAnotherHolder(first) == large, "a small node runs the app")

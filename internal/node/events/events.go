@@ -206,6 +206,8 @@ func (c *Recorder) RecordVMEvent(v fogvm.Event) {
 		e.Kind, e.Text = kindPortBlocked, fmt.Sprintf("refused a connection of %s to %s: its operator has closed that port for the guests of other owners", replicaName(r), v.Reason)
 	case fogvm.LimitReached:
 		e.Kind, e.Text = kindLimit, fmt.Sprintf("refuses connections of %s, because its guest has reached %s", replicaName(r), v.Reason)
+	case fogvm.BorrowsTooMuch:
+		e.Kind, e.Text = kindLimit, fmt.Sprintf("is short of memory, and moves %s if another node has room: it uses more than it has reserved", replicaName(r))
 	case fogvm.NotLimited:
 		e.Kind, e.Text = kindNotLimited, fmt.Sprintf("cannot limit %s or log its flows until its VM restarts, because an older version started it", replicaName(r))
 	case fogvm.NotOnBridge:
