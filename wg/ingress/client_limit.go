@@ -85,7 +85,7 @@ func (l *limitedListener) Accept() (net.Conn, error) {
 		}
 		who := l.clientOf(c.RemoteAddr())
 		refusal := l.limiter.tryAcquire(who)
-		for refusal == l.limiter.total.reason && l.limiter.closeOldestIdle() {
+		for refusal == refusedConns && l.limiter.closeOldestIdle() {
 			refusal = l.limiter.tryAcquire(who)
 		}
 		if refusal != "" {
