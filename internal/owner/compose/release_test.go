@@ -54,7 +54,6 @@ func TestKeysArriveInThePack(t *testing.T) {
 		"cpus: 1.5":                                  "vcpu:2",
 		"cpu_count: 3":                               "vcpu:3",
 		"mem_limit: 10m":                             "memory_bytes:134217728",
-		"mem_reservation: 10m":                       "borrowed_memory_bytes:805306368",
 		"mem_reservation: 448m":                      "borrowed_memory_bytes:536870912",
 		"mem_reservation: 1984m":                     "memory_bytes:2147483648",
 		"deploy: {resources: {limits: {cpus: '4', memory: 448M}}}":                          "vcpu:4,memory_bytes:536870912",

@@ -401,6 +401,7 @@ declare namespace Go.api {
     restart: number;
     vcpu: number;
     memory_bytes: number;
+    borrowed_memory_bytes?: number;
     disk_bytes: number;
     env?: Record<string, string>;
     ssh_keys?: Array<string>;
