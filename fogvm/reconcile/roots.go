@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/store"
 )
 
@@ -21,7 +23,14 @@ type packRoots struct {
 	base *store.Base
 }
 
-func (c *rootCache) beginStep() { c.used, c.before = nil, c.used }
+// beginStep also forgets the packs that the store has lost.
+func (c *rootCache) beginStep(packs *packCache) {
+	c.used, c.before = nil, c.used
+	maps.DeleteFunc(c.before, func(pack cid.Cid, _ packRoots) bool {
+		name := pack.String()
+		return packs.statusOf([]string{name})[name].State != plan.Complete
+	})
+}
 
 func (c *rootCache) load(ctx context.Context, content Content, pack cid.Cid) (roots packRoots, err error) {
 	if roots = cmp.Or(c.used[pack], c.before[pack]); roots.pack == nil {

@@ -104,7 +104,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 	r.mu.Lock()
 	before := maps.Clone(r.applied)
 	r.mu.Unlock()
-	r.roots.beginStep()
+	r.roots.beginStep(r.packs)
 	desired, applied := make([]fogvm.VM, 0, len(want)), map[string]vmDefinition{}
 	broken := map[string]definitionError{}
 	for _, v := range want {
