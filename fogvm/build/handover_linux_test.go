@@ -93,5 +93,5 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
 	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Hosts": composeOnly, "OwnHostname": commitOnly, "PrivateFiles": commitOnly, "Sysctls": composeOnly, "Mounts": composeOnly,
-		"Data": composeOnly, "Services": composeOnly, "Expose.ServedAs": composeOnly}, packs...)
+		"Data": composeOnly, "Services": composeOnly, "Expose.ServedAs": composeOnly, "BorrowedBytes": composeOnly}, packs...)
 }

@@ -82,6 +82,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 	runtest.CheckCarried(t, runtest.Exceptions{
 		"VCPU":            "the owner's spec has the size",
 		"MemoryBytes":     "the owner's spec has the size",
+		"BorrowedBytes":   "the owner's spec has the size",
 		"DiskBytes":       "the owner's spec has the size",
 		"GPU":             "the owner's spec has it, and no machine gets one yet",
 		"Partition":       "it is the swarm's: the guest does not see a split",
