@@ -34,11 +34,7 @@ func TestIdleConnectionMakesWayForANewVisitor(t *testing.T) {
 	if _, sendErr := fmt.Fprint(busy, "POST / HTTP/1.1\r\nHost: web.test\r\nContent-Length: 2\r\n\r\nx"); err != nil || sendErr != nil {
 		t.Fatal(err, sendErr)
 	}
-	for began := time.Now(); ask(dialWithDeadline(t, f.address), get) != nil; time.Sleep(leastIdle / 10) {
-		if time.Since(began) > 20*leastIdle {
-			t.Fatal("a new visitor stays shut out")
-		}
-	}
+	testwait.Until(t, 20*leastIdle, "a new visitor is served", func() bool { return ask(dialWithDeadline(t, f.address), get) == nil })
 	if busyErr, idleErr := ask(busy, "y"), ask(idle, get); busyErr != nil || idleErr == nil {
 		t.Errorf("the upload ends with %v, and the idle connection with %v", busyErr, idleErr)
 	}
