@@ -173,5 +173,7 @@ func (s nearSwarm) pauseOfMoves(ctx context.Context) (float64, error) {
 			took.Seconds(), pause, lost, gaps[0], gaps[1])
 		pauses = append(pauses, max(pause, gaps[0]))
 	}
-	return median(pauses), nil
+	// The other steps expect the guest on the first node.
+	_, err := s.runForm(ctx, "move", "copied", "--to", s.nodes[0].peer, "--wait", "--timeout", "2m")
+	return median(pauses), err
 }
