@@ -3,52 +3,69 @@ package fogvm
 import (
 	"errors"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 
+	"github.com/prometheus/procfs"
+
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// These files, beside the run directories, contain the ID of the host boot in which KVM hung a
-// guest's kernel, or booted one. Some nested hosts can run launch.TryKVM's tiny VM but no real one.
+// These files, beside the run directories, record that KVM hung a guest's kernel, or booted one. Some nested hosts
+// can run launch.TryKVM's tiny VM but no real one. Each file names what its fact applies to.
 const (
-	hangFile   = ".kvm-hangs"
-	bootedFile = ".kvm-boots"
+	hangFile   = ".kvm-hangs" // the ID of the host's boot
+	bootedFile = ".kvm-boots" // likewise
+	// provenFile has the model of the processor. It outlives a reboot, after which all guests start at once, and slowly.
+	provenFile = ".kvm-proven"
 )
 
-// markThisBoot records a fact until the host reboots.
-func markThisBoot(dir, file string) error {
-	if marked, err := isMarked(dir, file); marked || err != nil {
-		return err
+func scopeOfMark(file string) (string, error) {
+	if file != provenFile {
+		return boottime.ID()
 	}
-	boot, err := boottime.ID()
+	proc, err := procfs.NewDefaultFS()
 	if err != nil {
-		return err
+		return "", err
 	}
-	return os.WriteFile(filepath.Join(dir, file), []byte(boot+"\n"), 0o600)
+	all, err := proc.CPUInfo()
+	if err != nil || len(all) == 0 {
+		return "", err
+	}
+	return all[0].ModelName, nil
 }
 
-func isMarked(dir, file string) (bool, error) {
-	b, err := os.ReadFile(filepath.Join(dir, file))
+func writeMark(dir, file string, log *slog.Logger) {
+	scope, err := scopeOfMark(file)
+	if err == nil && !isMarked(dir, file, log) {
+		err = os.WriteFile(filepath.Join(dir, file), []byte(scope+"\n"), 0o600)
+	}
+	if err != nil {
+		log.Warn("cannot record whether KVM boots guests", "err", err)
+	}
+}
+
+func isMarked(dir, file string, log *slog.Logger) bool {
+	text, err := os.ReadFile(filepath.Join(dir, file))
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, nil
+		return false
 	}
-	if err != nil {
-		return false, err
+	scope, scopeErr := scopeOfMark(file)
+	if err = errors.Join(err, scopeErr); err != nil {
+		log.Warn("cannot check whether KVM boots guests", "err", err)
 	}
-	boot, err := boottime.ID()
-	return strings.TrimSpace(string(b)) == boot, err
+	return err == nil && strings.TrimSuffix(string(text), "\n") == scope
 }
 
-// kvmHung reports whether KVM has hung a guest's kernel since the host booted, and has booted none.
-func kvmHung(dir string) (bool, error) {
-	hung, err := isMarked(dir, hangFile)
-	if !hung {
-		return false, err
-	}
-	booted, err := isMarked(dir, bootedFile)
-	return !booted, err
+func hasKVMBooted(dir string, log *slog.Logger) bool {
+	return isMarked(dir, bootedFile, log) || isMarked(dir, provenFile, log)
+}
+
+// hasKVMHung reports whether KVM has hung a guest's kernel since the host booted, and has booted none.
+func hasKVMHung(dir string, log *slog.Logger) bool {
+	return isMarked(dir, hangFile, log) && !hasKVMBooted(dir, log)
 }
 
 // fallBackToEmulation switches the next boot from KVM to TCG, unless the operator requires KVM. If
@@ -59,11 +76,7 @@ func (k *keeper) fallBackToEmulation() (accel string) {
 	if k.accelerator() != "kvm" || !k.spec.MayEmulate {
 		return k.accelerator()
 	}
-	booted, err := isMarked(filepath.Dir(k.dir), bootedFile)
-	if err != nil {
-		k.log.Warn("cannot check whether KVM has booted a guest", "err", err)
-	}
-	if k.vm.fellBack = !booted; k.vm.fellBack {
+	if k.vm.fellBack = !hasKVMBooted(filepath.Dir(k.dir), k.log); k.vm.fellBack {
 		k.log.Warn("KVM did not start the guest's kernel; switching to emulation")
 	}
 	return k.accelerator()
@@ -83,13 +96,10 @@ func (s *shim) fallBackToEmulation() {
 func (k *keeper) recordBoot() {
 	k.vm.mu.Lock()
 	defer k.vm.mu.Unlock()
-	file := bootedFile
-	if k.vm.fellBack {
-		file = hangFile
-	} else if k.spec.Accel != "kvm" {
-		return
-	}
-	if err := markThisBoot(filepath.Dir(k.dir), file); err != nil {
-		k.log.Warn("cannot record whether KVM boots guests", "err", err)
+	if dir := filepath.Dir(k.dir); k.vm.fellBack {
+		writeMark(dir, hangFile, k.log)
+	} else if k.spec.Accel == "kvm" {
+		writeMark(dir, bootedFile, k.log) // keepers of older versions read only this one
+		writeMark(dir, provenFile, k.log)
 	}
 }

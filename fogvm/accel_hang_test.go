@@ -1,11 +1,14 @@
 package fogvm
 
 import (
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 
+	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 )
 
@@ -13,7 +16,7 @@ import (
 func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 	for _, tt := range []struct{ asked, want string }{{"auto", "tcg"}, {"", "tcg"}, {"kvm", "kvm"}} {
 		vms := t.TempDir()
-		q := &qemuHypervisor{cfg: Config{Dir: vms, Accel: tt.asked}, log: slog.New(slog.DiscardHandler), accelName: "kvm"}
+		q := &qemuHypervisor{cfg: Config{Dir: vms, Accel: tt.asked}, log: slog.New(slog.DiscardHandler), accel: accelChoice{name: "kvm"}}
 		if got, warning := q.accelerator(); got != "kvm" || warning != "" {
 			t.Errorf("%q: at first %s, %q", tt.asked, got, warning)
 		}
@@ -42,7 +45,7 @@ func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 
 func TestSlowGuestDoesNotCountAgainstAKVMThatBootsOthers(t *testing.T) {
 	vms := t.TempDir()
-	q := &qemuHypervisor{cfg: Config{Dir: vms}, log: slog.New(slog.DiscardHandler), accelName: "kvm"}
+	q := &qemuHypervisor{cfg: Config{Dir: vms}, log: slog.New(slog.DiscardHandler), accel: accelChoice{name: "kvm"}}
 	newKeeper := func(id string) *keeper {
 		return &keeper{dir: filepath.Join(vms, id), log: q.log, spec: vmspec.Spec{Accel: "kvm", MayEmulate: true}}
 	}
@@ -50,8 +53,31 @@ func TestSlowGuestDoesNotCountAgainstAKVMThatBootsOthers(t *testing.T) {
 	early.fallBackToEmulation()
 	early.recordBoot()
 	good.recordBoot()
+	must(t, os.WriteFile(filepath.Join(vms, bootedFile), []byte("an earlier boot\n"), 0o600))
 	slow := late.fallBackToEmulation()
 	if next, _ := q.accelerator(); next != "kvm" || slow != "kvm" {
 		t.Errorf("the slow guest continues with %s, and the next one gets %s", slow, next)
 	}
+}
+
+func TestKVMIsTestedAgainUntilItWorks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		q := &qemuHypervisor{cfg: Config{Dir: t.TempDir()}, log: slog.New(slog.DiscardHandler)}
+		want := func(result error, accel string) {
+			t.Helper()
+			q.accel.try = func() error { return result }
+			must(t, q.chooseAccel())
+			if got, warning := q.accelerator(); got != accel || (warning == "") != (accel == "kvm") {
+				t.Errorf("after %v: %s, %q; want %s", result, got, warning, accel)
+			}
+		}
+		want(fs.ErrNotExist, "tcg")
+		want(launch.ErrKVMSilent, "tcg")
+		want(nil, "kvm")
+		want(fs.ErrNotExist, "kvm")
+
+		q.accel = accelChoice{} // a restart on a busy host
+		writeMark(q.cfg.Dir, provenFile, q.log)
+		want(launch.ErrKVMSilent, "kvm")
+	})
 }

@@ -43,8 +43,7 @@ import (
 type qemuHypervisor struct {
 	cfg        Config
 	log        *slog.Logger
-	accelName  string
-	warning    string
+	accel      accelChoice
 	templates  *templates.Pool
 	counterKHz uint64         // of this host
 	sharer     *limits.Sharer // nil without Config.Strangers
@@ -75,24 +74,11 @@ func newQEMU(cfg Config) (hypervisor, error) {
 	if err != nil {
 		return nil, err
 	}
-	if q.accelName, q.warning, err = launch.DetectAccel(cfg.Accel, func() error { return launch.TryKVM(cfg.QEMU, uid, gid) }); err != nil {
+	q.accel.try = func() error { return launch.TryKVM(cfg.QEMU, uid, gid) }
+	if err := q.chooseAccel(); err != nil {
 		return nil, err
 	}
 	return q, nil
-}
-
-func (q *qemuHypervisor) accelerator() (name, warning string) {
-	if q.accelName != "kvm" || !q.mayEmulate() {
-		return q.accelName, q.warning
-	}
-	hung, err := kvmHung(q.cfg.Dir)
-	if err != nil {
-		q.log.Warn("cannot check whether KVM has hung a guest", "err", err)
-	}
-	if hung {
-		return "tcg", "slow: TCG (" + launch.KVMDevice + " runs a test VM, but hung a guest's kernel)"
-	}
-	return q.accelName, q.warning
 }
 
 // wantsFixedAddresses reports whether tests have traded their guests' random addresses for speed (decision 83).
@@ -149,6 +135,9 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error)
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return spec, fmt.Errorf("%w (hint: install qemu-system-x86)", err)
+	}
+	if err := q.chooseAccel(); err != nil {
+		return spec, err
 	}
 	if spec.Accel, _ = q.accelerator(); vm.Confidential != nil {
 		err = launch.DefineConfidential(dir, &spec)

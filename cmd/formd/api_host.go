@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -14,6 +15,13 @@ type hostInfo struct {
 	*formd
 	webAddress, metricsAddress string // host:port, or off
 	startWarnings              []string
+}
+
+func (h *hostInfo) listWarnings() []string {
+	if _, warning := h.vms.Accel(); warning != "" && !h.cfg.Witness {
+		return append(slices.Clip(h.startWarnings), warning)
+	}
+	return h.startWarnings
 }
 
 // Doctor checks the node for common problems.
@@ -32,7 +40,7 @@ func (h *hostInfo) Self(api.Caller) api.Self {
 			Public: h.state.View().Public(), AnyOwner: h.state.View().AnyOwner(), Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
 		},
 		HasRoot: h.id.RootKey != nil, Accept: h.terms.Policy.String(), API: h.cfg.API, Web: h.webAddress,
-		Metrics: h.metricsAddress, Gateway: h.gateway, DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.startWarnings,
+		Metrics: h.metricsAddress, Gateway: h.gateway, DataDir: h.cfg.Data, Uptime: time.Since(h.started).Seconds(), Warnings: h.listWarnings(),
 		Alone: h.doctor.DescribeAlone(),
 	}
 }

@@ -16,7 +16,7 @@ import (
 func (d *formd) openDoctor(host *hostInfo) {
 	d.doctor = doctor.New(doctor.Config{
 		Settings: d.cfg, Identity: d.id, Ticket: d.published, State: d.state, Membership: d.membership, Node: d.node, Prober: d.prober, Planner: d.rec,
-		Warnings: func() []string { return host.startWarnings }, VoteWriteError: d.leases.VoteWriteError,
+		Warnings: host.listWarnings, VoteWriteError: d.leases.VoteWriteError,
 		ConfidentialCheck: d.keys.Check, MeshCheck: d.mesh.Check,
 		NameChecks: func() []api.Check {
 			if d.sites == nil {

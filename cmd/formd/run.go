@@ -351,7 +351,7 @@ func (d *formd) openVMs() error {
 		return bridgeProblem(err)
 	}
 	if _, warning := d.vms.Accel(); warning != "" && !d.cfg.Witness {
-		d.warnAtStart(warning)
+		fmt.Fprintln(d.stderr, "formd: "+warning) // listWarnings has it only while it applies
 	}
 	d.keys, err = guestkeys.New(guestkeys.Config{
 		Settings: d.cfg, Identity: d.id, State: d.state, Store: d.store, VMs: d.vms, VMConfig: c, MayGetBlock: d.mayGetBlock,
@@ -413,7 +413,7 @@ func (d *formd) openReconciler() (err error) {
 		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: guardedStore{d.store, d.guard}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.earlierPacks, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
-		MemoryShortage: d.vms.MemoryShortage, OpenExec: d.vms.OpenExec, Streams: d.streams, Confidential: confidential,
+		Accel: d.vms.Accel, MemoryShortage: d.vms.MemoryShortage, OpenExec: d.vms.OpenExec, Streams: d.streams, Confidential: confidential,
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.Bytes, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.PublishedIdentity, GuestMesh: d.mesh.GuestMesh(), Accepts: d.terms.AcceptsInstancesOf,
 		Operators:   func() []byte { return d.terms.NamedOperators(d.record.Operators) },

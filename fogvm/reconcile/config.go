@@ -103,6 +103,7 @@ type Config struct {
 	CheckpointPacks     func() ([]string, error)               // without it, the packs of checkpoints are collected
 	RenameOutdatedDisks func(func(fogvm.AsideDisk) bool) error // without it, a takeover may reuse an outdated disk
 	CutStopShort        func(context.Context, string) error    // without it, a VM that may no longer run here has its whole stop timeout
+	Accel               func() (name, warning string)          // without it, Node.Accel never changes
 	MemoryShortage      func() fogvm.Shortage                  // without it, a shortage changes no placement
 
 	// StartsBeside is true if VMs knows fogvm.VM.Next, and two VMs of a replica do not conflict.

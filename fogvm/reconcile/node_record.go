@@ -28,6 +28,9 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	if r.cfg.Operators != nil {
 		n.Operators = r.cfg.Operators()
 	}
+	if r.cfg.Accel != nil {
+		n.Accel, _ = r.cfg.Accel()
+	}
 	if r.cfg.Mesh != nil {
 		n.MeshKey, n.Address4 = r.cfg.Mesh()
 	}

@@ -20,6 +20,9 @@ import (
 // KVMDevice is the path by which QEMU opens KVM.
 const KVMDevice = "/dev/kvm"
 
+// ErrKVMSilent means that the test VM did not end in time. The host may only be busy.
+var ErrKVMSilent = errors.New("no answer")
+
 var errKVMDenied = errors.New("QEMU's user may not open it")
 
 // DetectAccel resolves "auto" (or ""), "kvm" or "tcg". It calls try to test KVM. The warning, if
@@ -106,7 +109,7 @@ func TryKVM(qemu string, uid, gid uint32) error {
 	case cmd.ProcessState != nil && cmd.ProcessState.ExitCode() == kvmProbeDone:
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("%s cannot run a VM: no answer in %v", KVMDevice, kvmProbeTimeout)
+		return fmt.Errorf("%s cannot run a VM: %w in %v", KVMDevice, ErrKVMSilent, kvmProbeTimeout)
 	case strings.Contains(string(out), "Permission denied"):
 		return errKVMDenied
 	}
