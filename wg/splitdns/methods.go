@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -20,7 +21,7 @@ type resolverMethod struct {
 // methods are tried in this order.
 var methods = []resolverMethod{
 	{"systemd-resolved", usesResolved, resolvedSet, resolvedUndo},
-	{"resolvconf", func(context.Context, string) bool { return hasCommand("resolvconf") }, resolvconfSet, resolvconfUndo},
+	{"resolvconf", func(context.Context, string) bool { return hasResolvconf() }, resolvconfSet, resolvconfUndo},
 }
 
 // usesResolved reports whether systemd-resolved runs and the C library sends queries to it.
@@ -73,6 +74,15 @@ func resolvedUndo(ctx context.Context, _, iface string) error {
 	return runCommand(ctx, "", "resolvectl", "revert", iface)
 }
 
+// hasResolvconf ignores systemd's imitation, which accepts only the names of interfaces.
+func hasResolvconf() bool {
+	path, err := exec.LookPath("resolvconf")
+	if err == nil {
+		path, err = filepath.EvalSymlinks(path)
+	}
+	return err == nil && filepath.Base(path) != "resolvectl"
+}
+
 func resolvconfSet(ctx context.Context, etc string, w Want) error {
 	var text strings.Builder
 	for _, s := range w.Servers {
@@ -88,6 +98,9 @@ func resolvconfSet(ctx context.Context, etc string, w Want) error {
 }
 
 func resolvconfUndo(ctx context.Context, _, iface string) error {
+	if !hasResolvconf() { // its records have gone with it
+		return nil
+	}
 	return runCommand(ctx, "", "resolvconf", "-d", resolvconfName(iface))
 }
 

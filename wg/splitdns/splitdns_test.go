@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -247,5 +248,20 @@ func TestManualInstructions(t *testing.T) {
 		if got := m.resolver.Manual(m.want); !strings.Contains(got, want) {
 			t.Errorf("with %q: %s", resolvConf, got)
 		}
+	}
+}
+
+func TestSystemdsResolvconfIsNeitherUsedNorUndone(t *testing.T) {
+	m := newMachine(t, map[string]string{"resolvectl": `case "$1" in -*) exit 1;; domain) [ -e ETC/awake ];; esac`})
+	m.write("etc/resolv.conf", "nameserver 127.0.0.53\n", 0o644)
+	if err := errors.Join(os.Symlink("resolvectl", m.at("bin/resolvconf")), jsonfile.Write(m.resolver.cfg.State, stateRecord{"resolvconf", "lo"})); err != nil {
+		t.Fatal(err)
+	}
+	if by, err := m.set(); err == nil || m.remembers() {
+		t.Errorf("while resolved fails: set by %q, %v", by, err)
+	}
+	m.write("etc/awake", "", 0o644)
+	if by, err := m.set(); by != "systemd-resolved" {
+		t.Errorf("afterwards: set by %q, %v", by, err)
 	}
 }

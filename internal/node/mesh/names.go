@@ -203,14 +203,17 @@ func (n *meshNames) syncNames(ctx context.Context, dead func() map[stmt.Key]time
 func (n *meshNames) configureResolver(ctx context.Context) {
 	want := splitdns.Want{Interface: n.iface, Servers: []netip.Addr{n.local}, Domains: append([]string{n.zone}, reverseDomains(n.space)...)}
 	by, err := n.resolver.Set(ctx, want)
-	switch {
-	case errors.Is(err, splitdns.ErrUnsupported):
-		n.setCheck("ok", fmt.Sprintf("served at %s, but this host's resolver does not query it: %v", n.local, err), n.resolver.Manual(want))
-		return
-	case err != nil:
-		n.log.Warn("cannot configure this host's resolver for mesh names", "err", err)
-		n.setCheck("warn", err.Error(), n.resolver.Manual(want))
-		return
+	for pause := 5 * time.Second; err != nil; pause = min(2*pause, time.Hour) { // during a boot, the resolver may be slow or absent
+		if errors.Is(err, splitdns.ErrUnsupported) {
+			n.setCheck("ok", fmt.Sprintf("served at %s, but this host's resolver does not query it: %v", n.local, err), n.resolver.Manual(want))
+		} else {
+			n.log.Warn("cannot configure this host's resolver for mesh names", "err", err)
+			n.setCheck("warn", err.Error(), n.resolver.Manual(want))
+		}
+		if !wakeup.Sleep(ctx, pause) {
+			return
+		}
+		by, err = n.resolver.Set(ctx, want)
 	}
 	n.setCheck("ok", fmt.Sprintf("%s queries %s for %s", by, n.local, n.zone), "")
 	<-ctx.Done()
