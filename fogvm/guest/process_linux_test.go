@@ -135,6 +135,12 @@ func TestSupervise(t *testing.T) {
 			t.Errorf("%+v", events)
 		}
 	})
+	t.Run("an exit code above all signals", func(t *testing.T) {
+		events, _ := supervise(t, guestwire.RestartNever, []string{"sh", "-c", "exit 255"}, nil)
+		if last := events[len(events)-1]; !strings.Contains(last.reason, "exited with code 255") {
+			t.Errorf("%+v", events)
+		}
+	})
 	t.Run("no such program", func(t *testing.T) {
 		events, _ := supervise(t, guestwire.RestartNever, []string{"no-such-thing"}, nil)
 		if last := events[len(events)-1]; !last.failed || !strings.Contains(last.reason, "not found in PATH") {

@@ -122,7 +122,7 @@ func (e *supervisor) exitReason(end runResult) (codes.Why, string) {
 		text = "entrypoint ended (its exit code is unknown, because the agent was restarted)"
 	case end.forked:
 		text = fmt.Sprintf("%s (the background process exited with code %d)", diagnose.DescribeDaemonized(end.cmd.Argv), end.code)
-	case end.code > 128:
+	case end.code > 128 && end.code <= 128+64: // Linux has 64 signals
 		why.Code, text = codes.Killed, fmt.Sprintf("entrypoint was killed by signal %d", end.code-128)
 	case end.code == 0 && e.policy != guestwire.RestartOnFailure && e.policy != guestwire.RestartNever:
 		text += "; if it is meant to exit, use RESTART on-failure"
