@@ -161,7 +161,7 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 	}
 
 	add("-chardev", "socket", "id=qmp", fmt.Sprintf("fd=%d", fd.qmp))
-	add("-mon", "chardev=qmp", "mode=control")
+	add("-qmp", "chardev:qmp")
 	if vm.Confidential == nil {
 		add("-chardev", "socket", "id=console", fmt.Sprintf("fd=%d", fd.console))
 		add("-serial", "chardev:console")
