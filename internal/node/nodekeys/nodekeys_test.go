@@ -89,7 +89,8 @@ func TestFindPassword(t *testing.T) {
 		{file, env{"CREDENTIALS_DIRECTORY": dir}, "from file "},
 		{Off, env{"PASSWORD": "shared"}, ""},
 		{empty, env{"PASSWORD": "shared"}, "!"},
-		{file + "-missing", env{"PASSWORD": "shared"}, "!"},
+		{file + "-missing", env{"PASSWORD": "shared"}, "shared"},
+		{file + "-missing", nil, "!"},
 	} {
 		p, err := FindPassword(tt.file, func(name string) string { return tt.env[name] })
 		if got := string(p.text); err == nil && got != tt.want || err != nil && tt.want != "!" {

@@ -34,13 +34,20 @@ func (p Password) IsSet() bool { return len(p.text) > 0 }
 func (p Password) Format(f fmt.State, _ rune) { fmt.Fprint(f, p.Source) }
 
 // FindPassword returns the first password of: file, the systemd credential, FORMD_PASSWORD and PASSWORD.
-// A file that is named must exist and must not be empty, so that a mistake does not leave keys plain.
+// A file that is named must not be empty. It may be missing only if another source has a password, as in a
+// container that mounts only the settings. So a mistake does not leave keys plain.
 func FindPassword(file string, getenv func(string) string) (Password, error) {
 	if file == Off {
 		return Password{}, nil
 	}
 	if file != "" {
-		return ReadPassword(file)
+		p, err := ReadPassword(file)
+		if errors.Is(err, fs.ErrNotExist) {
+			if other, err := FindPassword("", getenv); other.IsSet() {
+				return other, err
+			}
+		}
+		return p, err
 	}
 	if dir := getenv("CREDENTIALS_DIRECTORY"); dir != "" {
 		if p, err := ReadPassword(filepath.Join(dir, Credential)); !errors.Is(err, fs.ErrNotExist) {
