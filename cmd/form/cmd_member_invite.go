@@ -174,6 +174,9 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if err != nil {
 		return err
 	}
+	if len(r.Roles) == 0 || slices.Contains(r.Roles, string(stmt.RoleOwner)) {
+		admin.NoteClosedNodes(ctx, c)
+	}
 	return a.p.PrintLine(inv, inv.Ticket)
 }
 

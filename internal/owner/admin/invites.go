@@ -9,8 +9,9 @@ import (
 	"time"
 
 	ma "github.com/multiformats/go-multiaddr"
-	"github.com/multiformats/go-multiaddr/net"
+	manet "github.com/multiformats/go-multiaddr/net"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -136,11 +137,11 @@ func AddressTicket(ctx context.Context, c *client.Client) (t stmt.Ticket, err er
 			add(addr)
 		}
 	}
-	const perNode = 2 // the most widely reachable come first
+	const perNode = 3
 	for round := range perNode {
 		for _, n := range nodes {
-			if round < len(n.Addrs) && (!client.IsLoopback(n.Addrs[round]) || client.IsLoopback(n.Addrs[0])) && len(n.Addrs[round]) < 200 {
-				add(n.Addrs[round])
+			if addrs := orderForTicket(n.Addrs); round < len(addrs) {
+				add(addrs[round])
 			}
 		}
 	}
@@ -180,4 +181,34 @@ func Invites(ctx context.Context, c *client.Client) ([]api.InviteInfo, error) {
 	}
 	slices.SortFunc(list, func(a, b api.InviteInfo) int { return a.Invite.Compare(b.Invite) })
 	return list, err
+}
+
+// orderForTicket puts one address of each IP first, because a newcomer may share only one network with a node.
+// A node lists its most widely reachable addresses first.
+func orderForTicket(addrs []string) []string {
+	var first, further []string
+	seen := map[string]bool{}
+	for _, a := range addrs {
+		switch parts := strings.Split(a, "/"); {
+		case len(parts) < 3 || len(a) >= 200 || client.IsLoopback(a) && !client.IsLoopback(addrs[0]):
+		case seen[parts[2]]:
+			further = append(further, a)
+		default:
+			first, seen[parts[2]] = append(first, a), true
+		}
+	}
+	return append(first, further...)
+}
+
+// NoteClosedNodes names the nodes that would refuse the apps of a newly invited owner.
+func NoteClosedNodes(ctx context.Context, c *client.Client) {
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil { // the ticket is made, and must not be lost for a note
+		c.Logger().Debug("cannot list the nodes", "err", err)
+	}
+	closed := lists.Filter(nodes, func(n api.Node) bool { return n.Memory > 0 && !plan.Welcomes(n.Labels, &crdt.Spec{}) })
+	if len(closed) > 0 {
+		progress.Note(ctx, client.KindHosts, "the apps of an owner who joins with this ticket will not run on %s\nhint: to allow them, set accept = [\"members\"] in formd.toml there",
+			lists.Join(closed, ", ", func(n api.Node) string { return c.NodeName(ctx, n.Key) }))
+	}
 }
