@@ -44,7 +44,7 @@ paths:
     get:
       summary: Search the log of the outgoing flows of strangers' guests (unix socket only)
       parameters:
-        - {name: address, in: query, schema: {type: string}, description: "the IPv4 address of the destination or of this host; without it, port is a source port"}
+        - {name: address, in: query, schema: {type: string}, description: "the IP address of the destination or of this host; without it, port is a source port"}
         - {name: port, in: query, schema: {type: integer}, description: "without it, any port matches"}
         - {name: at, in: query, required: true, schema: {type: string, format: date-time}}
         - {name: within, in: query, schema: {type: integer, default: 300}, description: the seconds that a flow may be before or after that time}

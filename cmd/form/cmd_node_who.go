@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -47,9 +46,7 @@ guests of the node's own operators are not in the log.`,
 }
 
 func (a *app) parseFlowQuery(address, at string, within time.Duration) (q api.FlowQuery, err error) {
-	if q.Address, q.Port, err = abusereport.ParseAddress(address); errors.Is(err, abusereport.ErrIPv6) {
-		return q, usererr.Errorf(api.ExitNotFound, "%w", err).Hint("look at the other programs of this host")
-	} else if err != nil {
+	if q.Address, q.Port, err = abusereport.ParseAddress(address); err != nil {
 		return q, usererr.Errorf(api.ExitUsage, "%w", err).Hint("give the numeric address from the report, such as 192.0.2.7:22")
 	}
 	hasZone := false

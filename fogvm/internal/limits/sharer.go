@@ -260,7 +260,7 @@ func (f *follower) logFlows(r report) (blocked netip.AddrPort) {
 			x.From = flowlog.NoSource
 		}
 		flows = append(flows, flowlog.Flow{UDP: x.Protocol == "udp", From: x.From, To: x.To, Start: x.Start, Seen: x.Seen})
-		if x.Blocked && x.To.Addr().Is4() && time.Since(f.lastBlocked) >= blockedInterval {
+		if x.Blocked && x.To.IsValid() && x.To.Addr().Zone() == "" && time.Since(f.lastBlocked) >= blockedInterval {
 			blocked, f.lastBlocked = x.To, time.Now()
 		}
 	}

@@ -9,7 +9,7 @@
 //     in it, and some others. A flood thus makes its guest a suspect more often, never less.
 //   - If flows may be missing, Find reports a gap, with the guest if that is known.
 //
-// Not guaranteed: the log believes what a guest's shim reports. It holds IPv4 only, like the guests' network.
+// Not guaranteed: the log believes what a guest's shim reports.
 package flowlog
 
 import (

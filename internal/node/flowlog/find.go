@@ -18,7 +18,7 @@ import (
 
 // Query asks for the guests that had a flow to or from an address, around a time.
 type Query struct {
-	Address netip.Addr // IPv4; zero: Port is a source port of this host
+	Address netip.Addr // zero: Port is a source port of this host
 	Port    uint16     // 0: any
 	At      time.Time
 	Within  time.Duration
@@ -61,9 +61,6 @@ type Result struct {
 
 // Find searches the files, and what is not saved yet.
 func (l *Log) Find(ctx context.Context, q Query) (Result, error) {
-	if q.Address.IsValid() && !q.Address.Is4() {
-		return Result{}, fmt.Errorf("flow log: %s is not an IPv4 address", q.Address)
-	}
 	s := &search{Query: q, from: q.At.Add(-q.Within).Unix(), to: q.At.Add(q.Within).Unix(), matches: map[matchKey]*match{}}
 	l.searchMemory(s) // first, so that a Save meanwhile hides nothing
 	days, err := l.days()
@@ -194,7 +191,7 @@ func (s *search) roleInFlow(f Flow) Role {
 		return ""
 	case f.From.Addr() == s.Address || !s.Address.IsValid():
 		return FromHost
-	case isBehindNAT(f.From.Addr()) && !s.Address.IsPrivate():
+	case isBehindNAT(f.From.Addr()) && f.From.Addr().Is4() == s.Address.Is4() && !s.Address.IsPrivate():
 		return FromPort
 	}
 	return ""

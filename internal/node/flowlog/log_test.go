@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -278,5 +279,17 @@ func FuzzRecord(f *testing.F) {
 			s.searchRecord(r)
 			s.result()
 		}
+	})
+}
+
+func TestFlowsWithIPv6AreFoundToo(t *testing.T) {
+	withLog(t, func(r *rig) {
+		quiet, flood, at := r.attach("quiet"), r.attach("flood"), time.Now()
+		quiet.Add([]Flow{flowNow("[2001:db8::5]:4000", "[2001:db8:1::1]:22"), flowNow("0.0.0.0:0", "[2001:db8:1::2]:25")}, 1)
+		flood.Add(slices.Repeat([]Flow{flowNow("[2001:db8::5]:4001", "[2001:db8:1::3]:22")}, maxExact), 1)
+		r.pass(time.Minute)
+		r.want("[2001:db8::5]:4000", at, "quiet source 1")
+		r.want("[2001:db8:1::2]:25", at, "quiet destination 1")
+		r.want("[2001:db8:1::3]:0", at, "maybe flood destination")
 	})
 }

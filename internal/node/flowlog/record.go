@@ -18,13 +18,14 @@ import (
 type record struct {
 	from, to int64 // unix seconds; they enclose all of its content
 	Guest
-	Flows   []byte   `json:"flows,omitempty"` // of flowSize bytes each
+	Flows   []byte   `json:"flows,omitempty"`  // of flowSize bytes each
+	Flows6  []byte   `json:"flows6,omitempty"` // with IPv6, of flowSize6 bytes each
 	Summary *summary `json:"summary,omitempty"`
 	Gap     Cause    `json:"gap,omitempty"`
 }
 
 // flowSize is a byte for the protocol, two addresses with ports, and two times.
-const flowSize = 1 + 2*6 + 2*4
+const flowSize, flowSize6 = 1 + 2*6 + 2*4, 1 + 2*18 + 2*4
 
 func appendFlow(b []byte, f Flow) []byte {
 	protocol := byte(6)
@@ -32,6 +33,9 @@ func appendFlow(b []byte, f Flow) []byte {
 		protocol = 17
 	}
 	b = append(b, protocol)
+	if f.From == NoSource && f.To.Addr().Is6() {
+		f.From = netip.AddrPortFrom(netip.IPv6Unspecified(), 0)
+	}
 	for _, at := range []netip.AddrPort{f.From, f.To} {
 		b = binary.BigEndian.AppendUint16(append(b, at.Addr().AsSlice()...), at.Port())
 	}
@@ -41,12 +45,17 @@ func appendFlow(b []byte, f Flow) []byte {
 // allFlows needs Flows of a valid length.
 func (r *record) allFlows() iter.Seq[Flow] {
 	address := func(b []byte) netip.AddrPort {
-		return netip.AddrPortFrom(netip.AddrFrom4([4]byte(b)), binary.BigEndian.Uint16(b[4:]))
+		ip, _ := netip.AddrFromSlice(b[:len(b)-2])
+		if ip == netip.IPv6Unspecified() {
+			return NoSource
+		}
+		return netip.AddrPortFrom(ip, binary.BigEndian.Uint16(b[len(b)-2:]))
 	}
 	second := func(b []byte) time.Time { return time.Unix(int64(binary.BigEndian.Uint32(b)), 0).UTC() }
 	return func(yield func(Flow) bool) {
-		for b := range slices.Chunk(r.Flows, flowSize) {
-			if !yield(Flow{b[0] == 17, address(b[1:]), address(b[7:]), second(b[13:]), second(b[17:])}) {
+		for _, b := range slices.AppendSeq(slices.Collect(slices.Chunk(r.Flows, flowSize)), slices.Chunk(r.Flows6, flowSize6)) {
+			ends, times := b[1:len(b)-8], b[len(b)-8:]
+			if !yield(Flow{b[0] == 17, address(ends[:len(ends)/2]), address(ends[len(ends)/2:]), second(times), second(times[4:])}) {
 				return
 			}
 		}
@@ -56,7 +65,9 @@ func (r *record) allFlows() iter.Seq[Flow] {
 // maxExact limits the flows that wait in memory for one guest. More are summarised at once.
 const maxExact = 16 << 10
 
-func (r *record) isEmpty() bool { return len(r.Flows) == 0 && r.Summary == nil && r.Gap == "" }
+func (r *record) isEmpty() bool {
+	return len(r.Flows)+len(r.Flows6) == 0 && r.Summary == nil && r.Gap == ""
+}
 
 func (r *record) add(f Flow) {
 	from, to := max(f.Start.Unix(), f.Seen.Add(-Repeat).Unix()), f.Seen.Unix() // earlier reports cover the rest
@@ -64,11 +75,13 @@ func (r *record) add(f Flow) {
 		r.from, r.to = from, to
 	}
 	r.from, r.to = min(r.from, from), max(r.to, to)
-	if len(r.Flows) == maxExact*flowSize {
+	if len(r.Flows)+len(r.Flows6) >= maxExact*flowSize {
 		*r = r.summarised()
 	}
 	if r.Summary != nil {
 		r.Summary.add(f)
+	} else if f.To.Addr().Is6() {
+		r.Flows6 = appendFlow(r.Flows6, f)
 	} else {
 		r.Flows = appendFlow(r.Flows, f)
 	}
@@ -81,7 +94,7 @@ func (r record) summarised() record {
 		for f := range r.allFlows() {
 			r.Summary.add(f)
 		}
-		r.Flows = nil
+		r.Flows, r.Flows6 = nil, nil
 	}
 	return r
 }
@@ -115,7 +128,7 @@ func parseRecord(line []byte, wanted func(from, to int64) bool) (r record, err e
 	if r.from, r.to = int64(from), int64(to); errFrom != nil || errTo != nil {
 		return record{}, errDamaged
 	}
-	if wanted(r.from, r.to) && (json.Unmarshal(fields[2], &r) != nil || len(r.Flows)%flowSize != 0 || r.Summary != nil && !r.Summary.isValid()) {
+	if wanted(r.from, r.to) && (json.Unmarshal(fields[2], &r) != nil || len(r.Flows)%flowSize != 0 || len(r.Flows6)%flowSize6 != 0 || r.Summary != nil && !r.Summary.isValid()) {
 		return record{}, errDamaged
 	}
 	return r, nil

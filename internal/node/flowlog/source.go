@@ -82,14 +82,14 @@ func (l *Log) Attach(id string, guest Guest, since time.Time, older bool) *Sourc
 	return &Source{l, r}
 }
 
-// Add stores flows, and skips those that are not IPv4. It moves impossible times to the nearest
+// Add stores flows, and skips those without two addresses of one family. It moves impossible times to the nearest
 // possible one. SavedMark returns mark once these flows are on disk.
 func (s *Source) Add(flows []Flow, mark uint64) {
 	s.l.mu.Lock()
 	defer s.l.mu.Unlock()
 	now := time.Now()
 	for _, f := range flows {
-		if f.From.Addr().Is4() && f.To.Addr().Is4() {
+		if f.To.IsValid() && (f.From == NoSource || f.From.Addr().BitLen() == f.To.Addr().BitLen()) {
 			f.Seen = clamp(f.Seen, now.Add(-Retention), now)
 			f.Start = clamp(f.Start, time.Unix(0, 0), f.Seen)
 			s.run.pending.add(f)

@@ -2,6 +2,7 @@ package flowlog
 
 import (
 	"encoding/binary"
+	"hash/crc32"
 	"iter"
 	"math/bits"
 	"net/netip"
@@ -56,6 +57,9 @@ func (s *summary) mayHave(kind uint64, address netip.Addr, port uint16) bool {
 }
 
 func keyOf(kind uint64, address netip.Addr, port uint16) uint64 {
+	if address.Is6() {
+		return kind<<48 | uint64(crc32.ChecksumIEEE(address.AsSlice()))<<16 | uint64(port)
+	}
 	four := address.As4()
 	return kind<<48 | uint64(binary.BigEndian.Uint32(four[:]))<<16 | uint64(port)
 }

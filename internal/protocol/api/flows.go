@@ -75,8 +75,8 @@ type FlowGap struct {
 
 func parseFlowQuery(values url.Values) (q FlowQuery, err error) {
 	if s := values.Get("address"); s != "" {
-		if q.Address, err = netip.ParseAddr(s); err != nil || !q.Address.Is4() {
-			return q, Problemf(ExitUsage, "address: %q is not an IPv4 address", s)
+		if q.Address, err = netip.ParseAddr(s); err != nil || q.Address.Zone() != "" || q.Address.Is4In6() {
+			return q, Problemf(ExitUsage, "address: %q is not an IP address", s)
 		}
 	}
 	if s := values.Get("port"); s != "" || !q.Address.IsValid() {

@@ -2,7 +2,6 @@
 package abusereport
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"regexp"
@@ -10,9 +9,6 @@ import (
 	"strings"
 	"time"
 )
-
-// ErrIPv6 means that a report cannot be about a guest.
-var ErrIPv6 = errors.New("guests have no IPv6 to the outside, so no guest had this flow")
 
 var addressPattern = regexp.MustCompile(`^(\d+\.\d+\.\d+\.\d+)?(?:(?:[:.#]| port )(\d+))?$`)
 
@@ -22,10 +18,10 @@ func ParseAddress(text string) (address netip.Addr, port uint16, err error) {
 	plain := strings.NewReplacer("[.]", ".", "[:]", ":", "::ffff:", "", "[", "", "]", "").Replace(strings.TrimSpace(text))
 	parts := addressPattern.FindStringSubmatch(plain)
 	if parts == nil || plain == "" {
-		if a, _ := netip.ParseAddr(text); a.Is6() {
-			return address, 0, ErrIPv6
+		if a, _ := netip.ParseAddr(strings.Trim(text, " []")); a.Is6() {
+			return a.WithZone("").Unmap(), 0, nil
 		} else if a, _ := netip.ParseAddrPort(text); a.Addr().Is6() {
-			return address, 0, ErrIPv6
+			return a.Addr().WithZone("").Unmap(), a.Port(), nil
 		}
 		return address, 0, fmt.Errorf("%q is not IP:PORT, IP or :PORT", text)
 	}

@@ -1,7 +1,6 @@
 package abusereport
 
 import (
-	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -60,7 +59,7 @@ func TestAddressesOfRealReports(t *testing.T) {
 			t.Errorf("%q: %v, %d, %v", text, address, port, err)
 		}
 	}
-	if _, _, err := ParseAddress("[2001:db8::1]:22"); !errors.Is(err, ErrIPv6) {
+	if a, port, err := ParseAddress("[2001:db8::1]:22"); a.String() != "2001:db8::1" || port != 22 {
 		t.Errorf("an IPv6 address: %v", err)
 	}
 }
