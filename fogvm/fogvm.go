@@ -212,6 +212,8 @@ type Config struct {
 	// default they cannot reach private, shared or link-local networks, the host, or the host's
 	// LANs. They can never reach loopback. A running VM keeps the list that it was launched with.
 	Egress []netip.Prefix
+	// PublicAddresses count as the host's own, although no interface has them.
+	PublicAddresses []netip.Addr
 	// Bridge, if not nil, gives guests a second NIC. New returns a *BridgeError if it is unusable.
 	Bridge *Bridge
 	// Strangers, if not nil, limits the guests of some owners, also those that run already. The fake

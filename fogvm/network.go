@@ -24,7 +24,12 @@ type (
 
 // GuestsMayReach reports whether guests with this Config.Egress may connect to an address.
 func GuestsMayReach(to netip.Addr, egress []netip.Prefix) (bool, error) {
-	return guestnet.MayReach(to, egress)
+	return Config{Egress: egress}.GuestsMayReach(to)
+}
+
+// GuestsMayReach reports whether guests may connect to an address. It reads only Egress and PublicAddresses.
+func (c Config) GuestsMayReach(to netip.Addr) (bool, error) {
+	return guestnet.MayReach(to, c.Egress, c.PublicAddresses)
 }
 
 // NewMeshQueue returns an empty queue.

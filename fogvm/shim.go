@@ -93,7 +93,7 @@ func (s *shim) run(ctx context.Context) error {
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Limits: s.guard.NetworkLimits(), OnFlow: s.guard.AddFlow,
-		Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
+		Public: s.spec.PublicAddresses, NoIPv6: s.spec.VM.Confidential != nil, Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
 	if err != nil {
 		return false, err
 	}

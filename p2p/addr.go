@@ -109,7 +109,34 @@ func widestFirst(addrs []ma.Multiaddr) []ma.Multiaddr {
 		return cmp.Or(cmp.Compare(reachRank(a), reachRank(b)), cmp.Compare(a.String(), b.String()))
 	})
 	out = slices.CompactFunc(out, func(a, b ma.Multiaddr) bool { return a.Equal(b) })
+	// A host may have many temporary IPv6 addresses, which must not displace those of its LAN.
+	sixes := 0
+	out = slices.DeleteFunc(out, func(a ma.Multiaddr) bool {
+		if a[0].Protocol().Code != ma.P_IP6 {
+			return false
+		}
+		sixes++
+		return sixes > MaxAddrs/4
+	})
 	return out[:min(len(out), MaxAddrs)]
+}
+
+// advertised returns the addresses that others should dial, given those that the host has found.
+func (c *Config) advertised(found []ma.Multiaddr) []ma.Multiaddr {
+	out := slices.Clone(found)
+	for _, a := range found {
+		own, _, ok := ipPort(a)
+		for _, ip := range c.Public {
+			// A public address may have been seen by a peer, with a port that a router has chosen.
+			if at, err := manet.FromIP(ip.AsSlice()); err == nil && ok && ip.Is4() == own.Is4() && !manet.IsPublicAddr(a) {
+				out = append(out, slices.Concat(at, a[1:]))
+			}
+		}
+		if own.Is4() && own.IsLoopback() { // one loopback address is enough
+			out = slices.DeleteFunc(out, slices.Concat(manet.IP6Loopback, a[1:]).Equal)
+		}
+	}
+	return ma.Unique(withoutPrefixes(c.Inner, out))
 }
 
 // reachRank is 0 for public, 1 for relayed, 2 for LAN, 3 for link-local and 4 for loopback.

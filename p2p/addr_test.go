@@ -5,9 +5,12 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"strings"
 	"testing"
 
 	ma "github.com/multiformats/go-multiaddr"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 func TestInnerAddresses(t *testing.T) {
@@ -59,5 +62,15 @@ func TestWidestFirst(t *testing.T) {
 	got := text(widestFirst(in))
 	if len(got) != MaxAddrs || !slices.Equal(got[:4], want[:4]) {
 		t.Fatalf("%d addresses: %v", len(got), got)
+	}
+}
+
+// Google's default network lies within the mesh's default prefix.
+func TestPublicAddressIsAdvertisedWithTheHostsPorts(t *testing.T) {
+	c := Config{Public: []netip.Addr{netip.MustParseAddr("34.1.2.3")}, Inner: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/9")}}
+	found := strings.Fields("/ip4/10.128.0.2/tcp/7 /ip4/10.128.0.2/udp/7/quic-v1 /ip4/127.0.0.1/tcp/7 /ip6/::1/tcp/7 /ip6/2600::2/tcp/7")
+	const want = "[/ip4/34.1.2.3/tcp/7 /ip4/34.1.2.3/udp/7/quic-v1 /ip6/2600::2/tcp/7 /ip4/127.0.0.1/tcp/7]"
+	if got := fmt.Sprint(widestFirst(c.advertised(lists.Map(found, ma.StringCast)))); got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -125,6 +125,9 @@ type Config struct {
 	Listen []string
 	// Announce replaces the advertised addresses, for a node behind a forwarded port. Optional.
 	Announce []string
+	// Public lists addresses that lead to this host, although no interface has them, as behind a provider's
+	// 1:1 NAT. The node advertises its ports at them too. Optional.
+	Public []netip.Addr
 	// Inner lists the prefixes of overlay networks that run on top of this one. The node neither
 	// advertises nor dials addresses in them. Optional.
 	Inner []netip.Prefix

@@ -72,7 +72,7 @@ func (n *Node) newHost(p parsedAddrs) (host.Host, error) {
 				if len(p.announce) > 0 {
 					return p.announce
 				}
-				return withoutPrefixes(cfg.Inner, addrs)
+				return cfg.advertised(addrs)
 			},
 		},
 	}

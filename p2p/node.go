@@ -232,7 +232,7 @@ func (n *Node) Addrs() []string {
 		if err != nil {
 			n.log.Debug("interface addresses", "err", err)
 		}
-		addrs = append(withoutPrefixes(n.cfg.Inner, bound), addrs...)
+		addrs = append(n.cfg.advertised(bound), addrs...)
 	}
 	addrs = widestFirst(addrs)
 	out := make([]string, len(addrs))

@@ -294,7 +294,7 @@ func (d *formd) openNetwork() (err error) {
 	c := p2p.Config{
 		// Use the full ID: a client that knows only an address reads the network ID from the
 		// protocol names, and signs its session for that network.
-		Key: d.id.Key, Network: d.id.Network().String(), Listen: d.cfg.Listen, TCP: d.sim.tcp,
+		Key: d.id.Key, Network: d.id.Network().String(), Listen: d.cfg.Listen, Public: d.cfg.PublicAddresses(), TCP: d.sim.tcp,
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, membership.KnownAddrs(d.state.View(), d.id.NodeKey())),
 		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.HandleRefusalProof, Logger: d.log.With("part", "p2p"),
@@ -327,7 +327,7 @@ func (d *formd) openVMs() error {
 	}
 	c := fogvm.Config{
 		Dir: d.dataPath(config.VMFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, Fake: d.sim.vms, ShimCommand: []string{self, "vm"},
-		Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
+		PublicAddresses: d.cfg.PublicAddresses(), Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
 		OnEvent: d.recorder.RecordVMEvent, Logger: d.log.With("part", "fogvm"), MostVolumeBytes: d.mostVolumeBytes,
 	}
 	if c.Egress, err = config.ParseNetworks(d.cfg.AllowEgress); err != nil {

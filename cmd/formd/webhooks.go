@@ -55,7 +55,8 @@ func (d *formd) checkGuestsReach(owner stmt.Key, to netip.AddrPort) error {
 	if err != nil {
 		return err
 	}
-	switch reaches, err := fogvm.GuestsMayReach(to.Addr(), egress); {
+	guests := fogvm.Config{Egress: egress, PublicAddresses: d.cfg.PublicAddresses()}
+	switch reaches, err := guests.GuestsMayReach(to.Addr()); {
 	case err != nil:
 		return err
 	case !d.terms.AcceptsPacksOf(owner):

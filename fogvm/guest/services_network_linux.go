@@ -58,7 +58,12 @@ func newServiceNetwork(cfg guestwire.Config) (*serviceNetwork, error) {
 		if s.Network != "" {
 			continue
 		}
-		if err := n.addNamespace(s.Name, serviceLink+strconv.Itoa(i)); err != nil {
+		link := serviceLink + strconv.Itoa(i)
+		err := n.addNamespace(s.Name, link)
+		if err == nil {
+			err = n.connectIPv6(s.Name, link)
+		}
+		if err != nil {
 			return nil, fmt.Errorf("%s: %w", s.Name, err)
 		}
 	}
@@ -66,7 +71,7 @@ func newServiceNetwork(cfg guestwire.Config) (*serviceNetwork, error) {
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0); err != nil {
 		return nil, err
 	}
-	return n, n.syncRules(nil)
+	return n, errors.Join(forwardIPv6(), n.syncRules(nil))
 }
 
 // addNamespace makes the namespace of a service, with its address and those of the services that join it.

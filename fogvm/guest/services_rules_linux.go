@@ -23,7 +23,7 @@ type serviceRules struct {
 
 // install replaces the rules atomically.
 func (r serviceRules) install() error {
-	t, err := newRuleTable()
+	t, err := newRuleTable(nftables.TableFamilyIPv4)
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func (r serviceRules) install() error {
 
 // redirectDockerResolver makes Docker's DNS address work in the namespace of a service.
 func redirectDockerResolver(space netns.NsHandle) error {
-	t, err := newRuleTable(nftables.WithNetNSFd(int(space)))
+	t, err := newRuleTable(nftables.TableFamilyIPv4, nftables.WithNetNSFd(int(space)))
 	if err != nil {
 		return err
 	}
@@ -85,12 +85,12 @@ type ruleTable struct {
 	table *nftables.Table
 }
 
-func newRuleTable(options ...nftables.ConnOption) (ruleTable, error) {
+func newRuleTable(family nftables.TableFamily, options ...nftables.ConnOption) (ruleTable, error) {
 	conn, err := nftables.New(options...)
 	if err != nil {
 		return ruleTable{}, err
 	}
-	table := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "formation"})
+	table := conn.AddTable(&nftables.Table{Family: family, Name: "formation"})
 	conn.FlushTable(table)
 	return ruleTable{conn, table}, nil
 }

@@ -113,6 +113,9 @@ func configureNetwork() error {
 	if err := netlink.RouteReplace(&netlink.Route{LinkIndex: nic.Attrs().Index, Gw: gateway.AsSlice()}); err != nil {
 		return fmt.Errorf("default route: %w", err)
 	}
+	if err := connectIPv6(nic); err != nil {
+		return err
+	}
 	// The VM runs one application, so any user may listen on port 80, as in a container.
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0o644); err != nil {
 		return fmt.Errorf("allow low ports for all users: %w", err)

@@ -18,12 +18,13 @@ import (
 // duration. The guest cannot choose the name server, so the egress rules do not apply to queries.
 // They apply when the guest connects to an address from an answer.
 type resolver struct {
-	dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	hosts   func() map[string][]netip.Addr // the host's /etc/hosts
-	servers func() []string                // the host's name servers, with ports
-	ctx     context.Context                // ends all queries
-	slots   chan struct{}
-	admit   func(context.Context) error // waits until the guest may send another query; nil: at once
+	dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	hosts    func() map[string][]netip.Addr // the host's /etc/hosts
+	servers  func() []string                // the host's name servers, with ports
+	ctx      context.Context                // ends all queries
+	slots    chan struct{}
+	admit    func(context.Context) error // waits until the guest may send another query; nil: at once
+	reaches6 func(context.Context, netip.Addr) bool
 	// Queries for meshZone are refused, because the guest answers them itself. musl asks all its
 	// servers at once and accepts the first NXDOMAIN, but ignores REFUSED. nil: no mesh.
 	meshZone atomic.Pointer[string]
@@ -107,11 +108,23 @@ func (r *resolver) answerQuery(ctx context.Context, q *dns.Msg) *dns.Msg {
 		return m.SetRcode(q, dns.RcodeServerFailure)
 	}
 	m.SetRcode(q, found.Rcode)
-	if asked.Qtype != dns.TypeAAAA || checks { // the guest has no IPv6 route to the outside
+	if asked.Qtype != dns.TypeAAAA || checks || r.isUsable6(ctx, found.Answer) {
 		m.Answer = found.Answer
 	}
 	m.Ns = found.Ns
 	return m
+}
+
+// isUsable6 judges an answer by its last address. Some programs try only one address, or each in turn, so they
+// should get none that must fail.
+func (r *resolver) isUsable6(ctx context.Context, answer []dns.RR) bool {
+	for _, record := range slices.Backward(answer) {
+		if a, ok := record.(*dns.AAAA); ok {
+			to, _ := netip.AddrFromSlice(a.AAAA) // nothing reaches an invalid one
+			return r.reaches6(ctx, to)
+		}
+	}
+	return false
 }
 
 const nameServerTimeout = 3 * time.Second

@@ -110,7 +110,7 @@ func TestGuestsGetTheNameServersAnswer(t *testing.T) {
 		{"shop.test.", dns.TypeTXT, dns.RcodeSuccess, `"hello"`, false},
 		{"shop.test.", dns.TypeMX, dns.RcodeSuccess, "", false},
 		{"shop.test.", dns.TypeSRV, dns.RcodeSuccess, "", false},
-		{"shop.test.", dns.TypeAAAA, dns.RcodeSuccess, "", false}, // the guest has no IPv6 to the outside
+		{"shop.test.", dns.TypeAAAA, dns.RcodeSuccess, "", false}, // the host has no route there
 		{"mail.test.", dns.TypeMX, dns.RcodeSuccess, "10 shop.test.", false},
 		{"mail.test.", dns.TypeA, dns.RcodeSuccess, "", false},
 		{"none.test.", dns.TypeA, dns.RcodeNameError, "", false},

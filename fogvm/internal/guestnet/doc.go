@@ -8,5 +8,5 @@
 //   - Every frame is untrusted. The sockets, goroutines and queries that a guest can cause on the
 //     host are bounded, and all end with Network.Close.
 //
-// It limits a guest's speed only if it is given Limits, and gives it no IPv6 route to the outside.
+// It limits a guest's speed only if it is given Limits.
 package guestnet

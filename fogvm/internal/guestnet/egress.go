@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // neverRouted are addresses that a guest cannot reach through its host, even if they are allowed.
@@ -39,14 +40,20 @@ func mayReach(to netip.Addr, allowed, host []netip.Prefix) bool {
 		return false
 	case containsAddr(allowed, to):
 		return true
+	case guestwire.NAT64.Contains(to): // the host's network translates it
+		return mayReach(netip.AddrFrom4([4]byte(to.AsSlice()[12:])), nil, host)
 	}
 	return !containsAddr(nonPublic, to) && !containsAddr(host, to)
 }
 
 // MayReach reports whether a guest on this host may connect to an address.
-func MayReach(to netip.Addr, allowed []netip.Prefix) (bool, error) {
+func MayReach(to netip.Addr, allowed []netip.Prefix, public []netip.Addr) (bool, error) {
 	host, err := hostNetworks()
-	return err == nil && mayReach(to, allowed, host), err
+	return err == nil && mayReach(to, allowed, withAddresses(host, public)), err
+}
+
+func withAddresses(networks []netip.Prefix, more []netip.Addr) []netip.Prefix {
+	return append(lists.Map(more, func(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }), networks...)
 }
 
 func hostNetworks() ([]netip.Prefix, error) {

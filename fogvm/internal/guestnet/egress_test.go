@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/miekg/dns"
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
@@ -93,10 +94,10 @@ func TestMayReach(t *testing.T) {
 // Every address echoes.
 type tenant struct {
 	*Network
-	t     *testing.T
-	ns    *wgtest.Namespace
-	stack *stack.Stack
-	log   bytes.Buffer
+	t       *testing.T
+	ns, lan *wgtest.Namespace
+	stack   *stack.Stack
+	log     bytes.Buffer
 }
 
 func newTenant(t *testing.T, allowed ...string) *tenant {
@@ -111,6 +112,7 @@ func newTenant(t *testing.T, allowed ...string) *tenant {
 	x.ns.Run("ip", "route", "add", "local", "93.184.216.0/24", "dev", "lo")
 	listen(t, x.ns)
 	listen(t, lan)
+	x.lan = lan
 	var err error
 	if x.Network, err = newNetwork(defaultLimits, Config{Egress: mustParsePrefixes(allowed...), Logger: slog.New(slog.NewTextHandler(&x.log, nil))}); err != nil {
 		t.Fatal(err)
@@ -140,7 +142,7 @@ const echoPort = 3002 // the API's, as it happens
 func listen(t *testing.T, ns *wgtest.Namespace) {
 	t.Helper()
 	err := ns.Do(func() error {
-		l, err := net.Listen("tcp4", fmt.Sprintf(":%d", echoPort))
+		l, err := net.Listen("tcp", fmt.Sprintf(":%d", echoPort))
 		if err != nil {
 			return err
 		}
@@ -169,8 +171,7 @@ func (x *tenant) reaches(address string) bool {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(x.t.Context(), 20*time.Second)
 	defer cancel()
-	to := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(netip.MustParseAddr(address).As4()), Port: echoPort}
-	c, err := gonet.DialContextTCP(ctx, x.stack, to, ipv4.ProtocolNumber)
+	c, err := dialAsGuest(ctx, x.stack, netip.AddrPortFrom(netip.MustParseAddr(address), echoPort))
 	if ctx.Err() != nil {
 		x.t.Fatalf("%s: the connection timed out, want it refused or accepted", address)
 	}
@@ -203,6 +204,31 @@ func TestGuestReachesNoHost(t *testing.T) {
 	if !strings.Contains(x.log.String(), "blocked a connection from the guest") {
 		t.Errorf("the log does not mention the blocked connection: %q", x.log.String())
 	}
+}
+
+func TestGuestDoesNotReachItsHostBehindNAT(t *testing.T) {
+	x := newTenant(t)
+	x.forward.public = []netip.Addr{netip.MustParseAddr("198.51.100.7")}
+	x.mustNotReach("198.51.100.7")
+}
+
+func TestIPv6HasTheSameRules(t *testing.T) {
+	x := newTenant(t, "fd42::1/128")
+	answer := []dns.RR{&dns.AAAA{AAAA: net.ParseIP("2001:db8:1::1")}}
+	if x.mustNotReach("2001:db8:1::1"); x.names.isUsable6(t.Context(), answer) {
+		t.Error("DNS gives an address to which the host has no route")
+	}
+	x.ns.Run("sh", "-ec", "ip address add 2001:db8::5/64 dev eth0 nodad; ip route add default via 2001:db8::9")
+	x.lan.Run("sh", "-ec", "ip address add 2001:db8::9/64 dev eth0 nodad; ip -6 route add local default dev lo table main")
+	for _, to := range []string{"2001:db8:1::1", "fd42::1", "64:ff9b::198.51.100.1"} {
+		if !x.reaches(to) {
+			t.Errorf("the guest does not reach %s", to)
+		}
+	}
+	if !x.names.isUsable6(t.Context(), answer) {
+		t.Error("DNS withholds an address that works")
+	}
+	x.mustNotReach("2001:db8::5", "2001:db8::9", "fd42::2", "64:ff9b::10.0.0.1", "64:ff9b::203.0.113.5")
 }
 
 func TestGuestReachesNoNeighbour(t *testing.T) {

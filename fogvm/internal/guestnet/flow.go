@@ -85,7 +85,7 @@ func (t *flowTracker) end() {
 
 type trackerKey struct{}
 
-// dialFromHost connects to an IPv4 address. If ctx has a flowTracker, it starts the tracker as soon as
+// dialFromHost connects to an IP address. If ctx has a flowTracker, it starts the tracker as soon as
 // the socket has its source port. A port scan thus leaves a trace although no connection succeeds.
 func dialFromHost(ctx context.Context, network, address string) (net.Conn, error) {
 	var dialer net.Dialer
@@ -111,13 +111,20 @@ func dialFromHost(ctx context.Context, network, address string) (net.Conn, error
 // beginConnect starts to connect a non-blocking socket, and returns its own address. Go's connect then
 // waits for the result.
 func beginConnect(fd int, to netip.AddrPort) (from netip.AddrPort, err error) {
-	err = unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())})
+	if to.Addr().Is4() {
+		err = unix.Connect(fd, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())})
+	} else {
+		err = unix.Connect(fd, &unix.SockaddrInet6{Addr: to.Addr().As16(), Port: int(to.Port())})
+	}
 	if err != nil && err != unix.EINPROGRESS && err != unix.EINTR {
 		return from, err
 	}
 	own, err := unix.Getsockname(fd)
-	if a, ok := own.(*unix.SockaddrInet4); ok {
+	switch a := own.(type) {
+	case *unix.SockaddrInet4:
 		from = netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
+	case *unix.SockaddrInet6:
+		from = netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port))
 	}
 	return from, err
 }

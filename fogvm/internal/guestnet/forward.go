@@ -39,6 +39,8 @@ func limitsFor(memory uint64) forwardLimits {
 type forwarder struct {
 	limits  forwardLimits
 	allowed []netip.Prefix // in addition to the public internet
+	public  []netip.Addr   // see Config.Public
+	noIPv6  bool
 	log     *slog.Logger
 	shaper  shaper
 	buffers bufferGuard
@@ -56,7 +58,8 @@ type forwarder struct {
 
 func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &forwarder{limits: limits, allowed: cfg.Egress, log: cfg.Logger, onFlow: cfg.OnFlow, onLimit: cfg.OnLimit, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
+	f := &forwarder{limits: limits, allowed: cfg.Egress, public: cfg.Public, noIPv6: cfg.NoIPv6,
+		log: cfg.Logger, onFlow: cfg.OnFlow, onLimit: cfg.OnLimit, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
 		tcpSlots: make(chan struct{}, limits.tcp), udpSlots: make(chan struct{}, limits.udp)}
 	f.shaper.set(cfg.Limits)
 	return f
@@ -125,7 +128,7 @@ func (f *forwarder) checkDestination(ctx context.Context, to netip.AddrPort) err
 	if err != nil {
 		return err
 	}
-	if !mayReach(to.Addr(), f.allowed, host) {
+	if !mayReach(to.Addr(), f.allowed, withAddresses(host, f.public)) {
 		return errNotAllowed
 	}
 	if containsAddr(f.allowed, to.Addr()) {

@@ -1,6 +1,7 @@
 package guestnet
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 	"gvisor.dev/gvisor/pkg/tcpip/network/arp"
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv6"
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
@@ -77,7 +79,7 @@ func guestOn(t *testing.T, n *Network) *stack.Stack {
 func guestAt(t *testing.T, nic net.Conn, served <-chan error) *stack.Stack {
 	t.Helper()
 	s := stack.New(stack.Options{
-		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, arp.NewProtocol},
+		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol, arp.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol},
 	})
 	link, err := tap.NewLinkEndpoint(false, mtu, GuestMAC, guestwire.Address, nil)
@@ -100,6 +102,12 @@ func guestAt(t *testing.T, nic net.Conn, served <-chan error) *stack.Stack {
 		t.Fatal(err)
 	}
 	s.SetRouteTable([]tcpip.Route{{Destination: header.IPv4EmptySubnet, NIC: nicID, Gateway: tcpip.AddrFrom4Slice(net.ParseIP(guestwire.Gateway).To4())}})
+	gateway6 := tcpip.AddrFromSlice(net.ParseIP(guestwire.Gateway6))
+	s.AddRoute(tcpip.Route{Destination: header.IPv6EmptySubnet, NIC: nicID, Gateway: gateway6})
+	if err := cmp.Or(s.AddStaticNeighbor(nicID, ipv6.ProtocolNumber, gateway6, gatewayLink),
+		s.AddProtocolAddress(nicID, tcpip.ProtocolAddress{Protocol: ipv6.ProtocolNumber, AddressWithPrefix: guestAddress6.WithPrefix()}, stack.AddressProperties{})); err != nil {
+		t.Fatal(err)
+	}
 	over, read := make(chan struct{}), make(chan struct{})
 	go func() {
 		for {
@@ -388,4 +396,12 @@ func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Fatal("close waits")
 	}
+}
+
+func dialAsGuest(ctx context.Context, guest *stack.Stack, to netip.AddrPort) (net.Conn, error) {
+	family := ipv4.ProtocolNumber
+	if to.Addr().Is6() {
+		family = ipv6.ProtocolNumber
+	}
+	return gonet.DialContextTCP(ctx, guest, tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(to.Addr().AsSlice()), Port: to.Port()}, family)
 }

@@ -18,6 +18,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 	"gvisor.dev/gvisor/pkg/tcpip/network/arp"
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv6"
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/icmp"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
@@ -47,12 +48,16 @@ const nicID = 1
 // GuestMAC is the same for every guest: each shim's network has exactly one.
 const GuestMAC = "5a:94:ef:e4:0c:ee"
 
-const gatewayMAC = "5a:94:ef:e4:0c:dd"
+const gatewayMAC = guestwire.GatewayMAC
 
 // Config configures a Network. Its JSON form has everything except the functions.
 type Config struct {
 	// Egress lists the networks that the guest may reach in addition to the public internet.
 	Egress []netip.Prefix `json:"egress,omitempty"`
+	// Public lists addresses of the host that no interface has.
+	Public []netip.Addr `json:"public,omitempty"`
+	// NoIPv6 says that the guest has no IPv6, so that DNS gives it no such addresses.
+	NoIPv6 bool `json:"no_ipv6,omitempty"`
 	// Limits apply until Network.SetLimits replaces them.
 	Limits Limits `json:"limits,omitzero"`
 	// Memory is the guest's, in bytes. Its limit of outgoing connections grows with it.
@@ -80,7 +85,7 @@ func assembleNetwork(forward *forwarder) (*Network, error) {
 	n := &Network{wire: &frameWriter{}, forward: forward}
 	n.link = newGatewayCard(n.wire)
 	n.stack = stack.New(stack.Options{
-		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, arp.NewProtocol},
+		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol, arp.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol, icmp.NewProtocol4},
 	})
 	if err := n.configureStack(n.link, gateway, subnet); err != nil {
@@ -115,7 +120,7 @@ func (n *Network) configureStack(link stack.LinkEndpoint, gateway netip.Addr, su
 	}
 	n.stack.SetRouteTable([]tcpip.Route{{Destination: route, NIC: nicID}})
 	n.forward.attachToStack(n.stack)
-	return nil
+	return n.routeIPv6()
 }
 
 // startServers runs DNS and DHCP on the gateway; they end with the stack.
@@ -130,7 +135,7 @@ func (n *Network) startServers(gateway netip.Addr, subnet netip.Prefix) error {
 		return err
 	}
 	n.names = newResolver(n.forward.ctx)
-	n.names.admit = n.forward.admit
+	n.names.admit, n.names.reaches6 = n.forward.admit, n.forward.reachesIPv6
 	names := []*dns.Server{
 		{PacketConn: throttledPacketConn{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.serveUDP)},
 		{Listener: netutil.LimitListener(listener, maxQueries), Handler: dns.HandlerFunc(n.names.serveTCP)},

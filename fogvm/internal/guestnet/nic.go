@@ -182,7 +182,7 @@ func mustParseMAC(text string) net.HardwareAddr {
 	return a
 }
 
-// frameAllowed checks one Ethernet frame from the guest. It allows only ARP and IPv4, and only the
+// frameAllowed checks one Ethernet frame from the guest. It allows only ARP and IP, and only the
 // guest's own source addresses, because the stack would remember every other address that it sees.
 func frameAllowed(frame []byte) bool {
 	const ethernet, ipv4Header, arp = 14, 20, 28
@@ -192,6 +192,8 @@ func frameAllowed(frame []byte) bool {
 	switch binary.BigEndian.Uint16(frame[12:]) {
 	case 0x0806:
 		return len(frame) >= ethernet+arp
+	case 0x86dd:
+		return isAllowedIPv6(frame[ethernet:])
 	case 0x0800:
 		packet := frame[ethernet:]
 		if len(packet) < ipv4Header || packet[0]>>4 != 4 {

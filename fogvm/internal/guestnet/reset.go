@@ -16,21 +16,25 @@ type Connection struct {
 	Remote netip.AddrPort `json:"remote"`
 }
 
-// maxConnections bounds a list of connections to 56 KiB of JSON.
+// maxConnections bounds a list of connections to 56 KiB of JSON. One with IPv6 counts twice.
 const maxConnections = 1024
 
 // Connections lists the guest's open connections, for the Network that follows this one.
 func (n *Network) Connections() []Connection {
 	var all []Connection
+	room := maxConnections
 	for _, e := range n.stack.RegisteredEndpoints() {
 		ep, ok := e.(*tcp.Endpoint)
-		if !ok || ep.EndpointState() == tcp.StateTimeWait || len(all) == maxConnections {
+		if !ok || ep.EndpointState() == tcp.StateTimeWait || room < 2 {
 			continue
 		}
 		inside, unconnected := ep.GetRemoteAddress()
 		outside, unbound := ep.GetLocalAddress()
 		if at, ok := netip.AddrFromSlice(outside.Addr.AsSlice()); ok && unconnected == nil && unbound == nil {
 			all = append(all, Connection{inside.Port, netip.AddrPortFrom(at, outside.Port)})
+			if room--; at.Is6() {
+				room--
+			}
 		}
 	}
 	return all
@@ -47,7 +51,7 @@ func (n *Network) Reset(connections []Connection) error {
 		return errors.New(err.String())
 	}
 	for _, c := range connections[:min(len(connections), maxConnections)] {
-		if c.Remote.Addr().Is4() {
+		if c.Remote.IsValid() {
 			n.wire.sendFrames(probeFrame(c), 1)
 		}
 	}
@@ -56,9 +60,17 @@ func (n *Network) Reset(connections []Connection) error {
 
 // probeFrame returns a frame with a SYN, and with QEMU's length prefix.
 func probeFrame(c Connection) []byte {
-	const size = header.EthernetMinimumSize + header.IPv4MinimumSize + header.TCPMinimumSize
-	buf := append(binary.BigEndian.AppendUint32(nil, size), make([]byte, size)...)
-	ip := encodeHeaders(buf[4:], c.Remote.Addr(), header.TCPProtocolNumber)
+	from, size := c.Remote.Addr(), header.EthernetMinimumSize+header.IPv4MinimumSize+header.TCPMinimumSize
+	if from.Is6() {
+		size += header.IPv6MinimumSize - header.IPv4MinimumSize
+	}
+	buf := append(binary.BigEndian.AppendUint32(nil, uint32(size)), make([]byte, size)...)
+	var ip header.Network
+	if from.Is6() {
+		ip = encodeHeaders6(buf[4:], from, header.TCPProtocolNumber)
+	} else {
+		ip = encodeHeaders(buf[4:], from, header.TCPProtocolNumber)
+	}
 	segment := header.TCP(ip.Payload())
 	segment.Encode(&header.TCPFields{SrcPort: c.Remote.Port(), DstPort: c.Port, DataOffset: header.TCPMinimumSize, Flags: header.TCPFlagSyn})
 	sum := header.PseudoHeaderChecksum(header.TCPProtocolNumber, ip.SourceAddress(), ip.DestinationAddress(), header.TCPMinimumSize)

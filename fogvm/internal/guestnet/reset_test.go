@@ -11,9 +11,6 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
-
-	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
-	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
 )
 
 func echoingNetwork(t *testing.T) *Network {
@@ -30,6 +27,11 @@ func echoingNetwork(t *testing.T) *Network {
 }
 
 func TestAnotherNetworkResetsAnIdleConnection(t *testing.T) {
+	checkReset(t, netip.MustParseAddrPort("192.0.2.7:80"))
+	checkReset(t, netip.MustParseAddrPort("[2001:db8::7]:80"))
+}
+
+func checkReset(t *testing.T, to netip.AddrPort) {
 	old, next := echoingNetwork(t), echoingNetwork(t)
 	var network atomic.Pointer[Network] // the one that has the guest's card
 	network.Store(old)
@@ -47,12 +49,12 @@ func TestAnotherNetworkResetsAnIdleConnection(t *testing.T) {
 		}
 	}()
 	guest := guestAt(t, nic, served)
-	c, err := gonet.DialContextTCP(t.Context(), guest, somewhere(80), ipv4.ProtocolNumber)
+	c, err := dialAsGuest(t.Context(), guest, to)
 	if err != nil || !echoed(c, time.Minute) {
 		t.Fatalf("no connection: %v", err)
 	}
 	open := old.Connections()
-	if len(open) != 1 || open[0].Remote.String() != "192.0.2.7:80" {
+	if len(open) != 1 || open[0].Remote != to {
 		t.Fatalf("the network lists %v", open)
 	}
 

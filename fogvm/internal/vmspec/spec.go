@@ -31,6 +31,8 @@ type Spec struct {
 	FixedAddresses bool `json:"fixed_addresses,omitempty"`
 	// Egress is Config.Egress.
 	Egress []netip.Prefix `json:"egress,omitempty"`
+	// PublicAddresses is Config.PublicAddresses.
+	PublicAddresses []netip.Addr `json:"public_addresses,omitempty"`
 	// Limits apply until the Manager sends others; nil: none.
 	Limits *limits.Limits `json:"limits,omitempty"`
 	// Bridge is the guest's second network card; nil: it has none.

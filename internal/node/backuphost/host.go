@@ -10,7 +10,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"net/netip"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -75,7 +74,7 @@ func New(c Config) (*Host, error) {
 	}
 	b := &Host{cfg: c, places: backupjobs.Places{
 		Dir: cmp.Or(c.Settings.BackupDir, filepath.Join(c.Settings.Data, "backups")), MakeDir: c.Settings.BackupDir == "", Networks: networks,
-		GuestsReach: func(to netip.Addr) (bool, error) { return fogvm.GuestsMayReach(to, egress) },
+		GuestsReach: fogvm.Config{Egress: egress, PublicAddresses: c.Settings.PublicAddresses()}.GuestsMayReach,
 	}}
 	if c.Settings.BackupDir == config.Off {
 		b.places.Dir = ""

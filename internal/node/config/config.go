@@ -16,7 +16,6 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -34,11 +33,13 @@ const Off = "off"
 
 // Config is the whole configuration. Its keys are the names of the flags.
 type Config struct {
-	Name      string   `toml:"name"`                   // a DNS label; empty means the first label of the hostname
-	Data      string   `toml:"data"`                   // directory for all of this node's data
-	Listen    []string `toml:"listen"`                 // multiaddrs; empty means TCP and QUIC on DefaultPort or the next free port
-	Bootstrap []string `toml:"bootstrap"`              // multiaddrs with /p2p/…
-	Join      string   `toml:"join" settings:"secret"` // ticket, or the domain of a public network
+	Name   string   `toml:"name"`   // a DNS label; empty means the first label of the hostname
+	Data   string   `toml:"data"`   // directory for all of this node's data
+	Listen []string `toml:"listen"` // multiaddrs; empty means TCP and QUIC on DefaultPort or the next free port
+	// PublicAddress lists addresses that lead to this host, although no interface has them.
+	PublicAddress []string `toml:"public-address"`
+	Bootstrap     []string `toml:"bootstrap"`              // multiaddrs with /p2p/…
+	Join          string   `toml:"join" settings:"secret"` // ticket, or the domain of a public network
 	// JoinFile names a file with the ticket, in place of Join. InviteFile receives the first ticket
 	// of a new network; if it is empty, the ticket goes to standard error.
 	JoinFile    string `toml:"join-file"`
@@ -268,24 +269,20 @@ func applyTOML(path string, b []byte, base Config) (Config, error) {
 	if err := settings.Decode(path, b, &c); err != nil {
 		return base, err
 	}
-	c.dropIPv6Egress(path)
 	return c, nil
 }
 
 // Warnings describes the settings that have no effect.
 func (c Config) Warnings() []string { return c.warnings }
 
-// dropIPv6Egress removes IPv6 networks, which guests cannot reach, from a file's allow-egress.
-// Earlier versions accepted them without effect, and an upgraded node must start with its old file.
-func (c *Config) dropIPv6Egress(path string) {
-	c.AllowEgress = slices.DeleteFunc(slices.Clone(c.AllowEgress), func(w string) bool {
-		p, err := netip.ParsePrefix(w)
-		if err != nil || !p.Addr().Is6() {
-			return false
+// PublicAddresses returns the valid ones in PublicAddress.
+func (c Config) PublicAddresses() (out []netip.Addr) {
+	for _, word := range c.PublicAddress {
+		if ip, err := netip.ParseAddr(word); err == nil && ip.IsGlobalUnicast() && ip.Zone() == "" {
+			out = append(out, ip.Unmap())
 		}
-		c.warnings = append(c.warnings, fmt.Sprintf("%s: allow-egress: %s has no effect, because guests have no outbound IPv6", path, w))
-		return true
-	})
+	}
+	return out
 }
 
 // Encode writes c as TOML, the keys in the order of Config.

@@ -264,7 +264,7 @@ func TestEncodeLoads(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range []*[]string{&got.Listen, &got.Bootstrap, &got.Accept, &got.AllowEgress, &got.BackupNetworks, &got.IngressDomain, &got.IngressAddress, &got.IngressTrustedProxy, &got.Operator} {
+	for _, p := range []*[]string{&got.Listen, &got.PublicAddress, &got.Bootstrap, &got.Accept, &got.AllowEgress, &got.BackupNetworks, &got.IngressDomain, &got.IngressAddress, &got.IngressTrustedProxy, &got.Operator} {
 		if len(*p) == 0 {
 			*p = nil
 		}
@@ -341,23 +341,13 @@ func TestParseNetworks(t *testing.T) {
 	if text := fmt.Sprint(got); err != nil || text != "[10.1.0.0/16 192.0.2.7/32 0.0.0.0/0]" {
 		t.Errorf("%s, %v", text, err)
 	}
-	for _, bad := range [][]string{{""}, {"10.1.0.1/16"}, {"10.0.0.0/33"}, {"lan"}, {"fe80::1%eth0"}, {"127.0.0.1"}, {"127.0.0.0/8"}, {"::1/128"}, {"fd00::/8"}, {"2001:db8::1"}, {"::ffff:10.0.0.0/104"}, make([]string, 65)} {
+	for _, bad := range [][]string{{""}, {"10.1.0.1/16"}, {"10.0.0.0/33"}, {"lan"}, {"fe80::1%eth0"}, {"127.0.0.1"}, {"127.0.0.0/8"}, {"::1/128"}, {"::ffff:10.0.0.0/104"}, make([]string, 65)} {
 		if got, err := ParseNetworks(bad); err == nil {
 			t.Errorf("%q is accepted: %v", bad, got)
 		}
 	}
-	if _, err := ParseNetworks([]string{"fd42:1::/64"}); err == nil || !strings.Contains(err.Error(), "guests have no outbound IPv6") {
-		t.Errorf("ParseNetworks of an IPv6 network: %v, want an error that explains why", err)
-	}
-}
-
-// Earlier versions accepted IPv6 networks, so a file with one must still load.
-func TestIPv6NetworksOfAFileAreLeftOut(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "formd.toml")
-	writeFile(t, file, []byte("allow-egress = [\"10.1.0.0/16\", \"fd42:1::/64\"]\n"), 0o600)
-	c, err := Load(file, Config{})
-	if err != nil || !slices.Equal(c.AllowEgress, []string{"10.1.0.0/16"}) || len(c.Warnings()) != 1 || !strings.Contains(c.Warnings()[0], "fd42:1::/64 has no effect") {
-		t.Errorf("%v, %v, %v", c.AllowEgress, c.Warnings(), err)
+	if got, err := ParseNetworks([]string{"fd42:1::/64"}); len(got) != 1 {
+		t.Errorf("an IPv6 network is refused: %v", err)
 	}
 }
 

@@ -13,6 +13,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringVar(&c.Name, "name", c.Name, "name of this node in the swarm (default: the first label of the hostname)")
 	fs.StringVar(&c.Data, "data", c.Data, "directory for all of this node's data")
 	fs.StringArrayVar(&c.Listen, "listen", c.Listen, "multiaddr to listen on (repeatable; default: tcp and quic-v1 on 51820 or the next free port)")
+	fs.StringArrayVar(&c.PublicAddress, "public-address", c.PublicAddress, "IP address that leads to this host although no interface has it, as behind a cloud's NAT (repeatable)")
 	fs.StringArrayVar(&c.Bootstrap, "bootstrap", c.Bootstrap, "multiaddr of a peer to connect to (repeatable)")
 	fs.StringVar(&c.Join, "join", c.Join, "ticket of the network to join (see form net invite), or the domain of a public network")
 	fs.StringVar(&c.JoinFile, "join-file", c.JoinFile, "file that contains the ticket; unlike --join, it hides the ticket from other users of the host")

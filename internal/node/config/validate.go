@@ -93,6 +93,9 @@ func (c Config) Validate() error {
 	if c.VMNet == "bridge" && !isInterfaceName(c.Bridge) {
 		bad("bridge", "%q is not the name of a network interface", c.Bridge)
 	}
+	if n := len(c.PublicAddress); n > 2 || n != len(c.PublicAddresses()) {
+		bad("public-address", "%q: want one or two IP addresses without a port, such as 203.0.113.7", c.PublicAddress)
+	}
 	if _, err := ParseNetworks(c.AllowEgress); err != nil {
 		bad("allow-egress", "%v", err)
 	}

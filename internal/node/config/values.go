@@ -112,12 +112,10 @@ func ParseNetworks(words []string) ([]netip.Prefix, error) {
 	for _, w := range words {
 		p, err := parseNetwork(w)
 		switch {
-		case err != nil:
+		case err != nil || p.Addr().Is4In6():
 			return nil, fmt.Errorf("%q is not a network such as 10.1.0.0/16", w)
 		case p != p.Masked():
 			return nil, fmt.Errorf("%q is not a network: did you mean %v or %v?", w, p.Masked(), p.Addr())
-		case p.Addr().Is6():
-			return nil, fmt.Errorf("%q: guests have no outbound IPv6; give the IPv4 network that they should reach", w)
 		case p.Addr().IsLoopback():
 			return nil, fmt.Errorf("%q: a guest cannot reach the host's loopback addresses", w)
 		}
@@ -127,7 +125,7 @@ func ParseNetworks(words []string) ([]netip.Prefix, error) {
 }
 
 // ParseBackupNetworks parses networks of the form ADDRESS/BITS, or single addresses. Unlike ParseNetworks,
-// it accepts loopback and IPv6, because the node itself connects.
+// it accepts loopback, because the node itself connects.
 func ParseBackupNetworks(words []string) (out []netip.Prefix, err error) {
 	for _, w := range words {
 		p, err := parseNetwork(w)

@@ -3,6 +3,7 @@ package mesh
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -30,6 +31,9 @@ func (m *Mesh) choosePort(c p2p.Config) error {
 			udp = m.cfg.Settings.MeshPort
 		}
 		c.Listen = []string{fmt.Sprintf("/ip4/0.0.0.0/tcp/%d", port), fmt.Sprintf("/ip4/0.0.0.0/udp/%d/quic-v1", udp)}
+		if hasIPv6() {
+			c.Listen = append(c.Listen, fmt.Sprintf("/ip6/::/tcp/%d", port), fmt.Sprintf("/ip6/::/udp/%d/quic-v1", udp))
+		}
 		err = m.openShared(c, sharedPort{at: netip.IPv4Unspecified(), port: uint16(udp), index: 1})
 		if !errors.As(err, &taken) || m.cfg.Settings.MeshPort != 0 && strings.Contains(taken.Addr, "/udp/") {
 			if err == nil && port != config.DefaultPort {
@@ -39,6 +43,12 @@ func (m *Mesh) choosePort(c p2p.Config) error {
 		}
 	}
 	return err
+}
+
+// hasIPv6 is false if the host has turned IPv6 off. Loopback counts, because other addresses may come later.
+func hasIPv6() bool {
+	all, err := net.InterfaceAddrs()
+	return err == nil && slices.ContainsFunc(all, func(a net.Addr) bool { return strings.Contains(a.String(), ":") })
 }
 
 // openConfiguredPorts opens the addresses of --listen. The first UDP port is the shared one.
@@ -73,7 +83,8 @@ func findSharedPort(listen []string, meshPort int) (s sharedPort, quics int) {
 		if i == 0 {
 			s.at = at
 		}
-		if !quic {
+		isSameSocket := quics > 0 && at.IsUnspecified() && s.at.IsUnspecified() && port != 0 && port == int(s.port) // it has both families
+		if !quic || isSameSocket {
 			continue
 		}
 		if quics++; quics == 1 {

@@ -146,7 +146,7 @@ func (m *Mesh) Check() api.Check {
 		c.State, c.Detail, c.Fix = "fail", m.linkErr.Error(), "check ip address and ip route; formd retries every 30 seconds"
 	case len(m.overlaps) > 0:
 		c.State, c.Detail = "warn", "this host already routes these mesh addresses elsewhere: "+lists.Join(m.overlaps, " ", netip.Prefix.String)
-		c.Fix = "peers in those ranges are still reachable at their IPv6 addresses; nothing else is affected"
+		c.Fix = "peers in those ranges are still reachable at their IPv6 addresses; other nodes never dial this host at such an address, so it needs another one, or the setting public-address"
 	default:
 		c.Detail = fmt.Sprintf("%s, %s, has %d peers", m.host.name, m.host.kind, len(m.peers))
 		if problems := m.host.mesh.Problems(); len(problems) > 0 {

@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"net/netip"
 	"strings"
 	"time"
 )
@@ -33,7 +34,16 @@ const (
 	Address = "192.168.127.2"
 	Gateway = "192.168.127.1"
 	Subnet  = "192.168.127.0/24"
+
+	// Address6 is a private address, so programs prefer IPv4 for a name that has both.
+	Address6 = "fd66:6f72:6d00:127::2"
+	// Gateway6 answers no neighbour discovery. Its card is GatewayMAC.
+	Gateway6   = "fe80::1"
+	GatewayMAC = "5a:94:ef:e4:0c:dd"
 )
+
+// NAT64 has the addresses by which a network without IPv4 reaches IPv4 servers (RFC 6052).
+var NAT64 = netip.MustParsePrefix("64:ff9b::/96")
 
 // MTU is that of the user-mode network. A socket NIC has no offloads, and large frames save the same
 // work. No such frame leaves the host, whose own sockets carry the payload.
