@@ -17,6 +17,8 @@ import (
 
 	"github.com/caddyserver/certmagic"
 	"go.uber.org/zap"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Internal is the value of CertConfig.Directory that selects a local certificate authority.
@@ -36,6 +38,8 @@ type CertConfig struct {
 	// CheckDNS checks that a name resolves to this node, before its first certificate is ordered. It
 	// returns [ErrResolvesElsewhere] if not. A nil CheckDNS accepts every name.
 	CheckDNS func(ctx context.Context, name string) error
+	// IsProxied reports whether a name leads here through a proxy that ends TLS. It may be nil.
+	IsProxied func(ctx context.Context, name string) bool
 	// FetchChallenges collects the results of [Certificates.PendingChallenge] from the other nodes that the name resolves
 	// to. It is nil if there are no other nodes.
 	FetchChallenges func(ctx context.Context, name string) [][]byte
@@ -50,6 +54,7 @@ type Certificates struct {
 	files      *challengeStorage
 	cache      *certmagic.Cache
 	config     *certmagic.Config
+	byHTTP     *certmagic.Config     // config without the TLS challenge; nil with Internal
 	acme       *certmagic.ACMEIssuer // nil with Internal
 	own        *authority            // nil without Internal
 
@@ -70,6 +75,7 @@ type certState struct {
 	wanted map[string]string // owner of each site
 	orders map[string]*order
 	budget nameBudget
+	advice map[string]*renewalAdvice // by a certificate's signature
 }
 
 // CertStats contains counters since the start, and the current state of the certificates.
@@ -118,7 +124,7 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 	if c.Dir == "" || c.Allowed == nil || c.Logger == nil {
 		return nil, errors.New("ingress: certificates: Dir, Allowed and Logger are needed")
 	}
-	state := &certState{cfg: c, orders: map[string]*order{}}
+	state := &certState{cfg: c, orders: map[string]*order{}, advice: map[string]*renewalAdvice{}}
 	out := &Certificates{certState: state, minBackoff: minOrderBackoff, wake: make(chan struct{}, 1), orderSlots: make(chan struct{}, maxConcurrentOrders)}
 	err := os.MkdirAll(c.Dir, 0o700)
 	if err != nil {
@@ -174,8 +180,19 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 	_, template.AltTLSALPNPort = hostPort(c.HTTPS)
 	out.acme = certmagic.NewACMEIssuer(out.config, template)
 	out.config.Issuers = []certmagic.Issuer{out.acme}
+	out.byHTTP, template.DisableTLSALPNChallenge = certmagic.New(out.cache, *out.config), true
+	out.byHTTP.Issuers = []certmagic.Issuer{certmagic.NewACMEIssuer(out.byHTTP, template)}
+	out.tasks.Go(func() {
+		for range wakeup.Every(out.ctx, renewInterval) {
+			out.refreshAdvice(time.Now())
+		}
+	})
 	out.tasks.Go(out.renewLoop)
 	return out, nil
+}
+
+func (c *Certificates) isProxied(ctx context.Context, name string) bool {
+	return c.acme != nil && c.cfg.IsProxied != nil && c.cfg.IsProxied(ctx, name)
 }
 
 func hostPort(l net.Listener) (host string, port int) {

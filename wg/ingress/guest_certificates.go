@@ -132,6 +132,9 @@ func (c *Certificates) storeGuestChain(name string, key []byte, chain sitelink.C
 
 // checkGuestOrder returns an error if no replica of a site may order now. The stored certificates are the record.
 func (c *Certificates) checkGuestOrder(ctx context.Context, name, owner string, replicas int) error {
+	if c.isProxied(ctx, name) {
+		return errors.New("the name leads to a proxy, which would read the confidential site; turn the proxy off for this name")
+	}
 	if c.cfg.CheckDNS != nil {
 		if err := c.cfg.CheckDNS(ctx, name); err != nil {
 			return err

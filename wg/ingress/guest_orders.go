@@ -180,7 +180,7 @@ func (g *Ingress) certifyGuests(ctx context.Context, name string, s *service) {
 		var isPaused bool
 		g.changeGuestOrders(name, func(o *guestOrders) { isPaused = time.Now().Before(o.next) })
 		info := b.knownGuest(name)
-		if isPaused || info == nil || !isDue(info.chain) || g.cfg.Certificates.acme == nil {
+		if isPaused || info == nil || !isDue(info.chain) && !g.cfg.Certificates.isRecalled(leafOf(info.chain)) || g.cfg.Certificates.acme == nil {
 			continue
 		}
 		err := g.orderForGuest(ctx, name, s, b, *info)

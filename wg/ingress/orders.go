@@ -99,7 +99,7 @@ func (c *Certificates) renewLoop() {
 		}
 		c.mu.Unlock()
 		for _, name := range wanted {
-			if cert := c.validCertificate(name); cert == nil || cert.NeedsRenewal(c.config) {
+			if cert := c.validCertificate(name); cert == nil || cert.NeedsRenewal(c.config) || c.isRecalled(cert.Leaf) {
 				// The error of a name in backoff is already stored in its order.
 				_, _ = c.startOrder(name, false)
 			}
@@ -258,16 +258,21 @@ func (c *Certificates) ensureCertificate(name string, asked bool) error {
 	ctx, cancel := context.WithTimeout(c.ctx, orderTimeout)
 	defer cancel()
 	old, err := c.config.CacheManagedCertificate(ctx, name)
-	if err == nil && !old.NeedsRenewal(c.config) && !old.Expired() {
+	isRecalled := err == nil && c.isRecalled(old.Leaf)
+	if err == nil && !isRecalled && !old.NeedsRenewal(c.config) && !old.Expired() {
 		return nil
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	config := c.config
+	if c.isProxied(ctx, name) {
+		config = c.byHTTP
+	}
 	// A renewal skips the DNS check: the authority has validated the name before.
-	request := func(ctx context.Context, name string) error { return c.config.RenewCertAsync(ctx, name, false) }
+	request := func(ctx context.Context, name string) error { return config.RenewCertAsync(ctx, name, isRecalled) }
 	if err != nil {
-		request = c.config.ObtainCertAsync
+		request = config.ObtainCertAsync
 		if err := c.checkFirstOrder(ctx, name, asked); err != nil {
 			return err
 		}
@@ -276,10 +281,11 @@ func (c *Certificates) ensureCertificate(name string, asked bool) error {
 	if err := runOneAttempt(ctx, func(ctx context.Context) error { return request(ctx, name) }); err != nil {
 		return err
 	}
-	if _, err := c.config.CacheManagedCertificate(ctx, name); err != nil {
+	next, err := c.config.CacheManagedCertificate(ctx, name)
+	if err != nil {
 		return err
 	}
-	if next := c.validCertificate(name); next != nil && !old.Empty() && next.Hash() != old.Hash() {
+	if !old.Empty() && next.Hash() != old.Hash() {
 		c.cache.Remove([]string{old.Hash()})
 	}
 	return nil

@@ -7,7 +7,9 @@ import (
 	"net/mail"
 	"net/netip"
 	"net/url"
+	"strings"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 )
 
@@ -94,7 +96,13 @@ func IngressLabels(c Config) map[string]string {
 // maxProxies limits the ranges of trusted proxies. Large CDNs publish a few hundred.
 const maxProxies = 512
 
-// ParseProxies parses addresses and networks of trusted proxies.
+// CloudflareNetworks are those that Cloudflare publishes for its proxy, at https://www.cloudflare.com/ips/.
+var CloudflareNetworks = lists.Map(strings.Fields(`103.21.244.0/22 103.22.200.0/22 103.31.4.0/22 104.16.0.0/13 104.24.0.0/14
+	108.162.192.0/18 131.0.72.0/22 141.101.64.0/18 162.158.0.0/15 172.64.0.0/13 173.245.48.0/20 188.114.96.0/20 190.93.240.0/20
+	197.234.240.0/22 198.41.128.0/17 2400:cb00::/32 2405:8100::/32 2405:b500::/32 2606:4700::/32 2803:f800::/32 2a06:98c0::/29
+	2c0f:f248::/32`), netip.MustParsePrefix)
+
+// ParseProxies parses addresses and networks of trusted proxies, and the word cloudflare.
 func ParseProxies(words []string) (out []netip.Prefix, err error) {
 	if len(words) > maxProxies {
 		return nil, fmt.Errorf("%d networks; at most %d are allowed", len(words), maxProxies)
@@ -102,6 +110,9 @@ func ParseProxies(words []string) (out []netip.Prefix, err error) {
 	for _, w := range words {
 		p, err := parseNetwork(w)
 		switch {
+		case strings.EqualFold(w, "cloudflare"):
+			out = append(out, CloudflareNetworks...)
+			continue
 		case err != nil || p.Addr().Is4In6():
 			return nil, fmt.Errorf("%q is not an address or a network such as 10.1.0.0/16", w)
 		case p.Bits() == 0:

@@ -43,12 +43,13 @@ const (
 
 // challengeExchange requests challenge answers from other ingress nodes, and serves its own.
 type challengeExchange struct {
-	self      stmt.Key
-	node      streamOpener
-	nodes     func() []crdt.Node // the member nodes, including this one
-	names     *siteResolver
-	begun     func(ctx context.Context, name string) []byte
-	semaphore chan struct{}
+	self        stmt.Key
+	node        streamOpener
+	nodes       func() []crdt.Node // the member nodes, including this one
+	isOperators func(node stmt.Key) bool
+	names       *siteResolver
+	begun       func(ctx context.Context, name string) []byte
+	semaphore   chan struct{}
 }
 
 // fetchProofs implements ingress.CertConfig.Ask. It asks only nodes that the name also resolves to,
@@ -72,7 +73,7 @@ func (p *challengeExchange) fetchProofs(ctx context.Context, name string) [][]by
 		if n.Key == p.self || !siteurls.IsIngress(&n) {
 			continue
 		}
-		ours := !own.Operator.IsZero() && n.Operator == own.Operator
+		ours := !own.Operator.IsZero() && n.Operator == own.Operator || p.isOperators(n.Key)
 		if !ours && !slices.ContainsFunc(n.Addrs, func(a string) bool { return isAddrAmong(at, a) }) {
 			continue
 		}

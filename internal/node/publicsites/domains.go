@@ -47,7 +47,7 @@ func (s *Server) openNames(c ingress.Config) {
 	n := &siteNames{dialer: c.Dialer, holdersFile: filepath.Join(s.cfg.Settings.Data, "ingress") + "/holders.json", isSaved: true, http: listenAddress(c.HTTP), https: listenAddress(c.HTTPS)}
 	n.applied.Store(&appliedRoutes{replaced: make(chan struct{})})
 	n.resolver = &siteResolver{
-		lookup:  dns.LookupAddresses,
+		lookup: dns.LookupAddresses, proxies: c.TrustedProxies,
 		own:     func() []netip.Addr { return ownAddresses(s.cfg.Settings.IngressAddress, s.cfg.Peers.Addrs) },
 		domains: s.cfg.Settings.IngressDomain, isOwnDomain: func(name string) bool { return n.applied.Load().OwnHosts[name] },
 	}

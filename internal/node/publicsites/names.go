@@ -14,6 +14,7 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -30,6 +31,7 @@ type siteResolver struct {
 	lookup  func(ctx context.Context, name string) ([]netip.Addr, error)
 	own     func() []netip.Addr // addresses of this node
 	domains []string            // the operator's domains, which are meant to resolve to this node
+	proxies []netip.Prefix      // trusted ones, which pass requests on to this node
 	// isOwnDomain reports whether an owner's domain is served here. It may be nil.
 	isOwnDomain func(name string) bool
 
@@ -88,13 +90,34 @@ func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ingress.ErrResolvesElsewhere, err)
-	case n.includesOwnAddress(at):
+	case n.includesOwnAddress(at), n.isProxied(ctx, name):
 		return nil
-	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && (n.isInOperatorDomain(name) || n.isOwnDomain != nil && n.isOwnDomain(name)):
+	case n.isMeantForHere(name) && slices.ContainsFunc(at, isWithin(config.CloudflareNetworks)):
+		return fmt.Errorf("%w: it resolves to Cloudflare's proxy; turn that off, or give this node the setting ingress-trusted-proxy=cloudflare", ingress.ErrResolvesElsewhere)
+	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && n.isMeantForHere(name):
 		// A node behind a NAT may not know its public address.
 		return nil
 	}
 	return fmt.Errorf("%w: it resolves to %s, and this node is at %s", ingress.ErrResolvesElsewhere, formatAddrs(at), cmp.Or(formatAddrs(own), "no address"))
+}
+
+func (n *siteResolver) isMeantForHere(name string) bool {
+	return n.isInOperatorDomain(name) || n.isOwnDomain != nil && n.isOwnDomain(name)
+}
+
+// isProxied implements ingress.CertConfig.IsProxied.
+func (n *siteResolver) isProxied(ctx context.Context, name string) bool {
+	if len(n.proxies) == 0 || !n.isMeantForHere(name) {
+		return false
+	}
+	at, err := n.resolveName(ctx, name)
+	return err == nil && !n.includesOwnAddress(at) && slices.ContainsFunc(at, isWithin(n.proxies))
+}
+
+func isWithin(networks []netip.Prefix) func(netip.Addr) bool {
+	return func(a netip.Addr) bool {
+		return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(a) })
+	}
 }
 
 // divideAddresses returns what a name resolves to, and the part that leads to this node. Behind a NAT, that may be any
@@ -106,7 +129,9 @@ func (n *siteResolver) divideAddresses(ctx context.Context, name string) (all, h
 	}
 	own := n.own()
 	isBehindNAT := !slices.ContainsFunc(own, isPublic) && !n.includesOwnAddress(all)
-	return all, lists.Filter(all, func(a netip.Addr) bool { return slices.Contains(own, a) || isBehindNAT && isPublic(a) })
+	return all, lists.Filter(all, func(a netip.Addr) bool {
+		return slices.Contains(own, a) || isWithin(n.proxies)(a) || isBehindNAT && isPublic(a)
+	})
 }
 
 func (n *siteResolver) isInOperatorDomain(name string) bool {

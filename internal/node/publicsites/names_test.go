@@ -164,6 +164,7 @@ func TestProofsComeOnlyFromTrustedIngresses(t *testing.T) {
 		{"connected at an address of the name", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/203.0.113.8/tcp/1", `["x.example"]`, 1, true},
 		{"connected at another address", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/198.51.100.1/tcp/1", `[]`, 1, true},
 		{"same operator, over the LAN", []crdt.Node{node(me, 1, label), node(other, 1, label)}, "/ip4/10.0.0.8/tcp/1", `["x.example"]`, 1, true},
+		{"confirmed by this node's operator", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/10.0.0.8/tcp/1", `["x.example"]`, 1, true},
 		{"another operator", []crdt.Node{node(me, 1, label), node(other, 2, label)}, "/ip4/10.0.0.8/tcp/1", `[]`, 1, true},
 		{"no ingress", []crdt.Node{node(me, 1, label), node(other, 1, nil)}, "/ip4/203.0.113.8/tcp/1", `[]`, 0, true},
 		{"the requester is not a member", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/203.0.113.8/tcp/1", `[]`, 1, false},
@@ -178,7 +179,8 @@ func TestProofsComeOnlyFromTrustedIngresses(t *testing.T) {
 		names := &siteResolver{own: func() []netip.Addr { return nil }, lookup: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("203.0.113.8")}, nil
 		}}
-		us := &challengeExchange{self: me, node: way, nodes: func() []crdt.Node { return tt.nodes }, names: names}
+		us := &challengeExchange{self: me, node: way, nodes: func() []crdt.Node { return tt.nodes }, names: names,
+			isOperators: func(stmt.Key) bool { return tt.why == "confirmed by this node's operator" }}
 		got := []string{}
 		for _, proof := range us.fetchProofs(t.Context(), "x.example") {
 			got = append(got, string(proof))
@@ -229,5 +231,25 @@ func TestCertificatesCheck(t *testing.T) {
 			}
 			return nil
 		})
+	}
+}
+
+func TestNameBehindAProxyLeadsHereOnceThatIsTrusted(t *testing.T) {
+	n := &siteResolver{domains: []string{"apps.example"}, own: func() []netip.Addr { return nil }, lookup: func(context.Context, string) ([]netip.Addr, error) {
+		return []netip.Addr{netip.MustParseAddr("104.21.0.1"), netip.MustParseAddr("2606:4700::1")}, nil
+	}}
+	err := n.checkResolvesHere(t.Context(), "web.apps.example")
+	if !strings.Contains(fmt.Sprint(err), "ingress-trusted-proxy=cloudflare") {
+		t.Errorf("before: %v, want the setting", err)
+	}
+	if n.proxies, err = config.ParseProxies([]string{"cloudflare"}); err != nil {
+		t.Fatal(err)
+	}
+	_, here := n.divideAddresses(t.Context(), "web.apps.example")
+	if err := n.checkResolvesHere(t.Context(), "web.apps.example"); err != nil || len(here) != 2 {
+		t.Errorf("afterwards: %v, and %v lead here", err, here)
+	}
+	if n.checkResolvesHere(t.Context(), "web.owner.dev.formation.cloud") == nil {
+		t.Error("a name that nobody has pointed here would get an order")
 	}
 }

@@ -128,8 +128,16 @@ func (s *Server) setUpChallenges(cc *ingress.CertConfig) {
 	names := s.names.resolver
 	s.challenges = &challengeExchange{self: s.cfg.Identity.NodeKey(), node: s.cfg.Peers, nodes: func() []crdt.Node { return memberNodes(s.cfg.State.View()) }, names: names, semaphore: make(chan struct{}, maxProofs),
 		begun: func(ctx context.Context, name string) []byte { return s.certificates.PendingChallenge(ctx, name) }}
-	cc.CheckDNS, cc.FetchChallenges = names.checkResolvesHere, s.challenges.fetchProofs
+	s.challenges.isOperators = s.isOperatorsNode
+	cc.CheckDNS, cc.IsProxied, cc.FetchChallenges = names.checkResolvesHere, names.isProxied, s.challenges.fetchProofs
 	s.cfg.Peers.Handle(ProtoProof, s.challenges.handleStream)
+}
+
+// isOperatorsNode reports whether an operator of this node has confirmed that it operates another one too.
+func (s *Server) isOperatorsNode(node stmt.Key) bool {
+	return slices.ContainsFunc(s.cfg.Terms.Operators(), func(operator stmt.Key) bool {
+		return slices.ContainsFunc(s.cfg.State.View().Devices(operator), func(d crdt.Device) bool { return d.Node && d.Key == node })
+	})
 }
 
 func (s *Server) listen(flag, address string) (net.Listener, error) {

@@ -255,6 +255,9 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 		if f.State == api.SiteUnproven {
 			fmt.Fprintf(&text, "\nit does not serve the name yet: %s", f.Reason)
 		}
+		if len(f.Addresses) > 0 && !s.Instance.Confidential {
+			text.WriteString("\nif a proxy such as Cloudflare's stands in front, keep the records, and list the proxy in that node's ingress-trusted-proxy")
+		}
 		for _, g := range s.Ingresses {
 			if g.Err != nil && !errors.Is(g.Err, errOlder) && !f.LeadsHere {
 				fmt.Fprintf(&text, "\nif the name already leads to the ingress %s, which gave no answer, keep its address", g.Name)

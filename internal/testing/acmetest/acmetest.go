@@ -27,6 +27,13 @@ type Authority struct {
 	// SSL_CERT_FILE.
 	Roots     *x509.CertPool
 	RootsFile string
+
+	store *db.MemoryStore
+}
+
+// Recall makes the authority ask for the immediate renewal of a certificate.
+func (a *Authority) Recall(leaf *x509.Certificate) error {
+	return a.store.SetARIResponse(leaf.SerialNumber, `{"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}}`)
 }
 
 // Start returns an authority that validates names at two ports of the addresses that dns gives. Its
@@ -46,7 +53,7 @@ func Start(t *testing.T, dns *dnstest.Server, httpPort, httpsPort int, life time
 	server := httptest.NewTLSServer(front.Handler())
 	t.Cleanup(server.Close)
 
-	a := &Authority{Directory: server.URL + wfe.DirectoryPath, Roots: x509.NewCertPool(), RootsFile: filepath.Join(t.TempDir(), "roots.pem")}
+	a := &Authority{store: store, Directory: server.URL + wfe.DirectoryPath, Roots: x509.NewCertPool(), RootsFile: filepath.Join(t.TempDir(), "roots.pem")}
 	text := append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), issuer.GetRootCert(0).PEM()...)
 	a.Roots.AppendCertsFromPEM(text)
 	if err := os.WriteFile(a.RootsFile, text, 0o600); err != nil {
