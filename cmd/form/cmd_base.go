@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/download"
 	"github.com/formthefog/formation/internal/owner/kit"
@@ -53,7 +54,7 @@ This needs apt and form-guest-confidential, takes less than a minute, and downlo
 		}),
 	}
 	f := c.Flags()
-	f.StringVar(&o.Name, "name", formfile.DefaultFrom, "name of the base")
+	f.StringVar(&o.Name, "name", "", "name of the base, such as debian:13 (default: that of --suite, or "+formfile.DefaultFrom+")")
 	f.StringVar(&o.Suite, "suite", "", "Debian suite (default: derived from --name)")
 	f.StringVar(&o.Mirror, "mirror", "", "URL of the Debian archive or of a snapshot (default: the public archive)")
 	f.StringVar(&o.SecurityMirror, "security-mirror", "", "URL of the security archive (default: the mirror's if it has one, else the public one)")
@@ -67,7 +68,11 @@ This needs apt and form-guest-confidential, takes less than a minute, and downlo
 const confidentialAgent = "form-guest-confidential"
 
 func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) (err error) {
-	if formfile.IsContainerImage(o.Name) {
+	suite, err := base.SuiteOf(o.Name, o.Suite)
+	if err != nil {
+		return usererr.Errorf(api.ExitUsage, "%w", err).Hint("for Debian 13: {form base build --name debian:13}")
+	}
+	if o.Name = cmp.Or(o.Name, base.NameOf(suite)); formfile.IsContainerImage(o.Name) {
 		return usererr.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.Name).
 			Hint("{form base build --name %s}", formfile.DefaultFrom).
 			Hint("an image needs no base; write FROM %s in the Formfile", o.Name)

@@ -52,7 +52,7 @@ type Store interface {
 // Options configure a build. Only WorkDir is required, and for Build also Store and Key.
 type Options struct {
 	Name   string // "debian:12"
-	Suite  string // "bookworm"
+	Suite  string // such as "bookworm"; default: see SuiteOf
 	Arch   string // Debian architecture; default: the host's
 	Mirror string // of the main archive; the guest's own sources always name the public one
 
@@ -143,11 +143,14 @@ func storeArtefacts(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *sto
 	return c, &b, nil
 }
 
-func (o *Options) fillDefaults() error {
+func (o *Options) fillDefaults() (err error) {
 	if o.WorkDir == "" {
 		return errors.New("base: no work folder")
 	}
-	o.Name, o.Suite, o.Arch = cmp.Or(o.Name, DefaultName), cmp.Or(o.Suite, DefaultSuite), cmp.Or(o.Arch, runtime.GOARCH)
+	if o.Suite, err = SuiteOf(o.Name, o.Suite); err != nil {
+		return err
+	}
+	o.Name, o.Arch = cmp.Or(o.Name, NameOf(o.Suite)), cmp.Or(o.Arch, runtime.GOARCH)
 	o.Mirror = strings.TrimSuffix(cmp.Or(o.Mirror, DefaultMirror), "/")
 	o.SecurityMirror = strings.TrimSuffix(o.SecurityMirror, "/")
 	if o.Out == nil {

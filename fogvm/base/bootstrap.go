@@ -132,6 +132,10 @@ func (t *tail) Write(p []byte) (int, error) {
 			return len(p), nil
 		}
 		t.partial = rest
+		// mmdebstrap quotes a hook that fails, which would push the cause out.
+		if strings.Contains(setupHook+customizeHook, "\n"+string(line)+"\n") {
+			continue
+		}
 		t.lines = append(t.lines, string(line))
 		if len(t.lines) > tailLines {
 			t.lines = t.lines[1:]

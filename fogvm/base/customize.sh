@@ -21,6 +21,15 @@ echo "kernel: $image" >&2
 in_root sh -euc 'cd /.formation/deb && apt-get -qq -o APT::Sandbox::User=root download "$1"' sh "$image"
 in_root sh -euc 'dpkg-deb -x /.formation/deb/*.deb /.formation/tree'
 release=${image#linux-image-}
+if [ -d "$side/tree/usr/lib/modules" ]; then
+	# From Debian 13 on, each module is compressed. The agent loads only plain ones, and squashfs compresses them anyway.
+	in_root sh -euc 'mkdir /.formation/deb/xz && cd /.formation/deb/xz
+		apt-get -qq -o APT::Sandbox::User=root download xz-utils && dpkg-deb -x ./*.deb .
+		find /.formation/tree -name "*.ko.xz" -exec usr/bin/xz --decompress {} +'
+	mkdir -p "$side/tree/lib"
+	mv "$side/tree/usr/lib/modules" "$side/tree/lib/"
+	ln -s ../../lib/modules "$side/tree/usr/lib/modules" # for depmod
+fi
 in_root depmod -b /.formation/tree "$release"
 printf '%s\n' "$release" >"$side/release"
 in_root sh -euc 'dpkg-deb -f /.formation/deb/*.deb Package Version Architecture' |

@@ -5,6 +5,7 @@
 # The links merge /usr from the start. Without them, apt installs usrmerge and 48 MB of perl. The
 # pin makes apt choose usr-is-merged instead, which only checks the result.
 set -eu
+[ "$SUITE" = bookworm ] || exit 0 # later suites bring the links along
 root=$1
 links="bin sbin lib"
 [ "$ARCH" != amd64 ] || links="$links lib32 lib64 libx32"

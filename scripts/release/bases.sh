@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Writes the two bases of a release into DIR, and prints what they were made from. BIN has form and
+# Writes the bases of a release into DIR, and prints what they were made from. BIN has form and
 # form-guest-confidential. docs/how-to/release-formation.md explains BASES, MIRROR and SECURITY_MIRROR.
 #
 #   scripts/release/bases.sh BIN DIR
@@ -38,3 +38,4 @@ add_base() {
 }
 add_base base-debian12-amd64.car
 add_base base-debian12-confidential-amd64.car --confidential
+add_base base-debian13-amd64.car --name debian:13

@@ -39,6 +39,7 @@ type Item struct {
 var (
 	Package          = Item{"the Debian package", "formation_*_amd64.deb", "package"}
 	Base             = Item{"the base", "base-debian12-amd64.car", "base"}
+	Base13           = Item{"the base of Debian 13", "base-debian13-amd64.car", "base13"}
 	LinuxForm        = Item{"form for Linux", "form-linux-amd64", "form"}
 	ConfidentialBase = Item{"the confidential base", "base-debian12-confidential-amd64.car", "confidential-base"}
 )
