@@ -26,7 +26,7 @@ type serverOptions struct {
 	install            []string
 	settings           ship.Settings
 	confidential       bool
-	noBus              bool // without D-Bus, which timedatectl, hostnamectl and reboot use
+	noBus              bool // without D-Bus, which timedatectl, hostnamectl and reboot use, and without updates
 }
 
 func newNewCommand(a *app) *cobra.Command {
@@ -38,7 +38,9 @@ returns when the server is ready. NAME defaults to server, then server-2, and so
 
 Log in with form ssh and set the server up by hand. /home and /root are volumes: they outlive
 releases. form commit turns your changes elsewhere into a pack. form backups create, form checkpoint
-and form clone cover the whole server. After poweroff, the server stays off until form start.`,
+and form clone cover the whole server. After poweroff, the server stays off until form start.
+
+The server installs Debian's security updates daily. A new kernel comes with form upgrade.`,
 		Example: `  form new
   form new build --memory 2G --cpus 2 --install git,build-essential
   form ssh build`,
@@ -87,7 +89,8 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 	}
 	// The base alone is a server too, and needs neither Debian's archive nor a build sandbox.
 	if err = ship(); packer.IsStepFailure(err) && len(o.install) == 0 {
-		a.p.Warn("%s starts without D-Bus, which timedatectl and hostnamectl need: %v\nhint: to add it later: {form ssh %[1]s -- %[3]s}", name, err, "apt-get update && apt-get install -y dbus")
+		a.p.Warn("%s starts without D-Bus, which timedatectl and hostnamectl need, and without security updates: %v\nhint: to add both later: {form ssh %[1]s -- %[3]s}",
+			name, err, "apt-get update && apt-get install -y dbus unattended-upgrades && systemctl enable --now apt-daily.timer apt-daily-upgrade.timer")
 		o.noBus = true
 		if text, err = o.renderFormfile(name); err == nil {
 			err = ship()
@@ -142,10 +145,14 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 	}
 }
 
+// enableUpdates leaves out the service that delays a shutdown, which would keep Python in memory. The timer's own
+// service has 15 minutes to stop.
+const enableUpdates = "systemctl enable apt-daily.timer apt-daily-upgrade.timer && systemctl disable unattended-upgrades.service"
+
 // renderFormfile returns the server's Formfile. An error names the flag that caused it.
 func (o serverOptions) renderFormfile(name string) (text string, err error) {
 	lines := [][2]string{
-		{"NAME " + name, ""}, {"FROM debian:12", ""}, {"REPLICAS 1", ""}, {"NOCOPY", ""}, {"INIT systemd", ""}, {"VOLUME /root 1G", ""},
+		{"NAME " + name, ""}, {"FROM " + formfile.Debian13, ""}, {"REPLICAS 1", ""}, {"NOCOPY", ""}, {"INIT systemd", ""}, {"VOLUME /root 1G", ""},
 		{fmt.Sprint("VCPU ", o.cpus), "--cpus"}, {"MEM " + phrase.InFormfileSyntax(o.memory), "--memory"},
 		{"DISK " + phrase.InFormfileSyntax(o.disk), "--disk"}, {"VOLUME /home " + phrase.InFormfileSyntax(o.home), "--home"},
 	}
@@ -153,7 +160,7 @@ func (o serverOptions) renderFormfile(name string) (text string, err error) {
 		lines = append(lines, [2]string{"CONFIDENTIAL", "--confidential"})
 	}
 	if !o.noBus {
-		lines = append(lines, [2]string{"INSTALL dbus", ""})
+		lines = append(lines, [2]string{"INSTALL dbus unattended-upgrades", ""}, [2]string{"RUN " + enableUpdates, ""})
 	}
 	if len(o.install) > 0 {
 		lines = append(lines, [2]string{"INSTALL " + strings.Join(o.install, " "), "--install"})

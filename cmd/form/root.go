@@ -121,7 +121,7 @@ func addCommands(a *app, root *cobra.Command) {
 		}
 	}
 	add("make", "Build and ship:", newShipCommand, newUpCommand, newDownCommand, newNewCommand, newCommitCommand, newPackCommand, newBaseCommand)
-	add("change", "Change instances:", newStartCommand, newStopCommand, newRestartCommand, newUpdateCommand, newScaleCommand,
+	add("change", "Change instances:", newStartCommand, newStopCommand, newRestartCommand, newUpdateCommand, newUpgradeCommand, newScaleCommand,
 		newRollbackCommand, newRmCommand, newEnvCommand, newSecretCommand, newDomainCommand, newSiteCommand, newJobsCommand)
 	add("watch", "Watch instances:", newLsCommand, newStatusCommand, newLogsCommand, newInspectCommand, newExplainCommand, newURLsCommand,
 		newReleasesCommand, newEventsCommand, newNotifyCommand, newTopCommand, newWaitCommand, newUICommand, newUsageCommand, newVerifyCommand)

@@ -100,6 +100,11 @@ func (g fakeGuest) describe(f facts) error {
 	if err != nil {
 		return err
 	}
+	kernel, err := os.ReadFile(g.Kernel)
+	if err != nil {
+		return err
+	}
+	f.set("guest's kernel", number(string(kernel)))
 	f.set("guest's files", string(version))
 	f.set("guest borrows memory", g.BorrowedBytes > 0)
 	v, err := g.readVolume()

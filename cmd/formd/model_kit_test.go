@@ -35,7 +35,8 @@ func prepareDownloads(t *testing.T) string {
 	name := imagetest.Must(registry.Push("app:1", imagetest.Must(imagetest.Image(v1.Config{Cmd: []string{"/bin/app"}}, layer))))
 	err := (&client.Store{Dir: filepath.Join(dir, "store")}).Use(ctx, func(s *store.Store) error {
 		base, err := s.PutBase(ctx, store.Base{
-			Name: formfile.DefaultFrom, Kernel: must(addImage(ctx, s, "kernel", "vmlinuz", "k")), Initrd: must(addImage(ctx, s, "initrd", "cpio", "i")),
+			Packages: []string{"linux-image-test 0 amd64"},
+			Name:     formfile.DefaultFrom, Kernel: must(addImage(ctx, s, "kernel", "vmlinuz", "0")), Initrd: must(addImage(ctx, s, "initrd", "cpio", "i")),
 			Modules: must(addImage(ctx, s, "modules", "squashfs", "m")), Rootfs: must(addImage(ctx, s, "rootfs", "squashfs", "r")),
 		}, keyOf(laptop))
 		if err != nil {

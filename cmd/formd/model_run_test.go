@@ -51,6 +51,8 @@ var crossings = map[string]string{
 		"laptop delete web 6; desktop restore web 7; desktop password web 8; desktop delete web 9; laptop restore web 10",
 	"a project returns whole": "laptop up shop-app 1; laptop password shop-app 2; laptop job shop-app 3; laptop backup-on-node shop-app 4; " +
 		"laptop delete shop-app 5; desktop restore shop-app 6; desktop down-up-fresh shop-app 7",
+	"a new kernel outlasts ships from other machines, and can be undone": "laptop ship web 1; laptop upgrade web 2; desktop ship web 3; desktop upgrade web 4; " +
+		"laptop rollback web 5; laptop up shop-app 6; laptop upgrade shop-app 7; desktop up-fresh shop-app 8",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +
 		"laptop hosts web 6; laptop delete web 7; desktop undelete web 8",
 }

@@ -21,6 +21,7 @@ type release struct {
 	files, variable, secret int
 	job, domain             int     // of the Formfile or compose file
 	uploads                 numbers // that its pack brings to the volume
+	kernel                  int
 	isBroken                bool
 }
 
@@ -172,13 +173,15 @@ func keepProxy(_ world, a *app, _ command) { a.serves.files = 1 }
 
 func releaseFresh(_ world, a *app, c command) {
 	a.release(func(r *release) {
-		*r = release{files: c.n, variable: c.n, secret: a.serves.secret, job: c.n, domain: c.n, uploads: a.serves.uploads}
+		*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: a.serves.secret, job: c.n, domain: c.n, uploads: a.serves.uploads}
 	})
 }
 
 var verbs = map[string]verb{
 	"ship": {weight: 4, traits: concurrent | releases, fits: isWeb, run: (*form).ship, effect: func(_ world, a *app, c command) {
-		a.release(func(r *release) { *r = release{files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n} })
+		a.release(func(r *release) {
+			*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
+		})
 	}},
 	"ship-files": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).shipFiles, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { r.files, r.job, r.isBroken = c.n, c.n, false })
@@ -189,12 +192,16 @@ var verbs = map[string]verb{
 	"update": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).update, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { r.variable = c.n })
 	}},
+	"upgrade": {weight: 2, traits: releases | repeated | mayNeedOwner, run: (*form).upgrade, effect: func(_ world, a *app, c command) {
+		a.failed = release{}
+		a.release(func(r *release) { r.kernel = c.n })
+	}},
 	"restart":    {weight: 1, traits: concurrent | delegable, run: (*form).restart},
 	"stop-start": {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
 
 	"up": {weight: 3, traits: releases, fits: isShop, run: (*form).up, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) {
-			*r = release{files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n, uploads: a.serves.uploads | 1<<c.n}
+			*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n, uploads: a.serves.uploads | 1<<c.n}
 		})
 	}},
 	"up-broken": {weight: 2, traits: releases, fits: isUp, run: (*form).upBroken, effect: func(_ world, a *app, c command) {
@@ -392,6 +399,7 @@ func (a app) facts(name string) facts {
 	if name == proxy {
 		return f
 	}
+	f.set("guest's kernel", a.serves.kernel)
 	f.set("guest's files", a.serves.files)
 	f.set("guest borrows memory", name == shop) // its compose file states no size
 	f.set("guest's variable", a.serves.variable)

@@ -346,3 +346,28 @@ func (f *form) killNode() error {
 	}
 	return s.awaitNodes()
 }
+
+// upgrade first imports a base with other files and a newer kernel. Its provenance keeps new instances from using it.
+func (f *form) upgrade() error {
+	var done ship.Upgraded
+	err := f.client.WithStore(f.ctx, func(s *store.Store) (err error) {
+		image := func(kind, format string) store.Entry {
+			e, failure := addImage(f.ctx, s, kind, format, f.value())
+			err = errors.Join(err, failure)
+			return e
+		}
+		id, failure := s.PutBase(f.ctx, store.Base{Name: "debian:13", Packages: []string{"linux-image-test " + f.value() + " amd64"}, Provenance: "a bookworm base",
+			Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs")}, keyOf(laptop))
+		if err = errors.Join(err, failure); err != nil {
+			return err
+		}
+		return s.SetName("debian:13", id, nil)
+	})
+	if err == nil {
+		done, err = ship.UpgradeKernel(f.ctx, f.client, f.instance)
+	}
+	if err != nil || done.Plan == nil {
+		return err
+	}
+	return await.Ready(f.ctx, f.client, f.instance.ID, await.Release{Pack: done.Plan.Pack.String()})
+}

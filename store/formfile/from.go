@@ -10,12 +10,16 @@ import (
 
 var cidText = regexp.MustCompile(`^b[a-z2-7]{58,100}$`)
 
+// Debian13 always means Formation's base of Debian 13. In FROM, debian:13 means Docker Hub's image, unless the user
+// has a base of that name.
+const Debian13 = "debian:13-base"
+
 // FromKind is the kind of source that the argument of a FROM names.
 type FromKind int
 
 // The kinds of FROM.
 const (
-	FromBase     FromKind = iota // DefaultFrom or a CID
+	FromBase     FromKind = iota // DefaultFrom, Debian13 or a CID
 	FromName                     // the base of this name if there is one, else a registry image
 	FromRegistry                 // a registry image, never a base
 	FromPath                     // a Dockerfile, an image file or an OCI layout, relative to the context
@@ -31,7 +35,7 @@ const maxFromBytes = 460
 // KindOfFrom classifies the argument of a FROM.
 func KindOfFrom(from string) FromKind {
 	switch {
-	case from == DefaultFrom || cidText.MatchString(from):
+	case from == DefaultFrom || from == Debian13 || cidText.MatchString(from):
 		return FromBase
 	case from == "scratch":
 		return FromScratch
@@ -129,3 +133,6 @@ func IsOfficialImage(name string) bool {
 	repo, _, _ := strings.Cut(name, ":")
 	return slices.Contains(commonImages, repo) && repo != "scratch" || slices.Contains(moreOfficialImages, repo)
 }
+
+// DebianBases returns the names of the bases whose kernels may replace each other.
+func DebianBases() []string { return []string{Debian13, "debian:13", DefaultFrom} }

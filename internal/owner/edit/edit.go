@@ -54,6 +54,7 @@ const (
 	VerbShip     = "ship"
 	verbUpdate   = "update"
 	VerbCommit   = "commit"
+	VerbUpgrade  = "upgrade"
 	VerbRollback = "rollback"
 	VerbRestore  = "restore"
 )

@@ -68,6 +68,9 @@ func CompareRoots(ctx context.Context, c *client.Client, s *store.Store, present
 			return UnknownFiles, ctx.Err()
 		}
 		if !base.SameFiles(oldBase) {
+			if base.Rootfs.SameFiles(oldBase.Rootfs) && (base.Runtime == nil) == (oldBase.Runtime == nil) {
+				return SameFiles, nil // only the kernel differs
+			}
 			return OtherFiles, nil
 		}
 		if base.Runtime != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
@@ -68,13 +69,17 @@ func warnNoPrivateFiles(ctx context.Context, name string, p *Plan) {
 
 // KeepCommits returns the pack to ship instead of next, so that an instance keeps its commits if
 // they were made on the files of next. That is the present pack, or its files with the settings of
-// next. In all other cases it returns next.
+// next. In all other cases it returns next, with the base of chooseBase.
 func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, present *store.Root, next cid.Cid) (cid.Cid, error) {
-	if present == nil || present.Parent == nil {
+	if present == nil || old.ID == "" {
 		return next, nil
 	}
 	root, err := s.Pack(ctx, next)
-	if err != nil || !hasLayersOf(present, root) {
+	if err != nil {
+		return next, err
+	}
+	d, err := keepKernel(ctx, c, s, old.ID, packer.Draft{ID: next, Root: root})
+	if next, root = d.ID, d.Root; err != nil || present.Parent == nil || !hasLayersOf(present, root) {
 		return next, err
 	}
 	released := present

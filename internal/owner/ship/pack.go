@@ -92,6 +92,11 @@ func planPack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) (a
 	if p.Pack, p.Root = d.ID, d.Root; exists && len(r.Overrides) == 0 {
 		return au, name, nil
 	}
+	if !p.IsNew() && !exists {
+		if d, err = keepKernel(ctx, c, s, p.Before.ID, d); err != nil {
+			return nil, "", err
+		}
+	}
 	if !p.IsNew() && d.DependsOnPresent() {
 		if d, err = compareDraft(ctx, c, s, d, p.Before); err != nil {
 			return nil, "", err

@@ -86,7 +86,7 @@ func (r Request) verb() string {
 	case r.IsRollback:
 		return edit.VerbRollback
 	case r.Swap != nil:
-		return edit.VerbCommit
+		return cmp.Or(r.Swap.verb, edit.VerbCommit)
 	case r.Spec != nil:
 		return edit.VerbRestore
 	}
@@ -97,6 +97,7 @@ func (r Request) verb() string {
 type Swap struct {
 	From string // that pack
 	Disk string // the disk to run with; "" means the one that a ship would choose
+	verb string
 }
 
 // Check finds the mistakes that need neither the pack nor the swarm. NewPlan calls it too.

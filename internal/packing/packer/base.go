@@ -239,6 +239,8 @@ const importBaseHint = "or, if you have it as a .car file: {form base import FIL
 var releasedBases = map[string]download.Item{
 	formfile.DefaultFrom:                      download.Base,
 	formfile.DefaultFrom + ConfidentialSuffix: download.ConfidentialBase,
+	debian13:          download.Base13,
+	formfile.Debian13: download.Base13,
 }
 
 // ImportReleasedBase puts a base of form's own release into the store, and gives it its name. If the
@@ -249,10 +251,22 @@ func (p *Packer) ImportReleasedBase(ctx context.Context, name string) (cid.Cid, 
 
 // importReleasedBaseIf is ImportReleasedBase, but gives the base its name only if check accepts it.
 func (p *Packer) importReleasedBaseIf(ctx context.Context, name string, check func(cid.Cid) error) (cid.Cid, error) {
+	id, err := p.importReleasedFile(ctx, name)
+	if err == nil {
+		err = check(id)
+	}
+	if err != nil {
+		return cid.Undef, err
+	}
+	progress.Note(ctx, KindBase, "took base %s (%s) from the release of form", name, phrase.ShortCID(id.String()))
+	return id, p.Store.SetName(name, id, nil)
+}
+
+func (p *Packer) importReleasedFile(ctx context.Context, name string) (cid.Cid, error) {
 	item, ok := releasedBases[name]
 	if !ok || p.Release == nil {
 		e := usererr.Errorf(api.ExitNotFound, "the release of form has no base %q", name).
-			Hint("a release has %s", strings.Join(slices.Sorted(maps.Keys(releasedBases)), " and "))
+			Hint("a release has %s", strings.Join(slices.Sorted(maps.Keys(releasedBases)), ", "))
 		e.Err = download.ErrMissing
 		return cid.Undef, e
 	}
@@ -274,10 +288,5 @@ func (p *Packer) importReleasedBaseIf(ctx context.Context, name string, check fu
 	if err != nil {
 		return cid.Undef, fmt.Errorf("import %s: %w", file.Path, err)
 	}
-	if err := check(id); err != nil {
-		return cid.Undef, err
-	}
-	task.Done()
-	progress.Note(ctx, KindBase, "took base %s (%s) from the release of form", name, phrase.ShortCID(id.String()))
-	return id, p.Store.SetName(name, id, nil)
+	return id, nil
 }

@@ -76,6 +76,9 @@ func (p *Packer) findConfidentialBase(ctx context.Context, root *store.Root) (ci
 			Hint("build it on an amd64 machine")
 	}
 	name := parent.Name + ConfidentialSuffix
+	if root.Run.Image != "" && (parent.Name == debian13 || parent.Name == formfile.Debian13) {
+		name = formfile.DefaultFrom + ConfidentialSuffix
+	}
 	checkFit := func(id cid.Cid) error {
 		b, err := p.Store.Base(ctx, id)
 		if err == nil && base.HasStockFirmware(b) {

@@ -129,7 +129,7 @@ func (p *Packer) draftImagePack(ctx context.Context, in buildInput) (d Draft, er
 	if _, err := p.Key(); err != nil {
 		return d, err
 	}
-	base, err := p.EnsureBase(ctx, formfile.DefaultFrom)
+	base, err := p.findCurrentBase(ctx, in.site.Confidential)
 	if err != nil {
 		return d, err
 	}
@@ -222,16 +222,21 @@ func (p *Packer) runBuild(ctx context.Context, in buildInput) (cid.Cid, error) {
 			return cid.Undef, err
 		}
 	}
-	base, err := p.EnsureBase(ctx, from)
+	var base cid.Cid
+	if from != in.file.From || in.generated && from == formfile.Debian13 { // no user has named the base
+		base, err = p.findCurrentBase(ctx, in.file.Confidential != "")
+	} else {
+		base, err = p.EnsureBase(ctx, from)
+	}
 	if err != nil {
 		return cid.Undef, err
 	}
 	return p.buildFormfile(ctx, in, base)
 }
 
-// PutImage signs a pack that runs the image with cfg, on the default base's kernel.
+// PutImage signs a pack that runs the image with cfg, on the current base's kernel.
 func (p *Packer) PutImage(ctx context.Context, name string, img *image.Image, cfg store.RunConfig) (cid.Cid, error) {
-	base, err := p.EnsureBase(ctx, formfile.DefaultFrom)
+	base, err := p.findCurrentBase(ctx, cfg.Confidential != "")
 	if err != nil {
 		return cid.Undef, err
 	}

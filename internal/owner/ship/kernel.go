@@ -1,0 +1,142 @@
+package ship
+
+import (
+	"context"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/packs"
+	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+)
+
+// Upgraded is the result of UpgradeKernel.
+type Upgraded struct {
+	From, To string // versions of the kernel's package
+	Plan     *Plan  // nil if the instance has the newest kernel already
+}
+
+// UpgradeKernel signs a release that differs only by its kernel, and keeps the disks. The VMs restart, and so get
+// the agent of their nodes too. It gives up a release that the nodes have undone.
+func UpgradeKernel(ctx context.Context, c *client.Client, i api.Instance) (done Upgraded, err error) {
+	if err := c.RequireOwner(i); err != nil {
+		return done, err
+	}
+	if i.Confidential {
+		return done, usererr.Errorf(api.ExitUsage, "%s is confidential, so its kernel is measured with its firmware and agent; nothing was changed", i.Name).
+			Hint("build those anew, and ship it again; it keeps its disk: {form base build --confidential}")
+	}
+	present, err := cid.Decode(appinfo.ServingPack(i))
+	if err != nil {
+		return done, err
+	}
+	err = c.WithStore(ctx, func(s *store.Store) error {
+		next, err := signWithNewestKernel(ctx, c, s, present, &done)
+		if err != nil || !next.Defined() {
+			return err
+		}
+		if err := edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRollback, GivesUp: true}); err != nil {
+			return err
+		}
+		spec, err := c.VerifiedSpec(ctx, i.ID)
+		if err != nil {
+			return err
+		}
+		swap := &Swap{From: present.String(), Disk: plan.Incarnation(&spec, spec.Pack), verb: edit.VerbUpgrade}
+		shipped, err := Run(ctx, c, Request{Pack: next, Instance: i.ID, KeepDisk: true, InPlace: true, Swap: swap})
+		done.Plan = shipped.Plan
+		return err
+	})
+	return done, err
+}
+
+// signWithNewestKernel fills the versions in. It returns cid.Undef if no kernel is newer.
+func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store, pack cid.Cid, versions *Upgraded) (cid.Cid, error) {
+	root, err := packs.Ensure(ctx, c, s, pack)
+	if err != nil {
+		return cid.Undef, err
+	}
+	base, err := s.Base(ctx, root.Base)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if versions.From = base.KernelPackageVersion(); versions.From == "" {
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "the base %s has no kernel of Debian, so form does not replace it", base.Name).Hint("ship the app on a newer base")
+	}
+	p, next := packs.NewPacker(c, s), *root
+	id, newest, err := p.FindNewerKernel(ctx, base)
+	if versions.To = versions.From; newest == nil {
+		return cid.Undef, err
+	} else if err != nil {
+		progress.Warn(ctx, packer.KindBase, "an even newer kernel may exist: %v", err)
+	}
+	// The layers and the disk lie on the base's files, unless the pack is an image.
+	if versions.To, next.Base = newest.KernelPackageVersion(), id; root.Run.Image == "" {
+		key, err := c.Key()
+		if err == nil {
+			next.Base, err = s.PutBase(ctx, base.WithKernelOf(newest), key)
+		}
+		if err != nil {
+			return cid.Undef, err
+		}
+	}
+	return p.Sign(ctx, next)
+}
+
+// chooseBase returns the base for a pack that has just been built for an instance, whose pack is present. That is the
+// instance's base, if the pack fits it, and would otherwise undo an upgrade or bring an image another Debian.
+func chooseBase(ctx context.Context, c *client.Client, s *store.Store, present string, next *store.Root) (cid.Cid, error) {
+	root := c.FindRoot(ctx, s, present)
+	if root == nil || root.Base == next.Base || root.Run.Confidential+next.Run.Confidential != "" {
+		return next.Base, ctx.Err()
+	}
+	built, err := s.Base(ctx, next.Base)
+	if err != nil {
+		return cid.Undef, err
+	}
+	_, has, err := c.ReadRoot(ctx, s, root.Base, cid.MustParse(present))
+	if err == nil && has != nil {
+		isImage := root.Run.Image != "" && next.Run.Image != "" && has.PackArch() == built.PackArch()
+		keeps := isImage && has.Name != built.Name || (isImage || has.Rootfs.SameFiles(built.Rootfs)) && has.HasNewerKernel(built)
+		if !keeps {
+			return next.Base, nil
+		}
+		if err = fetchBaseOf(ctx, c, s, present, root); err == nil {
+			return root.Base, nil
+		}
+	}
+	progress.Warn(ctx, packer.KindBase, "%s gets the kernel %s, because no node gives its present one: %v", next.Name, built.KernelVersion, err)
+	return next.Base, ctx.Err()
+}
+
+// fetchBaseOf fetches the whole pack if its base is missing, because nodes announce only the pack.
+func fetchBaseOf(ctx context.Context, c *client.Client, s *store.Store, pack string, root *store.Root) error {
+	isHere, err := s.Complete(ctx, root.Base)
+	if err == nil && !isHere {
+		_, err = packs.Ensure(ctx, c, s, cid.MustParse(pack))
+	}
+	return err
+}
+
+// keepKernel applies chooseBase to a draft. A stored draft stays a stored one.
+func keepKernel(ctx context.Context, c *client.Client, s *store.Store, instance string, d packer.Draft) (packer.Draft, error) {
+	i, err := c.API().Instance(ctx, instance) // the kernel of an undone upgrade must not stay
+	if err != nil {
+		return d, err
+	}
+	root := *d.Root
+	if root.Base, err = chooseBase(ctx, c, s, appinfo.ServingPack(i), d.Root); err != nil || root.Base == d.Root.Base {
+		return d, err
+	}
+	if d.Root = &root; d.ID.Defined() {
+		d.ID, err = packs.NewPacker(c, s).Sign(ctx, root)
+	}
+	return d, err
+}

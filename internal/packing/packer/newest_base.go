@@ -1,0 +1,111 @@
+package packer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/internal/owner/download"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// debian13 is a name that only a user gives a base, because it changes the meaning of FROM debian:13.
+const debian13 = "debian:13"
+
+// baseSearch finds the base with the newest kernel. It moves no name, because a Formfile on other files gets another
+// disk.
+type baseSearch struct {
+	*Packer
+	names []string
+	fits  func(*store.Base) bool
+
+	id   cid.Cid
+	best *store.Base
+}
+
+func (s *baseSearch) consider(ctx context.Context, id cid.Cid) error {
+	if err := s.EnsurePack(ctx, id); err != nil {
+		return err
+	}
+	b, err := s.Store.Base(ctx, id)
+	if err == nil && s.fits(b) && (s.best == nil || b.HasNewerKernel(s.best)) {
+		s.id, s.best = id, b
+	}
+	return err
+}
+
+func (s *baseSearch) searchStore(ctx context.Context) (all error) {
+	for _, name := range s.names {
+		if id, err := s.Store.Resolve(name); err == nil {
+			all = errors.Join(all, s.consider(ctx, id))
+		} else if !errors.Is(err, store.ErrNotFound) {
+			all = errors.Join(all, err)
+		}
+	}
+	return all
+}
+
+func (s *baseSearch) searchSwarm(ctx context.Context) error {
+	published, all := s.Swarm.Bases(ctx)
+	for _, b := range published {
+		if id, err := cid.Decode(b.CID); err == nil && b.Trusted && slices.Contains(s.names, b.Name) {
+			all = errors.Join(all, s.consider(ctx, id))
+		}
+	}
+	return all
+}
+
+func (s *baseSearch) searchRelease(ctx context.Context) error {
+	id, err := s.importReleasedFile(ctx, formfile.Debian13)
+	if errors.Is(err, download.ErrMissing) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return s.consider(ctx, id)
+}
+
+// findCurrentBase returns the base for what names none: Debian 13, or else DefaultFrom.
+func (p *Packer) findCurrentBase(ctx context.Context, isConfidential bool) (cid.Cid, error) {
+	if isConfidential { // only that base has a confidential sibling
+		return p.EnsureBase(ctx, formfile.DefaultFrom)
+	}
+	s := baseSearch{Packer: p, names: []string{formfile.Debian13, debian13}, fits: func(b *store.Base) bool {
+		// Version 0381f0be has built Debian 12 under any name.
+		return b.Runtime == nil && cmp.Or(b.Arch, DefaultArch) == p.arch() && !strings.Contains(b.Provenance, " bookworm ")
+	}}
+	err := s.searchStore(ctx)
+	if p.site != nil && p.site.Ships {
+		if err := s.searchSwarm(ctx); err != nil { // the ship reports a swarm that does not answer
+			p.logger().Debug("cannot get the swarm's base of Debian 13", "err", err)
+		}
+	}
+	if s.best == nil {
+		err = errors.Join(err, s.searchRelease(ctx))
+	}
+	if s.best == nil {
+		id, olderErr := p.EnsureBase(ctx, formfile.DefaultFrom)
+		if err != nil && olderErr == nil {
+			progress.Warn(ctx, KindBase, "using the base %s, because that of Debian 13 is not available: %v", formfile.DefaultFrom, err)
+		}
+		return id, olderErr
+	}
+	if _, err = p.Store.Resolve(formfile.Debian13); errors.Is(err, store.ErrNotFound) {
+		err = p.Store.SetName(formfile.Debian13, s.id, nil)
+	}
+	return s.id, err
+}
+
+// FindNewerKernel returns the base with the newest kernel on this machine, in the swarm or in the release. It
+// returns nil if none is newer than present. A base may come with an error about the places that were left out.
+func (p *Packer) FindNewerKernel(ctx context.Context, present *store.Base) (cid.Cid, *store.Base, error) {
+	s := baseSearch{Packer: p, names: formfile.DebianBases(), fits: func(b *store.Base) bool { return b.HasNewerKernel(present) }}
+	err := errors.Join(s.searchStore(ctx), s.searchRelease(ctx), s.searchSwarm(ctx))
+	return s.id, s.best, err
+}
