@@ -411,6 +411,7 @@ components:
         handed_over: {type: boolean, description: "it leaves hosts, and needs none of them any more"}
         confidential: {type: boolean, description: "it runs only in confidential guests"}
         simulated: {type: boolean, description: "its owner accepts simulated processors, so it is UNPROTECTED"}
+        newer_kernel: {type: string, description: "the version in a base of the network, if a replica has an older kernel"}
         locked: {type: boolean, description: "only in the output of form: its release shuts the owner out too"}
         service: {type: string, description: "only in the output of form: the compose service that has this name"}
         runs_in: {type: string, description: "with service: the instance whose VM runs it"}
@@ -532,6 +533,7 @@ components:
         disk_bytes: {type: integer, description: "the size of its disk and volumes, if its owner has a quota of disk"}
         endpoint: {type: [string, "null"]}
         accel: {type: [string, "null"]}
+        kernel: {type: string, description: "the version of Debian's package with the guest's kernel"}
         started_at: {type: [string, "null"], format: date-time}
         ready_at: {type: [string, "null"], format: date-time}
         live: {enum: [alive, suspect, dead, unknown]}

@@ -101,12 +101,13 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 		Fake         []int              `json:"fake_replicas,omitempty"` // their slots
 		Confidential bool               `json:"confidential,omitempty"`
 		Simulated    bool               `json:"simulated,omitempty"`
+		NewerKernel  string             `json:"newer_kernel,omitempty"`
 		Locked       bool               `json:"locked,omitempty"`
 	}
 	out := make([]report, 0, len(list))
 	for _, i := range list {
 		fake := lists.Map(status.FakeReplicas(i), func(r api.Replica) int { return r.Slot })
-		out = append(out, report{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.Locked})
+		out = append(out, report{i.ID, i.Name, i.Pack, i.Status, i.Reason, i.Code, i.Protection, backups[i.ID], jobs[i.ID], fake, i.Confidential, i.Simulated, i.NewerKernel, i.Locked})
 	}
 	var v any = out
 	if !ofPack {
@@ -118,6 +119,7 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 			if i.Simulated && ofPack {
 				a.p.Note("%s is %s", i.Name, client.Unprotected)
 			}
+			a.noteAddresses(i)
 			a.noteBackups(i, backups[i.ID])
 			a.noteJobs(i, jobs[i.ID])
 		}
@@ -130,6 +132,15 @@ func (a *app) printStatus(list []api.Instance, backups map[string][]api.BackupSt
 			fmt.Fprintln(w, appinfo.StatusText(i))
 		}
 	})
+}
+
+// noteAddresses tells a person the addresses that ssh and form commit take.
+func (a *app) noteAddresses(i api.Instance) {
+	for _, r := range i.Replicas {
+		if r.Ready && r.Address != nil && !a.p.JSON && cli.IsTerminal(a.stdout) {
+			a.p.Note("%s/%d has the address %s on the mesh", i.Name, r.Slot, *r.Address)
+		}
+	}
 }
 
 // noteReasons prints the reasons on stderr. A FAILURE on stdout includes its reason, so that one is

@@ -39,7 +39,7 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	defer r.mu.Unlock()
 	for id, vm := range out {
 		if d, defined := r.applied[id]; defined {
-			vm.Owner = d.Owner
+			vm.Owner, vm.Kernel = d.Owner, d.KernelVersion
 			vm.Size = crdt.Resources{
 				CPUs: max(vm.Size.CPUs, d.VCPU), Memory: max(vm.Size.Memory, d.MemoryBytes-d.BorrowedBytes), Disk: max(vm.Size.Disk, d.DiskBytes+d.VolumeBytes),
 			}
@@ -282,7 +282,7 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Sp
 	vm := fogvm.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
-		Settings: plan.SettingsToken(s), Guest: config, NeedsRestore: v.NeedsRestore,
+		Settings: plan.SettingsToken(s), Guest: config, NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
 	}
 	setStopTimeout(&vm, s.Partition)
 	// Under the other contracts, another node would take a stopped replica over.

@@ -32,6 +32,7 @@ type Claim struct {
 	SSHHostKey string // "ssh-ed25519 AAAA…", as the guest reports it
 	Endpoint   string
 	Accel      string
+	Kernel     string // the version of the package with the guest's kernel; may be ""
 	// SpecGeneration is the Spec.Generation this claim has acted on.
 	SpecGeneration uint64
 	StartedAt      int64 // Unix seconds, 0 = not yet
@@ -120,6 +121,7 @@ type claimBody struct {
 	SSHHostKey     sharedText `cbor:"ssh,omitempty"`
 	Endpoint       sharedText `cbor:"endpoint,omitempty"`
 	Accel          sharedText `cbor:"accel,omitempty"`
+	Kernel         sharedText `cbor:"kernel,omitempty"`
 	SpecGeneration uint64     `cbor:"specgen,omitempty"`
 	StartedAt      int64      `cbor:"started,omitempty"`
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
@@ -184,7 +186,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			Instance: doc, Slot: c.Slot, Owner: c.Owner, Generation: c.Generation, Phase: sharedText(c.Phase),
 			Ready: c.Ready, Reason: sharedText(cutReason(c.Reason, maxReason)), Pack: textOrEmpty(c.Pack), Address: textOrEmpty(c.Address),
 			Address6: textOrEmpty(c.Address6), MeshKey: textOrEmpty(c.MeshKey), SSHHostKey: textOrEmpty(c.SSHHostKey),
-			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
+			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel), Kernel: textOrEmpty(c.Kernel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
 			Home: claimHome{c.Home.Node, textOrEmpty(c.Home.Address), textOrEmpty(c.Home.Address6)}, Follows: claimFlag(c.Follows),
 			Move: c.Move.encode(), MeshKeyProof: claimProof(textOrEmpty(c.MeshKeyProof)), Disk: claimDisk(c.Disk),
@@ -252,7 +254,7 @@ func (b *claimBody) toClaim(r rec) Claim {
 		Node: r.author, Instance: b.Instance.String(), Owner: b.Owner, Slot: b.Slot, Generation: b.Generation,
 		Phase: ClaimPhase(b.Phase), Ready: b.Ready, Reason: string(b.Reason), Pack: string(b.Pack), Address: string(b.Address),
 		Address6: string(b.Address6), MeshKey: string(b.MeshKey), SSHHostKey: string(b.SSHHostKey), Endpoint: string(b.Endpoint),
-		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
+		Accel: string(b.Accel), Kernel: string(b.Kernel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
 		Home: Home{b.Home.Node, string(b.Home.Address), string(b.Home.Address6)}, Follows: bool(b.Follows),
 		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release), Copy: b.Copy.toCopy(r.author), Move: MoveResult(b.Move),
 		MeshKeyProof: string(b.MeshKeyProof), Disk: uint64(b.Disk),

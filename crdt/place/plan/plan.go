@@ -133,6 +133,7 @@ type VMStatus struct {
 	Reason      string
 	Why         codes.Why // of Reason; zero: the one that its text implies
 	Accel       string
+	Kernel      string
 	StartedAt   int64 // Unix seconds, 0 = not yet
 	ReadyAt     int64
 	SSHHostKey  string

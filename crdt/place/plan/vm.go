@@ -286,7 +286,7 @@ func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 const bootLimit = 10 * time.Minute
 
 func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
-	c.Ready, c.Accel, c.Release.CrashLoop = vm.Ready, vm.Accel, vm.isInCrashLoop()
+	c.Ready, c.Accel, c.Kernel, c.Release.CrashLoop = vm.Ready, vm.Accel, vm.Kernel, vm.isInCrashLoop()
 	c.SetReason(vm.Why, vm.Reason)
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
 	c.SSHHostKey = vm.SSHHostKey

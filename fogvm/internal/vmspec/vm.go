@@ -66,6 +66,8 @@ type VM struct {
 	// list (guestwire.ModuleList). Both are paths on this host, and are only read.
 	Kernel string `json:"kernel"`
 	Initrd string `json:"initrd"`
+	// KernelVersion is only reported.
+	KernelVersion string `json:"kernel_version,omitempty"`
 	// Lowers are 1 to guestwire.MaxLowers squashfs images, topmost first, the root file system last.
 	Lowers []string `json:"lowers"`
 	// Toolbox is the number of trailing Lowers that are not part of the root. They are the base

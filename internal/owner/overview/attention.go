@@ -84,6 +84,8 @@ func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text 
 		text = adviseOnStandbys(i, *f.Protection)
 	case attention.Unprotected:
 		text = advice.Textf("keep real secrets out of it; to see its conditions: {form inspect %s}", i.Name)
+	case attention.OutdatedBase:
+		text = status.UpgradeRemedy(i)
 	case attention.Frozen:
 		text = advice.Textf("stop any other program that signs with its owner's key, and sign any change, such as: {form restart %s}", i.Name)
 	case attention.BackupOverdue, attention.BackupFailed, attention.BackupWaits, attention.BackupDamaged:

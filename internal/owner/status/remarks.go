@@ -67,6 +67,9 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	if appinfo.LacksIngress(i) && len(i.Spec.Domains) > 0 {
 		all = append(all, Remark{i.Name + ": no ingress serves its domains", IngressRemedy})
 	}
+	if i.NewerKernel != "" {
+		all = append(all, Remark{i.Name + ": its base is outdated; the network has the kernel " + i.NewerKernel, UpgradeRemedy(i)})
+	}
 	for _, r := range FakeReplicas(i) {
 		all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is fake: its node %s starts no VMs", i.Name, r.Slot, nodeName(r.Node))})
 	}
@@ -110,4 +113,9 @@ func remarksOnCopies(i api.Instance) (all []Remark) {
 // FakeReplicas returns the replicas whose nodes start no VMs.
 func FakeReplicas(i api.Instance) []api.Replica {
 	return slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Accel == nil || *r.Accel != "fake" })
+}
+
+// UpgradeRemedy tells how an instance gets a newer kernel.
+func UpgradeRemedy(i api.Instance) advice.Text {
+	return advice.Textf("to restart it with that kernel and its present disk: {form upgrade %s}", i.Name)
 }

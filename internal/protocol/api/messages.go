@@ -69,6 +69,8 @@ type Instance struct {
 	// processors: the instance is then UNPROTECTED.
 	Confidential bool `json:"confidential,omitempty"`
 	Simulated    bool `json:"simulated,omitempty"`
+	// NewerKernel is the version in a base of the network, if a replica has an older kernel.
+	NewerKernel string `json:"newer_kernel,omitempty"`
 	// Only the client sets Locked, if it knows that the replicas run a pack that shuts the owner out.
 	Locked bool `json:"locked,omitempty"`
 	// Only the client sets these, if Name is that of a compose service in the instance RunsIn.
@@ -157,7 +159,8 @@ type Replica struct {
 	MeshKey    *string    `json:"mesh_key"`
 	SSHHostKey *string    `json:"ssh_host_key"` // "ssh-ed25519 AAAA…", as the guest reports it
 	Endpoint   *string    `json:"endpoint"`
-	Accel      *string    `json:"accel"` // kvm, tcg or fake
+	Accel      *string    `json:"accel"`            // kvm, tcg or fake
+	Kernel     string     `json:"kernel,omitempty"` // the version of its Debian package
 	StartedAt  *time.Time `json:"started_at"`
 	ReadyAt    *time.Time `json:"ready_at"`
 	// OnTrial is true until the replica has been ready with a release that nodes would undo. Undone

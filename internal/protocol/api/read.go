@@ -134,6 +134,11 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		},
 	}
 	i.Confidential, i.Simulated = spec.IsConfidential(), spec.Grant != nil && spec.Grant.Simulated
+	for _, r := range i.Replicas {
+		if s.NewerKernel != nil && r.Kernel != "" && r.Pack == spec.Pack && !i.Confidential {
+			i.NewerKernel = cmp.Or(i.NewerKernel, s.NewerKernel(v, r.Kernel))
+		}
+	}
 	s.addCopies(&i, v, spec, now)
 	s.noteSilentIngresses(&i, v)
 	return i
@@ -153,7 +158,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 		rep := Replica{
 			Node: c.Node, Slot: c.Slot, Phase: string(c.Phase), Ready: c.Ready, Reason: c.Reason, Pack: c.Pack, Generation: c.SpecGeneration,
 			Address: nilIfEmpty(address), Address6: nilIfEmpty(address6), MeshKey: nilIfEmpty(c.MeshKey),
-			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel),
+			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel), Kernel: c.Kernel,
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
 			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk,

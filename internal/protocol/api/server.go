@@ -127,6 +127,8 @@ type Config struct {
 	FindFlows func(context.Context, FlowQuery) (FlowReport, error)
 	// PublicURLs returns the public URLs of an instance. If it is nil, instances have none.
 	PublicURLs func(v *crdt.View, id string) []PublicURL
+	// NewerKernel returns the version of the network's newest kernel, or "" unless that is newer. It may be nil.
+	NewerKernel func(v *crdt.View, than string) string
 	// Sites tells how this node's ingress serves an instance. If it is nil, the node is no ingress.
 	Sites func(ctx context.Context, id string) Sites
 	// FreeCapacity returns the capacity that a node's replicas leave. If it is nil, responses omit that.

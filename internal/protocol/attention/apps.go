@@ -128,6 +128,9 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 	if i.Simulated {
 		found = append(found, OfApp(Warning, Unprotected, i, i.Name+" is "+appinfo.Unprotected))
 	}
+	if i.NewerKernel != "" {
+		found = append(found, OfApp(Notice, OutdatedBase, i, i.Name+" has an outdated base: the network has the kernel "+i.NewerKernel))
+	}
 	if i.Spec.Frozen {
 		found = append(found, OfApp(Warning, Frozen, i, i.Name+" is frozen: two different statements were signed for one change"))
 	}

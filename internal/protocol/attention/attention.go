@@ -57,6 +57,7 @@ const (
 	IngressSilent   = "ingress-silent"
 	SiteUnreachable = "site-unreachable" // also a kind of status
 	Unprotected     = "unprotected"
+	OutdatedBase    = "outdated-base"
 	Frozen          = "frozen"
 	Leaving         = "leaving"
 	BackupOverdue   = "backup-overdue"
