@@ -192,7 +192,7 @@ var verbs = map[string]verb{
 	"update": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).update, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { r.variable = c.n })
 	}},
-	"upgrade": {weight: 2, traits: releases | repeated | mayNeedOwner, run: (*form).upgrade, effect: func(_ world, a *app, c command) {
+	"upgrade": {weight: 2, traits: releases | repeated, run: (*form).upgrade, effect: func(_ world, a *app, c command) {
 		a.failed = release{}
 		a.release(func(r *release) { r.kernel = c.n })
 	}},

@@ -1,11 +1,14 @@
 package ship
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
@@ -26,8 +29,12 @@ type Upgraded struct {
 // UpgradeKernel signs a release that differs only by its kernel, and keeps the disks. The VMs restart, and so get
 // the agent of their nodes too. It gives up a release that the nodes have undone.
 func UpgradeKernel(ctx context.Context, c *client.Client, i api.Instance) (done Upgraded, err error) {
-	if err := c.RequireOwner(i); err != nil {
+	key, err := c.Key()
+	if err = cmp.Or(err, c.RequireOwner(i)); err != nil {
 		return done, err
+	}
+	if stmt.KeyOf(key) != i.Owner { // see isOwnersChoice
+		return done, usererr.Errorf(api.ExitNotAllowed, "a limited key cannot choose the kernel of %s", i.Name).Hint("use the owner's key")
 	}
 	if i.Confidential {
 		return done, usererr.Errorf(api.ExitUsage, "%s is confidential, so its kernel is measured with its firmware and agent; nothing was changed", i.Name).
@@ -71,28 +78,29 @@ func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store,
 		return cid.Undef, usererr.Errorf(api.ExitFailed, "the base %s has no kernel of Debian, so form does not replace it", base.Name).Hint("ship the app on a newer base")
 	}
 	p, next := packs.NewPacker(c, s), *root
-	id, newest, err := p.FindNewerKernel(ctx, base)
+	newest, err := p.FindNewerKernel(ctx, base)
 	if versions.To = versions.From; newest == nil {
 		return cid.Undef, err
 	} else if err != nil {
 		progress.Warn(ctx, packer.KindBase, "an even newer kernel may exist: %v", err)
 	}
-	// The layers and the disk lie on the base's files, unless the pack is an image.
-	if versions.To, next.Base = newest.KernelPackageVersion(), id; root.Run.Image == "" {
-		key, err := c.Key()
-		if err == nil {
-			next.Base, err = s.PutBase(ctx, base.WithKernelOf(newest), key)
-		}
-		if err != nil {
-			return cid.Undef, err
-		}
+	if versions.To = newest.KernelPackageVersion(); root.Run.Image == "" { // its layers and disk lie on the base's files
+		newest = new(base.WithKernelOf(newest))
+	}
+	key, err := c.Key()
+	if err == nil {
+		next.Base, err = s.PutBase(ctx, *newest, key)
+	}
+	if err != nil {
+		return cid.Undef, err
 	}
 	return p.Sign(ctx, next)
 }
 
-// chooseBase returns the base for a pack that has just been built for an instance, whose pack is present. That is the
+// chooseBase returns the base for a pack that has just been built for an instance. That is the
 // instance's base, if the pack fits it, and would otherwise undo an upgrade or bring an image another Debian.
-func chooseBase(ctx context.Context, c *client.Client, s *store.Store, present string, next *store.Root) (cid.Cid, error) {
+func chooseBase(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, next *store.Root) (cid.Cid, error) {
+	present := appinfo.ServingPack(i) // the kernel of an undone upgrade must not stay
 	root := c.FindRoot(ctx, s, present)
 	if root == nil || root.Base == next.Base || root.Run.Confidential+next.Run.Confidential != "" {
 		return next.Base, ctx.Err()
@@ -105,8 +113,11 @@ func chooseBase(ctx context.Context, c *client.Client, s *store.Store, present s
 	if err == nil && has != nil {
 		isImage := root.Run.Image != "" && next.Run.Image != "" && has.PackArch() == built.PackArch()
 		keeps := isImage && has.Name != built.Name || (isImage || has.Rootfs.SameFiles(built.Rootfs)) && has.HasNewerKernel(built)
+		if keeps {
+			keeps, err = isOwnersChoice(ctx, c, s, i.Owner, root.Base, has)
+		}
 		if !keeps {
-			return next.Base, nil
+			return next.Base, err
 		}
 		if err = fetchBaseOf(ctx, c, s, present, root); err == nil {
 			return root.Base, nil
@@ -114,6 +125,16 @@ func chooseBase(ctx context.Context, c *client.Client, s *store.Store, present s
 	}
 	progress.Warn(ctx, packer.KindBase, "%s gets the kernel %s, because no node gives its present one: %v", next.Name, built.KernelVersion, err)
 	return next.Base, ctx.Err()
+}
+
+// isOwnersChoice reports whether the owner has signed a base, or the caller trusts it. A kernel that a stolen
+// deploy key has shipped must not outlast the next ship.
+func isOwnersChoice(ctx context.Context, c *client.Client, s *store.Store, owner stmt.Key, id cid.Cid, base *store.Base) (bool, error) {
+	if named, err := s.Resolve(base.Name); err == nil && named == id || stmt.Key(base.Author) == owner {
+		return true, nil
+	}
+	published, err := packs.Bases(ctx, c)
+	return slices.ContainsFunc(published, func(b api.Base) bool { return b.Trusted && b.CID == id.String() }), err
 }
 
 // fetchBaseOf fetches the whole pack if its base is missing, because nodes announce only the pack.
@@ -127,12 +148,12 @@ func fetchBaseOf(ctx context.Context, c *client.Client, s *store.Store, pack str
 
 // keepKernel applies chooseBase to a draft. A stored draft stays a stored one.
 func keepKernel(ctx context.Context, c *client.Client, s *store.Store, instance string, d packer.Draft) (packer.Draft, error) {
-	i, err := c.API().Instance(ctx, instance) // the kernel of an undone upgrade must not stay
+	i, err := c.API().Instance(ctx, instance)
 	if err != nil {
 		return d, err
 	}
 	root := *d.Root
-	if root.Base, err = chooseBase(ctx, c, s, appinfo.ServingPack(i), d.Root); err != nil || root.Base == d.Root.Base {
+	if root.Base, err = chooseBase(ctx, c, s, i, d.Root); err != nil || root.Base == d.Root.Base {
 		return d, err
 	}
 	if d.Root = &root; d.ID.Defined() {

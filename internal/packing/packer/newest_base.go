@@ -104,8 +104,8 @@ func (p *Packer) findCurrentBase(ctx context.Context, isConfidential bool) (cid.
 
 // FindNewerKernel returns the base with the newest kernel on this machine, in the swarm or in the release. It
 // returns nil if none is newer than present. A base may come with an error about the places that were left out.
-func (p *Packer) FindNewerKernel(ctx context.Context, present *store.Base) (cid.Cid, *store.Base, error) {
+func (p *Packer) FindNewerKernel(ctx context.Context, present *store.Base) (*store.Base, error) {
 	s := baseSearch{Packer: p, names: formfile.DebianBases(), fits: func(b *store.Base) bool { return b.HasNewerKernel(present) }}
 	err := errors.Join(s.searchStore(ctx), s.searchRelease(ctx), s.searchSwarm(ctx))
-	return s.id, s.best, err
+	return s.best, err
 }

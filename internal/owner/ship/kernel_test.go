@@ -1,0 +1,50 @@
+package ship_test
+
+import (
+	"crypto/ed25519"
+	"testing"
+
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/ship/shiptest"
+	"github.com/formthefog/formation/store"
+)
+
+func TestShipKeepsOnlyAKernelThatTheOwnerHasChosen(t *testing.T) {
+	stranger := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	for why, tt := range map[string]struct {
+		signer               ed25519.PrivateKey // of the present base, which is debian:12 with the kernel 6.2
+		image, name, version string             // of the next pack and its base
+		keeps                bool
+	}{
+		"an older kernel":            {clienttest.OwnerKey, "", "debian:12", "6.1", true},
+		"a newer kernel":             {clienttest.OwnerKey, "", "debian:12", "6.3", false},
+		"an image on another Debian": {clienttest.OwnerKey, "app", "debian:13", "6.12", true},
+		"a stranger's kernel":        {stranger, "", "debian:12", "6.1", false},
+	} {
+		t.Run(why, func(t *testing.T) {
+			t.Parallel()
+			ctx, c := t.Context(), clienttest.NewNode(t).Dial()
+			sample := clienttest.PutPack(t, c, "files")
+			draft := func(name, version string, signer ed25519.PrivateKey) (r ship.Request) {
+				must(t, c.WithStore(ctx, func(s *store.Store) error {
+					root, err := s.Pack(ctx, sample)
+					must(t, err)
+					base, err := s.Base(ctx, root.Base)
+					must(t, err)
+					r.Draft.Root, base = new(*root), new(*base)
+					base.Name, base.Packages, r.Draft.Root.Run.Image = name, []string{"linux-image-test " + version + " amd64"}, tt.image
+					r.Draft.Root.Base, err = s.PutBase(ctx, *base, signer)
+					return err
+				}))
+				return r
+			}
+			present := draft("debian:12", "6.2", tt.signer)
+			shiptest.Apply(t, c, present)
+			p := shiptest.Plan(t, c, draft(tt.name, tt.version, clienttest.OwnerKey))
+			if keeps := p.Root.Base == present.Draft.Root.Base; keeps != tt.keeps {
+				t.Errorf("the instance keeps its base: %t", keeps)
+			}
+		})
+	}
+}
