@@ -1,7 +1,7 @@
 // Package sbom lists the packages of a pack in CycloneDX.
 //
 // It reads the databases of dpkg and apk from the layers themselves, as the guest would see them,
-// and ignores the list that a base declares, except for the versions of a confidential runtime.
+// and ignores the list that a base declares, except for the kernel and a confidential runtime.
 // One pack always gives the same bytes. The layers may
 // be hostile. Not guaranteed: that a database tells the truth about the files, or that it lists
 // what COPY, pip or npm have added.
@@ -52,6 +52,11 @@ func Describe(ctx context.Context, s *store.Store, id cid.Cid) (*cdx.BOM, error)
 		BOMRef: "kernel", Type: cdx.ComponentTypePlatform, Name: "linux", Version: base.KernelVersion, Hashes: hashesOf(base.Kernel.SHA256),
 	}}
 	components = append(components, listRuntime(base)...)
+	// Scanners judge all packages by one system's advisories, and an image's system is not that of the kernel.
+	if words := strings.Fields(base.KernelPackage()); len(words) == 3 && base.Runtime == nil && pack.Run.Image == "" {
+		c := osPackage{words[0], words[1], words[2], "linux"}.component("deb", "debian", "")
+		found[c.BOMRef] = c
+	}
 	for _, ref := range slices.Sorted(maps.Keys(found)) {
 		components = append(components, found[ref])
 	}
@@ -151,5 +156,9 @@ func (p osPackage) component(kind, vendor, distro string) cdx.Component {
 		}
 	}
 	purl := strings.TrimSuffix(fmt.Sprintf("pkg:%s/%s/%s@%s?%s", kind, part(vendor), part(p.name), part(p.version), strings.Join(qualifiers, "&")), "?")
-	return cdx.Component{BOMRef: purl, Type: cdx.ComponentTypeLibrary, Name: p.name, Version: p.version, PackageURL: purl}
+	c := cdx.Component{BOMRef: purl, Type: cdx.ComponentTypeLibrary, Name: p.name, Version: p.version, PackageURL: purl}
+	if name, version, _ := strings.Cut(p.source, "@"); name != "" { // Trivy ignores upstream
+		c.Properties = &[]cdx.Property{{Name: "aquasecurity:trivy:SrcName", Value: name}, {Name: "aquasecurity:trivy:SrcVersion", Value: cmp.Or(version, p.version)}}
+	}
+	return c
 }
