@@ -39,7 +39,8 @@ export VERSION ARCH QEMU TREE=$root
 install -Dm 755 -t "$root/usr/bin" "$bin"/{form,formd,form-guest,form-guest-confidential}
 install -Dm 755 -t "$root/usr/lib/formation" scripts/package/apparmor.sh scripts/validate_network_config.sh
 install -Dm 644 -t "$root/usr/lib/formation" scripts/validate_network_config_fix.sh
-install -Dm 644 -t "$root/usr/lib/systemd/system" scripts/package/*.service
+install -Dm 644 -t "$root/usr/lib/systemd/system" scripts/package/*.{service,slice}
+install -Dm 644 -t "$root/usr/lib/udev/rules.d" scripts/package/*.rules
 doc=$root/usr/share/doc/formation
 # Keep the layout of the repository, so that links between the pages work.
 find ./*.md docs scripts/monitoring -type f ! -name '*.go' ! -path 'docs/examples/*' -exec install -Dm 644 {} "$doc/{}" \;

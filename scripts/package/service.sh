@@ -55,7 +55,7 @@ here=$(dirname "$(realpath "$0")") work=$(mktemp -d "${TMPDIR:-/var/tmp}/formati
 trap 'rm -rf --one-file-system "$work"' EXIT
 mkdir -p "$work"/{units/formd.service.d,network,etc,var}
 cp "$0" "$work/service.sh"
-for unit in "$here"/*.service; do
+for unit in "$here"/*.{service,slice}; do
 	sed 's|/usr/bin/formd|/work/bin/formd|' "$unit" >"$work/units/${unit##*/}"
 done
 # A container has neither kernel WireGuard nor cgroup controllers, so the unit tries what they need.

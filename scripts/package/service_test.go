@@ -43,3 +43,21 @@ func TestServiceRunsANode(t *testing.T) {
 		t.Errorf("%v\n%s", err, out)
 	}
 }
+
+func TestUnitsAllowEveryDeviceThatTheHostsCodeNames(t *testing.T) {
+	found, err := exec.Command("grep", "-rhoE", "--include=*.go", "--exclude=*_test.go", `"/dev/[a-z/-]+"`, "../../fogvm/internal", "../../wg", "../../cmd/formd", "../../internal/node").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, unit := range []string{"formd.service", "system-formation.slice"} {
+		text, err := os.ReadFile(unit)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for device := range strings.FieldsSeq(strings.ReplaceAll(string(found), `"`, "")) {
+			if device != os.DevNull && !strings.Contains(string(text), "DeviceAllow="+device+" rw\n") {
+				t.Errorf("%s does not allow %s", unit, device)
+			}
+		}
+	}
+}

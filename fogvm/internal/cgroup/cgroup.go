@@ -51,9 +51,6 @@ func MemoryLimit(vm vmspec.VM) uint64 {
 // each one queues, and the host's services get more.
 const ioWeight = "50"
 
-// ioWeightFiles exist only with cgroup v2 and the io controller. Their absence is not an error.
-var ioWeightFiles = []string{"io.weight", "io.bfq.weight"}
-
 // TranslationBuffer is the part of qemuOverhead for translated code. QEMU's default is up to 1 GiB.
 const TranslationBuffer = 256 << 20
 
@@ -235,9 +232,10 @@ func (c *Group) addFolder(folder string, files map[string]string) error {
 			errs = append(errs, fmt.Errorf("cgroup limit: %w", err))
 		}
 	}
-	for _, name := range ioWeightFiles {
+	// These exist only with cgroup v2, and with the io controller or swap.
+	for name, value := range map[string]string{"io.weight": ioWeight, "io.bfq.weight": ioWeight, "memory.swap.max": files["memory.max"]} {
 		if path := filepath.Join(folder, name); durable.CanStat(path) {
-			errs = append(errs, os.WriteFile(path, []byte(ioWeight), 0o644))
+			errs = append(errs, os.WriteFile(path, []byte(value), 0o644))
 		}
 	}
 	return errors.Join(errs...)
