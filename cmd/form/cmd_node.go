@@ -25,7 +25,7 @@ import (
 )
 
 func newNodeCommand(a *app) *cobra.Command {
-	return newGroupCommand("node", "manage the nodes of the swarm", newNodeAddCommand(a), newNodeRmCommand(a), newNodeLsCommand(a), newNodeStatusCommand(a),
+	return newGroupCommand("node", "manage the nodes of the swarm", newNodeAddCommand(a), newNodeUpgradeCommand(a), newNodeRmCommand(a), newNodeLsCommand(a), newNodeStatusCommand(a),
 		newNodeDrainCommand(a, true), newNodeDrainCommand(a, false),
 		newNodeForgetCommand(a), newNodeLeaveCommand(a), newNodeOperatorCommand(a), newNodeRefuseCommand(a), newNodeVouchCommand(a), newNodeWhoCommand(a))
 }

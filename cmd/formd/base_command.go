@@ -16,11 +16,11 @@ import (
 )
 
 func newBaseCommand(stdout io.Writer) *cobra.Command {
-	var file string
+	var file, name string
 	keep := &cobra.Command{
 		Use: "keep FILE.car|CID", Short: "Make the running node store a base for good",
 		Long: `Make the running node store a base for good, and print its CID. The node imports a file, and publishes
-it as ` + formfile.DefaultFrom + `. It fetches a CID from other nodes. Unlike form base import --publish, this
+it under the name in --as. It fetches a CID from other nodes. Unlike form base import --publish, this
 command needs no kit.`,
 		Args: func(c *cobra.Command, args []string) error { return usageProblem(cobra.ExactArgs(1)(c, args)) },
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -28,7 +28,7 @@ command needs no kit.`,
 			if err != nil {
 				return usageProblem(err)
 			}
-			id, err := keepBase(cmd.Context(), c.Socket(), args[0])
+			id, err := keepBase(cmd.Context(), c.Socket(), args[0], name)
 			if err == nil {
 				_, err = fmt.Fprintln(stdout, id)
 			}
@@ -36,13 +36,14 @@ command needs no kit.`,
 		},
 	}
 	keep.Flags().String("api", config.Default(config.HostEnv()).API, "the API's unix socket, unix:///PATH")
+	keep.Flags().StringVar(&name, "as", formfile.DefaultFrom, "name for the base in a file")
 	keep.Flags().StringVar(&file, "config", "", "configuration file")
 	cmd := &cobra.Command{Use: "base", Short: "Give the running node a base"}
 	cmd.AddCommand(keep)
 	return tree.Group(cmd)
 }
 
-func keepBase(ctx context.Context, socket, source string) (id string, err error) {
+func keepBase(ctx context.Context, socket, source, name string) (id string, err error) {
 	node := api.NewClient(api.UnixDialer(socket))
 	defer node.Close()
 	if _, err := cid.Decode(source); err == nil {
@@ -52,6 +53,6 @@ func keepBase(ctx context.Context, socket, source string) (id string, err error)
 	if err != nil {
 		return "", err
 	}
-	b, err := node.ImportBase(ctx, api.BaseRequest{Name: formfile.DefaultFrom, Path: path})
+	b, err := node.ImportBase(ctx, api.BaseRequest{Name: name, Path: path})
 	return b.CID, err
 }

@@ -76,6 +76,9 @@ func (p *AddPlan) Apply(ctx context.Context) (done Added, err error) {
 	if err := p.giveBase(ctx, node, base); err != nil {
 		return done, err
 	}
+	if err := p.giveDebian13(ctx, node); err != nil {
+		return done, err
+	}
 	if _, err := p.server.runStep(ctx, rootshell.Step{Name: "finish"}, "clean up"); err != nil {
 		return done, err
 	}
@@ -118,6 +121,9 @@ func (p *AddPlan) start(ctx context.Context) (self api.Self, err error) {
 	now, err := s.ask(ctx, "settings", nil) // the package may have brought the file
 	if err != nil {
 		return self, err
+	}
+	if p.isBehindNAT && !now.has(publicAddressKey) {
+		p.settings.withdrawPublicAddress()
 	}
 	change := vars{"text": "", "ticket": "", "aside": ""}
 	if text, err := p.settings.edit(now["settings"]); err != nil {

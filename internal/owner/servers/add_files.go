@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"path/filepath"
@@ -95,12 +96,12 @@ func (p *AddPlan) planPackage(ctx context.Context) (err error) {
 }
 
 // findPublishedBase returns the CID of the network's base if a live node has it, and otherwise "".
-func findPublishedBase(ctx context.Context, c *client.Client) (string, error) {
+func findPublishedBase(ctx context.Context, c *client.Client, name string) (string, error) {
 	bases, err := packs.Bases(ctx, c)
 	if err != nil {
 		return "", err
 	}
-	at := slices.IndexFunc(bases, func(b api.Base) bool { return b.Trusted && b.Name == formfile.DefaultFrom })
+	at := slices.IndexFunc(bases, func(b api.Base) bool { return b.Trusted && b.Name == name })
 	nodes, err := c.API().Nodes(ctx)
 	if at < 0 || !slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Live == "alive" && slices.Contains(n.Holds, bases[at].CID) }) {
 		return "", err
@@ -112,7 +113,7 @@ func findPublishedBase(ctx context.Context, c *client.Client) (string, error) {
 func (p *AddPlan) planBase(ctx context.Context) (err error) {
 	published := ""
 	if p.swarm != nil && p.base.Path == "" {
-		if published, err = findPublishedBase(ctx, p.swarm); err != nil {
+		if published, err = findPublishedBase(ctx, p.swarm, formfile.DefaultFrom); err != nil {
 			return err
 		}
 	}
@@ -147,19 +148,9 @@ func (p *AddPlan) findBaseFile(ctx context.Context) (err error) {
 
 // importBase checks the base's file, and stores it on this machine, where packs are built on it.
 func (p *AddPlan) importBase(ctx context.Context) (id cid.Cid, err error) {
-	task := progress.Start(ctx, KindServer, "checking the base")
-	defer task.Done()
-	file, err := os.Open(p.base.Path)
-	if err != nil {
-		return id, err
-	}
-	defer file.Close()
 	err = p.laptop.Store.Use(ctx, func(s *store.Store) (err error) {
-		if id, err = s.Import(ctx, file); err == nil {
-			_, err = s.Base(ctx, id)
-		}
-		if err != nil && ctx.Err() == nil {
-			return usererr.Errorf(api.ExitUsage, "cannot import a base from %s: %w", p.base.Path, err).Hint("name the file %s of a release with --base", releaseBase)
+		if id, _, err = importBaseFile(ctx, s, p.base.Path); err != nil && ctx.Err() == nil {
+			return usererr.Errorf(api.ExitUsage, "%w", err).Hint("name the file %s of a release with --base", releaseBase)
 		} else if err != nil {
 			return err
 		}
@@ -169,6 +160,22 @@ func (p *AddPlan) importBase(ctx context.Context) (id cid.Cid, err error) {
 		return s.SetName(formfile.DefaultFrom, id, nil)
 	})
 	return id, err
+}
+
+func importBaseFile(ctx context.Context, s *store.Store, path string) (id cid.Cid, b *store.Base, err error) {
+	defer progress.Start(ctx, KindServer, "checking the base").Done()
+	file, err := os.Open(path)
+	if err != nil {
+		return id, nil, err
+	}
+	defer file.Close()
+	if id, err = s.Import(ctx, file); err == nil {
+		b, err = s.Base(ctx, id)
+	}
+	if err != nil {
+		return id, nil, fmt.Errorf("cannot import a base from %s: %w", path, err)
+	}
+	return id, b, nil
 }
 
 // giveBase makes the node store the network's base. If the network has none, the node gets the file. imported
@@ -181,7 +188,7 @@ func (p *AddPlan) giveBase(ctx context.Context, node api.Node, imported cid.Cid)
 	// The node that answers now may be the new one, which has yet to learn of the base and its holders.
 	published := ""
 	if _, err := poll(ctx, baseNewsLimit, func() (_ bool, err error) {
-		published, err = findPublishedBase(ctx, p.swarm)
+		published, err = findPublishedBase(ctx, p.swarm, formfile.DefaultFrom)
 		return published != "" || !p.fetchesBase, err
 	}); err != nil {
 		return err

@@ -112,7 +112,7 @@ func (p *AddPlan) chooseNetwork(ctx context.Context) error {
 	case node != nil && !node.isLeaving && p.root != nil && node.network.Root == stmt.KeyOf(p.root):
 		p.network = node.network
 	default:
-		p.founds, p.network = true, stmt.Ticket{Name: rootkey.NetworkName, Settings: p.settings.Settings()}
+		p.founds, p.network = true, stmt.Ticket{Name: rootkey.NetworkName, Settings: avoidAddresses(p.settings.Settings(), p.server.addresses())}
 		return p.loadKey(p.laptop.Kit)
 	}
 	return nil

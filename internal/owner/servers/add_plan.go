@@ -50,6 +50,8 @@ type AddPlan struct {
 	server   *server
 	bySSH    []netip.Addr // the server's addresses, as this machine and the connection see them
 	settings settings
+	// isBehindNAT is true if the plan itself has chosen public-address.
+	isBehindNAT bool
 
 	pack    download.File // the package; zero if the installed one stays
 	version string        // of the package that the server has afterwards
@@ -146,6 +148,7 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 		s.JoinFile = ticketFile
 		s.state("join-file")
 	}
+	p.planPublicAddress()
 	if err := p.planIngress(ctx); err != nil {
 		return err
 	}
@@ -223,12 +226,6 @@ func (p *AddPlan) planIngress(ctx context.Context) error {
 		return refuse(p.host(), "has another program on port %d, which an ingress needs", taken[0]).
 			Hint("stop that program; to find it on the server: sudo ss -ltnp").Hint("or serve no sites there: --ingress=false")
 	}
-	// Behind NAT, the node would not know that a name resolves to it.
-	behindNAT := func(ip netip.Addr) bool { return isPublic(ip) && !slices.Contains(f.addresses(), ip) }
-	if at := slices.IndexFunc(p.bySSH, behindNAT); at >= 0 && !p.server.cfg.Ingress && len(s.IngressAddress) == 0 && !slices.Contains(s.keys, "ingress-address") {
-		s.IngressAddress = []string{p.bySSH[at].String()}
-		s.state("ingress-address")
-	}
 	return nil
 }
 
@@ -242,6 +239,9 @@ func (p *AddPlan) planSpace(ctx context.Context) error {
 	if p.LacksKVM = runsVMs && !p.server.has("kvm"); p.LacksKVM {
 		progress.Warn(ctx, KindServer, "%s has no KVM, so its VMs are emulated, and apps run about ten times slower\n"+
 			"hint: for full speed, use a dedicated server, or a VM with nested virtualisation", p.host())
+		if p.server.has("old-qemu") {
+			progress.Warn(ctx, KindServer, "the QEMU of %s emulates no AVX, so programs that need it crash, such as MongoDB\nhint: use Debian 12, Ubuntu 24.04, or later", p.host())
+		}
 	}
 	return nil
 }

@@ -102,6 +102,9 @@ func firewallHints(f facts, ports ...string) []advice.Text {
 			commands = append(commands, "sudo firewall-cmd --add-port="+p, "sudo firewall-cmd --permanent --add-port="+p)
 		case "iptables":
 			commands = append(commands, fmt.Sprintf("sudo iptables -I INPUT -p %s --dport %s -j ACCEPT", protocol, number))
+			if f.has("blocks-ipv6") {
+				commands = append(commands, fmt.Sprintf("sudo ip6tables -I INPUT -p %s --dport %s -j ACCEPT", protocol, number))
+			}
 		case "nftables":
 			commands = append(commands, fmt.Sprintf("%s dport %s accept", protocol, number))
 		}
@@ -110,6 +113,11 @@ func firewallHints(f facts, ports ...string) []advice.Text {
 	switch f.text("firewall") {
 	case "":
 		return []advice.Text{advice.Plain(provider)}
+	case "iptables": // its rules end with a reboot
+		if !f.has("saves-rules") {
+			commands = append(commands, "sudo apt-get install iptables-persistent")
+		}
+		commands = append(commands, "sudo netfilter-persistent save")
 	case "nftables":
 		return []advice.Text{advice.Plain("add this to the input chain in /etc/nftables.conf, and reload nftables: " + strings.Join(commands, "; ")), also}
 	}

@@ -63,10 +63,10 @@ func (f facts) listensOn(port uint16) bool {
 	})
 }
 
-// addresses returns those of the server's interfaces.
+// addresses returns those of the server's interfaces, except that of the mesh.
 func (f facts) addresses() (out []netip.Addr) {
 	for word := range strings.FieldsSeq(f["addresses"]) {
-		if ip, err := netip.ParseAddr(word); err == nil {
+		if ip, err := netip.ParseAddr(word); err == nil && !strings.Contains(f["mesh-addresses"], " "+word+"/") {
 			out = append(out, ip)
 		}
 	}

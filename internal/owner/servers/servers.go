@@ -1,9 +1,9 @@
-// Package servers has the verbs form node add and form node rm, which work on a server through ssh.
+// Package servers has the verbs form node add, upgrade and rm, which work on a server through ssh.
 //
 // Guarantees:
 //   - A plan changes nothing on the server or in the network, and a refusal comes from the plan.
-//   - Both verbs may be interrupted anywhere. The next run reads the server's state, and does what is left.
-//   - Neither deletes a node's data folder. The root key stays on this machine.
+//   - Each verb may be interrupted anywhere. The next run reads the server's state, and does what is left.
+//   - None deletes a node's data folder. The root key stays on this machine.
 //
 // Not guaranteed: that a server tells the truth about itself.
 package servers

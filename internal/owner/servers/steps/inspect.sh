@@ -6,11 +6,14 @@ fact apt yes_if command -v apt-get
 fact dpkg-arch dpkg --print-architecture
 fact libc getconf GNU_LIBC_VERSION
 fact systemd yes_if test -d /run/systemd/system
-fact kvm yes_if test -c /dev/kvm
+# The node's unit loads the module, if udev has not.
+fact kvm yes_if sh -c 'test -c /dev/kvm || { grep -qwE "svm|vmx" /proc/cpuinfo && modprobe --dry-run --first-time kvm; }'
 fact memory sed -n 's/^MemTotal: *\([0-9]*\).*/\1/p' /proc/meminfo
 fact free-usr free_kib /usr
 fact free-stage free_kib $stage
 fact addresses hostname -I
+fact mesh-addresses ip -brief address show form0
+fact old-qemu yes_if grep -q CODENAME=jammy /etc/os-release
 fact listeners sh -c 'cat /proc/net/tcp /proc/net/tcp6 | sed -n "s/^ *[0-9]*: [0-9A-F]*:\([0-9A-F]*\) [0-9A-F:]* 0A .*/\1/p"'
 fact package dpkg-query -W -f '${db:Status-Abbrev}|${Version}' formation
 fact package-sum cat $installed_sum
@@ -31,6 +34,8 @@ elif firewall-cmd --state >/dev/null 2>&1; then
 elif iptables -S INPUT 2>/dev/null | blocks_input; then
 	fact firewall echo iptables
 	fact rules iptables -S
+	fact saves-rules yes_if command -v netfilter-persistent
+	if ip6tables -S INPUT 2>/dev/null | blocks_input; then fact blocks-ipv6 echo yes; fi
 elif nft list ruleset 2>/dev/null | sed -n '/hook input/,/^\t}/p' | blocks_input; then
 	fact firewall echo nftables
 	fact rules nft list ruleset

@@ -1,2 +1,3 @@
-# Reports the settings.
+# Reports the settings, and whether formd knows a newer one.
 fact settings cat $settings
+fact public-address yes_if sh -c 'formd run --help | grep -q public-address'

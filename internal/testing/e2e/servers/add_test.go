@@ -150,6 +150,29 @@ func TestE2ENodeAddLogsIn(t *testing.T) {
 }
 
 // The steps build on each other.
+func TestE2ENodeUpgradeStopsAtTheFirstFailure(t *testing.T) {
+	t.Parallel()
+	l, add := newStockedLab(t)
+	one, two, me := l.newServer("one"), l.newServer("two"), l.newUser("me").withKit()
+	upgrade := []string{"node", "upgrade", "--package", l.buildPackage("2")}
+	me.must(add("root@one")...)
+	me.expect(1, append(upgrade, "root@two"), "has no node of this network")
+	me.must(add("root@two")...)
+	me.ship("db")
+	me.awaitCopies("db", 1)
+
+	one.sh("touch /usr/local/bin/formd")
+	me.expect(1, upgrade, "stopped at root@one, before root@two", "not from the package")
+	if version := two.sh("dpkg-query -Wf '${Version}' formation"); version != "1" {
+		t.Errorf("the second server has version %s", version)
+	}
+	one.sh("rm /usr/local/bin/formd")
+	me.expect(0, upgrade, "one has version 2", "two has version 2")
+
+	must(t, os.Remove(me.home+"/.config/form/servers.json")) // as on another laptop
+	me.expect(3, upgrade, "does not know how to log in to one, two")
+}
+
 func TestE2ENetworkFromALaptop(t *testing.T) {
 	t.Parallel()
 	l, add := newStockedLab(t)

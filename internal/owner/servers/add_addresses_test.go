@@ -1,0 +1,32 @@
+package servers
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func TestServerAtGoogleGetsItsPublicAddressAndAnotherMeshPrefix(t *testing.T) {
+	for file, want := range map[string]string{"": "[34.1.2.3]", "public-address = []\n": "[]"} {
+		p := &AddPlan{server: &server{facts: facts{"addresses": "10.128.0.2", "settings": file}}, bySSH: []netip.Addr{netip.MustParseAddr("34.1.2.3")}}
+		if p.planPublicAddress(); fmt.Sprint(p.settings.PublicAddress) != want {
+			t.Errorf("with the settings %q: %s, want %s", file, p.settings.PublicAddress, want)
+		}
+	}
+	for addresses, want := range map[string]string{"10.128.0.2": "10.64.0.0/10", "10.128.0.2 10.88.0.1": "100.64.0.0/10", "172.31.0.2 10.200.0.7": "10.128.0.0/9"} {
+		s := avoidAddresses(stmt.Settings{}, facts{"addresses": addresses, "mesh-addresses": "form0 UP 10.200.0.7/9"}.addresses())
+		if err := s.Check(); err != nil || s.Full().Prefix4.String() != want {
+			t.Errorf("%s: %s, %v; want %s", addresses, s.Full().Prefix4, err, want)
+		}
+	}
+}
+
+func TestAdviceForIptablesOutlivesAReboot(t *testing.T) {
+	hint := fmt.Sprint(firewallHints(facts{"firewall": "iptables", "saves-rules": "yes", "blocks-ipv6": "yes"}, "80/tcp")[0])
+	if !strings.HasSuffix(hint, "sudo ip6tables -I INPUT -p tcp --dport 80 -j ACCEPT && sudo netfilter-persistent save") {
+		t.Error(hint)
+	}
+}
