@@ -18,7 +18,7 @@ GOBUILD := GOMAXPROCS=1 $(GOBUILD) -p $(shell nproc) -tags grpcnotrace,netgo,osu
 	-ldflags "-s -w -X main.version=$(VERSION)"
 endif
 
-.PHONY: help build guest assemble deb release setup up down demo fresh test test-all check e2e fuzz sim sim-vm soak bench clean
+.PHONY: help build guest assemble deb release setup up down demo fresh test test-all test-servers check e2e fuzz sim sim-vm soak bench clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1	\2/p' $(MAKEFILE_LIST)
@@ -61,8 +61,11 @@ fresh: ## run both README commands on a bare Debian root, also as a user and fro
 test: ## run make check with the race detector, the slow tests and the end-to-end tests, as CI does
 	@scripts/test.sh $(PARTS)
 
-test-all: ## run make test and the tests that only a release needs; PARTS="source packages release e2e" selects
+test-all: ## run make test and the tests that only a release needs; PARTS="source packages release servers e2e" selects
 	@FORMATION_ALL=1 scripts/test.sh $(PARTS)
+
+test-servers: ## install a release on emulated servers with KVM (needs root); SUITES="bookworm trixie"
+	@FORMATION_ALL=1 scripts/test.sh servers
 
 check: ## check format, vet, staticcheck, architecture and go.mod; run the quick tests; RACE=1 with the race detector
 	@scripts/check.sh

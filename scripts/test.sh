@@ -3,14 +3,14 @@
 # The last line is `N passed, N failed, N skipped`. FORMATION_ALL=1 adds the tests that only a release needs.
 #
 #   scripts/test.sh            all parts
-#   scripts/test.sh PART...    some of: source, packages, e2e; with FORMATION_ALL=1 also release
+#   scripts/test.sh PART...    some of: source, packages, e2e; with FORMATION_ALL=1 also release and servers
 . "$(dirname "$0")/env.sh"
 . scripts/suites.sh
 exec </dev/null
 
 all=${FORMATION_ALL:-}
 [ -n "$all" ] || export FORMATION_TEST_FIXED_ADDRESSES=1 # emulated guests run faster (decision 83)
-known="source packages ${all:+release }e2e"
+known="source packages ${all:+release servers }e2e"
 parts=${*:-$known}
 for part in $parts; do
 	[[ " $known " == *" $part "* ]] || die "there is no part $part" "choose among: $known"
@@ -34,6 +34,16 @@ with_fixtures() {
 		FORMATION_VM_BASE=$CACHE/fixtures/vm FORMATION_STORE=$CACHE/fixtures/store "$@"
 }
 
+# build_release makes one for one platform, with the bases that are built already.
+build_release() {
+	mkdir -p "$CACHE/release-bases"
+	ln -sf "$BASE_CAR" "$CACHE/release-bases/base-debian12-amd64.car"
+	ln -sf "$FORMATION_CONFIDENTIAL_BASE" "$CACHE/release-bases/base-debian12-confidential-amd64.car"
+	step release env BASES="$CACHE/release-bases" PLATFORMS=linux-amd64 scripts/release/build.sh "$CACHE/release"
+	cp "$CACHE/release/base-debian13-amd64.car" "$CACHE/release-bases/" || failed=1
+	export FORMATION_BASE_13=$CACHE/release/base-debian13-amd64.car
+}
+
 test_release() {
 	# These two steps compile much of the code once more. For every change, the tests in
 	# scripts/archtest and scripts/modproxy look for what would make them fail.
@@ -42,13 +52,16 @@ test_release() {
 	# Twenty transfers of 256 MiB are too slow with -race, so the part "packages" has shorter ones.
 	run_tests transfers -timeout 20m -run '^TestTransfersAreComplete$' ./p2p/exchange
 	step bare-servers scripts/servers.sh "$FORMATION_SERVERS" bare
-	# A release for one platform, with the bases that are built already.
-	mkdir -p "$CACHE/release-bases"
-	ln -sf "$BASE_CAR" "$CACHE/release-bases/base-debian12-amd64.car"
-	ln -sf "$FORMATION_CONFIDENTIAL_BASE" "$CACHE/release-bases/base-debian12-confidential-amd64.car"
-	step release env BASES="$CACHE/release-bases" PLATFORMS=linux-amd64 scripts/release/build.sh "$CACHE/release"
 	FORMATION_RELEASE=$CACHE/release \
 		run_tests four-steps -tags e2e,grpcnotrace -run '^TestFourStepsToASite$' -count 1 -timeout 30m ./internal/testing/e2e/servers
+}
+
+test_servers() {
+	step servers scripts/servers.sh "$FORMATION_SERVERS"
+	export FORMATION_SUITES=${SUITES:-bookworm trixie}
+	for suite in $FORMATION_SUITES; do step "image-$suite" scripts/server-image.sh "$FORMATION_SERVERS/$suite" "$suite"; done
+	FORMATION_RELEASE=$CACHE/release \
+		run_tests servers -tags e2e,grpcnotrace -run '^TestServersWithKVM$' -count 1 -timeout 4h ./internal/testing/e2e/servers
 }
 
 test_end_to_end() {
@@ -77,6 +90,8 @@ if wants packages; then
 	step secrets scripts/secrets.sh
 	if [ -n "$all" ]; then with_fixtures run_raced_tests; else with_fixtures run_slow_tests; fi
 fi
+if wants release || wants servers; then build_release; fi
 if wants release; then test_release; fi
+if wants servers; then test_servers; fi
 if wants e2e; then test_end_to_end; fi
 finish_counting

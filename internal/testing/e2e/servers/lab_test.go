@@ -30,10 +30,14 @@ const (
 
 // patience is ample for any one command on a busy machine. It leaves time to report a hang.
 func patience(t *testing.T) time.Duration {
-	if end, ok := t.Deadline(); ok {
-		return max(2*time.Second, min(5*time.Minute, time.Until(end)-8*time.Second))
+	ample := 5 * time.Minute
+	if strings.HasPrefix(t.Name(), "TestServersWithKVM") { // all of such a server is emulated
+		ample *= 3
 	}
-	return 5 * time.Minute
+	if end, ok := t.Deadline(); ok {
+		return max(2*time.Second, min(ample, time.Until(end)-8*time.Second))
+	}
+	return ample
 }
 
 func must(t *testing.T, err error) {

@@ -44,9 +44,9 @@ func (l *lab) newBareServer(name string) *server {
 }
 
 // shipShop points shop.test at the server, and ships the image for that domain.
-func (u user) shipShop(ingress *server) {
-	u.sh(fmt.Sprintf(`curl -fsS --data '{"host": "shop.test", "addresses": [%q]}' http://127.0.0.1:8055/add-a`, ingress.ip))
-	u.t.Log(u.expect(0, []string{"ship", u.path("shop.tar"), "--volume", "/data", "--domain", "shop.test"}).talk)
+func (u user) shipShop(ingress string, flags ...string) {
+	u.sh(fmt.Sprintf(`curl -fsS --data '{"host": "shop.test", "addresses": [%q]}' http://127.0.0.1:8055/add-a`, ingress))
+	u.t.Log(u.expect(0, append([]string{"ship", u.path("shop.tar"), "--volume", "/data", "--domain", "shop.test"}, flags...)).talk)
 }
 
 // fetchShop trusts only Pebble's certificates.
@@ -80,7 +80,7 @@ func TestE2ENodeAddUpToASite(t *testing.T) {
 	must(t, imagetest.Save(l.path("shop.tar"), "shop:1", imagetest.Must(imagetest.Musl())))
 
 	me.expect(0, []string{"node", "add", "root@one", "--package", l.buildPackage("1"), "--set", acme, "--set", "vm-templates=off"}, "DNS record at "+one.ip)
-	me.shipShop(one)
+	me.shipShop(one.ip)
 	if page := l.awaitShop(); page != "musl\n" {
 		t.Errorf("the site answers %q, want the image's page", page)
 	}
@@ -101,7 +101,7 @@ func TestFourStepsToASite(t *testing.T) {
 	lap("form is installed")
 	t.Log(me.expect(0, []string{"node", "add", "root@one", "--set", acme}, "has no KVM", "DNS record at "+one.ip).talk)
 	lap("the node is added")
-	me.shipShop(one)
+	me.shipShop(one.ip)
 	lap("the image is shipped")
 	page := l.awaitShop()
 	if took := lap("the site answers with a valid certificate"); took > fourStepsLimit || page != "musl\n" {

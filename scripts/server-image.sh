@@ -1,0 +1,30 @@
+#!/usr/bin/env bash
+# Writes the disk, kernel and initrd of a Debian server for make test-servers into DIR, once. It needs root.
+#
+#   scripts/server-image.sh DIR SUITE
+. "$(dirname "$0")/env.sh"
+dir=${1:?a folder} suite=${2:?a suite}
+[ ! -e "$dir/disk" ] || exit 0
+say "servers: an image of $suite in $dir"
+root=$dir/root
+rm -rf --one-file-system "$root"
+mkdir -p "$dir"
+# The second list is what Formation's package needs, because apt is slow under emulation.
+mmdebstrap --quiet --mode=root --variant=apt --keyring="$ROOT/fogvm/base/keys/debian-archive-keyring.gpg" \
+	--dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' \
+	--include=linux-image-cloud-amd64,systemd-sysv,systemd-resolved,dbus,udev,kmod,openssh-server,procps,zstd \
+	--include=ca-certificates,e2fsprogs,iproute2,mmdebstrap,mount,nftables,qemu-system-x86,squashfs-tools,uidmap \
+	"$suite" "$root"
+chroot "$root" systemctl --quiet enable systemd-networkd
+chroot "$root" systemctl --quiet mask apt-daily.timer apt-daily-upgrade.timer systemd-firstboot apparmor ldconfig
+rm -f "$root"/etc/apt/sources.list{,.d/*} "$root"/etc/{hostname,dpkg/dpkg.cfg.d/99mmdebstrap} "$root"/etc/ssh/ssh_host_*
+echo '/dev/vda / ext4 defaults 0 1' >"$root/etc/fstab"
+echo 'Port 2222' >"$root/etc/ssh/sshd_config.d/lab.conf"
+printf '%s\n' FallbackDNS= LLMNR=no MulticastDNS=no Cache=no >>"$root/etc/systemd/resolved.conf"
+ln -sf ../run/systemd/resolve/stub-resolv.conf "$root/etc/resolv.conf"
+mkdir -p "$root/root/.ssh"
+cp "$root"/boot/vmlinuz-* "$dir/kernel"
+cp "$root"/boot/initrd.img-* "$dir/initrd"
+mkfs.ext4 -q -F -d "$root" "$dir/disk.part" 40G
+rm -rf --one-file-system "$root"
+mv "$dir/disk.part" "$dir/disk"
