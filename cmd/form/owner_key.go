@@ -372,7 +372,7 @@ func (a *app) retirePasswordFile(key, password string) {
 
 func (a *app) askNewPassword() (password, file string, err error) {
 	for {
-		first, err := a.readPassword("new password for the key (at least 8 characters): ")
+		first, err := a.readPassword("new password for the key that signs your apps (at least 8 characters): ")
 		if err != nil {
 			return "", "", err
 		}
