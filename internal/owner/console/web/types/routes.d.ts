@@ -210,6 +210,7 @@ declare namespace Go.api {
     stranded_on?: Array<string>;
     confidential?: boolean;
     simulated?: boolean;
+    newer_kernel?: string;
     locked?: boolean;
     service?: string;
     runs_in?: string;
@@ -387,6 +388,7 @@ declare namespace Go.api {
     ssh_host_key: string | null;
     endpoint: string | null;
     accel: string | null;
+    kernel?: string;
     started_at: string | null;
     ready_at: string | null;
     on_trial?: boolean;
