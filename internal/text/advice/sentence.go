@@ -9,7 +9,7 @@ import (
 var verbs = strings.Fields(`backup backups base checkpoint clone commit completion config cp disk doctor domain down env events exec explain
 	forward help inspect jobs key kit logs ls manage mcp member move net new node notify pack peers proxy releases restart
 	restore rm rollback run scale secret shell ship sim site ssh ssh-config start status stop takeover top ui up
-	update urls usage verify version wait`)
+	update upgrade urls usage verify version wait`)
 
 // FromSentence reads a text that a released format has only as a sentence: a node's hint or reason, the fix of a check, or
 // a finding about a compose file. This is the one place that looks for commands in a text. A command ends before
