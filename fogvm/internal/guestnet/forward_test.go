@@ -403,5 +403,9 @@ func dialAsGuest(ctx context.Context, guest *stack.Stack, to netip.AddrPort) (ne
 	if to.Addr().Is6() {
 		family = ipv6.ProtocolNumber
 	}
-	return gonet.DialContextTCP(ctx, guest, tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(to.Addr().AsSlice()), Port: to.Port()}, family)
+	c, err := gonet.DialContextTCP(ctx, guest, tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(to.Addr().AsSlice()), Port: to.Port()}, family)
+	if err != nil {
+		return nil, err
+	}
+	return c, nil
 }
