@@ -244,6 +244,9 @@ func (p *part) objects(ctx context.Context, holder, candidate stmt.Key, q reques
 	if holder == p.s.cfg.Self {
 		return p.describe(candidate, nil).Objects
 	}
+	if candidate == p.s.cfg.Self && p.s.cfg.IsDead(holder) {
+		return false // its survey has just waited for that answer
+	}
 	a, err := p.ask(ctx, holder, request{Op: opAsk, Origin: q.Origin, For: candidate})
 	return err == nil && a.Origin == q.Origin && a.Objects
 }

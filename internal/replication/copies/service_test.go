@@ -48,7 +48,7 @@ func TestTheRoleGoesRoundThroughPowerCuts(t *testing.T) {
 			time.Sleep(10 * time.Second) // the plan's takeover delay
 			w := next.wantToHold(old, third)
 			next.set(w)
-			if took := next.boot(); took > time.Second {
+			if took := next.boot(); took > 800*time.Millisecond {
 				t.Errorf("the takeover took %s", took)
 			}
 			next.expect(byte(10 + turn))
