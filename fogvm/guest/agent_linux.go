@@ -40,6 +40,7 @@ type agent struct {
 	statuses chan guestwire.Status
 	power    chan guestwire.Power
 	headroom chan int64
+	ready    chan struct{}  // wakes syncOften
 	workers  sync.WaitGroup // supervisors and joiners; they end with appCtx
 	keys     *login.Keyring
 	secrets  *secretstore.Store
@@ -86,6 +87,7 @@ func newAgent(log *slog.Logger, mesh Mesh) *agent {
 	a := &agent{
 		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: process.NewReaper(), output: applog.NewBuffer(guestwire.LogBufferBytes),
 		statuses: make(chan guestwire.Status, 1), power: make(chan guestwire.Power, 1), headroom: make(chan int64, 1), grace: 10 * time.Second,
+		ready:   make(chan struct{}, 1),
 		keys:    &login.Keyring{Write: applyKeys},
 		secrets: &secretstore.Store{Dir: guestwire.SecretsDir}, private: privateFiles{root: "/", disk: guestwire.DiskHome},
 	}
@@ -272,7 +274,7 @@ func (a *agent) applyConfig(cfg guestwire.Config) error {
 		}
 	}()
 	if cfg.SyncsOften {
-		a.syncOften(a.appCtx)
+		a.syncOften(a.appCtx, len(cfg.Services) > 0)
 	}
 	if a.mayStart == nil { // otherwise this is the agent of one service
 		a.workers.Go(func() { a.returnFreeMemory(cfg) })
@@ -384,6 +386,7 @@ func (a *agent) publishStatus() {
 	s, recheck := a.cond.computeStatus(time.Now())
 	if s.Phase == guestwire.PhaseReady {
 		a.cond.wasReady = true
+		wakeup.Send(a.ready)
 	}
 	s.SSHHostKey, s.MeshKey, s.MeshProblem, s.MeshFollows = a.hostKey, a.meshKey, a.meshProblem, true
 	s.Prepared, s.Started = a.cond.prepared, a.cond.prepared && a.cond.app != appEvent{}

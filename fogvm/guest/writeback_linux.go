@@ -14,6 +14,8 @@ import (
 // syncs. So a guest with copies syncs by itself, and tells its host how old an unsynced write can be.
 const (
 	syncInterval = time.Second
+	// longestHeadStart is how long an app may start undisturbed. It has no visitors yet, and nothing is promised.
+	longestHeadStart = 10 * time.Second
 	// slowSyncMemory is how long a slow sync weakens that promise. Each change of it is a statement to all nodes.
 	slowSyncMemory = time.Minute
 )
@@ -22,12 +24,15 @@ const (
 var dirtyLimits = []run.Sysctl{{Name: "vm.dirty_background_bytes", Value: "8388608"}, {Name: "vm.dirty_bytes", Value: "33554432"}}
 
 // syncOften flushes the disks until ctx ends. A service's own sysctls come later, and win.
-func (a *agent) syncOften(ctx context.Context) {
+func (a *agent) syncOften(ctx context.Context, isGroup bool) {
 	if err := applySysctls("/proc/sys", dirtyLimits); err != nil {
 		a.log.Warn("cannot limit unsynced writes", "err", err)
 	}
+	if isGroup { // one service may have visitors while another one starts
+		wakeup.Send(a.ready)
+	}
 	warned := false
-	go keepSyncing(ctx, func() bool {
+	go keepSyncing(ctx, a.ready, func() bool {
 		err := a.forEachDisk(syncFolder)
 		if err != nil && !warned {
 			a.log.Warn("cannot sync the disks", "err", err)
@@ -41,11 +46,15 @@ func (a *agent) syncOften(ctx context.Context) {
 	})
 }
 
-// keepSyncing calls sync once per syncInterval, and reports what it can promise. A slow sync weakens the promise while
-// it runs, because the host may die before it ends.
-func keepSyncing(ctx context.Context, sync func() (succeeded bool), report func(seconds int)) {
+// keepSyncing calls sync when the app is ready and then once per syncInterval, and reports what it can promise. A slow
+// sync weakens the promise while it runs, because the host may die before it ends.
+func keepSyncing(ctx context.Context, ready <-chan struct{}, sync func() (succeeded bool), report func(seconds int)) {
+	wakeup.WaitAtMost(longestHeadStart, ready)
+	var covered time.Time // every earlier write is on the disks
+	if began := time.Now(); sync() {
+		covered = began
+	}
 	var promise unsyncedPromise
-	covered := time.Now() // every earlier write is on the disks
 	for range wakeup.Every(ctx, syncInterval) {
 		began, result := time.Now(), make(chan bool, 1)
 		go func() { result <- sync() }()

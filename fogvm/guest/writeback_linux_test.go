@@ -31,8 +31,9 @@ func TestASyncThatHangsOrFailsWeakensThePromiseAtOnce(t *testing.T) {
 	for _, hangs := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			var promised atomic.Int64
-			began := time.Now()
-			go keepSyncing(t.Context(), func() bool {
+			began, ready := time.Now(), make(chan struct{})
+			close(ready)
+			go keepSyncing(t.Context(), ready, func() bool {
 				works := time.Since(began) <= 5*time.Second
 				if hangs && !works {
 					<-t.Context().Done()
@@ -44,6 +45,19 @@ func TestASyncThatHangsOrFailsWeakensThePromiseAtOnce(t *testing.T) {
 				if got := promised.Load(); got != step.want {
 					t.Errorf("hangs: %v; after %v the promise is %d s, want %d", hangs, time.Since(began), got, step.want)
 				}
+			}
+		})
+	}
+}
+
+func TestSyncsBeginWhenTheAppIsReadyOrItsHeadStartEnds(t *testing.T) {
+	for _, readyAfter := range []time.Duration{3 * time.Second, time.Hour} {
+		synctest.Test(t, func(t *testing.T) {
+			began, ready, synced := time.Now(), make(chan struct{}), make(chan struct{})
+			time.AfterFunc(readyAfter, func() { close(ready) })
+			go keepSyncing(t.Context(), ready, func() bool { close(synced); return true }, func(int) { t.Error("a promise before any sync") })
+			if <-synced; time.Since(began) != min(readyAfter, longestHeadStart) {
+				t.Errorf("ready after %v, the first sync after %v", readyAfter, time.Since(began))
 			}
 		})
 	}
