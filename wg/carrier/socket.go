@@ -51,7 +51,7 @@ func Listen(port uint16, at netip.Addr) (*Socket, error) {
 	if at.IsValid() && !at.IsUnspecified() {
 		return ListenWith(&plainBind{at: at}, port)
 	}
-	return ListenWith(conn.NewStdNetBind(), port)
+	return ListenWith(&dualBind{Bind: conn.NewStdNetBind()}, port)
 }
 
 // ListenWith opens a port of udp, which may be simulated.
