@@ -16,13 +16,13 @@ import (
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-// IPv6 on eth0 serves only outgoing connections. A confidential guest has none, because its filter drops them.
+// IPv6 on eth0 serves only outgoing connections.
 
 var gateway6 = netip.MustParseAddr(guestwire.Gateway6)
 
 func connectIPv6(nic netlink.Link) error {
 	card, err := net.ParseMAC(guestwire.GatewayMAC)
-	if err != nil || behindGate {
+	if err != nil {
 		return err
 	}
 	if err := netlink.NeighSet(&netlink.Neigh{LinkIndex: nic.Attrs().Index, State: netlink.NUD_PERMANENT, IP: gateway6.AsSlice(), HardwareAddr: card}); err != nil {
@@ -49,20 +49,14 @@ func routeIPv6(name string, own, router netip.Addr, to ...netip.Prefix) error {
 // connectIPv6 lets a service reach the internet. It gets no route to private addresses, because services
 // have only IPv4 on the mesh.
 func (n *serviceNetwork) connectIPv6(service, link string) error {
-	if behindGate {
-		return nil
-	}
 	own := netip.MustParseAddr("fd66:6f72:6d00:126::" + n.addresses[service].String())
 	return errors.Join(routeIPv6(link, gateway6, netip.Addr{}, netip.PrefixFrom(own, 128)), n.enter(service, func() error {
-		return routeIPv6("eth0", own, gateway6, netip.MustParsePrefix("2000::/3"), guestwire.NAT64)
+		return routeIPv6("eth0", own, gateway6, guestwire.Internet6...)
 	}))
 }
 
 // forwardIPv6 translates the services' connections to the outside, and forwards nothing else.
 func forwardIPv6() error {
-	if behindGate {
-		return nil
-	}
 	t, err := newRuleTable(nftables.TableFamilyIPv6)
 	if err != nil {
 		return err

@@ -42,15 +42,20 @@ func serverPack(confidential string) rootnode.RunConfig {
 // checkCard knocks in an order in which the last answer proves that the others are not coming.
 func checkCard(q *qemu, h *hostSide) {
 	h.Helper()
+	q.card.knock("2001:db8::7", 1000, privatePort)
 	q.card.knock(guestwire.Gateway, 1001, privatePort)
 	q.card.knock(guestwire.Gateway, 1002, 22)
 	q.card.knock("172.16.0.9", 1003, publicPort)
 	q.card.knock(guestwire.Gateway, 1004, publicPort)
 	h.waitUntil("the public port's answer", func() bool { return q.card.seen.contains("answers 1004") })
-	for port := 1001; port < 1004; port++ {
+	for port := 1000; port < 1004; port++ {
 		if q.card.seen.contains(fmt.Sprint("answers ", port)) {
 			h.Errorf("the guest has answered knock %d", port)
 		}
+	}
+	h.expect(`bash -c 'echo private >/dev/udp/fd12::9/7; exec 3<>/dev/udp/2001:db8::8/7; echo "by IPv$((2*3))" >&3; head -n 1 <&3'`, "by IPv6")
+	if q.card.seen.contains("to f") {
+		h.Errorf("a packet for a private IPv6 address has reached the host:\n%s", q.card.seen.data)
 	}
 }
 

@@ -38,22 +38,31 @@ func newCard(conn net.Conn) *card {
 	return c
 }
 
-const typeIPv4, typeARP, protocolTCP, protocolUDP = 0x800, 0x806, 6, 17
+const typeIPv4, typeIPv6, typeARP, protocolTCP, protocolUDP = 0x800, 0x86dd, 0x806, 6, 17
 
 func (c *card) receive(kind uint16, p []byte) {
 	if kind == typeARP && p[7] == 1 { // every address is ours
 		c.send(typeARP, slices.Concat(p[:7], []byte{2}, hostMAC, p[24:28], p[8:18]))
 	}
-	if kind != typeIPv4 {
+	var to netip.Addr
+	var protocol byte
+	var body []byte
+	switch kind {
+	case typeIPv4:
+		to, protocol, body = netip.AddrFrom4([4]byte(p[16:])), p[9], p[int(p[0]&15)*4:]
+	case typeIPv6:
+		to, protocol, body = netip.AddrFrom16([16]byte(p[24:])), p[6], p[40:]
+	default:
 		return
 	}
-	to, body := netip.AddrFrom4([4]byte(p[16:])), p[int(p[0]&15)*4:]
 	fmt.Fprintf(&c.seen, "to %s\n", to)
 	var q dns.Msg
 	switch {
-	case p[9] == protocolTCP: // SYN and ACK, or a reset
+	case protocol == protocolTCP: // SYN and ACK, or a reset
 		fmt.Fprintf(&c.seen, "port %d answers %d\n", binary.BigEndian.Uint16(body), binary.BigEndian.Uint16(body[2:]))
-	case p[9] == protocolUDP && binary.BigEndian.Uint16(body[2:]) == 53 && q.Unpack(body[8:]) == nil:
+	case protocol == protocolUDP && to.Is6(): // an echo has the same checksum
+		c.sendIP(to.String(), protocolUDP, slices.Concat(body[2:4], body[:2], body[4:]))
+	case protocol == protocolUDP && binary.BigEndian.Uint16(body[2:]) == 53 && q.Unpack(body[8:]) == nil:
 		asked, r := q.Question[0], new(dns.Msg).SetReply(&q)
 		fmt.Fprintf(&c.seen, "query %s\n", asked.Name)
 		if r.RecursionAvailable = true; asked.Qtype == dns.TypeA {
@@ -76,7 +85,11 @@ func checksum(b []byte) []byte {
 }
 
 func addressPair(from string) []byte {
-	return slices.Concat(netip.MustParseAddr(from).AsSlice(), netip.MustParseAddr(guestwire.Address).AsSlice())
+	source, own := netip.MustParseAddr(from), guestwire.Address
+	if source.Is6() {
+		own = guestwire.Address6
+	}
+	return slices.Concat(source.AsSlice(), netip.MustParseAddr(own).AsSlice())
 }
 
 // send ignores errors: the test misses the answer then.
@@ -86,6 +99,10 @@ func (c *card) send(kind int, payload []byte) {
 }
 
 func (c *card) sendIP(from string, protocol byte, body []byte) {
+	if netip.MustParseAddr(from).Is6() {
+		c.send(typeIPv6, slices.Concat([]byte{0x60, 0, 0, 0}, bigEndian(len(body)), []byte{protocol, 64}, addressPair(from), body))
+		return
+	}
 	header := slices.Concat([]byte{0x45, 0}, bigEndian(20+len(body)), []byte{0, 0, 0, 0, 64, protocol, 0, 0}, addressPair(from))
 	copy(header[10:], checksum(header))
 	c.send(typeIPv4, append(header, body...))

@@ -35,7 +35,7 @@ func isAllowedIPv6(p header.IPv6) bool {
 // reachesIPv6 reports whether the guest may connect to an address, and the host has a route there.
 func (f *forwarder) reachesIPv6(ctx context.Context, to netip.Addr) bool {
 	const anyPort = 443
-	return !f.noIPv6 && f.checkDestination(ctx, netip.AddrPortFrom(to, anyPort)) == nil
+	return f.checkDestination(ctx, netip.AddrPortFrom(to, anyPort)) == nil
 }
 
 // encodeHeaders6 is encodeHeaders for IPv6.

@@ -45,6 +45,9 @@ const (
 // NAT64 has the addresses by which a network without IPv4 reaches IPv4 servers (RFC 6052).
 var NAT64 = netip.MustParsePrefix("64:ff9b::/96")
 
+// Internet6 has the public IPv6 addresses, and so none of a mesh.
+var Internet6 = []netip.Prefix{netip.MustParsePrefix("2000::/3"), NAT64}
+
 // MTU is that of the user-mode network. A socket NIC has no offloads, and large frames save the same
 // work. No such frame leaves the host, whose own sockets carry the payload.
 //

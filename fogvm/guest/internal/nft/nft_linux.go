@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The offsets of the addresses in an IPv4 header.
-const Source, Destination = 12, 16
+// The offsets of the addresses in an IPv4 header, and in an IPv6 header.
+const Source, Destination, Source6, Destination6 = 12, 16, 8, 24
 
 // The verdicts of a rule.
 var (
@@ -22,7 +22,7 @@ var (
 func compare(op expr.CmpOp, data []byte) expr.Any { return &expr.Cmp{Op: op, Register: 1, Data: data} }
 
 func mask(bits []byte) expr.Any {
-	return &expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: bits, Xor: make([]byte, 4)}
+	return &expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(bits)), Mask: bits, Xor: make([]byte, len(bits))}
 }
 
 // MatchMeta compares the first bytes of a value.
@@ -38,8 +38,8 @@ func MatchLink(key expr.MetaKey, prefix string) []expr.Any {
 // MatchAddress compares the Source or the Destination with a prefix.
 func MatchAddress(offset uint32, op expr.CmpOp, p netip.Prefix) []expr.Any {
 	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: 4},
-		mask(net.CIDRMask(p.Bits(), 32)), compare(op, p.Masked().Addr().AsSlice()),
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: uint32(p.Addr().BitLen() / 8)},
+		mask(net.CIDRMask(p.Bits(), p.Addr().BitLen())), compare(op, p.Masked().Addr().AsSlice()),
 	}
 }
 

@@ -33,7 +33,7 @@ func Install(r Rules, private Names, log *slog.Logger) error {
 		return err
 	}
 	for _, s := range [][2]string{
-		{"ipv4/conf/all/accept_redirects", "0"}, {"ipv4/conf/eth0/accept_redirects", "0"}, {"ipv6/conf/eth0/disable_ipv6", "1"},
+		{"ipv4/conf/all/accept_redirects", "0"}, {"ipv4/conf/eth0/accept_redirects", "0"}, {"ipv6/conf/eth0/accept_ra", "0"},
 		{"netfilter/nf_conntrack_max", "65536"}, // the default for a small VM would limit a busy server
 	} {
 		if err := os.WriteFile("/proc/sys/net/"+s[0], []byte(s[1]), 0); err != nil && !errors.Is(err, fs.ErrNotExist) {

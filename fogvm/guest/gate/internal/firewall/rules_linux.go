@@ -42,6 +42,7 @@ func (r Rules) install() (err error) {
 		}
 	}
 	own, gateway := netip.MustParsePrefix(guestwire.Address+"/32"), netip.MustParsePrefix(guestwire.Gateway+"/32")
+	own6 := netip.MustParsePrefix(guestwire.Address6 + "/128")
 	private := []netip.Prefix{r.Mesh, guestwire.ServiceRange(r.Mesh)}
 	notIPv4, isIPv4 := nft.MatchMeta(expr.MetaKeyNFPROTO, expr.CmpOpNeq, unix.NFPROTO_IPV4), nft.MatchMeta(expr.MetaKeyNFPROTO, expr.CmpOpEq, unix.NFPROTO_IPV4)
 	unmarked := nft.MatchMeta(expr.MetaKeyMARK, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, forwarderMark)...)
@@ -49,6 +50,9 @@ func (r Rules) install() (err error) {
 	// After connection tracking, and before the addresses of services are translated.
 	incoming := addChain("incoming", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, -150)
 	fromCard := nft.MatchLink(expr.MetaKeyIIFNAME, "eth") // also cards that the host adds
+	for _, p := range guestwire.Internet6 {
+		incoming(fromCard, matchIPv6(p, own6), matchAnswer, nft.Accept)
+	}
 	incoming(fromCard, notIPv4, nft.Drop)
 	incoming(fromCard, nft.MatchAddress(nft.Destination, expr.CmpOpNeq, own), nft.Drop)
 	for _, p := range private {
@@ -76,6 +80,9 @@ func (r Rules) install() (err error) {
 	// After all addresses are translated.
 	outgoing := addChain("outgoing", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, 200)
 	toCard := nft.MatchLink(expr.MetaKeyOIFNAME, "eth")
+	for _, p := range guestwire.Internet6 {
+		outgoing(toCard, matchIPv6(own6, p), nft.Accept)
+	}
 	outgoing(toCard, notIPv4, nft.Drop)
 	outgoing(toCard, nft.MatchAddress(nft.Source, expr.CmpOpNeq, own), nft.Drop)
 	for _, p := range private {
@@ -122,3 +129,8 @@ var (
 )
 
 func matchPort(p guestwire.Port) []expr.Any { return nft.MatchPort(p.Proto == "udp", p.Port) }
+
+func matchIPv6(from, to netip.Prefix) []expr.Any {
+	return slices.Concat(nft.MatchMeta(expr.MetaKeyNFPROTO, expr.CmpOpEq, unix.NFPROTO_IPV6),
+		nft.MatchAddress(nft.Source6, expr.CmpOpEq, from), nft.MatchAddress(nft.Destination6, expr.CmpOpEq, to))
+}
