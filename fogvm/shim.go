@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"net/netip"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
@@ -64,6 +66,7 @@ type shim struct {
 	mesh    guestnet.Mesh
 	traffic trafficCounter
 	guard   *limits.Guard
+	public  atomic.Pointer[[]netip.Addr] // of the formd that has adopted the VM; nil: none has
 
 	secretsMu      sync.Mutex         // orders the sending of secrets; lock before mu
 	secrets        []guestwire.Secret // the latest; never written to disk
@@ -91,9 +94,13 @@ func (s *shim) run(ctx context.Context) error {
 	}
 }
 
+func (s *shim) publicAddresses() []netip.Addr {
+	return *cmp.Or(s.public.Load(), &s.spec.PublicAddresses)
+}
+
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Limits: s.guard.NetworkLimits(), OnFlow: s.guard.AddFlow,
-		Public: s.spec.PublicAddresses, NoIPv6: s.spec.VM.Confidential != nil, Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
+		Public: s.publicAddresses, Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
 	if err != nil {
 		return false, err
 	}

@@ -233,7 +233,7 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 }
 
 func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, error) {
-	c, err := openShimWithRetry(ctx, dir, shimwire.Request{Op: shimwire.OpStatus})
+	c, err := openShimWithRetry(ctx, dir, shimwire.Request{Op: shimwire.OpStatus, Adopts: true, Public: q.cfg.PublicAddresses})
 	if err == nil {
 		c.Close()
 		return q.handleOfRunning(dir), nil

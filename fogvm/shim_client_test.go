@@ -8,9 +8,11 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -297,5 +299,20 @@ func serveShim(t *testing.T, l net.Listener, n *guestnet.Network) (stop func()) 
 	return func() {
 		cancel()
 		<-served
+	}
+}
+
+func TestAnAdoptedVMLearnsTheHostsNewPublicAddress(t *testing.T) {
+	dir, q := t.TempDir(), quickShims(t, time.Minute)
+	l, err := shimwire.ListenIn(dir, shimwire.Socket)
+	must(t, err)
+	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{})}
+	s.spec.PublicAddresses = []netip.Addr{netip.MustParseAddr("203.0.113.7")}
+	go s.serve(t.Context(), l)
+	for _, now := range [][]netip.Addr{{netip.MustParseAddr("203.0.113.8")}, nil} {
+		q.cfg.PublicAddresses = now
+		if _, err := q.adopt(t.Context(), dir); err != nil || !slices.Equal(s.publicAddresses(), now) {
+			t.Errorf("the guest's filter has %v, want %v: %v", s.publicAddresses(), now, err)
+		}
 	}
 }

@@ -62,6 +62,9 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 	}
 	switch req.Op {
 	case shimwire.OpStatus:
+		if req.Adopts {
+			s.public.Store(&req.Public)
+		}
 		s.serveStatus(ctx, c)
 	case shimwire.OpDial:
 		s.serveRelay(c, func() (net.Conn, error) { return s.dialTCP(ctx, req.Port) }, func(client, guest net.Conn) {

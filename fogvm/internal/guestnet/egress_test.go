@@ -208,7 +208,7 @@ func TestGuestReachesNoHost(t *testing.T) {
 
 func TestGuestDoesNotReachItsHostBehindNAT(t *testing.T) {
 	x := newTenant(t)
-	x.forward.public = []netip.Addr{netip.MustParseAddr("198.51.100.7")}
+	x.forward.public = func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("198.51.100.7")} }
 	x.mustNotReach("198.51.100.7")
 }
 

@@ -38,9 +38,8 @@ func limitsFor(memory uint64) forwardLimits {
 // allowed. It is safe for concurrent use.
 type forwarder struct {
 	limits  forwardLimits
-	allowed []netip.Prefix // in addition to the public internet
-	public  []netip.Addr   // see Config.Public
-	noIPv6  bool
+	allowed []netip.Prefix      // in addition to the public internet
+	public  func() []netip.Addr // see Config.Public
 	log     *slog.Logger
 	shaper  shaper
 	buffers bufferGuard
@@ -58,7 +57,7 @@ type forwarder struct {
 
 func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &forwarder{limits: limits, allowed: cfg.Egress, public: cfg.Public, noIPv6: cfg.NoIPv6,
+	f := &forwarder{limits: limits, allowed: cfg.Egress, public: cfg.Public,
 		log: cfg.Logger, onFlow: cfg.OnFlow, onLimit: cfg.OnLimit, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
 		tcpSlots: make(chan struct{}, limits.tcp), udpSlots: make(chan struct{}, limits.udp)}
 	f.shaper.set(cfg.Limits)
@@ -128,7 +127,10 @@ func (f *forwarder) checkDestination(ctx context.Context, to netip.AddrPort) err
 	if err != nil {
 		return err
 	}
-	if !mayReach(to.Addr(), f.allowed, withAddresses(host, f.public)) {
+	if f.public != nil {
+		host = withAddresses(host, f.public())
+	}
+	if !mayReach(to.Addr(), f.allowed, host) {
 		return errNotAllowed
 	}
 	if containsAddr(f.allowed, to.Addr()) {

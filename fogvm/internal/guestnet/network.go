@@ -54,10 +54,8 @@ const gatewayMAC = guestwire.GatewayMAC
 type Config struct {
 	// Egress lists the networks that the guest may reach in addition to the public internet.
 	Egress []netip.Prefix `json:"egress,omitempty"`
-	// Public lists addresses of the host that no interface has.
-	Public []netip.Addr `json:"public,omitempty"`
-	// NoIPv6 says that the guest has no IPv6, so that DNS gives it no such addresses.
-	NoIPv6 bool `json:"no_ipv6,omitempty"`
+	// Public, unless nil, returns the addresses of the host that no interface has.
+	Public func() []netip.Addr `json:"-"`
 	// Limits apply until Network.SetLimits replaces them.
 	Limits Limits `json:"limits,omitzero"`
 	// Memory is the guest's, in bytes. Its limit of outgoing connections grows with it.

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"sync/atomic"
@@ -81,6 +82,9 @@ type Request struct {
 	Secrets []guestwire.Secret `json:"secrets,omitempty"`
 	// Until is when the VM must be paused unless its lease is renewed.
 	Until time.Duration `json:"until,omitempty"`
+	// Adopts marks the first OpStatus of a new formd. Public then replaces the host's public addresses.
+	Adopts bool         `json:"adopts,omitempty"`
+	Public []netip.Addr `json:"public,omitempty"`
 	// Force skips the guest's shutdown.
 	Force bool `json:"force,omitempty"`
 	// Name is the file to create for a copy.
