@@ -313,7 +313,8 @@ func (a *app) answerCID(id cid.Cid) error {
 }
 
 func newPackSBOMCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	var service string
+	c := &cobra.Command{
 		Use: "sbom CID|NAME", Short: "list the packages of a pack, as CycloneDX",
 		Long: `Prints a software bill of materials in CycloneDX JSON: the kernel, the distribution, and the
 Debian or Alpine packages that the layers of a local pack contain. Files from COPY, pip or
@@ -324,7 +325,7 @@ npm are not listed.`,
 			if err != nil {
 				return err
 			}
-			bom, err := sbom.Describe(ctx, s, id)
+			bom, err := sbom.Describe(ctx, s, id, service)
 			if errors.Is(err, store.ErrNotFound) || errors.Is(err, store.ErrIncomplete) {
 				return usererr.Errorf(api.ExitNotFound, "%w", err).Hint("to fetch a pack: {form pack pull %s}", id)
 			} else if err != nil {
@@ -333,4 +334,6 @@ npm are not listed.`,
 			return sbom.Write(a.stdout, bom)
 		}),
 	}
+	c.Flags().StringVar(&service, "service", "", "of services that share a VM, list only the one with this `NAME`")
+	return c
 }

@@ -22,11 +22,16 @@ import (
 	cdx "github.com/CycloneDX/cyclonedx-go"
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 )
 
-// Describe returns the bill of a pack that is complete in s.
-func Describe(ctx context.Context, s *store.Store, id cid.Cid) (*cdx.BOM, error) {
+// Describe returns the bill of a pack that is complete in s, or of one of its services unless that is "".
+func Describe(ctx context.Context, s *store.Store, id cid.Cid, service string) (*cdx.BOM, error) {
 	pack, err := s.Pack(ctx, id)
 	if err != nil {
 		return nil, err
@@ -34,6 +39,15 @@ func Describe(ctx context.Context, s *store.Store, id cid.Cid) (*cdx.BOM, error)
 	base, err := s.Base(ctx, pack.Base)
 	if err != nil {
 		return nil, err
+	}
+	services := strings.Join(lists.Map(pack.Run.Services, func(s rootnode.Service) string { return s.Name }), ", ")
+	if one := pack.Run.FindService(service); one != nil {
+		pack = new(*pack)
+		pack.Run.Services, pack.Run.Image = []rootnode.Service{*one}, one.Run.Image
+	} else if service != "" {
+		return nil, usererr.Errorf(api.ExitNotFound, "%s has no service %q", pack.Name, service).Hint("services that share its VM: %s", cmp.Or(services, "none"))
+	} else if services != "" {
+		progress.Note(ctx, "sbom", "this bill mixes the services %s, but a scanner judges only one system\nhint: for each of them: {form pack sbom %s --service NAME}", services, id)
 	}
 	found := map[string]cdx.Component{} // by reference; services may share packages
 	for _, layers := range listRoots(pack, base) {

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -38,7 +39,7 @@ func file(name, content string) layer {
 }
 
 // describe returns the bill of a pack with these layers, topmost first, on a base that has bash.
-func describe(t *testing.T, cfg store.RunConfig, layers ...layer) (text string, names []string, err error) {
+func describe(t *testing.T, cfg store.RunConfig, service string, layers ...layer) (text string, names []string, err error) {
 	if _, err := exec.LookPath("mksquashfs"); err != nil {
 		t.Skip("SKIP: apt-get install squashfs-tools")
 	}
@@ -67,7 +68,7 @@ func describe(t *testing.T, cfg store.RunConfig, layers ...layer) (text string, 
 		root.Layers = append(root.Layers, add(l))
 	}
 	id := imagetest.Must(s.PutPack(t.Context(), root, key))
-	bom, err := Describe(t.Context(), s, id)
+	bom, err := Describe(t.Context(), s, id, service)
 	if err != nil {
 		return "", nil, err
 	}
@@ -81,7 +82,7 @@ func describe(t *testing.T, cfg store.RunConfig, layers ...layer) (text string, 
 }
 
 func TestBillIsCycloneDX(t *testing.T) {
-	text, _, err := describe(t, store.RunConfig{}, file(usrRelease, "ID=debian\nVERSION_ID=\"12\"\n"), file(dpkgStatus, appStatus))
+	text, _, err := describe(t, store.RunConfig{}, "", file(usrRelease, "ID=debian\nVERSION_ID=\"12\"\n"), file(dpkgStatus, appStatus))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -102,14 +103,26 @@ func TestLayersStackAsInTheGuest(t *testing.T) {
 		"an opaque folder hides":    {layers: []layer{{Header: tar.Header{Name: "var/lib/", Typeflag: tar.TypeDir, PAXRecords: opaque}}}},
 		"an image ignores the base": {image, []layer{file(apkDatabase, apkText)}, []string{"musl", "ssl_client"}},
 	} {
-		if _, got, err := describe(t, c.cfg, c.layers...); err != nil || !slices.Equal(got, c.want) {
+		if _, got, err := describe(t, c.cfg, "", c.layers...); err != nil || !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, %v; want %v", name, got, err, c.want)
 		}
 	}
 }
 
+func TestEachServiceOfASharedVMHasItsOwnBill(t *testing.T) {
+	image := store.RunConfig{Settings: run.Settings{Image: "any", Project: "shop"}}
+	shared := image
+	shared.Services = []rootnode.Service{{Name: "php", Layers: []int{0}, Run: image}, {Name: "web", Layers: []int{1}, Run: image}}
+	for service, want := range map[string]string{"": "musl ssl_client libstdc++6", "php": "libstdc++6", "web": "musl ssl_client", "db": ""} {
+		_, got, err := describe(t, shared, service, file(dpkgStatus, appStatus), file(apkDatabase, apkText))
+		if strings.Join(got, " ") != want || (err != nil) != (want == "") {
+			t.Errorf("service %q: got %v, %v; want %s", service, got, err, want)
+		}
+	}
+}
+
 func TestHugeDatabaseIsRefused(t *testing.T) {
-	if _, _, err := describe(t, store.RunConfig{}, file(dpkgStatus, strings.Repeat("\x00", maxFile+1))); err == nil || !strings.Contains(err.Error(), "/var/lib/dpkg/status has") {
+	if _, _, err := describe(t, store.RunConfig{}, "", file(dpkgStatus, strings.Repeat("\x00", maxFile+1))); err == nil || !strings.Contains(err.Error(), "/var/lib/dpkg/status has") {
 		t.Errorf("got %v", err)
 	}
 }
