@@ -145,8 +145,8 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 	}
 }
 
-// enableUpdates leaves out the service that delays a shutdown, which would keep Python in memory. The timer's own
-// service has 15 minutes to stop.
+// enableUpdates leaves out the service that delays a shutdown, which would keep Python in memory. The agent makes
+// the timer's own service wait instead.
 const enableUpdates = "systemctl enable apt-daily.timer apt-daily-upgrade.timer && systemctl disable unattended-upgrades.service"
 
 // renderFormfile returns the server's Formfile. An error names the flag that caused it.

@@ -70,6 +70,7 @@ func Generate(cfg guestwire.Config, env login.Environment, generators []string) 
 		"system/systemd-user-sessions.service": "[Unit]\nDescription=Permit User Sessions\nAfter=remote-fs.target nss-user-lookup.target network.target home.mount\n" +
 			"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=/lib/systemd/systemd-user-sessions stop\n",
 	}
+	maps.Copy(files, updateFiles)
 	if len(cfg.Entrypoint) > 0 {
 		files["system/multi-user.target.d/10-formation.conf"] = "[Unit]\nWants=" + EntrypointUnit + "\n"
 	}

@@ -66,4 +66,27 @@ func TestE2EDebian13(t *testing.T) {
 		inGuest("fresh", `systemctl is-system-running --wait || { systemctl --failed; journalctl -p err -n 20; exit 1; }
 			systemctl is-active apt-daily-upgrade.timer; apt-config dump | grep 'Periodic::Unattended-Upgrade "1"'`)
 	})
+	f.step("a restart waits for a running update, and finishes an interrupted one", func(t *testing.T) {
+		f.as(node).must("cp", filepath.Join(dir, "hello.deb"), "fresh:/srv/")
+		inGuest("fresh", interruptUpdates)
+		f.as(node).must("upgrade", "fresh", "--wait")
+		inGuest("fresh", `ls /srv/finished; while systemctl --quiet is-active formation-repair-packages; do sleep 1; done
+			journalctl -u formation-repair-packages; hello; apt-get check; test -z "$(dpkg --audit)"`)
+	})
 }
+
+// interruptUpdates starts a stand-in for unattended-upgrade that is slow to stop, and kills dpkg while it unpacks hello.
+const interruptUpdates = `cd /srv
+{ dpkg-deb -f hello.deb; echo Filename: hello.deb; echo Size: $(stat -c %s hello.deb); echo SHA256: $(sha256sum hello.deb | cut -c -64); } >Packages
+echo 'deb [trusted=yes] copy:/srv ./' >/etc/apt/sources.list
+cat >unattended-upgrade <<'END'
+#!/bin/sh
+trap 'sleep 20; touch /srv/finished; exit' TERM
+echo $$ >/run/unattended-upgrades.pid
+while sleep 1; do :; done
+END
+printf '#!/bin/sh\n/srv/unattended-upgrade; exit\n' >/usr/lib/apt/apt.systemd.daily
+dpkg-deb -R hello.deb tree; printf '#!/bin/sh\nkill -KILL $PPID\n' >tree/DEBIAN/preinst
+chmod 755 unattended-upgrade tree/DEBIAN/preinst; dpkg-deb -Z none -b tree deadly.deb
+systemctl start --no-block apt-daily-upgrade; until [ -s /run/unattended-upgrades.pid ]; do sleep 1; done
+! dpkg -i deadly.deb`
