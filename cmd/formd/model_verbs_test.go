@@ -365,7 +365,6 @@ func (f *form) killNode() error {
 
 // upgrade first imports a base with other files and a newer kernel. Its provenance keeps new instances from using it.
 func (f *form) upgrade() error {
-	var done ship.Upgraded
 	err := f.client.WithStore(f.ctx, func(s *store.Store) (err error) {
 		image := func(kind, format string) store.Entry {
 			e, failure := addImage(f.ctx, s, kind, format, f.value())
@@ -379,11 +378,13 @@ func (f *form) upgrade() error {
 		}
 		return s.SetName("debian:13", id, nil)
 	})
-	if err == nil {
-		done, err = ship.UpgradeKernel(f.ctx, f.client, f.instance)
+	for range 2 { // the second one finds no newer kernel, and only restarts
+		if err == nil {
+			_, err = ship.Upgrade(f.ctx, f.client, f.instance, await.Finish{Wait: true})
+		}
+		if err == nil {
+			f.instance, err = f.client.API().Instance(f.ctx, f.instance.ID)
+		}
 	}
-	if err != nil || done.Plan == nil {
-		return err
-	}
-	return await.Ready(f.ctx, f.client, f.instance.ID, await.Release{Pack: done.Plan.Pack.String()})
+	return err
 }

@@ -9,8 +9,10 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -20,15 +22,36 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// Upgraded is the result of UpgradeKernel.
-type Upgraded struct {
+// Upgrade gives an instance the newest kernel, and the agent of its nodes. It reports whether the request is
+// signed or needless, so that an error is one of waiting.
+func Upgrade(ctx context.Context, c *client.Client, i api.Instance, finish await.Finish) (isDone bool, err error) {
+	done, err := upgradeKernel(ctx, c, i)
+	switch {
+	case err != nil:
+		return false, err
+	case done.Plan != nil:
+		progress.Note(ctx, packer.KindBase, "%s gets the kernel %s instead of %s, and keeps its disk\nhint: to undo this: {form rollback %[1]s}", i.Name, done.To, done.From)
+		if finish.Wait && !appinfo.IsStopped(i) {
+			err = await.Ready(ctx, c, i.ID, await.Release{Pack: done.Plan.Pack.String(), All: finish.All})
+		}
+	case !appinfo.IsStopped(i) && !i.Confidential: // the latter has its agent in its base
+		progress.Note(ctx, packer.KindBase, "%s restarts, to get the agent of its nodes; that is no release, so there is nothing to undo", i.Name)
+		if err := lifecycle.RestartVMs(ctx, c, i); err != nil {
+			return false, err
+		}
+		_, err = await.FinishChange(ctx, c, i, finish)
+	}
+	return true, err
+}
+
+type upgraded struct {
 	From, To string // versions of the kernel's package
 	Plan     *Plan  // nil if the instance has the newest kernel already
 }
 
-// UpgradeKernel signs a release that differs only by its kernel, and keeps the disks. The VMs restart, and so get
+// upgradeKernel signs a release that differs only by its kernel, and keeps the disks. The VMs restart, and so get
 // the agent of their nodes too. It gives up a release that the nodes have undone.
-func UpgradeKernel(ctx context.Context, c *client.Client, i api.Instance) (done Upgraded, err error) {
+func upgradeKernel(ctx context.Context, c *client.Client, i api.Instance) (done upgraded, err error) {
 	key, err := c.Key()
 	if err = cmp.Or(err, c.RequireOwner(i)); err != nil {
 		return done, err
@@ -64,7 +87,7 @@ func UpgradeKernel(ctx context.Context, c *client.Client, i api.Instance) (done 
 }
 
 // signWithNewestKernel fills the versions in. It returns cid.Undef if no kernel is newer.
-func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store, pack cid.Cid, versions *Upgraded) (cid.Cid, error) {
+func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store, pack cid.Cid, versions *upgraded) (cid.Cid, error) {
 	root, err := packs.Ensure(ctx, c, s, pack)
 	if err != nil {
 		return cid.Undef, err
