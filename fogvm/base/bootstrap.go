@@ -40,9 +40,13 @@ func mmdebstrapArgs(o Options, root bool, keys string) []string {
 	if root {
 		mode = "root"
 	}
+	included := packages
+	if o.Suite == suites["13"] { // protects files in /tmp, and lets users ping
+		included += ",linux-sysctl-defaults"
+	}
 	args := []string{
 		"--mode=" + mode, "--variant=minbase", "--format=tar", "--architectures=" + o.Arch,
-		"--include=" + packages,
+		"--include=" + included,
 		`--aptopt=Acquire::Languages "none"`,
 		"--dpkgopt=path-exclude=/usr/share/doc/*",
 		"--dpkgopt=path-include=/usr/share/doc/*/copyright",
