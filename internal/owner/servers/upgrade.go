@@ -74,12 +74,17 @@ func (p *AddPlan) ApplyUpgrade(ctx context.Context) (done Added, err error) {
 	if done, err = p.Apply(ctx); err != nil {
 		return done, err
 	}
-	defer progress.Start(ctx, KindServer, "waiting for the apps and their copies").Done()
+	step := progress.Start(ctx, KindServer, "waiting for the apps and their copies")
+	defer step.Done()
 	worse := ""
 	isWell, err := poll(ctx, recoveryLimit, func() (bool, error) {
 		now, err := p.swarm.API().Instances(ctx, &p.owner)
-		worse = findWorse(before, now)
-		return worse == "", err
+		name := findWorse(before, now)
+		if name != "" && name != worse {
+			worse = name
+			step.Title("waiting for the replicas and copies of " + name) // a time-out repeats the title
+		}
+		return name == "", err
 	})
 	if err == nil && !isWell {
 		err = usererr.Errorf(api.ExitTimeout, "%s is upgraded, but %s has fewer ready replicas or copies than before", done.Name, worse).Hint("to see why: {form explain %s}", worse)
