@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/notify"
 	"github.com/formthefog/formation/internal/owner/rootshell"
@@ -196,6 +197,9 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 	}
 	ports := portsOf(self.Node.Addrs)
 	blocked := fmt.Sprintf("the node on %s runs, but does not answer on %s; %s", p.host(), rootshell.Printable(strings.Join(ports, " or ")), blameFirewall(p.server.facts))
+	if p.settings.Ingress {
+		ports = append(ports, lists.Map(ingressPorts(p.settings.Config), tcpPort)...)
+	}
 	hints := firewallHints(p.server.facts, ports...)
 	again := advice.Textf("then repeat: {form node add %s}", p.request.Target)
 	if addr == "" && p.others == 0 && p.isFounder() {
