@@ -1,22 +1,46 @@
 package servers
 
 import (
+	"context"
 	"net/netip"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/text/progress"
 )
 
 const publicAddressKey = "public-address"
 
-// planPublicAddress tells a node behind NAT the address that ssh uses, unless somebody has decided otherwise.
-func (p *AddPlan) planPublicAddress() {
+// planPublicAddress tells a node behind NAT the address that ssh uses, unless somebody has decided otherwise. That
+// replaces an earlier one, except in an upgrade, or if ssh may go through a gateway's port.
+func (p *AddPlan) planPublicAddress(ctx context.Context) {
 	s, f := &p.settings, p.server.facts
+	defer s.dropLostAddresses(p.server.cfg.PublicAddress)
+	if slices.Contains(s.keys, publicAddressKey) {
+		return
+	}
 	ip, isHidden := lists.Find(p.bySSH, func(ip netip.Addr) bool { return isPublic(ip) && !slices.Contains(f.addresses(), ip) })
-	if p.isBehindNAT = isHidden && !slices.Contains(s.keys, publicAddressKey) && statementOf(f["settings"], publicAddressKey) == ""; p.isBehindNAT {
+	isUnset, set := statementOf(f["settings"], publicAddressKey) == "", s.PublicAddresses()
+	hasMoved := len(set) == 1 && set[0].Is4() == ip.Is4() && !slices.Contains(p.bySSH, set[0]) && p.request.Target.Port == "" && !p.request.isUpgrade
+	if p.isBehindNAT = isHidden && (isUnset || hasMoved); p.isBehindNAT {
 		s.PublicAddress = []string{ip.String()}
 		s.state(publicAddressKey)
+		return
+	}
+	own4 := slices.DeleteFunc(f.addresses(), netip.Addr.Is6)
+	if isUnset && slices.ContainsFunc(p.bySSH, isPublic) && len(own4) > 0 && !slices.ContainsFunc(own4, isPublic) {
+		progress.Warn(ctx, KindServer, "ssh reaches %s by IPv6, so form cannot see whether a public IPv4 address leads to it\n"+
+			"hint: if one does, its sites and its guests' filter need it: {form node add %s --set public-address=ADDRESS}", p.host(), p.request.Target)
+	}
+}
+
+// dropLostAddresses removes former public addresses from those of the ingress, where older versions wrote them.
+func (s *settings) dropLostAddresses(former []string) {
+	isLost := func(a string) bool { return slices.Contains(former, a) && !slices.Contains(s.PublicAddress, a) }
+	if slices.ContainsFunc(s.IngressAddress, isLost) && !slices.Contains(s.keys, "ingress-address") {
+		s.IngressAddress = slices.DeleteFunc(slices.Clone(s.IngressAddress), isLost)
+		s.state("ingress-address")
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 func TestServerAtGoogleGetsItsPublicAddressAndAnotherMeshPrefix(t *testing.T) {
 	for file, want := range map[string]string{"": "[34.1.2.3]", "public-address = []\n": "[]"} {
 		p := &AddPlan{server: &server{facts: facts{"addresses": "10.128.0.2", "settings": file}}, bySSH: []netip.Addr{netip.MustParseAddr("34.1.2.3")}}
-		if p.planPublicAddress(); fmt.Sprint(p.settings.PublicAddress) != want {
+		if p.planPublicAddress(t.Context()); fmt.Sprint(p.settings.PublicAddress) != want {
 			t.Errorf("with the settings %q: %s, want %s", file, p.settings.PublicAddress, want)
 		}
 	}
@@ -20,6 +20,18 @@ func TestServerAtGoogleGetsItsPublicAddressAndAnotherMeshPrefix(t *testing.T) {
 		s := avoidAddresses(stmt.Settings{}, facts{"addresses": addresses, "mesh-addresses": "form0 UP 10.200.0.7/9"}.addresses())
 		if err := s.Check(); err != nil || s.Full().Prefix4.String() != want {
 			t.Errorf("%s: %s, %v; want %s", addresses, s.Full().Prefix4, err, want)
+		}
+	}
+}
+
+func TestAChangedPublicAddressReplacesTheLostOne(t *testing.T) {
+	for port, want := range map[string]string{"": "[34.1.2.4] [34.9.9.9]", "2222": "[34.1.2.3] [34.1.2.3 34.9.9.9]"} {
+		p := &AddPlan{server: &server{facts: facts{"addresses": "10.128.0.2", "settings": "public-address = ['34.1.2.3']\n"}}, bySSH: []netip.Addr{netip.MustParseAddr("34.1.2.4")}}
+		p.server.cfg.PublicAddress, p.server.cfg.IngressAddress = []string{"34.1.2.3"}, []string{"34.1.2.3", "34.9.9.9"}
+		p.settings.Config, p.request.Target.Port = p.server.cfg, port
+		p.planPublicAddress(t.Context())
+		if got := fmt.Sprint(p.settings.PublicAddress, p.settings.IngressAddress); got != want {
+			t.Errorf("by way of port %q: %s, want %s", port, got, want)
 		}
 	}
 }

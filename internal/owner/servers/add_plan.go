@@ -150,7 +150,7 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 		s.JoinFile = ticketFile
 		s.state("join-file")
 	}
-	p.planPublicAddress()
+	p.planPublicAddress(ctx)
 	if err := p.planIngress(ctx); err != nil {
 		return err
 	}
