@@ -27,18 +27,25 @@ func (s Survey) chooseIngresses(findings []Finding) []Finding {
 		return nil
 	}
 	isTrusted := func(f Finding) bool { return s.ingressOf(f).isOwn || !s.ingressOf(best).isOwn && !s.isAmongStrangers }
-	isPublic := func(f Finding) bool {
-		return slices.ContainsFunc(s.ingressOf(f).Addresses, func(word string) bool {
-			a, err := netip.ParseAddr(word)
-			return err == nil && a.IsGlobalUnicast() && !a.IsPrivate()
-		})
-	}
 	others := lists.Filter(findings, func(f Finding) bool {
-		return f.Node != best.Node && (f.State == api.SiteServed || f.State == api.SiteUnproven) && isTrusted(f) && isPublic(f) == isPublic(best) &&
+		return f.Node != best.Node && (f.State == api.SiteServed || f.State == api.SiteUnproven) && isTrusted(f) && s.isPublic(f) == s.isPublic(best) &&
 			f.URL == best.URL && !slices.Equal(s.ingressOf(f).Addresses, s.ingressOf(best).Addresses)
 	})
 	slices.SortStableFunc(others, func(a, b Finding) int { return lists.CompareBools(b.LeadsHere, a.LeadsHere) })
 	return append([]Finding{best}, others[:min(len(others), enoughIngresses-1)]...)
+}
+
+func (s Survey) isPublic(f Finding) bool {
+	return slices.ContainsFunc(s.ingressOf(f).Addresses, func(word string) bool {
+		a, err := netip.ParseAddr(word)
+		return err == nil && a.IsGlobalUnicast() && !a.IsPrivate()
+	})
+}
+
+// isProxied reports whether a name reaches a public ingress, but at none of that node's addresses.
+func (s Survey) isProxied(f Finding) bool {
+	isDirect := func(a netip.Addr) bool { return slices.Contains(s.ingressOf(f).Addresses, a.String()) }
+	return len(f.OwnAddresses) > 0 && s.isPublic(f) && !slices.ContainsFunc(f.OwnAddresses, isDirect)
 }
 
 func (s Survey) ingressOf(f Finding) Ingress {
@@ -87,7 +94,9 @@ func (s Survey) adviseSecondIngress(ctx context.Context, findings []Finding) {
 		return
 	}
 	f := leading[0]
-	if records := formatRecords(s.chooseIngresses(findings)); records != "" {
+	if s.isProxied(f) { // the others do not trust the proxy, so they would get no certificate
+		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s\nhint: to survive its death, give another ingress the same ingress-trusted-proxy, and add it to the proxy", f.Host, f.NodeName)
+	} else if records := formatRecords(s.chooseIngresses(findings)); records != "" {
 		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s; to survive its death, add to DNS:%s", f.Host, f.NodeName, records)
 	} else {
 		progress.Note(ctx, owndomain.Kind, "%s depends on the ingress %s\nhint: to survive its death, add another: {form node add USER@HOST --ingress}", f.Host, f.NodeName)
