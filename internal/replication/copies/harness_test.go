@@ -176,7 +176,7 @@ func (n *node) start() {
 	if os.Getenv("COPIES_LOG") != "" {
 		log = slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug})).With("node", n.name)
 	}
-	service, err := copies.New(copies.Config{Self: n.key, Dir: "/votes", FS: n.fs, Host: n, Dial: n.dial, IsDead: n.isDead, Speed: n.speed, Logger: log,
+	service, err := copies.New(copies.Config{Self: n.key, Dir: "/votes", FS: n.fs, Host: n, VMs: slowVMs{}, Dial: n.dial, IsDead: n.isDead, Speed: n.speed, Logger: log,
 		Admit: func(string, stmt.Key, bool) (string, error) { return "owner", nil },
 		OnEvent: func(e copies.Event) {
 			n.mu.Lock()

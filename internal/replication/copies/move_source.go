@@ -40,9 +40,10 @@ const (
 
 // Times of a live move.
 const (
-	// movePatience is how long either end may be silent. The target's QEMU must start within it.
+	// movePatience is how long either end may be silent.
 	movePatience = 20 * time.Second
-	// moveStartLimit is how long the source waits until both ends can begin.
+	// moveStartLimit is how long the source waits until both ends can begin, and then for the target's QEMU. A small
+	// node may need much of it for its first VM, and the source's VM runs meanwhile.
 	moveStartLimit = time.Minute
 	moveRetry      = 200 * time.Millisecond
 )
@@ -148,10 +149,10 @@ func (p *part) sendVM(ctx context.Context, d *departure) (discarded bool, err er
 	if a.Refusal != "" {
 		return false, errors.New(a.Refusal)
 	}
-	target := livemove.NewStream(conn, movePatience)
-	if err := exchange(target, vm.Offer()); err != nil {
+	if err := exchange(livemove.NewStream(conn, moveStartLimit), vm.Offer()); err != nil {
 		return false, err
 	}
+	target := livemove.NewStream(conn, movePatience)
 	if err := sendMemory(vm, target); err != nil {
 		return false, err
 	}
