@@ -70,7 +70,8 @@ func TestE2EDebian13(t *testing.T) {
 		f.as(node).must("cp", filepath.Join(dir, "hello.deb"), "fresh:/srv/")
 		inGuest("fresh", interruptUpdates)
 		f.as(node).must("upgrade", "fresh", "--wait")
-		inGuest("fresh", `ls /srv/finished; while systemctl --quiet is-active formation-repair-packages; do sleep 1; done
+		inGuest("fresh", `ls /srv/finished; systemctl is-system-running --wait
+			while systemctl --quiet is-active formation-repair-packages; do sleep 1; done
 			journalctl -u formation-repair-packages; hello; apt-get check; test -z "$(dpkg --audit)"`)
 	})
 }
