@@ -75,9 +75,10 @@ func (s *emulated) sh(script string) string {
 
 // awaitBoot returns the ID of a boot other than former.
 func (s *emulated) awaitBoot(former string) (id string) {
-	testwait.UntilNil(s.lab.t, patience(s.lab.t), "a boot of "+s.name, func() (err error) {
-		if id, err = s.try("systemctl is-system-running --wait >/dev/null || true; cat /proc/sys/kernel/random/boot_id"); err != nil || id == former {
-			return fmt.Errorf("%s: %v", id, err)
+	testwait.UntilNil(s.lab.t, patience(s.lab.t), "a boot of "+s.name, func() error {
+		out, err := s.try("systemctl is-system-running --wait >/dev/null || true; cat /proc/sys/kernel/random/boot_id")
+		if id = out[strings.LastIndex(out, "\n")+1:]; err != nil || id == former { // a login may print a notice first
+			return fmt.Errorf("%s: %v", out, err)
 		}
 		return nil
 	})
