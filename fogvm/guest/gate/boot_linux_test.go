@@ -53,6 +53,10 @@ func checkCard(q *qemu, h *hostSide) {
 			h.Errorf("the guest has answered knock %d", port)
 		}
 	}
+}
+
+func checkOutgoingIPv6(q *qemu, h *hostSide) {
+	h.Helper()
 	h.expect(`bash -c 'echo private >/dev/udp/fd12::9/7; exec 3<>/dev/udp/2001:db8::8/7; echo "by IPv$((2*3))" >&3; head -n 1 <&3'`, "by IPv6")
 	if q.card.seen.contains("to f") {
 		h.Errorf("a packet for a private IPv6 address has reached the host:\n%s", q.card.seen.data)
@@ -90,6 +94,7 @@ func TestRealGuestServesItsOwnerAndHidesEverythingFromItsHost(t *testing.T) {
 	}
 	s.Must(h.conn.SetTime(time.Unix(1000, 0)))
 	checkCard(q, h)
+	checkOutgoingIPv6(q, h)
 	checkOwnersPort(h)
 	h.expect(`ls /obeyed 2>/dev/null; echo "[$TOKEN]"; [ $(date +%s) -ge 4000000000 ] && echo late`, "["+secretMarker+"]\nlate")
 	h.expect(`for f in /data/file /file; do yes `+fileMarker+` | head -c 100000 >$f; done; touch /data/new; chattr +C /data/new; ls /obeyed`, "Invalid argument")

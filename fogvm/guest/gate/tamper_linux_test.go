@@ -128,6 +128,7 @@ func TestServicesRunBehindTheGateAndEndWithIt(t *testing.T) {
 	// No node announces this guest, so its services start only after the wait for the mesh.
 	h.awaitStatus(guestwire.PhaseReady, "")
 	checkCard(q, h)
+	checkOutgoingIPv6(q, h)
 	checkOwnersPort(h)
 	h.expect(`getent hosts db; getent hosts example.com`, forgedAddress)
 	if q.card.seen.contains("query db.") {
