@@ -106,6 +106,9 @@ type (
 		Firmware   *WireEntry `cbor:"firmware,omitempty"`
 		Runtime    *Runtime   `cbor:"runtime,omitempty"`
 		Author     []byte     `cbor:"author"`
+		// Upgraded overrides Release and Packages, which then are those of Base.AsBuilt. Version 0381f0be ignores this
+		// key. It would replace an instance's disk if the other two changed.
+		Upgraded *Contents `cbor:"upgraded,omitempty"`
 	}
 	// WireEntry is an Entry as nodes encode it.
 	WireEntry struct {
@@ -150,17 +153,24 @@ func (b *Base) toWire() wireBase {
 		w := e.Wire()
 		return &w
 	}
-	return wireBase{
+	w := wireBase{
 		Version: b.Version, Kind: KindBase, Name: b.Name, Kernel: b.Kernel.Wire(), Initrd: optional(b.Initrd),
 		Modules: optional(b.Modules), Rootfs: b.Rootfs.Wire(), Packages: b.Packages, Release: b.KernelVersion,
 		Arch: b.Arch, Provenance: b.Provenance, Firmware: optional(b.Firmware), Runtime: b.Runtime, Author: b.Author,
 	}
+	if b.AsBuilt != nil {
+		w.Upgraded, w.Release, w.Packages = &Contents{b.KernelVersion, b.Packages}, b.AsBuilt.KernelVersion, b.AsBuilt.Packages
+	}
+	return w
 }
 
 func (w wireBase) toBase() *Base {
 	b := &Base{
 		Version: w.Version, Name: w.Name, Kernel: w.Kernel.Entry(), Rootfs: w.Rootfs.Entry(),
 		Packages: w.Packages, KernelVersion: w.Release, Arch: w.Arch, Provenance: w.Provenance, Runtime: w.Runtime, Author: w.Author,
+	}
+	if w.Upgraded != nil {
+		b.AsBuilt, b.KernelVersion, b.Packages = &Contents{w.Release, w.Packages}, w.Upgraded.KernelVersion, w.Upgraded.Packages
 	}
 	if w.Initrd != nil {
 		b.Initrd = w.Initrd.Entry()

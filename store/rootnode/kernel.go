@@ -1,6 +1,7 @@
 package rootnode
 
 import (
+	"cmp"
 	"regexp"
 	"slices"
 	"strconv"
@@ -47,11 +48,18 @@ func (b *Base) HasNewerKernel(than *Base) bool {
 	return b.PackArch() == than.PackArch() && (b.Runtime == nil) == (than.Runtime == nil) && IsNewerKernel(b.KernelPackageVersion(), than.KernelPackageVersion())
 }
 
+// Contents are the fields of a Base that name its kernel.
+type Contents struct {
+	KernelVersion string   `cbor:"release,omitempty"`
+	Packages      []string `cbor:"packages,omitempty"`
+}
+
 // WithKernelOf returns a base with b's root file system, and the kernel and modules of another. Neither may be
 // confidential.
 func (b Base) WithKernelOf(o *Base) Base {
 	const from = "; kernel from: "
 	own, _, _ := strings.Cut(b.Provenance, from)
+	b.AsBuilt = cmp.Or(b.AsBuilt, &Contents{b.KernelVersion, b.Packages})
 	b.Kernel, b.Initrd, b.Modules, b.KernelVersion, b.Provenance = o.Kernel, o.Initrd, o.Modules, o.KernelVersion, own+from+o.Provenance
 	b.Packages = append(slices.DeleteFunc(slices.Clone(b.Packages), isKernelPackage), o.KernelPackage())
 	return b

@@ -15,3 +15,19 @@ func TestKernelsAreOrderedByTheirNumbers(t *testing.T) {
 		}
 	}
 }
+
+func TestOlderVersionsTakeAnUpgradedBaseForTheSameFiles(t *testing.T) {
+	with := func(version string) *Base {
+		return &Base{KernelVersion: version, Packages: []string{"linux-image-test " + version + " amd64", "zsh 5 amd64"}, Modules: Entry{Kind: version}}
+	}
+	built := with("6.1")
+	once := built.WithKernelOf(with("6.2"))
+	twice := once.toWire().toBase().WithKernelOf(with("6.3"))
+	wire := twice.toWire()
+	if b := wire.toBase(); b.KernelVersion != "6.3" || b.KernelPackageVersion() != "6.3" || b.SameFiles(built) {
+		t.Errorf("this version reads %+v", b)
+	}
+	if wire.Upgraded = nil; !wire.toBase().SameFiles(built) {
+		t.Errorf("a version that ignores the key reads %+v", wire.toBase())
+	}
+}

@@ -167,6 +167,9 @@ type Base struct {
 	Arch          string   `json:"arch,omitempty"`
 	Provenance    string   `json:"provenance,omitempty"` // human-readable record of how it was built
 
+	// AsBuilt is nil unless WithKernelOf has replaced the kernel.
+	AsBuilt *Contents `json:"-"`
+
 	// Only a confidential base has these. Its Initrd is the whole initramfs, with the agent.
 	Firmware Entry    `json:"firmware,omitzero"`
 	Runtime  *Runtime `json:"runtime,omitempty"`

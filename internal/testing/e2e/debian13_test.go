@@ -60,6 +60,21 @@ func TestE2EDebian13(t *testing.T) {
 		}
 		f.as(node).must("rm", "--yes", "old")
 	})
+	f.step("the released form ships an upgraded app again, and leaves its disk and kernel", func(t *testing.T) {
+		app := t.TempDir()
+		writeProjectFile(t, filepath.Join(app, "Formfile"), "NAME app\nNOCOPY\nENTRYPOINT [\"sleep\", \"infinity\"]\n")
+		shipAsReleased := func() {
+			f.bin = programsOf(t, "0381f0be")
+			f.as(node).must("ship", app, "--replicas", "1", "--wait")
+			f.bin = today
+		}
+		shipAsReleased()
+		inGuest("app", "touch /etc/note")
+		f.as(node).must("upgrade", "app", "--wait")
+		shipAsReleased()
+		inGuest("app", "test -e /etc/note; uname -r | grep deb13")
+		f.as(node).must("rm", "--yes", "app")
+	})
 	f.step("a new server has Debian 13, and updates itself", func(t *testing.T) {
 		f.as(node).must("new", "fresh")
 		f.as(node).must("ssh", "fresh", "--", "grep ^13 /etc/debian_version")
