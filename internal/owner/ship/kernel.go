@@ -137,7 +137,9 @@ func chooseBase(ctx context.Context, c *client.Client, s *store.Store, i api.Ins
 	_, has, err := c.ReadRoot(ctx, s, root.Base, cid.MustParse(present))
 	if err == nil && has != nil {
 		isImage := root.Run.Image != "" && next.Run.Image != "" && has.PackArch() == built.PackArch()
-		keeps := isImage && has.Name != built.Name && has.Runtime == nil || (isImage || has.Rootfs.SameFiles(built.Rootfs)) && has.HasNewerKernel(built)
+		// An upgrade signs its base anew, so an equal base can have another CID.
+		keeps := isImage && has.Runtime == nil && (has.Name != built.Name || has.SameFiles(built) && !built.HasNewerKernel(has)) ||
+			(isImage || has.Rootfs.SameFiles(built.Rootfs)) && has.HasNewerKernel(built)
 		if keeps {
 			keeps, err = isOwnersChoice(ctx, c, s, i.Owner, root.Base, has)
 		}

@@ -22,6 +22,8 @@ func TestShipKeepsOnlyAKernelThatTheOwnerHasChosen(t *testing.T) {
 		"an older kernel":            {clienttest.OwnerKey, "", "debian:12", "6.1", true},
 		"a newer kernel":             {clienttest.OwnerKey, "", "debian:12", "6.3", false},
 		"an image on another Debian": {clienttest.OwnerKey, "app", "debian:13", "6.12", true},
+		"an image on an equal base":  {clienttest.OwnerKey, "app", "debian:12", "6.2", true},
+		"an image on a newer kernel": {clienttest.OwnerKey, "app", "debian:12", "6.3", false},
 		"a stranger's kernel":        {stranger, "", "debian:12", "6.1", false},
 	} {
 		t.Run(why, func(t *testing.T) {
@@ -43,7 +45,7 @@ func TestShipKeepsOnlyAKernelThatTheOwnerHasChosen(t *testing.T) {
 			}
 			present := draft("debian:12", "6.2", tt.signer)
 			shiptest.Apply(t, c, present)
-			p := shiptest.Plan(t, c, draft(tt.name, tt.version, clienttest.OwnerKey))
+			p := shiptest.Plan(t, c, draft(tt.name, tt.version, stranger))
 			if keeps := p.Root.Base == present.Draft.Root.Base; keeps != tt.keeps {
 				t.Errorf("the instance keeps its base: %t", keeps)
 			}
