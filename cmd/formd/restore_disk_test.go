@@ -152,6 +152,35 @@ func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
 	}
 }
 
+func TestRestoreUndoesACommitButNotANewKernel(t *testing.T) {
+	r := newDataRig(t)
+	r.shipWithRows(ship.Settings{})
+	r.edit("db", "saved")
+	r.must(r.checkpoint(r.ctx, "one"))
+	file, first := r.backUp(false), r.pack
+	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
+		root, err := s.Pack(r.ctx, first)
+		r.must(err)
+		base, err := s.Base(r.ctx, root.Base)
+		r.must(err)
+		newer, upgraded := *base, *root
+		newer.KernelVersion = "7"
+		upgraded.Base, err = s.PutBase(r.ctx, newer, r.key)
+		r.must(err)
+		r.pack, err = s.PutPack(r.ctx, upgraded, r.key)
+		return err
+	}))
+
+	r.release("commit", &first)
+	r.must(r.returnTo(r.ctx, "one", checkpoints.ScopeUsual))
+	r.runs("db", r.pack, "saved")
+
+	r.release("commit", &first)
+	_, err := r.restore(r.ctx, file, restore.Target{})
+	r.must(err)
+	r.runs("db", r.pack, "saved")
+}
+
 func TestCopiesOfAnInstanceWithoutVolumes(t *testing.T) {
 	r := newDataRig(t)
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {

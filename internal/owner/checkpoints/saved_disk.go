@@ -1,6 +1,7 @@
 package checkpoints
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -186,9 +187,12 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 				return err
 			}
 			var earlier func(*crdt.Spec)
-			earlier, err = EarlierPackChange(ctx, c, s, i, saved.Pack, root)
-			if saved.Pack != spec.Pack {
-				to.Pack, to.Leaves = saved.Pack, spec.Pack
+			if scope != ScopeWithPack {
+				d.Pack = keepUpgrade(ctx, c, s, spec, saved.Pack, *root)
+			}
+			earlier, err = EarlierPackChange(ctx, c, s, i, d.Pack, root)
+			if d.Pack != spec.Pack {
+				to.Pack, to.Leaves = d.Pack, spec.Pack
 			}
 			d.To, d.Change = to, func(s *crdt.Spec) {
 				replicas, size := s.Replicas, s.DiskBytes
@@ -200,6 +204,24 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 		return errors.Join(err, ctx.Err())
 	})
 	return d, err
+}
+
+// keepUpgrade returns an earlier pack on the base of the present one, so that a restore that undoes commits does not
+// undo form upgrade too. The data matters more, so a failure leaves the earlier pack.
+func keepUpgrade(ctx context.Context, c *client.Client, s *store.Store, spec crdt.Spec, earlier string, root store.Root) string {
+	now := c.FindRoot(ctx, s, spec.Pack)
+	if now == nil || now.Base == root.Base || root.Run.Confidential != "" { // a confidential guest gets its key only for granted packs
+		return earlier
+	}
+	root.Base = now.Base
+	_, presentErr := packs.Ensure(ctx, c, s, cid.MustParse(spec.Pack))
+	_, earlierErr := packs.Ensure(ctx, c, s, cid.MustParse(earlier))
+	id, err := packs.NewPacker(c, s).Sign(ctx, root)
+	if err != nil {
+		progress.Warn(ctx, client.KindDisk, "the restore also brings the earlier kernel back: %v\nhint: afterwards, run: {form upgrade %s}", cmp.Or(presentErr, earlierErr, err), spec.Name)
+		return earlier
+	}
+	return id.String()
 }
 
 // originOf returns the pack that a pack's commits began with, as far as they can be read.
@@ -233,6 +255,6 @@ func OfferPack(ctx context.Context, c *client.Client, i api.Instance, d DiskRetu
 func (d DiskReturn) Report(ctx context.Context, instance string) {
 	d.LeftOut.warn(ctx, "")
 	if d.Change != nil {
-		progress.Note(ctx, client.KindDisk, "%s returns to pack %s, which the disk in %s was made on", instance, d.Pack, d.What)
+		progress.Note(ctx, client.KindDisk, "%s returns to pack %s, whose files the disk in %s was made on", instance, d.Pack, d.What)
 	}
 }
