@@ -29,8 +29,8 @@ func (p *AddPlan) planPublicAddress(ctx context.Context) {
 		return
 	}
 	own4 := slices.DeleteFunc(f.addresses(), netip.Addr.Is6)
-	if isUnset && slices.ContainsFunc(p.bySSH, isPublic) && len(own4) > 0 && !slices.ContainsFunc(own4, isPublic) {
-		progress.Warn(ctx, KindServer, "ssh reaches %s by IPv6, so form cannot see whether a public IPv4 address leads to it\n"+
+	if isUnset && (p.isIndirect || slices.ContainsFunc(p.bySSH, isPublic)) && len(own4) > 0 && !slices.ContainsFunc(own4, isPublic) {
+		progress.Warn(ctx, KindServer, "ssh reaches %s by IPv6 or through another host, so form cannot see whether a public IPv4 address leads to it\n"+
 			"hint: if one does, its sites and its guests' filter need it: {form node add %s --set public-address=ADDRESS}", p.host(), p.request.Target)
 	}
 }

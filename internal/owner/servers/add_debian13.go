@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// giveDebian13 makes the node store the network's base of Debian 13, by which it tells outdated kernels. First the
+// giveDebian13 makes the node store the network's base of Debian 13, so that the base outlives any one node. First the
 // founder publishes that of the release, unless the network's is as new.
 func (p *AddPlan) giveDebian13(ctx context.Context, node api.Node) error {
 	baseName := formfile.BaseFor(formfile.Debian13, p.server.arch())

@@ -52,6 +52,8 @@ type AddPlan struct {
 	server   *server
 	bySSH    []netip.Addr // the server's addresses, as this machine and the connection see them
 	settings settings
+	// isIndirect is true if ssh goes through another host.
+	isIndirect bool
 	// isBehindNAT is true if the plan itself has chosen public-address.
 	isBehindNAT bool
 
@@ -110,6 +112,7 @@ func (p *AddPlan) planSystem(ctx context.Context) error {
 	}
 	warnAll(ctx, warnings)
 	p.bySSH = p.request.Target.Addresses(ctx)
+	p.isIndirect = len(p.bySSH) == 0
 	if own, err := netip.ParseAddr(p.server.Address); err == nil && own.Zone() == "" && !own.IsLoopback() && !slices.Contains(p.bySSH, own) {
 		p.bySSH = append(p.bySSH, own)
 	}
