@@ -181,6 +181,7 @@ func (n *Node) Run(ctx context.Context) error {
 	g.Go(func() error { return n.watchIdentify(ctx) })
 	if !n.cfg.ClientOnly {
 		g.Go(func() error { return n.watchNAT(ctx) })
+		g.Go(func() error { return n.reserveForOtherFamily(ctx) })
 		g.Go(func() error { return n.remeasurePeers(ctx) })
 	}
 	if n.blocks != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/libp2p/go-libp2p/p2p/host/eventbus"
 	ma "github.com/multiformats/go-multiaddr"
+	manet "github.com/multiformats/go-multiaddr/net"
 	"pgregory.net/rapid"
 )
 
@@ -230,4 +232,29 @@ func TestRelayCountsStrangersOnly(t *testing.T) {
 	if got := relay.Stats().Relay.Refused["authority"]; got != 1 {
 		t.Errorf("%d refusals, want the stranger's only", got)
 	}
+}
+
+// No node dials the public addresses, which are only announced.
+func TestNodeWithoutIPv4IsReachedThroughAMemberThatHasIt(t *testing.T) {
+	t.Parallel()
+	announcing := func(address string, bootstrap ...string) *Node {
+		n, _ := start(t, func(c *Config) {
+			c.Listen, c.Bootstrap = []string{"/ip4/127.0.0.1/tcp/0"}, bootstrap
+			c.Announce = []string{address}
+			c.allowed = func(_ peer.ID, a ma.Multiaddr, _ bool) bool { return !manet.IsPublicAddr(a) }
+		})
+		return n
+	}
+	relay := announcing("/ip4/34.1.2.3/tcp/1")
+	entry := relay.inner.Network().ListenAddresses()
+	at := entry[slices.IndexFunc(entry, manet.IsIPLoopback)].String() + "/p2p/" + relay.ID().String()
+	six := announcing("/ip6/2a01:4f8::1/tcp/1", at)
+	six.Handle("close", func(_ context.Context, _ peer.ID, c net.Conn) { c.Close() })
+	laptop, _ := start(t, func(c *Config) {
+		c.Bootstrap = []string{at}
+		c.allowed = func(p peer.ID, a ma.Multiaddr, _ bool) bool {
+			return !manet.IsPublicAddr(a) && (p != six.ID() || isRelayAddr(a))
+		}
+	})
+	openRelayed(t, laptop, six.ID(), "close")
 }
