@@ -222,7 +222,8 @@ func newDomainCheckCommand(a *app) *cobra.Command {
 		Use: "check [HOST[/PATH]|INSTANCE]", Short: "show whether domains work, and what they lack",
 		Long: `Asks each ingress about the domains: their proof, their address records and their certificate. The
 ingress looks at DNS again, and orders a missing certificate at once. The command fails unless each
-domain works at one ingress at least, and a ready replica answers on its port.`,
+domain works at one ingress at least, and a ready replica answers on its port. It also connects to
+the public addresses of each name, to find a closed firewall or a proxy that misses its origin.`,
 		Args: argsBetween(0, 2, "at most one HOST or INSTANCE, or an INSTANCE and a HOST"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			var only domain.Rule

@@ -3,6 +3,7 @@ package sites
 import (
 	"cmp"
 	"context"
+	"net"
 	"slices"
 	"strings"
 
@@ -50,6 +51,7 @@ func Check(ctx context.Context, c *client.Client, instance string, only domain.R
 				found[at].Problem = cmp.Or(found[at].Problem, d.Name+" has no ready replica")
 			}
 		}
+		s.visit(ctx, (&net.Dialer{Timeout: dialTimeout}).DialContext, found)
 		switch best, ok := Best(found); {
 		case !ok || best.Problem != "":
 			if failed = append(failed, d.Address()); !ok || len(best.Records) > 0 {
