@@ -44,13 +44,14 @@ func (d *formd) openAPI() error {
 		readAccessLog = d.accessLog.Read
 	}
 	state := submit.New(submit.Config{State: d.state, Identity: d.id, Terms: d.terms, Now: d.now, Logger: d.log})
+	d.kernels = &packs.Kernels{Store: d.store, Publishers: d.id.TrustedPublishers(), Session: d.node.Session, Logger: d.log}
 	answers := api.Config{
 		State: state, OwnerOfKey: state.OwnerOfKey, AwaitTurn: d.openTurns(place),
 		Statements: d.state, StateUsage: d.state.Usage, MemberStatements: d.state.MemberStatements, Leave: d.membership.Leave, SecretSalts: d.secrets.Salts,
 		Placement: place, Packs: stored, Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: op, Root: op, Memberships: d.state, Admissions: op, History: d.history, Placements: d.placements, Usage: d.usage,
 		Mesh: d.mesh.Status, PublicURLs: siteurls.Cache(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
-		NewerKernel: (&packs.Kernels{Store: d.store, Publishers: d.id.TrustedPublishers()}).FindNewer,
+		NewerKernel: d.kernels.FindNewer,
 		AccessLog:   readAccessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: apiMetrics, Pprof: pprofHandler(), Now: d.now,
 		IsUnwritable: func() bool { return d.diskWatch.Verdict().Trouble != "" },
 		Publishers:   d.id.TrustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.Record, CopiesRemovedWith: d.state.CopiesRemovedWith,

@@ -42,6 +42,7 @@ import (
 	"github.com/formthefog/formation/internal/node/notifier"
 	"github.com/formthefog/formation/internal/node/offer"
 	"github.com/formthefog/formation/internal/node/packguard"
+	"github.com/formthefog/formation/internal/node/packs"
 	"github.com/formthefog/formation/internal/node/publicports"
 	"github.com/formthefog/formation/internal/node/publicsites"
 	"github.com/formthefog/formation/internal/node/published"
@@ -130,6 +131,7 @@ type formd struct {
 	doctor     *doctor.Doctor
 	uses       *events.UseRecorder
 	backups    *backuphost.Host
+	kernels    *packs.Kernels
 	notifier   *notifier.Notifier
 	jobs       *runner.Runner
 	usage      *ledger.Ledger
