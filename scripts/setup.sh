@@ -63,6 +63,7 @@ libnbd-bin|nbdcopy|tests our NBD server with an independent client
 fi
 if [ "${1:-}" = test ] && [ -n "${FORMATION_ALL:-}" ]; then
 	needs+="systemd-container|systemd-nspawn|reboots a machine that has joined the mesh
+buildah|buildah|builds the container images for a server with Docker
 ifupdown|ifup|tests the fix of a host's network settings
 dnsmasq-base|dnsmasq|tests the fix of a host's network settings
 gnumeric|ssconvert|opens a usage report in a real spreadsheet

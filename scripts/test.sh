@@ -60,6 +60,7 @@ test_servers() {
 	step servers scripts/servers.sh "$FORMATION_SERVERS"
 	export FORMATION_SUITES=${SUITES:-bookworm trixie}
 	for suite in $FORMATION_SUITES bookworm-arm64; do step "image-$suite" scripts/server-image.sh "$FORMATION_SERVERS/$suite" "$suite"; done
+	step image-docker scripts/server-image.sh "$FORMATION_SERVERS/bookworm-docker" bookworm-docker "$CACHE"/release/formation_*_amd64.deb
 	FORMATION_RELEASE=$CACHE/release \
 		run_tests servers -tags e2e,grpcnotrace -run '^TestServers' -count 1 -timeout 4h ./internal/testing/e2e/servers
 }

@@ -66,9 +66,9 @@ func newFleet(t *testing.T) *fleet {
 }
 
 // add demands KVM, because a new node would take so slow a boot for a broken KVM.
-func (f *fleet) add(s *emulated, flags ...string) {
+func (f *fleet) add(s *emulated, flags ...string) (talk string) {
 	s.awaitBoot("")
-	f.must(append([]string{"node", "add", "root@" + s.name, "--set", "accel=kvm", "--set", "no-portmap=true", "--set", "ingress-acme=" + f.acme}, flags...)...)
+	return f.expect(0, append([]string{"node", "add", "root@" + s.name, "--set", "accel=kvm", "--set", "no-portmap=true", "--set", "ingress-acme=" + f.acme}, flags...)).talk
 }
 
 // addPlain adds a server that is not emulated, and has no KVM.

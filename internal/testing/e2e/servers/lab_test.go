@@ -4,6 +4,7 @@ package servers
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -248,6 +249,7 @@ func (b *syncBuffer) String() string {
 type user struct {
 	*lab
 	home, form string
+	folder     string // the working folder; "" for the root
 	env        []string
 }
 
@@ -280,7 +282,7 @@ func (u user) environment() []string {
 // start returns what form has said so far, and a function that waits for it.
 func (u user) start(args ...string) (*syncBuffer, func() result) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience(u.t))
-	cmd := u.command(ctx, append([]string{u.form}, args...)...)
+	cmd := u.command(ctx, append([]string{"/usr/bin/env", "--chdir", cmp.Or(u.folder, "/"), u.form}, args...)...)
 	cmd.Env = u.environment()
 	out, talk := &syncBuffer{}, &syncBuffer{}
 	cmd.Stdout, cmd.Stderr = out, talk
