@@ -46,10 +46,10 @@ func (q *qemuHypervisor) chooseAccel() error {
 	return nil
 }
 
-// testKVM does not hold a slow answer against a KVM that has booted guests.
+// testKVM does not hold a slow answer against a KVM that has booted guests, or that the operator demands.
 func (q *qemuHypervisor) testKVM() error {
 	err := q.accel.try()
-	if errors.Is(err, launch.ErrKVMSilent) && hasKVMBooted(q.cfg.Dir, q.log) {
+	if errors.Is(err, launch.ErrKVMSilent) && (q.cfg.Accel == "kvm" || hasKVMBooted(q.cfg.Dir, q.log)) {
 		return nil
 	}
 	return err

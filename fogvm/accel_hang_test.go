@@ -76,7 +76,10 @@ func TestKVMIsTestedAgainUntilItWorks(t *testing.T) {
 		want(nil, "kvm")
 		want(fs.ErrNotExist, "kvm")
 
-		q.accel = accelChoice{} // a restart on a busy host
+		q.accel, q.cfg.Accel = accelChoice{}, "kvm" // a first start on a busy host
+		want(launch.ErrKVMSilent, "kvm")
+
+		q.accel, q.cfg.Accel = accelChoice{}, "" // a restart on a busy host
 		writeMark(q.cfg.Dir, provenFile, q.log)
 		want(launch.ErrKVMSilent, "kvm")
 	})
