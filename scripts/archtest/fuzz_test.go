@@ -28,6 +28,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"crdt/internal/state", "readStruct", "FuzzApply", ""},
 	{"internal/text/advice", "FromSentence", "FuzzFromSentence", ""},
 	{"crdt/internal/state", "readGrant", "FuzzApply", ""},
+	{"internal/protocol/fence", "ParseEgress", "FuzzEgress", ""},
 	{"internal/protocol/domain", "Parse", "FuzzParse", ""},
 	{"internal/node/sitedns", "parseOwners", "FuzzOwners", ""},
 	{"internal/protocol/sitepass", "Parse", "FuzzParse", ""},
