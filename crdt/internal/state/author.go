@@ -276,7 +276,7 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 	case errors.Is(notOwner, ErrRevokedKey) && d.checkAuthor(stmt.KeyOf(a.key)) != nil:
 		return st, b, notOwner
 	case notOwner != nil && (changesContract(ops) || !slices.Equal(delegates, d.delegates)):
-		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the domains or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
+		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the fence, the domains or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
 	case notOwner != nil && (mustReroot || d.bytes > MaxDocBytes):
 		return st, b, refuseKey(ErrNotOwner, "the instance takes no such change from a limited key until its owner has changed it again, so this needs the owner's key")
 	case notOwner != nil && d.checkAuthor(stmt.KeyOf(a.key)) != nil:

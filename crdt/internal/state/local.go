@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Local is a State with the extra methods that package statesync needs. They are not on State,
@@ -14,7 +15,7 @@ type Local struct{ *State }
 // NewLocal is like NewState, and also queues omissions and equivocations for the Take methods.
 func NewLocal(network stmt.NetworkID, root stmt.Key, engine SpecEngine) Local {
 	s := NewState(network, root, engine)
-	s.queueOmissions, s.queueConflicts = true, true
+	s.queueOmissions, s.queueConflicts, s.expiring = true, true, map[DocID]fence.Fence{}
 	return Local{s}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Spec is the desired state of one instance, merged from its owner's statements. The maps and
@@ -68,6 +69,10 @@ type Spec struct {
 	Domains []string
 	// Grant is nil unless the instance is confidential; but see IsConfidential.
 	Grant *Grant
+	// Fence limits the guests; set it with SetFence. Only the owner changes it.
+	Fence fence.Fence `json:",omitzero"`
+	// Expired means that the fence's lifetime has ended. A node's View then shows the instance as stopped.
+	Expired bool `json:"-"`
 
 	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
 	Fallback Fallback

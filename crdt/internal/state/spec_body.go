@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // specBody is the body of a spec statement; the field comments give the CBOR keys. In the envelope,
@@ -75,13 +76,13 @@ func (b *specBody) validate(st *stmt.Statement) error {
 
 // changesContract reports whether ops change the partition contract or the voters, or overrule the
 // voters by a takeover. Only the owner may do so: two authors could each let a different replica run.
-// Only the owner chooses the hosts and the grant, too, and shows the chain to the world. A delegate that
+// Only the owner chooses the hosts, the fence and the grant, too, and shows the chain to the world. A delegate that
 // could set domains could take a name from another instance.
 func changesContract(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
 		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover) ||
 			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost || op.Key == prefixLabel+HostsLabel || op.Key == keyPublicChain ||
-			op.Key == keyGrant || op.Key == keyDomains
+			op.Key == keyGrant || op.Key == keyDomains || op.Key == keyFence || op.Key == prefixLabel+fence.Label
 	})
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // The keys of a spec document. A document is flat so that two devices can set
@@ -138,8 +139,10 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return s.JobsPaused
 	case keyGrant:
 		return setIfValid(&s.Grant, raw, readGrant, (*Grant).isValid)
+	case keyFence:
+		return setIfValid(&s.Fence, raw, readFence, fence.Fence.IsValid)
 	case keyCritical:
-		return bytes.Equal(raw, criticalGrant)
+		return bytes.Equal(raw, criticalGrant) || bytes.Equal(raw, criticalFence)
 	case keyDomains:
 		return setIfValid(&s.Domains, raw, readTexts, anyValue)
 	case keyLeaving:
@@ -187,6 +190,10 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 }
 
 func (s *Spec) setCritical() {
+	if _, isUnreadable := s.Unknown[keyFence]; isUnreadable {
+		s.Critical = []string{keyFence}
+		return
+	}
 	raw, ok := s.Unknown[keyCritical]
 	if !ok {
 		if s.Grant == nil && s.IsConfidential() {
@@ -240,6 +247,7 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffValue(&d, keyAnyHost, old.AnyHost, s.AnyHost)
 	diffValue(&d, keyPublicChain, old.PublicChain, s.PublicChain)
 	d.diffGrant(old.Grant, s.Grant)
+	d.diffFence(old, s)
 	diffList(&d, keyDomains, old.Domains, s.Domains)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
 	diffList(&d, keyKitKeys, old.KitKeys, s.KitKeys)

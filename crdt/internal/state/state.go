@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // State is the pure core of a replica: it merges verified statements into Views. It uses no clock,
@@ -52,6 +53,9 @@ type State struct {
 
 	idx        *index // valid while idxChanges equals changes
 	idxChanges uint64
+
+	now      int64                 // see Local.SetTime
+	expiring map[DocID]fence.Fence // those with a lifetime; nil unless the state is a Local
 
 	view          *View
 	insts         shards[string, *instView]

@@ -84,6 +84,7 @@ func (s *State) buildInst(id DocID) {
 		}
 		d.decodedRoot = nil
 	}
+	s.applyLifetime(id, iv.spec)
 	iv.setClaims(s.byDoc.get(id))
 	if iv.spec != nil {
 		iv.spec.Vouches, iv.spec.OwnerIsPublic = s.vouchesFor(iv.spec), s.members.budget[iv.spec.Owner] > 0

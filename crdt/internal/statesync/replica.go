@@ -158,6 +158,7 @@ func openReplica(cfg ReplicaConfig, fsys fileSystem) (*Replica, error) {
 		fresh:  freshness{resync: make(chan struct{}, 1)},
 		limits: newPeerLimits(),
 	}
+	r.state.SetTime(cfg.Now().Unix())
 	r.twinSeen = cfg.Boot() // a twin that the log records counts as seen now
 	if err := r.loadFromDisk(); err != nil {
 		return nil, fmt.Errorf("open replica: %w", err)

@@ -60,6 +60,14 @@ func (r *Replica) Run(ctx context.Context) (err error) {
 	return nil
 }
 
+func (r *Replica) endLifetimes() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.state.SetTime(r.cfg.Now().Unix()) {
+		r.notifyWatchers()
+	}
+}
+
 // maintenanceLoop syncs and compacts the log, prunes tombstones, and publishes this node's
 // registers again when needed.
 func (r *Replica) maintenanceLoop(ctx context.Context) error {
@@ -83,6 +91,7 @@ func (r *Replica) maintenanceLoop(ctx context.Context) error {
 				r.cfg.Logger.Warn("cannot raise the floor of this node's claims", "err", err)
 			}
 		case now := <-tick.C:
+			r.endLifetimes()
 			if republish && now.After(retry) {
 				err := r.republishOwn(ctx)
 				if republish = err != nil && !state.Transient(err); republish { // flushLog reports a failed log

@@ -96,6 +96,9 @@ func stoppedStatus(w World, s *crdt.Spec) (string, string, codes.Code) {
 			return Pending, fmt.Sprintf("replica %d is stopping", c.Slot), codes.Stopping
 		}
 	}
+	if s.Expired {
+		return Success, "stopped: its lifetime has ended", codes.Stopped
+	}
 	return Success, "stopped", codes.Stopped
 }
 

@@ -50,6 +50,9 @@ func RestartToken(s *crdt.Spec) uint64 {
 	if s.Partition == crdt.PartitionFence {
 		fmt.Fprint(h, "\x00fence")
 	}
+	if s.Fence.Isolated {
+		fmt.Fprint(h, "\x00isolated")
+	}
 	if len(s.HeldFor) > 0 {
 		fmt.Fprint(h, "\x00held")
 	}

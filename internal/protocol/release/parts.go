@@ -36,12 +36,12 @@ const (
 var fields = map[Part][]string{
 	Release: {"Pack", "Disk", "VCPU", "MemoryBytes", "Reservation", "DiskBytes", "Expose", "Partition", "GPU"},
 	Policy: {
-		"Name", "Replicas", "SSHKeys", "KitKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant",
+		"Name", "Replicas", "SSHKeys", "KitKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant", "Fence",
 		"Replicate", "Copies", "Backups", "JobsPaused", "Needs", "Delegates", "Unknown",
 	},
 	Order:   {"Phase", "Restart", "Recreate", "Leaving", "Fallback", "Moves", "Takeovers", "Restores", "HeldFor"},
 	byEntry: {"Env", "Labels", "Jobs", "Domains"},
-	derived: {"ID", "Owner", "Generation", "Term", "Vouches", "OwnerIsPublic", "Critical", "Frozen", "Epoch", "ChangedBy"},
+	derived: {"ID", "Owner", "Generation", "Term", "Vouches", "OwnerIsPublic", "Critical", "Expired", "Frozen", "Epoch", "ChangedBy"},
 }
 
 func partOfVariable(name, _ string) Part {

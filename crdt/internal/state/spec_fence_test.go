@@ -1,0 +1,58 @@
+package state
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
+)
+
+func TestOnlyTheOwnerChangesAFence(t *testing.T) {
+	w, olga, _ := confidentialWorld(t)
+	spec := Spec{Name: "box", Delegates: []stmt.Key{pub("ci")}}
+	spec.SetFence(fence.Closed)
+	id := w.createSpec(olga, spec)
+	for what, change := range map[string]func(*Spec){
+		"its list":  func(s *Spec) { s.Fence.Egress = "a.test" },
+		"its label": func(s *Spec) { delete(s.Labels, fence.Label) },
+	} {
+		if _, err := w.delegate("ci", "olga", w.raws).Set(id, change); !errors.Is(err, ErrNotOwner) {
+			t.Errorf("a delegate changes %s: %v", what, err)
+		}
+	}
+	if _, err := olga.Set(id, func(s *Spec) { s.SetFence(fence.Fence{}) }); err != nil {
+		t.Fatal(err)
+	}
+	if s, _ := olga.state.View().Instance(id); !s.NetworkFence().IsZero() || len(s.Labels)+len(s.Unknown) > 0 {
+		t.Errorf("without its fence: %+v", s)
+	}
+}
+
+func TestFencesFailClosedBetweenVersions(t *testing.T) {
+	newer, err := stmt.Marshal(map[string]any{"isolated": true, "ports": 443})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var spec Spec
+	if spec.setValues([]Op{{Key: keyFence, Value: newer}}); !slices.Equal(spec.Critical, []string{keyFence}) {
+		t.Errorf("with a newer fence: %+v", spec)
+	}
+	if copied := (Spec{Labels: map[string]string{fence.Label: fence.Kept}}); copied.NetworkFence() != fence.Closed {
+		t.Errorf("with only the label: %+v", copied.NetworkFence())
+	}
+}
+
+func TestAWrongClockOnlyStopsAnInstanceUntilItIsCorrected(t *testing.T) {
+	w, olga, _ := confidentialWorld(t)
+	id := w.createSpec(olga, Spec{Name: "box", Fence: fence.Fence{Expires: 100}})
+	node := Local{w.merged()}
+	node.expiring = map[DocID]fence.Fence{}
+	for _, now := range []int64{99, 100, 50, 1 << 40} {
+		node.SetTime(now)
+		if s, _ := node.View().Instance(id); s.Expired != (now >= 100) || s.Expired != (s.Phase == PhaseStopped) || s.Expired != (s.NetworkFence() == fence.Closed) {
+			t.Errorf("at %d: %+v", now, s)
+		}
+	}
+}
