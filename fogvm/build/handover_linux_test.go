@@ -31,6 +31,9 @@ RESTART never
 SCHEDULE --zone=Europe/Berlin --timeout=1h "30 2 * * *" ./report
 STOPSIGNAL SIGINT
 REPLICAS 3
+EGRESS pypi.org
+ISOLATED
+LIFETIME 90m
 REPLICATE strict copies=4
 PARTITION fence
 VOLUME /srv/data 2G

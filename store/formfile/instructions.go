@@ -53,6 +53,9 @@ func init() {
 		"WORKDIR":      {(*parser).parseWorkdir, repeatable | usesVariables, "WORKDIR /app"},
 		"EXPOSE":       {(*parser).parseExpose, repeatable | usesVariables, "EXPOSE 8080/tcp"},
 		"DOMAIN":       {(*parser).parseDomain, repeatable | usesVariables, "DOMAIN shop.example.org"},
+		"EGRESS":       {(*parser).parseFence, once, "EGRESS pypi.org *.github.com 203.0.113.0/24"},
+		"ISOLATED":     {(*parser).parseIsolated, once | optionalArgument, "ISOLATED"},
+		"LIFETIME":     {(*parser).parseFence, once, "LIFETIME 90m"},
 		"HEALTHCHECK":  {(*parser).parseHealth, once, "HEALTHCHECK --interval=10s HTTP 8080/healthz"},
 		"RESTART":      {(*parser).parseRestart, once, "RESTART on-failure"},
 		"STOPSIGNAL":   {(*parser).parseStopSignal, once, "STOPSIGNAL SIGINT"},
@@ -258,6 +261,22 @@ func (p *parser) parseDomain(in *instr) {
 		p.errorf(pos, "more than %d domains", domain.MaxRules)
 	default:
 		p.file.Domains = append(p.file.Domains, r)
+	}
+}
+
+func (p *parser) parseFence(in *instr) {
+	ws, ok := p.splitWords(in.line, in.args, wordSyntax{})
+	if !ok {
+		return
+	}
+	if err := p.file.Fence.Set(strings.ToLower(in.name), joinWords(ws)); err != nil {
+		p.errorf(in.posAt(in.args), "%s: %v", in.name, err).hint("%s", instructions[in.name].usage)
+	}
+}
+
+func (p *parser) parseIsolated(in *instr) {
+	if p.file.Fence.Isolated = true; in.argText() != "" {
+		p.errorf(in.posAt(in.args), "ISOLATED takes no argument").hint("to end the isolation, delete the line, and ship with --isolated=false")
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"regexp"
 	"strings"
 	"unicode"
+
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Settings describe how an instance runs. formfile.File, store.RunConfig and guest.Config embed
@@ -53,6 +55,8 @@ type Settings struct {
 	// Replicate is the pack's choice of copies. Nodes follow the instance's spec, which form ship
 	// derives from it.
 	Replicate Replication `json:"replicate,omitzero" cbor:"replicate,omitempty"`
+	// Fence has EGRESS, ISOLATED and LIFETIME. Nodes follow the instance's spec, which form ship derives from it.
+	Fence fence.Written `json:"fence,omitzero" cbor:"fence,omitempty"`
 	// Jobs are the SCHEDULE lines. Nodes follow the instance's spec, which form ship derives from them.
 	Jobs []Job `json:"jobs,omitempty" cbor:"jobs,omitempty"`
 	// Confidential hides the guest from its host: ConfidentialOn or ConfidentialLocked. Empty: it does not.
@@ -96,7 +100,7 @@ func (s Settings) Check() error {
 	if s.PrivateFiles != "" && !privateID.MatchString(s.PrivateFiles) {
 		return fmt.Errorf("%.80q is not the ID of private files", s.PrivateFiles)
 	}
-	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s)); err != nil {
+	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s), s.Fence.Check()); err != nil {
 		return err
 	}
 	if s.StartPeriod < 0 || s.StartPeriod > MaxStartPeriod {
