@@ -412,6 +412,8 @@ components:
         confidential: {type: boolean, description: "it runs only in confidential guests"}
         simulated: {type: boolean, description: "its owner accepts simulated processors, so it is UNPROTECTED"}
         own_certificates: {type: object, additionalProperties: {type: object, required: [expires], properties: {expires: {type: string, format: date-time}, due: {type: boolean}, expired: {type: boolean}, nodes: {type: array, items: {type: string}}}}, description: "the certificates that the owner has given its domains, by host"}
+        expired: {type: boolean, description: it is stopped because its lifetime has ended}
+        fence_pending: {type: boolean, description: "only for a single instance: a VM on the answering node does not have the spec's fence yet"}
         newer_kernel: {type: string, description: "the version in a base of the network, if a replica has an older kernel"}
         locked: {type: boolean, description: "only in the output of form: its release shuts the owner out too"}
         service: {type: string, description: "only in the output of form: the compose service that has this name"}
@@ -593,6 +595,12 @@ components:
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
         operators: {type: array, items: {type: string}, description: "its hosts: nodes, and keys that vouch for nodes"}
+        fence:
+          type: object
+          properties:
+            egress: {type: string, description: "none, or the allowed names and networks, separated by commas; absent allows all"}
+            isolated: {type: boolean, description: its guests are not on the mesh}
+            expires: {type: integer, description: "when its VMs stop, in Unix seconds"}
         any_host: {type: boolean, description: the owner has chosen to name no hosts}
         leaving: {type: array, items: {type: string}, description: former hosts that may still hand over}
         partition: {type: string}
@@ -1287,7 +1295,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, vm-not-limited, lease-lost. Of visitors or a guest's connections: limit-reached. Of its copies: standby-in-step, standby-dropped, writes-slowed, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of its scheduled jobs: job-failed, job-missed, job-late. Of an owner's webhooks: webhook-failed. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, refused, not-refused, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, vouch-withdrawn, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, egress-refused, expired, vm-not-limited, lease-lost. Of visitors or a guest's connections: limit-reached. Of its copies: standby-in-step, standby-dropped, writes-slowed, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of its scheduled jobs: job-failed, job-missed, job-late. Of an owner's webhooks: webhook-failed. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, refused, not-refused, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, vouch-withdrawn, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

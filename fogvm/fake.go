@@ -390,6 +390,8 @@ func (v *fakeVM) call(ctx context.Context, req shimwire.Request) error {
 	switch req.Op {
 	case shimwire.OpAuthorize:
 		v.vm.Guest.SSHKeys = req.Keys
+	case shimwire.OpFence:
+		v.vm.Fence = req.Fence
 	case shimwire.OpSecrets:
 		v.secrets = req.Secrets
 	}

@@ -111,6 +111,9 @@ type Status struct {
 	// Limit names the last limit that the guest's network has reached. LimitReports counts up when it is set.
 	Limit        string `json:"limit,omitempty"`
 	LimitReports int    `json:"limit_reports,omitempty"`
+	// Refused and RefusalReports are the same for the destinations that VM.Fence has refused.
+	Refused        string `json:"refused,omitempty"`
+	RefusalReports int    `json:"refusal_reports,omitempty"`
 
 	// Size is from the last start, and stays while the VM is stopped. Zero: none, or unknown.
 	Size Size `json:"size,omitzero"`

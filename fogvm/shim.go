@@ -62,7 +62,9 @@ type shim struct {
 	arrival *shimArrival  // nil unless spec.Arrival is set
 	stalled bool          // under mu; see showStall
 
-	fence   fence
+	lease   lease
+	egress  guestnet.Fence
+	refused chan string // by egress
 	mesh    guestnet.Mesh
 	traffic trafficCounter
 	guard   *limits.Guard
@@ -100,7 +102,7 @@ func (s *shim) publicAddresses() []netip.Addr {
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Limits: s.guard.NetworkLimits(), OnFlow: s.guard.AddFlow,
-		Public: s.publicAddresses, Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
+		Fence: &s.egress, Public: s.publicAddresses, Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
 	if err != nil {
 		return false, err
 	}
@@ -116,7 +118,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	if err != nil {
 		return false, err
 	}
-	m.checkMayRun = func() error { return cmp.Or(m.checkNotFrozen(), s.fence.checkLease()) }
+	m.checkMayRun = func() error { return cmp.Or(m.checkNotFrozen(), s.lease.checkLease()) }
 	s.mu.Lock()
 	s.net, s.qemu, s.rebooted, s.lastReport = vn, m, false, guestwire.Status{}
 	s.mu.Unlock()
@@ -145,6 +147,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	})
 	parts.Go(func() { s.watchBridgeAddress(runCtx, dhcp) })
 	parts.Go(func() { m.keepRunning(runCtx, resumeInterval, s.showPause) })
+	parts.Go(func() { guestnet.ReportRefusals(runCtx, s.refused, s.showRefusals) })
 	parts.Go(func() { s.watchLease(runCtx, m) })
 	parts.Go(func() { s.countTraffic(runCtx, m, vn) })
 	parts.Go(func() { s.enforceLimits(runCtx, vn, m) })

@@ -136,8 +136,10 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 // define returns the definition of a VM in the run directory dir.
 func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error) {
 	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, HostCore: launch.HostCore(), FixedAddresses: wantsFixedAddresses(),
-		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, PublicAddresses: q.cfg.PublicAddresses,
-		Bridge: guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)}
+		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, PublicAddresses: q.cfg.PublicAddresses}
+	if vm.Fence.IsZero() {
+		spec.Bridge = guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)
+	}
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return spec, fmt.Errorf("%w (hint: install %s)", err, tools.QEMU(runtime.GOARCH).Package)
 	}

@@ -24,8 +24,8 @@ const pausedReason = "the VM is paused: no lease lets it run"
 
 var errNoLease = errors.New("no lease lets the VM run")
 
-// fence stores the end of a VM's lease. The zero value lets the VM run forever.
-type fence struct {
+// lease stores the end of a VM's lease. The zero value lets the VM run forever.
+type lease struct {
 	mu      sync.Mutex
 	on      bool
 	until   time.Duration // since boot
@@ -44,20 +44,20 @@ func newLeaseEnd(before, until time.Duration) time.Duration {
 	return max(before, until)
 }
 
-func (f *fence) setLease(until time.Duration) {
+func (f *lease) setLease(until time.Duration) {
 	f.mu.Lock()
 	f.on, f.until = true, newLeaseEnd(f.until, until)
 	f.mu.Unlock()
 	wakeup.Send(f.changed)
 }
 
-func (f *fence) leaseEnd() (until time.Duration, on bool) {
+func (f *lease) leaseEnd() (until time.Duration, on bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.until, f.on
 }
 
-func (f *fence) checkLease() error {
+func (f *lease) checkLease() error {
 	if until, on := f.leaseEnd(); on && boottime.Now() >= until {
 		return errNoLease
 	}
@@ -65,11 +65,11 @@ func (f *fence) checkLease() error {
 }
 
 func (s *shim) setLease(until time.Duration) {
-	s.fence.setLease(until)
+	s.lease.setLease(until)
 	s.updateStatus(s.showFence)
 }
 
-func (s *shim) showFence(st *Status) { st.HeldUntil, st.Fenced = s.fence.leaseEnd() }
+func (s *shim) showFence(st *Status) { st.HeldUntil, st.Fenced = s.lease.leaseEnd() }
 
 // watchLease pauses a fenced VM when its lease ends and resumes it after a renewal, until ctx ends.
 // It kills a VM that it cannot pause.
@@ -86,7 +86,7 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 	}
 	for {
 		var fired <-chan struct{}
-		if until, on := s.fence.leaseEnd(); on {
+		if until, on := s.lease.leaseEnd(); on {
 			// A timer set to a past time would fire in a busy loop.
 			ahead := until > boottime.Now()
 			if timer == nil || ahead && timer.Set(until) != nil {
@@ -96,7 +96,7 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 			fired = timer.C
 			s.enforceLease(ctx, m)
 		}
-		if !wakeup.WaitEither(ctx, s.fence.changed, fired) {
+		if !wakeup.WaitEither(ctx, s.lease.changed, fired) {
 			return
 		}
 	}
@@ -105,7 +105,7 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 func (s *shim) enforceLease(run context.Context, m *qemuProcess) {
 	ctx, cancel := context.WithTimeout(run, pauseTimeout)
 	defer cancel()
-	hasLease := s.fence.checkLease() == nil
+	hasLease := s.lease.checkLease() == nil
 	if m.disks.RefuseWaits(noLease, !hasLease); hasLease {
 		if !m.waitsOnlyForLease() {
 			return

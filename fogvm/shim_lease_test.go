@@ -232,8 +232,8 @@ func TestVMThatCannotPauseIsKilled(t *testing.T) {
 	ours, theirs := net.Pipe() // a monitor that reads nothing
 	defer theirs.Close()
 	s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
-	s.fence.changed = make(chan struct{}, 1)
-	m := &qemuProcess{signal: cmd.Process.Signal, monitorReady: make(chan struct{}), checkMayRun: s.fence.checkLease}
+	s.lease.changed = make(chan struct{}, 1)
+	m := &qemuProcess{signal: cmd.Process.Signal, monitorReady: make(chan struct{}), checkMayRun: s.lease.checkLease}
 	m.qmp = qmp.New(ours, m.onEvent)
 	close(m.monitorReady)
 	ctx, cancel := context.WithCancel(t.Context())

@@ -118,6 +118,7 @@ func (s *movingShim) resume(guest json.RawMessage) error {
 		if err := json.Unmarshal(guest, &s.arrival.guest); err != nil {
 			return fmt.Errorf("the description of the guest: %w", err)
 		}
+		s.egress.Remember(s.arrival.guest.Lookups...)
 	}
 	if err := s.m.resumeAfterMove(); err != nil {
 		return err
@@ -146,6 +147,7 @@ type guestHandover struct {
 	StartedBeside bool            `json:"started_beside,omitempty"`
 	// Connections end in the source's user-mode network, so the target resets them.
 	Connections []guestnet.Connection `json:"connections,omitempty"`
+	Lookups     []guestnet.Lookup     `json:"lookups,omitempty"`
 }
 
 // handOverGuest describes the guest for another shim. It changes nothing.
@@ -160,7 +162,7 @@ func (s *shim) handOverGuest() (guestHandover, error) {
 	if !marks.IsValid() {
 		return guestHandover{}, errors.New("the guest's agent is too old for a live move")
 	}
-	return guestHandover{marks, st.StartedAt, st.ReadyAt, st.StartedBeside, network.Connections()}, nil
+	return guestHandover{marks, st.StartedAt, st.ReadyAt, st.StartedBeside, network.Connections(), s.egress.Lookups()}, nil
 }
 
 // followMovedAgent is followAgents for a guest that has just resumed from another shim's memory.

@@ -2,6 +2,7 @@ package fogvm
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"os"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -49,6 +51,18 @@ func (s *shim) limitReporter() func(limit string) {
 	}
 }
 
+func (s *shim) setFence(f fence.Fence) error {
+	s.egress.Set(f.Egress)
+	if s.mesh.Isolated.Store(f.Isolated); s.spec.Bridge != nil && !f.IsZero() {
+		return errors.New("its card on the bridge would bypass the fence")
+	}
+	return nil
+}
+
+func (s *shim) showRefusals(list string) {
+	s.updateStatus(func(st *Status) { st.Refused, st.RefusalReports = list, st.RefusalReports+1 })
+}
+
 func (s *shim) serveMesh(ctx context.Context, c *shimwire.Conn) {
 	s.mesh.Serve(ctx, c, func() bool { return s.sendReply(c, nil) }, s.sendLocations)
 }
@@ -65,6 +79,9 @@ func (s *shim) sendLocations(where []guestwire.Location) {
 }
 
 func (s *shim) openStatementStream() (net.Conn, error) {
+	if s.mesh.Isolated.Load() { // the statements have the variables of the owner's other apps
+		return nil, errors.New("the guest is isolated")
+	}
 	agent, err := s.awaitAgent()
 	if err != nil {
 		return nil, err

@@ -106,6 +106,8 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 		s.serveUsage(ctx, c)
 	case shimwire.OpLimits:
 		s.serveLimits(ctx, c)
+	case shimwire.OpFence:
+		s.sendReply(c, s.setFence(req.Fence))
 	case shimwire.OpHeadroom:
 		s.sendReply(c, s.passHeadroom(req.Headroom))
 	case shimwire.OpHold:

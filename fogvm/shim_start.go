@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -131,8 +132,12 @@ func firstStatus(s vmspec.Spec, shimPID int) Status {
 // prepare sets the state that the definition asks for, and opens the log of the disks.
 func (s *shim) prepare() (err error) {
 	s.status, s.keys = firstStatus(s.spec, os.Getpid()), s.spec.VM.Guest.SSHKeys
-	s.fence.on, s.fence.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
-	s.guard = limits.NewGuard(s.spec.Limits)
+	s.lease.on, s.lease.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
+	s.guard, s.refused = limits.NewGuard(s.spec.Limits), make(chan string, 64)
+	s.egress.OnRefusal = func(what string) { wakeup.TryPut(s.refused, what) }
+	if err := s.setFence(s.spec.VM.Fence); err != nil {
+		return err
+	}
 	if s.spec.VM.AwaitSecrets {
 		s.secretsArrived = make(chan struct{})
 	}

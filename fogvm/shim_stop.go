@@ -53,7 +53,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	if force {
 		last = nil
 	}
-	if s.fence.checkLease() != nil {
+	if s.lease.checkLease() != nil {
 		force = true // a paused guest cannot shut down
 	}
 	var steps []stopStep

@@ -72,6 +72,9 @@ func (w *worker) emitNetworkEvents(s Status) {
 	if s.BridgeProblem != "" && s.BridgeProblem != before.BridgeProblem {
 		w.m.emitEvent(Event{ID: w.id, Kind: NotOnBridge, Reason: s.BridgeProblem})
 	}
+	if s.ShimPID == before.ShimPID && s.RefusalReports > before.RefusalReports {
+		w.m.emitEvent(Event{ID: w.id, Kind: EgressRefused, Reason: guestwire.ClipReason(s.Refused)})
+	}
 	if s.ShimPID == before.ShimPID && s.LimitReports > before.LimitReports {
 		w.m.emitEvent(Event{ID: w.id, Kind: LimitReached, Reason: guestwire.ClipReason(s.Limit)})
 	}

@@ -25,20 +25,20 @@ import (
 // testLeases are short, but still far longer than a busy host takes to answer.
 var testLeases = lease.Times{Lease: 4 * time.Second, Margin: 600 * time.Millisecond}
 
-// fence is three nodes, all of them voters, and one fenced replica.
-type fence struct {
+// contractRig is three nodes, all of them voters, and one fenced replica.
+type contractRig struct {
 	*owner
 	ms []*machine
 }
 
-func newFence(t *testing.T) *fence { return newContract(t, crdt.PartitionFence, 2) }
+func newFence(t *testing.T) *contractRig { return newContract(t, crdt.PartitionFence, 2) }
 
 // newContract is newFence for any contract.
-func newContract(t *testing.T, contract string, replicas int) *fence {
+func newContract(t *testing.T, contract string, replicas int) *contractRig {
 	t.Helper()
 	h, l := newHub(), newLibrary()
 	pack := l.add("web", store.RunConfig{Entrypoint: []string{"/web"}})
-	f := &fence{ms: []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}}
+	f := &contractRig{ms: []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}}
 	a, err := crdt.NewAuthor(keyOf(200), network, nil)
 	must(t, err)
 	s := crdt.Spec{
@@ -60,7 +60,7 @@ func newContract(t *testing.T, contract string, replicas int) *fence {
 
 // runs reports whether the node's VM is ready, and whether it executes now according to its shim
 // and the clock.
-func (f *fence) runs(m *machine) (ready, executes bool) {
+func (f *contractRig) runs(m *machine) (ready, executes bool) {
 	for _, s := range m.vms.List() {
 		if s.ID == f.id+"-0" && s.ShimPID != 0 {
 			return s.Ready, !s.Fenced || boottime.Now() < s.HeldUntil
@@ -70,7 +70,7 @@ func (f *fence) runs(m *machine) (ready, executes bool) {
 }
 
 // watch checks, until the test ends, that two VMs never execute at once.
-func (f *fence) watch() {
+func (f *contractRig) watch() {
 	stop, ended := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -101,7 +101,7 @@ func (f *fence) watch() {
 }
 
 // serves waits for a node other than not whose replica is ready and executes.
-func (f *fence) serves(what string, not *machine) (holder *machine) {
+func (f *contractRig) serves(what string, not *machine) (holder *machine) {
 	f.t.Helper()
 	within(f.t, 60*time.Second, what, func() error {
 		var why []string

@@ -25,9 +25,9 @@ type GuestMesh struct {
 	Endpoint func() netip.AddrPort
 }
 
-// guestMeshConfig returns the mesh configuration for a guest of s, or nil if there is no mesh.
+// guestMeshConfig returns the mesh configuration for a guest of s, or nil if it joins none.
 func (m *GuestMesh) guestMeshConfig(s *crdt.Spec, self stmt.Key) *guestwire.MeshConfig {
-	if m == nil {
+	if m == nil || s.NetworkFence().Isolated {
 		return nil
 	}
 	return &guestwire.MeshConfig{Network: m.Network, Root: m.Root, Settings: m.Settings, Owner: s.Owner, Node: self}

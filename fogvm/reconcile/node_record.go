@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // publishNode adds the values that change at run time to Config.Node, and publishes the record if it
@@ -38,6 +39,7 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	labels[plan.FeaturesLabel], labels[plan.RestoresLabel] = plan.OwnFeatures, plan.RestoresRun
 	labels[plan.MountsLabel] = plan.MountsMerged
 	labels[plan.BackupsLabel] = plan.BackupsMade
+	labels[fence.Label] = fence.Kept
 	labels[plan.ServicesLabel] = plan.ServicesRun
 	if r.cfg.Copies != nil {
 		labels[plan.CopiesLabel] = plan.CopiesKept

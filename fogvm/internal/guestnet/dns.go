@@ -15,7 +15,7 @@ import (
 )
 
 // resolver answers the guest's DNS queries through the host, with limits on their number and
-// duration. The guest cannot choose the name server, so the egress rules do not apply to queries.
+// duration. The guest cannot choose the name server, so the operator's rules do not apply to queries.
 // They apply when the guest connects to an address from an answer.
 type resolver struct {
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
@@ -25,6 +25,7 @@ type resolver struct {
 	slots    chan struct{}
 	admit    func(context.Context) error // waits until the guest may send another query; nil: at once
 	reaches6 func(context.Context, netip.Addr) bool
+	fence    *Fence
 	// Queries for meshZone are refused, because the guest answers them itself. musl asks all its
 	// servers at once and accepts the first NXDOMAIN, but ignores REFUSED. nil: no mesh.
 	meshZone atomic.Pointer[string]
@@ -38,7 +39,7 @@ const (
 )
 
 func newResolver(ctx context.Context) *resolver {
-	r := &resolver{dial: (&net.Dialer{}).DialContext, ctx: ctx, slots: make(chan struct{}, maxQueries)}
+	r := &resolver{dial: (&net.Dialer{}).DialContext, ctx: ctx, fence: new(Fence), slots: make(chan struct{}, maxQueries)}
 	r.useHostFiles(OpenHostFile)
 	return r
 }
@@ -62,6 +63,7 @@ func (r *resolver) serveQuery(w dns.ResponseWriter, q *dns.Msg, size int) {
 	ctx, cancel := context.WithTimeout(r.ctx, queryTimeout)
 	defer cancel()
 	m := r.answerQuery(ctx, q)
+	r.fence.rememberAnswer(m)
 	m.RecursionAvailable = true
 	if opt := q.IsEdns0(); opt != nil {
 		m.SetEdns0(maxAnswer, opt.Do())
@@ -80,6 +82,9 @@ func (r *resolver) answerQuery(ctx context.Context, q *dns.Msg) *dns.Msg {
 	asked := q.Question[0]
 	if zone := r.meshZone.Load(); zone != nil && dns.IsSubDomain(dns.Fqdn(*zone), asked.Name) {
 		return m.SetRcode(q, dns.RcodeRefused)
+	}
+	if !r.fence.allowsQuery(asked.Name) { // a query carries data too
+		return m.SetRcode(q, dns.RcodeNameError)
 	}
 	if r.admit != nil && r.admit(ctx) != nil {
 		return m.SetRcode(q, dns.RcodeServerFailure)

@@ -1,6 +1,7 @@
 package guestnet
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -40,6 +41,7 @@ type forwarder struct {
 	limits  forwardLimits
 	allowed []netip.Prefix      // in addition to the public internet
 	public  func() []netip.Addr // see Config.Public
+	fence   *Fence
 	log     *slog.Logger
 	shaper  shaper
 	buffers bufferGuard
@@ -57,7 +59,7 @@ type forwarder struct {
 
 func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &forwarder{limits: limits, allowed: cfg.Egress, public: cfg.Public,
+	f := &forwarder{limits: limits, allowed: cfg.Egress, public: cfg.Public, fence: cmp.Or(cfg.Fence, new(Fence)),
 		log: cfg.Logger, onFlow: cfg.OnFlow, onLimit: cfg.OnLimit, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
 		tcpSlots: make(chan struct{}, limits.tcp), udpSlots: make(chan struct{}, limits.udp)}
 	f.shaper.set(cfg.Limits)
@@ -89,15 +91,43 @@ var errNotAllowed = errors.New("not allowed")
 // admit waits until the guest may open another connection.
 func (f *forwarder) admit(ctx context.Context) error { return f.shaper.opens.wait(ctx, 1) }
 
-// dialForGuest connects from the host to the guest's destination, if that is allowed. After a success,
-// the caller ends the tracker.
-func (f *forwarder) dialForGuest(network string, id stack.TransportEndpointID) (net.Conn, *flowTracker, error) {
-	addr, ok := netip.AddrFromSlice(id.LocalAddress.AsSlice())
-	if !ok {
-		return nil, nil, fmt.Errorf("address %v: %w", id.LocalAddress, errNotAllowed)
-	}
+// outgoing is the host's end of a guest's flow.
+type outgoing struct {
+	net.Conn
+	ctx    context.Context // ends with the network, or when the fence no longer allows the flow
+	fenced *fencedFlow
+	finish func()
+}
+
+// dialForGuest connects from the host to the guest's destination, if its owner and the operator allow that. After a
+// success, the caller calls finish.
+func (f *forwarder) dialForGuest(network string, id stack.TransportEndpointID) (*outgoing, error) {
+	addr, _ := netip.AddrFromSlice(id.LocalAddress.AsSlice()) // nothing reaches an invalid one
 	to := netip.AddrPortFrom(addr, id.LocalPort)
-	ctx, cancel := context.WithTimeout(f.ctx, connectTimeout)
+	ctx, end := context.WithCancel(f.ctx)
+	var opened atomic.Pointer[net.Conn]
+	fenced := f.fence.open(network, to, func() {
+		end()
+		if c := opened.Load(); c != nil { // so that nothing leaves after Fence.Set
+			(*c).Close()
+		}
+	})
+	release := func() { f.fence.close(fenced); end() }
+	if fenced == nil {
+		release()
+		return nil, errNotAllowed
+	}
+	c, tracker, err := f.dialWithinLimits(ctx, network, to)
+	if err != nil {
+		release()
+		return nil, err
+	}
+	opened.Store(&c)
+	return &outgoing{c, ctx, fenced, func() { tracker.end(); release() }}, nil
+}
+
+func (f *forwarder) dialWithinLimits(ctx context.Context, network string, to netip.AddrPort) (net.Conn, *flowTracker, error) {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	if err := f.admit(ctx); err != nil {
 		return nil, nil, err
@@ -174,12 +204,12 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 	}
 	defer func() { <-f.tcpSlots }()
 	defer panics.Contain(panics.Stream, nil)
-	outside, tracker, err := f.dialForGuest("tcp", r.ID())
+	outside, err := f.dialForGuest("tcp", r.ID())
 	if err != nil {
 		r.Complete(true) // the guest sees a refused connection
 		return
 	}
-	defer tracker.end()
+	defer outside.finish()
 	var queue waiter.Queue
 	ep, refused := r.CreateEndpoint(&queue)
 	r.Complete(false)
@@ -189,12 +219,17 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 	}
 	f.buffers.fit(ep)
 	inside := f.shapeStream(gonet.NewTCPConn(&queue, ep))
-	stop := context.AfterFunc(f.ctx, func() {
+	stop := context.AfterFunc(outside.ctx, func() {
 		ep.Abort()
 		outside.Close()
 	})
 	defer stop()
-	Relay(inside, outside, func(c net.Conn) { c.Close() })
+	if outside.fenced.mustName && !f.fence.passGreeting(outside.fenced, inside, outside) {
+		ep.Abort()
+		outside.Close()
+		return
+	}
+	Relay(inside, outside.Conn, func(c net.Conn) { c.Close() })
 }
 
 // openUDP is called by the goroutine that reads the guest's frames.
@@ -214,22 +249,22 @@ func (f *forwarder) openUDP(r *udp.ForwarderRequest) {
 		defer func() { <-f.udpSlots }()
 		defer panics.Contain(panics.Packet, nil)
 		defer ep.Close()
-		outside, tracker, err := f.dialForGuest("udp", id)
+		outside, err := f.dialForGuest("udp", id)
 		if err != nil {
 			return // drop it, as a network would
 		}
-		defer tracker.end()
-		f.relayUDP(f.shapeDatagrams(gonet.NewUDPConn(&queue, ep)), outside)
+		defer outside.finish()
+		f.relayUDP(outside.ctx, f.shapeDatagrams(gonet.NewUDPConn(&queue, ep)), outside.Conn)
 	}()
 }
 
 // relayUDP moves datagrams both ways until none has passed for udpIdle.
-func (f *forwarder) relayUDP(inside, outside net.Conn) {
+func (f *forwarder) relayUDP(ctx context.Context, inside, outside net.Conn) {
 	closeBoth := func() {
 		inside.Close()
 		outside.Close()
 	}
-	stop := context.AfterFunc(f.ctx, closeBoth)
+	stop := context.AfterFunc(ctx, closeBoth)
 	defer stop()
 	var last atomic.Int64 // unix nanoseconds
 	last.Store(time.Now().UnixNano())

@@ -92,7 +92,7 @@ func TestNewConnectionsWaitForTheirTurn(t *testing.T) {
 		var all sync.WaitGroup
 		for i := range 110 {
 			all.Go(func() {
-				if _, _, err := f.dialForGuest([]string{"tcp", "udp"}[i%2], towards(80)); err != nil {
+				if _, err := f.dialForGuest([]string{"tcp", "udp"}[i%2], towards(80)); err != nil {
 					t.Error(err)
 				}
 			})
@@ -107,7 +107,7 @@ func TestClosedPortIsRefusedAlsoInAnAllowedNetwork(t *testing.T) {
 	var flows []Flow
 	f := limitedForwarder(t, Limits{ClosedPorts: []uint16{25}}, func(x Flow) { flows = append(flows, x) })
 	for _, protocol := range []string{"tcp", "udp"} {
-		if _, _, err := f.dialForGuest(protocol, towards(25)); !errors.Is(err, errNotAllowed) {
+		if _, err := f.dialForGuest(protocol, towards(25)); !errors.Is(err, errNotAllowed) {
 			t.Errorf("%s: %v", protocol, err)
 		}
 	}
@@ -121,7 +121,7 @@ func TestForbiddenDestinationIsReportedWithoutASource(t *testing.T) {
 	f := limitedForwarder(t, Limits{}, func(x Flow) { flows = append(flows, x) })
 	f.allowed = nil
 	f.host = func() ([]netip.Prefix, error) { return mustParsePrefixes("192.0.2.0/24"), nil }
-	if _, _, err := f.dialForGuest("tcp", towards(80)); !errors.Is(err, errNotAllowed) {
+	if _, err := f.dialForGuest("tcp", towards(80)); !errors.Is(err, errNotAllowed) {
 		t.Error(err)
 	}
 	if len(flows) != 1 || flows[0].Blocked || flows[0].From.IsValid() || flows[0].To.String() != "192.0.2.7:80" {

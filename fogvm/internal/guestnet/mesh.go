@@ -16,6 +16,9 @@ import (
 // Mesh relays mesh datagrams between the guest's NIC and formd. It outlives both QEMU and
 // formd, and drops datagrams for a side that is absent. The zero value is ready to use.
 type Mesh struct {
+	// Isolated drops all datagrams, in both directions.
+	Isolated atomic.Bool
+
 	shaper atomic.Pointer[shaper] // of the last Network; nil: none yet
 
 	mu    sync.Mutex
@@ -49,7 +52,7 @@ func (m *Mesh) interceptFrame(frame []byte) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	to, known := m.table.realAddress(at)
-	if !known || m.port == nil {
+	if !known || m.port == nil || m.Isolated.Load() {
 		return true
 	}
 	if len(b) <= maxDatagram || to == m.port.largeAt {
@@ -69,7 +72,7 @@ func (m *Mesh) deliverToGuest(ctx context.Context, datagrams [][]byte, from neti
 	at, ok := m.table.virtualAddress(from)
 	w := m.wire
 	m.mu.Unlock()
-	if !ok || w == nil {
+	if !ok || w == nil || m.Isolated.Load() {
 		return nil
 	}
 	frames := meshBuffers.Get().(*[]byte)

@@ -56,6 +56,8 @@ type Config struct {
 	Egress []netip.Prefix `json:"egress,omitempty"`
 	// Public, unless nil, returns the addresses of the host that no interface has.
 	Public func() []netip.Addr `json:"-"`
+	// Fence, unless nil, narrows what the guest may reach.
+	Fence *Fence `json:"-"`
 	// Limits apply until Network.SetLimits replaces them.
 	Limits Limits `json:"limits,omitzero"`
 	// Memory is the guest's, in bytes. Its limit of outgoing connections grows with it.
@@ -133,7 +135,7 @@ func (n *Network) startServers(gateway netip.Addr, subnet netip.Prefix) error {
 		return err
 	}
 	n.names = newResolver(n.forward.ctx)
-	n.names.admit, n.names.reaches6 = n.forward.admit, n.forward.reachesIPv6
+	n.names.admit, n.names.reaches6, n.names.fence = n.forward.admit, n.forward.reachesIPv6, n.forward.fence
 	names := []*dns.Server{
 		{PacketConn: throttledPacketConn{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.serveUDP)},
 		{Listener: netutil.LimitListener(listener, maxQueries), Handler: dns.HandlerFunc(n.names.serveTCP)},

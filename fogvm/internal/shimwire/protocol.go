@@ -20,6 +20,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -85,6 +86,8 @@ type Request struct {
 	// Adopts marks the first OpStatus of a new formd. Public then replaces the host's public addresses.
 	Adopts bool         `json:"adopts,omitempty"`
 	Public []netip.Addr `json:"public,omitempty"`
+	// Fence is for OpFence.
+	Fence fence.Fence `json:"fence,omitzero"`
 	// Force skips the guest's shutdown.
 	Force bool `json:"force,omitempty"`
 	// Name is the file to create for a copy.
@@ -122,6 +125,7 @@ const (
 	OpSecrets   = "secrets"   // replaces the guest's secrets
 	OpHold      = "hold"      // lets a fenced VM run until Until; endLease pauses it
 	OpCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
+	OpFence     = "fence"     // replaces the fence; shims of released versions refuse it
 	OpLimits    = "limits"    // the stream between a limits.Sharer and the shim's Guard; shims of released versions refuse it
 	OpGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	OpLog       = "log"       // one call of a logged.Remote

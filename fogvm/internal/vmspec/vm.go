@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -108,6 +109,9 @@ type VM struct {
 	// MayPowerOff keeps the VM off after its guest has shut down in order, until Incarnation or
 	// Restart changes, or Run has been false. Other VMs start again.
 	MayPowerOff bool `json:"may_power_off,omitempty"`
+
+	// Fence limits the guest's network. A change applies at once; a VM restarts only if its shim cannot do that.
+	Fence fence.Fence `json:"fence,omitzero"`
 
 	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
 	Fenced bool `json:"fenced,omitempty"`

@@ -35,32 +35,34 @@ import (
 
 // Kinds of events. Package plan defines the kinds of placement decisions.
 const (
-	kindConfig       = "configuration-changed"
-	kindVersion      = "version-changed"
-	kindVMStarted    = "vm-started"
-	kindVMEnded      = "vm-ended"
-	kindVMFailed     = "vm-not-started"
-	kindRebooted     = "vm-rebooted"
-	kindSecrets      = "secrets-changed"
-	kindDiskBack     = "disk-back"
-	kindRestored     = "restored"
-	kindBridged      = "vm-on-bridge"
-	kindUnbridged    = "vm-not-on-bridge"
-	kindPortBlocked  = "port-blocked"
-	kindNotLimited   = "vm-not-limited"
-	kindUnsynced     = "not-synchronised"
-	kindDiskFull     = "disk-full"
-	kindDiskFree     = "disk-free"
-	kindLeaseLost    = "lease-lost"
-	kindLeaseBack    = "lease-back"
-	kindGaveWay      = "gave-way"
-	kindKeyTwice     = "key-used-twice"
-	KindRemoved      = "taken-out"
-	kindClocksDiffer = "clocks-differ"
-	kindClocksAgree  = "clocks-agree"
-	kindOwnerJoined  = "owner-joined"
-	kindOwnerLeft    = "owner-left"
-	kindQuota        = "quota-changed"
+	kindConfig        = "configuration-changed"
+	kindVersion       = "version-changed"
+	kindVMStarted     = "vm-started"
+	kindVMEnded       = "vm-ended"
+	kindVMFailed      = "vm-not-started"
+	kindRebooted      = "vm-rebooted"
+	kindSecrets       = "secrets-changed"
+	kindDiskBack      = "disk-back"
+	kindRestored      = "restored"
+	kindBridged       = "vm-on-bridge"
+	kindUnbridged     = "vm-not-on-bridge"
+	kindEgressRefused = "egress-refused"
+	kindExpired       = "expired"
+	kindPortBlocked   = "port-blocked"
+	kindNotLimited    = "vm-not-limited"
+	kindUnsynced      = "not-synchronised"
+	kindDiskFull      = "disk-full"
+	kindDiskFree      = "disk-free"
+	kindLeaseLost     = "lease-lost"
+	kindLeaseBack     = "lease-back"
+	kindGaveWay       = "gave-way"
+	kindKeyTwice      = "key-used-twice"
+	KindRemoved       = "taken-out"
+	kindClocksDiffer  = "clocks-differ"
+	kindClocksAgree   = "clocks-agree"
+	kindOwnerJoined   = "owner-joined"
+	kindOwnerLeft     = "owner-left"
+	kindQuota         = "quota-changed"
 )
 
 const (
@@ -204,6 +206,8 @@ func (c *Recorder) RecordVMEvent(v fogvm.Event) {
 		e.Kind, e.Text = kindBridged, fmt.Sprintf("connected %s to its bridge, at %s", replicaName(r), v.Reason)
 	case fogvm.PortBlocked:
 		e.Kind, e.Text = kindPortBlocked, fmt.Sprintf("refused a connection of %s to %s: its operator has closed that port for the guests of other owners", replicaName(r), v.Reason)
+	case fogvm.EgressRefused:
+		e.Kind, e.Text = kindEgressRefused, fmt.Sprintf("kept %s from what its egress does not list: %s", replicaName(r), v.Reason)
 	case fogvm.LimitReached:
 		e.Kind, e.Text = kindLimit, fmt.Sprintf("refuses connections of %s, because its guest has reached %s", replicaName(r), v.Reason)
 	case fogvm.BorrowsTooMuch:
@@ -238,7 +242,7 @@ func (c *Recorder) RecordVMEvent(v fogvm.Event) {
 	}
 	switch v.Kind {
 	case fogvm.Started:
-	case fogvm.OnBridge, fogvm.PortBlocked, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored, fogvm.VolumesRestored:
+	case fogvm.OnBridge, fogvm.PortBlocked, fogvm.EgressRefused, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored, fogvm.VolumesRestored:
 		c.cfg.Logger.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
 		c.cfg.Logger.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)

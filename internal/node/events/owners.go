@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
@@ -79,6 +80,9 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 				if what := specChanges(was[0], s); what != "" {
 					addEvent(s, kindChanged, fmt.Sprintf("learned that %s changed %s: %s", changeAuthor(now, s), s.Name, what))
 				}
+			}
+			if s.Expired && !was[0].Expired {
+				addEvent(s, kindExpired, fmt.Sprintf("saw the lifetime of %s end; it stops, and keeps its disks", s.Name))
 			}
 			for _, v := range withdrawnVouches(&was[0], &s) {
 				by := "the owner"
@@ -176,11 +180,12 @@ func specChanges(was, is crdt.Spec) string {
 		changed(was.Takeovers[slot].After != 0 && order.After == 0, "the order to take replica %d over has ended", slot)
 	}
 	changed(!slices.Equal(policy.CurrentDomains(was.Domains), policy.CurrentDomains(is.Domains)), "its domains")
+	changed(was.Fence != is.Fence, "its fence (%.200s)", cmp.Or(is.Fence.String(), "none"))
 	changed(was.Backups != is.Backups, "its schedule of backups")
 	changed(!maps.EqualFunc(was.Jobs, is.Jobs, crdt.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
-	// The end of a restore removes the first of these labels. The others follow REPLICATE and the jobs.
-	for _, label := range []string{plan.RestoresLabel, plan.CopiesLabel, plan.JobsLabel} {
+	// The end of a restore removes the first of these labels. The others follow REPLICATE, the jobs and the fence.
+	for _, label := range []string{plan.RestoresLabel, plan.CopiesLabel, plan.JobsLabel, fence.Label} {
 		delete(was.Labels, label)
 		delete(is.Labels, label)
 	}

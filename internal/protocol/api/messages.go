@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 const (
@@ -71,6 +72,10 @@ type Instance struct {
 	Simulated    bool `json:"simulated,omitempty"`
 	// OwnCertificates are those that the owner has given its domains, by host.
 	OwnCertificates map[string]OwnCertificate `json:"own_certificates,omitempty"`
+	// Expired means that it is stopped because its lifetime has ended.
+	Expired bool `json:"expired,omitempty"`
+	// FencePending means that a VM on the answering node does not have Spec.Fence yet.
+	FencePending bool `json:"fence_pending,omitempty"`
 	// NewerKernel is the version in a base of the network, if a replica has an older kernel.
 	NewerKernel string `json:"newer_kernel,omitempty"`
 	// Only the client sets Locked, if it knows that the replicas run a pack that shuts the owner out.
@@ -127,6 +132,7 @@ type Spec struct {
 	Delegates     []stmt.Key        `json:"delegates,omitempty"` // other keys that may change the instance
 	Replicate     string            `json:"replicate,omitempty"` // sync, strict, async or off; absent is like off
 	Copies        int               `json:"copies,omitempty"`    // with the holder's; absent means the default
+	Fence         fence.Fence       `json:"fence,omitzero"`
 	// AnyHost means that the owner has chosen not to name hosts in Operators. Leaving are former hosts
 	// that may still hand over.
 	AnyHost bool       `json:"any_host,omitempty"`

@@ -90,6 +90,7 @@ func (s *server) handleInstance(r *http.Request) (any, error) {
 		return nil, err
 	}
 	out := s.convertInstance(v, spec, s.Now())
+	out.FencePending = s.Enforces != nil && !s.Enforces(spec.ID, spec.NetworkFence())
 	for _, o := range s.Statements.Omitted(spec.ID) {
 		w := Omitted{ID: o.ID.String(), Author: o.Author, Epoch: o.Epoch, SignedAt: time.Unix(o.SignedAt, 0).UTC(), FoundAt: o.FoundAt.UTC(), Keys: []string{}}
 		for _, op := range o.Ops {
@@ -121,7 +122,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 	word, reason, code := s.Placement.Status(v, spec)
 	i := Instance{
 		ID: spec.ID, Name: spec.Name, Owner: spec.Owner, Pack: spec.Pack, Generation: spec.Generation,
-		Status: word, Reason: reason, Code: statusCode(code, reason),
+		Status: word, Reason: reason, Code: statusCode(code, reason), Expired: spec.Expired,
 		Desired:  Desired{Replicas: spec.Replicas, Phase: string(spec.Phase)},
 		Replicas: s.visibleReplicas(v, spec),
 		Public:   s.PublicURLs(v, spec.ID),
@@ -130,7 +131,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: policy.ServedDomains(v, spec),
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
-			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused,
+			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused, Fence: spec.Fence,
 			AnyHost: spec.AnyHost, Leaving: spec.Leaving, Frozen: spec.Frozen, Replicate: spec.Replicate, Copies: spec.Copies, Backups: BackupSchedule{spec.Backups.Seconds, spec.Backups.Keep},
 		},
 	}

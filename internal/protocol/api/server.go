@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/accesslog"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // State is this node's copy of the shared state. *crdt.Replica implements it.
@@ -127,6 +128,8 @@ type Config struct {
 	FindFlows func(context.Context, FlowQuery) (FlowReport, error)
 	// PublicURLs returns the public URLs of an instance. If it is nil, instances have none.
 	PublicURLs func(v *crdt.View, id string) []PublicURL
+	// Enforces reports whether this node's running VMs of an instance have a fence. It may be nil.
+	Enforces func(instance string, f fence.Fence) bool
 	// NewerKernel returns the version of the network's newest kernel, or "" unless that is newer. It may be nil.
 	NewerKernel func(v *crdt.View, arch, than string) string
 	// Sites tells how this node's ingress serves an instance. If it is nil, the node is no ingress.
