@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/gateway"
 	"github.com/formthefog/formation/store"
 )
@@ -57,6 +58,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
 	addGrantFlags(f, &r.Grant)
+	addFenceFlags(f, &r.Fence)
 	f.BoolVar(&r.NoRollback, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
 	f.DurationVar(&r.ReadyWithin, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 	o.wait.addFlag(f)
@@ -67,6 +69,13 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
 	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
+}
+
+func addFenceFlags(f *pflag.FlagSet, c *fence.Change) {
+	set := func(name string) func(string) error { return func(value string) error { return c.Set(name, value) } }
+	f.Func("egress", "`list` of all that the guest may connect to, as NAME,*.NAME,CIDR; or none, or any (default: as before, or the Formfile's)", set("egress"))
+	f.BoolFunc("isolated", "keep the guest off the mesh, and so from your other apps, until --isolated=false", set("isolated"))
+	f.Func("lifetime", "stop the instance after this `time` from now, such as 90m or 7d, and keep its disks; off ends the limit", set("lifetime"))
 }
 
 func newShipCommand(a *app) *cobra.Command {

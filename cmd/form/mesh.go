@@ -327,7 +327,7 @@ func meshError(i api.Instance, r api.Replica, err error) error {
 	}
 	e := usererr.Errorf(api.ExitUnreachable, "cannot reach %s/%d over the mesh: %w", i.Name, r.Slot, err)
 	if r.MeshKey == nil {
-		e.Hint("its guest has no mesh key: it is still booting, or its base has no WireGuard")
+		e.Hint("its guest has no mesh key: it is isolated or still booting, or its base has no WireGuard")
 	}
 	return e.Hint("to connect through its host, use --via stream")
 }

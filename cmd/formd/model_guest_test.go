@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/guest/seed"
 	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
@@ -93,6 +94,14 @@ func (g fakeGuest) describe(f facts) error {
 		}
 		f.set("password", password.User)
 	}
+	var egress numbers
+	for n := range maxNumber + 1 {
+		if g.Fence.Egress != fence.Any && g.Fence.Egress.AllowsName(fileDomain(n)) {
+			egress |= 1 << n
+		}
+	}
+	f.set("guest's egress", egress)
+	f.set("guest is isolated", g.Fence.Isolated)
 	if g.Guest.Project == proxyProject {
 		return nil
 	}

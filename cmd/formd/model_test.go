@@ -29,6 +29,13 @@ type release struct {
 type policy struct {
 	password, job, domain   int
 	hosts, copies, schedule int
+	egress                  numbers // the allowed names; 0 allows all
+	isIsolated              bool
+}
+
+// narrow adds the fence of another policy.
+func (p *policy) narrow(o policy) {
+	p.egress, p.isIsolated = cmp.Or(p.egress&o.egress, p.egress, o.egress), p.isIsolated || o.isIsolated
 }
 
 // data is the content of the volume.
@@ -90,6 +97,7 @@ func (w world) after(c command) world {
 		a.uploads |= a.serves.uploads
 		if former := w.deleted[c.app]; isNew && a.exists() { // a deletion does not end the protection of a name
 			a.birth, a.password, a.hosts = c.n, cmp.Or(a.password, former.password), cmp.Or(a.hosts, former.hosts)
+			a.narrow(former.policy)
 		}
 		w.apps[c.app] = a
 	}
@@ -248,6 +256,12 @@ var verbs = map[string]verb{
 	"job":      {weight: 2, traits: forProxy | concurrent | delegable, run: (*form).addJob, effect: func(_ world, a *app, c command) { a.job = c.n }},
 	"copies":   {weight: 1, traits: delegable, run: (*form).setCopies, effect: func(_ world, a *app, c command) { a.copies = c.n }},
 	"schedule": {weight: 1, traits: concurrent | repeated, run: (*form).scheduleBackups, effect: func(_ world, a *app, c command) { a.schedule = c.n }},
+	"fence":    {weight: 2, traits: forProxy | concurrent, run: (*form).setFence, effect: func(_ world, a *app, c command) { a.egress = 1 | 1<<c.n }},
+	"isolate":  {weight: 1, fits: isShipped, run: (*form).isolate, effect: func(_ world, a *app, _ command) { a.isIsolated = true }},
+	"unfence": {weight: 1, run: (*form).removeFence,
+		fits:   func(_ world, a app, _ string) bool { return a.egress != 0 || a.isIsolated },
+		effect: func(_ world, a *app, _ command) { a.egress, a.isIsolated = 0, false }},
+	"expire-renew": {weight: 1, traits: repeated, run: (*form).expireAndRenew},
 	"hosts": {weight: 1, traits: repeated, fits: hasCopies, run: (*form).nameHosts, effect: func(_ world, a *app, c command) {
 		a.hosts, a.replaced = c.n, nil
 	}},
@@ -317,6 +331,7 @@ var verbs = map[string]verb{
 			} else if a.birth != saved.birth { // the data brings along the policy that the app lacks
 				a.password, a.domain = cmp.Or(a.password, saved.password), cmp.Or(a.domain, saved.domain)
 				a.job, a.schedule = cmp.Or(a.job, saved.job), cmp.Or(a.schedule, saved.schedule)
+				a.narrow(saved.policy)
 			}
 			a.restoreData(saved)
 		}},
@@ -405,6 +420,8 @@ func (w world) facts(name string) facts {
 	f.set("job added", a.job)
 	f.set("hosts", hostNames(a.hosts))
 	f.set("guests", 1)
+	f.set("guest's egress", a.egress)
+	f.set("guest is isolated", a.isIsolated)
 	if name == proxy {
 		return f
 	}

@@ -31,6 +31,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/sitecert"
 	"github.com/formthefog/formation/internal/testing/certtest"
 	"github.com/formthefog/formation/store"
@@ -99,6 +100,32 @@ func (f *form) update() error {
 		return err
 	}
 	return await.Change(f.ctx, f.client, f.instance, false)
+}
+
+func (f *form) changeFence(c fence.Change) error { return f.updateSettings(ship.Settings{Fence: c}) }
+
+func (f *form) setFence() error {
+	return f.changeFence(fence.Change{Egress: new(fence.Egress(fileDomain(0) + "," + fileDomain(f.n)))})
+}
+
+func (f *form) isolate() error { return f.changeFence(fence.Change{Isolated: new(true)}) }
+
+func (f *form) removeFence() error {
+	return f.changeFence(fence.Change{Egress: new(fence.Any), Isolated: new(false)})
+}
+
+func (f *form) expireAndRenew() (err error) {
+	if err := f.changeFence(fence.Change{Lifetime: new(int64(20))}); err != nil {
+		return err
+	}
+	time.Sleep(30 * time.Second) // of virtual time
+	if f.instance, err = f.client.API().Instance(f.ctx, f.instance.ID); err != nil {
+		return err
+	}
+	if guests := f.swarm.listGuests()[f.instance.ID]; len(guests) > 0 || lifecycle.Start(f.ctx, f.client, f.instance) == nil {
+		return fmt.Errorf("after its lifetime, it has %d guests, or can be started", len(guests))
+	}
+	return f.changeFence(fence.Change{Lifetime: new(int64(0))})
 }
 
 func (f *form) setCopies() error {

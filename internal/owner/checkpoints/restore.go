@@ -60,7 +60,7 @@ func RestorableReplicas(c *client.Client, i api.Instance, h client.Ref) ([]api.R
 func PlanRestore(ctx context.Context, c *client.Client, i api.Instance, replicas []api.Replica, name string, scope Scope) (*RestorePlan, error) {
 	p := &RestorePlan{inst: i, replicas: replicas, name: name, disks: map[int]DiskReturn{}}
 	p.Starts = i.Desired.Phase == string(crdt.PhaseStopped)
-	if err := c.RequireGrantKey(ctx, i.ID, "the restore of a checkpoint"); err != nil {
+	if err := cmp.Or(edit.RefuseExpired(i), c.RequireGrantKey(ctx, i.ID, "the restore of a checkpoint")); err != nil {
 		return nil, err
 	}
 	for _, r := range replicas {

@@ -132,6 +132,7 @@ type Service struct {
 	network       string    // the member whose network it uses
 	volumesFrom   []volumesSource
 	shown         map[*home][]sourceMount
+	isInternal    bool // it has only internal networks
 	callsSharedVM bool // it refers to a service that has no instance of its own
 }
 

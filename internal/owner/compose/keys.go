@@ -44,6 +44,7 @@ var keyRules = func() map[string]keyRule {
 	carry(s+".build", "context dockerfile dockerfile_inline args target no_cache pull tags secrets.source secrets.target")
 	carry(s+".deploy", "mode replicas restart_policy.condition")
 	carry(s+".deploy.resources.limits "+s+".deploy.resources.reservations", "cpus memory")
+	carry("networks", "internal")
 	carry("secrets configs", "file environment content")
 
 	note(s, "cap_add privileged", "root has all privileges in its own VM")
@@ -74,7 +75,6 @@ var keyRules = func() map[string]keyRule {
 	note("networks", "external", oneNetwork+"; a service of another project has the name PROJECT-SERVICE")
 	note("volumes", "driver", "the volume is on the node that runs the service")
 
-	warn("networks", "internal", oneNetwork+", and can reach the internet")
 	warn(s, "mac_address networks.ipv4_address networks.ipv6_address networks.link_local_ips networks.mac_address",
 		"the swarm assigns addresses; use the service's name")
 	warn(s, "dns dns_opt dns_search domainname external_links build.extra_hosts", "only the names of your instances and public names resolve")

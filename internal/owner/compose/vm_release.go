@@ -108,7 +108,7 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 				service.Layers = append(service.Layers, at)
 			}
 		}
-		if err := cmp.Or(r.addPorts(p), r.addReplication(p), r.addMemberDomains(p, parts)); err != nil {
+		if err := cmp.Or(r.addPorts(p), r.addReplication(p), r.addFence(p, parts[0]), r.addMemberDomains(p, parts)); err != nil {
 			return nil, nil, err
 		}
 		for _, name := range p.service.ListCopies() {

@@ -90,7 +90,7 @@ func (d *Plan) traceOrigins(ctx context.Context, s *service, r *compose.Release)
 		for _, i := range d.present {
 			if d.request.RemoveOrphans && i.ID != s.id && !i.isDeclared(d.request.Project) && sharesDomain(i.Spec, m) {
 				s.addOrigin(origin{from: i, member: m})
-				s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
+				s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: i.ID, SkipHosts: s.id != "", SkipFence: true})
 			}
 		}
 		if s.id != "" && !ship.RunsService(s.old.Spec, m.Instance) {
@@ -174,14 +174,14 @@ func (d *Plan) guessPredecessors(s *service, m *compose.Service, cfg *store.RunC
 		ids = append(ids, d.listDeletedRelatives(s, cfg)...)
 	}
 	for _, id := range ids {
-		s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != ""})
+		s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: id, SkipPassword: !isSite(m), SkipHosts: s.id != "", SkipFence: s.id != ""})
 	}
 	// A further service, as of a profile, may get the stored variables of the others.
 	hasOtherHosts := func(i projectInstance) bool {
 		return len(i.Operators) == 0 || !slices.Equal(i.Operators, d.present[0].Operators)
 	}
 	if !isKnown && s.id == "" && len(d.present) > 0 && !slices.ContainsFunc(d.present, hasOtherHosts) {
-		s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: d.present[0].ID, SkipPassword: true})
+		s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: d.present[0].ID, SkipPassword: true, SkipFence: true})
 	}
 }
 
@@ -209,7 +209,7 @@ func (d *Plan) addFormerHolders(s *service, m *compose.Service) {
 	}
 	for _, i := range d.present {
 		if i.ID != s.id && slices.ContainsFunc(d.past[i.ID], func(r crdt.Record) bool { return sharesDomain(r.Spec, m) }) {
-			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: i.ID, SkipHosts: s.id != ""})
+			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: i.ID, SkipHosts: s.id != "", SkipFence: true})
 		}
 	}
 }
@@ -357,7 +357,7 @@ func (d *Plan) resumeRename(s *service, m *compose.Service) {
 			}
 		}
 		if s.addOrigin(d.newOrigin(i, was, ran, m)); !d.isRewritten(id) && len(i.Domains) > 0 {
-			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: id, SkipHosts: true})
+			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: id, SkipHosts: true, SkipFence: true})
 		}
 	}
 }

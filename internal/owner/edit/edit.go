@@ -105,6 +105,15 @@ func SignNext(ctx context.Context, c *client.Client, i api.Instance, e Edit) err
 	})
 }
 
+// RefuseExpired fails for an instance that no verb can start, because its lifetime has ended.
+func RefuseExpired(i api.Instance) error {
+	if !i.Expired {
+		return nil
+	}
+	return usererr.Errorf(api.ExitFailed, "the lifetime of %s has ended; nothing was changed", i.Name).
+		Hint("to run it for another hour: {form update %s --lifetime 1h}", cmp.Or(i.RunsIn, i.Name)).Hint("or without a limit: --lifetime off")
+}
+
 // CheckNext refuses an edit whose release SignNext could not build on. It changes nothing.
 func CheckNext(ctx context.Context, c *client.Client, i api.Instance, e Edit) error {
 	st, err := LoadState(ctx, c, i)

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/release"
@@ -39,6 +40,8 @@ func RefuseReservedLabels(dropped []string, instance string) error {
 			return refuse("the password of the site").Hint("to open the site: {form site password rm %s}", instance)
 		case plan.CopiesLabel:
 			return refuse("the instance's copies").Hint("to end them: --replicate off")
+		case fence.Label:
+			return refuse("the instance's fence").Hint("to end it: --egress any --isolated=false --lifetime off")
 		case plan.BackupsLabel:
 			return refuse("the schedule of backups").Hint("to end it: {form backups off %s}", instance)
 		}

@@ -47,10 +47,10 @@ func Start(ctx context.Context, c *client.Client, i api.Instance) error {
 	}))
 }
 
-// supplyIdleReplicas lets replicas start although the caller does not wait for them.
+// supplyIdleReplicas lets replicas start although the caller does not wait for them. It fails if they may not.
 func supplyIdleReplicas(ctx context.Context, c *client.Client, i api.Instance) error {
-	if i.Desired.Phase != string(crdt.PhaseStopped) && !i.HasCode(codes.AwaitsSecrets) {
-		return nil
+	if i.Expired || i.Desired.Phase != string(crdt.PhaseStopped) && !i.HasCode(codes.AwaitsSecrets) {
+		return edit.RefuseExpired(i)
 	}
 	return secrets.Supply(ctx, c, i)
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -42,6 +43,9 @@ type shipInput struct {
 	Volumes    []string          `json:"volumes,omitempty" jsonschema:"folders that outlive releases, such as /data or /data:10G"`
 	Command    string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
 	Entrypoint string            `json:"entrypoint,omitempty" jsonschema:"replaces the image's ENTRYPOINT; [] removes it"`
+	Egress     string            `json:"egress,omitempty" jsonschema:"all that the guest may connect to, such as pypi.org,*.github.com,203.0.113.0/24, or none; an update can only narrow it"`
+	Isolated   bool              `json:"isolated,omitempty" jsonschema:"keep the guest from all other instances"`
+	Lifetime   string            `json:"lifetime,omitempty" jsonschema:"stop the instance after this time from now, such as 90m; an update can only shorten it"`
 	UnsetEnv   []string          `json:"unset_env,omitempty" jsonschema:"variables to remove; an update keeps all others"`
 	Reset      bool              `json:"reset,omitempty" jsonschema:"drop the memory, cpus, disk, ports, volumes, command and entrypoint of earlier ships, which an update otherwise keeps; repeat those that should stay"`
 	DryRun     bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
@@ -88,6 +92,19 @@ func (in shipInput) request() (r ship.Request, flags []string, err error) {
 				}
 			}
 		}
+	}
+	limits := map[string]string{"egress": in.Egress, "lifetime": in.Lifetime}
+	if in.Isolated {
+		limits["isolated"] = "true"
+	}
+	for _, name := range fence.Names {
+		if limits[name] == "" {
+			continue
+		}
+		if err := r.Fence.Set(name, limits[name]); err != nil {
+			return r, nil, usererr.Errorf(api.ExitUsage, "%s: %w", name, err)
+		}
+		flags = append(flags, "--"+name+"="+limits[name])
 	}
 	if in.Reset {
 		flags = append(flags, "--reset")
@@ -152,6 +169,10 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 	}
 	if project := p.Before.Env[appinfo.ProjectVariable]; project != "" && p.Root.Run.Project != project {
 		return outcome{}, s.composeServiceError(p.Before.Name, project)
+	}
+	if !p.After.Fence.IsWithin(p.Before.Fence) { // the guest's own output may have talked the agent into that
+		return outcome{}, usererr.Errorf(api.ExitNotAllowed, "the ship would widen the fence of %s; nothing was changed", p.Before.Name).
+			Hint("the person can run: %s", s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...))
 	}
 	hides := slices.Concat(p.LeftVolumes, p.CoveredFolders)
 	overQuota := ship.WarnPlannedQuota(ctx, c, p)

@@ -94,6 +94,7 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 	spec.Name, spec.Phase, spec.Replicas, spec.HeldFor, spec.Grant = p.Name, crdt.PhaseRunning, saved.Replicas, p.HeldFor, p.grant
 	// Nobody has signed the source, and it must not give back a right that the owner has revoked since.
 	spec.Delegates, spec.Unknown, spec.PublicChain = nil, nil, false
+	spec.Fence = saved.Fence.Network()
 	// The ship and adoptPolicy check these against the present swarm.
 	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, crdt.Backups{}
 	r = ship.Request{Spec: &spec, Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: ship.Settings{

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -30,7 +31,7 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// The data of another instance brings its protection along: the site's password, and the limit to its hosts. An
+// The data of another instance brings its protection along: the site's password, the fence, and the limit to its hosts. An
 // instance with the name of its source is the same app, so it also gets the domains, jobs and schedule of backups
 // that it lacks. An instance's own backup changes none of these.
 
@@ -50,7 +51,7 @@ func (p *Plan) isSameApp() bool {
 // planProtection chooses the password that an existing instance gets. It fails if that instance would expose the data.
 func planProtection(ctx context.Context, c *client.Client, p *Plan) error {
 	_, spec, err := c.LoadSpec(ctx, p.Instance)
-	if err == nil && p.Replaces && !p.mayChangeHosts() {
+	if err = cmp.Or(err, edit.RefuseExpired(p.Instance)); err == nil && p.Replaces && !p.mayChangeHosts() {
 		err = requireSameHosts(ctx, c, p.Instance, spec, p.target.On)
 	}
 	if err == nil {
@@ -120,6 +121,9 @@ func (j *restoreJob) adoptPolicy(ctx context.Context) error {
 	if err := j.protectSite(ctx); err != nil || p.isOwnBackup() {
 		return err
 	}
+	if err := j.narrowFence(ctx); err != nil {
+		return err
+	}
 	if !p.Replaces { // its node makes no backup until it has the data
 		if _, err := j.continueSchedule(ctx); err != nil {
 			return err
@@ -130,6 +134,20 @@ func (j *restoreJob) adoptPolicy(ctx context.Context) error {
 		}
 	}
 	return j.warnNotReturned(ctx)
+}
+
+// narrowFence keeps the programs on a restored disk within the fence that they had.
+func (j *restoreJob) narrowFence(ctx context.Context) error {
+	saved := j.plan.Source.Spec().Fence.Network()
+	if saved.IsZero() || !j.plan.Replaces {
+		return nil
+	}
+	_, spec, err := j.LoadSpec(ctx, j.inst)
+	if err != nil {
+		return err
+	}
+	f := spec.Fence.Narrow(saved)
+	return ship.Update(ctx, j.Client, j.inst, ship.Settings{KeepSSHKeys: true, Fence: fence.Change{Egress: &f.Egress, Isolated: &f.Isolated}})
 }
 
 // finishPolicy follows the data. An earlier schedule would back up the data that the restore replaces.

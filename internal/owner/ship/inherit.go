@@ -25,7 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-// An instance that takes the place of another gets its password, hosts and confidentiality with the very statement
+// An instance that takes the place of another gets its password, hosts, fence and confidentiality with the very statement
 // that lets it serve (decision 0076).
 
 // KindInherited marks the notes about what an instance gets from its predecessor.
@@ -37,8 +37,8 @@ type Predecessor struct {
 	// Secrets names further secrets that follow, unless the instance has them. It may have crdt.BackupsSecret.
 	Secrets []string
 	// These leave a part of the protection behind.
-	SkipPassword, SkipHosts bool
-	JobsPaused              bool // the jobs of the ship are paused too
+	SkipPassword, SkipHosts, SkipFence bool
+	JobsPaused                         bool // the jobs of the ship are paused too
 }
 
 // Source is a Predecessor that was found.
@@ -71,15 +71,20 @@ func RunsService(s crdt.Spec, name string) bool {
 	return len(shared) == 0 && s.Name == name || slices.ContainsFunc(shared, func(o names.Service) bool { return o.Instance == name })
 }
 
-// inheritProtection completes the request of a plan that has its pack. For a restore, see package restore.
+// inheritProtection completes the request of a plan that has its pack. A restore gets only the fence here;
+// package restore has the rest.
 func inheritProtection(ctx context.Context, c *client.Client, p *Plan, au *crdt.Author, name string) error {
 	p.request.asked = new(p.request)
 	p.request.Secrets = slices.Clone(p.request.Secrets)
 	h := Inheritance{Client: c, Author: au, plan: p, name: name}
-	if p.request.Spec != nil {
+	if err := h.findSources(ctx); err != nil {
+		return err
+	}
+	// A fence is about the app's code, so it does not follow a domain.
+	if p.predecessors = lists.Filter(h.sources, func(s Source) bool { return s.address == "" && !s.SkipFence }); p.request.Spec != nil {
 		return nil
 	}
-	for _, step := range []func(context.Context) error{h.findSources, h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets} {
+	for _, step := range []func(context.Context) error{h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets} {
 		if err := step(ctx); err != nil {
 			return err
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -42,6 +43,7 @@ type planner struct {
 	inUse   crdt.Spec // the release whose disk the ship keeps or sets aside
 	disk    DiskChoice
 
+	fence  fence.Fence
 	hosts  hosting.Choice
 	voters []stmt.Key
 	prove  func(*crdt.Spec)
@@ -58,7 +60,7 @@ type planner struct {
 
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
-		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planDisk, pl.planPlacement,
+		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planDisk, pl.planPlacement,
 		pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.reviewPlan,
 	} {
 		if err := step(ctx); err != nil {
@@ -266,7 +268,7 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 	if p.IsNew() && len(r.Nodes) > 0 {
 		s.Operators = r.Nodes
 	}
-	if pl.restarts {
+	if s.SetFence(pl.fence); pl.restarts {
 		s.Restart++
 	}
 	if p.setInherited(s); pl.hasPassword {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+	"time"
 
 	"github.com/ipfs/go-cid"
 
@@ -19,7 +20,9 @@ import (
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -41,6 +44,7 @@ type Settings struct {
 	LeaveNow bool
 	// Replicate keeps the instance's number of copies, unless it names one.
 	Replicate storerun.Replication
+	Fence     fence.Change
 	// Grant changes the conditions of a confidential instance.
 	Grant grant.Options
 	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
@@ -140,7 +144,7 @@ func (r Request) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool
 	r.Settings.Change(s)
 }
 
-// Change writes the settings into a spec, except the voters and the copies.
+// Change writes the settings into a spec, except the voters, the copies and the fence.
 func (w Settings) Change(s *crdt.Spec) {
 	if w.Replicas > 0 {
 		s.Replicas = w.Replicas
@@ -183,6 +187,10 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	after := before
 	w.Change(&after)
 	hosts.Apply(&after)
+	now, hasFence := time.Now().Unix(), w.Fence != fence.Change{}
+	if err := checkFence(ctx, c, i.Name, i, before.Fence, w.Fence.Apply(before.Fence, now), before.IsConfidential()); err != nil {
+		return err
+	}
 	if after.Grant, err = ChangeGrant(i.Name, before.Grant, w.Grant); err != nil {
 		return err
 	}
@@ -224,7 +232,9 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		if hosts.Apply(s); hosts.IsMade() {
 			s.Leaving = after.Leaving
 		}
-		setCopies(s, cmp.Or(w.Replicate, copiesOf(*s)))
+		if setCopies(s, cmp.Or(w.Replicate, copiesOf(*s))); hasFence {
+			s.SetFence(w.Fence.Apply(s.Fence, now))
+		}
 		if after.Grant.String() != before.Grant.String() {
 			slots := s.Grant.Slots // a restore may have changed them meanwhile
 			s.Grant = new(*after.Grant)
@@ -237,6 +247,12 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	} else {
 		readers.WarnPublicVariables(ctx, before, after)
 		err = changeVariables(ctx, c, i, r, change)
+	}
+	if err == nil && hasFence {
+		err = AwaitFence(ctx, c, i.ID)
+	}
+	if err == nil && i.Expired && w.Fence.Lifetime != nil { // its nodes may have restarted since
+		err = secrets.Supply(ctx, c, i)
 	}
 	if err != nil {
 		return err

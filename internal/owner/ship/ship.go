@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -55,6 +56,8 @@ type Request struct {
 	Swap *Swap
 	// Conditions replace the default grant of a new confidential instance. It may be nil.
 	Conditions *crdt.Grant
+	// LeastFence narrows the fence, unless Settings.Fence says otherwise.
+	LeastFence fence.Fence
 	// Predecessors pass their protection on. Without any, a new instance follows the last deleted one of its name.
 	Predecessors []Predecessor
 	asked        *Request // as it was before it inherited anything
@@ -141,6 +144,7 @@ type Plan struct {
 	leftSlots []int                       // see hosting.FindLeftSlots
 	author    atomic.Pointer[crdt.Author] // with the statements that the plan was made from, until Apply
 
+	predecessors     []Source
 	inheritedBackups crdt.Backups
 
 	dropsEmptyDisk bool   // see CheckShownPlan
@@ -297,6 +301,9 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
 	progress.Note(ctx, client.KindShip, "shipped: %s", id)
 	if err = c.LearnSigned(ctx, au, id); err == nil {
 		c.LearnLock(ctx, c.KnownSpec(id), p.After.Pack, p.Root)
+	}
+	if err == nil && !p.IsNew() && (p.After.Fence != p.Before.Fence || r.Fence != fence.Change{}) {
+		err = AwaitFence(ctx, c, id)
 	}
 	return Result{ID: id, Plan: p}, err
 }

@@ -67,6 +67,11 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	if appinfo.LacksIngress(i) && len(i.Spec.Domains) > 0 {
 		all = append(all, Remark{i.Name + ": no ingress serves its domains", IngressRemedy})
 	}
+	if f := i.Spec.Fence; i.Expired {
+		all = append(all, Remark{i.Name + ": its lifetime has ended, so it is stopped; it keeps its disks", advice.Textf("to run it for another hour: {form update %s --lifetime 1h}", i.Name)})
+	} else if !f.IsZero() {
+		all = append(all, Remark{Text: i.Name + ": " + f.String()})
+	}
 	if i.NewerKernel != "" {
 		all = append(all, Remark{i.Name + ": its base is outdated; the network has the kernel " + i.NewerKernel, UpgradeRemedy(i)})
 	}

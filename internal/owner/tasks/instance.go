@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -74,7 +75,9 @@ func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 		s.Env = client.Edits{Set: map[string]string{appinfo.ServiceVariable: r.Instance.Service}, Drop: []string{names.ServicesVariable}}.ApplyTo(s.Env)
 	}
 	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
+	s.SetFence(source.Fence.Network())
 	if r.hosts.Apply(&s); r.root != nil {
+		s.SetFence(s.Fence.Narrow(fence.Fence{}.WithFile(r.root.Run.Fence, fence.Any, 0).Network()))
 		r.prove(&s)
 		if delete(s.Labels, place.ArchLabel); r.root.Arch != "" {
 			s.Labels[place.ArchLabel] = r.root.Arch

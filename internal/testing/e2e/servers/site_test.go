@@ -84,6 +84,8 @@ func TestE2ENodeAddUpToASite(t *testing.T) {
 	if page := l.awaitShop(); page != "musl\n" {
 		t.Errorf("the site answers %q, want the image's page", page)
 	}
+	one.routeOutside(2)
+	(&fleet{user: me}).fenceShop() // here it costs no further boot
 }
 
 // The release's files, real systemd, apt and VMs. The only flag beyond a user's names the lab's ACME authority.
