@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -68,17 +69,16 @@ func (r *reader) shipTo(image string) {
 		return nil
 	})
 	r.t.Log(r.expect(0, []string{"pack", "ship"}).talk)
-	r.must("wait", "hello-server")
+	r.must("wait", "hello-server", "--for", "ready")
 	r.expect(0, []string{"manage", "get", "status", r.pack}, "SUCCESS")
 	r.one.requireKVM()
 }
 
 func (r *reader) logInAndCommit() {
-	status := r.expect(0, []string{"manage", "get", "status", r.pack})
-	address := regexp.MustCompile(`\b10(\.\d+){3}\b`).FindString(status.out + status.talk)
+	address := *decode[api.Instance](r.user, "inspect", "hello-server").Replicas[0].Address // the status has it only at a terminal
 	r.expect(0, []string{"ssh", "bigdog@" + address, "--", "echo kept >note; " + askExample}, "hello from hello-server")
 	r.must("commit", address)
-	r.must("wait", "hello-server")
+	r.must("wait", "hello-server", "--for", "ready")
 	r.expect(0, []string{"ssh", "bigdog@hello-server.dev.formation.cloud", "--", "cat note"}, "kept")
 }
 
