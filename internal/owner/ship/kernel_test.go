@@ -57,7 +57,7 @@ func TestAnInstanceKeepsItsArchitectureOnceItMayHaveData(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), clienttest.NewNode(t).Dial()
 	first := ship.Request{Pack: clienttest.PutPack(t, c, "files")}
-	shipped, err := ship.Run(ctx, c, first)
+	shipped, err := ship.Apply(ctx, c, shiptest.Plan(t, c, first))
 	must(t, err)
 	var other ship.Request
 	must(t, c.WithStore(ctx, func(s *store.Store) error {
