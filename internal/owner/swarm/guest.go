@@ -120,10 +120,13 @@ func (c *Conn) connectNode(ctx context.Context, node stmt.Key) (peer.ID, error) 
 	if err != nil {
 		return "", err
 	}
+	relayErr := c.prepareRelay(ctx, addrs)
 	ctx, cancel := context.WithTimeout(ctx, c.dialLimit(node))
 	defer cancel()
 	if _, err := c.dialAny(ctx, addrs); err != nil {
-		c.forgetAddrs(node)
+		if c.forgetAddrs(node); relayErr != nil {
+			err = fmt.Errorf("%w; it has only IPv6, and no node with both families answers: %v", err, relayErr)
+		}
 		return "", fmt.Errorf("node %s: %w", node, err)
 	}
 	return want, nil
