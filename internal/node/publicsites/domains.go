@@ -126,7 +126,7 @@ func (s *Server) Describe(ctx context.Context, id string) api.Sites {
 		}
 	}
 	checks.Wait()
-	out := api.Sites{Addresses: n.listAddresses(s.cfg.Settings.IngressAddress), HTTPPort: int(n.http.Port()), HTTPSPort: int(n.https.Port())}
+	out := api.Sites{Greets: true, Addresses: n.listAddresses(s.cfg.Settings.IngressAddress), HTTPPort: int(n.http.Port()), HTTPSPort: int(n.https.Port())}
 	r, out.Generation = n.awaitRoutes(ctx, id, spec.Generation)
 	if r.view != nil {
 		out.Sealed = sitecert.CountChanges(r.view, spec.Owner)

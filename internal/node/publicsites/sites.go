@@ -88,6 +88,11 @@ func (s *Server) open() (err error) {
 	s.cfg.Ticket.OnChange = func() { wakeup.Send(s.rebuild) }
 	s.chains = &publicChains{network: chain.Chain{Name: s.cfg.Identity.Name, Root: s.cfg.Identity.Root, Settings: s.cfg.Identity.Settings}, state: s.cfg.State}
 	c.Own = func(w http.ResponseWriter, r *http.Request, host string) bool {
+		if r.URL.Path == api.GreetingPath {
+			w.Header().Set(api.GreetingHeader, "yes")
+			w.Header().Set("Cache-Control", "no-store")
+			return true
+		}
 		return s.cfg.Ticket.ServeOwn(w, r, host) || s.chains.serve(w, r, host)
 	}
 	if err := s.configureVisitors(&c); err != nil {

@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/multiformats/go-multiaddr/net"
 
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // An ingress cannot see a firewall or a proxy that keeps its visitors away, so the check also comes as a visitor.
@@ -71,23 +73,45 @@ func (s Survey) visitAt(ctx context.Context, dial dialFunc, f Finding, a netip.A
 	} else if err != nil {
 		return fmt.Sprintf("this machine cannot connect to %s; open that port in the firewalls of the server and its provider", address)
 	}
-	defer conn.Close()
+	conn.Close()
 	if !isProxied {
 		return ""
 	}
-	answer, err := (&http.Transport{
-		DialContext:     func(context.Context, string, string) (net.Conn, error) { return conn, nil },
-		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, // nothing secret is sent, and only the status is read
-	}).RoundTrip(request)
+	proxy := &http.Transport{
+		DisableKeepAlives: true,
+		DialContext:       func(context.Context, string, string) (net.Conn, error) { return dial(ctx, "tcp", address) },
+		TLSClientConfig:   &tls.Config{InsecureSkipVerify: true}, // nothing secret is sent, and no content is read
+	}
+	// A proxy may pass only a domain's path on, or choose an older ingress.
+	greets := f.Path == "" && !s.Instance.Confidential && !slices.ContainsFunc(s.Ingresses, func(g Ingress) bool { return !g.Greets })
+	return askProxy(proxy, address, request, greets)
+}
+
+// askProxy returns the problem that a proxy's answers show, or "".
+func askProxy(proxy http.RoundTripper, address string, request *http.Request, greets bool) string {
+	request.URL.Path = cmp.Or(request.URL.Path, "/")
+	answer, err := proxy.RoundTrip(request)
 	if err != nil {
 		return fmt.Sprintf("the proxy at %s gives no answer; check its certificate, and the address of its origin", address)
 	}
 	defer answer.Body.Close()
-	if to, err := answer.Location(); err == nil && (to.String() == f.URL || to.String() == f.URL+"/" && f.Path == "") {
+	if to, err := answer.Location(); err == nil && to.String() == request.URL.String() {
 		return fmt.Sprintf("the proxy at %s redirects in a circle; let it reach the ingress by HTTPS", address)
 	}
 	if answer.StatusCode >= http.StatusBadGateway {
 		return fmt.Sprintf("the proxy at %s answers %d; check the address of its origin, and the firewalls of the server and its provider", address, answer.StatusCode)
+	} else if !greets {
+		return ""
+	}
+	request = request.Clone(request.Context())
+	request.URL.Path = api.GreetingPath
+	if answer, err = proxy.RoundTrip(request); err != nil {
+		return fmt.Sprintf("the proxy at %s gives no answer for %s", address, api.GreetingPath)
+	}
+	defer answer.Body.Close()
+	// Other answers may come from the proxy's own login or filter.
+	if answer.Header.Get(api.GreetingHeader) == "" && (answer.StatusCode == http.StatusOK || answer.StatusCode == http.StatusNotFound) {
+		return fmt.Sprintf("the proxy at %s passes %s to no ingress; check the address of its origin", address, api.GreetingPath)
 	}
 	return ""
 }

@@ -29,16 +29,21 @@ func TestCheckSeesWhatOnlyAVisitorSees(t *testing.T) {
 		"an address in the laptop's LAN": {"192.168.1.1", syscall.ECONNREFUSED, 0, ""},
 		"a proxy before a password":      {proxy, nil, 401, ""},
 		"a proxy with a wrong origin":    {proxy, nil, 522, "answers 522"},
+		"a proxy before the ingress":     {proxy, nil, 200, ""},
+		"a proxy before another server":  {proxy, nil, 404, "to no ingress"},
 		"a proxy that comes by HTTP":     {proxy, nil, 308, "in a circle"},
 	} {
 		server := httptest.NewTLSServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if tt.status == http.StatusPermanentRedirect {
 				w.Header().Set("Location", "https://"+r.Host+r.URL.Path)
 			}
+			if tt.status == http.StatusOK && r.URL.Path == api.GreetingPath {
+				w.Header().Set(api.GreetingHeader, "yes")
+			}
 			w.WriteHeader(tt.status)
 		}))
 		defer server.Close()
-		s := Survey{Ingresses: []Ingress{{Sites: api.Sites{Addresses: []string{ingress}, HTTPSPort: 443}}}}
+		s := Survey{Ingresses: []Ingress{{Sites: api.Sites{Addresses: []string{ingress}, HTTPSPort: 443, Greets: true}}}}
 		found := []Finding{{Site: api.Site{Host: "shop.test", OwnAddresses: []netip.Addr{netip.MustParseAddr(tt.address)}}, URL: "https://shop.test"}}
 		s.visit(t.Context(), func(context.Context, string, string) (net.Conn, error) {
 			if tt.dialErr != nil {

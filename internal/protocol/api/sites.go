@@ -24,7 +24,15 @@ type Sites struct {
 	HTTPPort  int      `json:"http_port"` // 0: not served
 	HTTPSPort int      `json:"https_port"`
 	Sites     []Site   `json:"sites"`
+	// Greets means that the ingress answers at GreetingPath.
+	Greets bool `json:"greets,omitempty"`
 }
+
+// An ingress answers a request for GreetingPath with GreetingHeader, so that an owner can tell it from another web server.
+const (
+	GreetingPath   = "/.well-known/formation-ingress"
+	GreetingHeader = "Formation-Ingress"
+)
 
 // Values of Site.State.
 const (
