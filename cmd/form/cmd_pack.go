@@ -132,8 +132,8 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 		name := st.Name
 		if kind == "base" && len(st.Names) > 0 {
 			name = strings.Join(st.Names, " ")
-		} else if _, err := s.Resolve(name); kind == "base" && err == nil {
-			name = "(" + name + ")" // the name leads to another base
+		} else if kind == "base" {
+			name = "(" + name + ")" // no name leads to it
 		}
 		image, _, _ := strings.Cut(st.Image, "@")
 		return []string{name, st.CID, phrase.Bytes(uint64(st.Size)), state, st.age, image}[:len(header)]
