@@ -81,6 +81,9 @@ func TestScaleStartAndRestartCanWait(t *testing.T) {
 	if code, _, talk := h.form("manage", "stop", "web"); code != api.ExitOK {
 		t.Fatalf("stop: exit %d, %q", code, talk)
 	}
+	if code, _, talk := h.form("env", "set", "web", "A=1", "--wait", "--timeout", "1m"); code != api.ExitOK || !strings.Contains(talk, "nothing to wait for") {
+		t.Errorf("env set --wait on a stopped instance: exit %d, %q", code, talk)
+	}
 	if code, out, talk := h.form("scale", "web", "3", "--wait"); code != api.ExitOK || out != "web: scaling to 3\n" || !strings.Contains(talk, "form start web --wait") {
 		t.Errorf("scale --wait on a stopped instance: exit %d, %q, %q", code, out, talk)
 	}

@@ -212,6 +212,9 @@ func (p *planner) decisionBetween(before, after *crdt.Claim) (Decision, bool) {
 
 func (w World) lastSigner(instance string) string {
 	at, known := slices.BinarySearchFunc(w.Instances, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
+	if known && w.Instances[at].Expired {
+		return "the end of its lifetime"
+	}
 	if !known || w.Instances[at].ChangedBy.IsZero() || w.Instances[at].ChangedBy == w.Instances[at].Owner {
 		return "its owner"
 	}

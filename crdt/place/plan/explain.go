@@ -143,7 +143,11 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 		e.addLine("no node may run it: %s", unsupportedReason(s))
 	case p.isCopied(s, e.Slot): // Explain adds the state of the takeover
 	case s.Phase == crdt.PhaseStopped:
-		e.addLine("its owner has stopped it")
+		if s.Expired {
+			e.addLine("its lifetime has ended")
+		} else {
+			e.addLine("its owner has stopped it")
+		}
 	case place.OutOfBounds(*s) != "":
 		e.addLine("no node can run it: %s", place.OutOfBounds(*s))
 	case p.World.minorityReason(s) != "":

@@ -28,7 +28,7 @@ import (
 func Running(ctx context.Context, c *client.Client, i api.Instance, all bool) error {
 	checkRuns := func(_ *client.Waiting, i api.Instance) (bool, error) {
 		if i.Desired.Phase == string(crdt.PhaseStopped) {
-			return true, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("{form start %s --wait}", i.Name)
+			return true, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i, "--wait"))
 		}
 		return false, nil
 	}
@@ -90,7 +90,7 @@ func Service(ctx context.Context, c *client.Client, i api.Instance) error {
 	_, err := Until(ctx, c, i.ID, func(w *client.Waiting, now api.Instance) (bool, error) {
 		now = guests.WithServiceStatus(appinfo.AsService(now, i.Service), guests.AskServices(ctx, c, now, true))
 		if now.Desired.Phase == string(crdt.PhaseStopped) {
-			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("{form start %s --wait}", i.Name)
+			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i, "--wait"))
 		}
 		if now.Status == api.StatusFailure && w.Passed(w.Begun, client.RestartGrace) {
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %s", i.Name, now.Reason).Hint("%s", status.NotReadyHint(c, i))
@@ -117,7 +117,7 @@ func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finis
 	case !f.Wait:
 		edit.WarnQuota(ctx, c, i.ID)
 	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
-		progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for\nhint: {form start %[1]s --wait}", i.Name)
+		warnStopped(ctx, i)
 	default:
 		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: true}); err == nil {
 			err = Service(ctx, c, i)
@@ -129,6 +129,14 @@ func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finis
 
 // Change waits until an instance whose pack stays is ready again, and also the service that i names.
 func Change(ctx context.Context, c *client.Client, i api.Instance, all bool) error {
+	if i.Desired.Phase == string(crdt.PhaseStopped) { // a new lifetime may have started it
+		if now, err := c.API().Instance(ctx, i.ID); err != nil {
+			return err
+		} else if now.Desired.Phase == i.Desired.Phase {
+			warnStopped(ctx, now)
+			return nil
+		}
+	}
 	if err := Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: all}); err != nil {
 		return err
 	}
@@ -177,4 +185,8 @@ func Until(ctx context.Context, c *client.Client, id string, goal Goal) (last ap
 		return goal(w, i)
 	})
 	return last, err
+}
+
+func warnStopped(ctx context.Context, i api.Instance) {
+	progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for\nhint: %s", i.Name, client.StartRemedy(i, "--wait"))
 }

@@ -98,6 +98,9 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		if i.Code == codes.SwitchedOff && (want.All || appinfo.CountReadySlots(i, want.Pack) == 0) { // likewise
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %w", i.Name, i.Code.Wrap(errors.New(i.Reason)))
 		}
+		if i.Code == codes.Stopped && w.Passed(w.Begun, client.PropagationGrace) { // likewise
+			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i, "--wait"))
+		}
 		if i.Status == api.StatusPending {
 			if err := ResyncSecrets(ctx, c, i); err != nil {
 				return false, err

@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -62,7 +63,7 @@ func (c *Client) ReachableReplicas(i api.Instance, h Ref) ([]api.Replica, error)
 		what = fmt.Sprintf("%s/%d", i.Name, h.Slot)
 	}
 	if i.Desired.Phase == "stopped" {
-		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("{form start %s}", i.Name)
+		return nil, usererr.Errorf(api.ExitFailed, "%s is stopped", what).Hint("%s", StartRemedy(i))
 	}
 	if i.HasCode(codes.SwitchedOff) {
 		return nil, usererr.Errorf(api.ExitFailed, "%s was powered off from inside", what).Hint("{form start %s}", i.Name)
@@ -125,4 +126,12 @@ func (c *Client) StatusText(i api.Instance) string {
 		return i.Reason
 	}
 	return appinfo.StatusText(i)
+}
+
+// StartRemedy returns the command that lets a stopped instance run.
+func StartRemedy(i api.Instance, flags ...string) advice.Text {
+	if i.Expired {
+		return advice.Textf("its lifetime has ended; to run it for another hour: {form update %s --lifetime 1h}", append([]string{cmp.Or(i.RunsIn, i.Name)}, flags...))
+	}
+	return advice.Textf("{form start %s}", append([]string{i.Name}, flags...))
 }

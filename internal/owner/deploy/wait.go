@@ -101,6 +101,9 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 	}), d.client, "waiting")
 	defer report.Done()
 	last, err := await.Until(ctx, d.client, s.id, func(w *client.Waiting, i api.Instance) (bool, error) {
+		if i.Expired {
+			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i))
+		}
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
 			return false, usererr.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("{form status %s}", i.Name)
 		}

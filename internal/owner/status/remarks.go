@@ -68,7 +68,7 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 		all = append(all, Remark{i.Name + ": no ingress serves its domains", IngressRemedy})
 	}
 	if f := i.Spec.Fence; i.Expired {
-		all = append(all, Remark{i.Name + ": its lifetime has ended, so it is stopped; it keeps its disks", advice.Textf("to run it for another hour: {form update %s --lifetime 1h}", i.Name)})
+		all = append(all, Remark{i.Name + ": " + f.String(), client.StartRemedy(i)})
 	} else if !f.IsZero() {
 		all = append(all, Remark{Text: i.Name + ": " + f.String()})
 	}
