@@ -64,6 +64,7 @@ type shim struct {
 
 	lease   lease
 	egress  guestnet.Fence
+	expiry  *time.Timer // under mu; nil if the VM never had a lifetime
 	refused chan string // by egress
 	mesh    guestnet.Mesh
 	traffic trafficCounter

@@ -137,7 +137,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error) {
 	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, HostCore: launch.HostCore(), FixedAddresses: wantsFixedAddresses(),
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, PublicAddresses: q.cfg.PublicAddresses}
-	if vm.Fence.IsZero() {
+	if vm.Fence.Network().IsZero() {
 		spec.Bridge = guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)
 	}
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {

@@ -51,9 +51,23 @@ func (s *shim) limitReporter() func(limit string) {
 	}
 }
 
+// expiryGrace is how long formd has to stop a VM whose lifetime has ended. After that, the shim does it.
+const expiryGrace = 5 * time.Second
+
 func (s *shim) setFence(f fence.Fence) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.expiry != nil {
+		s.expiry.Stop()
+	}
+	if f.Expires != 0 {
+		s.expiry = time.AfterFunc(time.Until(time.Unix(f.Expires, 0).Add(expiryGrace)), func() {
+			s.log.Info("the VM's lifetime has ended")
+			s.requestStop(s.setFence(fence.Closed) != nil) // a guest that keeps its network gets no time to shut down
+		})
+	}
 	s.egress.Set(f.Egress)
-	if s.mesh.Isolated.Store(f.Isolated); s.spec.Bridge != nil && !f.IsZero() {
+	if s.mesh.Isolated.Store(f.Isolated); s.spec.Bridge != nil && !f.Network().IsZero() {
 		return errors.New("its card on the bridge would bypass the fence")
 	}
 	return nil

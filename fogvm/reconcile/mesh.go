@@ -27,7 +27,7 @@ type GuestMesh struct {
 
 // guestMeshConfig returns the mesh configuration for a guest of s, or nil if it joins none.
 func (m *GuestMesh) guestMeshConfig(s *crdt.Spec, self stmt.Key) *guestwire.MeshConfig {
-	if m == nil || s.NetworkFence().Isolated {
+	if m == nil || s.EnforcedFence().Isolated {
 		return nil
 	}
 	return &guestwire.MeshConfig{Network: m.Network, Root: m.Root, Settings: m.Settings, Owner: s.Owner, Node: self}

@@ -215,7 +215,7 @@ func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.V
 // completeVM sets the parts of a definition that follow the state without a restart. s may be nil.
 func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
 	if s != nil { // an upload waits for no rollout, and also fills a stopped VM
-		vm.Restore, vm.MissingSecrets, vm.Fence = s.Restores[v.Slot.Slot].ID, s.HeldFor, s.NetworkFence()
+		vm.Restore, vm.MissingSecrets, vm.Fence = s.Restores[v.Slot.Slot].ID, s.HeldFor, s.EnforcedFence()
 		vm.PrecedesRestore = vm.Restore != "" && (v.Keep || vm.Incarnation != v.Incarnation || vm.Restart != v.Restart)
 		vm.RestoreIsRequired = s.Restores[v.Slot.Slot].Required && !vm.PrecedesRestore
 		vm.NeedsRestore = vm.NeedsRestore && s.RestoreFloor(v.Slot.Slot) > 0 // a kept definition outlasts the order
@@ -282,7 +282,7 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Sp
 	vm := fogvm.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced, Copied: v.Copied,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
-		Settings: plan.SettingsToken(s), Guest: config, Fence: s.NetworkFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
+		Settings: plan.SettingsToken(s), Guest: config, Fence: s.EnforcedFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
 	}
 	setStopTimeout(&vm, s.Partition)
 	// Under the other contracts, another node would take a stopped replica over.

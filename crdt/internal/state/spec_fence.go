@@ -27,13 +27,13 @@ func (s *Spec) SetFence(f fence.Fence) {
 	s.Labels = labels
 }
 
-// NetworkFence returns what a host enforces. It is closed while an expired guest shuts down. It is also closed if only
+// EnforcedFence returns what a host enforces. It is closed while an expired guest shuts down. It is also closed if only
 // the label is there, as in the task that an older form derives from an instance with a fence.
-func (s *Spec) NetworkFence() fence.Fence {
+func (s *Spec) EnforcedFence() fence.Fence {
 	if s.Expired || s.Fence.IsZero() && s.Labels[fence.Label] != "" {
 		return fence.Closed
 	}
-	return s.Fence.Network()
+	return s.Fence
 }
 
 // readFence refuses unknown fields: they may be limits that this version would not enforce.

@@ -25,7 +25,7 @@ func TestOnlyTheOwnerChangesAFence(t *testing.T) {
 	if _, err := olga.Set(id, func(s *Spec) { s.SetFence(fence.Fence{}) }); err != nil {
 		t.Fatal(err)
 	}
-	if s, _ := olga.state.View().Instance(id); !s.NetworkFence().IsZero() || len(s.Labels)+len(s.Unknown) > 0 {
+	if s, _ := olga.state.View().Instance(id); !s.EnforcedFence().IsZero() || len(s.Labels)+len(s.Unknown) > 0 {
 		t.Errorf("without its fence: %+v", s)
 	}
 }
@@ -39,8 +39,8 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 	if spec.setValues([]Op{{Key: keyFence, Value: newer}}); !slices.Equal(spec.Critical, []string{keyFence}) {
 		t.Errorf("with a newer fence: %+v", spec)
 	}
-	if copied := (Spec{Labels: map[string]string{fence.Label: fence.Kept}}); copied.NetworkFence() != fence.Closed {
-		t.Errorf("with only the label: %+v", copied.NetworkFence())
+	if copied := (Spec{Labels: map[string]string{fence.Label: fence.Kept}}); copied.EnforcedFence() != fence.Closed {
+		t.Errorf("with only the label: %+v", copied.EnforcedFence())
 	}
 }
 
@@ -51,7 +51,7 @@ func TestAWrongClockOnlyStopsAnInstanceUntilItIsCorrected(t *testing.T) {
 	node.expiring = map[DocID]fence.Fence{}
 	for _, now := range []int64{99, 100, 50, 1 << 40} {
 		node.SetTime(now)
-		if s, _ := node.View().Instance(id); s.Expired != (now >= 100) || s.Expired != (s.Phase == PhaseStopped) || s.Expired != (s.NetworkFence() == fence.Closed) {
+		if s, _ := node.View().Instance(id); s.Expired != (now >= 100) || s.Expired != (s.Phase == PhaseStopped) || s.Expired != (s.EnforcedFence() == fence.Closed) {
 			t.Errorf("at %d: %+v", now, s)
 		}
 	}

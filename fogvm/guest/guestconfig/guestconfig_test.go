@@ -6,6 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/runtest"
 	"github.com/formthefog/formation/store/rootnode"
@@ -63,6 +64,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Restart: "never", Init: "agent", Partition: "fence", Replicas: 3, GPU: []rootnode.GPU{{Model: "H100", Count: 1}},
 		Labels: []rootnode.EnvVar{{Key: "version", Value: "1.2"}, {Key: rootnode.ImagePortsLabel + "web", Value: "80 443"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
 	}
+	all.Fence = fence.Written{Egress: fence.None, Isolated: true, Lifetime: 60}
 	all.Replicate = run.Replication{Mode: run.ReplicateSync, Copies: 2}
 	command := rootnode.RunConfig{Health: &rootnode.Health{Kind: "cmd", Command: []string{"true"}}}
 	command.Settings = run.Settings{

@@ -50,12 +50,17 @@ func (g *fencedGuest) dial(network, address string) (c net.Conn, err error) {
 	}
 	at := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFromSlice(to.Addr().AsSlice()), Port: to.Port()}
 	if network == "udp" {
-		c, err = gonet.DialUDP(g.stack, nil, &at, family)
+		udp, err := gonet.DialUDP(g.stack, nil, &at, family)
+		if err != nil {
+			return nil, err
+		}
+		c = udp
 	} else {
-		c, err = gonet.DialTCP(g.stack, at, family)
-	}
-	if err != nil {
-		return nil, err
+		tcp, err := gonet.DialTCP(g.stack, at, family)
+		if err != nil {
+			return nil, err
+		}
+		c = tcp
 	}
 	g.t.Cleanup(func() { c.Close() })
 	return c, c.SetDeadline(time.Now().Add(time.Minute))

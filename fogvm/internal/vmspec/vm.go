@@ -110,7 +110,7 @@ type VM struct {
 	// Restart changes, or Run has been false. Other VMs start again.
 	MayPowerOff bool `json:"may_power_off,omitempty"`
 
-	// Fence limits the guest's network. A change applies at once; a VM restarts only if its shim cannot do that.
+	// Fence limits the guest's network and lifetime. A change applies at once; a VM restarts only if its shim cannot do that.
 	Fence fence.Fence `json:"fence,omitzero"`
 
 	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.

@@ -90,7 +90,7 @@ func (s *server) handleInstance(r *http.Request) (any, error) {
 		return nil, err
 	}
 	out := s.convertInstance(v, spec, s.Now())
-	out.FencePending = s.Enforces != nil && !s.Enforces(spec.ID, spec.NetworkFence())
+	out.FencePending = s.Enforces != nil && !s.Enforces(spec.ID, spec.EnforcedFence())
 	for _, o := range s.Statements.Omitted(spec.ID) {
 		w := Omitted{ID: o.ID.String(), Author: o.Author, Epoch: o.Epoch, SignedAt: time.Unix(o.SignedAt, 0).UTC(), FoundAt: o.FoundAt.UTC(), Keys: []string{}}
 		for _, op := range o.Ops {

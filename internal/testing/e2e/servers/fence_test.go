@@ -66,10 +66,12 @@ func TestE2EOwnersFence(t *testing.T) {
 	f.must("ship", l.path("shop.tar"), "--volume", "/data", "--wait")
 	f.must("ship", l.path("shop.tar"), "--name", "other", "--replicas", "1", "--wait")
 	askOther := "ping -c 1 -w 10 " + *decode[api.Instance](f.user, "inspect", "other").Replicas[0].Address + " >/dev/null && echo answers || true"
+	var two *server
 	play(t, []step{
 		{"root reaches only what is listed", f.fenceShop},
 		{"the fence and its lookups follow a live move", func() {
-			f.addPlain("two").routeOutside(3)
+			two = f.addPlain("two")
+			two.routeOutside(3)
 			f.awaitCopies("shop", 1)
 			f.must("move", "shop", "--to", "two", "--wait")
 			f.expectOutside("cached listed listed6")
@@ -83,7 +85,10 @@ func TestE2EOwnersFence(t *testing.T) {
 			f.must("ssh", "shop", "--", "echo precious >/data/file")
 		}},
 		{"the end of the lifetime stops the VM, and deletes nothing", func() {
-			f.must("update", "shop", "--lifetime", "2s")
+			f.must("update", "shop", "--lifetime", "10s")
+			two.sh("systemctl stop formd; pgrep ^qemu-system")
+			testwait.Until(t, patience(t), "the end of the VM without formd", func() bool { return two.sh("pgrep ^qemu-system || true") == "" })
+			two.sh("systemctl start formd")
 			testwait.Until(t, patience(t), "the stop", func() bool {
 				return strings.Contains(decode[api.Instance](f.user, "inspect", "shop").Reason, "lifetime has ended")
 			})
