@@ -477,6 +477,7 @@ components:
         sealed: {type: integer, description: "the sum of the sequence numbers of the owner's sealed statements that the ingress has applied"}
         addresses: {type: array, items: {type: string}, description: the addresses of the ingress that DNS records should name}
         http_port: {type: integer, description: "0: not served"}
+        greets: {type: boolean, description: it answers at /.well-known/formation-ingress with the header Formation-Ingress}
         https_port: {type: integer, description: "0: not served"}
         sites: {type: array, items: {$ref: "#/components/schemas/Site"}}
     Site:
@@ -595,12 +596,7 @@ components:
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
         operators: {type: array, items: {type: string}, description: "its hosts: nodes, and keys that vouch for nodes"}
-        fence:
-          type: object
-          properties:
-            egress: {type: string, description: "none, or the allowed names and networks, separated by commas; absent allows all"}
-            isolated: {type: boolean, description: its guests are not on the mesh}
-            expires: {type: integer, description: "when its VMs stop, in Unix seconds"}
+        fence: {$ref: "#/components/schemas/Fence"}
         any_host: {type: boolean, description: the owner has chosen to name no hosts}
         leaving: {type: array, items: {type: string}, description: former hosts that may still hand over}
         partition: {type: string}
@@ -950,6 +946,13 @@ components:
       properties:
         output: {type: string, description: base64}
         dropped_bytes: {type: integer}
+    Fence:
+      type: object
+      properties:
+        egress: {type: string, description: "none, or the allowed names and networks, separated by commas; absent allows all"}
+        from_file: {type: boolean, description: "a file has set egress, and may replace it"}
+        isolated: {type: boolean, description: its guests are not on the mesh}
+        expires: {type: integer, description: "when its VMs stop, in Unix seconds"}
     BackupSchedule:
       type: object
       properties:
@@ -1303,6 +1306,7 @@ components:
         slot: {type: integer, description: "the replica, or -1 for the whole instance"}
         signer: {type: string, description: the key that signed the session of an access to a replica}
         hosts: {type: array, items: {type: string}, description: "with instance-deleted: the hosts that the instance named"}
+        fence: {$ref: "#/components/schemas/Fence"}
         node_name: {type: string, description: "with node-left: the name that the node had"}
         before: {type: array, items: {type: string}, description: "about placement: the nodes that had the replica"}
         after: {type: array, items: {type: string}, description: "about placement: the nodes that have it from now on"}

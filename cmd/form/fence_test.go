@@ -45,6 +45,11 @@ func TestAFileChangesItsListButEndsNoLimit(t *testing.T) {
 	h.upWithFences("web: egress a.test,b.test; isolated", "--egress=any", web(""))
 	h.expect("update shop-web --egress=any --isolated=false", api.ExitOK, "web updating")
 	h.upWithFences("web: ", "", web(""))
+	h.upWithFences("web: egress a.test", "", web("egress: a.test"))
+	h.expect("down", api.ExitOK, "web deleted")
+	h.upWithFences("web: egress b.test", "", web("egress: b.test"))
+	h.expect("update shop-web --egress=b.test", api.ExitOK, "web updating")
+	h.upWithFences("web: egress b.test", "does not follow its file", web("egress: [b.test, c.test]"))
 }
 
 func TestAFenceIsRefusedBeforeAnythingChanges(t *testing.T) {

@@ -55,7 +55,8 @@ var crossings = map[string]string{
 		"laptop rollback web 5; laptop up shop-app 6; laptop upgrade shop-app 7; desktop up-fresh shop-app 8",
 	"a fence ends only by name": "laptop ship web 1; laptop backup web 2; laptop fence web 3; ci ship-files web 4; ci unfence web 5; laptop rollback web 6; " +
 		"laptop move web 7; laptop clone twin 8; laptop delete web 9; desktop restore web 10; desktop expire-renew web 11; laptop unfence web 12",
-	"a fence follows a service": "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
+	"an older backup gets a later fence": "laptop ship web 1; laptop backup web 2; laptop fence web 3; laptop delete web 4; laptop ship web 5; laptop unfence web 6; desktop restore web 7",
+	"a fence follows a service":          "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +
 		"laptop hosts web 6; desktop certificate web 7; laptop delete web 8; desktop undelete web 9",
 }

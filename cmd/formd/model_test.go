@@ -346,6 +346,7 @@ var verbs = map[string]verb{
 			if saved.password = cmp.Or(a.password, saved.password); saved.birth == a.birth {
 				saved.hosts = a.hosts
 			}
+			saved.narrow(a.policy)
 			w.backups[c.app] = saved
 		}
 		w.deleted[c.app], *a = *a, app{}

@@ -71,7 +71,7 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 		case len(is) == 0 || was[0].ID < is[0].ID:
 			if s := was[0]; now.Deleted(s.Owner, s.ID) {
 				addEvent(s, kindDeleted, fmt.Sprintf("learned that the owner deleted %s", s.Name))
-				events[len(events)-1].Hosts = s.Operators
+				events[len(events)-1].Hosts, events[len(events)-1].Fence = s.Operators, s.Fence
 			}
 			was = was[1:]
 		default:

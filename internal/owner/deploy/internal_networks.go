@@ -31,7 +31,7 @@ func (d *Plan) closeInternal(ctx context.Context, s *service, r *compose.Release
 	case s.old.ID != "" || slices.ContainsFunc(s.origins, func(o origin) bool { return o.from.Fence.Egress == fence.Any }):
 		why = fmt.Sprintf("it did so before; to end that: form update %s --egress none", s.Instance)
 	case len(s.origins) == 0: // otherwise it inherits their fence
-		s.want.LeastFence.Egress = fence.None
+		s.want.LeastFence = fence.Fence{Egress: fence.None, FromFile: true}
 	}
 	if why != "" {
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "networks", "a service with only internal networks reaches the internet, because "+why))

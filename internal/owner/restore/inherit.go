@@ -31,16 +31,17 @@ type relatives struct {
 	replaced []ship.Source // the last ones with the name or a domain of a new instance
 }
 
-// savedSpec returns the spec of the source, with the hosts that the owner has chosen since.
+// savedSpec returns the spec of the source, with the hosts and the fence that the owner has chosen since.
 func (p *Plan) savedSpec() crdt.Spec {
 	s := p.Source.Spec()
+	s.Fence = s.Fence.Narrow(p.laterFence)
 	if !slices.Equal(p.laterHosts.Keys, s.Operators) {
 		p.laterHosts.Apply(&s)
 	}
 	return s
 }
 
-// updateProtection brings the password and the hosts of the plan's source up to date.
+// updateProtection brings the password, the hosts and the fence of the plan's source up to date.
 func (p *Plan) updateProtection(ctx context.Context, c *client.Client) error {
 	if p.isOwnBackup() {
 		return nil
@@ -60,6 +61,9 @@ func (p *Plan) updateProtection(ctx context.Context, c *client.Client) error {
 			return usererr.Errorf(api.ExitUsage, "%s was confidential, and this data would make %s an ordinary instance; nothing was changed", s.Spec.Name, p.Name).
 				Hint("choose another name, as with --name %s-plain", p.Name)
 		}
+	}
+	for _, s := range append(r.later, r.own) {
+		p.laterFence = p.laterFence.Narrow(s.Spec.Fence)
 	}
 	if err := p.updateHosts(ctx, c, r); err != nil {
 		return err

@@ -63,6 +63,15 @@ func requireRecordedHosts(ctx context.Context, c *client.Client, p *Plan, hosts 
 // planWithoutRecord completes the plan for a deleted instance of which only the volumes are left.
 func planWithoutRecord(ctx context.Context, c *client.Client, p *Plan) error {
 	progress.Warn(ctx, client.KindSettings, "the swarm has no record of %s, as after a deletion by an older form; its variables, secrets, added jobs, domains, mode of copies and schedule of backups do not return", p.Name)
+	err := c.API().History(ctx, api.HistoryOptions{Instance: p.deleted.instanceID()}, func(e history.PastEvent) error {
+		if e.Fence.IsValid() { // it only narrows, so the node's word is enough
+			p.laterFence = p.laterFence.Narrow(e.Fence)
+		}
+		return nil
+	})
+	if err != nil && client.ExitCode(err) != api.ExitNotFound {
+		return fmt.Errorf("look up the fence of %s: %w", p.Name, err)
+	}
 	if known, err := carryOutRestores(ctx, c, p.deleted.node); err != nil {
 		return err
 	} else if !known && len(p.target.Secrets) == 0 && isComposeService(ctx, c, p.deleted.Pack) {

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -86,6 +87,7 @@ type Plan struct {
 	grant *crdt.Grant // with from: the target's
 
 	hosts      hosting.Choice // of a deleted instance, once it has its volumes
+	laterFence fence.Fence
 	laterHosts hosting.Choice // see savedSpec
 
 	password     *edit.Secret // for the site of an existing instance

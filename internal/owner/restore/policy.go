@@ -138,16 +138,17 @@ func (j *restoreJob) adoptPolicy(ctx context.Context) error {
 
 // narrowFence keeps the programs on a restored disk within the fence that they had.
 func (j *restoreJob) narrowFence(ctx context.Context) error {
-	saved := j.plan.Source.Spec().Fence.Network()
+	saved := j.plan.savedSpec().Fence.Network()
 	if saved.IsZero() || !j.plan.Replaces {
 		return nil
 	}
 	_, spec, err := j.LoadSpec(ctx, j.inst)
-	if err != nil {
+	if err != nil || spec.Fence.IsWithin(saved) {
 		return err
 	}
 	f := spec.Fence.Narrow(saved)
-	return ship.Update(ctx, j.Client, j.inst, ship.Settings{KeepSSHKeys: true, Fence: fence.Change{Egress: &f.Egress, Isolated: &f.Isolated}})
+	err = ship.Update(ctx, j.Client, j.inst, ship.Settings{KeepSSHKeys: true, Fence: fence.Change{Egress: &f.Egress, Isolated: &f.Isolated}})
+	return ship.WarnIfHostDown(ctx, err)
 }
 
 // finishPolicy follows the data. An earlier schedule would back up the data that the restore replaces.

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -26,19 +25,28 @@ func (pl *planner) planFence(ctx context.Context) error {
 	p, r, now := pl.plan, pl.request, time.Now().Unix()
 	f, written, earlier := pl.base.Fence, p.Root.Run.Fence, fence.Written{}
 	readsFile := r.Spec == nil && r.Swap == nil && !r.IsRollback && !r.InPlace
+	var edited fence.Written // a pack that is named by its CID may be an earlier one, so it replaces no list
 	if readsFile {
+		if r.Draft.Root != nil || !r.Draft.ID.Defined() {
+			edited = written
+		}
 		if !f.IsZero() {
 			if present := pl.c.FindRoot(ctx, pl.store, p.Before.Pack); present != nil {
 				earlier = present.Run.Fence
 			}
 		}
-		f = f.WithFile(written, earlier.Egress, now)
+		f = f.YieldTo(edited).WithFile(written, earlier.Egress, now)
 	}
 	f = f.Narrow(r.LeastFence)
 	for _, s := range p.predecessors {
-		inherited := s.Spec.Fence
+		inherited := s.Spec.Fence.YieldTo(edited)
 		if s.Deletion != nil {
+			if inherited.Expires != 0 && f.Expires == 0 && r.Fence.Lifetime == nil {
+				progress.Note(ctx, KindFence, "%s does not get the lifetime of %s\nhint: to set one: {form update %[1]s --lifetime 1h}", pl.name, s)
+			}
 			inherited = inherited.Network()
+		} else if inherited.HasExpired(now) {
+			return edit.RefuseExpired(api.Instance{Name: s.Spec.Name, Expired: true})
 		}
 		if r.Fence.Apply(f.Narrow(inherited), now) != r.Fence.Apply(f, now) {
 			progress.Note(ctx, KindInherited, "%s gets the fence of %s\nhint: to change it, see the flags for fences in {form update --help}", pl.name, s)
@@ -67,7 +75,7 @@ func noteKeptFence(ctx context.Context, name string, f fence.Fence, flags fence.
 	if written.Lifetime != 0 {
 		lifetime = (time.Duration(written.Lifetime) * time.Second).String()
 	}
-	note(flags.Lifetime == nil && f.Expires != 0 && earlier.Lifetime != 0 && written.Lifetime != earlier.Lifetime, "lifetime", "--lifetime="+lifetime)
+	note(flags.Lifetime == nil && f.Expires != 0 && earlier.Lifetime != 0 && (written.Lifetime == 0 || written.Lifetime > earlier.Lifetime), "lifetime", "--lifetime="+lifetime)
 }
 
 // EnforcesFences reports whether a node is new enough.
@@ -104,33 +112,45 @@ func checkFence(ctx context.Context, c *client.Client, name string, i api.Instan
 // fenceTimeout lets a VM shut down that cannot get its fence while it runs.
 const fenceTimeout = 3 * time.Minute
 
-// AwaitFence returns once each live host enforces the fence that has just been signed.
+// ErrHostDown means that a fence is signed, but that a host cannot have heard of it.
+var ErrHostDown = errors.New("is down or cut off")
+
+// AwaitFence returns once each live host enforces the fence that has just been signed. If another host is down, the error wraps
+// ErrHostDown.
 func AwaitFence(ctx context.Context, c *client.Client, instance string) error {
-	i, err := c.API().Instance(ctx, instance)
-	if err != nil {
-		return err
-	}
-	limited, cancel := context.WithTimeout(ctx, fenceTimeout)
-	defer cancel()
-	for _, r := range i.Replicas {
-		if r.Live == "dead" {
-			progress.Warn(ctx, KindFence, "node %s is down or cut off; %s keeps its former fence there until the node learns of the change", c.NodeName(ctx, r.Node), i.Name)
-			continue
+	for deadline := time.Now().Add(fenceTimeout); ; {
+		i, err := c.API().Instance(ctx, instance)
+		if err != nil {
+			return err
 		}
-		for r.Phase != string(crdt.ClaimFailed) {
-			err := checkFenceOn(limited, c, r.Node, i)
-			if err == nil {
-				break
-			} else if !wakeup.Sleep(limited, 200*time.Millisecond) {
-				return cmp.Or[error](ctx.Err(), usererr.Errorf(api.ExitTimeout, "the fence of %s is signed, but node %s may not enforce it yet: %v", i.Name, c.NodeName(ctx, r.Node), err).
-					Hint("check that node with {form node ls}, and run the command again"))
+		var down, pending error
+		for _, r := range i.Replicas {
+			if r.Live == "dead" {
+				down = usererr.Errorf(api.ExitUnreachable, "the fence of %s is signed, but node %s %w; a VM there keeps the former one until the node returns", i.Name, c.NodeName(ctx, r.Node), ErrHostDown).
+					Hint("check that node with {form node ls}")
+			} else if err := checkFenceOn(ctx, c, r.Node, i); err != nil {
+				pending = usererr.Errorf(api.ExitTimeout, "the fence of %s is signed, but node %s may not enforce it yet: %v", i.Name, c.NodeName(ctx, r.Node), err).
+					Hint("check that node with {form node ls}, and run the command again")
 			}
 		}
+		if pending == nil || time.Now().After(deadline) || !wakeup.Sleep(ctx, 200*time.Millisecond) {
+			return cmp.Or(pending, down)
+		}
 	}
+}
+
+// WarnIfHostDown is for a command that has more to do, such as bringing the app back. It returns any other error.
+func WarnIfHostDown(ctx context.Context, err error) error {
+	if !errors.Is(err, ErrHostDown) {
+		return err
+	}
+	progress.Warn(ctx, KindFence, "%v", err)
 	return nil
 }
 
 func checkFenceOn(ctx context.Context, c *client.Client, node stmt.Key, signed api.Instance) error {
+	ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout)
+	defer cancel()
 	host, err := c.APIOf(ctx, node)
 	if err != nil {
 		return err

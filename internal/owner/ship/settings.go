@@ -248,9 +248,6 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		readers.WarnPublicVariables(ctx, before, after)
 		err = changeVariables(ctx, c, i, r, change)
 	}
-	if err == nil && hasFence {
-		err = AwaitFence(ctx, c, i.ID)
-	}
 	if err == nil && i.Expired && w.Fence.Lifetime != nil { // its nodes may have restarted since
 		err = secrets.Supply(ctx, c, i)
 	}
@@ -258,11 +255,14 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		return err
 	}
 	noteGrant(ctx, before, after)
-	if WarnOfStandbys(ctx, c, i.ID, before, after); !hosts.IsMade() {
-		return nil
+	if WarnOfStandbys(ctx, c, i.ID, before, after); hosts.IsMade() {
+		packs.Supply(ctx, c, i)
+		err = FinishLeaving(ctx, c, i)
 	}
-	packs.Supply(ctx, c, i)
-	return FinishLeaving(ctx, c, i)
+	if err != nil || !hasFence {
+		return err
+	}
+	return AwaitFence(ctx, c, i.ID)
 }
 
 // planShipDomains joins the domains of a request with those of its Formfile.

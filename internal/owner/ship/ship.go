@@ -303,7 +303,7 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
 		c.LearnLock(ctx, c.KnownSpec(id), p.After.Pack, p.Root)
 	}
 	if err == nil && !p.IsNew() && (p.After.Fence != p.Before.Fence || r.Fence != fence.Change{}) {
-		err = AwaitFence(ctx, c, id)
+		err = WarnIfHostDown(ctx, AwaitFence(ctx, c, id))
 	}
 	return Result{ID: id, Plan: p}, err
 }

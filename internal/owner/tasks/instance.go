@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
-	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -77,7 +76,7 @@ func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
 	s.SetFence(source.Fence.Network())
 	if r.hosts.Apply(&s); r.root != nil {
-		s.SetFence(s.Fence.Narrow(fence.Fence{}.WithFile(r.root.Run.Fence, fence.Any, 0).Network()))
+		s.SetFence(s.Fence.Narrow(r.root.Run.Fence.At(0).Network()))
 		r.prove(&s)
 		if delete(s.Labels, place.ArchLabel); r.root.Arch != "" {
 			s.Labels[place.ArchLabel] = r.root.Arch

@@ -24,6 +24,8 @@ type Fence struct {
 	Egress   Egress `cbor:"egress,omitempty" json:"egress,omitempty"`
 	Isolated bool   `cbor:"isolated,omitempty" json:"isolated,omitempty"` // the guests are not on the mesh
 	Expires  int64  `cbor:"expires,omitempty" json:"expires,omitempty"`   // when the VMs stop, in Unix seconds; 0: never
+	// FromFile means that a file has set Egress, and so may replace it.
+	FromFile bool `cbor:"file,omitempty" json:"from_file,omitempty"`
 }
 
 // Closed lets a guest open no connection at all.
@@ -39,14 +41,20 @@ func (f Fence) IsValid() bool { return f.Egress.IsValid() && f.Expires >= 0 && f
 func (f Fence) HasExpired(now int64) bool { return f.Expires != 0 && f.Expires <= now }
 
 // Network returns the fence without its lifetime.
-func (f Fence) Network() Fence { return Fence{Egress: f.Egress, Isolated: f.Isolated} }
+func (f Fence) Network() Fence {
+	return Fence{Egress: f.Egress, Isolated: f.Isolated, FromFile: f.FromFile}
+}
 
 // Narrow returns the limits of both fences.
 func (f Fence) Narrow(o Fence) Fence {
 	if f.Expires == 0 || o.HasExpired(f.Expires) {
 		f.Expires = o.Expires
 	}
-	return Fence{f.Egress.Intersect(o.Egress), f.Isolated || o.Isolated, f.Expires}
+	if o.Egress != Any {
+		f.FromFile = o.FromFile && (f.FromFile || f.Egress == Any)
+	}
+	f.Egress, f.Isolated = f.Egress.Intersect(o.Egress), f.Isolated || o.Isolated
+	return f
 }
 
 // IsWithin reports whether f allows nothing that another fence refuses.
@@ -95,6 +103,11 @@ type Written struct {
 	Lifetime int64  `cbor:"lifetime_s,omitempty" json:"lifetime_s,omitempty"`
 }
 
+// At returns the fence of a new instance, at a time in Unix seconds.
+func (w Written) At(now int64) Fence {
+	return Change{Lifetime: &w.Lifetime}.Apply(Fence{Egress: w.Egress, Isolated: w.Isolated, FromFile: w.Egress != Any}, now)
+}
+
 // Check fails for values that Set does not give.
 func (w Written) Check() error {
 	if !w.Egress.IsValid() || w.Lifetime < 0 || w.Lifetime > MaxLifetime {
@@ -112,7 +125,7 @@ func (w *Written) Set(name, value string) error {
 	if name != "isolated" && c.Apply(Fence{}, 0).IsZero() {
 		return fmt.Errorf("a file cannot end a limit; leave it out, and use --%s %s", name, value)
 	}
-	f := c.Apply(Fence{w.Egress, w.Isolated, w.Lifetime}, 0)
+	f := c.Apply(w.At(0), 0)
 	*w = Written{f.Egress, f.Isolated, f.Expires}
 	return nil
 }
@@ -150,7 +163,7 @@ func (c *Change) Set(name, value string) (err error) {
 // Apply returns the changed fence. now is in Unix seconds.
 func (c Change) Apply(f Fence, now int64) Fence {
 	if c.Egress != nil {
-		f.Egress = *c.Egress
+		f.Egress, f.FromFile = *c.Egress, false
 	}
 	if c.Isolated != nil {
 		f.Isolated = *c.Isolated
@@ -163,18 +176,19 @@ func (c Change) Apply(f Fence, now int64) Fence {
 	return f
 }
 
-// WithFile returns the fence after a ship of a file. earlier is the list in the file of the ship before. A file replaces
-// only a list that came from that file; a changed file narrows any other.
-func (f Fence) WithFile(w Written, earlier Egress, now int64) Fence {
-	switch {
-	case w.Egress == Any:
-	case f.Egress == Any || f.Egress == earlier:
-		f.Egress = w.Egress
-	case w.Egress != earlier:
-		f.Egress = f.Egress.Intersect(w.Egress)
-	}
-	if f.Isolated = f.Isolated || w.Isolated; w.Lifetime != 0 && f.Expires <= now {
-		f.Expires = now + w.Lifetime
+// YieldTo returns the fence without a list that came from a file, if that file now has another one.
+func (f Fence) YieldTo(w Written) Fence {
+	if f.FromFile && w.Egress != Any {
+		f.Egress, f.FromFile = Any, false
 	}
 	return f
+}
+
+// WithFile narrows the fence by a file. earlier is the file's list at the ship before: a list that stays the same does not
+// undo a flag.
+func (f Fence) WithFile(w Written, earlier Egress, now int64) Fence {
+	if f.Egress != Any && w.Egress == earlier {
+		w.Egress = Any
+	}
+	return f.Narrow(w.At(now))
 }

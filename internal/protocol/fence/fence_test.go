@@ -48,21 +48,27 @@ func TestNamesMatchByWholeLabels(t *testing.T) {
 
 func TestAFileWidensOnlyItsOwnList(t *testing.T) {
 	for why, tt := range map[string]struct{ has, earlier, file, want Egress }{
-		"a first list":                  {Any, Any, "a.test", "a.test"},
-		"an added name":                 {"a.test", "a.test", "a.test,b.test", "a.test,b.test"},
-		"a deleted line":                {"a.test", "a.test", Any, "a.test"},
-		"a flag, and an unchanged file": {"b.test", "a.test", "a.test", "b.test"},
-		"a flag, and a changed file":    {"a.test,b.test", "a.test", "b.test,c.test", "b.test"},
-		"a flag, and a stranger's pack": {None, Any, "0.0.0.0/0", None},
+		"a first list":                          {Any, Any, "a.test", "a.test"},
+		"an added name":                         {"a.test", "a.test", "a.test,b.test", "a.test,b.test"},
+		"a deleted line":                        {"a.test", "a.test", Any, "a.test"},
+		"a flag, and an unchanged file":         {"b.test", "a.test", "a.test", "b.test"},
+		"a flag that said the same as the file": {None, None, "a.test", None},
+		"a flag, and a changed file":            {"a.test,b.test", "a.test", "b.test,c.test", "b.test"},
+		"a flag, and a stranger's pack":         {None, Any, "0.0.0.0/0", None},
 	} {
-		if got := (Fence{Egress: tt.has}).WithFile(Written{Egress: tt.file}, tt.earlier, 0).Egress; got != tt.want {
-			t.Errorf("%s: %s, want %s", why, got, tt.want)
+		f, file := Written{Egress: tt.has}.At(0), Written{Egress: tt.file}
+		isFlag := strings.HasPrefix(why, "a flag")
+		if isFlag {
+			f = Change{Egress: &tt.has}.Apply(f, 0)
+		}
+		if got := f.YieldTo(file).WithFile(file, tt.earlier, 0); got.Egress != tt.want || got.FromFile == isFlag {
+			t.Errorf("%s: %#v, want %s", why, got, tt.want)
 		}
 	}
 }
 
-func TestALifetimeInAFileBeginsOnlyIfNoneRuns(t *testing.T) {
-	for expires, want := range map[int64]int64{0: 160, 90: 160, 120: 120} {
+func TestALifetimeInAFileNeverExtendsOne(t *testing.T) {
+	for expires, want := range map[int64]int64{0: 160, 90: 90, 120: 120, 900: 160} {
 		if got := (Fence{Expires: expires}).WithFile(Written{Lifetime: 60}, Any, 100).Expires; got != want {
 			t.Errorf("an end at %d becomes %d, want %d", expires, got, want)
 		}
@@ -77,6 +83,9 @@ func FuzzEgress(f *testing.F) {
 	f.Fuzz(func(t *testing.T, one, other, target string) {
 		a, _ := ParseEgress(one) // None with an error
 		b, _ := ParseEgress(other)
+		if seconds, _ := ParseLifetime(target); (Written{Lifetime: seconds}).Check() != nil { // 0 with an error
+			t.Errorf("%q gives %d seconds", target, seconds)
+		}
 		address, _ := netip.ParseAddr(target)
 		both := a.Intersect(b)
 		if !a.IsValid() || both.AllowsName(target) != (a.AllowsName(target) && b.AllowsName(target)) ||
@@ -87,7 +96,7 @@ func FuzzEgress(f *testing.F) {
 }
 
 func TestEachFenceIsWithinTheWiderOnes(t *testing.T) {
-	widening := []Fence{{None, true, 5}, {None, true, 9}, {"a.x.test", true, 9}, {"*.x.test", true, 9}, {"*.x.test", false, 9}, {Any, false, 9}, {}}
+	widening := []Fence{{None, true, 5, false}, {None, true, 9, false}, {"a.x.test", true, 9, false}, {"*.x.test", true, 9, false}, {"*.x.test", false, 9, false}, {Any, false, 9, false}, {}}
 	for i, a := range widening {
 		for j, b := range widening {
 			if a.IsWithin(b) != (i <= j) || a.Narrow(b) != widening[min(i, j)] {

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // KindProgramKilled is the kind of the event about a program that did not stop in time.
@@ -61,6 +62,8 @@ type PastEvent struct {
 	Signer stmt.Key `json:"signer,omitzero"`
 	// Hosts are the hosts that a deleted instance named.
 	Hosts []stmt.Key `json:"hosts,omitempty"`
+	// Fence is that of a deleted instance.
+	Fence fence.Fence `json:"fence,omitzero"`
 	// NodeName is the name that a removed node had.
 	NodeName string `json:"node_name,omitempty"`
 	// Before and After are the nodes that had the replica, in an event about placement. Reason tells why they differ.
