@@ -150,6 +150,8 @@ func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
 	if !r.leavesOut(func(ctx context.Context) error { return r.checkpoint(ctx, "two") }) {
 		t.Error("the checkpoint of two replicas does not say that it leaves their disks out")
 	}
+	r.must(lifecycle.Scale(r.ctx, r.c, r.instance("db"), 3)) // the restore must not wait for a third node
+	r.must(r.returnTo(r.ctx, "two", checkpoints.ScopeUsual))
 }
 
 func TestRestoreUndoesACommitButNotANewKernel(t *testing.T) {

@@ -52,6 +52,8 @@ func WarnShortage(ctx context.Context, c *client.Client, inst string) error {
 type Release struct {
 	Pack string // the release; the wait fails with ErrOvertaken if another replaces it
 	All  bool   // every replica must be ready, not just one
+	// AtLeast replicas must be ready. Unlike All, that also ends if some replicas have no node.
+	AtLeast int
 	// Within fails the release if a VM runs for so long without becoming ready; 0 means no limit.
 	// Nodes report such a replica as launching for ever.
 	Within time.Duration
@@ -95,7 +97,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		if len(i.Spec.HeldFor) > 0 && i.HasCode(codes.Held) { // only the owner can end this wait
 			return false, usererr.Errorf(api.ExitFailed, "%w", codes.Held.Wrap(errors.New(c.StatusText(i)))).Hint("to set a secret: {form secret set %s KEY}", i.Name)
 		}
-		if i.Code == codes.SwitchedOff && (want.All || appinfo.CountReadySlots(i, want.Pack) == 0) { // likewise
+		if i.Code == codes.SwitchedOff && (want.All || appinfo.CountReadySlots(i, want.Pack) < max(1, want.AtLeast)) { // likewise
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %w", i.Name, i.Code.Wrap(errors.New(i.Reason)))
 		}
 		if i.Code == codes.Stopped && w.Passed(w.Begun, client.PropagationGrace) { // likewise
@@ -109,8 +111,10 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		// SUCCESS refers to the current spec, but replicas of an older one may still be ready
 		// during the rollout, so count only those of this pack.
 		need := 1
-		if want.All && i.Spec.Partition != crdt.PartitionFence { // a fenced instance runs one replica
-			need = i.Desired.Replicas
+		if i.Spec.Partition != crdt.PartitionFence { // a fenced instance runs one replica
+			if need = max(1, min(want.AtLeast, i.Desired.Replicas)); want.All {
+				need = i.Desired.Replicas
+			}
 		}
 		return w.HasFailed(i) || appinfo.IsInCrashLoop(i) || i.Status == api.StatusSuccess && appinfo.CountReadySlots(i, want.Pack) >= need, nil
 	})

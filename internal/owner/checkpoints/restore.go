@@ -135,7 +135,7 @@ func Restore(ctx context.Context, c *client.Client, p *RestorePlan) (restored bo
 	for _, q := range o.returns {
 		p.reportReplaced(ctx, q)
 	}
-	return true, await.Ready(ctx, c, i.ID, await.Release{Pack: pack, All: true, AnyRelease: !p.ChangesPack})
+	return true, await.Ready(ctx, c, i.ID, await.Release{Pack: pack, AtLeast: appinfo.CountHeldSlots(i), AnyRelease: !p.ChangesPack})
 }
 
 // reportReplaced names the checkpoint that undoes a replica's restore. After a takeover, only the former holder may have it.

@@ -171,7 +171,7 @@ func rollOut(ctx context.Context, c *client.Client, i api.Instance, parent strin
 	r := ship.Request{Pack: id, Instance: i.ID, NewDisk: true, Swap: &ship.Swap{From: parent}, ReadyWithin: cmp.Or(readyWithin, appinfo.ReadyLimit(i))}
 	done, err := ship.Run(ctx, c, r)
 	if err == nil {
-		err = await.Ready(ctx, c, i.ID, await.Release{Pack: done.Plan.Pack.String(), All: true, Within: r.ReadyWithin})
+		err = await.Ready(ctx, c, i.ID, await.Release{Pack: done.Plan.Pack.String(), AtLeast: appinfo.CountHeldSlots(i), Within: r.ReadyWithin})
 	}
 	switch {
 	case err == nil:

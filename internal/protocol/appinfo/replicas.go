@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -95,6 +96,11 @@ func CountClaimedSlots(i api.Instance) int {
 // CountReadySlots counts the slots with a ready replica of this pack.
 func CountReadySlots(i api.Instance, pack string) int {
 	return countSlots(i, func(r api.Replica) bool { return r.Ready && r.Pack == pack })
+}
+
+// CountHeldSlots returns how many of an instance's slots have a node.
+func CountHeldSlots(i api.Instance) int {
+	return len(lists.Unique(lists.Map(lists.Filter(i.Replicas, HoldsSlot), func(r api.Replica) int { return r.Slot })))
 }
 
 // HoldsSlot reports whether a replica is on a live node, and is neither failed nor draining.
