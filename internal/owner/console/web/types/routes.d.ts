@@ -211,6 +211,8 @@ declare namespace Go.api {
     confidential?: boolean;
     simulated?: boolean;
     own_certificates?: Record<string, Go.api.OwnCertificate>;
+    expired?: boolean;
+    fence_pending?: boolean;
     newer_kernel?: string;
     locked?: boolean;
     service?: string;
@@ -424,6 +426,7 @@ declare namespace Go.api {
     delegates?: Array<string>;
     replicate?: string;
     copies?: number;
+    fence?: Go.fence.Fence;
     any_host?: boolean;
     leaving?: Array<string>;
     domains?: Array<string>;
@@ -858,6 +861,15 @@ declare namespace Go.deploying {
   }
 }
 
+declare namespace Go.fence {
+  interface Fence {
+    egress?: string;
+    isolated?: boolean;
+    expires?: number;
+    from_file?: boolean;
+  }
+}
+
 declare namespace Go.history {
   interface PastEvent {
     time: string;
@@ -869,6 +881,7 @@ declare namespace Go.history {
     slot: number;
     signer?: string;
     hosts?: Array<string>;
+    fence?: Go.fence.Fence;
     node_name?: string;
     before?: Array<string>;
     after?: Array<string>;
