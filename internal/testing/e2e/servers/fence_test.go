@@ -82,13 +82,13 @@ func TestE2EOwnersFence(t *testing.T) {
 			if f.expectOutside(""); f.inShop(askOther) != "" {
 				t.Error("the other app answers")
 			}
-			f.must("ssh", "shop", "--", "echo precious >/data/file")
+			f.must("ssh", "shop", "--", "echo precious >/data/file; sync")
 		}},
 		{"the end of the lifetime stops the VM, and deletes nothing", func() {
 			f.must("update", "shop", "--lifetime", "10s")
-			two.sh("systemctl stop formd; pgrep ^qemu-system")
+			two.sh("kill $(cat /run/formd.pid); pgrep ^qemu-system")
 			testwait.Until(t, patience(t), "the end of the VM without formd", func() bool { return two.sh("pgrep ^qemu-system || true") == "" })
-			two.sh("systemctl start formd")
+			two.sh("flock /run/formd.lock true; systemctl restart formd") // the VM has inherited that lock
 			testwait.Until(t, patience(t), "the stop", func() bool {
 				return strings.Contains(decode[api.Instance](f.user, "inspect", "shop").Reason, "lifetime has ended")
 			})
