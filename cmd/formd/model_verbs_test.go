@@ -2,6 +2,7 @@ package main_test
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -118,7 +119,11 @@ func (f *form) expireAndRenew() (err error) {
 	if err := f.changeFence(fence.Change{Lifetime: new(int64(20))}); err != nil {
 		return err
 	}
-	time.Sleep(30 * time.Second) // of virtual time
+	inTime, cancel := context.WithTimeout(f.ctx, 30*time.Second)
+	defer cancel()
+	if err := await.Stopped(inTime, f.client, f.instance); err != nil {
+		return err
+	}
 	if f.instance, err = f.client.API().Instance(f.ctx, f.instance.ID); err != nil {
 		return err
 	}
