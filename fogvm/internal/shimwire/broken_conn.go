@@ -69,9 +69,9 @@ func (c *markedConn) Read(p []byte) (int, error) {
 
 // AbortConn closes a connection, and marks it as broken if the other side understands the mark.
 func AbortConn(c net.Conn) {
-	if l, ok := c.(*Conn); ok && l.Marks.CompareAndSwap(true, false) {
+	if l, ok := c.(*Conn); ok && l.Marks.Load() {
 		if u, ok := l.Conn.(*net.UnixConn); ok {
-			markBroken(u)
+			l.marking.Do(func() { markBroken(u) }) // a second caller must not close c before the mark
 		}
 	}
 	c.Close()

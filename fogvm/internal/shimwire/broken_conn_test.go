@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/filecall"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // A client reads all of the guest's data, and then sees either EOF or a reset. A client of an older
@@ -109,5 +110,36 @@ func must(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// When a VM dies, its relay and the end of its shim abort a connection at the same moment.
+func TestTwoAbortsAtOnceStillMarkTheConnection(t *testing.T) {
+	dir := t.TempDir()
+	l, err := ListenIn(dir, Socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	client, err := dialIn(t.Context(), dir, Socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	accepted, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	shim, open, closed := NewConn(accepted), AnyFile, make(chan struct{})
+	defer func() { AnyFile = open }()
+	AnyFile = func() (*os.File, error) { // the first abort is about to send the mark
+		go func() { AbortConn(shim); close(closed) }()
+		wakeup.WaitAtMost(100*time.Millisecond, closed)
+		return open()
+	}
+	shim.Marks.Store(true)
+	AbortConn(shim)
+	if _, err := io.ReadAll(&markedConn{UnixConn: client.(*net.UnixConn)}); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the client read %v; want a connection reset", err)
 	}
 }

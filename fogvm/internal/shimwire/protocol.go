@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -171,6 +172,8 @@ type Conn struct {
 	net.Conn
 	r     *bufio.Reader
 	Marks atomic.Bool // the other side understands markBroken
+
+	marking sync.Once
 }
 
 // NewConn takes ownership of c.
