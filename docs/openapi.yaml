@@ -539,6 +539,8 @@ components:
         endpoint: {type: [string, "null"]}
         accel: {type: [string, "null"]}
         kernel: {type: string, description: "the version of Debian's package with the guest's kernel"}
+        asleep: {type: boolean, description: "its memory is saved, and a request wakes it unless the instance is paused"}
+        woken_by: {type: string, description: "what ended its last sleep, for people"}
         started_at: {type: [string, "null"], format: date-time}
         ready_at: {type: [string, "null"], format: date-time}
         live: {enum: [alive, suspect, dead, unknown]}
@@ -597,6 +599,8 @@ components:
         region: {type: string}
         operators: {type: array, items: {type: string}, description: "its hosts: nodes, and keys that vouch for nodes"}
         fence: {$ref: "#/components/schemas/Fence"}
+        sleep_seconds: {type: integer, description: the idle time after which a replica sleeps}
+        paused: {type: boolean, description: "its replicas sleep, and refuse requests"}
         any_host: {type: boolean, description: the owner has chosen to name no hosts}
         leaving: {type: array, items: {type: string}, description: former hosts that may still hand over}
         partition: {type: string}
@@ -1298,7 +1302,7 @@ components:
       description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, egress-refused, expired, vm-not-limited, lease-lost. Of visitors or a guest's connections: limit-reached. Of its copies: standby-in-step, standby-dropped, writes-slowed, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of its scheduled jobs: job-failed, job-missed, job-late. Of an owner's webhooks: webhook-failed. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, refused, not-refused, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, vouch-withdrawn, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted, undid. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, port-blocked, egress-refused, expired, woke, sleep-failed, vm-not-limited, lease-lost. Of visitors or a guest's connections: limit-reached. Of its copies: standby-in-step, standby-dropped, writes-slowed, copy-taken-over, copy-given-up, copy-repaired, copy-saved, copy-removed. Of its scheduled backups: backup-made, backup-failed, backup-overdue, backup-damaged. Of its scheduled jobs: job-failed, job-missed, job-late. Of an owner's webhooks: webhook-failed. Of access to a replica: exec, terminal, volumes, volumes-erased, exec-refused, terminal-refused, volumes-refused, port-refused. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, refused, not-refused, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, vouch-withdrawn, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
         instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}

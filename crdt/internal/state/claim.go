@@ -60,6 +60,9 @@ type Claim struct {
 	// Disk is the size of the replica's disk and volumes in bytes, which can differ from the spec's. It is 0 if the
 	// owner has no quota of disk, the VM does not exist yet, or the node is older.
 	Disk uint64
+	// Asleep means that the VM has ended, and that its memory is saved. WokenBy tells people what ended its last sleep.
+	Asleep  bool
+	WokenBy string
 }
 
 // Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
@@ -127,8 +130,10 @@ type claimBody struct {
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
 	Home           claimHome  `cbor:"home,omitzero"`
 	Follows        claimFlag  `cbor:"follows,omitempty"`
-	MeshKeyProof   claimProof `cbor:"meshproof,omitempty"`
+	MeshKeyProof   claimText  `cbor:"meshproof,omitempty"`
 	Disk           claimDisk  `cbor:"disk,omitempty"`
+	Asleep         claimFlag  `cbor:"asleep,omitempty"`
+	WokenBy        claimText  `cbor:"woken,omitempty"`
 
 	Release claimRelease `cbor:"release,omitzero"`
 	Copy    *claimCopy   `cbor:"copy,omitempty"`
@@ -189,7 +194,8 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel), Kernel: textOrEmpty(c.Kernel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
 			Home: claimHome{c.Home.Node, textOrEmpty(c.Home.Address), textOrEmpty(c.Home.Address6)}, Follows: claimFlag(c.Follows),
-			Move: c.Move.encode(), MeshKeyProof: claimProof(textOrEmpty(c.MeshKeyProof)), Disk: claimDisk(c.Disk),
+			Move: c.Move.encode(), MeshKeyProof: claimText(textOrEmpty(c.MeshKeyProof)), Disk: claimDisk(c.Disk),
+			Asleep: claimFlag(c.Asleep), WokenBy: claimText(cutText(c.WokenBy, 2*shortText)),
 		}
 	}
 	if !gone || c.CopyOnly {
@@ -257,7 +263,7 @@ func (b *claimBody) toClaim(r rec) Claim {
 		Accel: string(b.Accel), Kernel: string(b.Kernel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
 		Home: Home{b.Home.Node, string(b.Home.Address), string(b.Home.Address6)}, Follows: bool(b.Follows),
 		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release), Copy: b.Copy.toCopy(r.author), Move: MoveResult(b.Move),
-		MeshKeyProof: string(b.MeshKeyProof), Disk: uint64(b.Disk),
+		MeshKeyProof: string(b.MeshKeyProof), Disk: uint64(b.Disk), Asleep: bool(b.Asleep), WokenBy: string(b.WokenBy),
 	}
 	if b.Code.Code != "" {
 		c.SetReason(codes.Why(b.Code).Or(c.Reason), c.Reason)

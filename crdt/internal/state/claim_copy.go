@@ -194,8 +194,8 @@ func (b *claimBody) shrink(size int) bool {
 		c = &claimCopy{}
 	}
 	switch {
-	case b.Kernel != "":
-		b.Kernel = ""
+	case b.Kernel != "" || b.WokenBy != "":
+		b.Kernel, b.WokenBy = "", ""
 	case b.Copy == nil && b.Move.ID == "":
 		return false
 	case max(len(c.Waits), len(c.Restarts), len(c.Trial.Undone)) > shortText || slices.ContainsFunc(c.Peers, func(p CopyPeer) bool { return len(p.Problem) > shortText }):

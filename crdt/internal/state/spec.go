@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
 )
 
 // Spec is the desired state of one instance, merged from its owner's statements. The maps and
@@ -73,6 +74,9 @@ type Spec struct {
 	Fence fence.Fence `json:",omitzero"`
 	// Expired means that the fence's lifetime has ended. A node's View then shows the instance as stopped.
 	Expired bool `json:"-"`
+	// Sleep lets idle replicas sleep until they are asked. Paused makes them sleep at once, and refuse requests.
+	Sleep  idle.Seconds `json:",omitzero"`
+	Paused bool         `json:",omitzero"`
 
 	// Fallback is the release to return to if this one fails. Its maps and slices are never modified.
 	Fallback Fallback

@@ -149,11 +149,11 @@ func (iv *instView) dropUnprovenKeys() {
 	}
 }
 
-// claimProof is Claim.MeshKeyProof in a claim. It reads a value of another type as none; see claimCode.
-type claimProof string
+// claimText is a text that older claims lack. It reads a value of another type as none; see claimCode.
+type claimText string
 
 // UnmarshalCBOR implements cbor.Unmarshaler.
-func (p *claimProof) UnmarshalCBOR(b []byte) error {
+func (p *claimText) UnmarshalCBOR(b []byte) error {
 	if stmt.Unmarshal(b, (*string)(p)) != nil {
 		*p = ""
 	}

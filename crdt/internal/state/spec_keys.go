@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
 )
 
 // The keys of a spec document. A document is flat so that two devices can set
@@ -137,6 +138,11 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyJobsPaused:
 		s.JobsPaused = string(raw) == cborTrue
 		return s.JobsPaused
+	case keySleep:
+		return setIfValid(&s.Sleep, raw, readStruct[idle.Seconds], func(v idle.Seconds) bool { return v != 0 && v.IsValid() })
+	case keyPaused:
+		s.Paused = string(raw) == cborTrue
+		return s.Paused
 	case keyGrant:
 		return setIfValid(&s.Grant, raw, readGrant, (*Grant).isValid)
 	case keyFence:
@@ -264,6 +270,8 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffOrders(&d, prefixTakeover, old.Takeovers, s.Takeovers)
 	d.diffJobs(old.Jobs, s.Jobs)
 	diffValue(&d, keyJobsPaused, old.JobsPaused, s.JobsPaused)
+	diffValue(&d, keySleep, old.Sleep, s.Sleep)
+	diffValue(&d, keyPaused, old.Paused, s.Paused)
 	d.diffRestores(old.Restores, s.Restores)
 	d.diffFallback(&old.Fallback, &s.Fallback)
 	d.diffBackups(old.Backups, s.Backups)

@@ -69,6 +69,9 @@ func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm 
 	if vm.Next == nil {
 		both := *s
 		both.VCPU, both.MemoryBytes = need.CPUs+vm.Size.CPUs, place.Need(*s).Memory+vm.Size.Memory+vm.Borrowed
+		if s.Sleeps() { // vm.Size is only its share
+			both.VCPU, both.MemoryBytes = 2*need.CPUs, 2*place.Need(*s).Memory
+		}
 		if !p.World.fitsQuota(&both) {
 			return false
 		}

@@ -5,6 +5,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/idle"
 )
 
 func addResources(a, b crdt.Resources) crdt.Resources {
@@ -13,6 +14,15 @@ func addResources(a, b crdt.Resources) crdt.Resources {
 
 func maxResources(a, b crdt.Resources) crdt.Resources {
 	return crdt.Resources{CPUs: max(a.CPUs, b.CPUs), Memory: max(a.Memory, b.Memory), Disk: max(a.Disk, b.Disk)}
+}
+
+// keptRoom returns what a node reserves for a replica. One that sleeps needs all of place.Room only when it is placed.
+func keptRoom(s *crdt.Spec) crdt.Resources {
+	r := place.Room(*s)
+	if s.Sleeps() {
+		r.CPUs, r.Memory = 0, idle.Share(r.Memory)
+	}
+	return r
 }
 
 // countReservations computes the resources that this node has reserved, by VM ID. It counts each
@@ -40,7 +50,7 @@ func (p *planner) countReservations() {
 			if c.Node != p.Self {
 				continue
 			}
-			id, need := VMID(c.Instance, c.Slot), place.Room(*s)
+			id, need := VMID(c.Instance, c.Slot), keptRoom(s)
 			vm, exists := p.VMs[id]
 			if isParked(c) || isRefused(c) && (!exists || vm.Phase == VMStopped) {
 				p.reserved[id] = crdt.Resources{Disk: max(vm.Size.Disk, need.Disk)}
@@ -101,7 +111,7 @@ func (p *planner) tryReserveAs(id string, s *crdt.Spec) string {
 	if p.self == nil {
 		return ""
 	}
-	need, part, has := place.Room(*s), p.reserved[id], p.self.Total
+	need, part, has := keptRoom(s), p.reserved[id], p.self.Total
 	switch {
 	case place.ArchOf(s.Labels) != place.ArchOf(p.self.Labels):
 		return "its node has another architecture than its pack"
@@ -167,7 +177,7 @@ func (w World) eachUse(s *crdt.Spec, use func(node stmt.Key, r crdt.Resources)) 
 		if isRefused(c) || isParked(c) {
 			use(c.Node, crdt.Resources{Disk: place.Need(*s).Disk})
 		} else if needsRoom(c) {
-			use(c.Node, place.Room(*s))
+			use(c.Node, keptRoom(s))
 		}
 	}
 	for _, c := range w.Copies[s.ID] {

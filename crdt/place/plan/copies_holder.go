@@ -59,7 +59,7 @@ func (p *planner) claimTakenOver(r *slotRole) crdt.Claim {
 
 // reserveRoom counts the replica of a copied slot in this node's usage. Its disk counts already.
 func (p *planner) reserveRoom(r *slotRole) {
-	need := place.Room(*r.spec)
+	need := keptRoom(r.spec)
 	if r.status.HasCopy {
 		need.Disk = 0
 	}

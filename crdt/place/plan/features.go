@@ -66,11 +66,14 @@ const FeatureOrders = "orders"
 // certificates.
 const FeatureSealed = "sealed"
 
+// FeatureSleep means that a node lets idle or paused replicas sleep.
+const FeatureSleep = "sleep"
+
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureUploads + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
 	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureProjectBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
 	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains + "," + FeatureOverview + "," + FeatureRecords + "," + FeatureOrders +
-	"," + FeatureSealed
+	"," + FeatureSealed + "," + FeatureSleep
 
 // unlistedFeatures are those of version acb620b3, which lists none. It sets VolumesLabel, unlike
 // version ca4f58d, which has none of them.

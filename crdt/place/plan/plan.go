@@ -167,6 +167,9 @@ type VMStatus struct {
 	Serves bool
 	// StartedBeside is true if this run began as a Next.
 	StartedBeside bool
+	// Asleep and WokenBy are as in crdt.Claim.
+	Asleep  bool
+	WokenBy string
 }
 
 // VM is one wanted VM.

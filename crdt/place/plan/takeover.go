@@ -186,7 +186,7 @@ func (p *planner) newClaim(s *crdt.Spec, claims []crdt.Claim, slot int) crdt.Cla
 }
 
 func (p *planner) startClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) {
-	need, slot := place.Room(*s), c.Slot
+	need, slot := keptRoom(s), c.Slot
 	p.ownUsage = addResources(p.ownUsage, need)
 	p.reserve(VMID(s.ID, slot), need)
 	delete(p.out.Timers.Empty, Slot{s.ID, slot})

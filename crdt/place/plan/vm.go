@@ -169,6 +169,7 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 // connections. No name resolves to it any more.
 func clearVMState(c *crdt.Claim, vm VMStatus) {
 	c.Ready, c.StartedAt, c.ReadyAt, c.SSHHostKey, c.Release.CrashLoop = false, 0, 0, "", false
+	c.Asleep, c.WokenBy = false, ""
 	if vm.Phase == VMStopped || vm.Phase == VMFailed {
 		vm = VMStatus{}
 	}
@@ -271,7 +272,7 @@ func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists b
 
 // stopVM shuts the VM down and keeps its disk, or reports in the claim that it is stopped.
 func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
-	c.Ready, c.ReadyAt, c.Phase = false, 0, crdt.ClaimStopped
+	c.Ready, c.ReadyAt, c.Phase, c.Asleep, c.WokenBy = false, 0, crdt.ClaimStopped, false, ""
 	setReason(&c, "", "")
 	if exists {
 		c.SpecGeneration = s.Generation
@@ -292,7 +293,7 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	c.Ready, c.Accel, c.Kernel, c.Release.CrashLoop = vm.Ready, vm.Accel, vm.Kernel, vm.isInCrashLoop()
 	c.SetReason(vm.Why, vm.Reason)
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
-	c.SSHHostKey = vm.SSHHostKey
+	c.SSHHostKey, c.Asleep, c.WokenBy = vm.SSHHostKey, vm.Asleep, vm.WokenBy
 	observeMesh(c, vm)
 	if vm.Phase == VMLaunching && vm.StartedAt != 0 && !vm.Booted {
 		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
 )
 
 const (
@@ -133,6 +134,8 @@ type Spec struct {
 	Replicate     string            `json:"replicate,omitempty"` // sync, strict, async or off; absent is like off
 	Copies        int               `json:"copies,omitempty"`    // with the holder's; absent means the default
 	Fence         fence.Fence       `json:"fence,omitzero"`
+	Sleep         idle.Seconds      `json:"sleep_seconds,omitempty"`
+	Paused        bool              `json:"paused,omitempty"`
 	// AnyHost means that the owner has chosen not to name hosts in Operators. Leaving are former hosts
 	// that may still hand over.
 	AnyHost bool       `json:"any_host,omitempty"`
@@ -169,6 +172,8 @@ type Replica struct {
 	Endpoint   *string    `json:"endpoint"`
 	Accel      *string    `json:"accel"`            // kvm, tcg or fake
 	Kernel     string     `json:"kernel,omitempty"` // the version of its Debian package
+	Asleep     bool       `json:"asleep,omitempty"`
+	WokenBy    string     `json:"woken_by,omitempty"` // for people
 	StartedAt  *time.Time `json:"started_at"`
 	ReadyAt    *time.Time `json:"ready_at"`
 	// OnTrial is true until the replica has been ready with a release that nodes would undo. Undone

@@ -132,6 +132,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused, Fence: spec.Fence,
+			Sleep: spec.Sleep, Paused: spec.Paused,
 			AnyHost: spec.AnyHost, Leaving: spec.Leaving, Frozen: spec.Frozen, Replicate: spec.Replicate, Copies: spec.Copies, Backups: BackupSchedule{spec.Backups.Seconds, spec.Backups.Keep},
 		},
 	}
@@ -164,7 +165,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel), Kernel: c.Kernel,
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
-			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk,
+			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy,
 		}
 		why := c.Why()
 		if live == "dead" {

@@ -37,9 +37,9 @@ var fields = map[Part][]string{
 	Release: {"Pack", "Disk", "VCPU", "MemoryBytes", "Reservation", "DiskBytes", "Expose", "Partition", "GPU"},
 	Policy: {
 		"Name", "Replicas", "SSHKeys", "KitKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant", "Fence",
-		"Replicate", "Copies", "Backups", "JobsPaused", "Needs", "Delegates", "Unknown",
+		"Replicate", "Copies", "Backups", "Sleep", "JobsPaused", "Needs", "Delegates", "Unknown",
 	},
-	Order:   {"Phase", "Restart", "Recreate", "Leaving", "Fallback", "Moves", "Takeovers", "Restores", "HeldFor"},
+	Order:   {"Phase", "Paused", "Restart", "Recreate", "Leaving", "Fallback", "Moves", "Takeovers", "Restores", "HeldFor"},
 	byEntry: {"Env", "Labels", "Jobs", "Domains"},
 	derived: {"ID", "Owner", "Generation", "Term", "Vouches", "OwnerIsPublic", "Critical", "Expired", "Frozen", "Epoch", "ChangedBy"},
 }
