@@ -34,6 +34,7 @@ REPLICAS 3
 EGRESS pypi.org
 ISOLATED
 LIFETIME 90m
+SLEEP 10m
 REPLICATE strict copies=4
 PARTITION fence
 VOLUME /srv/data 2G

@@ -56,6 +56,7 @@ func init() {
 		"EGRESS":       {(*parser).parseFence, once, "EGRESS pypi.org *.github.com 203.0.113.0/24"},
 		"ISOLATED":     {(*parser).parseIsolated, once | optionalArgument, "ISOLATED"},
 		"LIFETIME":     {(*parser).parseFence, once, "LIFETIME 90m"},
+		"SLEEP":        {(*parser).parseSleep, once, "SLEEP 10m"},
 		"HEALTHCHECK":  {(*parser).parseHealth, once, "HEALTHCHECK --interval=10s HTTP 8080/healthz"},
 		"RESTART":      {(*parser).parseRestart, once, "RESTART on-failure"},
 		"STOPSIGNAL":   {(*parser).parseStopSignal, once, "STOPSIGNAL SIGINT"},
@@ -271,6 +272,14 @@ func (p *parser) parseFence(in *instr) {
 	}
 	if err := p.file.Fence.Set(strings.ToLower(in.name), joinWords(ws)); err != nil {
 		p.errorf(in.posAt(in.args), "%s: %v", in.name, err).hint("%s", instructions[in.name].usage)
+	}
+}
+
+func (p *parser) parseSleep(in *instr) {
+	if ws, ok := p.splitWords(in.line, in.args, wordSyntax{}); ok {
+		if err := p.file.Sleep.Set(joinWords(ws)); err != nil {
+			p.errorf(in.posAt(in.args), "SLEEP: %v", err)
+		}
 	}
 }
 

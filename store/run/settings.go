@@ -11,6 +11,7 @@ import (
 	"unicode"
 
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
 )
 
 // Settings describe how an instance runs. formfile.File, store.RunConfig and guest.Config embed
@@ -57,6 +58,8 @@ type Settings struct {
 	Replicate Replication `json:"replicate,omitzero" cbor:"replicate,omitempty"`
 	// Fence has EGRESS, ISOLATED and LIFETIME. Nodes follow the instance's spec, which form ship derives from it.
 	Fence fence.Written `json:"fence,omitzero" cbor:"fence,omitempty"`
+	// Sleep is SLEEP, which reaches the nodes in the same way.
+	Sleep idle.Seconds `json:"sleep_s,omitempty" cbor:"sleep_s,omitempty"`
 	// Jobs are the SCHEDULE lines. Nodes follow the instance's spec, which form ship derives from them.
 	Jobs []Job `json:"jobs,omitempty" cbor:"jobs,omitempty"`
 	// Confidential hides the guest from its host: ConfidentialOn or ConfidentialLocked. Empty: it does not.
@@ -102,6 +105,9 @@ func (s Settings) Check() error {
 	}
 	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s), s.Fence.Check()); err != nil {
 		return err
+	}
+	if !s.Sleep.IsValid() {
+		return fmt.Errorf("a sleep after %d seconds is out of range", s.Sleep)
 	}
 	if s.StartPeriod < 0 || s.StartPeriod > MaxStartPeriod {
 		return fmt.Errorf("a start period of %d seconds is out of range; the maximum is 24 hours", s.StartPeriod)

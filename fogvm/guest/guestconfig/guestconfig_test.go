@@ -65,6 +65,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Labels: []rootnode.EnvVar{{Key: "version", Value: "1.2"}, {Key: rootnode.ImagePortsLabel + "web", Value: "80 443"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
 	}
 	all.Fence = fence.Written{Egress: fence.None, Isolated: true, Lifetime: 60}
+	all.Sleep = 600
 	all.Replicate = run.Replication{Mode: run.ReplicateSync, Copies: 2}
 	command := rootnode.RunConfig{Health: &rootnode.Health{Kind: "cmd", Command: []string{"true"}}}
 	command.Settings = run.Settings{
