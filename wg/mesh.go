@@ -41,8 +41,9 @@ type Mesh struct {
 	wake chan struct{} // capacity 1
 
 	mu       sync.Mutex
-	want     []Peer // validated, with unique keys
-	moved    bool   // see RenewSessions
+	want     []Peer    // validated, with unique keys
+	moved    bool      // see RenewSessions
+	wokeAt   time.Time // see ExpireSessions
 	problems []error
 
 	// Only Run uses these fields.
@@ -110,6 +111,15 @@ func (m *Mesh) RenewSessions() {
 	wakeup.Send(m.wake)
 }
 
+// ExpireSessions makes the present sessions end by the wall clock. A device calls it when it has slept: WireGuard's own
+// clock has stood still, so it would go on using sessions that its peers have dropped. It starts no handshake.
+func (m *Mesh) ExpireSessions() {
+	m.mu.Lock()
+	m.wokeAt = m.cfg.Now()
+	m.mu.Unlock()
+	wakeup.Send(m.wake)
+}
+
 // Problems returns the errors of the last sync: address conflicts, or the device's own error.
 func (m *Mesh) Problems() []error {
 	m.mu.Lock()
@@ -136,15 +146,19 @@ func (m *Mesh) Run(ctx context.Context) error {
 // syncDevice programs the wanted peers, and returns the delay until the next sync.
 func (m *Mesh) syncDevice() (time.Duration, error) {
 	m.mu.Lock()
-	want, moved := m.want, m.moved
+	want, moved, wokeAt := m.want, m.moved, m.wokeAt
 	m.moved = false
 	m.mu.Unlock()
 	now := m.cfg.Now()
-	seen, err := m.readStatus(want, now, moved || len(m.renewals.pending) > 0)
+	seen, err := m.readStatus(want, now, moved || len(m.renewals.pending) > 0 || now.Sub(wokeAt) < 2*sessionLifetime)
 	if err != nil {
 		return 0, err
 	}
+	expired, nextExpiry := dropExpired(want, m.have, seen, wokeAt, now)
 	s := planRenewals(want, m.renewals.choose(want, m.have, seen, now, moved), m.have, seen, now)
+	if s.changes = append(expired, s.changes...); nextExpiry > 0 {
+		s.scheduleRecheck(nextExpiry)
+	}
 	m.renewals.noteRemovals(m.have, s.next, now)
 	if len(m.renewals.pending) > 0 { // at random, or two handshakes that have crossed would cross again
 		s.scheduleRecheck(handshakeCheckInterval + rand.N(handshakeCheckInterval/4))

@@ -95,3 +95,21 @@ func planRenewals(want, due []Peer, have map[Key]programmedPeer, seen map[Key]St
 	}
 	return s
 }
+
+// dropExpired removes from have and seen the peers whose session is from before a sleep, and too old. It returns their
+// removals, and the time until the next such session is too old, or 0.
+func dropExpired(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, wokeAt, now time.Time) (removals []wgtypes.PeerConfig, next time.Duration) {
+	for _, p := range want {
+		began := seen[p.Key].Handshake
+		switch left := began.Add(sessionLifetime).Sub(now); {
+		case !p.Fixed || began.IsZero() || !began.Before(wokeAt):
+		case left <= 0:
+			removals = append(removals, wgtypes.PeerConfig{PublicKey: p.Key, Remove: true})
+			delete(have, p.Key)
+			delete(seen, p.Key)
+		case next == 0 || left < next:
+			next = left
+		}
+	}
+	return removals, next
+}

@@ -26,6 +26,24 @@ import (
 // withdrawTime lets the swarm learn that this guest is not ready, before its programs are frozen.
 const withdrawTime = 2 * time.Second
 
+func (a *agent) runBuiltIn(ctx context.Context, argv []string) (isBuiltIn bool, _ error) {
+	switch {
+	case len(argv) == 3 && argv[0] == guestwire.GrowDiskName:
+		defer a.refreshStatus()
+		return true, fillGrownDisk(ctx, argv[1], argv[2])
+	case len(argv) == 1 && argv[0] == guestwire.SleepName:
+		defer a.output.ForgetSent() // the same shim goes on with its log
+		return true, a.forEachDisk(syncFolder)
+	case len(argv) == 2 && argv[0] == guestwire.WakeName:
+		now, err := time.Parse(time.RFC3339Nano, argv[1])
+		if err == nil {
+			err = StepClock(now)
+		}
+		return true, err
+	}
+	return false, nil
+}
+
 func (a *agent) ServeExec(ctx context.Context, req guestwire.ExecRequest, stream net.Conn) {
 	out := guestwire.NewFrameWriter(stream)
 	if slices.Equal(req.Argv, guestwire.SyncVolumesCommand()) { // faster than starting a program
@@ -37,9 +55,7 @@ func (a *agent) ServeExec(ctx context.Context, req guestwire.ExecRequest, stream
 		_ = out.SendExit(code)
 		return
 	}
-	if len(req.Argv) == 3 && req.Argv[0] == guestwire.GrowDiskName {
-		err := fillGrownDisk(ctx, req.Argv[1], req.Argv[2])
-		a.refreshStatus()
+	if isBuiltIn, err := a.runBuiltIn(ctx, req.Argv); isBuiltIn {
 		if err != nil {
 			_ = out.SendError(err) // the host may have stopped waiting
 		} else {

@@ -48,6 +48,12 @@ func (m *Mesh) JoinNode(cfg guestwire.MeshConfig) {
 	if m.verifier == nil || cfg.Node.IsZero() {
 		return
 	}
+	if cfg.Node == m.pin.Node { // it has only slept, and a handshake would wake its peers
+		m.joined, m.mustRenew = true, false
+		m.peers.ExpireSessions()
+		m.configurePeers()
+		return
+	}
 	m.pin.Node, m.verifier.pin.Node, m.joined = cfg.Node, cfg.Node, true
 	if !cfg.Home.IsZero() {
 		m.hint = crdt.Home{Node: cfg.Home, Address: cfg.HomeAddress}

@@ -83,6 +83,9 @@ func (m *Mesh) chooseNeighbours(parties []policy.Party, peers []wg.Peer) {
 		if !near || p.Instance == "" || len(m.neighbours) == maxNeighbours || !m.verifier.currentView().isRunning(p) {
 			continue
 		}
+		if spec, _ := m.verifier.currentView().Instance(p.Instance); spec.Sleeps() { // each handshake would wake it
+			continue
+		}
 		m.neighbours = append(m.neighbours, p)
 		if peers[i].Endpoint.IsValid() {
 			peers[i].Keepalive = neighbourKeepalive

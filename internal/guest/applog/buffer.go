@@ -83,6 +83,13 @@ func (r *Buffer) CopyTo(ctx context.Context, w io.Writer) error {
 	}
 }
 
+// ForgetSent keeps Rewind from repeating the output until now.
+func (r *Buffer) ForgetSent() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.sent = nil
+}
+
 // Rewind ends the present reader, and makes the next one begin with the last output that was sent.
 func (r *Buffer) Rewind() {
 	r.mu.Lock()

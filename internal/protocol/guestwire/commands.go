@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 //go:embed freeze.sh
@@ -45,6 +46,14 @@ const WithdrawEnv = "FORMATION_WITHDRAW=1"
 // SyncVolumesCommand returns the command that prepares a copy. The agent recognizes this command, and
 // flushes and trims both disks. An older agent only flushes the volume disk.
 func SyncVolumesCommand() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
+
+// SleepName and WakeName are commands that are built into the agent. The first flushes the disks before a sleep.
+const SleepName, WakeName = "@sleep", "@wake"
+
+// WakeCommand returns the command that sets the clock after a sleep. Unlike Control.Time, it confirms that.
+func WakeCommand(now time.Time) []string {
+	return []string{WakeName, now.UTC().Format(time.RFC3339Nano)}
+}
 
 // GrowDiskName is the name of GrowDiskCommand's command, which is built into the agent.
 const GrowDiskName = "@fill-disk"
