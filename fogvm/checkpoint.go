@@ -83,7 +83,7 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 	if r.Name == "" && !reply.Disk && reply.Error != "" {
 		err = errors.New("an older version of formd started the VM, so its disk can be copied only after form restart")
 	}
-	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, Disk: reply.Disk, DiskWhole: reply.DiskWhole}, err
+	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, Disk: reply.Disk, DiskWhole: reply.DiskWhole, Unchanged: reply.Unchanged}, err
 }
 
 // copyVolumes asks a shim for a copy and waits until the copy is complete. Older versions of form

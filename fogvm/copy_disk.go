@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -267,6 +268,14 @@ func (m *qemuProcess) onJobStatusChange(data map[string]any) {
 
 // copyVolumes asks the guest to flush and trim its disks, then copies those that r names to new files.
 func (s *shim) copyVolumes(ctx context.Context, r shimwire.Request) (shimwire.Reply, error) {
+	if s.skipCopy(r) {
+		return shimwire.Reply{Unchanged: true}, nil
+	}
+	leave, err := s.gate.Enter(ctx, sleep.Copy, "")
+	if err != nil {
+		return shimwire.Reply{}, err
+	}
+	defer leave()
 	s.mu.Lock()
 	m := s.qemu
 	s.mu.Unlock()
@@ -275,6 +284,9 @@ func (s *shim) copyVolumes(ctx context.Context, r shimwire.Request) (shimwire.Re
 	}
 	if !wakeup.Wait(ctx, m.monitorReady) { // QEMU does not own its disks until it has loaded its template
 		return shimwire.Reply{}, ctx.Err()
+	}
+	if _, isAsleep := s.gate.State(); isAsleep { // it has flushed its disks
+		return s.writeCopy(ctx, m, r)
 	}
 	if err := m.checkNotFrozen(); err != nil {
 		return shimwire.Reply{}, err

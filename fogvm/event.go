@@ -44,6 +44,9 @@ const (
 	PortBlocked EventKind = "port-blocked" // a stranger's guest tried to reach a closed port; Reason is the address
 	NotLimited  EventKind = "not-limited"  // a stranger's guest runs under a shim that knows no limits
 
+	Woke        EventKind = "woke"         // Reason is Status.WokenBy
+	SleepFailed EventKind = "sleep-failed" // it stays awake, or has lost its saved memory
+
 	EgressRefused  EventKind = "egress-refused"   // Reason lists what its fence has refused
 	LimitReached   EventKind = "limit-reached"    // its guest has too many connections; Reason names the limit
 	BorrowsTooMuch EventKind = "borrows-too-much" // it has become Shortage.Sheds

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/meter"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/guest/jobtable"
@@ -241,6 +242,7 @@ type fakeVM struct {
 	moves *moveServer   // nil without disks
 	meter *meter.Meter
 	jobs  jobtable.Table
+	sleep sleep.Gate
 	gate  *fakeGate // nil unless it is confidential
 
 	running context.Context // ends with the VM
@@ -255,10 +257,12 @@ type fakeVM struct {
 	held     Status        // the status to restore on resume; Phase is empty unless the VM is paused
 	changed  chan struct{} // closed and renewed at each change
 	once     sync.Once
+	sleeps   sync.Once
 }
 
 func (v *fakeVM) playScript() {
 	v.meter.SetState(true, false)
+	v.setSleep(v.vm.Sleep)
 	if v.vm.Fenced {
 		v.setLease(0)
 	}
@@ -392,6 +396,9 @@ func (v *fakeVM) call(ctx context.Context, req shimwire.Request) error {
 		v.vm.Guest.SSHKeys = req.Keys
 	case shimwire.OpFence:
 		v.vm.Fence = req.Fence
+	case shimwire.OpSleep:
+		v.vm.Sleep = req.Sleep
+		v.setSleep(req.Sleep)
 	case shimwire.OpSecrets:
 		v.secrets = req.Secrets
 	}
@@ -409,15 +416,20 @@ func (v *fakeVM) growDisks(to shimwire.Growth) error {
 	return err
 }
 
-func (v *fakeVM) open(_ context.Context, req shimwire.Request) (net.Conn, error) {
+func (v *fakeVM) open(ctx context.Context, req shimwire.Request) (net.Conn, error) {
 	if v.running.Err() != nil {
 		return nil, ErrNotRunning
 	}
 	if req.Op == shimwire.OpDial && req.Port == FakeClosedPort && v.f.Serve == nil {
 		return nil, ErrPortClosed
 	}
+	leave, err := enterFor(ctx, &v.sleep, req)
+	if err != nil {
+		return nil, err
+	}
 	ours, theirs := net.Pipe()
 	go func() {
+		defer leave()
 		defer theirs.Close()
 		switch {
 		case v.gate != nil && v.gate.serve(req, theirs):

@@ -115,6 +115,16 @@ type Status struct {
 	Refused        string `json:"refused,omitempty"`
 	RefusalReports int    `json:"refusal_reports,omitempty"`
 
+	// Asleep means that the guest's memory is saved; Phase and Ready are as before. AwaitsRoom means that the host lacks
+	// the memory to wake or boot it.
+	Asleep     bool `json:"asleep,omitempty"`
+	AwaitsRoom bool `json:"awaits_room,omitempty"`
+	// These are like Limit and LimitReports, for what has ended a sleep, and for what has gone wrong with one.
+	WokenBy       string `json:"woken_by,omitempty"`
+	Wakes         int    `json:"wakes,omitempty"`
+	SleepProblem  string `json:"sleep_problem,omitempty"`
+	SleepProblems int    `json:"sleep_problems,omitempty"`
+
 	// Size is from the last start, and stays while the VM is stopped. Zero: none, or unknown.
 	Size Size `json:"size,omitzero"`
 	// HasData is true once a guest has run long enough to leave data on the disk.
@@ -192,6 +202,8 @@ type Config struct {
 	// MostVolumeBytes, if set, returns the size to which a restore may enlarge the volumes of a VM that has the
 	// given size. Volumes never shrink, so those in a backup can be larger than its pack asks for.
 	MostVolumeBytes func(id string, has Size) uint64
+	// OfferedMemory, if set, returns the bytes for all guests. While those that are awake have more, idle ones sleep early.
+	OfferedMemory func() uint64
 	// Driver is DriverQEMU (also when empty) or DriverFake.
 	Driver string
 	// ShimCommand is the argv prefix that starts a shim; the run directory is

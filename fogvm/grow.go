@@ -18,6 +18,7 @@ func onlyGrows(have, want VM) bool {
 	}
 	rest := func(vm VM) ([]byte, error) { // compare as JSON, because have may have been read from JSON
 		vm.Pack, vm.Restart, vm.DiskBytes, vm.VolumeBytes, vm.AwaitSecrets = "", 0, 0, 0, false
+		vm.Fence, vm.Sleep = want.Fence, want.Sleep // they need no restart
 		vm.Guest.Volumes = slices.Clone(vm.Guest.Volumes)
 		for i := range vm.Guest.Volumes {
 			vm.Guest.Volumes[i].Bytes = 0

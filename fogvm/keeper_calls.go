@@ -18,11 +18,13 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // These calls are all that a shim can do beyond its own process. A guest may have taken the shim over,
-// so no call takes a free path, a process ID or an argument for QEMU. Keeper and shim are always the
+// so no call takes a free path, a process ID or a free argument for QEMU. Keeper and shim are always the
 // same program, so the calls need not stay compatible.
 
 type keeperOp string
@@ -36,8 +38,10 @@ const (
 	askCreateCopies   keeperOp = "create-copies"  // Copies, and the room in Bytes; gives Sizes and the files
 	askRemoveCopies   keeperOp = "remove-copies"  // Copies
 	askNoteUsage      keeperOp = "note-usage"     // Usage; gives Usage
+	askTakeRoom       keeperOp = "take-room"      // Bytes; gives HasRoom
+	askCreateImage    keeperOp = "create-image"   // gives the file
 	askAdoptRunDir    keeperOp = "adopt-run-dir"
-	askLaunchVM       keeperOp = "launch-vm"     // FromTemplate; gives PID, BridgeProblem and the sockets
+	askLaunchVM       keeperOp = "launch-vm"     // FromTemplate or Wakes; gives PID, BridgeProblem and the sockets
 	askAwaitVM        keeperOp = "await-vm"      // fails if QEMU has failed
 	askSignalVM       keeperOp = "signal-vm"     // Kill
 	askAllowAddress   keeperOp = "allow-address" // Address
@@ -55,6 +59,7 @@ type keeperRequest struct {
 	Bytes        uint64               `json:"bytes,omitempty"`
 	Copies       [2]copyFile          `json:"copies,omitzero"` // by disk
 	FromTemplate bool                 `json:"from_template,omitempty"`
+	Wakes        *vmspec.Machine      `json:"wakes,omitempty"`
 	Kill         bool                 `json:"kill,omitempty"` // otherwise SIGINT
 	Usage        shimUsage            `json:"usage,omitzero"`
 	Address      netip.Addr           `json:"address,omitzero"`
@@ -73,6 +78,7 @@ type keeperReply struct {
 	BridgeProblem string             `json:"bridge_problem,omitempty"`
 	Usage         VMUsage            `json:"usage,omitzero"`
 	Accel         string             `json:"accel,omitempty"`
+	HasRoom       bool               `json:"has_room,omitempty"`
 }
 
 // keeperClient is keeper.answer, as the shim reaches it.
@@ -142,6 +148,10 @@ func (k *keeper) answer(r keeperRequest) (reply keeperReply, files []*os.File, e
 		reply.Sizes, files, err = k.createCopies(r)
 	case askRemoveCopies:
 		err = k.removeCopies(r)
+	case askTakeRoom:
+		reply.HasRoom, err = k.takeRoom(r.Bytes)
+	case askCreateImage:
+		giveFile(sleep.CreateFile(k.ownDir(), k.spec.VM.MemoryBytes))
 	case askAdoptRunDir:
 		err = k.adoptRunDir(r)
 	case askLaunchVM:

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -13,7 +14,9 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/cgroup"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/fogvm/internal/templates"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -29,6 +32,7 @@ type keptVM struct {
 	bridge   *guestnet.OpenCard // of the running QEMU; nil: none
 
 	last atomic.Pointer[qemuRun] // nil before the first launch
+	room sleep.Room
 }
 
 type qemuRun struct {
@@ -62,7 +66,7 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 	v := &k.vm
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.isClosed || k.qemuPID() != 0 || r.FromTemplate && v.from == nil {
+	if v.isClosed || k.qemuPID() != 0 || r.FromTemplate && v.from == nil || r.Wakes != nil && (r.FromTemplate || !machinePattern.MatchString(r.Wakes.Type)) {
 		return reply, nil, errRefused(r)
 	}
 	if !r.FromTemplate && v.from != nil {
@@ -77,7 +81,9 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 		reply.BridgeProblem = err.Error()
 	}
 	spec := k.spec
-	if spec.Accel = k.accelerator(); v.launched {
+	if spec.Accel = k.accelerator(); r.Wakes != nil {
+		spec.Arrival = &vmspec.Arrival{Machine: *r.Wakes}
+	} else if v.launched {
 		spec.Arrival = nil
 	}
 	child, err := launch.QEMU(k.ownDir(), spec, v.bridge, v.from, k.spec.HasLog())
@@ -89,7 +95,7 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 	if err := v.group.AddProcess(child.PID); err != nil {
 		k.log.Warn("VM runs outside its cgroup", "err", err)
 	}
-	if spec.VM.BorrowedBytes > 0 { // if formd is down or too slow, the kernel still spares the VMs with a stated size
+	if spec.VM.BorrowedBytes > 0 || spec.VM.Sleep.IsOn() { // if formd is down or too slow, the kernel still spares the VMs with a stated size
 		if err := os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", child.PID), []byte("1000"), 0); err != nil {
 			k.log.Warn("cannot mark the VM as the first to end in a shortage of memory", "err", err)
 		}
@@ -108,6 +114,15 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 		files = append(files, dhcp)
 	}
 	return reply, files, nil
+}
+
+// takeRoom lets no shim claim more than its VM can use.
+func (k *keeper) takeRoom(bytes uint64) (bool, error) {
+	host, err := measureHostMemory()
+	if err != nil {
+		return false, err
+	}
+	return k.vm.room.Take(filepath.Dir(k.dir), int64(min(bytes, k.spec.VM.MemoryBytes+VMCost)), host.Spare())
 }
 
 // qemuPID returns 0 while no QEMU runs.

@@ -395,7 +395,7 @@ func (m *Manager) openStream(ctx context.Context, id string, req shimwire.Reques
 }
 
 // Dial opens a TCP connection to a port of the guest, EXPOSEd or not. The
-// connection supports CloseWrite.
+// connection supports CloseWrite. Dial limits its own wait, which is longer for a VM that sleeps.
 func (m *Manager) Dial(ctx context.Context, id string, port int) (net.Conn, error) {
 	return m.openStream(ctx, id, shimwire.Request{Op: shimwire.OpDial, Port: port, Marks: true})
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/meter"
 	"github.com/formthefog/formation/fogvm/internal/pressure"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -61,14 +63,21 @@ func (m *Manager) guardMemory(ctx context.Context) {
 			continue
 		}
 		guests, workers := m.measureGuests()
+		if m.cfg.OfferedMemory != nil {
+			host.Offered = int64(m.cfg.OfferedMemory())
+		}
+		host.IsAwaited = slices.ContainsFunc(m.List(), func(s Status) bool { return s.AwaitsRoom || s.Next != nil && s.Next.AwaitsRoom })
 		o := judge.Decide(time.Since(began), host, guests)
+		for _, name := range o.Hurry {
+			calls.Go(func() { workers[name].tellOfMemory(ctx, shimwire.Request{Op: shimwire.OpHurry}) })
+		}
 		if w := workers[o.Stop.ID]; w != nil {
 			w.stopForMemory(ctx, &calls, o)
 		}
 		if time.Since(toldAt) >= pressure.TellEvery {
 			toldAt = time.Now()
 			for name, bytes := range o.Headroom { // any order: independent
-				calls.Go(func() { workers[name].tellHeadroom(ctx, bytes) })
+				calls.Go(func() { workers[name].tellOfMemory(ctx, shimwire.Request{Op: shimwire.OpHeadroom, Headroom: bytes}) })
 			}
 		}
 		m.setShortage(o.Shortage)
@@ -76,7 +85,9 @@ func (m *Manager) guardMemory(ctx context.Context) {
 	}
 }
 
-func (*qemuHypervisor) measureMemory() (pressure.Host, error) {
+func (*qemuHypervisor) measureMemory() (pressure.Host, error) { return measureHostMemory() }
+
+func measureHostMemory() (pressure.Host, error) {
 	m, err := cgroup.ReadHostMemory()
 	return pressure.Host{Total: int64(m.Total), Available: int64(m.Available), FreeSwap: int64(m.FreeSwap)}, err
 }
@@ -94,14 +105,18 @@ func (m *Manager) measureGuests() (guests []pressure.Guest, byID map[string]*wor
 	for _, w := range workers {
 		st := w.currentStatus()
 		resident, err := m.hyp.measureResident(st)
-		if err != nil || w.currentVM() == nil {
+		if err != nil || w.currentVM() == nil || st.Asleep {
 			continue // it does not run
 		}
 		byID[w.name] = w
-		guests = append(guests, pressure.Guest{
+		g := pressure.Guest{
 			ID: w.name, Reserved: int64(st.Size.MemoryBytes - st.Size.BorrowedBytes), Borrowed: int64(st.Size.BorrowedBytes), Resident: int64(resident),
 			CanMove: desired[w.name].Copied, Stops: st.Phase == Stopping,
-		})
+		}
+		if w.sleepRule().After > 0 {
+			g = g.AsSleeper(int64(idle.Share(uint64(g.Reserved))), time.Since(st.AgentAt))
+		}
+		guests = append(guests, g)
 	}
 	return guests, byID
 }
@@ -119,12 +134,12 @@ func (m *Manager) setShortage(s Shortage) {
 	}
 }
 
-func (w *worker) tellHeadroom(ctx context.Context, bytes int64) {
+func (w *worker) tellOfMemory(ctx context.Context, req shimwire.Request) {
 	ctx, cancel := context.WithTimeout(ctx, pressure.TellEvery)
 	defer cancel()
 	if inst := w.currentVM(); inst != nil {
-		if err := inst.call(ctx, shimwire.Request{Op: shimwire.OpHeadroom, Headroom: bytes}); err != nil {
-			w.m.log.Debug("cannot tell a guest its headroom", "instance", w.id, "err", err) // it boots, or its shim is older
+		if err := inst.call(ctx, req); err != nil {
+			w.m.log.Debug("cannot tell a guest of the host's memory", "instance", w.id, "err", err) // it boots, or its shim is older
 		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/replication/livemove"
@@ -65,15 +66,27 @@ func (m *qemuProcess) describeMachine(ctx context.Context, accel string) (vmspec
 		NamedRAM: m.namedRAM, Balloon: m.hasBalloon, Accel: accel, Processor: hex.EncodeToString(sum.Sum(nil))}, nil
 }
 
+// memoryStore is the other end of a migration: the livemove.Stream to another node, or a sleep.Image.
+type memoryStore interface {
+	SendMemory(io.Reader) error
+	ReceiveMemory(io.Writer) error
+}
+
 // beginMigration runs the QMP command name on a new socket, and returns the other end. Nothing resumes
 // the VM until resumeAfterMove.
-func (m *qemuProcess) beginMigration(ctx context.Context, name string) (net.Conn, error) {
+func (m *qemuProcess) beginMigration(ctx context.Context, name string, other memoryStore) (net.Conn, error) {
 	m.mu.Lock()
 	m.frozen = true
 	m.mu.Unlock()
 	select {
 	case <-m.migrated: // the result of an earlier one
 	default:
+	}
+	_, isSleep := other.(*sleep.Image)
+	if isSleep && name == "migrate" { // so that each page is saved once
+		if err := m.qmp.Execute(ctx, "stop"); err != nil {
+			return nil, err
+		}
 	}
 	mine, theirs, err := filecall.SocketPair()
 	if err != nil {
@@ -87,6 +100,7 @@ func (m *qemuProcess) beginMigration(ctx context.Context, name string) (net.Conn
 	capabilities := []map[string]any{
 		{"capability": "events", "state": true}, {"capability": "auto-converge", "state": true},
 		{"capability": "x-ignore-shared", "state": false}, // a start from a template has turned it on
+		{"capability": "dirty-bitmaps", "state": isSleep},
 	}
 	parameters := map[string]any{"max-bandwidth": 10 << 30, "downtime-limit": moveDowntime.Milliseconds(), "cpu-throttle-increment": 20}
 	if err := m.requestMigration(ctx, name, capabilities, parameters, "memory", theirs); err != nil {
@@ -123,11 +137,11 @@ func (m *qemuProcess) awaitMigration(ctx context.Context) error {
 }
 
 // saveMemory returns when QEMU's migration has ended in one way or the other.
-func (m *qemuProcess) saveMemory(ctx context.Context, to *livemove.Stream, memoryBytes uint64) error {
+func (m *qemuProcess) saveMemory(ctx context.Context, to memoryStore, memoryBytes uint64) error {
 	defer m.disks.Unblock()() // QEMU flushes the disks when it pauses the VM
 	start, cancel := context.WithTimeout(context.WithoutCancel(ctx), movePatience)
 	defer cancel()
-	conn, err := m.beginMigration(start, "migrate")
+	conn, err := m.beginMigration(start, "migrate", to)
 	if err != nil {
 		return err
 	}
@@ -153,8 +167,8 @@ func (m *qemuProcess) cancelMigration(ctx context.Context) error {
 	return ctx.Err()
 }
 
-func (m *qemuProcess) loadMemory(ctx context.Context, from *livemove.Stream) error {
-	conn, err := m.beginMigration(ctx, "migrate-incoming")
+func (m *qemuProcess) loadMemory(ctx context.Context, from memoryStore) error {
+	conn, err := m.beginMigration(ctx, "migrate-incoming", from)
 	if err != nil {
 		return err
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/limits"
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
@@ -62,6 +63,9 @@ type shim struct {
 	arrival *shimArrival  // nil unless spec.Arrival is set
 	stalled bool          // under mu; see showStall
 
+	gate  sleep.Gate
+	saved atomic.Pointer[savedGuest] // nil unless the guest sleeps
+
 	lease   lease
 	egress  guestnet.Fence
 	expiry  *time.Timer // under mu; nil if the VM never had a lifetime
@@ -76,24 +80,32 @@ type shim struct {
 	secretsArrived chan struct{}      // closed when the secrets have arrived; nil: the guest does not wait for them
 }
 
-// run boots the VM, also after each reboot. It returns why the VM ended; nil: a requested stop.
+// run boots the VM, also after each reboot, and wakes it. It returns why the VM ended; nil: a requested stop.
 func (s *shim) run(ctx context.Context) error {
 	defer s.guard.Finish()
 	for {
 		s.updateStatus(func(st *Status) {
+			if st.PID = 0; s.saved.Load() != nil {
+				return
+			}
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
-				Phase: Launching, StartedAt: time.Now(), StartedBeside: s.spec.Beside != ""}
+				Phase: Launching, StartedAt: time.Now(), StartedBeside: s.spec.Beside != "", SleepProblem: st.SleepProblem, SleepProblems: st.SleepProblems}
 			if s.from != nil {
 				st.Template = s.from.Of
 			}
 			s.showFence(st)
 		})
+		if !s.awaitStart(ctx) {
+			return nil
+		}
 		again, reason := s.bootOnce(ctx)
 		if !again {
 			s.log.Info("VM ended", "reason", reason)
 			return reason
 		}
-		s.log.Info("VM reboots")
+		if s.saved.Load() == nil {
+			s.log.Info("VM reboots")
+		}
 	}
 }
 
@@ -115,6 +127,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	leaveMesh := vn.JoinMesh(&s.mesh, zone)
 	defer leaveMesh()
 	vn.OpenHostFilesBy(s.keeper.openHostFile)
+	saved := s.saved.Load()
 	m, dhcp, err := s.startQEMU()
 	if err != nil {
 		return false, err
@@ -136,6 +149,16 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 		}
 	})
 	parts.Go(func() {
+		if saved == nil {
+			s.admitAfterBoot(runCtx)
+		}
+		s.sleepWhenIdle(runCtx, m)
+	})
+	parts.Go(func() {
+		if saved != nil {
+			s.followWokenGuest(runCtx, m, saved)
+			return
+		}
 		if s.awaitsArrival() {
 			s.followArrivedGuest(runCtx, m)
 			return
@@ -174,16 +197,20 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 	switch {
 	case asked:
 		return false, nil
+	case m.killReason() == endedForSleep:
+		s.dropTemplate()
+		return true, nil
+	case s.currentStatus().Asleep:
+		s.afterFailedWake(exitReason(m, exit, consoleTail.String()))
+		return true, nil
 	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Fenced || m.hasResumed()): // a fenced VM may never have had a lease
 		why := exitReason(m, exit, consoleTail.String())
 		if hung {
 			why = fmt.Errorf("%s within %v", endedNoBoot, s.firstTimeout)
 		}
 		s.log.Warn("the VM did not start from its template; booting it", "reason", why)
-		if err := s.from.Devices.Close(); err != nil {
-			s.log.Warn("cannot close the template", "err", err)
-		}
-		s.from, s.waited = nil, 0
+		s.dropTemplate()
+		s.waited = 0
 		return true, nil
 	case hung && !agentSeen && s.waited < s.totalTimeout:
 		s.log.Warn("the guest did not come up; booting it again", "after", s.waited)
@@ -204,6 +231,16 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
 		return false, errSwitchedOff(s.spec.VM) // an agent that gives up logs an error first
 	}
 	return false, exitReason(m, exit, consoleTail.String())
+}
+
+func (s *shim) dropTemplate() {
+	if s.from == nil {
+		return
+	}
+	if err := s.from.Devices.Close(); err != nil {
+		s.log.Warn("cannot close the template", "err", err)
+	}
+	s.from = nil
 }
 
 // totalBootTimeout limits the time until a guest's agent answers. After firstBootTimeout the guest

@@ -167,6 +167,9 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guestwire.Conn, cfg
 // onAgentSilent marks a guest as unhealthy when its agent stops reporting, because it hangs or gets
 // no CPU. The next report clears the mark.
 func (s *shim) onAgentSilent() {
+	if _, isClosed := s.gate.State(); isClosed {
+		return // a large memory takes long to save
+	}
 	s.updateStatus(func(st *Status) {
 		if st.Phase == Running || st.Phase == Launching && !st.ReadyAt.IsZero() { // the latter after a live move
 			st.Phase, st.Ready = Unhealthy, false

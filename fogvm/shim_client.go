@@ -137,7 +137,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error) {
 	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, HostCore: launch.HostCore(), FixedAddresses: wantsFixedAddresses(),
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, PublicAddresses: q.cfg.PublicAddresses}
-	if vm.Fence.Network().IsZero() {
+	if vm.Fence.Network().IsZero() && !vm.Sleep.IsOn() {
 		spec.Bridge = guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)
 	}
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
@@ -433,6 +433,9 @@ type shimHandle struct {
 const stopSlack = 15 * time.Second
 
 func (q *qemuHypervisor) newHandle(dir string, spec vmspec.Spec) *shimHandle {
+	if spec.VM.Sleep.IsOn() {
+		spec.StopTimeout += spec.StopTimeout / 2 // see requestStop
+	}
 	return &shimHandle{q: q, dir: dir, vm: spec.VM, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
@@ -40,7 +41,9 @@ func (s *shim) awaitsArrival() bool { return s.arrival != nil && !wakeup.IsClose
 // bootSpec returns the definition for the next QEMU.
 func (s *shim) bootSpec() vmspec.Spec {
 	spec := s.spec
-	if !s.awaitsArrival() {
+	if g := s.saved.Load(); g != nil {
+		spec.Arrival = &vmspec.Arrival{Machine: g.machine}
+	} else if !s.awaitsArrival() {
 		spec.Arrival = nil
 	}
 	return spec
@@ -58,6 +61,14 @@ func (s *shim) serveMove(ctx context.Context, c *shimwire.Conn, step string) {
 	if s.moves == nil {
 		s.sendReply(c, errors.New("the VM's disks have no log"))
 	} else if s.sendReply(c, nil) {
+		if step == moveSend {
+			leave, err := s.gate.Enter(ctx, sleep.Chore, "a move")
+			if err != nil {
+				s.log.Warn("cannot move the VM", "err", err)
+				return
+			}
+			defer leave()
+		}
 		s.moves.serve(ctx, step, c)
 	}
 }

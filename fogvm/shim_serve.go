@@ -60,6 +60,12 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 	if err := c.ReadLine(&req); err != nil {
 		return
 	}
+	leave, err := enterFor(ctx, &s.gate, req)
+	if err != nil {
+		s.sendReply(c, err)
+		return
+	}
+	defer leave()
 	switch req.Op {
 	case shimwire.OpStatus:
 		if req.Adopts {
@@ -108,6 +114,11 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 		s.serveLimits(ctx, c)
 	case shimwire.OpFence:
 		s.sendReply(c, s.setFence(req.Fence))
+	case shimwire.OpSleep:
+		s.sendReply(c, s.setSleep(req.Sleep))
+	case shimwire.OpHurry:
+		s.gate.Hurry()
+		s.sendReply(c, nil)
 	case shimwire.OpHeadroom:
 		s.sendReply(c, s.passHeadroom(req.Headroom))
 	case shimwire.OpHold:

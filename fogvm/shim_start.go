@@ -75,6 +75,7 @@ func runConfinedShim(ctx context.Context) error {
 	}
 	s.updateStatus(func(st *Status) {
 		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Stopped, false, 0, 0, 0
+		st.Asleep, st.AwaitsRoom = false, false
 		st.setReason("", "")
 		if failure != nil {
 			st.Phase = Failed
@@ -135,7 +136,7 @@ func (s *shim) prepare() (err error) {
 	s.lease.on, s.lease.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
 	s.guard, s.refused = limits.NewGuard(s.spec.Limits), make(chan string, 64)
 	s.egress.OnRefusal = func(what string) { wakeup.TryPut(s.refused, what) }
-	if err := s.setFence(s.spec.VM.Fence); err != nil {
+	if err := errors.Join(s.setFence(s.spec.VM.Fence), s.setSleep(s.spec.VM.Sleep)); err != nil {
 		return err
 	}
 	if s.spec.VM.AwaitSecrets {
@@ -159,7 +160,11 @@ func (s *shim) prepare() (err error) {
 
 // startQEMU has the keeper launch QEMU. dhcp is nil unless the guest is on the bridge.
 func (s *shim) startQEMU() (m *qemuProcess, dhcp *os.File, err error) {
-	reply, sockets, err := s.keeper(keeperRequest{Op: askLaunchVM, FromTemplate: s.from != nil})
+	ask := keeperRequest{Op: askLaunchVM, FromTemplate: s.from != nil}
+	if g := s.saved.Load(); g != nil {
+		ask.Wakes = &g.machine
+	}
+	reply, sockets, err := s.keeper(ask)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -28,9 +29,21 @@ func (s *shim) stopOnSignals(signals <-chan os.Signal) {
 	}
 }
 
-// requestStop has no effect on a stop in progress. force skips the guest's shutdown.
+// requestStop has no effect on a stop in progress. force skips the guest's shutdown, for which a sleeper must wake.
 func (s *shim) requestStop(force bool) {
-	wakeup.TryPut(s.stop, force)
+	if rule, isClosed := s.gate.State(); force || !rule.IsOn() && !isClosed {
+		wakeup.TryPut(s.stop, force)
+		return
+	}
+	go func() {
+		ctx, cancel := context.WithTimeout(context.Background(), s.spec.StopTimeout/2)
+		defer cancel()
+		_, err := s.gate.Enter(ctx, sleep.Chore, "its stop") // it never leaves
+		if err != nil {
+			s.noteOverdue(s.spec.StopTimeout / 2)
+		}
+		wakeup.TryPut(s.stop, err != nil)
+	}()
 }
 
 type stopStep struct {

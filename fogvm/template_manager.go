@@ -135,8 +135,9 @@ func (q *qemuHypervisor) TemplatesInUse() (map[string]uint64, error) {
 
 // templateRecipes lists the templates that a VM can start from, fastest first.
 func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templates.Recipe, error) {
-	// A VM from a template could not return what it has borrowed; see vmspec.Spec.HasBalloon.
-	if vm.Confidential != nil || vm.BorrowedBytes > 0 || q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
+	// A VM from a template could not return what it has borrowed, and would save its free memory in a sleep;
+	// see vmspec.Spec.HasBalloon.
+	if vm.Confidential != nil || vm.BorrowedBytes > 0 || vm.Sleep.After > 0 || q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
 		return nil, nil
 	}
 	qemu, err := exec.LookPath(q.cfg.QEMU)

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -24,6 +25,7 @@ import (
 // worker keeps one VM in its desired state. Only its run loop starts, stops and deletes the VM.
 type worker struct {
 	fence atomic.Pointer[fence.Fence] // of the running VM; nil: unknown
+	sleep atomic.Pointer[sleep.Rule]  // likewise
 
 	m    *Manager
 	id   string // of the VM
@@ -242,6 +244,7 @@ func (w *worker) resetStatus(want VM, phase Phase, code codes.Code, reason strin
 func (w *worker) setCurrentVM(inst runningVM) {
 	w.keys, w.secrets, w.label = nil, nil, nil
 	w.fence.Store(nil)
+	w.sleep.Store(nil)
 	if inst != nil {
 		w.loan = loan{open: true} // further work needs a new one
 	}
@@ -366,7 +369,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 	if err := w.followMove(ctx, want); err != nil {
 		return false, w.m.cfg.Backoff, err
 	}
-	fenceErr := w.syncFence(ctx, want.Fence) // before any wait; but a silent shim must not prevent its own end
+	rulesErr := w.syncRules(ctx, want) // before any wait; but a silent shim must not prevent its own end
 	if err := w.followCopies(ctx, want); err != nil {
 		return false, w.m.cfg.Backoff, err
 	}
@@ -414,7 +417,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 			return false, w.m.cfg.Backoff, err
 		}
 		if w.have.VM.Restart == want.Restart && !w.hasOutdatedLaunch(want) && !restores {
-			if err := errors.Join(fenceErr, w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want), w.syncLabel(ctx)); err != nil {
+			if err := errors.Join(rulesErr, w.notePack(want.Pack), w.syncSSHKeys(ctx, want.Guest.SSHKeys), w.syncSecrets(ctx, want), w.syncLabel(ctx)); err != nil {
 				return false, w.m.cfg.Backoff, err
 			}
 			return false, 0, nil
@@ -514,6 +517,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	w.setCurrentVM(inst)
 	w.keys = &want.Guest.SSHKeys
 	w.fence.Store(&want.Fence)
+	w.sleep.Store(&want.Sleep)
 	w.m.emitEvent(Event{ID: w.id, Kind: Started})
 	w.m.log.Info("VM started", "instance", w.id, "vcpu", want.VCPU, "memory", want.MemoryBytes, "disk", want.DiskBytes)
 	return nil

@@ -79,6 +79,7 @@ func (w *worker) openStream(ctx context.Context, req shimwire.Request) (net.Conn
 	if inst == nil || counts && !conns.tryAdd() {
 		return nil, fmt.Errorf("%s: %w", w.id, ErrNotRunning)
 	}
+	req.Sleep = w.sleepRule()
 	c, err := inst.open(ctx, req)
 	switch {
 	case !counts:

@@ -47,7 +47,13 @@ func (w *worker) applyStatus(s Status) {
 	}
 	w.emitNetworkEvents(s)
 	before := w.currentStatus()
-	if s.ShimPID != 0 && s.ShimPID == before.ShimPID && !before.AgentAt.IsZero() && s.StartedAt.After(before.StartedAt) {
+	if s.Wakes > before.Wakes {
+		w.m.emitEvent(Event{ID: w.id, Kind: Woke, Reason: guestwire.ClipReason(s.WokenBy)})
+	}
+	if s.SleepProblems > before.SleepProblems {
+		w.m.emitEvent(Event{ID: w.id, Kind: SleepFailed, Reason: guestwire.ClipReason(s.SleepProblem)})
+	}
+	if !before.Asleep && s.ShimPID != 0 && s.ShimPID == before.ShimPID && !before.AgentAt.IsZero() && s.StartedAt.After(before.StartedAt) {
 		w.m.emitEvent(Event{ID: w.id, Kind: Rebooted})
 	}
 	w.updateStatus(func(st *Status) {
@@ -174,6 +180,7 @@ func (w *worker) recordFailure(code codes.Code, reason string) time.Duration {
 	reason = cmp.Or(reason, "the VM ended")
 	w.updateStatus(func(st *Status) {
 		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Failed, false, 0, 0, 0
+		st.Asleep, st.AwaitsRoom = false, false
 		st.setReason(code, reason)
 		w.cause = reason
 	})

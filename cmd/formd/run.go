@@ -331,6 +331,7 @@ func (d *formd) openVMs() error {
 		Dir: d.dataPath(config.VMFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, Fake: d.sim.vms, ShimCommand: []string{self, "vm"},
 		PublicAddresses: d.cfg.PublicAddresses(), Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
 		OnEvent: d.recorder.RecordVMEvent, Logger: d.log.With("part", "fogvm"), MostVolumeBytes: d.mostVolumeBytes,
+		OfferedMemory: func() uint64 { return d.record.Total.Memory },
 	}
 	if c.Egress, err = config.ParseNetworks(d.cfg.AllowEgress); err != nil {
 		return usageProblem(err)

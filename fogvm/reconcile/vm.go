@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest/guestconfig"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -42,6 +43,9 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 			vm.Owner, vm.Kernel = d.Owner, d.KernelVersion
 			vm.Size = crdt.Resources{
 				CPUs: max(vm.Size.CPUs, d.VCPU), Memory: max(vm.Size.Memory, d.MemoryBytes-d.BorrowedBytes), Disk: max(vm.Size.Disk, d.DiskBytes+d.VolumeBytes),
+			}
+			if d.Sleep.IsOn() {
+				vm.Size.CPUs, vm.Size.Memory = 0, idle.Share(vm.Size.Memory)
 			}
 			if missing := unsetSecrets(d.VM); vm.Why.Code == codes.Held && len(missing) > 0 && len(missing) < len(d.MissingSecrets) {
 				vm.Reason = guestwire.ClipReason(guestconfig.HeldReason(missing))
@@ -80,7 +84,7 @@ func unsetSecrets(vm fogvm.VM) []string {
 func planStatusOf(s fogvm.Status) plan.VMStatus {
 	vm := plan.VMStatus{
 		Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
-		Booted: !s.AgentAt.IsZero(),
+		Booted: !s.AgentAt.IsZero(), Asleep: s.Asleep, WokenBy: s.WokenBy,
 		Reason: s.Reason, Why: s.Why, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
 		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Fenced: s.Fenced,
 		Size:      crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes - s.Size.BorrowedBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
@@ -284,7 +288,9 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Sp
 		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
 		Settings: plan.SettingsToken(s), Guest: config, Fence: s.EnforcedFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
 	}
-	setStopTimeout(&vm, s.Partition)
+	if setStopTimeout(&vm, s.Partition); s.Sleeps() {
+		vm.Sleep.After, vm.Sleep.Paused = s.Sleep.Duration(), s.Paused
+	}
 	// Under the other contracts, another node would take a stopped replica over.
 	vm.MayPowerOff = vm.Guest.Init == guestwire.InitSystemd && len(vm.Guest.Entrypoint) == 0 && cmp.Or(s.Partition, crdt.PartitionKeep) == crdt.PartitionKeep
 	if vm.Kernel, err = content.Path(base.Kernel); err != nil {

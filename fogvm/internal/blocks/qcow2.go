@@ -110,6 +110,11 @@ func CreateFromDisk(ctx context.Context, path string, from *os.File, below Stack
 	})
 }
 
+// CreateUnchanged creates a File without blocks.
+func CreateUnchanged(path string, size int64) error {
+	return createAndFill(path, size, func(*File) error { return nil })
+}
+
 func createAndFill(path string, size int64, fill func(*File) error) error {
 	b, err := Create(path, size)
 	if err != nil {

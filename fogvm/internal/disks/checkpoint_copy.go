@@ -111,6 +111,10 @@ func (j copyJob) copyRunning(ctx context.Context, vm RunningVM, volumes string) 
 		if err != nil || p.part == diskPart && !copied.Disk {
 			break
 		}
+		if copied.Unchanged {
+			err = blocks.CreateUnchanged(filepath.Join(j.dir, changesFiles[p.part]), p.size)
+			continue
+		}
 		err = j.writePart(p, filepath.Join(volumes, copiedFiles[p.part]), func(path string, from *os.File, below blocks.Stack) error {
 			if copied.Raw {
 				return blocks.CreateFromDisk(ctx, path, from, below)

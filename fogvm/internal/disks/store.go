@@ -97,6 +97,7 @@ type Copy struct {
 	// Disk is false if the VM ignored CopyRequest.DiskName, as the shim of an older version does.
 	// DiskWhole is like Whole.
 	Disk, DiskWhole bool
+	Unchanged       bool // there are no files, because nothing has changed since the earlier copy
 }
 
 // Options configure a Store.

@@ -20,6 +20,7 @@ type Mesh struct {
 	Isolated atomic.Bool
 
 	shaper atomic.Pointer[shaper] // of the last Network; nil: none yet
+	idle   idleWatch
 
 	mu    sync.Mutex
 	table addressTable
@@ -43,6 +44,7 @@ func (m *Mesh) setWriter(w *frameWriter) {
 // interceptFrame handles a frame for the mesh, and then returns true. It never blocks.
 func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !isForMesh(frame) {
+		m.idle.seen.Or(uint32(activityOfFrame(frame)))
 		return false
 	}
 	b, at, ok := meshDatagram(frame)
@@ -55,7 +57,7 @@ func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !known || m.port == nil || m.Isolated.Load() {
 		return true
 	}
-	if len(b) <= maxDatagram || to == m.port.largeAt {
+	if m.idle.seen.Or(uint32(activityOfDatagram(b))); len(b) <= maxDatagram || to == m.port.largeAt {
 		m.port.queue.AddLarge(b, to)
 	}
 	return true
@@ -71,8 +73,9 @@ func (m *Mesh) deliverToGuest(ctx context.Context, datagrams [][]byte, from neti
 	m.mu.Lock()
 	at, ok := m.table.virtualAddress(from)
 	w := m.wire
+	ok = ok && !m.Isolated.Load() && m.idle.admit(datagrams, from)
 	m.mu.Unlock()
-	if !ok || w == nil || m.Isolated.Load() {
+	if !ok || w == nil {
 		return nil
 	}
 	frames := meshBuffers.Get().(*[]byte)

@@ -1,7 +1,8 @@
 // Package pressure decides what a host does when its guests have borrowed too much memory.
 //
-// In this order: guests drop their page cache; the node refuses new replicas, and moves one away; it shuts down the
-// guest that has borrowed most; it kills that guest. A guest within its reserved memory is never moved or stopped.
+// In this order: idle guests that may sleep do so early; guests drop their page cache; the node refuses new
+// replicas, and moves one away; it shuts down the guest that has borrowed most; it kills that guest.
+// A guest within its reserved memory is never moved or stopped.
 package pressure
 
 import (
@@ -29,7 +30,14 @@ const (
 )
 
 // Host is a measurement in bytes. Available includes the host's page cache.
-type Host struct{ Total, Available, FreeSwap int64 }
+type Host struct {
+	Total, Available, FreeSwap int64
+	Offered                    int64 // to all guests; 0: unknown
+	IsAwaited                  bool  // a sleeper waits for more Spare memory
+}
+
+// Spare returns what a sleeper may take without making the host stop a guest.
+func (h Host) Spare() int64 { return h.Available + h.FreeSwap - h.margin()*5/8 }
 
 // margin is the memory that the host wants for its own page cache, and for the time until guests react.
 func (h Host) margin() int64 { return min(max(h.Total/16, 256<<20), 1<<30) }
@@ -40,6 +48,16 @@ type Guest struct {
 	Reserved, Borrowed int64 // together its size
 	Resident           int64 // of QEMU
 	CanMove, Stops     bool
+
+	unreserved int64 // the part of Borrowed that it would reserve if it never slept
+	awakeFor   time.Duration
+}
+
+// AsSleeper returns a guest that may sleep, and so reserves only a share.
+func (g Guest) AsSleeper(share int64, awakeFor time.Duration) Guest {
+	g.unreserved, g.awakeFor = g.Reserved-share, awakeFor
+	g.Reserved, g.Borrowed = share, g.Borrowed+g.unreserved
+	return g
 }
 
 func (g Guest) excess() int64 { return min(g.Resident-VMCost-g.Reserved, g.Borrowed) }
@@ -56,15 +74,17 @@ type Orders struct {
 	// Headroom is how much more each listed guest may use before it drops page cache. It may be negative.
 	Headroom map[string]int64
 	// Stop is a guest to shut down, or to kill if Kill is set. Its ID is "" if there is none.
-	Stop Guest
-	Kill bool
-	Wait time.Duration // until the next measurement
+	Stop  Guest
+	Kill  bool
+	Hurry []string      // the guests that should sleep early
+	Wait  time.Duration // until the next measurement
 }
 
 // Judge remembers how long a shortage has lasted. The zero value is ready.
 type Judge struct {
 	shortage       Shortage
 	fineAt, poorAt time.Duration // the last measurement of each kind
+	roomyAt        time.Duration // the last without a reason to hurry
 }
 
 // Decide gets the time since its first call.
@@ -83,7 +103,28 @@ func (j *Judge) Decide(now time.Duration, h Host, guests []Guest) Orders {
 	} else if slices.ContainsFunc(guests, func(g Guest) bool { return g.Borrowed > 0 }) {
 		o.Wait = min(max(time.Duration((left-critical)*1000/fastestGrowth)*time.Millisecond, shortestWait), TellEvery)
 	}
+	if o.Hurry = j.chooseSleepers(now, h, guests); slices.ContainsFunc(guests, func(g Guest) bool { return g.unreserved > 0 }) {
+		o.Wait = min(o.Wait, time.Second)
+	}
 	return o
+}
+
+// chooseSleepers begins with the guest that has been awake longest. That one may be busy, so it adds another each second.
+func (j *Judge) chooseSleepers(now time.Duration, h Host, guests []Guest) (ids []string) {
+	var awake int64
+	for _, g := range guests {
+		awake += g.Reserved + g.unreserved
+	}
+	if !h.IsAwaited && !h.isPoor() && (h.Offered == 0 || awake <= h.Offered) {
+		j.roomyAt = now
+		return nil
+	}
+	for _, g := range slices.SortedFunc(slices.Values(guests), func(a, b Guest) int { return cmp.Or(cmp.Compare(b.awakeFor, a.awakeFor), cmp.Compare(a.ID, b.ID)) }) {
+		if g.unreserved > 0 && time.Duration(len(ids))*time.Second < now-j.roomyAt {
+			ids = append(ids, g.ID)
+		}
+	}
+	return ids
 }
 
 func (h Host) isPoor() bool { return h.Available < h.margin()*3/4 }
@@ -128,4 +169,4 @@ func shareHeadroom(h Host, guests []Guest) map[string]int64 {
 }
 
 // IsCrowded reports whether further visitors would soon make the host stop a guest.
-func (h Host) IsCrowded() bool { return h.Available+h.FreeSwap < h.margin()*5/8 }
+func (h Host) IsCrowded() bool { return h.Spare() < 0 }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
@@ -89,6 +90,8 @@ type Request struct {
 	Public []netip.Addr `json:"public,omitempty"`
 	// Fence is for OpFence.
 	Fence fence.Fence `json:"fence,omitzero"`
+	// Sleep is for OpSleep. With other operations, it tells ReplyTimeout that the VM may have to wake.
+	Sleep sleep.Rule `json:"sleep,omitzero"`
 	// Force skips the guest's shutdown.
 	Force bool `json:"force,omitempty"`
 	// Name is the file to create for a copy.
@@ -127,6 +130,8 @@ const (
 	OpHold      = "hold"      // lets a fenced VM run until Until; endLease pauses it
 	OpCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
 	OpFence     = "fence"     // replaces the fence; shims of released versions refuse it
+	OpSleep     = "sleep"     // replaces the rule for sleep; shims of released versions refuse it
+	OpHurry     = "hurry"     // see sleep.Gate.Hurry
 	OpLimits    = "limits"    // the stream between a limits.Sharer and the shim's Guard; shims of released versions refuse it
 	OpGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	OpLog       = "log"       // one call of a logged.Remote
@@ -148,6 +153,8 @@ type Reply struct {
 	// Disk confirms that the shim has read Request.DiskName. DiskWhole is like Whole.
 	Disk      bool `json:"disk,omitempty"`
 	DiskWhole bool `json:"disk_whole,omitempty"`
+	// Unchanged means that the shim has made no files, because its VM has slept since the earlier copy.
+	Unchanged bool `json:"unchanged,omitempty"`
 }
 
 // SetError puts err, which may be nil, in the reply.
@@ -217,6 +224,9 @@ var Timeout = 5 * time.Second
 
 // ReplyTimeout limits the wait for the reply, but not the stream after it.
 func (r Request) ReplyTimeout() time.Duration {
+	if r.Sleep.IsOn() && r.Op != OpSleep {
+		return sleep.Patience + Request{Op: r.Op}.ReplyTimeout()
+	}
 	switch r.Op {
 	case OpGrow:
 		return GrowTimeout

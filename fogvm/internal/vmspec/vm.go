@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -113,6 +114,9 @@ type VM struct {
 	// Fence limits the guest's network and lifetime. A change applies at once; a VM restarts only if its shim cannot do that.
 	Fence fence.Fence `json:"fence,omitzero"`
 
+	// Sleep says when QEMU ends, and the shim saves the guest's memory. A change applies like one of Fence.
+	Sleep sleep.Rule `json:"sleep,omitzero"`
+
 	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
 	Fenced bool `json:"fenced,omitempty"`
 
@@ -160,6 +164,8 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d bytes of memory: want whole MiB from 128 MiB to 256000 MiB", v.MemoryBytes)
 	case v.BorrowedBytes >= v.MemoryBytes:
 		return fmt.Errorf("%d bytes of borrowed memory: want less than its %d bytes", v.BorrowedBytes, v.MemoryBytes)
+	case v.Sleep.IsOn() && (v.Fenced || v.Confidential != nil):
+		return errors.New("a confidential VM, or one with a lease, cannot sleep")
 	case v.Kernel == "" || v.Initrd == "":
 		return errors.New("no kernel or no modules archive")
 	case v.IsKeyKeeper():

@@ -47,6 +47,8 @@ const (
 	kindBridged       = "vm-on-bridge"
 	kindUnbridged     = "vm-not-on-bridge"
 	kindEgressRefused = "egress-refused"
+	kindWoke          = "woke"
+	kindSleepFailed   = "sleep-failed"
 	kindExpired       = "expired"
 	kindPortBlocked   = "port-blocked"
 	kindNotLimited    = "vm-not-limited"
@@ -208,6 +210,10 @@ func (c *Recorder) RecordVMEvent(v fogvm.Event) {
 		e.Kind, e.Text = kindPortBlocked, fmt.Sprintf("refused a connection of %s to %s: its operator has closed that port for the guests of other owners", replicaName(r), v.Reason)
 	case fogvm.EgressRefused:
 		e.Kind, e.Text = kindEgressRefused, fmt.Sprintf("kept %s from what its egress does not list: %s", replicaName(r), v.Reason)
+	case fogvm.Woke:
+		e.Kind, e.Text = kindWoke, fmt.Sprintf("woke %s for %s", replicaName(r), v.Reason)
+	case fogvm.SleepFailed:
+		e.Kind, e.Text = kindSleepFailed, fmt.Sprintf("has trouble with the sleep of %s: %s", replicaName(r), v.Reason)
 	case fogvm.LimitReached:
 		e.Kind, e.Text = kindLimit, fmt.Sprintf("refuses connections of %s, because its guest has reached %s", replicaName(r), v.Reason)
 	case fogvm.BorrowsTooMuch:
@@ -242,7 +248,7 @@ func (c *Recorder) RecordVMEvent(v fogvm.Event) {
 	}
 	switch v.Kind {
 	case fogvm.Started:
-	case fogvm.OnBridge, fogvm.PortBlocked, fogvm.EgressRefused, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored, fogvm.VolumesRestored:
+	case fogvm.OnBridge, fogvm.Woke, fogvm.PortBlocked, fogvm.EgressRefused, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored, fogvm.VolumesRestored:
 		c.cfg.Logger.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
 		c.cfg.Logger.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)

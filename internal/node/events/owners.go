@@ -181,6 +181,9 @@ func specChanges(was, is crdt.Spec) string {
 	}
 	changed(!slices.Equal(policy.CurrentDomains(was.Domains), policy.CurrentDomains(is.Domains)), "its domains")
 	changed(was.Fence != is.Fence, "its fence (%.200s)", cmp.Or(is.Fence.String(), "none"))
+	changed(was.Sleep != is.Sleep, "its sleep (%s)", is.Sleep)
+	changed(!was.Paused && is.Paused, "it is paused")
+	changed(was.Paused && !is.Paused, "it is no longer paused")
 	changed(was.Backups != is.Backups, "its schedule of backups")
 	changed(!maps.EqualFunc(was.Jobs, is.Jobs, crdt.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
