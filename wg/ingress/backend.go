@@ -217,6 +217,7 @@ type service struct {
 	preferHTTPS bool
 
 	changing   bool            // Service.Changing
+	sleeps     bool            // Service.Sleeps
 	emptySince time.Time       // when it lost its last backend; zero: it has one, or never had
 	replaced   <-chan struct{} // closed when this value is outdated
 }

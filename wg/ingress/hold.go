@@ -51,7 +51,7 @@ func (s *service) outageStart() time.Time {
 // client, which has waited since began, should try again.
 func (g *Ingress) awaitReplica(ctx context.Context, s *service, began time.Time) bool {
 	limit := newsDelay
-	if s.changing {
+	if s.changing || s.sleeps && time.Since(began) >= dialTimeout { // a replica that wakes is silent, and refuses nobody
 		limit = g.cfg.Limits.Hold
 	}
 	if time.Since(s.outageStart()) >= limit || time.Since(began) >= g.cfg.Limits.Hold {

@@ -163,6 +163,9 @@ func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 		if !s.sticky {
 			tag = ""
 		}
+		if s.sleeps && via == g.plain {
+			via = g.brief
+		}
 		b := s.pickBackend(tried, tag)
 		if b == nil || len(tried) == maxAttempts {
 			// A replica that has received the request, and is still there, would only fail again.

@@ -60,6 +60,8 @@ type Service struct {
 	// Changing means that a replica is being replaced. While none answers, requests and TCP
 	// connections wait; see Limits.Hold.
 	Changing bool
+	// Sleeps means that idle replicas sleep. Clients wait for one that wakes, and no idle connection keeps one awake.
+	Sleeps bool
 	// PassThrough means that the replicas of a site end TLS themselves, at Port. The ingress passes
 	// the bytes through, and has no key for the name.
 	PassThrough bool
@@ -239,7 +241,7 @@ func (g *Ingress) Set(d Desired) {
 // The caller holds g.mu.
 func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bool) *service {
 	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}, owner: s.Owner, instance: s.Instance, changing: s.Changing, replaced: g.replaced}
-	out.redirect, out.preferHTTPS = s.Redirect, s.PreferHTTPS
+	out.redirect, out.preferHTTPS, out.sleeps = s.Redirect, s.PreferHTTPS, s.Sleeps
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}
 		if kept[k] = !r.Gone; r.Gone {

@@ -69,9 +69,7 @@ func (g *Streams) HandleProxy(ctx context.Context, from peer.ID, c net.Conn) {
 		if err != nil {
 			return err
 		}
-		dial, cancel := context.WithTimeout(ctx, serving.HeaderTimeout)
-		defer cancel()
-		if inner, err = g.cfg.VMs.Dial(dial, id, req.Port); err != nil {
+		if inner, err = g.cfg.VMs.Dial(ctx, id, req.Port); err != nil {
 			return g.dialProblem(req, id, err)
 		}
 		return nil

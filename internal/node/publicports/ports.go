@@ -93,8 +93,6 @@ func (p *Ports) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, er
 // connect leads every TCP connection through the gate, which asks for a site's password.
 func (p *Ports) connect(ctx context.Context, vm string, r api.PublicRequest) (net.Conn, error) {
 	dial := func(ctx context.Context) (net.Conn, error) {
-		ctx, cancel := context.WithTimeout(ctx, serving.HeaderTimeout)
-		defer cancel()
 		if r.Proto == "udp" {
 			return p.cfg.VMs.DialUDP(ctx, vm, r.Port)
 		}
@@ -195,7 +193,7 @@ func (p *Ports) passwordRuleOf(instance string) sitegate.Rule {
 	site, _ := policy.SitePort(&spec)
 	served := policy.AsServed(view, spec)
 	ports := slices.Concat(policy.DomainPorts(&spec), policy.DomainPorts(&served), []int{site.Number})
-	return sitegate.Rule{Required: true, Value: p.cfg.Secret(instance, sitepass.SecretName), SitePorts: ports}
+	return sitegate.Rule{Required: true, Sleeps: spec.Sleeps(), Value: p.cfg.Secret(instance, sitepass.SecretName), SitePorts: ports}
 }
 
 // Run checks the passwords of sites until ctx ends.

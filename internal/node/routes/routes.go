@@ -142,7 +142,7 @@ type app struct {
 func (a *app) isStopped() bool { return a.spec.Phase == crdt.PhaseStopped || a.spec.Replicas == 0 }
 
 func (a *app) siteService(port int) ingress.Service {
-	s := ingress.Service{Port: port, Replicas: a.replicas, Changing: a.isChanging, Owner: a.spec.Owner.String(), Instance: a.spec.ID,
+	s := ingress.Service{Port: port, Replicas: a.replicas, Changing: a.isChanging, Sleeps: a.spec.Sleeps(), Owner: a.spec.Owner.String(), Instance: a.spec.ID,
 		Sticky: policy.IsSticky(a.spec, policy.Port{Number: port, Proto: "tcp"})}
 	if a.spec.IsConfidential() {
 		s.Port, s.PassThrough = policy.SiteTLSPort, true
@@ -214,7 +214,7 @@ func (b *builder) assignPorts() {
 	}) {
 		key := policy.Port{Number: at.Number, Proto: at.Network}.String()
 		winner := b.chooseWinner(key, b.ports[at], func(c claim) bool { return c.spec.ID == b.c.Holders[key].Instance })
-		b.out.Ports[at] = ingress.Service{Port: winner.rule.Port, Replicas: winner.replicas, Changing: winner.isChanging}
+		b.out.Ports[at] = ingress.Service{Port: winner.rule.Port, Replicas: winner.replicas, Changing: winner.isChanging, Sleeps: winner.spec.Sleeps()}
 		for _, c := range b.ports[at] {
 			if c != winner {
 				b.addProblem("%s of %s: another instance has that port", key, c.spec.Name)

@@ -32,6 +32,7 @@ import (
 type Rule struct {
 	Deleted  bool // the instance gets no new connections, and keeps its open ones
 	Required bool
+	Sleeps   bool   // a connection to the guest would wake it
 	Value    []byte // of sitepass.SecretName; nil if this node lacks it
 	// SitePorts are those that names lead to. They need the password even if the value excepts them.
 	SitePorts []int
@@ -87,18 +88,24 @@ var (
 
 // Connect returns a connection to a TCP port of an instance's guest. It fails if dial does.
 func (g *Gate) Connect(ctx context.Context, instance string, port int, dial Dial) (net.Conn, error) {
-	inner, err := dial(ctx)
-	if err != nil {
-		return nil, err
+	c := &conn{gate: g, instance: instance, port: port}
+	if rule := g.ruleOf(instance); rule.Sleeps && !rule.Deleted { // only a visitor with the password may wake it
+		c.lock = g.lockOf(instance, port, rule)
 	}
-	rule := g.ruleOf(instance)
-	if rule.Deleted {
-		return nil, errors.Join(errDeleted, inner.Close())
+	if c.lock == nil {
+		inner, err := dial(ctx)
+		if err != nil {
+			return nil, err
+		}
+		rule := g.ruleOf(instance)
+		if rule.Deleted {
+			return nil, errors.Join(errDeleted, inner.Close())
+		}
+		if c.Conn, c.lock = inner, g.lockOf(instance, port, rule); c.lock != nil {
+			_ = inner.Close() // it has shown that the guest answers; the app might close it before a request passes
+		}
 	}
-	c := &conn{Conn: inner, gate: g, instance: instance, port: port, lock: g.lockOf(instance, port, rule)}
 	if c.lock != nil {
-		// That connection has shown that the guest answers. The app might close it before a request passes.
-		_ = inner.Close()
 		near, far := net.Pipe()
 		c.Conn = near
 		g.guarded.Push(newLink(far, c.lock, dial, g.log))
