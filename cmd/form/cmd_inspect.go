@@ -60,6 +60,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", textIf(i.Spec.MemoryBytes > 0, phrase.Memory(i.Spec.MemoryBytes, i.Spec.BorrowedBytes))}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region}, {"fence", i.Spec.Fence.String()},
+		{"sleep", textIf(i.Spec.Sleep > 0, i.Spec.Sleep.String())},
 		{"variables", pairs(i.Spec.Env)}, {"labels", pairs(i.Spec.Labels)}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", lists.Join(i.Spec.Voters, " ", a.nodeName)}, {"delegates", keysText(i.Spec.Delegates)},
 	}, append(grantPairs(g, i.Locked), a.publicPairs(i)...)...)...)

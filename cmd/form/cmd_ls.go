@@ -1,8 +1,10 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -81,6 +83,10 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 	if withConfidential {
 		header = append(header, "CONFIDENTIAL")
 	}
+	withSleep := slices.ContainsFunc(list, func(i api.Instance) bool { return i.Spec.Sleep != 0 || i.Spec.Paused })
+	if withSleep {
+		header = append(header, "SLEEP", "LAST WOKEN BY")
+	}
 	return answerTable(a, list, header, func(i api.Instance) []string {
 		row := []string{i.Name, i.ID, i.Status, appinfo.ReadinessText(i), phrase.ShortCID(i.Pack), a.nodesOf(i)}
 		if o.all {
@@ -92,8 +98,24 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 		if withConfidential {
 			row = append(row, confidentialText(i))
 		}
+		if withSleep {
+			row = append(row, sleepCells(i)...)
+		}
 		return row
 	})
+}
+
+func sleepCells(i api.Instance) []string {
+	state, by := textIf(i.Spec.Sleep != 0 && i.Desired.Phase != string(crdt.PhaseStopped), "awake"), ""
+	if asleep := lists.Count(i.Replicas, func(r api.Replica) bool { return r.Asleep }); i.Spec.Paused {
+		state = "paused"
+	} else if asleep > 0 {
+		state = textIf(asleep < len(i.Replicas), strconv.Itoa(asleep)+" ") + "asleep"
+	}
+	for _, r := range i.Replicas {
+		by = cmp.Or(by, r.WokenBy)
+	}
+	return []string{state, by}
 }
 
 func (a *app) nodesOf(i api.Instance) string {

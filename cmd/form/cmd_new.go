@@ -59,6 +59,7 @@ The server installs Debian's security updates daily. A new kernel comes with for
 	(*hostsFlag)(&o.settings.On).addFlag(f, " (default: the kit's)")
 	f.BoolVar(&o.confidential, "confidential", false, "hide the server from its host")
 	addFenceFlags(f, &o.settings.Fence)
+	addSleepFlag(f, &o.settings)
 	addGrantFlags(f, &o.settings.Grant)
 	return c
 }

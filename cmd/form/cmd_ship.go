@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/gateway"
+	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/store"
 )
 
@@ -59,6 +60,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
 	addGrantFlags(f, &r.Grant)
 	addFenceFlags(f, &r.Fence)
+	addSleepFlag(f, &r.Settings)
 	f.BoolVar(&r.NoRollback, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
 	f.DurationVar(&r.ReadyWithin, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 	o.wait.addFlag(f)
@@ -69,6 +71,13 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
 	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
+}
+
+func addSleepFlag(f *pflag.FlagSet, s *ship.Settings) {
+	f.Func("sleep", "let a replica sleep after this `time` without work, such as 10m, until it is asked; or off", func(value string) error {
+		s.Sleep = new(idle.Seconds)
+		return s.Sleep.Set(value)
+	})
 }
 
 func addFenceFlags(f *pflag.FlagSet, c *fence.Change) {

@@ -67,7 +67,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 	if err != nil {
 		return err
 	}
-	inSpec := !r.Grant.IsZero() || slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on", "egress", "isolated", "lifetime"}, o.given)
+	inSpec := !r.Grant.IsZero() || slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on", "egress", "isolated", "lifetime", "sleep"}, o.given)
 	switch isChange := !inPlace || inPack || inSpec || o.given("domain"); {
 	case isChange && o.given("recreate"):
 		return usererr.Errorf(api.ExitUsage, "--recreate takes no pack and no setting").Hint("to give a new pack empty disks, use --new-disk")

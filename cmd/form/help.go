@@ -40,7 +40,7 @@ var shipFlagGroups = []struct{ title, flags string }{
 	{"Secrets", "secret secret-env env-file site-password"},
 	{"Build", "file target build-arg build-secret no-cache pull platform verbose"},
 	{"Data", "disk keep-disk new-disk recreate replicate"},
-	{"Placement", "on leave-now region label voters"},
+	{"Placement", "on leave-now region label voters sleep"},
 	{"Fence", "egress isolated lifetime"},
 	{"Rollout", "ready-within no-rollback reset hold"},
 	{"Confidential instances", "confidential chip min-firmware plain-peer allow-simulated"},

@@ -54,7 +54,7 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	cfg.VCPU, cfg.MemoryBytes, cfg.BorrowedBytes, cfg.DiskBytes = s.VCPU, s.MemoryBytes, s.Borrowed, s.DiskBytes
 	cfg.Restart, cfg.Project, cfg.Aliases = s.Restart, s.project, s.Aliases
 	cfg.StopTimeout, cfg.Hosts, cfg.Sysctls = s.settings.StopTimeout, s.settings.Hosts, s.settings.Sysctls
-	cfg.Replicate, cfg.Jobs, cfg.Fence = s.settings.Replicate, s.settings.Jobs, s.settings.Fence
+	cfg.Replicate, cfg.Jobs, cfg.Fence, cfg.Sleep = s.settings.Replicate, s.settings.Jobs, s.settings.Fence, s.settings.Sleep
 	r := &Release{Run: cfg, Variables: maps.Clone(s.variables), service: s}
 	for _, text := range notes {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))

@@ -108,6 +108,9 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 				service.Layers = append(service.Layers, at)
 			}
 		}
+		if r.Run.Sleep = p.Run.Sleep; p.Run.Sleep != parts[0].Run.Sleep {
+			return nil, nil, fmt.Errorf("%s and %s share a VM, which sleeps as a whole; give both the same sleep", parts[0].service.Name, p.service.Name)
+		}
 		if err := cmp.Or(r.addPorts(p), r.addReplication(p), r.addFence(p, parts[0]), r.addMemberDomains(p, parts)); err != nil {
 			return nil, nil, err
 		}

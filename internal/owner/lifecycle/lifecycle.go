@@ -120,6 +120,7 @@ func setRunning(ctx context.Context, s *crdt.Spec, i api.Instance, running bool)
 			stopped = append(stopped, service.Name)
 		}
 	}
+	s.Paused = false
 	wasStopped := s.Phase == crdt.PhaseStopped
 	if s.Phase = crdt.PhaseRunning; !running && (wasStopped || i.Service == "" || len(stopped) == len(all)) {
 		s.Phase, stopped = crdt.PhaseStopped, nil

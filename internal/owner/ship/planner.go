@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -44,6 +45,7 @@ type planner struct {
 	disk    DiskChoice
 
 	fence  fence.Fence
+	sleep  idle.Seconds
 	hosts  hosting.Choice
 	voters []stmt.Key
 	prove  func(*crdt.Spec)
@@ -60,7 +62,7 @@ type planner struct {
 
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
-		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planDisk, pl.planPlacement,
+		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.planDisk, pl.planPlacement,
 		pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.reviewPlan,
 	} {
 		if err := step(ctx); err != nil {
@@ -240,6 +242,9 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 	if err := edit.CheckDiskQuota(ctx, pl.c, pl.inUse, p.withKeptSize()); err != nil {
 		return err
 	}
+	if err := checkSleep(ctx, pl.c, p.Before, p.After); err != nil {
+		return err
+	}
 	noteShip(ctx, pl.c, p)
 	warnKeptSettings(ctx, pl.serving, p)
 	edit.WarnUnguarded(ctx, pl.name, pl.unguarded)
@@ -268,6 +273,7 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 	if p.IsNew() && len(r.Nodes) > 0 {
 		s.Operators = r.Nodes
 	}
+	s.Sleep, s.Paused = pl.sleep, false
 	if s.SetFence(pl.fence); pl.restarts {
 		s.Restart++
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -45,6 +46,7 @@ type Settings struct {
 	// Replicate keeps the instance's number of copies, unless it names one.
 	Replicate storerun.Replication
 	Fence     fence.Change
+	Sleep     *idle.Seconds
 	// Grant changes the conditions of a confidential instance.
 	Grant grant.Options
 	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
@@ -153,6 +155,9 @@ func (w Settings) Change(s *crdt.Spec) {
 	if w.Region != nil {
 		s.Region = *w.Region
 	}
+	if w.Sleep != nil {
+		s.Sleep = *w.Sleep
+	}
 	if w.Needs != nil {
 		s.Needs = w.Needs
 	}
@@ -187,6 +192,9 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	after := before
 	w.Change(&after)
 	hosts.Apply(&after)
+	if err := checkSleep(ctx, c, before, after); err != nil {
+		return err
+	}
 	now, hasFence := time.Now().Unix(), w.Fence != fence.Change{}
 	if err := checkFence(ctx, c, i.Name, i, before.Fence, w.Fence.Apply(before.Fence, now), before.IsConfidential()); err != nil {
 		return err

@@ -72,6 +72,16 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	} else if !f.IsZero() {
 		all = append(all, Remark{Text: i.Name + ": " + f.String()})
 	}
+	if i.Spec.Paused {
+		all = append(all, Remark{i.Name + ": it is paused", advice.Textf("to resume it: {form start %s}", i.Name)})
+	}
+	for _, r := range i.Replicas {
+		if state := map[bool]string{true: "asleep", false: "awake"}[r.Asleep]; r.WokenBy != "" && i.Spec.Sleep != 0 {
+			all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is %s, and was last woken by %s", i.Name, r.Slot, state, r.WokenBy)})
+		} else if r.Asleep {
+			all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is asleep", i.Name, r.Slot)})
+		}
+	}
 	if i.NewerKernel != "" {
 		all = append(all, Remark{i.Name + ": its base is outdated; the network has the kernel " + i.NewerKernel, UpgradeRemedy(i)})
 	}

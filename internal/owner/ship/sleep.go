@@ -1,0 +1,48 @@
+package ship
+
+import (
+	"context"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// planSleep follows the file only where it differs from that of the present pack. So the later of a flag and an edit wins.
+func (pl *planner) planSleep(ctx context.Context) error {
+	p, r := pl.plan, pl.request
+	written := p.Root.Run.Sleep
+	switch pl.sleep = pl.base.Sleep; {
+	case r.Sleep != nil:
+		pl.sleep = *r.Sleep
+	case r.Spec != nil || r.Swap != nil || r.IsRollback || r.InPlace:
+	case p.IsNew():
+		if pl.sleep = written; written == 0 && len(p.predecessors) == 1 && p.predecessors[0].Deletion == nil { // a renamed service
+			pl.sleep = p.predecessors[0].Spec.Sleep
+		}
+	case written != pl.sleep:
+		if present := pl.c.FindRoot(ctx, pl.store, p.Before.Pack); present == nil && written != 0 || present != nil && present.Run.Sleep != written {
+			pl.sleep = written
+		}
+	}
+	return nil
+}
+
+// checkSleep refuses a sleep that no node could give, and names the older nodes, on which a replica stays awake.
+func checkSleep(ctx context.Context, c *client.Client, before, after crdt.Spec) error {
+	if after.Sleep != 0 && !after.CanSleep() {
+		return usererr.Errorf(api.ExitUsage, "%s cannot sleep, because it is confidential or has PARTITION fence; nothing was changed", after.Name).
+			Hint("to keep it awake, delete the setting from its file, or add --sleep off")
+	} else if after.Sleep == 0 || before.Sleep != 0 {
+		return nil
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if at := slices.IndexFunc(nodes, func(n api.Node) bool { return !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureSleep) }); at >= 0 {
+		progress.Note(ctx, KindIgnored, "%s stays awake on older nodes, such as %s\nhint: {form node upgrade}", after.Name, c.NodeName(ctx, nodes[at].Key))
+	}
+	return err
+}
