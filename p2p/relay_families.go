@@ -26,30 +26,30 @@ const (
 	familyRelayRetry   = time.Minute
 )
 
-func hasPublic(family int, addrs []ma.Multiaddr) bool {
-	return slices.ContainsFunc(addrs, func(a ma.Multiaddr) bool {
-		return manet.IsPublicAddr(a) && !isRelayAddr(a) && a[0].Protocol().Code == family
-	})
-}
+// Families is a set of IP versions.
+type Families struct{ IPv4, IPv6 bool }
 
-func hasOnlyIPv6(addrs []ma.Multiaddr) bool {
-	return hasPublic(ma.P_IP6, addrs) && !hasPublic(ma.P_IP4, addrs)
+// PublicFamilies returns the versions in which a node has a public address of its own.
+func PublicFamilies(addrs []ma.Multiaddr) (f Families) {
+	for _, a := range addrs {
+		if manet.IsPublicAddr(a) && !isRelayAddr(a) {
+			f.IPv4, f.IPv6 = f.IPv4 || a[0].Code() == ma.P_IP4, f.IPv6 || a[0].Code() == ma.P_IP6
+		}
+	}
+	return f
 }
 
 // chooseFamilyRelays returns members with the family of addresses that this node lacks. Slots are few, and many nodes
 // have only IPv4, so those take none until they know a peer without it.
 func (n *Node) chooseFamilyRelays() []admittedPeer {
-	own, known, lacked := n.inner.Addrs(), n.inner.Peerstore(), ma.P_IP4
-	if hasPublic(ma.P_IP4, own) == hasPublic(ma.P_IP6, own) {
+	own, known := PublicFamilies(n.inner.Addrs()), n.inner.Peerstore()
+	hasOnlyIPv6 := func(p peer.ID) bool { return PublicFamilies(known.Addrs(p)) == Families{IPv6: true} }
+	if own.IPv4 == own.IPv6 || own.IPv4 && !slices.ContainsFunc(known.PeersWithAddrs(), hasOnlyIPv6) {
 		return nil
-	} else if !hasOnlyIPv6(own) {
-		if !slices.ContainsFunc(known.PeersWithAddrs(), func(p peer.ID) bool { return hasOnlyIPv6(known.Addrs(p)) }) {
-			return nil
-		}
-		lacked = ma.P_IP6
 	}
 	relays := slices.DeleteFunc(n.gate.admittedPeers(), func(a admittedPeer) bool {
-		return a.client || isRelayed(a.best) || !hasPublic(lacked, known.Addrs(a.id))
+		has := PublicFamilies(known.Addrs(a.id))
+		return a.client || isRelayed(a.best) || has == own || has == Families{}
 	})
 	slices.SortFunc(relays, func(a, b admittedPeer) int { return a.since.Compare(b.since) })
 	return relays[:min(len(relays), maxFamilyRelays)]

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -15,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/protocol/tlshello"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -66,22 +66,17 @@ type clientHello struct {
 	isChallenge bool
 }
 
-var errPeeked = errors.New("only the client's hello was needed")
-
 // peekHello sends nothing. It fails only if the connection does.
 func peekHello(c net.Conn, limit time.Duration) (h clientHello, err error) {
 	if err := c.SetReadDeadline(time.Now().Add(limit)); err != nil {
 		return h, err
 	}
 	var seen bytes.Buffer
-	err = tls.Server(mutedConn{&replayedConn{c, io.TeeReader(c, &seen)}}, &tls.Config{GetConfigForClient: func(info *tls.ClientHelloInfo) (*tls.Config, error) {
-		h.name, h.isChallenge = sitelink.SiteName(info.ServerName), slices.Equal(info.SupportedProtos, []string{sitelink.ChallengeProtocol})
-		return nil, errPeeked
-	}}).Handshake()
+	name, protocols, err := tlshello.Read(io.TeeReader(c, &seen))
 	if failure, ok := errors.AsType[net.Error](err); ok && failure.Timeout() {
 		return h, err
 	}
-	h.raw = seen.Bytes()
+	h = clientHello{seen.Bytes(), sitelink.SiteName(name), slices.Equal(protocols, []string{sitelink.ChallengeProtocol})}
 	return h, c.SetReadDeadline(time.Time{})
 }
 
@@ -92,10 +87,6 @@ type replayedConn struct {
 }
 
 func (c *replayedConn) Read(p []byte) (int, error) { return c.source.Read(p) }
-
-type mutedConn struct{ net.Conn }
-
-func (mutedConn) Write(p []byte) (int, error) { return len(p), nil }
 
 func (g *Ingress) passThrough(base context.Context, client net.Conn, h clientHello) {
 	defer client.Close()

@@ -3,11 +3,12 @@ package guestnet
 import (
 	"bufio"
 	"bytes"
-	"crypto/tls"
 	"io"
 	"net"
 	"net/textproto"
 	"strings"
+
+	"github.com/formthefog/formation/internal/protocol/tlshello"
 )
 
 const (
@@ -18,16 +19,12 @@ const (
 )
 
 // readSiteName returns the name in a client's TLS hello or first HTTP request, or "", and all bytes that it has read.
-func readSiteName(c net.Conn) (name string, read []byte) {
+func readSiteName(c io.Reader) (name string, read []byte) {
 	var seen bytes.Buffer
 	r := bufio.NewReaderSize(io.TeeReader(io.LimitReader(c, maxGreeting), &seen), 512)
 	const tlsHandshake = 22
 	if first, err := r.Peek(1); err == nil && first[0] == tlsHandshake {
-		// The handshake always fails, at the latest after the hello.
-		_ = tls.Server(overheardConn{c, r}, &tls.Config{GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-			name = hello.ServerName
-			return nil, io.EOF
-		}}).Handshake()
+		name, _, _ = tlshello.Read(r) // a broken hello has no name
 	} else if err == nil {
 		name = readHost(textproto.NewReader(r))
 	}
@@ -46,15 +43,6 @@ func readHost(r *textproto.Reader) string {
 	}
 	return strings.TrimSuffix(header.Get("Host"), ":80")
 }
-
-// overheardConn reads from another source than its connection, and sends nothing.
-type overheardConn struct {
-	net.Conn
-	source io.Reader
-}
-
-func (c overheardConn) Read(p []byte) (int, error) { return c.source.Read(p) }
-func (overheardConn) Write(p []byte) (int, error)  { return len(p), nil }
 
 // passGreeting sends the start of a connection on, if that names a listed site.
 func (f *Fence) passGreeting(c *fencedFlow, inside, outside net.Conn) bool {

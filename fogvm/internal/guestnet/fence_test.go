@@ -93,16 +93,17 @@ func (g *fencedGuest) expect(arrives bool, address, text string) net.Conn {
 	return c
 }
 
-// recordedConn keeps what is written, and reads a text.
+// recordedConn keeps what is written, and has nothing to read.
 type recordedConn struct {
-	overheardConn
+	net.Conn
 	written bytes.Buffer
 }
 
+func (*recordedConn) Read([]byte) (int, error)      { return 0, io.EOF }
 func (c *recordedConn) Write(p []byte) (int, error) { return c.written.Write(p) }
 
 func helloFor(name string) string {
-	c := &recordedConn{overheardConn: overheardConn{source: strings.NewReader("")}}
+	c := &recordedConn{}
 	_ = tls.Client(c, &tls.Config{ServerName: name, InsecureSkipVerify: true}).Handshake() // no server answers
 	return c.written.String()
 }
@@ -207,7 +208,7 @@ func FuzzSiteName(f *testing.F) {
 	f.Add(helloFor("shop.test"))
 	f.Add("GET / HTTP/1.1\r\nHost: shop.test\r\n\r\n")
 	f.Fuzz(func(t *testing.T, sent string) {
-		c := overheardConn{source: strings.NewReader(sent)}
+		c := strings.NewReader(sent)
 		_, read := readSiteName(c)
 		if rest, err := io.ReadAll(c); err != nil || len(read) > maxGreeting || string(read)+string(rest) != sent {
 			t.Errorf("%d bytes were read, and %d are left: %v", len(read), len(rest), err)

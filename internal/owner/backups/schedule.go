@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -24,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/text/duration"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -338,12 +338,7 @@ func EndSchedule(ctx context.Context, c *client.Client, i api.Instance) (to stri
 
 // ParseEvery reads the time between two backups, which may also be a number of days.
 func ParseEvery(text string) (time.Duration, error) {
-	d, err := time.ParseDuration(text)
-	if number, isDays := strings.CutSuffix(text, "d"); isDays {
-		var days uint64
-		days, err = strconv.ParseUint(number, 10, 16)
-		d = time.Duration(days) * 24 * time.Hour
-	}
+	d, err := duration.Parse(text)
 	if err != nil || d <= 0 {
 		return 0, usererr.Errorf(api.ExitUsage, "--every: %.40q is not a time such as 30m, 6h or 7d", text)
 	}

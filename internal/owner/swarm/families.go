@@ -2,22 +2,23 @@ package swarm
 
 import (
 	"context"
-	"slices"
-	"strings"
 	"time"
 
 	ma "github.com/multiformats/go-multiaddr"
-	manet "github.com/multiformats/go-multiaddr/net"
 
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/p2p"
 )
 
-// hasPublic reports whether a node has a public address of its own that begins with "/ip4/" or "/ip6/".
-func hasPublic(family string, addrs []string) bool {
-	return slices.ContainsFunc(addrs, func(text string) bool {
-		a, err := ma.NewMultiaddr(text)
-		return err == nil && strings.HasPrefix(text, family) && manet.IsPublicAddr(a) && !strings.Contains(text, "/p2p-circuit")
-	})
+// parseFamilies skips the addresses that it cannot read.
+func parseFamilies(texts []string) p2p.Families {
+	var addrs []ma.Multiaddr
+	for _, text := range texts {
+		if a, err := ma.NewMultiaddr(text); err == nil {
+			addrs = append(addrs, a)
+		}
+	}
+	return p2p.PublicFamilies(addrs)
 }
 
 // listBridges returns the addresses of a few live nodes that have both families.
@@ -25,7 +26,7 @@ func listBridges(nodes []api.Node) (addrs []string) {
 	const enough = 3
 	found := 0
 	for _, n := range nodes {
-		if found < enough && n.Live != "dead" && hasPublic("/ip4/", n.Addrs) && hasPublic("/ip6/", n.Addrs) {
+		if found < enough && n.Live != "dead" && parseFamilies(n.Addrs) == (p2p.Families{IPv4: true, IPv6: true}) {
 			addrs, found = append(addrs, n.Addrs...), found+1
 		}
 	}
@@ -35,7 +36,7 @@ func listBridges(nodes []api.Node) (addrs []string) {
 // prepareRelay connects to a node with both families before the dial of one that has only IPv6. This machine may lack
 // IPv6, and the dial then tries the connected nodes as relays.
 func (c *Conn) prepareRelay(ctx context.Context, target []string) error {
-	if hasPublic("/ip4/", target) || !hasPublic("/ip6/", target) {
+	if parseFamilies(target) != (p2p.Families{IPv6: true}) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)

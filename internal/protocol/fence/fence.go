@@ -8,9 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
+
+	"github.com/formthefog/formation/internal/text/duration"
 )
 
 // Nodes that enforce fences set Label to Kept, and an instance with a fence requires that.
@@ -84,12 +85,7 @@ const MaxLifetime = 3650 * 24 * 60 * 60
 
 // ParseLifetime returns seconds, or 0 for "off".
 func ParseLifetime(text string) (int64, error) {
-	d, err := time.ParseDuration(text)
-	if number, isDays := strings.CutSuffix(text, "d"); isDays {
-		var days uint64
-		days, err = strconv.ParseUint(number, 10, 16)
-		d = time.Duration(days) * 24 * time.Hour
-	}
+	d, err := duration.Parse(text)
 	if text != "off" && (err != nil || d < time.Second || d > MaxLifetime*time.Second) {
 		return 0, fmt.Errorf("%.40q is not a time from 1s to 3650d, such as 90m", text)
 	}
