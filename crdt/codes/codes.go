@@ -102,6 +102,7 @@ const (
 	OwnerRemoved  Code = "owner-removed"
 	NotDevice     Code = "not-a-device"
 	LimitedKey    Code = "limited-key"
+	StillRunning  Code = "still-running"
 )
 
 // IsValid reports whether c has the shape of a code. It need not be known to this version.

@@ -20,7 +20,7 @@ import (
 
 // ranges has the lowest and the highest value of each number in an input.
 var ranges = map[string][2]float64{
-	"timeout_seconds": {1, 3600}, "since_seconds": {1, 366 * 86400}, "history_seconds": {60, 86400},
+	"timeout_seconds": {1, 3600}, "answer_within_seconds": {1, 3600}, "since_seconds": {1, 366 * 86400}, "history_seconds": {60, 86400},
 	"limit": {1, maxItems}, "skip": {0, 100_000}, "replicas": {1, crdt.MaxReplicas}, "back": {1, 100}, "cpus": {1, 1024},
 }
 

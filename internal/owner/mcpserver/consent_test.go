@@ -15,7 +15,7 @@ import (
 const agreed = "code unreachable"
 
 // connect returns a client of a server with the further tool "risky", which always makes a proposal.
-func connect(t *testing.T, protocol string, options *mcp.ClientOptions) *mcp.ClientSession {
+func connect(t *testing.T, protocol string, options *mcp.ClientOptions, prepare ...func(*Server)) *mcp.ClientSession {
 	var cfg client.Config
 	cfg.Route.Socket = t.TempDir() + "/none"
 	swarm := client.NewRedialer(cfg)
@@ -23,6 +23,9 @@ func connect(t *testing.T, protocol string, options *mcp.ClientOptions) *mcp.Cli
 	newTool(s, "risky", destroys, nil, "", func(_ context.Context, _ instanceInput) (outcome, error) {
 		return outcome{proposal: &proposal{question: "Really?", command: "form rm web"}}, nil
 	}).add()
+	for _, f := range prepare {
+		f(s)
+	}
 	servers, clients := mcp.NewInMemoryTransports()
 	ended := make(chan error)
 	go func() { ended <- s.Run(context.Background(), servers) }()

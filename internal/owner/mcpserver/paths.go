@@ -7,6 +7,8 @@ import (
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
+	"fmt"
+	"hash/fnv"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -172,4 +174,26 @@ func refuseKey(path string) error {
 		return usererr.Errorf(api.ExitNotAllowed, "%s looks like a private key, so its folder is not shipped", path).Hint("ask the person to move the key out of the folder")
 	}
 	return nil
+}
+
+// stampFiles returns a number that changes when somebody edits the files at a path. An error becomes a part of the
+// stamp; the ship itself reports it.
+func (s *Server) stampFiles(ctx context.Context, path string) uint64 {
+	stamp := fnv.New64a()
+	f, err := openFolder(s.cfg.Folder, s.cfg.Private)
+	if err == nil {
+		path, err = f.resolve(path)
+	}
+	if err == nil {
+		err = filepath.Walk(path, func(name string, info fs.FileInfo, err error) error {
+			if err == nil && !info.IsDir() {
+				fmt.Fprintln(stamp, name, info.Size(), info.Mode(), info.ModTime().UnixNano())
+			} else if err == nil && info.Name() == ".git" { // even git status writes there
+				return fs.SkipDir
+			}
+			return ctx.Err()
+		})
+	}
+	fmt.Fprint(stamp, err)
+	return stamp.Sum64()
 }

@@ -22,29 +22,28 @@ const (
 
 // report collects the notes of one call, and passes its progress on to a client that has asked for that.
 type report struct {
-	agent   Agent
-	news    chan string
-	done    chan struct{}
-	sending sync.WaitGroup
+	agent Agent
+	news  chan string
 
 	mu    sync.Mutex
 	notes []string
 }
 
-func startReport(ctx context.Context, agent Agent, req *mcp.CallToolRequest, log *slog.Logger) *report {
-	r := &report{agent: agent, news: make(chan string, 16), done: make(chan struct{})}
-	token := req.Params.GetProgressToken()
+// sendProgress serves one request. No progress is sent after stop.
+func (r *report) sendProgress(ctx context.Context, req *mcp.CallToolRequest, log *slog.Logger) (stop func()) {
+	token, done := req.Params.GetProgressToken(), make(chan struct{})
 	if token == nil {
-		return r
+		return func() {}
 	}
-	r.sending.Go(func() {
+	var sending sync.WaitGroup
+	sending.Go(func() {
 		message := "working"
 		for count := 1.0; ; count++ {
 			select {
 			case text := <-r.news:
 				message = "untrusted: " + strconv.Quote(shorten(plainText(text), 200))
 			case <-time.After(heartbeat):
-			case <-r.done:
+			case <-done:
 				return
 			}
 			if err := req.Session.NotifyProgress(ctx, &mcp.ProgressNotificationParams{ProgressToken: token, Progress: count, Message: message}); err != nil {
@@ -53,7 +52,10 @@ func startReport(ctx context.Context, agent Agent, req *mcp.CallToolRequest, log
 			}
 		}
 	})
-	return r
+	return func() {
+		close(done)
+		sending.Wait()
+	}
 }
 
 func (r *report) observe(e progress.Event) {
@@ -78,10 +80,7 @@ func (r *report) addNotes(texts ...string) {
 	}
 }
 
-// finish returns the notes. No progress is sent afterwards.
-func (r *report) finish() []string {
-	close(r.done)
-	r.sending.Wait()
+func (r *report) listNotes() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.notes[:len(r.notes):len(r.notes)]

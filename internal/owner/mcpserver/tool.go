@@ -53,50 +53,75 @@ type outcome struct {
 
 // timeLimit is a part of every tool's input.
 type timeLimit struct {
-	TimeoutSeconds int `json:"timeout_seconds,omitempty" jsonschema:"give up after this time; default 60 to read and 600 to change"`
+	TimeoutSeconds      int `json:"timeout_seconds,omitempty" jsonschema:"give up after this time; default 60 to read and 600 to change"`
+	AnswerWithinSeconds int `json:"answer_within_seconds,omitempty" jsonschema:"after this time, such as 50, answer with the code still-running and go on; repeat the call to get its result"`
 }
 
-func (l timeLimit) timeout() time.Duration { return time.Duration(l.TimeoutSeconds) * time.Second }
+// takeLimits removes the limits from an input, because a repeated call may have other ones.
+func (l *timeLimit) takeLimits() (timeout, patience time.Duration) {
+	defer func() { *l = timeLimit{} }()
+	return time.Duration(l.TimeoutSeconds) * time.Second, time.Duration(l.AnswerWithinSeconds) * time.Second
+}
 
-type input interface{ timeout() time.Duration }
+type input[In any] interface {
+	*In
+	takeLimits() (timeout, patience time.Duration)
+}
 
 // newTool gives run what all tools share: a time limit, progress, consent and the form of the result.
-func newTool[In input](s *Server, name string, e effect, needs func(client.Rights) bool, description string, run func(context.Context, In) (outcome, error)) tool {
-	usual := changeTimeout
+func newTool[In any, P input[In]](s *Server, name string, e effect, needs func(client.Rights) bool, description string, run func(context.Context, In) (outcome, error)) tool {
+	usual, schema := changeTimeout, schemaOf[In]()
 	if e == reads {
 		usual = readTimeout
+		delete(schema.Properties, "answer_within_seconds")
 	}
-	schema := schemaOf[In]()
 	handle := func(ctx context.Context, req *mcp.CallToolRequest) (*mcp.CallToolResult, error) {
 		var in In
 		if err := readArguments(schema, req.Params.Arguments, &in); err != nil {
 			return s.cfg.Agent.encodeResult(outcome{}, nil, err), nil
 		}
-		ctx, cancel := context.WithTimeout(ctx, cmp.Or(in.timeout(), usual))
-		defer cancel()
-		defer context.AfterFunc(s.stopping, cancel)()
-		report := startReport(ctx, s.cfg.Agent, req, s.cfg.Logger)
-		call := fmt.Sprintf("%s %#v", name, in)
-		var out outcome
-		err := panics.Contained(panics.Stream, func() (err error) {
-			if ctx := progress.WithObserver(ctx, report.observe); req.Params.RequestState != "" {
-				out, err = s.resume(ctx, req, call, report)
-			} else {
-				out, err = run(ctx, in)
-			}
-			return err
-		})()
-		notes := report.finish()
+		timeout, patience := P(&in).takeLimits()
+		fresh := &call{
+			key: fmt.Sprintf("%s %#v", name, in), changes: e != reads, began: time.Now(),
+			report: &report{agent: s.cfg.Agent, news: make(chan string, 16)}, done: make(chan struct{}),
+		}
+		if in, ships := any(in).(shipInput); ships && in.Image == "" {
+			fresh.files = s.stampFiles(ctx, in.Path)
+		}
+		c, turn, isOutdated := s.calls.joinOrStart(ctx, fresh, func(ctx context.Context) (out outcome, err error) {
+			ctx, cancel := context.WithTimeout(progress.WithObserver(ctx, fresh.report.observe), cmp.Or(timeout, usual))
+			defer cancel()
+			defer context.AfterFunc(s.stopping, cancel)()
+			err = panics.Contained(panics.Stream, func() (err error) {
+				if req.Params.RequestState != "" {
+					out, err = s.resume(ctx, req, fresh.key, fresh.report)
+				} else {
+					out, err = run(ctx, in)
+				}
+				return err
+			})()
+			return out, explainTimeout(ctx, e, err)
+		})
+		defer c.report.sendProgress(ctx, req, s.cfg.Logger)()
+		out, err := s.calls.await(ctx, c, turn, patience)
+		notes := c.report.listNotes()
+		if c != fresh {
+			notes = append(notes, fmt.Sprintf("this answers the same call from %s ago; nothing ran again", time.Since(c.began).Round(time.Second)))
+		}
+		if isOutdated {
+			notes = append(notes, "since that call began, files were edited or another change was made")
+			err = cmp.Or[error](err, usererr.Errorf(api.ExitFailed, "the result of the earlier call may be outdated").Hint("to run the call anew, repeat it"))
+		}
 		if out.proposal != nil && err == nil {
 			var question *mcp.CallToolResult
-			if question, err = s.ask(req, call, out.proposal, notes); err == nil {
+			if question, err = s.ask(req, c.key, out.proposal, notes); err == nil {
 				return question, nil
 			}
 		}
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			wakeup.Send(s.recheck)
 		}
-		return s.cfg.Agent.encodeResult(out, notes, explainTimeout(ctx, e, err)), nil
+		return s.cfg.Agent.encodeResult(out, notes, err), nil
 	}
 	return tool{name: name, needs: needs, add: func() {
 		s.mcp.AddTool(&mcp.Tool{
