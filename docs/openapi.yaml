@@ -76,7 +76,7 @@ paths:
     post:
       summary: Admit or readmit an owner, or change its quota (unix socket of a node with the root key only)
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the owner's peer ID}]
-      requestBody: {content: {application/json: {schema: {type: object, properties: {budget_bytes: {type: integer, minimum: 0, description: "without the other fields: changes only the budget of a member in any role; 0 lifts it"}, role: {enum: [owner, operator]}, quota: {type: object, description: "0 or absent means no limit", properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}}}}}}
+      requestBody: {content: {application/json: {schema: {type: object, properties: {budget_bytes: {type: integer, minimum: 0, description: "without the other fields: changes only the budget of a member in any role; 0 lifts it"}, role: {enum: [owner, operator]}, fence: {$ref: "#/components/schemas/Fence", description: "egress and isolated for all of the owner's guests; absent keeps the fence, and {} ends it"}, quota: {type: object, description: "0 or absent means no limit", properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}}}}}}
       responses: {"200": {description: the member, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/members/{key}/statements:
     get:
@@ -825,6 +825,7 @@ components:
         returns: {type: boolean, description: "the root key can readmit this removed owner, with its instances"}
         quota: {$ref: "#/components/schemas/Quota"}
         uses: {$ref: "#/components/schemas/Quota"}
+        fence: {$ref: "#/components/schemas/Fence"}
         copies_disk_bytes: {type: integer, description: the part of the disk in uses that standbys keep}
         budget_bytes: {type: integer, description: "the most memory that its statements may take on a node; absent without a budget"}
         state_bytes: {type: integer, description: "how much of the budget they take; only for the member, and on the unix socket"}

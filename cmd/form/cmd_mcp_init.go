@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/keystore"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -37,6 +38,7 @@ type mcpInitOptions struct {
 	may     []string
 	sandbox bool
 	quota   quotaFlags
+	fence   fence.Change
 	given   func(string) bool
 }
 
@@ -49,7 +51,7 @@ client. The key may only read, unless --may gives it other scopes; see form key 
 
 With --sandbox, the agent becomes an owner of its own, with a quota. It can create and delete its
 own instances, and has no rights on yours. This needs the network's root key, and a node that
-accepts members.
+accepts members. --egress and --isolated fence in all of its guests, and it cannot widen that fence.
 
 If you repeat the command, the agent keeps its key, and only the scopes or limits that you pass
 change. The command prints how to take the access away.
@@ -57,7 +59,7 @@ change. The command prints how to take the access away.
 An agent that has a shell on this machine can also read your own kit. See docs/how-to/connect-an-ai-agent.md.`,
 		Example: `  form mcp init
   form mcp init --may read --may deploy:web
-  form mcp init --sandbox --max-memory 4G`,
+  form mcp init --sandbox --max-memory 4G --egress pypi.org,files.pythonhosted.org`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.given = cmd.Flags().Changed
@@ -70,6 +72,7 @@ An agent that has a shell on this machine can also read your own kit. See docs/h
 	f.StringArrayVar(&o.may, "may", nil, "what the key may do: read, deploy:APP, shell:APP or all (repeatable; default: as before, or read)")
 	f.BoolVar(&o.sandbox, "sandbox", false, "make the agent an owner of its own, with a quota")
 	o.quota.addFlags(c)
+	addOwnersFenceFlags(c, &o.fence)
 	for flag, value := range map[string]string{
 		"max-instances": fmt.Sprint(sandboxQuota.Instances), "max-replicas": fmt.Sprint(sandboxQuota.Replicas), "max-cpus": fmt.Sprint(sandboxQuota.CPUs),
 		"max-memory": phrase.ExactSize(sandboxQuota.Memory), "max-disk": phrase.ExactSize(sandboxQuota.Disk),
@@ -92,6 +95,8 @@ func (o *mcpInitOptions) check() (may crdt.Scopes, err error) {
 			Hint("run the command once with each; a client can use both servers")
 	case !o.sandbox && !o.quota.change(o.given).IsZero():
 		return "", usererr.Errorf(api.ExitUsage, "only a sandbox has a quota").Hint("add --sandbox")
+	case !o.sandbox && o.fence != fence.Change{}:
+		return "", usererr.Errorf(api.ExitUsage, "only a sandbox has a fence of its own").Hint("add --sandbox, or fence in one of your instances; see {form update --help}")
 	case o.given("may"):
 		if may, err = crdt.NewScopes(o.may...); err != nil {
 			return "", usererr.Errorf(api.ExitUsage, "--may: %s", strings.TrimPrefix(err.Error(), crdt.ErrInvalid.Error()+": ")).Hint("for example: --may read --may deploy:web")
@@ -274,33 +279,42 @@ func admitSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInit
 		quota = m.Quota
 		admin.RememberQuota(ctx, c, key, quota) // another kit may have set it
 	} else if m.Removed {
-		return "", explainRemovedSandbox(ctx, c, key, o)
+		return "", explainRemovedSandbox(ctx, c, key, o, m.Fence)
 	}
-	if quota = o.quota.change(o.given).ApplyTo(quota); !isOwner || quota != m.Quota {
-		if over := edit.ExceededLimits(m.Usage, quota); len(over) > 0 {
+	quota = o.quota.change(o.given).ApplyTo(quota)
+	if !isOwner || quota != m.Quota || o.fence != (fence.Change{}) { // a repeat waits for the hosts again
+		if over := edit.ExceededLimits(m.Usage, quota); len(over) > 0 && quota != m.Quota {
 			return "", usererr.Errorf(api.ExitFailed, "the sandbox has %s", strings.Join(over, ", ")).
 				Hint("to lower its limits and stop the replicas over them: {form member quota %s %s}", key, admin.QuotaArgs(quota))
 		}
-		_, err = admin.AdmitMember(ctx, c, key, api.AdmitRequest{Role: string(stmt.RoleOwner), Quota: quota})
+		_, err = admin.AdmitFenced(ctx, c, key, api.AdmitRequest{Role: string(stmt.RoleOwner), Quota: quota}, o.fence)
 		if client.ExitCode(err) == api.ExitNotAllowed {
 			return "", usererr.Errorf(api.ExitNotAllowed, "only the network's root key admits a sandbox: %w", err).
-				Hint("run this with the founder's kit, or on the node with the root key: {form member add %s %s}", key, admin.QuotaArgs(quota)).
+				Hint("run this with the founder's kit, or on the node with the root key: {form member add %s %s}", key, o.limitArgs(quota, m.Fence)).
 				Hint("then repeat: {form mcp init --sandbox --name %s}", o.name)
 		} else if err != nil {
 			return "", err
 		}
 	}
-	return "its limits are: " + cmp.Or(strings.Join(admin.QuotaArgs(quota), " "), "none"), nil
+	return "its limits are: " + cmp.Or(strings.Join(o.limitArgs(quota, m.Fence), " "), "none"), nil
 }
 
-func explainRemovedSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInitOptions) error {
+// limitArgs returns the flags for a quota, and for the fence that follows an earlier one.
+func (o mcpInitOptions) limitArgs(q api.Quota, earlier fence.Fence) []string {
+	if f := o.fence.Apply(earlier, 0); !f.IsZero() || !earlier.IsZero() {
+		return append(admin.QuotaArgs(q), "--egress", f.Egress.String(), fmt.Sprint("--isolated=", f.Isolated))
+	}
+	return admin.QuotaArgs(q)
+}
+
+func explainRemovedSandbox(ctx context.Context, c *client.Client, key stmt.Key, o mcpInitOptions, earlier fence.Fence) error {
 	e := usererr.Errorf(api.ExitNotAllowed, "the sandbox %s was removed from the network; nothing was changed", o.name)
 	quota, isKnown := admin.RecallQuota(ctx, c, key)
 	if !isKnown {
 		quota = sandboxQuota
 		e.Hint("this kit does not know the limits that the sandbox had, so these commands start from the defaults")
 	}
-	limits := admin.QuotaArgs(o.quota.change(o.given).ApplyTo(quota))
+	limits := o.limitArgs(o.quota.change(o.given).ApplyTo(quota), earlier)
 	return e.Hint("to readmit it, which starts its instances again, check these limits and run: {form member add %s %s}", key, limits).
 		Hint("or make a new one: {form mcp init --sandbox --name %s-2 %s}", o.name, limits)
 }

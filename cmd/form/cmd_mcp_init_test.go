@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/text/advice"
 )
 
@@ -23,9 +24,10 @@ func TestARemovedSandboxIsOfferedTheLimitsThatItHad(t *testing.T) {
 	})
 	must(t, err)
 	defer func() { must(t, c.Close()) }()
+	var earlier fence.Fence
 	expect := func(want string) {
 		t.Helper()
-		_, hints, _ := client.Explain(explainRemovedSandbox(ctx, c, key, mcpInitOptions{name: "sandbox", given: func(string) bool { return false }}))
+		_, hints, _ := client.Explain(explainRemovedSandbox(ctx, c, key, mcpInitOptions{name: "sandbox", given: func(string) bool { return false }}, earlier))
 		if all := advice.Join(hints, "\n").String(); !strings.Contains(all, want) {
 			t.Errorf("want %q in:\n%s", want, all)
 		}
@@ -41,7 +43,8 @@ func TestARemovedSandboxIsOfferedTheLimitsThatItHad(t *testing.T) {
 	_, err = admin.ApplyRemoval(ctx, c, p)
 	must(t, err)
 	expect(key.String() + " --max-memory 1G\n")
-	expect("--name sandbox-2 --max-memory 1G")
+	earlier = fence.Closed
+	expect("--name sandbox-2 --max-memory 1G --egress none --isolated=true")
 }
 
 func TestTheHintForAMissingAgentsKitDoesNotNameThatKit(t *testing.T) {

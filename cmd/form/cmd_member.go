@@ -14,7 +14,9 @@ import (
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -56,6 +58,11 @@ func writeMembers(ctx context.Context, c *client.Client, w io.Writer, list []api
 			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk), state,
 		}[:len(header)]
 	})
+	for _, m := range list {
+		if !m.Fence.IsZero() {
+			progress.Note(ctx, client.KindMembers, "the fence of %s: %s", m.Key.Short(), m.Fence)
+		}
+	}
 }
 
 func rolesText(m api.Member) string {
@@ -123,6 +130,12 @@ func (q *quotaFlags) change(given func(string) bool) admin.QuotaChange {
 	}
 }
 
+func addOwnersFenceFlags(c *cobra.Command, f *fence.Change) {
+	c.Flags().Func("egress", "`list` of all that this owner's guests may connect to, as NAME,*.NAME,CIDR; or none, or any (default: as before, or any)",
+		func(value string) error { return f.Set("egress", value) })
+	c.Flags().BoolFunc("isolated", "keep this owner's guests off the mesh, until --isolated=false", func(value string) error { return f.Set("isolated", value) })
+}
+
 // limitSize is a byteSize that also accepts 0.
 type limitSize uint64
 
@@ -137,6 +150,7 @@ func (b *limitSize) Set(s string) error {
 
 func newMemberAddCommand(a *app) *cobra.Command {
 	var q quotaFlags
+	var fenced fence.Change
 	role := ""
 	c := &cobra.Command{
 		Use: "add KEY", Short: "admit an owner, or readmit a removed one",
@@ -148,7 +162,9 @@ of a node that has the key.
 
 A removed owner gets its instances back. Within seven days of the removal, it also gets their
 disks back, on the nodes that ran them. Without a --max flag, the owner keeps its limits:
-the current ones, or after a removal those of its ticket.`,
+the current ones, or after a removal those of its ticket.
+
+--egress and --isolated fence in all of the owner's guests. Only these flags change that fence.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			key, err := admin.ParseOwnerKey(args[0])
@@ -156,7 +172,7 @@ the current ones, or after a removal those of its ticket.`,
 				return err
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
-				m, err := admin.AddMember(cmd.Context(), c, key, role, q.change(cmd.Flags().Changed))
+				m, err := admin.AddMember(cmd.Context(), c, key, role, q.change(cmd.Flags().Changed), fenced)
 				if err != nil {
 					return err
 				}
@@ -165,6 +181,7 @@ the current ones, or after a removal those of its ticket.`,
 		},
 	}
 	q.addFlags(c)
+	addOwnersFenceFlags(c, &fenced)
 	c.Flags().StringVar(&role, "role", string(stmt.RoleOwner), "owner or operator")
 	return c
 }

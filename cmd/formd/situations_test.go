@@ -62,6 +62,7 @@ var situations = map[string]struct {
 	"the node that has told of a death dies":     {3, (*situation).tellerDies},
 	"the holder dies before a rollback":          {3, func(s *situation) { s.holderDiesBeforeRollback(false) }},
 	"the holder returns for a rollback":          {3, func(s *situation) { s.holderDiesBeforeRollback(true) }},
+	"the root fences an owner in":                {3, (*situation).rootFencesOwner},
 	"a server is installed anew":                 {1, (*situation).serverIsInstalledAnew},
 	"an app borrows more than its host has":      {1, (*situation).borrowerOutgrowsHost},
 	"a host runs out of memory":                  {1, (*situation).hostRunsOutOfMemory},

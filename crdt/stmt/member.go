@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"math"
 	"slices"
+
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Role is a set of permissions of a member.
@@ -68,6 +70,18 @@ type MemberBody struct {
 	// Budget is the most memory, in bytes, that the statements of Key may take on a node; 0 means no
 	// budget. Like Quota, it counts only in the root's statements.
 	Budget uint64 `cbor:"budget,omitempty"`
+	// Fence, in the root's admission of an owner, limits all of that owner's guests. Set it with WithFence.
+	Fence       fence.Fence `cbor:"fence,omitzero"`
+	FencedQuota Quota       `cbor:"fencedquota,omitzero"`
+}
+
+// WithFence returns m with a fence, which may be zero. The quota moves to FencedQuota, from where MemberOf takes it.
+// Older versions would not enforce the fence; they see the Quota Nothing, and run no instance.
+func (m MemberBody) WithFence(f fence.Fence) MemberBody {
+	if !f.IsZero() && m.Role != RoleNode {
+		m.Fence, m.FencedQuota, m.Quota = f, m.Quota, Nothing
+	}
+	return m
 }
 
 // WithBases returns m with this list of base names, which may be empty.
@@ -211,8 +225,12 @@ func MemberOf(s *Statement, root Key) (*Member, error) {
 		return nil, err
 	}
 	if s.Author == root && !root.IsZero() {
-		return m, nil
+		if !m.Fence.IsZero() && m.Fence.IsValid() && !m.AnyOwner {
+			m.Quota = m.FencedQuota
+		}
+		return m, m.Quota.checkShape()
 	}
+	m.Fence = fence.Fence{}
 	if len(s.Via) == 0 || m.AnyOwner || m.Revoked && m.Role != RoleNode {
 		return nil, fmt.Errorf("%w: member statement by %s", ErrAuthority, s.Author)
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Membership describes one key's standing in the network.
@@ -18,6 +19,8 @@ type Membership struct {
 	Removed bool
 	// Returns means that the root can readmit the removed owner, which restores its instances.
 	Returns bool
+	// Fence limits all guests of an owner. It outlasts a removal.
+	Fence fence.Fence
 }
 
 // Admission is the reason why a key has a role.
@@ -50,7 +53,7 @@ func (s Local) Memberships() []Membership {
 	all := map[stmt.Key]*Membership{}
 	of := func(key stmt.Key) *Membership {
 		if all[key] == nil {
-			all[key] = &Membership{Key: key, Roles: ms.roles[key], Removed: ms.revoked[key], Returns: ms.isEnded(key)}
+			all[key] = &Membership{Key: key, Roles: ms.roles[key], Removed: ms.revoked[key], Returns: ms.isEnded(key), Fence: ms.fenceOf(key)}
 		}
 		return all[key]
 	}
@@ -153,6 +156,7 @@ func (s Local) MemberStatements(key stmt.Key) (out [][]byte) {
 type RootAdmission struct {
 	Epoch, Seq uint64
 	Ended      bool // the root has withdrawn the role
+	Fence      fence.Fence
 }
 
 // RootAdmissions returns the admissions of key that the root signed itself.
@@ -160,7 +164,7 @@ func (s Local) RootAdmissions(key stmt.Key) map[stmt.Role]RootAdmission {
 	out := map[stmt.Role]RootAdmission{}
 	for ak, a := range s.members.admitted[key] { // any order: a map
 		if ak.invite.IsZero() {
-			out[ak.role] = RootAdmission{a.epoch, a.seq, a.ended}
+			out[ak.role] = RootAdmission{a.epoch, a.seq, a.ended, a.fence}
 		}
 	}
 	return out

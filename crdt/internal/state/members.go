@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // memberState stores the member statements and the view derived from them.
@@ -38,6 +39,7 @@ type admission struct {
 	rec
 	operator stmt.Key
 	quota    stmt.Quota
+	fence    fence.Fence
 	budget   uint64
 	expires  int64 // expiry of the invite in Unix seconds; 0 if the root admitted the key
 	ended    bool  // the root has withdrawn the role
@@ -247,7 +249,7 @@ func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 	if ms.admitted[m.Key] == nil {
 		ms.admitted[m.Key] = map[admitKey]*admission{}
 	}
-	a := &admission{rec: r, operator: m.Operator, quota: m.Quota, budget: m.Budget, expires: m.Expires, ended: m.Ended, public: m.Public}
+	a := &admission{rec: r, operator: m.Operator, quota: m.Quota, fence: m.Fence, budget: m.Budget, expires: m.Expires, ended: m.Ended, public: m.Public}
 	ms.admitted[m.Key][ak] = a
 	ms.countPublic(old, -1)
 	ms.countPublic(a, 1)

@@ -70,7 +70,7 @@ type Spec struct {
 	Domains []string
 	// Grant is nil unless the instance is confidential; but see IsConfidential.
 	Grant *Grant
-	// Fence limits the guests; set it with SetFence. Only the owner changes it.
+	// Fence limits the guests; set it with SetFence. Only the owner changes it. A View adds the membership's fence.
 	Fence fence.Fence `json:",omitzero"`
 	// Expired means that the fence's lifetime has ended. A node's View then shows the instance as stopped.
 	Expired bool `json:"-"`

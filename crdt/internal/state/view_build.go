@@ -84,6 +84,7 @@ func (s *State) buildInst(id DocID) {
 		}
 		d.decodedRoot = nil
 	}
+	s.members.applyOwnersFence(iv.spec)
 	s.applyLifetime(id, iv.spec)
 	iv.setClaims(s.byDoc.get(id))
 	if iv.spec != nil {

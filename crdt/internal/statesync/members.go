@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 var errNoRoot = errors.New("crdt: this node does not have the network's root key")
@@ -100,9 +101,18 @@ func (r *Replica) ForgetNode(ctx context.Context, key stmt.Key, bases []stmt.Bas
 
 // AdmitOwner admits key as an owner with quota q, and also as an operator if role is RoleOperator.
 // It overrides the root's earlier statements about key, including EndOwner, and every invite. It
-// returns ErrStale for a permanently revoked key. This node must have the root key.
+// returns ErrStale for a permanently revoked key. The owner keeps its fence. This node must have the root key.
 func (r *Replica) AdmitOwner(ctx context.Context, key stmt.Key, role stmt.Role, q stmt.Quota) error {
+	return r.AdmitFenced(ctx, key, role, q, nil)
+}
+
+// AdmitFenced is AdmitOwner that also replaces the owner's fence, unless f is nil.
+func (r *Replica) AdmitFenced(ctx context.Context, key stmt.Key, role stmt.Role, q stmt.Quota, f *fence.Fence) error {
 	held := r.rootAdmissions(key)
+	if a := held[stmt.RoleOwner]; f != nil {
+		a.Fence = *f
+		held[stmt.RoleOwner] = a // signAll passes it on
+	}
 	bodies := []stmt.MemberBody{{Key: key, Role: stmt.RoleOwner, Quota: q}}
 	if a, ok := held[stmt.RoleOperator]; role == stmt.RoleOperator || ok && !a.Ended {
 		bodies = append(bodies, stmt.MemberBody{Key: key, Role: stmt.RoleOperator, Quota: q})
@@ -148,7 +158,7 @@ func (r *Replica) signAll(held map[stmt.Role]state.RootAdmission, bodies []stmt.
 	for _, m := range bodies {
 		last := held[m.Role]
 		m.Budget = r.View().Budget(m.Key)
-		raw, err := stmt.SignMember(r.cfg.RootKey, r.cfg.Network, m, nil, last.Epoch, last.Seq+1)
+		raw, err := stmt.SignMember(r.cfg.RootKey, r.cfg.Network, m.WithFence(held[stmt.RoleOwner].Fence), nil, last.Epoch, last.Seq+1)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", m.Key, err)
 		}
@@ -183,7 +193,7 @@ func (r *Replica) SetBudget(ctx context.Context, key stmt.Key, budget uint64) er
 		default:
 			m.Quota, _ = v.Quota(key)
 		}
-		raw, err := stmt.SignMember(r.cfg.RootKey, r.cfg.Network, m, nil, held[role].Epoch, held[role].Seq+1)
+		raw, err := stmt.SignMember(r.cfg.RootKey, r.cfg.Network, m.WithFence(held[stmt.RoleOwner].Fence), nil, held[role].Epoch, held[role].Seq+1)
 		if err != nil {
 			return err
 		}

@@ -222,5 +222,8 @@ func unsupportedReason(s *crdt.Spec) string {
 	if len(s.Critical) > 0 {
 		return "it needs what this version does not know: " + strings.Join(s.Critical, ", ")
 	}
+	if !s.Fence.IsZero() && s.IsConfidential() {
+		return "its owner has a fence, which a confidential instance cannot have"
+	}
 	return contractRefusal(s)
 }

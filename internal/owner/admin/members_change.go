@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -46,16 +47,16 @@ func ParseOwnerKey(text string) (stmt.Key, error) {
 }
 
 // AddMember admits an owner or an operator with these limits. Without any, the owner keeps its previous ones.
-func AddMember(ctx context.Context, c *client.Client, key stmt.Key, role string, limits QuotaChange) (api.Member, error) {
+func AddMember(ctx context.Context, c *client.Client, key stmt.Key, role string, limits QuotaChange, f fence.Change) (api.Member, error) {
 	if !limits.IsZero() {
-		return AdmitMember(ctx, c, key, api.AdmitRequest{Role: role, Quota: limits.ApplyTo(api.Quota{})})
+		return AdmitFenced(ctx, c, key, api.AdmitRequest{Role: role, Quota: limits.ApplyTo(api.Quota{})}, f)
 	}
 	quota, byTicket, err := PreviousQuota(ctx, c, key)
 	if err != nil {
 		return api.Member{}, err
 	}
 	earlier, _ := RecallQuota(ctx, c, key)
-	m, err := AdmitMember(ctx, c, key, api.AdmitRequest{Role: role, Quota: quota})
+	m, err := AdmitFenced(ctx, c, key, api.AdmitRequest{Role: role, Quota: quota}, f)
 	switch {
 	case err != nil:
 	case quota == (api.Quota{}) && earlier != quota:

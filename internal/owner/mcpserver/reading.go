@@ -59,12 +59,13 @@ type summary struct {
 	Ready  string     `json:"ready"`
 	Pack   string     `json:"pack"`
 	URLs   []string   `json:"urls,omitempty"`
+	Fence  string     `json:"fence,omitempty"` // with the sandbox's own
 }
 
 func (a Agent) summarise(i api.Instance) summary {
 	return summary{
 		Name: i.Name, ID: i.ID, Status: i.Status, Reason: a.quoteNode(i.Reason), Code: i.Code, Ready: appinfo.ReadinessText(i), Pack: i.Pack,
-		URLs: lists.Map(i.Public, func(u api.PublicURL) string { return u.URL }),
+		URLs: lists.Map(i.Public, func(u api.PublicURL) string { return u.URL }), Fence: i.Spec.Fence.String(),
 	}
 }
 

@@ -96,17 +96,26 @@ func checkFence(ctx context.Context, c *client.Client, name string, i api.Instan
 	}
 	isAnyAble := slices.ContainsFunc(nodes, EnforcesFences)
 	for _, n := range nodes {
-		hasIt := func(r api.Replica) bool {
-			return r.Node == n.Key || slices.ContainsFunc(r.Copies, func(o api.Copy) bool { return o.Node == n.Key })
-		}
 		// An older node would give its replica up, and with it the data.
-		if !after.IsZero() && !EnforcesFences(n) && (!isAnyAble || slices.ContainsFunc(i.Replicas, hasIt)) {
-			return usererr.Errorf(api.ExitFailed, "node %s cannot enforce a fence for %s: %w; nothing was changed", c.NodeName(ctx, n.Key), name, client.ErrOutdated).
-				Hint("run {form node upgrade}, and then this command again")
+		if !after.IsZero() && !EnforcesFences(n) && (!isAnyAble || HasDataOn(i, n.Key)) {
+			return RefuseOlderNode(ctx, c, n.Key, name)
 		}
 	}
 	progress.Note(ctx, KindFence, "the fence of %s: %s", name, cmp.Or(after.String(), "no limits"))
 	return nil
+}
+
+// HasDataOn reports whether a node has a replica of an instance, or a copy.
+func HasDataOn(i api.Instance, node stmt.Key) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Node == node || slices.ContainsFunc(r.Copies, func(o api.Copy) bool { return o.Node == node })
+	})
+}
+
+// RefuseOlderNode returns the error for a node that would have to enforce a fence, and cannot.
+func RefuseOlderNode(ctx context.Context, c *client.Client, node stmt.Key, fenced string) error {
+	return usererr.Errorf(api.ExitFailed, "node %s cannot enforce a fence for %s: %w; nothing was changed", c.NodeName(ctx, node), fenced, client.ErrOutdated).
+		Hint("run {form node upgrade}, and then this command again")
 }
 
 // fenceTimeout lets a VM shut down that cannot get its fence while it runs.
@@ -156,7 +165,7 @@ func checkFenceOn(ctx context.Context, c *client.Client, node stmt.Key, signed a
 		return err
 	}
 	there, err := host.Instance(ctx, signed.ID)
-	if err == nil && (there.Generation < signed.Generation || there.FencePending) {
+	if err == nil && (there.Generation < signed.Generation || there.Spec.Fence != signed.Spec.Fence || there.FencePending) {
 		err = errors.New("its VM still has the former one")
 	}
 	return err

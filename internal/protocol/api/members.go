@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Memberships lists the members and invites in the state. *crdt.Replica implements it.
@@ -49,6 +50,8 @@ type Member struct {
 	// Both are absent without a budget. Only the member and the unix socket get State.
 	Budget uint64 `json:"budget_bytes,omitempty"`
 	State  uint64 `json:"state_bytes,omitempty"`
+	// Fence limits all of its guests.
+	Fence fence.Fence `json:"fence,omitzero"`
 }
 
 // MemberAdmission describes how a key became a member.
@@ -62,6 +65,8 @@ type MemberAdmission struct {
 type AdmitRequest struct {
 	Role  string `json:"role,omitempty"` // owner or operator; empty means owner
 	Quota Quota  `json:"quota,omitzero"`
+	// Fence replaces the fence around all of the owner's guests; nil keeps it.
+	Fence *fence.Fence `json:"fence,omitempty"`
 	// Budget, without the other fields, changes only the budget of a member in any role. 0 lifts it.
 	Budget *uint64 `json:"budget_bytes,omitempty"`
 }
@@ -144,7 +149,7 @@ func (s *server) listMembers(v *crdt.View) []Member {
 	}
 	for _, m := range s.Memberships.Memberships() {
 		out := member(m.Key)
-		out.CanReturn = m.Returns
+		out.CanReturn, out.Fence = m.Returns, m.Fence
 		for _, r := range m.Roles {
 			addRole(out, string(r))
 		}

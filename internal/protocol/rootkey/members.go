@@ -91,13 +91,15 @@ func (r Rules) AdmitOwner(ctx context.Context, owner stmt.Key, req api.AdmitRequ
 		return api.Problemf(api.ExitUsage, "%q is not owner or operator", req.Role).WithHint("a node joins with a ticket: form member invite --role node")
 	case q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0:
 		return api.Problemf(api.ExitUsage, "a quota cannot be negative")
+	case req.Fence != nil && (!req.Fence.IsValid() || req.Fence.Expires != 0 || req.Fence.FromFile):
+		return api.Problemf(api.ExitUsage, "the fence of an owner has only isolated and egress, which is none or sorted names and networks between commas")
 	case owner == r.State.View().Root() && !r.isOpen():
 		return api.Problemf(api.ExitUsage, "%s is the network's root key: it is always an owner and has no quota", owner)
 	}
 	if err := r.requireKey("admit an owner"); err != nil {
 		return err
 	}
-	err := r.State.AdmitOwner(ctx, owner, role, q)
+	err := r.State.AdmitFenced(ctx, owner, role, q, req.Fence)
 	if errors.Is(err, crdt.ErrStale) {
 		return api.Problemf(api.ExitNotAllowed, "%s was permanently revoked", owner).WithHint("that owner needs a new key: form key new")
 	}
@@ -109,8 +111,8 @@ func (r Rules) setBudget(ctx context.Context, key stmt.Key, req api.AdmitRequest
 	if err := r.requireKey("change a budget"); err != nil {
 		return err
 	}
-	if v := r.State.View(); req.Role != "" || req.Quota != (api.Quota{}) || key == v.Root() || key == r.Node || key == r.Founder || !v.Public() {
-		return api.Problemf(api.ExitUsage, "a request with a budget has no role or quota, and is about a member of a public network other than the root key and its holder")
+	if v := r.State.View(); req.Role != "" || req.Fence != nil || req.Quota != (api.Quota{}) || key == v.Root() || key == r.Node || key == r.Founder || !v.Public() {
+		return api.Problemf(api.ExitUsage, "a request with a budget has no role, fence or quota, and is about a member of a public network other than the root key and its holder")
 	}
 	if budget := *req.Budget; budget != 0 {
 		if err := checkBudget(budget); err != nil {

@@ -276,6 +276,10 @@ func TestE2EMCP(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(project, "toy/Formfile"), []byte("NAME toy\nMEM 256M\nDISK 1G\nRUN echo built | tee /built\nENTRYPOINT sleep 1000\n"), 0o600))
 		a.call("ship", mcpArgs{"path": "toy", "wait": true}, "", "SUCCESS")
 		awaitData(me, "toy", 2, "--config", a.kit)
+		me.must("mcp", "init", "--sandbox", "--egress", "*.a.test")
+		me.must("--config", a.kit, "update", "toy", "--egress", "b.test,x.a.test")
+		a.call("list", nil, "", `"fence":"egress x.a.test"`)
+		a.expectRefusals("member add " + a.key() + " --egress any")
 		var ofToy []json.RawMessage
 		must(t, json.Unmarshal(a.call("events", mcpArgs{"instance": "toy"}, "").Untrusted.Result, &ofToy))
 		for _, e := range ofToy {

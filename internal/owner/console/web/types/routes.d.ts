@@ -307,6 +307,7 @@ declare namespace Go.api {
     copies_disk_bytes?: number;
     budget_bytes?: number;
     state_bytes?: number;
+    fence?: Go.fence.Fence;
   }
   interface MemberAdmission {
     role: string;
