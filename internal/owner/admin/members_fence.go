@@ -3,6 +3,7 @@ package admin
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -56,4 +57,21 @@ func checkOwnersFence(ctx context.Context, c *client.Client, instances []api.Ins
 		}
 	}
 	return err
+}
+
+// EntriesFor returns those of the addresses at which an owner should connect. An older node would tell an owner with a
+// fence that all its instances exceed its quota, so such a node is only the last resort.
+func EntriesFor(ctx context.Context, c *client.Client, owner stmt.Key, addrs []string) ([]string, error) {
+	m, err := FindMember(ctx, c, owner.String())
+	if err != nil || m.Fence.IsZero() {
+		return addrs, err
+	}
+	nodes, err := c.API().Nodes(ctx)
+	newer := slices.DeleteFunc(slices.Clone(addrs), func(addr string) bool {
+		return !slices.ContainsFunc(nodes, func(n api.Node) bool { return ship.EnforcesFences(n) && strings.HasSuffix(addr, n.Key.String()) })
+	})
+	if len(newer) == 0 {
+		return addrs, err
+	}
+	return newer, nil
 }
