@@ -44,3 +44,17 @@ func TestNodeThatIsShortOfMemoryKeepsItsReplicasAndGetsNoMore(t *testing.T) {
 	c.run(time.Minute)
 	c.wantServing(t, "new", 1)
 }
+
+func TestANodeTakesSleepersWhileItHasRoomToWakeOne(t *testing.T) {
+	n := &crdt.Node{Total: crdt.Resources{CPUs: 1, Memory: 2 << 30, Disk: 1 << 40}}
+	for want, s := range map[int]*crdt.Spec{4: {Sleep: 10, Partition: crdt.PartitionFence}, 49: {Sleep: 10}} {
+		s.MemoryBytes = 512 << 20
+		used, count := crdt.Resources{}, 0
+		for ; noRoomReason(n, used, s) == ""; count++ {
+			used = addResources(used, keptRoom(s))
+		}
+		if limited := withBorrowed(s, keptRoom(s)); count != want || limited.Memory != s.MemoryBytes || limited.CPUs != 1 {
+			t.Errorf("%d replicas fit, want %d; each counts as %+v for the operator's limits", count, want, limited)
+		}
+	}
+}

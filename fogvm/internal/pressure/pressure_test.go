@@ -46,7 +46,7 @@ func TestWhoIsStopped(t *testing.T) {
 		kill   bool
 	}{
 		"nobody while some memory is left":   {host(130), all, "", false},
-		"nobody while there is swap":         {Host{2048 * mib, 10 * mib, 500 * mib}, all, "", false},
+		"nobody while there is swap":         {Host{Total: 2048 * mib, Available: 10 * mib, FreeSwap: 500 * mib}, all, "", false},
 		"nobody within its reservation":      {host(0), []Guest{stated(900), borrower("a", 256)}, "", false},
 		"the one that has borrowed most":     {host(120), all, "b", false},
 		"one at a time":                      {host(120), append(all, stopping), "", false},

@@ -52,6 +52,7 @@ type rig struct {
 	front    string
 	requests atomic.Int64 // that reached the app
 	open     atomic.Int64 // connections to the app
+	dials    atomic.Int64
 }
 
 func protocols(http1, http2 bool) (p *http.Protocols) {
@@ -99,6 +100,7 @@ func newRig(t *testing.T, rule *Rule) *rig {
 
 func (r *rig) Dial(ctx context.Context, instance, _ string, port int) (net.Conn, error) {
 	return r.Connect(ctx, instance, port, func(ctx context.Context) (net.Conn, error) {
+		r.dials.Add(1)
 		return (&net.Dialer{}).DialContext(ctx, "tcp", r.app.Listener.Addr().String())
 	})
 }
@@ -334,4 +336,14 @@ func TestGuessesAreLimited(t *testing.T) {
 			t.Errorf("the lock remembers %d clients", len(l.clients))
 		}
 	})
+}
+
+func TestOnlyThePasswordWakesASleeper(t *testing.T) {
+	rule := lockedBy("guest")
+	rule.Sleeps = true
+	r := newRig(t, rule)
+	if r.expect(http.StatusUnauthorized, "guest", "a guess"); r.dials.Load() > 0 {
+		t.Error("a wrong password has reached the guest")
+	}
+	r.expect(http.StatusOK, "guest", password)
 }
