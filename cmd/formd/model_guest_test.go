@@ -100,6 +100,7 @@ func (g fakeGuest) describe(f facts) error {
 			egress |= 1 << n
 		}
 	}
+	f.set("guest's sleep", max(int(g.Sleep.After.Seconds())-9, 0))
 	f.set("guest's egress", egress)
 	f.set("guest is isolated", g.Fence.Isolated)
 	if g.Guest.Project == proxyProject {

@@ -31,6 +31,7 @@ type policy struct {
 	hosts, copies, schedule int
 	egress                  numbers // the allowed names; 0 allows all
 	isIsolated              bool
+	sleep                   int // the seconds beyond nine
 }
 
 // narrow adds the fence of another policy.
@@ -261,6 +262,8 @@ var verbs = map[string]verb{
 	"unfence": {weight: 1, run: (*form).removeFence,
 		fits:   func(_ world, a app, _ string) bool { return a.egress != 0 || a.isIsolated },
 		effect: func(_ world, a *app, _ command) { a.egress, a.isIsolated = 0, false }},
+	"sleep":        {weight: 2, traits: delegable | concurrent, run: (*form).setSleep, effect: func(_ world, a *app, c command) { a.sleep = c.n }},
+	"pause-resume": {weight: 1, traits: repeated | delegable, run: (*form).pauseAndResume},
 	"expire-renew": {weight: 1, traits: repeated, run: (*form).expireAndRenew},
 	"hosts": {weight: 1, traits: repeated, fits: hasCopies, run: (*form).nameHosts, effect: func(_ world, a *app, c command) {
 		a.hosts, a.replaced = c.n, nil
@@ -421,6 +424,7 @@ func (w world) facts(name string) facts {
 	f.set("job added", a.job)
 	f.set("hosts", hostNames(a.hosts))
 	f.set("guests", 1)
+	f.set("guest's sleep", a.sleep)
 	f.set("guest's egress", a.egress)
 	f.set("guest is isolated", a.isIsolated)
 	if name == proxy {

@@ -33,6 +33,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/internal/protocol/sitecert"
 	"github.com/formthefog/formation/internal/testing/certtest"
 	"github.com/formthefog/formation/store"
@@ -131,6 +132,17 @@ func (f *form) expireAndRenew() (err error) {
 		return fmt.Errorf("after its lifetime, it has %d guests, or can be started", len(guests))
 	}
 	return f.changeFence(fence.Change{Lifetime: new(int64(0))})
+}
+
+func (f *form) setSleep() error {
+	return f.updateSettings(ship.Settings{Sleep: new(idle.Seconds(9 + f.n))})
+}
+
+func (f *form) pauseAndResume() error {
+	if err := lifecycle.Pause(f.ctx, f.client, f.instance); err != nil {
+		return err
+	}
+	return lifecycle.Resume(f.ctx, f.client, f.instance)
 }
 
 func (f *form) setCopies() error {

@@ -1,0 +1,24 @@
+package main
+
+import (
+	"testing"
+
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+func TestTheLaterOfAFlagAndAnEditSetsTheSleep(t *testing.T) {
+	h := newComposeHome(t)
+	up := func(settings, want string) {
+		t.Helper()
+		h.upWithFences("web: ", "", "web: {image: 'app:1', x-formation: {"+settings+"}}")
+		if got := h.service("web").Sleep.String(); got != want {
+			t.Fatalf("with {%s}, the sleep is %s, want %s", settings, got, want)
+		}
+	}
+	up("sleep: 10m", "10m")
+	h.expect("update shop-web --sleep 9s", api.ExitUsage, "", "from 10s")
+	h.expect("update shop-web --sleep 1h", api.ExitOK, "web updating")
+	up("sleep: 10m", "1h")
+	up("sleep: 5m", "5m")
+	up("", "off")
+}
