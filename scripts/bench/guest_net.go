@@ -52,7 +52,8 @@ func passtStack(flags ...string) guestStack {
 func measureGuestNet(ctx context.Context, e *env) (map[string]float64, error) {
 	ours, untuned := filepath.Join(e.Dir, "ours"), filepath.Join(e.Dir, "untuned")
 	stacks := []guestStack{
-		{"ours", guestwire.MTU, []string{ours, "-profile", os.Getenv(profileEnv), guestNetOutside}},
+		{"ours", guestwire.MTU, []string{ours, "-profile", os.Getenv(profileEnv), guestNetOutside, guestNetOutside + ",example.test"}},
+		{"unfenced", guestwire.MTU, []string{ours, guestNetOutside}},
 		passtStack(),
 		{"untuned", 1500, []string{untuned, guestNetOutside}},
 		{"slirp", 1500, nil},

@@ -94,6 +94,8 @@ var measurements = []measurement{
 		Figures: []figure{
 			{Name: "guest-net-send-passt-ratio", Unit: "x", Target: 0.8},
 			{Name: "guest-net-receive-passt-ratio", Unit: "x", Target: 0.8},
+			{Name: "guest-net-send-unfenced-ratio", Unit: "x", Target: 0.95},
+			{Name: "guest-net-receive-unfenced-ratio", Unit: "x", Target: 0.95},
 			{Name: "guest-net-send-untuned-ratio", Unit: "x", Target: 1.5},
 			{Name: "guest-net-receive-untuned-ratio", Unit: "x", Target: 1.5},
 			{Name: "guest-net-send-slirp-ratio", Unit: "x", Target: 1},
@@ -259,6 +261,11 @@ var measurements = []measurement{
 		Figures: []figure{{Name: "vm-template-memory-ratio", Unit: "x", Target: 0.4, AtMost: true}},
 		Timeout: 10 * time.Minute,
 		Run:     benchTemplateMemory,
+	},
+	{
+		Figures: []figure{{Name: "vm-wake-ratio", Unit: "x", Target: 0.5, AtMost: true}, {Name: "vm-sleep-memory-ratio", Unit: "x", Target: 0.15, AtMost: true}},
+		Timeout: 10 * time.Minute,
+		Run:     benchSleep,
 	},
 	{
 		Figures: []figure{

@@ -1,7 +1,7 @@
 // Command standalone serves a guest's network without a VM, for benchmarks and profiles. Descriptor 3
 // is the socket of the NIC. The command ends when that socket does.
 //
-//	standalone [-profile FILE] ALLOWED-NETWORK
+//	standalone [-profile FILE] ALLOWED-NETWORK [EGRESS]
 package main
 
 import (
@@ -18,6 +18,7 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
+	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 func main() {
@@ -49,7 +50,9 @@ func serve(allowed, profile string) error {
 		}
 		defer pprof.StopCPUProfile()
 	}
-	n, err := guestnet.NewNetwork(guestnet.Config{Egress: []netip.Prefix{egress}, Memory: 512 << 20, Logger: slog.Default()})
+	list := new(guestnet.Fence)
+	list.Set(fence.Egress(flag.Arg(1)))
+	n, err := guestnet.NewNetwork(guestnet.Config{Fence: list, Egress: []netip.Prefix{egress}, Memory: 512 << 20, Logger: slog.Default()})
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,64 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/prometheus/procfs"
+
+	"github.com/formthefog/formation/fogvm"
+)
+
+// benchSleep asks the sleeping example for a page, in turn with starts of it from its pack's template.
+func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
+	vm, err := exampleVM(ctx, e)
+	if err != nil {
+		return nil, err
+	}
+	pack := &startMode{name: "pack template", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
+	wake, sleeper := &startMode{name: "wake"}, vm
+	sleeper.Sleep.After = time.Second
+	var awake, asleep []float64
+	noteMemory := func(list *[]float64, cond func(fogvm.Status) bool) error {
+		s, err := syncVM(ctx, wake.manager, sleeper, cond)
+		bytes, unread := memoryOfVM(s)
+		*list = append(*list, bytes/(1<<20))
+		return errors.Join(err, unread)
+	}
+	err = withModes(ctx, e, []*startMode{pack, wake}, func() error {
+		for range 5 {
+			if err := errors.Join(noteMemory(&asleep, func(s fogvm.Status) bool { return s.Asleep && s.PID == 0 }), pack.timeStart(ctx, vm)); err != nil {
+				return err
+			}
+			began := time.Now()
+			err := getPage(ctx, wake.manager, vm.ID)
+			wake.answer = append(wake.answer, time.Since(began).Seconds())
+			if err := errors.Join(err, noteMemory(&awake, func(s fogvm.Status) bool { return !s.Asleep })); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	e.logf("vm-sleep: first page after %.2f s, and from a template after %.2f s; %.0f MiB asleep, and %.0f MiB awake", wake.answer, pack.answer, asleep, awake)
+	return map[string]float64{"vm-wake-ratio": median(wake.answer) / median(pack.answer), "vm-sleep-memory-ratio": median(asleep) / median(awake)}, nil
+}
+
+// memoryOfVM sums the PSS of a VM's keeper, shim and QEMU.
+func memoryOfVM(s fogvm.Status) (sum float64, _ error) {
+	shim, err := procfs.NewProc(s.ShimPID)
+	if err != nil {
+		return 0, err
+	}
+	stat, err := shim.Stat()
+	for _, pid := range []int{stat.PPID, s.ShimPID, s.PID} {
+		if shim.PID = pid; pid != 0 {
+			use, unread := shim.ProcSMapsRollup()
+			sum, err = sum+float64(use.Pss), errors.Join(err, unread)
+		}
+	}
+	return sum, err
+}
