@@ -60,12 +60,16 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 	if err := c.ReadLine(&req); err != nil {
 		return
 	}
+	_, waits := s.gate.State()
 	leave, err := enterFor(ctx, &s.gate, req)
 	if err != nil {
 		s.sendReply(c, err)
 		return
 	}
 	defer leave()
+	if waits && c.IsAbandoned() { // its client may have asked again, and a crowd would overflow the guest's backlog
+return
+}
 	switch req.Op {
 	case shimwire.OpStatus:
 		if req.Adopts {

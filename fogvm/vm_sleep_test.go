@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"context"
 	"bytes"
 	"fmt"
 	"io"
@@ -138,8 +139,13 @@ func TestAGuestSleepsUntilItIsAsked(t *testing.T) {
 	if s.awaitSleep(); os.Getuid() == 0 { // only root may look at a shim
 		s.checkNoSecretIn(s.findImage())
 	}
+	impatient, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
+	defer cancel()
+	if _, err := s.OpenExec(impatient, "web-0", guestwire.ExecRequest{Argv: []string{"touch", "/run/abandoned"}}); err == nil {
+		t.Fatal("it was awake")
+	}
 	asked := time.Now().Unix()
-	if got := s.shell(t, fmt.Sprintf("test $(date +%%s) -ge %d; %s", asked-1, readBootID)); got != boot {
+	if got := s.shell(t, fmt.Sprintf("test $(date +%%s) -ge %d; test ! -e /run/abandoned; %s", asked-1, readBootID)); got != boot {
 		t.Errorf("it has booted again: %+v", s.List())
 	}
 	s.takeTicket()

@@ -191,6 +191,12 @@ func (l *Conn) Read(p []byte) (int, error) { return l.r.Read(p) }
 // CloseWrite half-closes the connection.
 func (l *Conn) CloseWrite() error { return guestnet.CloseWrite(l.Conn) }
 
+// IsAbandoned reports whether the other side has closed its socket.
+func (l *Conn) IsAbandoned() bool {
+	_, err := l.Write(nil)
+	return err != nil
+}
+
 // ReadLine decodes the next line of JSON into v.
 func (l *Conn) ReadLine(v any) error {
 	var line []byte

@@ -92,6 +92,8 @@ func (p *Ports) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, er
 
 // connect leads every TCP connection through the gate, which asks for a site's password.
 func (p *Ports) connect(ctx context.Context, vm string, r api.PublicRequest) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, serving.HeaderTimeout) // the ingress asks again; the gate's later dials wait longer
+	defer cancel()
 	dial := func(ctx context.Context) (net.Conn, error) {
 		if r.Proto == "udp" {
 			return p.cfg.VMs.DialUDP(ctx, vm, r.Port)
