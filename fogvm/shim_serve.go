@@ -68,8 +68,8 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 	}
 	defer leave()
 	if waits && c.IsAbandoned() { // its client may have asked again, and a crowd would overflow the guest's backlog
-return
-}
+		return
+	}
 	switch req.Op {
 	case shimwire.OpStatus:
 		if req.Adopts {

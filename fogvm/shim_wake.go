@@ -139,7 +139,7 @@ func (s *shim) admitAfterWake(ctx context.Context, m *qemuProcess) {
 	for {
 		_, err := s.connectedAgent()
 		if err == nil {
-			err = s.runInGuest(waiting, guestwire.WakeCommand(time.Now()))
+			err = s.setClock(waiting)
 		}
 		if err == nil {
 			break
@@ -153,11 +153,22 @@ func (s *shim) admitAfterWake(ctx context.Context, m *qemuProcess) {
 	s.updateStatus(func(st *Status) { st.Asleep, st.WokenBy, st.Wakes = false, by, st.Wakes+1 })
 }
 
+// setClock repeats a slow attempt, which leaves the clock as far behind as it took.
+func (s *shim) setClock(ctx context.Context) (err error) {
+	for range 3 {
+		now := time.Now()
+		if err = s.runInGuest(ctx, guestwire.WakeCommand(now)); err != nil || time.Since(now) < time.Second {
+			break
+		}
+	}
+	return err
+}
+
 // resumeGuest continues a guest whose sleep was called off.
 func (s *shim) resumeGuest(ctx context.Context, m *qemuProcess) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	return cmp.Or(m.resumeAfterMove(), s.runInGuest(ctx, guestwire.WakeCommand(time.Now())))
+	return cmp.Or(m.resumeAfterMove(), s.setClock(ctx))
 }
 
 func (s *shim) openGate(ctx context.Context) (by string) {

@@ -1,8 +1,8 @@
 package fogvm
 
 import (
-	"context"
 	"bytes"
+	"context"
 	"fmt"
 	"io"
 	"math/rand/v2"
