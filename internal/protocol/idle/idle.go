@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"time"
+
+	"github.com/formthefog/formation/internal/text/duration"
 )
 
 // Seconds is the time after which an idle guest sleeps; 0 means never.
@@ -26,9 +28,9 @@ func (s Seconds) String() string {
 
 // Set reads "off" or a time such as 10m.
 func (s *Seconds) Set(text string) error {
-	d, err := time.ParseDuration(text)
+	d, err := duration.Parse(text)
 	if text != "off" && (err != nil || d < time.Second || !Seconds(d/time.Second).IsValid()) {
-		return fmt.Errorf("%.40q is neither off nor a time from 10s to 168h, such as 10m", text)
+		return fmt.Errorf("%.40q is neither off nor a time from 10s to 7d, such as 10m", text)
 	}
 	*s = Seconds(d / time.Second)
 	return nil

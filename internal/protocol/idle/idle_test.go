@@ -9,6 +9,9 @@ func TestSecondsAreWrittenAsTheyAreRead(t *testing.T) {
 			t.Errorf("%s gives %d (%[2]v), %v", text, got, err)
 		}
 	}
+	if week := new(Seconds); week.Set("7d") != nil || *week != 604800 {
+		t.Errorf("7d gives %d", *week)
+	}
 	for _, text := range []string{"", "0", "10", "1ms", "9s", "-10m", "168h1s", "soon"} {
 		if got := Seconds(11); got.Set(text) == nil || got != 11 {
 			t.Errorf("%q gives %d", text, got)
