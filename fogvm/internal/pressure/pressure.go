@@ -7,6 +7,7 @@ package pressure
 
 import (
 	"cmp"
+	"math"
 	"slices"
 	"time"
 )
@@ -109,19 +110,27 @@ func (j *Judge) Decide(now time.Duration, h Host, guests []Guest) Orders {
 	return o
 }
 
-// chooseSleepers begins with the guest that has been awake longest. That one may be busy, so it adds another each second.
+// chooseSleepers begins with the guests that have been awake longest, as many as exceed the offer. They may be busy, so it
+// adds another each second if the host lacks memory, and otherwise after the time that a sleep may take.
 func (j *Judge) chooseSleepers(now time.Duration, h Host, guests []Guest) (ids []string) {
-	var awake int64
+	excess, step := -cmp.Or(h.Offered, math.MaxInt64), 15*time.Second
 	for _, g := range guests {
-		awake += g.Reserved + g.unreserved
+		excess += g.Reserved + g.unreserved
 	}
-	if !h.IsAwaited && !h.isPoor() && (h.Offered == 0 || awake <= h.Offered) {
+	if h.IsAwaited || h.isPoor() {
+		step = time.Second
+	} else if excess <= 0 {
 		j.roomyAt = now
 		return nil
 	}
+	further := (now - j.roomyAt) / step
 	for _, g := range slices.SortedFunc(slices.Values(guests), func(a, b Guest) int { return cmp.Or(cmp.Compare(b.awakeFor, a.awakeFor), cmp.Compare(a.ID, b.ID)) }) {
-		if g.unreserved > 0 && time.Duration(len(ids))*time.Second < now-j.roomyAt {
-			ids = append(ids, g.ID)
+		switch {
+		case g.unreserved == 0:
+		case excess > 0:
+			ids, excess = append(ids, g.ID), excess-g.Reserved-g.unreserved
+		case further > 0:
+			ids, further = append(ids, g.ID), further-1
 		}
 	}
 	return ids
