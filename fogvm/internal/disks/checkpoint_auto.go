@@ -2,6 +2,7 @@ package disks
 
 import (
 	"context"
+	"maps"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -101,6 +102,7 @@ func (s *Store) isCheckpointDue(list []Checkpoint, r Replica) bool {
 func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, mode copyMode) (name string, err error) {
 	now := s.Now().UTC()
 	s.mu.Lock()
+	maps.DeleteFunc(s.lastAutoAttempt, func(_ string, at time.Time) bool { return now.Sub(at) >= s.checkpointEvery })
 	s.lastAutoAttempt[id] = now
 	s.mu.Unlock()
 	have, err := openCheckpoints(s.VolumesOf(id))
