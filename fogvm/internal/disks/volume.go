@@ -284,7 +284,7 @@ func (s *Store) tidyVolumes() error {
 	var sum uint64
 	var gone []UnusedVolumes
 	for _, v := range all {
-		if !s.host.IsDeleted(v.VM, v.Owner) {
+		if !v.Gone { // the note counts too, because the state may forget a deletion within the week
 			continue
 		}
 		if v.Until.IsZero() && !v.OnlyCheckpoints {

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestVolumeTransferKeepsNewerCheckpoints(t *testing.T) {
@@ -82,5 +83,17 @@ func TestVolumesAreRefusedToAnotherOwner(t *testing.T) {
 	}
 	if _, err := s.PrepareVolumes(t.Context(), Start{ID: "web-0", Owner: "otto", StartID: StartID("1", 1)}); err == nil {
 		t.Error("owner otto was given the volumes of owner olga")
+	}
+}
+
+func TestVolumesExpireAfterTheStateHasForgottenTheirDeletion(t *testing.T) {
+	s := newChain(t).s
+	for vm, deleted := range map[string]time.Time{"expired-0": s.Now().Add(-AsideRetention), "recent-0": s.Now(), "unknown-0": {}} {
+		if err := errors.Join(saveVolumesNote(s.VolumesOf(vm), volumesNote{VM: vm, Owner: "olga", Deleted: deleted}), s.Tidy()); err != nil {
+			t.Fatal(err)
+		}
+		if isKept := exists(s.VolumesOf(vm)); isKept == (vm == "expired-0") {
+			t.Errorf("%s is kept: %v", vm, isKept)
+		}
 	}
 }
