@@ -5,7 +5,8 @@
 //
 // # Guarantees
 //
-//   - Two States that store the same statements have equal Views.
+//   - Two States that store the same statements have equal Views. Only View.Deleted may differ: a
+//     Replica still reports its latest deletions after a cutoff has replaced them.
 //   - A spec counts only if its owner or a delegate signed it, and a node record or claim only if
 //     that node did. The owner or node must be a member; in an open network every key is.
 //   - A deleted instance stays deleted and a revoked key stays revoked, whatever is replayed.

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"time"
 
@@ -133,7 +132,10 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 	if o := a.state.owners[a.owner]; o != nil && len(o.live) >= MaxInstances {
 		return "", nil, fmt.Errorf("create: %w: %d instances", ErrQuota, MaxInstances)
 	}
-	counter := a.counter
+	counter, err := a.nextCounter(spec)
+	if err != nil {
+		return "", nil, fmt.Errorf("create: %w", err)
+	}
 	doc := InstanceID(a.owner, a.device, counter)
 	if spec.Grant != nil {
 		spec.Grant = new(*spec.Grant)
@@ -151,15 +153,14 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 	if err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
-	page, err := a.signPage(doc, false)
-	if err != nil {
+	if raws, err = a.listInstance(doc, counter>>roundShift, false); err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
 	a.counter++
-	if err := a.applyOwn(page, root); err != nil {
+	if err := a.applyOwn(root); err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
-	return doc.String(), [][]byte{page, root}, nil
+	return doc.String(), append(raws, root), nil
 }
 
 // Set calls mutate on a copy of the spec of instance id and signs the difference, if there is one.
@@ -340,50 +341,48 @@ func (a *Author) Delete(id string) (raws [][]byte, err error) {
 	if o := a.state.owners[a.owner]; o == nil || !o.listsInstance(doc) {
 		return nil, fmt.Errorf("delete %s: %w", id, ErrNotFound)
 	}
-	page, err := a.signPage(doc, true)
-	if err != nil {
+	round, _ := a.roundOf(doc)
+	if raws, err = a.listInstance(doc, round, true); err != nil {
 		return nil, fmt.Errorf("delete %s: %w", id, err)
 	}
-	if err := a.applyOwn(page); err != nil {
-		return nil, fmt.Errorf("delete %s: %w", id, err)
-	}
-	return [][]byte{page}, nil
+	return raws, nil
 }
 
-// NumDeletions returns how many instances the owner has deleted. The limit is about 20,000.
-func (a *Author) NumDeletions() int {
+// NumDeletions returns how many instances the owner has deleted.
+func (a *Author) NumDeletions() (n int) {
 	if o := a.state.owners[a.owner]; o != nil {
-		return len(o.dead)
+		n = len(o.dead)
+		for _, g := range o.segments() {
+			n += int(g.count)
+		}
 	}
-	return 0
+	return n
 }
 
-// pageOf spreads an owner's instances over 64 pages, each with its own owner statement. Tombstones
-// take 21 bytes and stay forever; with pages, more than 20,000 of them fit.
+// pageOf spreads an owner's instances of round 0 over 64 pages, each with its own owner statement.
+// Their tombstones take 21 bytes and stay forever; with pages, more than 20,000 of them fit.
 func pageOf(d DocID) byte { return d[0] >> 2 }
 
-// signPage signs the page of doc, with doc listed as live or dead. The result subsumes every
-// statement about that page that this Author knows.
+// signPage signs the page of doc in round 0, with doc listed as live or dead. The result subsumes
+// every statement about that page that this Author knows.
 func (a *Author) signPage(doc DocID, dead bool) ([]byte, error) {
-	live, deleted := map[DocID]bool{}, map[DocID]bool{}
+	page, deleted := map[DocID]bool{}, map[DocID]bool{}
 	if o := a.state.owners[a.owner]; o != nil {
-		live, deleted = o.mergeInstances()
+		_, deleted = o.mergeInstances()
+		page, _ = o.listedIn(segmentOf(doc), 0)
 	}
-	if live[doc] = true; dead {
-		delete(live, doc)
-		deleted[doc] = true
-	}
+	page[doc], deleted[doc] = dead, dead
 	if a.Frugal {
 		if raw, err := a.signOwner(a.state.owners[a.owner].mergedPage(doc, deleted)); err == nil {
 			return raw, nil
 		} // other writers have left more than fits in one statement
 	}
-	page := func(set map[DocID]bool) []DocID {
-		maps.DeleteFunc(set, func(d DocID, _ bool) bool { return pageOf(d) != pageOf(doc) })
-		return slices.SortedFunc(maps.Keys(set), compareDocs)
+	for d := range page { // any order: independent
+		if page[d] = deleted[d]; pageOf(d) != pageOf(doc) {
+			delete(page, d)
+		}
 	}
-	b := ownerBody{Live: page(live), Dead: page(deleted)}
-	return a.signOwner(b)
+	return a.signOwner(bodyOfPage(page))
 }
 
 // applyOwn applies statements that this Author signed, without checking their signatures.

@@ -215,23 +215,16 @@ const fullPage = 256
 
 // mergedPage returns the body of an owner statement that lists doc, and subsumes all statements about
 // instances that are not full. o may be nil. dead has all deleted instances.
-func (o *ownerState) mergedPage(doc DocID, dead map[DocID]bool) (b ownerBody) {
-	all := map[DocID]bool{doc: true}
+func (o *ownerState) mergedPage(doc DocID, dead map[DocID]bool) ownerBody {
+	all := map[DocID]bool{doc: dead[doc]}
 	if o != nil {
 		for _, st := range o.stmts { // any order: a set
-			if listed := slices.Concat(st.body.Live, st.body.Dead); len(listed) < fullPage {
+			if listed := slices.Concat(st.body.Live, st.body.Dead); len(listed) < fullPage && st.round == 0 {
 				for _, d := range listed {
-					all[d] = true
+					all[d] = dead[d]
 				}
 			}
 		}
 	}
-	for _, d := range slices.SortedFunc(maps.Keys(all), compareDocs) {
-		if dead[d] {
-			b.Dead = append(b.Dead, d)
-		} else {
-			b.Live = append(b.Live, d)
-		}
-	}
-	return b
+	return bodyOfPage(all)
 }

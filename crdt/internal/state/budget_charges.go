@@ -144,7 +144,7 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 	}
 	switch st.Kind {
 	case stmt.KindOwner:
-		add.page = &ownerStmt{rec: add.rec, body: read.owner, pages: read.owner.pageBits(), opaque: read.opaque}
+		add.page = newOwnerStmt(st, read)
 		replaces = func(c charge) bool {
 			if c.class == chargeOwner {
 				return !c.page.opaque && add.page.covers(c.page)

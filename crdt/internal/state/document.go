@@ -131,7 +131,7 @@ func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
 		return false, err
 	}
 	id := b.instanceID(st.Author)
-	if o := s.owners[owner]; o != nil && o.dead[id] {
+	if s.owners[owner].isDeleted(id, b.Counter) {
 		return false, fmt.Errorf("%w: instance %s is deleted", ErrStale, id)
 	}
 	ch := &change{rec: recOf(st), root: b.Root, actor: b.Actor, time: st.Time, deps: c.Deps}

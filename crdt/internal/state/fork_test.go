@@ -119,7 +119,7 @@ func TestForkCopiesEveryField(t *testing.T) {
 		t.Error("the fork lost a deletion from before the fork")
 	}
 	// A new field of State must be set in Fork or listed here.
-	notShared := []string{"collect", "news", "queueOmissions", "omitted", "queueConflicts", "conflicts", "provenConflicts", "now", "expiring"}
+	notShared := []string{"collect", "news", "queueOmissions", "omitted", "queueConflicts", "conflicts", "provenConflicts", "now", "expiring", "isLocal"}
 	src, err := os.ReadFile("fork.go")
 	if err != nil {
 		t.Fatal(err)

@@ -51,11 +51,13 @@ type stateLimits struct {
 	owner   int // owner statements of one owner
 	invited int // admissions by one invite that first arrive here
 	relayed int // admissions by one invite in total
+
+	round, roundsAfter int // see fullRound and roundsAfter
 }
 
 var defaultLimits = stateLimits{
 	claims: MaxClaimsPerNode, bases: MaxBasesPerPublisher, vouches: MaxVouches, docs: maxDocs,
-	owner:   maxOwnerStatements,
+	owner: maxOwnerStatements, round: fullRound, roundsAfter: roundsAfter,
 	invited: maxPerInvite, relayed: maxPerInviteRelayed,
 }
 

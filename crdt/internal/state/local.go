@@ -16,6 +16,7 @@ type Local struct{ *State }
 func NewLocal(network stmt.NetworkID, root stmt.Key, engine SpecEngine) Local {
 	s := NewState(network, root, engine)
 	s.queueOmissions, s.queueConflicts, s.expiring = true, true, map[DocID]fence.Fence{}
+	s.isLocal = true
 	return Local{s}
 }
 

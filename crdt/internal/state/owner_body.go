@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -15,6 +16,7 @@ type ownerBody struct {
 	Dead    []DocID      `cbor:"dead,omitempty"`
 	Devices []deviceBody `cbor:"devices,omitempty"`
 	Gone    []stmt.Key   `cbor:"gone,omitempty"`
+	Cutoff  *cutoffBody  `cbor:"cut,omitempty"` // only without the other fields
 }
 
 func decodeOwner(st *stmt.Statement) (b ownerBody, opaque bool, err error) {
@@ -33,7 +35,7 @@ func decodeOwner(st *stmt.Statement) (b ownerBody, opaque bool, err error) {
 			return b, false, fmt.Errorf("%w: instance %s both live and dead", ErrInvalid, d)
 		}
 	}
-	if err := b.checkDevices(st.Author); err != nil {
+	if err := cmp.Or(b.checkDevices(st.Author), b.checkCutoff(st.Epoch)); err != nil {
 		return b, false, err
 	}
 	again, err := stmt.Marshal(b)
@@ -70,31 +72,40 @@ func (b ownerBody) pageBits() (set uint64) {
 	return set
 }
 
+// deletions is a View's entry for an owner that has deleted instances.
+type deletions struct {
+	pages     [][]DocID
+	isPartial bool // a cutoff has replaced some pages
+}
+
 // Deleted reports whether owner's statements list the instance as deleted. It does not check that
-// the instance ever belonged to owner. It reports false for a closed owner.
+// the instance ever belonged to owner. It reports false for a closed owner, and after a cutoff has
+// replaced the listing. A node therefore never erases data because of a cutoff.
 func (v *View) Deleted(owner stmt.Key, id string) bool {
-	pages, _ := v.deleted.get(owner)
-	if len(pages) == 0 {
+	known, _ := v.deleted.get(owner)
+	if len(known.pages) == 0 {
 		return false
 	}
 	d, err := ParseDocID(id)
-	return err == nil && slices.ContainsFunc(pages, func(dead []DocID) bool { return slices.Contains(dead, d) })
+	return err == nil && slices.ContainsFunc(known.pages, func(dead []DocID) bool { return slices.Contains(dead, d) })
 }
 
 // refreshDeleted records owner's deletions for the next View. o is nil if the owner has no
 // statements.
 func (s *State) refreshDeleted(owner stmt.Key, o *ownerState) {
-	var pages [][]DocID
+	var known deletions
 	if o != nil && !o.closed && len(o.dead) > 0 {
+		known.pages = [][]DocID{o.witnessed}
 		for _, st := range o.stmts { // any order: a set
 			if len(st.body.Dead) > 0 {
-				pages = append(pages, st.body.Dead)
+				known.pages = append(known.pages, st.body.Dead)
 			}
+			known.isPartial = known.isPartial || st.body.Cutoff != nil && st.round > 1
 		}
 	}
-	if pages == nil {
+	if known.pages == nil {
 		s.deleted.delete(owner)
 		return
 	}
-	s.deleted.set(owner, pages)
+	s.deleted.set(owner, known)
 }

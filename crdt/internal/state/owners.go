@@ -26,13 +26,17 @@ type ownerState struct {
 	// a deletion, so none of the owner's instances count, and replicas need not store the same
 	// statements. A statement that subsumes enough others reopens the owner.
 	closed bool
+
+	witnessed []DocID // see witnessDeletion; replaced, never modified
 }
 
 type ownerStmt struct {
 	rec
-	body   ownerBody
-	pages  uint64 // see ownerBody.pageBits
-	opaque bool   // has fields unknown to this version, so it is never subsumed
+	body    ownerBody
+	round   uint64
+	segment int    // 0 in round 0
+	pages   uint64 // see ownerBody.pageBits
+	opaque  bool   // has fields unknown to this version, so it is never subsumed
 	// redundant means that another stored statement covers all fields that this version knows. The
 	// statement is kept while there is room. It stays redundant, because the covering statement is
 	// only ever replaced by one that covers it too.
@@ -42,7 +46,7 @@ type ownerStmt struct {
 func (s *State) applyOwner(st *stmt.Statement, read *Decoded) (bool, error) {
 	body := read.owner
 	o := s.writableOwner(st.Author)
-	add := &ownerStmt{rec: recOf(st), body: body, pages: body.pageBits(), opaque: read.opaque}
+	add := newOwnerStmt(st, read)
 	var drop, redundant []*ownerStmt
 	for _, have := range o.stmts { // any order: one covering statement refuses, and all covered ones are dropped
 		switch {
@@ -76,7 +80,8 @@ func (s *State) applyOwner(st *stmt.Statement, read *Decoded) (bool, error) {
 	o.stmts[st.ID] = add
 	s.owners[st.Author] = o
 	was := o.closed
-	if o.closed = len(o.stmts) >= s.limits.owner && o.lastRedundant(nil) == nil; o.over || o.closed || was {
+	meetsCutoff := body.Cutoff != nil || add.round > 0 && add.round < o.segments()[add.segment].first
+	if o.closed = len(o.stmts) >= s.limits.owner && o.lastRedundant(nil) == nil; o.over || o.closed || was || meetsCutoff {
 		s.refreshOwner(st.Author, o)
 	} else {
 		s.extendOwner(st.Author, o, body)
@@ -131,10 +136,10 @@ func (s *State) extendOwner(owner stmt.Key, o *ownerState, b ownerBody) {
 // covers reports whether s contains every fact of o. If both have the same facts, the first by
 // compareOwnerStmts covers the other.
 func (s *ownerStmt) covers(o *ownerStmt) bool {
-	if o.pages&^s.pages != 0 { // the usual case: o names an instance of another page
+	if o.pages&^s.pages != 0 && s.body.Cutoff == nil { // the usual case: o names an instance of another page
 		return false
 	}
-	return s.body.subsumes(o.body) && (!o.body.subsumes(s.body) || compareOwnerStmts(s, o) < 0)
+	return s.subsumes(o) && (!o.subsumes(s) || compareOwnerStmts(s, o) < 0)
 }
 
 // lastRedundant returns the last, by compareOwnerStmts, of more and the stored redundant
@@ -156,11 +161,14 @@ func (o *ownerState) lastRedundant(more []*ownerStmt) (last *ownerStmt) {
 	return last
 }
 
-// compareOwnerStmts sorts a statement before all that it subsumes. Statements with more listings
-// and removals come first; a removal counts twice, because it replaces a listing. Ties go to the
-// newer device descriptions.
+// compareOwnerStmts sorts a statement before all that it subsumes. Later rounds come first, and then
+// statements with more listings and removals; a removal counts twice, because it replaces a listing.
+// Each instance that a cutoff keeps counts against it. Ties go to the newer device descriptions.
 func compareOwnerStmts(a, b *ownerStmt) int {
 	weigh := func(o ownerBody) (facts int, numbers uint64) {
+		if o.Cutoff != nil {
+			return -len(o.Cutoff.Keep), lists.Sum(o.Cutoff.Keep, func(k keptInstance) uint64 { return k.Round })
+		}
 		for _, d := range o.Devices {
 			numbers += d.Number
 		}
@@ -168,7 +176,7 @@ func compareOwnerStmts(a, b *ownerStmt) int {
 	}
 	af, an := weigh(a.body)
 	bf, bn := weigh(b.body)
-	return cmp.Or(cmp.Compare(bf, af), cmp.Compare(bn, an), slices.CompareFunc(b.body.Devices, a.body.Devices, deviceBody.compare),
+	return cmp.Or(cmp.Compare(b.round, a.round), cmp.Compare(bf, af), cmp.Compare(bn, an), slices.CompareFunc(b.body.Devices, a.body.Devices, deviceBody.compare),
 		lists.CompareBools(b.opaque, a.opaque), // an opaque statement covers its equal, and nothing covers it
 		a.id.Compare(b.id))
 }
@@ -181,8 +189,9 @@ func (o *ownerState) mergeInstances() (live, dead map[DocID]bool) {
 			dead[d] = true
 		}
 	}
+	segments := o.segments()
 	for _, st := range o.stmts { // any order: a set
-		for _, d := range st.body.Live {
+		for _, d := range o.listedLive(st, segments[st.segment].first) {
 			if !dead[d] {
 				live[d] = true
 			}
@@ -193,6 +202,9 @@ func (o *ownerState) mergeInstances() (live, dead map[DocID]bool) {
 
 // listsInstance reports whether d is listed and not deleted, even if the owner is over a limit.
 func (o *ownerState) listsInstance(d DocID) bool {
+	if o.live[d] {
+		return true
+	}
 	live, _ := o.mergeInstances()
 	return live[d]
 }
@@ -221,6 +233,11 @@ func (s *State) refreshOwner(owner stmt.Key, o *ownerState) {
 	}
 	s.refreshDevices(owner)
 	s.dropDeleted(owner, slices.Collect(maps.Keys(o.dead)))
+	for id := range s.docsOf[owner] { // any order: independent
+		if d := s.docs.get(id); o.isDeleted(id, d.counter) {
+			s.dropDoc(d) // by a cutoff, so its nodes end their claims themselves
+		}
+	}
 }
 
 // dropDeleted drops the documents of owner's deleted instances, and the claims on them. dead may be
@@ -229,6 +246,7 @@ func (s *State) dropDeleted(owner stmt.Key, dead []DocID) {
 	s.dropForgottenClaims(owner, dead)
 	for _, d := range dead {
 		if doc := s.docs.get(d); doc != nil && doc.owner == owner {
+			s.witnessDeletion(doc)
 			s.dropDoc(doc)
 		}
 		for _, c := range slices.Clone(s.byDoc.get(d)) {

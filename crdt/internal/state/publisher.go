@@ -29,6 +29,9 @@ type Publisher struct {
 	Status  RunStatus
 	floor   Version // published in the node record; earlier claims are void
 	renewed Version // the version at which all claims were last re-signed; zero once that floor is published
+	// replayable counts the claims since the last floor on instances that a cutoff may delete. Such a claim leaves no
+	// tombstone, so only the floor keeps a hostile peer from filling this node's registers with old ones.
+	replayable int
 }
 
 // NewPublisher starts a run with the given ID (0 for none) after the boot epoch stored.
@@ -51,6 +54,9 @@ type publishedClaim struct {
 
 // maxTombstones is how many tombstones a node keeps before it raises its floor above them.
 const maxTombstones = 256
+
+// maxReplayable is the same limit for Publisher.replayable.
+const maxReplayable = 1024
 
 // Signer signs one of the node's registers with the next seq.
 type Signer func(kind stmt.Kind, body []byte) (*stmt.Statement, error)
@@ -162,11 +168,11 @@ func (o *Publisher) PruneTombstones(s *State, self stmt.Key, sign Signer) (out [
 				return nil, nil, nil // a claim could not be re-signed: start over
 			}
 		}
-		o.floor = floor
+		o.floor, o.replayable = floor, 0
 		out, err = o.SignNodeChange(s, self, sign)
 		return out, nil, err
 	}
-	if o.countTombstones(s, self) <= s.tombstoneLimit(self) && (o.epoch == 1 || o.floor.Epoch >= o.epoch) {
+	if o.replayable <= maxReplayable && o.countTombstones(s, self) <= s.tombstoneLimit(self) && (o.epoch == 1 || o.floor.Epoch >= o.epoch) {
 		return nil, nil, nil
 	}
 	if out, unfit, err = o.SignClaimChanges(s, self, sign, true); err != nil {
@@ -249,6 +255,9 @@ func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew 
 		st, err := sign(stmt.KindClaim, bodies[k])
 		if err != nil {
 			return nil, nil, err
+		}
+		if d := s.docs.get(k.doc); d != nil && d.counter>>roundShift > 0 && s.findClaim(k) == nil {
+			o.replayable++
 		}
 		out = append(out, st)
 	}

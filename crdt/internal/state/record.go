@@ -163,7 +163,11 @@ func (v *View) Records(owner stmt.Key, id string) []Record {
 
 // DeletedRecords decodes the last records of an owner's deleted instances, newest first.
 func (v *View) DeletedRecords(owner stmt.Key) []Record {
-	return slices.DeleteFunc(joinRecords(owner, v.recordParts(owner, "")), func(r Record) bool { return !v.Deleted(owner, r.Spec.ID) })
+	known, _ := v.deleted.get(owner)
+	return slices.DeleteFunc(joinRecords(owner, v.recordParts(owner, "")), func(r Record) bool {
+		_, lives := v.Instance(r.Spec.ID)
+		return (lives || !known.isPartial) && !v.Deleted(owner, r.Spec.ID)
+	})
 }
 
 // RecordStatements returns the raw records of an instance's releases, or for "" those of the owner's deletions.

@@ -129,7 +129,7 @@ func (s *State) precheckSecret(st *stmt.Statement) error {
 func (s *State) applySecret(st *stmt.Statement, read *Decoded) (bool, error) {
 	b := read.secret
 	id := b.instanceID(st.Author)
-	if o := s.owners[st.Author]; o != nil && o.dead[id] {
+	if s.owners[st.Author].isDeleted(id, b.Counter) {
 		return false, fmt.Errorf("%w: instance %s is deleted", ErrStale, id)
 	}
 	if s.docs.get(id) == nil {

@@ -54,13 +54,14 @@ type State struct {
 	idx        *index // valid while idxChanges equals changes
 	idxChanges uint64
 
+	isLocal  bool
 	now      int64                 // see Local.SetTime
 	expiring map[DocID]fence.Fence // those with a lifetime; nil unless the state is a Local
 
 	view          *View
 	insts         shards[string, *instView]
 	nodeViews     shards[stmt.Key, *nodeView]
-	deleted       shards[stmt.Key, [][]DocID] // by owner, for the View
+	deleted       shards[stmt.Key, deletions] // by owner, for the View
 	dirtyInst     map[DocID]struct{}
 	dirtyNode     map[stmt.Key]struct{}
 	vouchers      shards[stmt.Key, voucher]

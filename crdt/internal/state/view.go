@@ -22,7 +22,7 @@ type View struct {
 
 	insts        *shards[string, *instView]
 	nodes        *shards[stmt.Key, *nodeView]
-	deleted      *shards[stmt.Key, [][]DocID] // deleted instances, by owner
+	deleted      *shards[stmt.Key, deletions] // deleted instances, by owner
 	members      *memberView
 	vouchers     *shards[stmt.Key, voucher]
 	publications *shards[stmt.Key, []storedPublication]

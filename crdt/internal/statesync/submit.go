@@ -55,6 +55,10 @@ func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, l
 	now := r.cfg.Now()
 	var failed error
 	r.mu.Lock()
+	if err := r.state.CheckRounds(sts); err != nil {
+		r.mu.Unlock()
+		return err
+	}
 	for _, st := range sts {
 		at := now
 		if st.Kind == stmt.KindMember {
@@ -69,6 +73,9 @@ func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, l
 			}
 			if st.Kind == stmt.KindRecord && errors.Is(err, state.ErrQuota) {
 				continue // records yield to all other statements, so a full budget must not fail the change
+			}
+			if st.Kind == stmt.KindOwner && st.Epoch > 0 && errors.Is(err, state.ErrStale) {
+				continue // another writer has joined or cut off the same pages
 			}
 			failed = fmt.Errorf("%s statement %.8s: %w", st.Kind, st.ID, err)
 			break
