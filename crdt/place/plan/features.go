@@ -59,6 +59,9 @@ const FeatureOverview = "overview"
 // FeatureRecords means that a node stores the records of releases and deletions.
 const FeatureRecords = "records"
 
+// FeatureCutoffs means that a node reads the cutoffs that replace an owner's old deletions.
+const FeatureCutoffs = "cutoffs"
+
 // FeatureOrders means that a node binds checkpoints to restores, and claims a slot whose lost data a restore replaces.
 const FeatureOrders = "orders"
 
@@ -71,7 +74,7 @@ const FeatureSleep = "sleep"
 
 // OwnFeatures is the value of FeaturesLabel for a node of this version.
 const OwnFeatures = unlistedFeatures + "," + FeatureUploads + "," + FeatureBuilds + "," + FeatureGuestSettings + "," + FeatureCodes + "," + FeatureStatusEvents + "," + FeatureRestores + "," + FeatureLogTimes +
-	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureProjectBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish +
+	"," + FeatureDiskCopies + "," + FeatureErase + "," + FeatureBackups + "," + FeatureProjectBackups + "," + FeatureHostKeys + "," + FeatureUsage + "," + FeatureBudgets + "," + FeaturePublish + "," + FeatureCutoffs +
 	"," + FeatureJobs + "," + FeaturePassThrough + "," + FeatureDomains + "," + FeatureOverview + "," + FeatureRecords + "," + FeatureOrders +
 	"," + FeatureSealed + "," + FeatureSleep
 

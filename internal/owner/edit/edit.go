@@ -146,6 +146,9 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 			return "", false, err
 		}
 	}
+	if st.Instance.ID == "" {
+		defer CompactDeletions(ctx, c, st.Author)
+	}
 	after, raws, err := signEditedSpec(ctx, c, st, e)
 	if err != nil {
 		return "", false, err

@@ -28,7 +28,7 @@ import (
 )
 
 // MaxDeletions is the number of deleted instances from which an owner's tasks stop deleting
-// theirs. The shared state keeps every deletion and has room for about 20,000, which one task a
+// theirs. Without compaction, the shared state has room for about 20,000, which one task a
 // minute would fill in two weeks. From this number on, a finished task's instance stays idle,
 // without replicas or secrets, and a later task reuses it.
 const MaxDeletions = 1000
@@ -136,6 +136,7 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 		})
 	} else {
 		id, t.statements, err = au.Create(spec)
+		edit.CompactDeletions(ctx, c, au)
 	}
 	if err != nil {
 		return t, err
