@@ -361,3 +361,17 @@ func TestStateStaysBoundedOverManyRounds(t *testing.T) {
 		t.Errorf("%d deletions, sizes %v", len(c.deleted), sizes)
 	}
 }
+
+func TestLateDeletionOutlastsTheCutoffThatKeepsItsInstance(t *testing.T) {
+	c := newChurn(t, 1)
+	id := c.add(c.laptop(0), 0)
+	slow := c.laptop(0)
+	c.cycle(0, 6)
+	c.compact(0)
+	c.remove(slow, 0, id)
+	c.requireLive(c.nodes[0].State)
+	c.cycle(0, 6)
+	c.compact(0)
+	c.merge(c.nodes[0].State, c.raws)
+	c.requireLive(c.nodes[0].State)
+}
