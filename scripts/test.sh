@@ -51,6 +51,8 @@ test_release() {
 	step go-install scripts/install.sh "$CACHE/installed"
 	# Twenty transfers of 256 MiB are too slow with -race, so the part "packages" has shorter ones.
 	run_tests transfers -timeout 20m -run '^TestTransfersAreComplete$' ./p2p/exchange
+	# This test computes for minutes, so a build with -race leaves it out.
+	run_tests sandboxes -timeout 1h -run '^TestStateStaysBoundedOverAHundredThousandSandboxes$' ./crdt/internal/statesync
 	step bare-servers scripts/servers.sh "$FORMATION_SERVERS" bare
 	FORMATION_RELEASE=$CACHE/release \
 		run_tests four-steps -tags e2e,grpcnotrace -run '^TestFourStepsToASite$' -count 1 -timeout 30m ./internal/testing/e2e/servers

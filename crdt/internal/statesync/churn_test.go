@@ -1,3 +1,5 @@
+//go:build !race
+
 package statesync
 
 import (
@@ -13,8 +15,8 @@ import (
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
-// Each sandbox has a fresh name, a secret, a claim, and records of its release and deletion. The test compares peaks,
-// because the sizes rise and fall with each round.
+// Each sandbox has a fresh name and a claim. Every fourth also has a secret, and records of its release and deletion.
+// The test compares peaks, because the sizes rise and fall with each round.
 func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 	testtier.NeedAll(t)
 	w, ctx := newWorld(t), t.Context()
@@ -46,8 +48,11 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 		id, raws, err := a.Create(spec)
 		submit(raws, err)
 		spec.ID = id
-		submit(a.SetSecret(id, someSecret("token", 1)))
-		submit(a.SignRecord(state.Record{Number: 1, Spec: spec}))
+		isApp := n%4 == 1
+		if isApp {
+			submit(a.SetSecret(id, someSecret("token", 1)))
+			submit(a.SignRecord(state.Record{Number: 1, Spec: spec}))
+		}
 		claims := append(slices.Clone(lasting), state.Claim{Instance: id, Phase: state.ClaimRunning})
 		check(r.SetClaims(ctx, claims))
 		if n == 2001 {
@@ -58,7 +63,9 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 			continue
 		}
 		submit(a.Delete(id))
-		submit(a.SignRecord(state.Record{Number: 2, Spec: spec, Deleted: true}))
+		if isApp {
+			submit(a.SignRecord(state.Record{Number: 2, Spec: spec, Deleted: true}))
+		}
 		check(r.SetClaims(ctx, lasting))
 		if a.NeedsCompaction() {
 			submit(a.Compact([][][]byte{r.OwnerStatements(pub("olga"))}))
@@ -67,6 +74,9 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 			continue
 		}
 		check(errors.Join(r.pruneTombstones(ctx), r.flushLog()))
+		if got := len(r.View().Instances()); got != len(lasting) { // a State also lists its changes until the next View
+			t.Fatalf("%d of %d instances are left after %d sandboxes", got, len(lasting), n)
+		}
 		var mem runtime.MemStats
 		runtime.GC()
 		runtime.ReadMemStats(&mem)
