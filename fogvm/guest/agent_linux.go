@@ -47,6 +47,7 @@ type agent struct {
 	private  privateFiles
 	mesh     Mesh // nil: no mesh
 	jobs     jobtable.Table
+	detached sync.Map // of *detachedCommand, by PID
 	volumes  volumes
 	memory   *diagnose.MemoryWatch // nil: the kernel log is unreadable
 	sshd     atomic.Pointer[supervisor]

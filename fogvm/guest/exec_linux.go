@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/process"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
@@ -64,6 +65,10 @@ func (a *agent) ServeExec(ctx context.Context, req guestwire.ExecRequest, stream
 		return
 	}
 	if a.services.Load().ServeExec(req, stream) || !behindGate && a.jobs.Serve(ctx, req, stream, a.startJob) {
+		return
+	}
+	if req.Argv[0] == sandboxwire.Program && !behindGate {
+		a.serveSandbox(ctx, stream)
 		return
 	}
 	if slices.Contains(req.Env, guestwire.WithdrawEnv) {
