@@ -76,6 +76,12 @@ func (c *Client) LearnSpec(ctx context.Context, network stmt.NetworkID, s crdt.S
 	})
 }
 
+// ForgetSpec frees the memory for the spec of a deleted instance.
+func (c *Client) ForgetSpec(id string) {
+	c.specs.Delete(id)
+	c.changedAt.Delete(id)
+}
+
 // LearnSigned is LearnSpec for a spec that au has signed, and that a node has accepted.
 func (c *Client) LearnSigned(ctx context.Context, au *crdt.Author, id string) error {
 	network, err := c.Network(ctx)

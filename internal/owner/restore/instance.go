@@ -95,6 +95,9 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 	// Nobody has signed the source, and it must not give back a right that the owner has revoked since.
 	spec.Delegates, spec.Unknown, spec.PublicChain = nil, nil, false
 	spec.Fence = saved.Fence.Network()
+	if _, isTask := appinfo.TaskOf(spec.Env, spec.Labels); !isTask && spec.Labels[plan.TasksLabel] != "" { // a sandbox's clone is there to stay
+		spec.Labels = client.Edits{Drop: []string{plan.TasksLabel}}.ApplyTo(spec.Labels)
+	}
 	// The ship and adoptPolicy check these against the present swarm.
 	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, crdt.Backups{}
 	r = ship.Request{Spec: &spec, Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: ship.Settings{

@@ -157,6 +157,12 @@ func startsAsArchive(name string) bool {
 		bytes.HasPrefix(start[min(len(start), tarMagicAt):], []byte("ustar"))
 }
 
+// IsImageName reports whether Draft would pull a source from a registry, and read no file of this machine.
+func IsImageName(source string) bool {
+	src, err := findSource(source, "")
+	return err == nil && src.kind == sourceRegistry
+}
+
 // looksLikeImage reports whether an argument that is not an existing path names an image. It
 // requires a tag, a digest, a registry host or a well-known name: anybody can publish "apps/web",
 // and a mistyped folder must not run that image.

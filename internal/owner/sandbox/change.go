@@ -1,0 +1,181 @@
+package sandbox
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+const (
+	// startLimit limits the wait for a VM, and is the lifetime of a spare. So a front end that dies leaves no VM running.
+	startLimit = 10 * time.Minute
+	// roomWait lets the VM of a sandbox that was just killed make room.
+	roomWait = 20 * time.Second
+)
+
+// change signs what mutate makes of the sandbox's latest state. It may call mutate several times.
+func (s *Sandbox) change(ctx context.Context, c *client.Client, mutate func(*Sandbox) error) error {
+	var next Sandbox
+	err := edit.SignNext(ctx, c, s.instance, edit.Edit{
+		Check: func(st *edit.State) (err error) {
+			if next, err = openSandbox(c, st.Spec, st.Instance); err != nil || next.hasEnded() && !next.AutoPause {
+				return cmp.Or(err, ErrNotFound)
+			}
+			return mutate(&next)
+		},
+		Change: func(spec *crdt.Spec) {
+			spec.Phase, spec.Unknown = next.Phase, next.Unknown
+			spec.SetFence(next.Fence)
+		},
+	})
+	if err == nil {
+		*s = next
+	}
+	return err
+}
+
+// awaitReady waits for a VM that has the spec that this client signed last.
+func (s *Sandbox) awaitReady(ctx context.Context, c *client.Client) error {
+	generation := c.KnownSpec(s.ID).Generation
+	_, err := await.Until(ctx, c, s.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
+		if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && r.Live != "dead" && r.Generation >= generation }) {
+			s.instance = i
+			return true, nil
+		}
+		if w.HasFailed(i) && w.Passed(w.Begun, roomWait) || i.Expired || w.Passed(w.Begun, startLimit) {
+			return false, usererr.Errorf(api.ExitFailed, "the sandbox %s did not start: %s", s.Name, i.Reason).Hint("check the nodes' free capacity with {form node ls}, or kill other sandboxes")
+		}
+		return false, nil
+	})
+	return err
+}
+
+// SetTimeout lets the sandbox end after this time from now.
+func (s *Sandbox) SetTimeout(ctx context.Context, c *client.Client, timeout time.Duration) error {
+	return s.change(ctx, c, func(s *Sandbox) error {
+		if s.IsPaused() {
+			return ErrPaused
+		}
+		s.setTimeout(timeout)
+		return nil
+	})
+}
+
+// SetEgress returns once the sandbox reaches only what both the list and its Limit allow.
+func (s *Sandbox) SetEgress(ctx context.Context, c *client.Client, list fence.Egress) error {
+	err := s.change(ctx, c, func(s *Sandbox) error {
+		s.Fence.Egress = s.Limit.Intersect(list)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return ship.AwaitFence(ctx, c, s.ID)
+}
+
+// Pause ends the sandbox's VM and its timeout. The files stay, and with keepMemory the processes too.
+func (s *Sandbox) Pause(ctx context.Context, c *client.Client, keepMemory bool) error {
+	err := s.change(ctx, c, func(s *Sandbox) error {
+		if s.IsPaused() && s.End().IsZero() {
+			return ErrPaused
+		}
+		s.setPaused(keepMemory)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return await.Stopped(ctx, c, s.instance)
+}
+
+func (s *Sandbox) setPaused(keepMemory bool) {
+	s.Phase, s.Fence.Expires = crdt.PhaseStopped, 0
+}
+
+// Connect resumes the sandbox if it is paused, and lets it run for at least this time.
+func (s *Sandbox) Connect(ctx context.Context, c *client.Client, timeout time.Duration) error {
+	resumes := false
+	err := s.change(ctx, c, func(s *Sandbox) error {
+		if resumes = s.IsPaused(); resumes {
+			// A resume that fails must not end in the deletion of the files, so the timeout begins only after it.
+			s.Phase, s.Fence.Expires = crdt.PhaseRunning, 0
+		} else if !s.End().IsZero() && time.Until(s.End()) < timeout {
+			s.setTimeout(timeout)
+		}
+		return nil
+	})
+	if err == nil {
+		err = s.awaitReady(ctx, c)
+	}
+	if !resumes {
+		return err
+	}
+	ctx, cancel := detach(ctx)
+	defer cancel()
+	return cmp.Or(err, s.change(ctx, c, func(s *Sandbox) error {
+		if err != nil {
+			s.setPaused(true)
+		} else if !s.IsPaused() {
+			s.setTimeout(timeout)
+		}
+		return nil
+	}))
+}
+
+// detach returns a context for a step that must follow even if the caller has left.
+func detach(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+}
+
+// Kill deletes the sandbox with its files, for good.
+func (s Sandbox) Kill(ctx context.Context, c *client.Client) error {
+	return s.killIf(ctx, c, func(Sandbox) bool { return true })
+}
+
+func (s Sandbox) killIf(ctx context.Context, c *client.Client, isDue func(Sandbox) bool) error {
+	au, err := c.LoadAuthorFor(ctx)
+	if err != nil {
+		return err
+	}
+	spec, _ := client.FindSpec(au, s.ID)
+	if now, err := openSandbox(c, spec, s.instance); err != nil || !isDue(now) {
+		return err
+	}
+	defer c.ForgetSpec(s.ID)
+	return edit.DeleteWith(ctx, c, au, s.ID)
+}
+
+// Sweep pauses or deletes the sandboxes and spares whose time has ended. For a deletion, the node's clock must agree.
+func Sweep(ctx context.Context, c *client.Client) error {
+	all, failed := listAll(ctx, c)
+	for _, s := range lists.Filter(all, Sandbox.hasEnded) {
+		var err error
+		if s.AutoPause {
+			err = s.change(ctx, c, func(s *Sandbox) error {
+				if s.hasEnded() {
+					s.setPaused(!s.DropMemory)
+				}
+				return nil
+			})
+		} else if s.instance.Expired {
+			err = s.killIf(ctx, c, Sandbox.hasEnded)
+		}
+		if err != nil && !errors.Is(err, ErrNotFound) { // another front end may be faster
+			failed = errors.Join(failed, fmt.Errorf("%s: %w", s.Name, err))
+		}
+	}
+	return failed
+}

@@ -1,0 +1,146 @@
+package sandbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/store"
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// addSandbox signs a sandbox. spoil may be nil, and changes it after its record is sealed.
+func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout time.Duration, spoil func(*crdt.Spec)) Sandbox {
+	t.Helper()
+	s := Sandbox{Record: r, Spec: crdt.Spec{
+		Name: name, Pack: clienttest.SomePack, Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
+		Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+	}}
+	s.SetFence(fence.Closed)
+	s.setTimeout(timeout)
+	if must(t, s.sealRecord(c)); spoil != nil {
+		spoil(&s.Spec)
+	}
+	au, err := c.LoadAuthor(t.Context())
+	must(t, err)
+	id, statements, err := au.Create(s.Spec)
+	must(t, err)
+	_, err = c.API().Submit(t.Context(), statements)
+	must(t, err)
+	s.instance, err = c.API().Instance(t.Context(), id)
+	must(t, err)
+	s.ID = id
+	return s
+}
+
+func TestNoVerbTouchesAnotherInstance(t *testing.T) {
+	n, ctx := clienttest.NewNode(t), t.Context()
+	c := n.Dial()
+	for name, spoil := range map[string]func(*crdt.Spec){
+		"no-record":     func(s *crdt.Spec) { s.Unknown = nil },
+		"no-label":      func(s *crdt.Spec) { delete(s.Labels, plan.TasksLabel) },
+		"copied-record": func(s *crdt.Spec) { s.Name += "-2" },
+		"builder":       func(s *crdt.Spec) { s.Env = map[string]string{guestwire.TaskVariable: "x"} },
+		"volumes":       func(s *crdt.Spec) { s.Labels[plan.VolumesLabel] = plan.VolumesKept },
+	} {
+		addSandbox(t, c, name+"-expired", Record{Started: time.Now()}, -time.Hour, spoil)
+		s := addSandbox(t, c, name, Record{Started: time.Now()}, time.Hour, spoil)
+		before := fmt.Sprint(n.Instances())
+		_, err := Find(ctx, c, s.ID)
+		for verb, err := range []error{err, s.SetTimeout(ctx, c, 0), s.SetEgress(ctx, c, fence.Any), s.Pause(ctx, c, true), s.Connect(ctx, c, 0), s.Kill(ctx, c)} {
+			if !errors.Is(err, ErrNotFound) {
+				t.Errorf("%s: verb %d gives %v", name, verb, err)
+			}
+		}
+		if must(t, Sweep(ctx, c)); fmt.Sprint(n.Instances()) != before {
+			t.Errorf("%s: an instance has changed", name)
+		}
+	}
+}
+
+func TestSweepDeletesOnlyWhatHasEnded(t *testing.T) {
+	n, ctx, used := clienttest.NewNode(t), t.Context(), Record{Started: time.Now()}
+	c := n.Dial()
+	addSandbox(t, c, "running", used, time.Hour, nil)
+	addSandbox(t, c, "spare", Record{}, time.Hour, nil)
+	addSandbox(t, c, "old-spare", Record{}, -time.Hour, nil)
+	addSandbox(t, c, "pauses", Record{Started: time.Now(), AutoPause: true}, -time.Hour, nil)
+	ended := addSandbox(t, c, "ended", used, -time.Hour, nil)
+	if err := ended.SetTimeout(ctx, c, time.Hour); !errors.Is(err, ErrNotFound) {
+		t.Errorf("a new timeout after the end gives %v", err)
+	}
+	must(t, Sweep(ctx, c))
+	all, err := listAll(ctx, c)
+	must(t, err)
+	got := lists.Map(all, func(s Sandbox) string {
+		return fmt.Sprintf("%s visible=%t paused=%t ends=%t", s.Name, s.isVisible(), s.IsPaused(), !s.End().IsZero())
+	})
+	want := []string{"pauses visible=true paused=true ends=false", "running visible=true paused=false ends=true", "spare visible=false paused=false ends=true"}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestFailedResumeLeavesTheSandboxPaused(t *testing.T) {
+	c := clienttest.NewNode(t).Dial()
+	s := addSandbox(t, c, "box", Record{Started: time.Now()}, time.Hour, nil)
+	must(t, s.Pause(t.Context(), c, false))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second) // no node starts it
+	defer cancel()
+	if s.Connect(ctx, c, 0) == nil {
+		t.Error("the sandbox has resumed without a VM")
+	}
+	if s, err := Find(t.Context(), c, s.ID); err != nil || !s.IsPaused() || !s.End().IsZero() {
+		t.Errorf("paused: %t, end: %v, error: %v", s.IsPaused(), s.End(), err)
+	}
+}
+
+func TestEgressStaysWithinTheOwnersLimit(t *testing.T) {
+	n := clienttest.NewNode(t)
+	c := n.Dial()
+	s := addSandbox(t, c, "box", Record{Started: time.Now(), Limit: "*.allowed.test"}, time.Hour, nil)
+	for asked, want := range map[fence.Egress]fence.Egress{fence.Any: "*.allowed.test", "a.allowed.test,other.test": "a.allowed.test", "other.test": fence.None} {
+		must(t, s.SetEgress(t.Context(), c, asked))
+		if got := n.Instances()[0].Fence; got.Egress != want || !got.Isolated {
+			t.Errorf("%q gives %+v", asked, got)
+		}
+	}
+}
+
+func TestTemplateIsAPackWithoutItsAppAndNeverAFolder(t *testing.T) {
+	c, p, dir := clienttest.NewNode(t).Dial(), &Pool{}, t.TempDir()
+	id, err := p.findTemplate(t.Context(), c, clienttest.PutDatabase(t, c, "files", "").String())
+	must(t, err)
+	must(t, c.WithStore(t.Context(), func(s *store.Store) error {
+		root, err := s.Pack(t.Context(), id)
+		if err == nil && len(root.Run.Volumes)+len(root.Run.Entrypoint) > 0 {
+			t.Errorf("the sandbox's pack has %+v", root.Run)
+		}
+		return err
+	}))
+	t.Chdir(dir)
+	must(t, os.Mkdir("looks:like-an-image", 0o700))
+	for _, name := range []string{dir, ".", "-", "looks:like-an-image"} {
+		if _, err := p.findTemplate(t.Context(), c, name); !strings.HasPrefix(fmt.Sprint(err), "no pack") {
+			t.Errorf("%s gives %v", name, err)
+		}
+	}
+}
