@@ -32,6 +32,8 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/protocol/fence", "parseEntry", "FuzzEgress", ""},
 	{"internal/protocol/fence", "ParseLifetime", "FuzzEgress", ""},
 	{"internal/protocol/fence", "ParseEgress", "FuzzEgress", ""},
+	{"internal/protocol/sandboxwire", "readEvents", "FuzzAnswer", ""},
+	{"internal/owner/e2bserver", "decodeMessage", "FuzzCreate", ""},
 	{"internal/protocol/domain", "Parse", "FuzzParse", ""},
 	{"internal/node/sitedns", "parseOwners", "FuzzOwners", ""},
 	{"internal/protocol/sitepass", "Parse", "FuzzParse", ""},

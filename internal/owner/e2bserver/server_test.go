@@ -1,0 +1,132 @@
+package e2bserver
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"log/slog"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/sandbox"
+	"github.com/formthefog/formation/internal/protocol/fence"
+)
+
+func TestRequestsAreRefusedByName(t *testing.T) {
+	n := clienttest.NewNode(t)
+	app := n.AddInstance("web").ID
+	l, err := Listen(":0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	s := New(Config{Listener: l, Key: "key", Swarm: n.Dial(), Logger: slog.New(slog.DiscardHandler)})
+	const key = "X-Api-Key=key "
+	selected := "E2b-Sandbox-Id=" + app + " X-Access-Token="
+	for _, c := range []struct {
+		request, headers, body string
+		status                 int
+		text                   string
+	}{
+		{"GET /v2/sandboxes", key, "", 200, "[]"},
+		{"GET /v2/sandboxes", "", "", 401, "E2B_API_KEY"},
+		{"GET /v2/sandboxes", "X-Api-Key=" + s.makeToken(agentToken, app), "", 401, "E2B_API_KEY"},
+		{"GET /v2/sandboxes", key + "Host=rebound.test", "", 403, "loopback"},
+		{"GET /v2/sandboxes", key + "Origin=http://localhost", "", 403, "web page"},
+		{"GET /v2/sandboxes?colour=red", key, "", 400, "colour"},
+		{"GET /v2/sandboxes?limit=0", key, "", 400, "limit"},
+		{"DELETE /sandboxes/" + app, key, "", 404, "not found"},
+		{"DELETE /sandboxes/web", key, "", 404, "not found"},
+		{"POST /sandboxes/x/fork", key, "", 501, "POST /sandboxes/x/fork"},
+		{"POST /v2/sandboxes", key, `{"network":{"egressProxy":{}}}`, 400, "egressProxy"},
+		{"POST /v2/sandboxes", key, `{"network":{"denyOut":["192.0.2.1"]}}`, 400, "192.0.2.1"},
+		{"POST /v2/sandboxes", key, `{"network":{"allowOut":["any"]}}`, 400, "allowOut"},
+		{"POST /v2/sandboxes", key, `{"timeout":-1}`, 400, "timeout"},
+		{"POST /v2/sandboxes", key, `{"envVars":{"A=B":""}}`, 400, "A=B"},
+		{"POST /v2/sandboxes", key, `{"metadata":{"formation.copies":"2"}}`, 400, replicateKey},
+		{"POST /v2/sandboxes", key, `{"metadata":{"a":"` + strings.Repeat("x", 5000) + `"}}`, 400, "too long"},
+		{"POST /v2/sandboxes", key, strings.Repeat(" ", maxRequest+1), 400, "larger"},
+		{"GET /files?path=a", selected + s.makeToken(agentToken, app), "", 502, "not found"},
+		{"GET /files?path=a", selected + s.makeToken(agentToken, "other"), "", 401, "token"},
+		{"GET /files?path=a", selected + s.makeToken(hostToken, app), "", 401, "token"},
+		{"GET /files?path=a&signature=v1_x", selected, "", 401, "signature"},
+		{"POST /process.Process/Start", selected + " Content-Type=" + streamType, "", 401, "token"},
+		{"GET /", selected + " E2b-Sandbox-Port=80", "", 401, "token"},
+		{"GET /", "Host=80-" + app + "." + s.makeToken(hostToken, "other") + ".localhost", "", 401, "token"},
+		{"GET /v2/sandboxes", key + "Host=80-" + app + "." + s.makeToken(hostToken, app) + ".localhost", "", 502, "not found"},
+	} {
+		method, path, _ := strings.Cut(c.request, " ")
+		r, w := httptest.NewRequest(method, path, strings.NewReader(c.body)), httptest.NewRecorder()
+		for header := range strings.FieldsSeq(c.headers) {
+			name, value, _ := strings.Cut(header, "=")
+			r.Header.Set(name, value)
+		}
+		r.Host = cmp.Or(r.Header.Get("Host"), "127.0.0.1:8710")
+		if s.ServeHTTP(w, r); w.Code != c.status || !strings.Contains(w.Body.String(), c.text) {
+			t.Errorf("%s with %s %.80s: got %d %s, want %d with %q", c.request, c.headers, c.body, w.Code, w.Body, c.status, c.text)
+		}
+	}
+	if len(n.Instances()) != 1 {
+		t.Errorf("the owner has %d instances", len(n.Instances()))
+	}
+}
+
+func TestListenRefusesAllButLoopback(t *testing.T) {
+	for _, address := range []string{"0.0.0.0:0", "[::]:0", "8710"} {
+		if _, err := Listen(address); !strings.Contains(fmt.Sprint(err), "not a loopback address") {
+			t.Errorf("%s gives %v", address, err)
+		}
+	}
+}
+
+func TestKeyLastsUntilItsFileIsDeleted(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "key")
+	load := func() string {
+		key, err := LoadKey(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return key
+	}
+	if first := load(); load() != first || os.Remove(path) != nil || load() == first {
+		t.Error("the key does not follow its file")
+	}
+}
+
+func toRequest(data []byte, isStream bool) (o createOptions, r sandbox.Request, err error) {
+	if err = decodeMessage(bytes.NewReader(data), isStream, &o); err == nil {
+		r, err = o.toRequest()
+	}
+	return o, r, err
+}
+
+func TestNetworkOptionsBecomeAFence(t *testing.T) {
+	for options, want := range map[string]fence.Egress{
+		`{}`:                                    fence.Any,
+		`{"allow_internet_access":false}`:       fence.None,
+		`{"network":{"denyOut":["0.0.0.0/0"]}}`: fence.None,
+		`{"network":{"allowOut":[]}}`:           fence.None,
+		`{"network":{"allowOut":["a.test"]}}`:   "a.test",
+		`{"network":{"allowOut":["192.0.2.1","*.a.test"],"denyOut":["0.0.0.0/0"]}}`: "*.a.test,192.0.2.1/32",
+	} {
+		if _, r, err := toRequest([]byte(options), false); err != nil || r.Egress != want {
+			t.Errorf("%s gives %q, %v", options, r.Egress, err)
+		}
+	}
+}
+
+// FuzzCreate checks that no request with a limit gets an open network.
+func FuzzCreate(f *testing.F) {
+	f.Fuzz(func(t *testing.T, data []byte, isStream bool) {
+		o, r, err := toRequest(data, isStream)
+		isLimited := (len(o.Network.AllowOut)+len(o.Network.DenyOut) > 0 || isFalse(o.Internet)) && !slices.Contains(o.Network.AllowOut, allTraffic)
+		if err == nil && (r.Timeout < 0 || !r.Egress.IsValid() || isLimited && r.Egress == fence.Any) {
+			t.Errorf("got %+v", r)
+		}
+	})
+}
