@@ -21,9 +21,10 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
+// sandboxEnvFile is on the disk, so that the variables outlive a reboot and a takeover. A disk without it is a new one.
+var sandboxEnvFile = guestwire.DiskHome + "/sandbox-env.json"
+
 const (
-	// sandboxEnvFile is on the disk, so that the variables outlive a reboot and a takeover.
-	sandboxEnvFile = guestwire.DiskHome + "/sandbox-env.json"
 	// sandboxUser is the default account, in a guest that has it.
 	sandboxUser = "user"
 	// inputTimeout limits the wait for a command to read its input.
@@ -78,9 +79,13 @@ func dialLoopback(ctx context.Context, port int) (conn net.Conn, err error) {
 }
 
 func (a *agent) runSandboxCall(call sandboxwire.Call, body io.Reader, stream net.Conn) (err error) {
-	switch call.Op {
-	case sandboxwire.SetEnv:
+	var env []string
+	if call.Op == sandboxwire.SetEnv {
 		return jsonfile.Write(sandboxEnvFile, login.EnvList(call.Command.Env))
+	} else if err := jsonfile.Read(sandboxEnvFile, &env); err != nil {
+		return sandboxwire.Unavailable.Errorf("the sandbox has lost its files, probably with its node; create another, with copies: %v", err)
+	}
+	switch call.Op {
 	case sandboxwire.Commands:
 		for pid, d := range a.detached.Range {
 			err = cmp.Or(err, guestwire.WriteJSON(stream, sandboxwire.Event{PID: pid.(int), Command: &d.(*detachedCommand).command}))
@@ -100,10 +105,7 @@ func (a *agent) runSandboxCall(call sandboxwire.Call, body io.Reader, stream net
 	if req.User == "" && users.HasUser(sandboxUser) {
 		req.User = sandboxUser
 	}
-	if err := jsonfile.ReadIfExists(sandboxEnvFile, &req.Env); err != nil {
-		return err
-	}
-	req.Env = append(req.Env, login.EnvList(call.Command.Env)...)
+	req.Env = append(env, login.EnvList(call.Command.Env)...)
 	cmd, err := a.sessionCommand(req)
 	if err != nil {
 		return sandboxwire.Invalid.Errorf("%v", err)

@@ -18,13 +18,23 @@ func newSandboxCaller(t *testing.T) func(sandboxwire.Call, func(sandboxwire.Even
 	skipUnlessRoot(t)
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
 	a.procs = startReaper(t)
-	return func(call sandboxwire.Call, handle func(sandboxwire.Event) error) error {
+	usual := sandboxEnvFile
+	sandboxEnvFile = t.TempDir() + "/env"
+	t.Cleanup(func() { sandboxEnvFile = usual })
+	do := func(call sandboxwire.Call, handle func(sandboxwire.Event) error) error {
 		client, stream := net.Pipe()
 		defer client.Close()
 		go a.ServeExec(t.Context(), guestwire.ExecRequest{Argv: []string{sandboxwire.Program}}, stream)
 		call.User = "root"
 		return cmp.Or(client.SetDeadline(time.Now().Add(time.Minute)), sandboxwire.Do(client, call, nil, handle))
 	}
+	if do(sandboxwire.Call{Op: sandboxwire.Commands}, nil) == nil {
+		t.Error("an empty disk passes for a sandbox's")
+	}
+	if err := do(sandboxwire.Call{Op: sandboxwire.SetEnv}, nil); err != nil {
+		t.Fatal(err)
+	}
+	return do
 }
 
 func startScript(dir, script string) sandboxwire.Call {

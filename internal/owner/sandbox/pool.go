@@ -219,9 +219,6 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request) (s Sandbo
 // assign turns a spare into the sandbox of a request.
 func (s *Sandbox) assign(ctx context.Context, c *client.Client, r Request) error {
 	call := sandboxwire.Call{Op: sandboxwire.SetEnv, Command: sandboxwire.Command{Env: r.Env}}
-	if len(r.Env) == 0 {
-		call.Op = sandboxwire.Commands // only shows that the agent answers
-	}
 	if err := s.Call(ctx, c, call, nil, nil); err != nil {
 		return err
 	}

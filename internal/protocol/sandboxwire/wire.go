@@ -23,7 +23,7 @@ type Op string
 
 // The calls, and the fields of Call that each uses besides User.
 const (
-	SetEnv     Op = "set-env" // Command.Env, for all later commands
+	SetEnv     Op = "set-env" // Command.Env, for all commands; it must be the first call
 	Start      Op = "start"   // Command, Terminal, Stdin, Timeout
 	Attach     Op = "attach"  // PID
 	Commands   Op = "commands"
