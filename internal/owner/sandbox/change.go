@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -37,7 +38,7 @@ func (s *Sandbox) change(ctx context.Context, c *client.Client, mutate func(*San
 			return mutate(&next)
 		},
 		Change: func(spec *crdt.Spec) {
-			spec.Phase, spec.Unknown = next.Phase, next.Unknown
+			spec.Phase, spec.Paused, spec.Unknown = next.Phase, next.Paused, next.Unknown
 			spec.SetFence(next.Fence)
 		},
 	})
@@ -47,11 +48,15 @@ func (s *Sandbox) change(ctx context.Context, c *client.Client, mutate func(*San
 	return err
 }
 
-// awaitReady waits for a VM that has the spec that this client signed last.
+// awaitReady waits for a VM that has the spec that this client signed last. A new sandbox also waits for its first copy.
 func (s *Sandbox) awaitReady(ctx context.Context, c *client.Client) error {
 	generation := c.KnownSpec(s.ID).Generation
 	_, err := await.Until(ctx, c, s.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
-		if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && r.Live != "dead" && r.Generation >= generation }) {
+		runs := func(r api.Replica) bool {
+			return r.Ready && !r.Asleep && r.Live != "dead" && r.Generation >= generation
+		}
+		copies, _ := i.ProtectionOf(0)
+		if slices.ContainsFunc(i.Replicas, runs) && (!s.Started.IsZero() || len(copies.Copies) == 0 || copies.InStep > 0) {
 			s.instance = i
 			return true, nil
 		}
@@ -97,12 +102,18 @@ func (s *Sandbox) Pause(ctx context.Context, c *client.Client, keepMemory bool) 
 	})
 	if err != nil {
 		return err
+	} else if s.Paused {
+		return lifecycle.Pause(ctx, c, s.instance) // only waits now
 	}
 	return await.Stopped(ctx, c, s.instance)
 }
 
+// setPaused lifts the lifetime in the same change, because its end would drop the saved memory.
 func (s *Sandbox) setPaused(keepMemory bool) {
-	s.Phase, s.Fence.Expires = crdt.PhaseStopped, 0
+	if s.Paused = keepMemory && !s.Fence.HasExpired(time.Now().Unix()); !s.Paused {
+		s.Phase = crdt.PhaseStopped
+	}
+	s.Fence.Expires = 0
 }
 
 // Connect resumes the sandbox if it is paused, and lets it run for at least this time.
@@ -111,7 +122,7 @@ func (s *Sandbox) Connect(ctx context.Context, c *client.Client, timeout time.Du
 	err := s.change(ctx, c, func(s *Sandbox) error {
 		if resumes = s.IsPaused(); resumes {
 			// A resume that fails must not end in the deletion of the files, so the timeout begins only after it.
-			s.Phase, s.Fence.Expires = crdt.PhaseRunning, 0
+			s.Phase, s.Paused, s.Fence.Expires = crdt.PhaseRunning, false, 0
 		} else if !s.End().IsZero() && time.Until(s.End()) < timeout {
 			s.setTimeout(timeout)
 		}

@@ -21,7 +21,11 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-const sweepInterval = 2 * time.Second
+const (
+	sweepInterval = 2 * time.Second
+	// refillPause keeps the start of the next spare from slowing the first commands in the last one.
+	refillPause = 2 * time.Second
+)
 
 // Config has the owner's choices for all new sandboxes.
 type Config struct {
@@ -45,9 +49,10 @@ type Request struct {
 
 // Pool creates sandboxes. It gives each spare to one request only.
 type Pool struct {
-	cfg    Config
-	built  sync.Map // the packs of images and of plain Debian, by name
-	spares chan *spare
+	cfg      Config
+	built    sync.Map // the packs of images and of plain Debian, by name
+	spares   chan *spare
+	announce sync.Once
 }
 
 // spare is on offer while it still starts: it is ahead of any new VM, and may have taken the last room.
@@ -75,7 +80,7 @@ func (p *Pool) Run(ctx context.Context) {
 	defer keepers.Wait()
 	for range p.cfg.Spares {
 		keepers.Go(func() {
-			for ctx.Err() == nil {
+			for ; ctx.Err() == nil; wakeup.Sleep(ctx, refillPause) {
 				if err := p.offerSpare(ctx); err != nil && ctx.Err() == nil {
 					progress.Warn(ctx, Kind, "no spare sandbox for the next minute: %v", err)
 					wakeup.Sleep(ctx, time.Minute)
@@ -102,7 +107,10 @@ func (p *Pool) offerSpare(ctx context.Context) (err error) {
 		defer cancel()
 		s.err = p.cfg.Swarm.Use(starting, func(c *client.Client) (err error) {
 			s.Sandbox, err = p.start(starting, c, Request{Record: Record{Template: DefaultTemplate}})
-			return err
+			if err != nil {
+				return err
+			}
+			return s.warmUp(starting, c)
 		})
 	}()
 	select {
@@ -111,6 +119,7 @@ func (p *Pool) offerSpare(ctx context.Context) (err error) {
 	case <-s.started:
 	}
 	for err = s.err; err == nil; {
+		p.announce.Do(func() { progress.Note(ctx, Kind, "a spare sandbox is ready") })
 		select {
 		case p.spares <- s:
 			return nil
@@ -122,6 +131,15 @@ func (p *Pool) offerSpare(ctx context.Context) (err error) {
 	}
 	p.discard(ctx, s.Sandbox)
 	return err
+}
+
+// warmUp loads the shell in which the SDK runs each command. Its first start takes several times as long as a later one.
+func (s *spare) warmUp(ctx context.Context, c *client.Client) error {
+	if err := s.Call(ctx, c, sandboxwire.Call{Op: sandboxwire.SetEnv}, nil, nil); err != nil {
+		return err
+	}
+	shell := sandboxwire.Command{Program: "/bin/bash", Args: []string{"-l", "-c", "true"}}
+	return s.Call(ctx, c, sandboxwire.Call{Op: sandboxwire.Start, Command: shell, Timeout: time.Minute}, nil, nil)
 }
 
 // discard deletes a sandbox that no program has got. Its ID is empty if it was never signed.

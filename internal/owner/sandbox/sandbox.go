@@ -71,7 +71,7 @@ type Sandbox struct {
 
 // End returns when the sandbox's time ends, or zero if it has no limit.
 func (s Sandbox) End() time.Time {
-	if s.Fence.Expires == 0 {
+	if s.Fence.Expires == 0 || s.Paused {
 		return time.Time{}
 	} else if s.AutoPause {
 		return time.Unix(s.Fence.Expires-pauseGrace, 0)
@@ -90,7 +90,7 @@ func (s Sandbox) hasEnded() bool { return !s.End().IsZero() && time.Now().After(
 func (s Sandbox) isVisible() bool { return !s.Started.IsZero() && (s.AutoPause || !s.hasEnded()) }
 
 // IsPaused reports whether the sandbox needs [Connect] to run again.
-func (s Sandbox) IsPaused() bool { return s.Phase == crdt.PhaseStopped || s.hasEnded() }
+func (s Sandbox) IsPaused() bool { return s.Paused || s.Phase == crdt.PhaseStopped || s.hasEnded() }
 
 func newRecordCipher(c *client.Client) (cipher.AEAD, error) {
 	owner, err := c.Key()

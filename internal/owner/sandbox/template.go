@@ -87,6 +87,6 @@ func findSource(ctx context.Context, pk *packer.Packer, name string) (id cid.Cid
 func withoutApp(root store.Root) store.Root {
 	r := &root.Run
 	root.Name, root.Source, r.DiskBytes = packName, nil, r.HostDisk()
-	r.Entrypoint, r.Health, r.Expose, r.Volumes, r.Jobs, r.Partition = nil, nil, nil, nil, nil, ""
+	r.Entrypoint, r.Health, r.Expose, r.Volumes, r.Jobs, r.Partition, r.Sleep = nil, nil, nil, nil, nil, "", 0
 	return root
 }
