@@ -68,11 +68,14 @@ unformatted() {
 }
 export -f unformatted
 
-# install_web_tools installs the linter, the type checker and axe-core for the console, unless the lock is unchanged.
+# install_web_tools installs the linter, the type checker and axe-core for the console, and E2B's SDK, unless their
+# locks are unchanged.
 install_web_tools() {
-	local web=internal/owner/console/web
-	cmp -s $web/package-lock.json $web/node_modules/installed-lock.json && return
-	npm ci --prefix $web --ignore-scripts --no-audit --no-fund && cp $web/package-lock.json $web/node_modules/installed-lock.json
+	local web
+	for web in internal/owner/console/web internal/testing/e2e/testdata/e2b; do
+		cmp -s $web/package-lock.json $web/node_modules/installed-lock.json && continue
+		npm ci --prefix $web --ignore-scripts --no-audit --no-fund && cp $web/package-lock.json $web/node_modules/installed-lock.json || return
+	done
 }
 export -f install_web_tools
 
@@ -90,6 +93,7 @@ check_source() {
 
 	step gofmt bash -euo pipefail -c unformatted
 	step console-script bash -c 'install_web_tools && npm run --silent --prefix internal/owner/console/web check'
+	step sandbox-script npm run --silent --prefix internal/testing/e2e/testdata/e2b check
 	step tidy go mod tidy -diff
 	step vet go vet -tags e2e,grpcnotrace -vettool="$CACHE/bin/vet" ./...
 	step staticcheck "$staticcheck" -tags e2e,grpcnotrace ./...

@@ -36,6 +36,7 @@ var docsNotRun = map[string]string{
 	"form node add":                 "needs a server; the tests of package servers run it",
 	"form node rm":                  "needs a server",
 	"form ui":                       "serves until it is stopped; the TestE2EConsole tests run it",
+	"form sandbox serve":            "serves until it is stopped; TestE2ESandboxes runs it, with the page's example",
 	"ssh -t -L 8700:":               "needs a server",
 	"sudo apt update":               "changes the host",
 	"sudo apt install":              "needs the package; make fresh installs it",

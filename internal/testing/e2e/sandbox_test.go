@@ -1,0 +1,91 @@
+//go:build e2e
+
+package e2e
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/internal/protocol/api"
+)
+
+// serveSandboxes starts the front end, and returns the variables that it prints.
+func serveSandboxes(t *testing.T, me user, flags ...string) (server *exec.Cmd, env []string) {
+	server = me.command(t.Context(), append([]string{me.form, "sandbox", "serve"}, flags...)...)
+	server.Stderr = t.Output()
+	out, err := server.StdoutPipe()
+	must(t, err)
+	must(t, server.Start())
+	t.Cleanup(func() { _ = server.Wait() }) // the context has killed it, unless the test has
+	for lines := bufio.NewScanner(out); len(env) < 3; {
+		if !lines.Scan() {
+			t.Fatalf("form sandbox serve has printed only %q", env)
+		}
+		env = append(env, strings.TrimPrefix(lines.Text(), "export "))
+	}
+	return server, env
+}
+
+// TestE2ESandboxes lets E2B's unmodified SDK drive real VMs: with the guide's example, and across the death of the front end.
+func TestE2ESandboxes(t *testing.T) {
+	t.Parallel()
+	example, err := os.ReadFile("testdata/e2b/example.js")
+	must(t, err)
+	if guide, err := os.ReadFile(filepath.Join(repoRoot, "docs/how-to/run-an-agents-code.md")); !bytes.Contains(guide, example) {
+		t.Errorf("the guide lacks example.js (%v)", err)
+	}
+	f := newFleet(t, 1)
+	me := f.via(f.nodes[0])
+	me.setUp()
+	server, env := serveSandboxes(t, me, "--spares", "0")
+	runScript := func(args ...string) string {
+		t.Helper()
+		node := exec.CommandContext(t.Context(), "node", append([]string{"--import", "./node18.js"}, args...)...)
+		node.Dir, node.Env, node.Stderr = "testdata/e2b", append(env, "E2B_DOMAIN=localhost"), t.Output()
+		out, err := node.Output()
+		must(t, err)
+		return string(out)
+	}
+	listInstances := func() (all []api.Instance) {
+		must(t, json.Unmarshal([]byte(me.must("ls", "--json")), &all))
+		return all
+	}
+	if got := runScript("example.js"); got != "42\n\n" {
+		t.Errorf("the example prints %q", got)
+	}
+	must(t, errors.Join(server.Process.Signal(os.Interrupt), server.Wait()))
+
+	server, env = serveSandboxes(t, me) // this sandbox comes from a spare
+	runScript("drive.js", "begin")
+	must(t, server.Process.Kill())
+	fenced := 0
+	for _, i := range listInstances() {
+		if i.Spec.Fence.Egress == "allowed.test" && i.Spec.Fence.Isolated {
+			fenced++
+		} else { // the next spare, which would stay for ten minutes
+			me.must("update", i.Name, "--lifetime", "1s")
+		}
+	}
+	if fenced != 1 {
+		t.Errorf("%d instances have the sandbox's fence", fenced)
+	}
+
+	_, env = serveSandboxes(t, me, "--spares", "0")
+	runScript("drive.js", "finish")
+	f.eventually(2*time.Minute, "the deletion of all instances and disks", func() error {
+		disks, err := filepath.Glob(filepath.Join(f.nodes[0].dir, "data/vms/*-0"))
+		if left := listInstances(); len(left)+len(disks) > 0 {
+			return fmt.Errorf("%d instances are left, and %v", len(left), disks)
+		}
+		return err
+	})
+}
