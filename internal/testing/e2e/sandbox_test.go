@@ -11,11 +11,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // serveSandboxes starts the front end, and returns the variables that it prints.
@@ -35,6 +37,15 @@ func serveSandboxes(t *testing.T, me user, flags ...string) (server *exec.Cmd, e
 	return server, env
 }
 
+func runSDK(t *testing.T, env []string, args ...string) string {
+	t.Helper()
+	node := exec.CommandContext(t.Context(), "node", append([]string{"--import", "./node18.js"}, args...)...)
+	node.Dir, node.Env, node.Stderr = "testdata/e2b", append(env, "E2B_DOMAIN=localhost"), t.Output()
+	out, err := node.Output()
+	must(t, err)
+	return strings.TrimSpace(string(out))
+}
+
 // TestE2ESandboxes lets E2B's unmodified SDK drive real VMs: with the guide's example, and across the death of the front end.
 func TestE2ESandboxes(t *testing.T) {
 	t.Parallel()
@@ -47,25 +58,17 @@ func TestE2ESandboxes(t *testing.T) {
 	me := f.via(f.nodes[0])
 	me.setUp()
 	server, env := serveSandboxes(t, me, "--spares", "0")
-	runScript := func(args ...string) string {
-		t.Helper()
-		node := exec.CommandContext(t.Context(), "node", append([]string{"--import", "./node18.js"}, args...)...)
-		node.Dir, node.Env, node.Stderr = "testdata/e2b", append(env, "E2B_DOMAIN=localhost"), t.Output()
-		out, err := node.Output()
-		must(t, err)
-		return string(out)
-	}
 	listInstances := func() (all []api.Instance) {
 		must(t, json.Unmarshal([]byte(me.must("ls", "--json")), &all))
 		return all
 	}
-	if got := runScript("example.js"); got != "42\n\n" {
+	if got := runSDK(t, env, "example.js"); got != "42" {
 		t.Errorf("the example prints %q", got)
 	}
 	must(t, errors.Join(server.Process.Signal(os.Interrupt), server.Wait()))
 
 	server, env = serveSandboxes(t, me) // this sandbox comes from a spare
-	runScript("drive.js", "begin")
+	runSDK(t, env, "drive.js", "begin")
 	must(t, server.Process.Kill())
 	fenced := 0
 	for _, i := range listInstances() {
@@ -80,7 +83,7 @@ func TestE2ESandboxes(t *testing.T) {
 	}
 
 	_, env = serveSandboxes(t, me, "--spares", "0")
-	runScript("drive.js", "finish")
+	runSDK(t, env, "drive.js", "finish")
 	f.eventually(2*time.Minute, "the deletion of all instances and disks", func() error {
 		disks, err := filepath.Glob(filepath.Join(f.nodes[0].dir, "data/vms/*-0"))
 		if left := listInstances(); len(left)+len(disks) > 0 {
@@ -88,4 +91,20 @@ func TestE2ESandboxes(t *testing.T) {
 		}
 		return err
 	})
+}
+
+func TestE2EPausedSandboxSurvivesItsHost(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
+	f := newFleet(t, 3, "--takeover-delay", "2s")
+	me := f.via(f.nodes[0])
+	me.setUp()
+	_, env := serveSandboxes(t, me, "--spares", "0")
+	id := runSDK(t, env, "copies.js")
+	host := f.memberOf(me.instance(id).Replicas[0].Node.String())
+	host.crash()
+	_, env = serveSandboxes(t, f.via(f.nodes[(slices.Index(f.nodes, host)+1)%3]), "--spares", "0")
+	if got := runSDK(t, env, "copies.js", id); got != "kept plum" {
+		t.Errorf("the sandbox has %q", got)
+	}
 }
