@@ -73,10 +73,12 @@ func uploadFiles(r *request) error {
 		return err
 	}
 	if encoding := r.Header.Get("Content-Encoding"); encoding == "gzip" {
-		r.Request = r.Clone(r.ctx)
-		if r.Body, err = gzip.NewReader(r.Body); err != nil {
+		plain, err := gzip.NewReader(r.Body)
+		if err != nil {
 			return sandboxwire.Invalid.Errorf("the upload is not gzip: %v", err)
 		}
+		r.Request = r.Clone(r.ctx)
+		r.Body = plain
 	} else if encoding != "" {
 		return refuse(fmt.Sprintf("the encoding %.40q", encoding))
 	}
