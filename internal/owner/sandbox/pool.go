@@ -25,6 +25,8 @@ const (
 	sweepInterval = 2 * time.Second
 	// refillPause keeps the start of the next spare from slowing the first commands in the last one.
 	refillPause = 2 * time.Second
+	// offerGap bridges the moments in which a spare is not on offer, such as its renewal.
+	offerGap = 200 * time.Millisecond
 )
 
 // Config has the owner's choices for all new sandboxes.
@@ -159,9 +161,9 @@ func (p *Pool) Create(ctx context.Context, c *client.Client, r Request) (Sandbox
 	if err := (&Sandbox{Record: r.Record}).sealRecord(c); err != nil { // before it costs a VM
 		return Sandbox{}, err
 	}
-	spares := p.spares
-	if r.Template != DefaultTemplate || r.Replicate.Mode != "" {
-		spares = nil
+	spares, patience := p.spares, offerGap
+	if r.Template != DefaultTemplate || r.Replicate.Mode != "" || p.cfg.Spares == 0 {
+		spares, patience = nil, 0
 	}
 	select {
 	case s := <-spares:
@@ -176,7 +178,7 @@ func (p *Pool) Create(ctx context.Context, c *client.Client, r Request) (Sandbox
 		}
 		progress.Warn(ctx, Kind, "the spare %s is of no use: %v", s.Name, err)
 		p.discard(ctx, s.Sandbox)
-	default:
+	case <-time.After(patience):
 	}
 	s, err := p.start(ctx, c, r)
 	if err == nil {
