@@ -22,6 +22,14 @@ var measurements = []measurement{
 	},
 	{
 		Figures: []figure{
+			{Name: "sandbox-ratio", Unit: "x", Target: 1.2, AtMost: true},
+			{Name: "sandbox-spare-ratio", Unit: "x", Target: 0.2, AtMost: true},
+		},
+		Timeout: 10 * time.Minute,
+		Run:     benchSandbox,
+	},
+	{
+		Figures: []figure{
 			{Name: "confidential-boot-ratio", Unit: "x", Target: 1.6, AtMost: true},
 			{Name: "confidential-commit-ratio", Unit: "x", Target: 1.5, AtMost: true},
 			{Name: "confidential-overwrite-commit-ratio", Unit: "x", Target: 1.5, AtMost: true},
