@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -223,6 +224,7 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request) (s Sandbo
 	if err = cmp.Or(err, s.sealRecord(c)); err != nil {
 		return s, err
 	}
+	defer edit.CompactDeletions(ctx, c, au)
 	var statements [][]byte
 	if s.ID, statements, err = au.Create(s.Spec); err != nil { // ship.Apply would add the record of a release
 		return s, client.ExplainSignError("create a sandbox", s.Name, err)
