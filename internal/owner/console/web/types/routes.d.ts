@@ -399,6 +399,8 @@ declare namespace Go.api {
     endpoint: string | null;
     accel: string | null;
     kernel?: string;
+    asleep?: boolean;
+    woken_by?: string;
     started_at: string | null;
     ready_at: string | null;
     on_trial?: boolean;
@@ -428,6 +430,8 @@ declare namespace Go.api {
     replicate?: string;
     copies?: number;
     fence?: Go.fence.Fence;
+    sleep_seconds?: number;
+    paused?: boolean;
     any_host?: boolean;
     leaving?: Array<string>;
     domains?: Array<string>;

@@ -13,7 +13,9 @@ import { MoveQuestion, moveCommand, TakeoverQuestion, takeoverCommand } from "./
 /** @param {{ replica: Go.api.Replica }} props */
 function State({ replica: r }) {
   if (r.live === "dead") return html`<${Badge} tone="bad">node down<//>`;
-  if (r.ready) return html`<${Badge} tone="good">ready<//><small>${r.reason || html`<${Time} time=${r.ready_at} />`}</small>`;
+  const woken = r.woken_by && `last woken by ${r.woken_by}`;
+  if (r.asleep) return html`<${Badge} tone="dim">asleep<//><small>${r.reason || woken}</small>`;
+  if (r.ready) return html`<${Badge} tone="good">ready<//><small>${r.reason || woken || html`<${Time} time=${r.ready_at} />`}</small>`;
   const tone = r.phase === "stopped" ? "dim" : r.phase === "failed" || r.phase === "unhealthy" ? "bad" : "warn";
   return html`<${Badge} tone=${tone}>${r.phase}<//>${r.reason !== r.phase && html`<small>${r.reason}</small>`}`;
 }
