@@ -58,7 +58,8 @@ var crossings = map[string]string{
 	"an older backup gets a later fence": "laptop ship web 1; laptop backup web 2; laptop fence web 3; laptop delete web 4; laptop ship web 5; laptop unfence web 6; desktop restore web 7",
 	"a sleeper is released, moved and restored": "laptop ship web 1; laptop sleep web 2; ci ship-files web 3; laptop backup web 4; laptop move web 5; " +
 		"laptop pause-resume web 6; laptop rollback web 7; laptop delete web 8; desktop restore web 9",
-	"a fence follows a service": "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
+	"an undone release can be paused": "laptop ship web 1; laptop ship-broken web 2; laptop pause-resume web 3",
+	"a fence follows a service":       "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +
 		"laptop hosts web 6; desktop certificate web 7; laptop delete web 8; desktop undelete web 9",
 }

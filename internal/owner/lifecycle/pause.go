@@ -39,7 +39,7 @@ func setPaused(ctx context.Context, c *client.Client, i api.Instance, paused boo
 	_, err := await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		live := slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Live == "dead" })
 		lags := func(r api.Replica) bool {
-			return r.Generation < i.Generation || r.Asleep != paused && (paused || i.Spec.Sleep == 0)
+			return r.Generation < i.Generation && r.Undone == "" || r.Asleep != paused && (paused || i.Spec.Sleep == 0)
 		}
 		switch {
 		case i.Desired.Phase == string(crdt.PhaseStopped), len(live) > 0 && !slices.ContainsFunc(live, lags):
