@@ -5,6 +5,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -64,7 +65,9 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 			}
 			shim := NewConn(ends[0])
 			shim.Marks.Store(!c.old)
-			go Relay(shim, guest)
+			var relay sync.WaitGroup
+			relay.Go(func() { Relay(shim, guest) })
+			defer relay.Wait() // it reads AnyFile, which another test replaces
 			client := NewConn(ends[1])
 			if !c.old {
 				client = NewConn(&markedConn{UnixConn: ends[1]})
