@@ -14,6 +14,9 @@ import (
 const (
 	// roundsAfter is the number of deletions from which an owner uses rounds.
 	roundsAfter = 1000
+	// fullRoundZero is the number of a segment's instances in round 0 from which apps use rounds too. The rest of its
+	// pages is left for confidential instances and older writers.
+	fullRoundZero = 2000
 	// fullRound is the number of instances on a page from which a writer starts the next round. About 120 more fit,
 	// which is the room for concurrent writers.
 	fullRound = 256
@@ -39,14 +42,19 @@ func (o *ownerState) listedIn(segment int, round uint64) (listed map[DocID]bool,
 	return listed, pages
 }
 
-// nextCounter returns the counter for a new instance. A confidential one stays in round 0, because its owner does not
-// trust the nodes to report it to Compact.
+// nextCounter returns the counter for a new instance. Outside round 0, its life depends on the nodes that report it to
+// Compact. So an app stays there while there is room, and a confidential instance always does.
 func (a *Author) nextCounter(spec Spec) (uint64, error) {
 	o := a.state.owners[a.owner]
 	if !o.hasRounds() || spec.Grant != nil || a.Frugal {
 		return a.counter, nil
 	}
 	segment := segmentOf(InstanceID(a.owner, a.device, a.counter))
+	if spec.Labels[TasksLabel] == "" {
+		if listed, _ := o.listedIn(segment, 0); len(listed) < a.state.limits.roundZero {
+			return a.counter, nil
+		}
+	}
 	g := o.segments()[segment]
 	round := max(g.latest, 1)
 	if listed, _ := o.listedIn(segment, round); len(listed) >= a.state.limits.round {

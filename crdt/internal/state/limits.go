@@ -52,12 +52,12 @@ type stateLimits struct {
 	invited int // admissions by one invite that first arrive here
 	relayed int // admissions by one invite in total
 
-	round, roundsAfter int // see fullRound and roundsAfter
+	round, roundZero, roundsAfter int // see fullRound, fullRoundZero and roundsAfter
 }
 
 var defaultLimits = stateLimits{
 	claims: MaxClaimsPerNode, bases: MaxBasesPerPublisher, vouches: MaxVouches, docs: maxDocs,
-	owner: maxOwnerStatements, round: fullRound, roundsAfter: roundsAfter,
+	owner: maxOwnerStatements, round: fullRound, roundZero: fullRoundZero, roundsAfter: roundsAfter,
 	invited: maxPerInvite, relayed: maxPerInviteRelayed,
 }
 

@@ -23,7 +23,7 @@ type churn struct {
 
 func newChurn(t interface{ Fatalf(string, ...any) }, nodes int) *churn {
 	c := &churn{world: newWorld(t), live: map[string]bool{}}
-	c.most.round, c.most.roundsAfter = 3, 0
+	c.most.round, c.most.roundZero, c.most.roundsAfter = 3, 0, 0
 	for range nodes {
 		c.nodes = append(c.nodes, c.emptyNode())
 	}
@@ -351,6 +351,7 @@ func TestConcurrentWritersCannotCloseAnOwnerWithRounds(t *testing.T) {
 func TestStateStaysBoundedOverManyRounds(t *testing.T) {
 	c := newChurn(t, 1)
 	c.add(c.laptop(0), 0)
+	c.most.roundZero = 2 // apps fill it first
 	var sizes []int64
 	for range 50 {
 		c.cycle(0, 4)
@@ -374,4 +375,24 @@ func TestLateDeletionOutlastsTheCutoffThatKeepsItsInstance(t *testing.T) {
 	c.compact(0)
 	c.merge(c.nodes[0].State, c.raws)
 	c.requireLive(c.nodes[0].State)
+}
+
+func TestNodeThatHidesAllOthersCannotEndAnApp(t *testing.T) {
+	const honest, hostile = 0, 1
+	c := newChurn(t, 2)
+	c.most.roundZero = fullRoundZero
+	app := c.add(c.laptop(honest), honest)
+	for range 20 {
+		a := c.laptop(hostile)
+		id, raws, err := aim(a).Create(Spec{Name: "box", Labels: map[string]string{TasksLabel: "1"}})
+		c.submit(hostile, raws, err)
+		c.remove(a, hostile, id)
+		raws, err = a.Compact([][][]byte{c.nodes[hostile].OwnerStatements(a.owner)})
+		c.submit(hostile, raws, err)
+	}
+	c.send(hostile, honest)
+	a := c.laptop(honest)
+	if first, left := a.state.owners[a.owner].segments()[0].first, a.Instances(); first < 3 || len(left) != 1 || left[0].ID != app {
+		t.Errorf("the cutoff of round %d leaves %d instances; want a late round, and the app", first, len(left))
+	}
 }

@@ -44,12 +44,12 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 		if n%250 == 0 {
 			a = w.author("olga", r.OwnerStatements(pub("olga")))
 		}
-		spec := state.Spec{Name: fmt.Sprint("box-", n), Pack: testPack, Replicas: 1}
+		spec := state.Spec{Name: fmt.Sprint("box-", n), Pack: testPack, Replicas: 1, Labels: map[string]string{state.TasksLabel: "1"}}
 		id, raws, err := a.Create(spec)
 		submit(raws, err)
 		spec.ID = id
-		isApp := n%4 == 1
-		if isApp {
+		hasRecords := n%4 == 1
+		if hasRecords {
 			submit(a.SetSecret(id, someSecret("token", 1)))
 			submit(a.SignRecord(state.Record{Number: 1, Spec: spec}))
 		}
@@ -63,7 +63,7 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 			continue
 		}
 		submit(a.Delete(id))
-		if isApp {
+		if hasRecords {
 			submit(a.SignRecord(state.Record{Number: 2, Spec: spec, Deleted: true}))
 		}
 		check(r.SetClaims(ctx, lasting))

@@ -77,7 +77,28 @@ func compactDeletions(ctx context.Context, c *client.Client) error {
 	if err != nil {
 		return err
 	}
-	return submitInBatches(ctx, c, raws)
+	return submitToAll(ctx, c, nodes, raws)
+}
+
+// submitToAll does not leave a cutoff to gossip. One node could hold it back, and later end an instance with it.
+func submitToAll(ctx context.Context, c *client.Client, nodes []stmt.Key, raws [][]byte) error {
+	var g errgroup.Group // one node's refusal must not keep it from the others
+	g.SetLimit(16)
+	for _, node := range nodes {
+		g.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, time.Minute)
+			defer cancel()
+			n, err := c.APIOf(ctx, node)
+			if err == nil {
+				err = submitInBatches(ctx, n, raws)
+			}
+			if err != nil {
+				return fmt.Errorf("node %s: %w", c.NodeName(ctx, node), err)
+			}
+			return nil
+		})
+	}
+	return g.Wait()
 }
 
 // askForStatements returns an owner's statements on one node. It fails unless that node agrees about the list of nodes.

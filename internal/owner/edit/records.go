@@ -97,7 +97,7 @@ func ChangeDevice(ctx context.Context, c *client.Client, au *crdt.Author, key st
 			adopted = append(adopted, records...)
 		}
 	}
-	return submitInBatches(ctx, c, append(adopted, raws...))
+	return submitInBatches(ctx, c.API(), append(adopted, raws...))
 }
 
 // signRecord first encrypts the record's values to the owner alone: a node that had a value may have left since.
@@ -149,7 +149,7 @@ func submitWithRecords(ctx context.Context, c *client.Client, st *State, raws, r
 	case err != nil:
 		return err
 	}
-	return submitInBatches(ctx, c, late)
+	return submitInBatches(ctx, c.API(), late)
 }
 
 // DeleteWith deletes one of an author's instances. The last record keeps the release that served, the policy and all
@@ -233,7 +233,7 @@ func EraseRecords(ctx context.Context, c *client.Client, list []crdt.Record) err
 	if !source.isInSwarm {
 		return nil
 	}
-	return submitInBatches(ctx, c, raws)
+	return submitInBatches(ctx, c.API(), raws)
 }
 
 // LastRecord returns the record that the deletion of an instance leaves.
@@ -253,9 +253,9 @@ func LastRecord(ctx context.Context, c *client.Client, au *crdt.Author, id strin
 	return r, nil
 }
 
-func submitInBatches(ctx context.Context, c *client.Client, raws [][]byte) error {
+func submitInBatches(ctx context.Context, n *api.Client, raws [][]byte) error {
 	for batch := range slices.Chunk(raws, submitBatch) {
-		if _, err := c.API().Submit(ctx, batch); err != nil {
+		if _, err := n.Submit(ctx, batch); err != nil {
 			return err
 		}
 	}

@@ -187,6 +187,7 @@ func signBuilder(ctx context.Context, c *client.Client, s *store.Store, au *crdt
 		t.statements, err = au.Set(id, func(s *crdt.Spec) { spec.Delegates = s.Delegates; *s = spec })
 	} else {
 		id, t.statements, err = au.Create(spec)
+		edit.CompactDeletions(ctx, c, au)
 	}
 	if err != nil {
 		return t, client.ExplainSignError("start a builder", spec.Name, err)
