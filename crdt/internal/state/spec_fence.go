@@ -27,10 +27,16 @@ func (s *Spec) SetFence(f fence.Fence) {
 	s.Labels = labels
 }
 
-// EnforcedFence returns what a host enforces. It is closed while an expired guest shuts down. It is also closed if only
-// the label is there, as in the task that an older form derives from an instance with a fence.
+// closeLostFence is for an instance that an older form has derived from one with a fence. It has only the label.
+func (s *Spec) closeLostFence() {
+	if s.Fence.IsZero() && s.Labels[fence.Label] != "" {
+		s.Fence = fence.Closed
+	}
+}
+
+// EnforcedFence returns what a host enforces. It is closed while an expired guest shuts down.
 func (s *Spec) EnforcedFence() fence.Fence {
-	if s.Expired || s.Fence.IsZero() && s.Labels[fence.Label] != "" {
+	if s.Expired {
 		return fence.Closed
 	}
 	return s.Fence
@@ -57,7 +63,7 @@ func (d *differ) diffFence(old, now *Spec) {
 	case now.IsConfidential():
 		d.addStruct(keyFence, f, false, "a confidential instance with a fence")
 	default:
-		if d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f); old.Fence.IsZero() {
+		if d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f); old.Fence.IsZero() || old.Fence == fence.Closed { // see closeLostFence
 			d.addOp(keyCritical, criticalFence)
 		}
 	}

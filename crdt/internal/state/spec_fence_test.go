@@ -39,8 +39,18 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 	if spec.setValues([]Op{{Key: keyFence, Value: newer}}); !slices.Equal(spec.Critical, []string{keyFence}) {
 		t.Errorf("with a newer fence: %+v", spec)
 	}
-	if copied := (Spec{Labels: map[string]string{fence.Label: fence.Kept}}); copied.EnforcedFence() != fence.Closed {
-		t.Errorf("with only the label: %+v", copied.EnforcedFence())
+	w, olga, _ := confidentialWorld(t)
+	id := w.createSpec(olga, Spec{Name: "copy", Labels: map[string]string{fence.Label: fence.Kept}})
+	for _, want := range []fence.Fence{fence.Closed, {}} { // its owner sees the fence, and can remove it
+		_, err := olga.Set(id, func(s *Spec) {
+			if s.Fence != want {
+				t.Errorf("with only the label: %+v, want %+v", s.Fence, want)
+			}
+			s.SetFence(fence.Fence{})
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
@@ -32,6 +33,9 @@ func Describe(s crdt.Spec, slot int) Manifest {
 	needed := slices.Clone(s.HeldFor)
 	if s.Labels[sitepass.Label] != "" && !slices.Contains(needed, sitepass.SecretName) {
 		needed = append(needed, sitepass.SecretName)
+	}
+	if !s.Fence.Network().IsZero() && s.Labels[fence.Label] != "" {
+		labels[fence.Label] = fence.Kept // an older form ignores Whole, and thus restores an instance without a network
 	}
 	hosts := s.Labels[crdt.HostsLabel]
 	if s.AnyHost {
