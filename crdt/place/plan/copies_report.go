@@ -365,6 +365,8 @@ func MoveRefusal(s *crdt.Spec) string {
 		return ""
 	case hasVolumes(s):
 		return "its volumes have no copies"
+	case IsSandbox(s.Labels, s.Env):
+		return "it is a sandbox, and its files have no copies"
 	case s.Phase == crdt.PhaseStopped:
 		return "it is stopped, and its disks have no copies"
 	}

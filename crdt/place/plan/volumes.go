@@ -22,9 +22,22 @@ const VolumesKept = "kept"
 
 func hasVolumes(s *crdt.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
 
+// taskVariable is guestwire.TaskVariable, which the core cannot import.
+const taskVariable = "FORMATION_TASK"
+
+// IsSandbox reports whether the labels and variables of a spec are those of a sandbox.
+func IsSandbox(labels, env map[string]string) bool {
+	return labels[TasksLabel] == TasksRun && env[taskVariable] == "" && labels[VolumesLabel] == ""
+}
+
+// KeepsData reports whether a replica must not start afresh elsewhere: it has volumes, or is a sandbox, whose disk counts as one.
+func KeepsData(labels, env map[string]string) bool {
+	return labels[VolumesLabel] == VolumesKept || IsSandbox(labels, env)
+}
+
 // isPinnedByVolumes reports whether the node of c has the volumes of the slot.
 func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
-	if !hasVolumes(s) && !s.HasCopies() || !hasStarted(c) {
+	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() || !hasStarted(c) {
 		return false
 	}
 	n := w.nodeRecord(c.Node)
@@ -39,7 +52,7 @@ func hasStarted(c crdt.Claim) bool {
 // deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer or has
 // lost its vouch. With copies, the node may also have been removed.
 func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
-	if !hasVolumes(s) && !s.HasCopies() || w.copiedSlot(s, slot).exists() {
+	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() || w.copiedSlot(s, slot).exists() {
 		return node, false
 	}
 	if c, stranded := w.strandedClaim(s, claims, slot); stranded {

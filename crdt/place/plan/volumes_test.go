@@ -98,3 +98,29 @@ func TestForgottenNodeHasNoVolumes(t *testing.T) {
 		t.Error("the replica still waits for a node that was removed")
 	}
 }
+
+func TestSandboxStaysWithItsFiles(t *testing.T) {
+	c := newCluster(3)
+	for _, n := range c.nodes {
+		n.reg.Labels = map[string]string{DisksLabel: DisksKept, VolumesLabel: VolumesKept, TasksLabel: TasksRun}
+	}
+	c.ship("box", 1, "p")
+	c.change("box", "is a sandbox", func(s *crdt.Spec) { s.Labels = map[string]string{TasksLabel: TasksRun} })
+	c.run(time.Minute)
+	home := c.holder("box", 0)
+	expect := func(when string, node int) {
+		t.Helper()
+		if c.run(5 * time.Minute); !slices.Equal(c.serving("box"), []int{node}) {
+			t.Fatalf("%s, the nodes %v serve it, want %d\n%s", when, c.serving("box"), node, c.log.String())
+		}
+	}
+	c.kill(home, true)
+	expect("while its node is down", 0)
+	c.start(home)
+	expect("after the node's return", home)
+	c.node(home).reg.Draining = true
+	expect("during a drain", home)
+	if spec := c.specs["box"]; MoveRefusal(&spec) == "" {
+		t.Error("its owner can move it away from its files")
+	}
+}

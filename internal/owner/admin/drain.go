@@ -66,7 +66,7 @@ func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool)
 			if r.Node == node && (runs || idle) {
 				named := crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 				p, _ := i.ProtectionOf(r.Slot)
-				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})
+				out = append(out, remainingReplica{i.Name, plan.KeepsData(i.Spec.Labels, i.Spec.Env) && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})
 			}
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -154,7 +155,7 @@ func (p *WithdrawalPlan) addInstance(i api.Instance, caller stmt.Key) {
 	}
 	copies, _ := i.ProtectionOf(i.Replicas[at].Slot)
 	hasStandby := slices.ContainsFunc(copies.Copies, func(c api.Copy) bool { return c.Node != p.Node })
-	if (i.HasCopies() || appinfo.HasVolumes(i)) && !hasStandby {
+	if (i.HasCopies() || appinfo.HasVolumes(i) || plan.IsSandbox(i.Spec.Labels, i.Spec.Env)) && !hasStandby {
 		p.Waits = append(p.Waits, name)
 	} else {
 		p.Leaves = append(p.Leaves, name)
@@ -198,7 +199,7 @@ func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had
 		if !slices.Contains(i.Spec.Operators, by) || slices.Contains(i.Spec.Operators, node) || !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == node }) {
 			continue
 		}
-		if id, err := crdt.ParseDocID(i.ID); err == nil && (i.HasCopies() || appinfo.SpecHasVolumes(crdt.Spec{Labels: i.Spec.Labels})) {
+		if id, err := crdt.ParseDocID(i.ID); err == nil && (i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env)) {
 			had = append(had, id)
 		}
 	}

@@ -214,6 +214,8 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "the volumes of %s exist only on this node", s)
 	case i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies():
 		w.lose(copies, "the volumes of %s exist only on this node", s)
+	case plan.IsSandbox(i.Spec.Labels, i.Spec.Env) && (w.isDead || !i.HasCopies()):
+		w.lose(advice.Textf("wait for its end, or delete it: {form rm %s}", i.Name), "the files of the sandbox %s exist only on this node", i.Name)
 	case w.isDead:
 	case w.canMove(s, eligible):
 		if !isIdle(r) {

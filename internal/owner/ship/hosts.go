@@ -81,7 +81,7 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 		name := c.NodeName(ctx, k)
 		runs := slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == k })
 		isOlder := known && n.Labels[plan.HostsLabel] != plan.HostsNamed
-		hasData := runs && (appinfo.SpecHasVolumes(s) || withCopies)
+		hasData := runs && (plan.KeepsData(s.Labels, s.Env) || withCopies)
 		switch {
 		case leaveNow && !l.Allows(n):
 			if hasData {
