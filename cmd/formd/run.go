@@ -300,7 +300,7 @@ func (d *formd) openNetwork() (err error) {
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, membership.KnownAddrs(d.state.View(), d.id.NodeKey())),
 		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.HandleRefusalProof, Logger: d.log.With("part", "p2p"),
-		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy}, TunnelsPerPeer: d.visitors,
+		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy, api.ProtoExec}, TunnelsPerPeer: d.visitors,
 		Bulk: []string{copies.Proto, api.ProtoVolumes},
 	}
 	d.mesh, err = mesh.New(mesh.Config{Settings: d.cfg, Identity: d.id, ListenUDP: d.sim.listenUDP, Warn: d.warnAtStart, Logger: d.log})

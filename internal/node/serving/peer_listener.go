@@ -18,7 +18,7 @@ import (
 
 // Limits on concurrent API streams. A peer uses one for each running request or followed stream.
 const (
-	maxAPIStreamsPerPeer = 32
+	maxAPIStreamsPerPeer = api.MaxStreamsPerPeer
 	maxAPIStreams        = 256
 	// peerWriteTimeout is how long a write may wait for the peer to read.
 	peerWriteTimeout = 30 * time.Second

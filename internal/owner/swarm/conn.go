@@ -256,7 +256,7 @@ func (c *Conn) startNode(ctx context.Context, id stmt.NetworkID) error {
 		return fmt.Errorf("make a connection identity: %w", err)
 	}
 	node, err := p2p.New(p2p.Config{
-		Key: identity, Network: protocolName(id), ClientOnly: true, TCP: c.cfg.TCP, Tunnels: []string{api.ProtoProxy},
+		Key: identity, Network: protocolName(id), ClientOnly: true, TCP: c.cfg.TCP, Tunnels: []string{api.ProtoProxy}, Numerous: []string{api.ProtoExec},
 		Blocks: c.cfg.Blocks, Source: c.cfg.Source, MayGet: c.cfg.MayGet, Logger: c.cfg.Logger,
 		Admission: &admission{key: key, owner: c.cfg.Owner, client: stmt.KeyOf(identity), net: id, ticket: c.cfg.Ticket},
 	})
@@ -289,7 +289,7 @@ func (c *Conn) apiClient(p peer.ID) *api.Client {
 	if a := c.apis[p]; a != nil {
 		return a
 	}
-	a := api.NewClient(func(ctx context.Context) (net.Conn, error) { return c.node.Open(ctx, p, api.Proto) })
+	a := api.NewPeerClient(func(ctx context.Context) (net.Conn, error) { return c.node.Open(ctx, p, api.Proto) })
 	c.apis[p] = a
 	return a
 }

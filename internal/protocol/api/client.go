@@ -38,10 +38,20 @@ type Client struct {
 }
 
 // NewClient returns a client that connects with dial and keeps idle connections until Close.
-func NewClient(dial Dialer) *Client {
+func NewClient(dial Dialer) *Client { return newClient(dial, 0) }
+
+// MaxStreamsPerPeer is how many requests and followed streams a node serves for one peer. It refuses more.
+const MaxStreamsPerPeer = 32
+
+// NewPeerClient is NewClient for libp2p streams. Further requests wait for their turn. It stays below
+// MaxStreamsPerPeer, because a node counts a closed stream for a moment longer.
+func NewPeerClient(dial Dialer) *Client { return newClient(dial, MaxStreamsPerPeer-4) }
+
+func newClient(dial Dialer, maxConns int) *Client {
 	t := &http.Transport{
 		DialContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
-		MaxIdleConnsPerHost: 4,
+		MaxConnsPerHost:     maxConns,
+		MaxIdleConnsPerHost: max(4, maxConns),
 		IdleConnTimeout:     30 * time.Second,
 		DisableCompression:  true,
 	}
