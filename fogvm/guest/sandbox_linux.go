@@ -151,7 +151,7 @@ func (d *detachedCommand) run(timeout time.Duration, forget func()) {
 	defer panics.Contain(panics.Guest, nil)
 	var limit *time.Timer
 	if timeout > 0 {
-		limit = time.AfterFunc(timeout, func() { process.KillGroup(d.pid, syscall.SIGKILL) })
+		limit = time.AfterFunc(timeout, func() { process.KillSession(d.pid, syscall.SIGKILL) })
 	}
 	d.exit = d.copyOutput(context.Background(), guestwire.NewFrameWriter(d), nil)
 	d.timedOut = limit != nil && !limit.Stop()
@@ -208,7 +208,7 @@ func (d *detachedCommand) serveCall(call sandboxwire.Call, body io.Reader, strea
 		d.addListener(stream)
 		return d.awaitEnd(stream)
 	case call.Op == sandboxwire.Signal:
-		process.KillGroup(d.pid, syscall.Signal(call.Number))
+		process.KillSession(d.pid, syscall.Signal(call.Number))
 	case call.Op == sandboxwire.Resize && d.tty && call.Terminal != nil:
 		return setWindow(d.stdin, *call.Terminal)
 	case call.Op == sandboxwire.Resize:

@@ -292,3 +292,21 @@ func AwaitExit(pid int, exited <-chan syscall.WaitStatus, grace time.Duration) s
 
 // KillGroup signals a session's process group, which may already be gone.
 func KillGroup(pid int, sig syscall.Signal) { _ = syscall.Kill(-pid, sig) }
+
+// KillSession also signals the further groups of a command, such as those that timeout and a shell's jobs make.
+func KillSession(pid int, sig syscall.Signal) {
+	KillGroup(pid, sig) // first, so that a shell does not go on with its next command
+	groups := map[int]bool{}
+	entries, _ := os.ReadDir("/proc") // without it, only the command's own group is known
+	for _, e := range entries {
+		other, notPID := strconv.Atoi(e.Name())
+		if session, err := unix.Getsid(other); notPID == nil && err == nil && session == pid {
+			if group, err := unix.Getpgid(other); err == nil && group != pid {
+				groups[group] = true
+			}
+		}
+	}
+	for group := range groups { // any order: independent
+		KillGroup(group, sig)
+	}
+}
