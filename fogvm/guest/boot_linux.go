@@ -238,9 +238,6 @@ func switchRoot(layers layerMounts) error {
 	if err := os.MkdirAll(newRoot+guestwire.DiskHome, 0o700); err != nil {
 		return err
 	}
-	if err := os.Chmod(newRoot+filepath.Dir(guestwire.DiskHome), 0o755); err != nil {
-		return err
-	}
 	moves := [][2]string{{diskMount, newRoot + guestwire.DiskHome}}
 	for _, m := range []string{"/proc", "/sys", "/dev"} {
 		if err := os.MkdirAll(newRoot+m, 0o755); err != nil {

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path"
 	"strconv"
 	"strings"
 
@@ -62,7 +61,7 @@ func makeRuntimeFiles(root string, users login.Accounts, machine tmpfiles.Specif
 
 // makeItem creates one item, unless its path belongs to the agent.
 func makeItem(root string, users login.Accounts, item tmpfiles.Item) error {
-	for _, own := range []string{guestwire.SecretsDir, path.Dir(guestwire.DiskHome)} {
+	for _, own := range []string{guestwire.SecretsDir, guestwire.DisksHome, agentHome} {
 		if item.Path == own || strings.HasPrefix(item.Path, own+"/") {
 			return errors.New("the path is reserved for the agent")
 		}

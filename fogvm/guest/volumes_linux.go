@@ -20,7 +20,7 @@ import (
 
 const (
 	// volumesHome is the mount point of the volume disk, which has one folder per volume.
-	volumesHome = "/run/formation/volumes"
+	volumesHome = guestwire.DisksHome + "/volumes"
 	// volumesList lists the volumes' paths, one per line, for guestwire's changes.sh.
 	volumesList = "/run/formation/volumes.list"
 

@@ -70,7 +70,7 @@ const maxHostKeyFile = 4 << 10
 // ReadHostKey reads the key that a guest has generated itself, as those of older versions do.
 // openExec starts a command in that guest.
 func ReadHostKey(ctx context.Context, openExec func(ExecRequest) (net.Conn, error)) (HostKeySeed, error) {
-	conn, err := openExec(ExecRequest{Argv: []string{"cat", HostKeyPath}, User: "root", Workdir: "/"})
+	conn, err := openExec(ExecRequest{Argv: []string{"cat", hostKeyLink}, User: "root", Workdir: "/"})
 	if err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func ReadHostKey(ctx context.Context, openExec func(ExecRequest) (net.Conn, erro
 		return nil, err
 	}
 	if code != 0 {
-		return nil, fmt.Errorf("cat %s exited with code %d", HostKeyPath, code)
+		return nil, fmt.Errorf("cat %s exited with code %d", hostKeyLink, code)
 	}
 	return ParseHostKey(file.Bytes)
 }
@@ -88,3 +88,5 @@ func ReadHostKey(ctx context.Context, openExec func(ExecRequest) (net.Conn, erro
 // HostKeyPath is on the writable disk but outside the root file system. So an image cannot supply
 // the key, and a commit does not include it.
 const HostKeyPath = DiskHome + "/ssh_host_ed25519_key"
+
+const hostKeyLink = "/run/formation/disk/ssh_host_ed25519_key" // see DisksHome

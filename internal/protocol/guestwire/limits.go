@@ -86,7 +86,11 @@ func ToolboxSerialOf(i int, name string) string {
 const ToolboxMark = "_"
 
 // DiskHome is the mount point of the writable disk. Its folder "upper" has the changes to the root.
-const DiskHome = "/run/formation/disk"
+const DiskHome = DisksHome + "/disk"
+
+// DisksHome has the mount points of a guest's disks. Its name hides them from "rm -rf /run/*", which is harmless in a
+// container. Commands from outside use the links in /run/formation, where older guests have the disks themselves.
+const DisksHome = "/run/.formation"
 
 // InitVariable is a kernel parameter that process 1 receives as an environment variable. The value
 // InitSystemd makes systemd process 1.

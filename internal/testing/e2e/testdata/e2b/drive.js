@@ -25,7 +25,8 @@ async function begin() {
   const { commands, files, pty } = sandbox;
   assert.equal(await files.exists("answer.sh"), false, "a file of the example's sandbox");
   await assert.rejects(commands.run("echo $WORD $USER; pwd >&2; exit 3"), { exitCode: 3, stdout: "plum user\n", stderr: "/home/user\n" });
-  await assert.rejects(commands.run("sleep 1d", { timeoutMs: 2000 }), TimeoutError);
+  await assert.rejects(commands.run("timeout 1d flock lock sleep 1d; true", { timeoutMs: 2000 }), TimeoutError);
+  await commands.run("flock lock true"); // the kill has also ended the group that timeout makes
 
   const data = Uint8Array.from({ length: 1 << 20 }, (_, n) => n % 251);
   await files.write("a/b/data", data.buffer, { gzip: true });
@@ -33,6 +34,7 @@ async function begin() {
   assert.deepEqual(await files.read("a/c/data", { format: "bytes" }), data);
   const listed = (await files.list("a", { depth: 2 })).map((e) => `${e.type} ${e.owner} ${e.path}`);
   assert.deepEqual(listed, ["dir user /home/user/a/c", "file user /home/user/a/c/data"]);
+  assert.ok((await Promise.all(Array.from({ length: 150 }, () => files.exists("a")))).every(Boolean));
   await assert.rejects(files.read("a/b/data"), FileNotFoundError);
 
   let screen = "";
@@ -65,6 +67,9 @@ async function finish() {
   assert.equal(await sandbox.isRunning(), false);
   await sandbox.connect(patient);
   assert.equal(await visit(sandbox, 8000), "3");
+
+  await sandbox.commands.run("rm -rf /run/*", { user: "root" });
+  assert.equal(await sandbox.files.read("counter.pl"), counter);
 
   const running = new Map((await sandbox.commands.list()).map((c) => [c.args.at(-1), c.pid]));
   assert.deepEqual([...running.keys()].sort(), ["perl counter.pl", "rev"]);
