@@ -116,7 +116,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 				need = i.Desired.Replicas
 			}
 		}
-		return w.HasFailed(i) || appinfo.IsInCrashLoop(i) || i.Status == api.StatusSuccess && appinfo.CountReadySlots(i, want.Pack) >= need, nil
+		return w.HasFailed(i) || appinfo.IsInCrashLoop(i) || i.Status == api.StatusSuccess && appinfo.CountReadySlots(i, want.Pack) >= need && !IsResuming(i), nil
 	})
 	report.Done()
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -170,6 +170,11 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromSentence(i.Reason))
 	}
 	return nil
+}
+
+// IsResuming reports whether a replica still sleeps, although its pause has ended.
+func IsResuming(i api.Instance) bool {
+	return !i.Spec.Paused && i.Spec.Sleep == 0 && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Asleep })
 }
 
 // measurement matches figures that differ with each health check.

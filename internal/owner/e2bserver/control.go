@@ -53,7 +53,7 @@ var controlRoutes = map[string]handler{
 	}) error {
 		list, err := b.toEgress(b.Internet)
 		if err == nil {
-			err = r.box.SetEgress(r.ctx, r.c, list)
+			err = r.box.SetEgress(r.ctx, r.c, r.server.cfg.Pool.Limit(list))
 		}
 		return r.answer(http.StatusNoContent, nil, err)
 	}),

@@ -23,25 +23,35 @@ func Pause(ctx context.Context, c *client.Client, i api.Instance) error {
 	if i.Confidential || i.Spec.Partition == crdt.PartitionFence {
 		return usererr.Errorf(api.ExitUsage, "%s cannot be paused, because it is confidential or has PARTITION fence", i.Name)
 	}
-	return setPaused(ctx, c, i, true, "paused")
+	return setPaused(ctx, c, i, true)
 }
 
 // Resume ends a Pause, and waits until the replicas are awake.
 func Resume(ctx context.Context, c *client.Client, i api.Instance) error {
-	return setPaused(ctx, c, i, false, "resumed")
+	return setPaused(ctx, c, i, false)
 }
 
-func setPaused(ctx context.Context, c *client.Client, i api.Instance, paused bool, done string) error {
+func setPaused(ctx context.Context, c *client.Client, i api.Instance, paused bool) error {
 	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Paused = paused }); err != nil {
 		return err
 	}
-	began := time.Now()
+	return AwaitPaused(ctx, c, i, paused)
+}
+
+// AwaitPaused waits until the replicas follow a pause, or its end, that this client has signed.
+func AwaitPaused(ctx context.Context, c *client.Client, i api.Instance, paused bool) error {
+	began, signed, done := time.Now(), c.KnownSpec(i.ID).Generation, "resumed"
+	if paused {
+		done = "paused"
+	}
 	_, err := await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		live := slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return r.Live == "dead" })
 		lags := func(r api.Replica) bool {
 			return r.Generation < i.Generation && r.Undone == "" || r.Asleep != paused && (paused || i.Spec.Sleep == 0)
 		}
 		switch {
+		case i.Generation >= signed && i.Spec.Paused != paused && i.Desired.Phase != string(crdt.PhaseStopped):
+			return false, usererr.Errorf(api.ExitFailed, "%s is not %s, because another call has undone that", i.Name, done)
 		case i.Desired.Phase == string(crdt.PhaseStopped), len(live) > 0 && !slices.ContainsFunc(live, lags):
 			return true, nil
 		case w.Passed(began, pauseTimeout), !paused && i.HasCode(codes.ChangeRefused):

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
+	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -283,8 +284,8 @@ func (j *restoreJob) warnNotReturned(ctx context.Context) error {
 	if saved.Phase == crdt.PhaseStopped && p.Instance.ID == "" {
 		progress.Note(ctx, client.KindRestore, "%s was stopped, but a new instance starts; to stop it afterwards: {form stop %s}", saved.Name, p.Name)
 	}
-	if len(saved.Unknown) > 0 {
-		progress.Warn(ctx, client.KindSettings, "%s does not get these settings, which need a newer form: %.60q", p.Name, slices.Sorted(maps.Keys(saved.Unknown)))
+	if keys := slices.DeleteFunc(slices.Sorted(maps.Keys(saved.Unknown)), func(k string) bool { return k == sandboxwire.RecordKey }); len(keys) > 0 {
+		progress.Warn(ctx, client.KindSettings, "%s does not get these settings, which need a newer form: %.60q", p.Name, keys)
 	}
 	if !p.Replaces {
 		return nil

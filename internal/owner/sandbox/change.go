@@ -82,13 +82,24 @@ func (s *Sandbox) SetTimeout(ctx context.Context, c *client.Client, timeout time
 // SetEgress returns once the sandbox reaches only what both the list and its Limit allow.
 func (s *Sandbox) SetEgress(ctx context.Context, c *client.Client, list fence.Egress) error {
 	err := s.change(ctx, c, func(s *Sandbox) error {
-		s.Fence.Egress = s.Limit.Intersect(list)
-		return nil
+		if s.Fence.FromFile || s.Fence.Egress == fence.Any {
+			s.setEgress(list)
+			return nil
+		}
+		s.Limit = s.Fence.Egress // the owner has set it with form update
+		s.setEgress(list)
+		return s.sealRecord(c)
 	})
 	if err != nil {
 		return err
 	}
 	return ship.AwaitFence(ctx, c, s.ID)
+}
+
+// setEgress marks a program's list like that of a file, so that a later flag of the owner stands out.
+func (s *Sandbox) setEgress(list fence.Egress) {
+	s.Fence.Egress = s.Limit.Intersect(list)
+	s.Fence.FromFile = s.Fence.Egress != fence.Any
 }
 
 // Pause ends the sandbox's VM and its timeout. The files stay, and with keepMemory the processes too.
@@ -103,7 +114,7 @@ func (s *Sandbox) Pause(ctx context.Context, c *client.Client, keepMemory bool) 
 	if err != nil {
 		return err
 	} else if s.Paused {
-		return lifecycle.Pause(ctx, c, s.instance) // only waits now
+		return lifecycle.AwaitPaused(ctx, c, s.instance, true)
 	}
 	return await.Stopped(ctx, c, s.instance)
 }

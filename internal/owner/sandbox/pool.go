@@ -5,15 +5,18 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -24,6 +27,7 @@ import (
 
 const (
 	sweepInterval = 2 * time.Second
+	spareCheck    = 15 * time.Second
 	// refillPause keeps the start of the next spare from slowing the first commands in the last one.
 	refillPause = 2 * time.Second
 	// offerGap bridges the moments in which a spare is not on offer, such as its renewal.
@@ -77,6 +81,9 @@ func NewPool(ctx context.Context, cfg Config) (*Pool, error) {
 	})
 }
 
+// Limit returns the part of a list that this pool may give to a sandbox, also to one that another pool has created.
+func (p *Pool) Limit(list fence.Egress) fence.Egress { return p.cfg.Fence.Egress.Intersect(list) }
+
 // Run keeps the spares ready, and calls Sweep. When ctx ends, it deletes the spares, and leaves the sandboxes running.
 func (p *Pool) Run(ctx context.Context) {
 	var keepers sync.WaitGroup
@@ -128,12 +135,26 @@ func (p *Pool) offerSpare(ctx context.Context) (err error) {
 			return nil
 		case <-ctx.Done():
 			err = ctx.Err()
-		case <-time.After(time.Until(s.End()) / 2):
-			err = p.cfg.Swarm.Use(ctx, func(c *client.Client) error { return s.SetTimeout(ctx, c, startLimit) })
+		case <-time.After(spareCheck):
+			err = p.cfg.Swarm.Use(ctx, func(c *client.Client) error { return s.renew(ctx, c) })
 		}
 	}
 	p.discard(ctx, s.Sandbox)
 	return err
+}
+
+// renew fails if the spare's node drains or is down, because a sandbox stays on its node.
+func (s *spare) renew(ctx context.Context, c *client.Client) error {
+	i, err := c.API().Instance(ctx, s.ID)
+	switch {
+	case err != nil:
+		return err
+	case !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && r.Code != codes.NodeDraining }):
+		return errors.New("the node of the last one drains, or is down")
+	case time.Until(s.End()) < startLimit/2:
+		return s.SetTimeout(ctx, c, startLimit)
+	}
+	return nil
 }
 
 // warmUp loads the shell in which the SDK runs each command. Its first start takes several times as long as a later one.
@@ -159,6 +180,7 @@ func (p *Pool) discard(ctx context.Context, s Sandbox) {
 
 // Create returns a sandbox that is ready for commands. With an error, it leaves none behind.
 func (p *Pool) Create(ctx context.Context, c *client.Client, r Request) (Sandbox, error) {
+	r.Started, r.Limit = time.Now(), p.cfg.Fence.Egress                // about as long as their final values
 	if err := (&Sandbox{Record: r.Record}).sealRecord(c); err != nil { // before it costs a VM
 		return Sandbox{}, err
 	}
@@ -217,7 +239,8 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request) (s Sandbo
 	if err != nil {
 		return s, err
 	}
-	s.Limit, s.Fence.Egress, s.Fence.FromFile = s.Fence.Egress, s.Fence.Egress.Intersect(r.Egress), false
+	s.Limit = s.Fence.Egress
+	s.setEgress(r.Egress)
 	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}}.ApplyTo(s.Labels)
 	s.setTimeout(startLimit)
 	au, err := c.LoadAuthorFor(ctx)
@@ -247,7 +270,8 @@ func (s *Sandbox) assign(ctx context.Context, c *client.Client, r Request) error
 	before := s.Fence.Egress
 	err := s.change(ctx, c, func(s *Sandbox) error {
 		r.Started, r.Limit = time.Now().UTC().Truncate(time.Millisecond), s.Limit
-		s.Record, s.Fence.Egress = r.Record, s.Limit.Intersect(r.Egress)
+		s.Record = r.Record
+		s.setEgress(r.Egress)
 		s.setTimeout(r.Timeout)
 		return s.sealRecord(c)
 	})

@@ -12,9 +12,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
-	"io"
 	"maps"
-	"net"
 	"regexp"
 	"time"
 
@@ -25,7 +23,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -41,8 +38,6 @@ var ErrNotFound = errors.New("the sandbox was not found")
 var ErrPaused = errors.New("the sandbox is paused; connect to resume it")
 
 const (
-	// recordKey is the spec's key for the Record. Nodes keep it unread, and a clone or restore drops it.
-	recordKey = "sandbox"
 	// pauseGrace is how long after its end a sandbox with AutoPause may run, in seconds. If no front end has paused it by
 	// then, its node stops it.
 	pauseGrace = 60
@@ -122,7 +117,7 @@ func (s *Sandbox) sealRecord(c *client.Client) error {
 	}
 	unknown := map[string][]byte{}
 	maps.Copy(unknown, s.Unknown)
-	unknown[recordKey], s.Unknown = raw, unknown
+	unknown[sandboxwire.RecordKey], s.Unknown = raw, unknown
 	return err
 }
 
@@ -134,24 +129,19 @@ func openSandbox(c *client.Client, spec crdt.Spec, i api.Instance) (Sandbox, err
 		return Sandbox{}, err
 	}
 	s := Sandbox{Spec: spec, instance: i}
-	plain, err := stmt.Bytes(spec.Unknown[recordKey])
+	plain, err := stmt.Bytes(spec.Unknown[sandboxwire.RecordKey])
 	if err == nil {
 		plain, err = aead.Open(nil, nil, plain, []byte(spec.Name))
 	}
-	if err != nil || !mayBeSandbox(spec.Env, spec.Labels) || json.Unmarshal(plain, &s.Record) != nil {
+	if err != nil || !plan.IsSandbox(spec.Labels, spec.Env) || json.Unmarshal(plain, &s.Record) != nil {
 		return Sandbox{}, ErrNotFound
 	}
 	return s, nil
 }
 
-// mayBeSandbox is also false for a former sandbox to which the owner has shipped a pack with volumes.
-func mayBeSandbox(env, labels map[string]string) bool {
-	return labels[plan.TasksLabel] == plan.TasksRun && env[guestwire.TaskVariable] == "" && labels[plan.VolumesLabel] == ""
-}
-
 // verifySandbox decides by the signed spec, and not by what a node says of it.
 func verifySandbox(ctx context.Context, c *client.Client, i api.Instance) (Sandbox, error) {
-	if !c.IsOwn(i.Owner) || !mayBeSandbox(i.Spec.Env, i.Spec.Labels) {
+	if !c.IsOwn(i.Owner) || !plan.IsSandbox(i.Spec.Labels, i.Spec.Env) {
 		return Sandbox{}, ErrNotFound
 	}
 	if known := c.KnownSpec(i.ID); known.ID == "" || known.Generation < i.Generation {
@@ -202,37 +192,4 @@ func listAll(ctx context.Context, c *client.Client) (all []Sandbox, err error) {
 		}
 	}
 	return all, err
-}
-
-// Call makes a call to the sandbox's agent; see sandboxwire.Do.
-func (s Sandbox) Call(ctx context.Context, c *client.Client, call sandboxwire.Call, body io.Reader, handle func(sandboxwire.Event) error) error {
-	return s.withAgent(ctx, c, func(conn net.Conn) error { return sandboxwire.Do(conn, call, body, handle) })
-}
-
-// WithPort calls use with a connection to a TCP port of the sandbox.
-func (s Sandbox) WithPort(ctx context.Context, c *client.Client, port int, use func(net.Conn) error) error {
-	return s.withAgent(ctx, c, func(conn net.Conn) error {
-		if err := sandboxwire.Do(conn, sandboxwire.Call{Op: sandboxwire.Dial, Number: port}, nil, nil); err != nil {
-			return err
-		}
-		return use(conn)
-	})
-}
-
-func (s Sandbox) withAgent(ctx context.Context, c *client.Client, use func(net.Conn) error) error {
-	request, err := json.Marshal(guestwire.ExecRequest{Argv: []string{sandboxwire.Program}})
-	if err != nil {
-		return err
-	}
-	var conn net.Conn
-	err = c.TryReplicas(ctx, s.instance, client.Ref{}, func(r api.Replica) (err error) {
-		conn, err = c.Exec(ctx, r.Node, api.ExecRequest{Instance: s.ID, Slot: r.Slot, Exec: request})
-		return err
-	})
-	if err != nil {
-		return sandboxwire.Unavailable.Errorf("%v; to see why: form explain %s", err, s.Name)
-	}
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	return use(conn)
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 )
 
@@ -35,6 +36,7 @@ func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout t
 		Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 	}}
 	s.SetFence(fence.Closed)
+	s.setEgress(fence.None)
 	s.setTimeout(timeout)
 	if must(t, s.sealRecord(c)); spoil != nil {
 		spoil(&s.Spec)
@@ -123,6 +125,15 @@ func TestEgressStaysWithinTheOwnersLimit(t *testing.T) {
 			t.Errorf("%q gives %+v", asked, got)
 		}
 	}
+	must(t, s.change(t.Context(), c, func(s *Sandbox) error {
+		s.Fence = fence.Change{Egress: new(fence.None)}.Apply(s.Fence, 0)
+		return nil
+	}))
+	for range 2 {
+		if must(t, s.SetEgress(t.Context(), c, fence.Any)); n.Instances()[0].Fence.Egress != fence.None {
+			t.Error("a program has undone its owner's --egress none")
+		}
+	}
 }
 
 func TestTemplateIsAPackWithoutItsAppAndNeverAFolder(t *testing.T) {
@@ -142,5 +153,18 @@ func TestTemplateIsAPackWithoutItsAppAndNeverAFolder(t *testing.T) {
 		if _, err := p.findTemplate(t.Context(), c, name); !strings.HasPrefix(fmt.Sprint(err), "no pack") {
 			t.Errorf("%s gives %v", name, err)
 		}
+	}
+}
+
+func TestPauseEndsWhenAResumeOvertakesIt(t *testing.T) {
+	n := clienttest.NewNode(t)
+	c, other := n.Dial(), n.Dial()
+	s := addSandbox(t, c, "box", Record{Started: time.Now()}, time.Hour, nil)
+	same, ended := s, make(chan error, 1)
+	go func() { ended <- s.Pause(t.Context(), c, true) }() // no node carries it out
+	testwait.Until(t, time.Minute, "the pause to be signed", func() bool { return n.Instances()[0].Paused })
+	must(t, same.change(t.Context(), other, func(s *Sandbox) error { s.Paused = false; return nil }))
+	if err := <-ended; !strings.Contains(fmt.Sprint(err), "another call") || n.Instances()[0].Paused {
+		t.Errorf("the pause gives %v", err)
 	}
 }

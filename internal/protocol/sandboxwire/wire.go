@@ -123,6 +123,9 @@ func (c Code) Errorf(format string, args ...any) error {
 	return &Error{c, fmt.Sprintf(format, args...)}
 }
 
+// RecordKey is the key of a spec that makes its instance a sandbox. Nodes keep it unread, and a clone or restore drops it.
+const RecordKey = "sandbox"
+
 // Do makes a call, and passes each event but the last to handle. body and handle may be nil.
 func Do(stream io.ReadWriter, call Call, body io.Reader, handle func(Event) error) error {
 	err := guestwire.WriteJSON(stream, call)
@@ -152,7 +155,7 @@ func readEvents(stream io.Reader, handle func(Event) error) error {
 		case kind == guestwire.FrameStderr:
 			e.Stderr = payload
 		case kind == guestwire.FrameError:
-			return Unimplemented.Errorf("the sandbox's node is too old for sandboxes (%.200q); run form node upgrade", payload)
+			return Unavailable.Errorf("the sandbox's node cannot reach it: %.200q", payload)
 		case kind != guestwire.FrameJSON || json.Unmarshal(payload, &e) != nil:
 			return fmt.Errorf("%w: type %d from the sandbox", guestwire.ErrFrame, kind)
 		case e.Error != nil:
