@@ -36,7 +36,7 @@ ISOLATED
 LIFETIME 90m
 SLEEP 10m
 REPLICATE strict copies=4
-PARTITION fence
+PARTITION stop-minority
 VOLUME /srv/data 2G
 USER alice:adm
 RUN true

@@ -334,6 +334,12 @@ func (p *parser) parseConfidential(in *instr) {
 	}
 }
 
+func (p *parser) checkSleep() {
+	if f := p.file; f.Sleep != 0 && (f.Confidential != "" || f.Partition == "fence") {
+		p.errorf(p.seen["SLEEP"], "a guest cannot SLEEP if it is CONFIDENTIAL or has PARTITION fence").hint("remove one of the two lines")
+	}
+}
+
 // checkConfidential refuses what a confidential guest cannot have.
 func (p *parser) checkConfidential() {
 	f := p.file

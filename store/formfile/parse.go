@@ -256,6 +256,7 @@ func (p *parser) finishFile() {
 	p.checkVolumes()
 	p.checkInit()
 	p.checkStopTimeout()
+	p.checkSleep()
 	p.checkConfidential()
 	if _, ok := p.seen["NAME"]; !ok {
 		p.errorf(Pos{1, 1}, "NAME is missing").hint("NAME my-app")
