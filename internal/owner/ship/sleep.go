@@ -24,6 +24,8 @@ func (pl *planner) planSleep(ctx context.Context) error {
 		if pl.sleep = written; written == 0 && len(p.predecessors) == 1 && p.predecessors[0].Deletion == nil { // a renamed service
 			pl.sleep = p.predecessors[0].Spec.Sleep
 		}
+	case r.Reset:
+		pl.sleep = written
 	case written != pl.sleep:
 		if present := pl.c.FindRoot(ctx, pl.store, p.Before.Pack); present == nil && written != 0 || present != nil && present.Run.Sleep != written {
 			pl.sleep = written
