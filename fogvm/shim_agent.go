@@ -46,7 +46,7 @@ func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*gue
 		if wakeup.Send(s.sessionEnded); ctx.Err() != nil {
 			break
 		}
-		if err != nil {
+		if err != nil && s.saved.Load() == nil { // a sleep ends it too
 			s.log.Warn("agent channel ended", "err", err)
 		}
 		if err := channel.AwaitAgent(agentRestartTimeout); err != nil {
