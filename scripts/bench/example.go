@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"net"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -56,9 +57,21 @@ func getPage(ctx context.Context, m *fogvm.Manager, id string) error {
 	if err != nil {
 		return err
 	}
+	return getPageOver(ctx, c, "/")
+}
+
+func getPageAt(ctx context.Context, address, path string) error {
+	c, err := net.Dial("tcp", address)
+	if err != nil {
+		return err
+	}
+	return getPageOver(ctx, c, path)
+}
+
+func getPageOver(ctx context.Context, c io.ReadWriteCloser, path string) error {
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	if _, err := io.WriteString(c, "GET / HTTP/1.0\r\n\r\n"); err != nil {
+	if _, err := io.WriteString(c, "GET "+path+" HTTP/1.0\r\n\r\n"); err != nil {
 		return err
 	}
 	page, err := io.ReadAll(c)

@@ -271,9 +271,18 @@ var measurements = []measurement{
 		Run:     benchTemplateMemory,
 	},
 	{
-		Figures: []figure{{Name: "vm-wake-ratio", Unit: "x", Target: 0.5, AtMost: true}, {Name: "vm-sleep-memory-ratio", Unit: "x", Target: 0.15, AtMost: true}},
+		Figures: []figure{
+			{Name: "vm-wake-ratio", Unit: "x", Target: 0.5, AtMost: true},
+			{Name: "vm-wake-bare-ratio", Unit: "x", Target: 1.5, AtMost: true},
+			{Name: "vm-sleep-memory-ratio", Unit: "x", Target: 0.15, AtMost: true},
+		},
 		Timeout: 10 * time.Minute,
 		Run:     benchSleep,
+	},
+	{
+		Figures: []figure{{Name: "pair-wake-ratio", Unit: "x", Target: 2.5, AtMost: true}, {Name: "pair-sleep-memory-ratio", Unit: "x", Target: 0.15, AtMost: true}},
+		Timeout: 15 * time.Minute,
+		Run:     benchSleepingPair,
 	},
 	{
 		Figures: []figure{

@@ -10,7 +10,8 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-// benchSleep asks the sleeping example for a page, in turn with starts of it from its pack's template.
+// benchSleep asks the sleeping example for a page, in turn with starts of it from its pack's template, and with
+// restores by a bare QEMU.
 func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 	vm, err := exampleVM(ctx, e)
 	if err != nil {
@@ -19,7 +20,7 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 	pack := &startMode{name: "pack template", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
 	wake, sleeper := &startMode{name: "wake"}, vm
 	sleeper.Sleep.After = time.Second
-	var awake, asleep []float64
+	var awake, asleep, restores []float64
 	noteMemory := func(list *[]float64, cond func(fogvm.Status) bool) error {
 		s, err := syncVM(ctx, wake.manager, sleeper, cond)
 		bytes, unread := memoryOfVM(s)
@@ -27,12 +28,27 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 		return errors.Join(err, unread)
 	}
 	err = withModes(ctx, e, []*startMode{pack, wake}, func() error {
+		s, err := syncVM(ctx, wake.manager, sleeper, func(s fogvm.Status) bool { return s.Asleep })
+		if err != nil {
+			return err
+		}
+		bare, err := newBareVM(ctx, e, vm, wake.cfg.Dir, s.Accel)
+		if err == nil {
+			err = bare.saveExample(ctx, vm.Guest)
+		}
+		if err != nil {
+			return err
+		}
 		for range 5 {
 			if err := errors.Join(noteMemory(&asleep, func(s fogvm.Status) bool { return s.Asleep && s.PID == 0 }), pack.timeStart(ctx, vm)); err != nil {
 				return err
 			}
+			seconds, err := bare.timeRestore(ctx)
+			if restores = append(restores, seconds); err != nil {
+				return err
+			}
 			began := time.Now()
-			err := getPage(ctx, wake.manager, vm.ID)
+			err = getPage(ctx, wake.manager, vm.ID)
 			wake.answer = append(wake.answer, time.Since(began).Seconds())
 			if err := errors.Join(err, noteMemory(&awake, func(s fogvm.Status) bool { return !s.Asleep })); err != nil {
 				return err
@@ -43,8 +59,11 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	e.logf("vm-sleep: first page after %.2f s, and from a template after %.2f s; %.0f MiB asleep, and %.0f MiB awake", wake.answer, pack.answer, asleep, awake)
-	return map[string]float64{"vm-wake-ratio": median(wake.answer) / median(pack.answer), "vm-sleep-memory-ratio": median(asleep) / median(awake)}, nil
+	e.logf("vm-sleep: first page after %.2f s, from a bare QEMU after %.2f s, and from a template after %.2f s; %.0f MiB asleep, and %.0f MiB awake", wake.answer, restores, pack.answer, asleep, awake)
+	return map[string]float64{
+		"vm-wake-ratio": median(wake.answer) / median(pack.answer), "vm-wake-bare-ratio": median(wake.answer) / median(restores),
+		"vm-sleep-memory-ratio": median(asleep) / median(awake),
+	}, nil
 }
 
 // memoryOfVM sums the PSS of a VM's keeper, shim and QEMU.

@@ -5,11 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -32,11 +29,13 @@ func benchBoot(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	found, err := filepath.Glob(filepath.Join(dir, ".cache", "initramfs-*"))
-	if err != nil || len(found) != 1 {
-		return nil, fmt.Errorf("initramfs: found %v, %w", found, err)
+	plain, err := newBareVM(ctx, e, vm, dir, accel)
+	if err != nil {
+		return nil, err
 	}
-	bare, err := bootBare(ctx, e, vm, found[0], accel)
+	began := time.Now()
+	_, err = plain.boot(ctx)
+	bare := time.Since(began)
 	if err != nil {
 		return nil, err
 	}
@@ -161,61 +160,6 @@ func syncUntil(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, done func(
 			return nil, fmt.Errorf("%w: %+v", ctx.Err(), m.List())
 		}
 	}
-}
-
-// bootBare times the plain QEMU command. It does not count creating the disk, because a user would
-// have one ready.
-func bootBare(ctx context.Context, e *env, vm fogvm.VM, initramfs, accel string) (time.Duration, error) {
-	disk := filepath.Join(e.Dir, "bare.raw")
-	if err := os.WriteFile(disk, nil, 0o600); err != nil {
-		return 0, err
-	}
-	if err := os.Truncate(disk, int64(vm.DiskBytes)); err != nil {
-		return 0, err
-	}
-	if err := runIn(ctx, ".", "mkfs.ext4", "-q", "-F", disk); err != nil {
-		return 0, err
-	}
-	socket := filepath.Join(e.Dir, "agent")
-	l, err := net.Listen("unix", socket)
-	if err != nil {
-		return 0, err
-	}
-	defer l.Close()
-	cpu := map[string]string{"kvm": "host", "tcg": "max,erms=off,fsrm=off,la57=off"}[accel]
-	argv := []string{"-nodefaults", "-nographic", "-machine", "q35", "-accel", accel, "-cpu", cpu,
-		"-m", fmt.Sprintf("%dM", vm.MemoryBytes>>20), "-smp", fmt.Sprint(vm.VCPU),
-		"-kernel", vm.Kernel, "-initrd", initramfs, "-append", "console=ttyS0 quiet", "-serial", "file:" + filepath.Join(e.Dir, "console"),
-		"-device", "virtio-serial-pci", "-chardev", "socket,id=agent,path=" + socket, "-device", "virtserialport,chardev=agent,name=" + guestwire.PortName,
-		"-drive", "if=none,id=disk,format=raw,file=" + disk, "-device", "virtio-blk-pci,drive=disk,serial=" + guestwire.DiskSerial}
-	for i, path := range vm.Lowers {
-		id := guestwire.LayerSerial(i)
-		argv = append(argv, "-drive", "if=none,readonly=on,format=raw,id="+id+",file="+path, "-device", "virtio-blk-pci,drive="+id+",serial="+id)
-	}
-	cmd := exec.CommandContext(ctx, "qemu-system-x86_64", argv...)
-	var said strings.Builder
-	cmd.Stderr = &said
-	start := time.Now()
-	if err := cmd.Start(); err != nil {
-		return 0, err
-	}
-	defer func() {
-		// QEMU is killed on purpose, so its exit status does not matter.
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-	}()
-	stop := context.AfterFunc(ctx, func() { l.Close() })
-	defer stop()
-	c, err := l.Accept()
-	if err != nil {
-		return 0, fmt.Errorf("bare boot: %w %s", err, said.String())
-	}
-	agent, err := guestwire.Connect(ctx, c)
-	if err != nil {
-		return 0, fmt.Errorf("bare boot: %w %s", err, said.String())
-	}
-	took := time.Since(start)
-	return took, agent.Close()
 }
 
 // benchSystemd boots the example alternately with systemd and with the agent as process 1, and
