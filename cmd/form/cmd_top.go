@@ -129,6 +129,9 @@ func (a *app) writeTop(w io.Writer, top usage.Loads[usage.NodeLoad]) {
 		if !top.Host {
 			place = a.nodeName(r.Node)
 		}
+		if r.Asleep {
+			state = "asleep"
+		}
 		if r.Source != string(receipt.Measured) {
 			state += " (" + r.Source + ")"
 		}

@@ -24,6 +24,7 @@ type NodeLoad struct {
 	Node     stmt.Key `json:"node"`
 	NodeName string   `json:"node_name"`
 	api.ReplicaLoad
+	Asleep bool `json:"asleep,omitempty"` // only for the caller's own replicas
 }
 
 // NodeSeries is the history of a replica on one node.
@@ -59,7 +60,7 @@ func Top(ctx context.Context, c *client.Client, scope Scope) (out Loads[NodeLoad
 			if !s.isValid(l.Owner, l.Instance, l.Name, l.Source) || !slices.Contains([]string{api.LoadRunning, api.LoadStandby, api.LoadStored}, l.State) {
 				return nil, errInvalidAnswer
 			}
-			found = append(found, NodeLoad{from.key, from.name, l})
+			found = append(found, NodeLoad{from.key, from.name, l, s.sleepers[replicaOn{from.key, l.Instance, l.Slot}]})
 		}
 		return found, err
 	})
@@ -125,6 +126,12 @@ func (s survey) options() api.UsageOptions {
 	return o
 }
 
+type replicaOn struct {
+	node     stmt.Key
+	instance string
+	slot     int
+}
+
 // resolveLoads also returns the nodes that have an owner's replicas or their copies.
 func resolveLoads(ctx context.Context, c *client.Client, scope Scope) (s survey, used map[stmt.Key]bool, err error) {
 	s, notFound, err := resolve(ctx, c, scope)
@@ -137,10 +144,10 @@ func resolveLoads(ctx context.Context, c *client.Client, scope Scope) (s survey,
 	} else {
 		instances, err = c.API().Instances(ctx, &s.owner)
 	}
-	used = map[stmt.Key]bool{}
+	used, s.sleepers = map[stmt.Key]bool{}, map[replicaOn]bool{}
 	for _, i := range instances {
 		for _, r := range i.Replicas {
-			used[r.Node] = true
+			used[r.Node], s.sleepers[replicaOn{r.Node, i.ID, r.Slot}] = true, r.Asleep
 			for _, standby := range r.Copies {
 				used[standby.Node] = true
 			}

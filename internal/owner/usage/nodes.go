@@ -66,7 +66,8 @@ type survey struct {
 	nodes    []api.Node    // to choose from
 	sources  []source      // the same nodes
 	// unasked has one problem if the caller has asked about the whole swarm, and gets the view of one host.
-	unasked []report.Problem
+	unasked  []report.Problem
+	sleepers map[replicaOn]bool // set by resolveLoads
 }
 
 // resolve returns a usable survey also with the error that the instance does not exist.

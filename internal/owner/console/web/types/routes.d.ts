@@ -1375,6 +1375,7 @@ declare namespace Go.usage {
     reserved_memory_bytes: number;
     reserved_disk_bytes: number;
     load: Go.api.Load;
+    asleep?: boolean;
   }
   interface NodeSeries {
     node: string;
