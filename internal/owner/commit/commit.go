@@ -318,7 +318,10 @@ func readChanges(ctx context.Context, c *client.Client, i api.Instance, h client
 // checkCommit refuses to put the files of a confidential guest into a pack, unless the caller insists.
 func checkCommit(ctx context.Context, c *client.Client, r Request) error {
 	spec, err := c.VerifiedSpec(ctx, r.Instance.ID)
-	if err != nil || !spec.IsConfidential() {
+	if plan.IsSandbox(spec.Labels, spec.Env) {
+		return usererr.Errorf(api.ExitUsage, "%s is a sandbox, and a commit would replace the disk that its program uses; nothing was committed", spec.Name).
+			Hint("to make a template of it: {form clone %s template}, then {form commit template}", spec.Name)
+	} else if err != nil || !spec.IsConfidential() {
 		return err
 	}
 	if err := c.RefuseLocked(ctx, spec.ID); err != nil || r.Reveal {

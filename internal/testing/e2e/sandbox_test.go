@@ -74,6 +74,9 @@ func TestE2ESandboxes(t *testing.T) {
 	for _, i := range listInstances() {
 		if i.Spec.Fence.Egress == "allowed.test" && i.Spec.Fence.Isolated {
 			fenced++
+			if said, err := me.command(t.Context(), me.form, "commit", i.Name).CombinedOutput(); err == nil || !bytes.Contains(said, []byte("form clone")) {
+				t.Errorf("a commit of the sandbox is not refused: %s", said)
+			}
 		} else { // the next spare, which would stay for ten minutes
 			me.must("update", i.Name, "--lifetime", "1s")
 		}
