@@ -76,12 +76,19 @@ func TestE2EOwnersFence(t *testing.T) {
 			f.must("move", "shop", "--to", "two", "--wait")
 			f.expectOutside("cached listed listed6")
 		}},
+		{"they also outlast a sleep", func() {
+			f.must("update", "shop", "--sleep", "10s")
+			f.awaitSleep("shop")
+			f.expectOutside("cached listed listed6")
+		}},
 		{"an isolated guest reaches no other app, and its owner reaches it", func() {
 			testwait.Until(t, patience(t), "the other app", func() bool { return f.inShop(askOther) == "answers" })
 			f.must("update", "shop", "--isolated", "--egress", "none", "--wait")
+			f.awaitSleep("shop")
 			if f.expectOutside(""); f.inShop(askOther) != "" {
 				t.Error("the other app answers")
 			}
+			f.must("update", "shop", "--sleep", "off")
 			f.must("ssh", "shop", "--", "echo precious >/data/file; sync")
 		}},
 		{"the end of the lifetime stops the VM, and deletes nothing", func() {
