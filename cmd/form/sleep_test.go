@@ -22,3 +22,15 @@ func TestTheLaterOfAFlagAndAnEditSetsTheSleep(t *testing.T) {
 	up("sleep: 5m", "5m")
 	up("", "off")
 }
+
+func TestResetDropsTheSleepOfAFlag(t *testing.T) {
+	h := newComposeHome(t)
+	for _, step := range [][2]string{{"--sleep=1h", "1h"}, {"--replicas=1", "1h"}, {"--reset", "off"}} {
+		if code, _, said := h.form("ship", "app:1", step[0]); code != api.ExitOK {
+			t.Fatalf("%s: exit %d: %s", step[0], code, said)
+		}
+		if got := h.daemon.View().Instances()[0].Sleep.String(); got != step[1] {
+			t.Errorf("after %s, the sleep is %s, want %s", step[0], got, step[1])
+		}
+	}
+}
