@@ -151,7 +151,7 @@ func createSandbox(r *request, o createOptions) error {
 func connectSandbox(r *request, o timeoutOption) error {
 	timeout, err := o.toDuration()
 	if err == nil {
-		err = r.box.Connect(r.ctx, r.c, timeout)
+		err = r.server.cfg.Pool.Connect(r.ctx, r.c, &r.box, timeout)
 	}
 	return r.answer(http.StatusOK, r.server.describe(r.box), err)
 }

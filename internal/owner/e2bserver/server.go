@@ -34,9 +34,11 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
+	redialWait = 30 * time.Second
 	maxRequest = 8 << 20 // bytes of JSON
 	agentPort  = "49983" // the SDK names this port in its calls for commands and files
 )
@@ -173,18 +175,31 @@ func (s *Server) chain(admit, serve handler) http.Handler {
 		r := &request{Request: raw, server: s, w: w, ctx: raw.Context()}
 		err := admit(r)
 		if err == nil {
-			err = s.cfg.Swarm.Use(r.ctx, func(c *client.Client) error {
-				r.c = c
-				if err := r.findSandbox(); err != nil {
-					return err
-				}
-				return serve(r)
-			})
+			err = r.serveWithClient(serve)
 		}
 		if err != nil {
 			s.cfg.Logger.Debug("a call has failed", "path", r.URL.Path, "err", errors.Join(err, r.answerError(err)))
 		}
 	})
+}
+
+// serveWithClient tries again while the client looks for another node, unless the call may have had an effect.
+func (r *request) serveWithClient(serve handler) error {
+	for deadline := time.Now().Add(redialWait); ; {
+		mayRepeat := true
+		err := r.server.cfg.Swarm.Use(r.ctx, func(c *client.Client) error {
+			r.c = c
+			if err := r.findSandbox(); err != nil {
+				return err
+			}
+			mayRepeat = r.Method == http.MethodGet && !r.toGuest
+			return serve(r)
+		})
+		isSilent := slices.Contains([]int{api.ExitUnreachable, api.ExitTimeout}, client.ExitCode(err))
+		if !mayRepeat || !isSilent || time.Now().After(deadline) || !wakeup.Sleep(r.ctx, time.Second) {
+			return err
+		}
+	}
 }
 
 func (r *request) admitByKey() error {
@@ -215,7 +230,7 @@ func (r *request) findSandbox() (err error) {
 // requireRunning resumes the sandbox if its program has asked for that.
 func (r *request) requireRunning() error {
 	if r.box.AutoResume && (r.box.IsPaused() || r.box.End().IsZero()) { // without an end, another request is resuming it
-		return r.box.Connect(r.ctx, r.c, defaultTimeout)
+		return r.server.cfg.Pool.Connect(r.ctx, r.c, &r.box, defaultTimeout)
 	} else if r.box.IsPaused() {
 		return sandbox.ErrPaused
 	}

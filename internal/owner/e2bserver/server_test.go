@@ -3,6 +3,7 @@ package e2bserver
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
 	"net/http/httptest"
@@ -12,10 +13,26 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/sandbox"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 )
+
+// losingOnce fails its first use, as after the death of its node. No request must notice.
+type losingOnce struct {
+	client.Lender
+	hasFailed bool
+}
+
+func (l *losingOnce) Use(ctx context.Context, f func(*client.Client) error) error {
+	if l.hasFailed {
+		return l.Lender.Use(ctx, f)
+	}
+	l.hasFailed = true
+	return api.Problemf(api.ExitTimeout, "failed to dial")
+}
 
 func TestRequestsAreRefusedByName(t *testing.T) {
 	n := clienttest.NewNode(t)
@@ -25,7 +42,7 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	s := New(Config{Listener: l, Key: "key", Swarm: n.Dial(), Logger: slog.New(slog.DiscardHandler)})
+	s := New(Config{Listener: l, Key: "key", Swarm: &losingOnce{Lender: n.Dial()}, Pool: &sandbox.Pool{}, Logger: slog.New(slog.DiscardHandler)})
 	const key = "X-Api-Key=key "
 	selected := "E2b-Sandbox-Id=" + app + " X-Access-Token="
 	for _, c := range []struct {

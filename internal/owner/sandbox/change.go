@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -49,7 +50,8 @@ func (s *Sandbox) change(ctx context.Context, c *client.Client, mutate func(*San
 }
 
 // awaitReady waits for a VM that has the spec that this client signed last. A new sandbox also waits for its first copy.
-func (s *Sandbox) awaitReady(ctx context.Context, c *client.Client) error {
+// makeRoom may be nil, and is called while no node has room for the sandbox.
+func (s *Sandbox) awaitReady(ctx context.Context, c *client.Client, makeRoom func()) error {
 	generation := c.KnownSpec(s.ID).Generation
 	_, err := await.Until(ctx, c, s.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		runs := func(r api.Replica) bool {
@@ -59,6 +61,9 @@ func (s *Sandbox) awaitReady(ctx context.Context, c *client.Client) error {
 		if slices.ContainsFunc(i.Replicas, runs) && (!s.Started.IsZero() || len(copies.Copies) == 0 || copies.InStep > 0) {
 			s.instance = i
 			return true, nil
+		}
+		if makeRoom != nil && i.Status == api.StatusFailure && (len(i.Replicas) == 0 || i.HasCode(codes.ChangeRefused)) {
+			makeRoom()
 		}
 		if w.HasFailed(i) && w.Passed(w.Begun, roomWait) || i.Expired || w.Passed(w.Begun, startLimit) {
 			return false, usererr.Errorf(api.ExitFailed, "the sandbox %s did not start: %s", s.Name, i.Reason).Hint("check the nodes' free capacity with {form node ls}, or kill other sandboxes")
@@ -127,8 +132,7 @@ func (s *Sandbox) setPaused(keepMemory bool) {
 	s.Fence.Expires = 0
 }
 
-// Connect resumes the sandbox if it is paused, and lets it run for at least this time.
-func (s *Sandbox) Connect(ctx context.Context, c *client.Client, timeout time.Duration) error {
+func (s *Sandbox) connect(ctx context.Context, c *client.Client, timeout time.Duration, makeRoom func()) error {
 	resumes := false
 	err := s.change(ctx, c, func(s *Sandbox) error {
 		if resumes = s.IsPaused(); resumes {
@@ -140,7 +144,7 @@ func (s *Sandbox) Connect(ctx context.Context, c *client.Client, timeout time.Du
 		return nil
 	})
 	if err == nil {
-		err = s.awaitReady(ctx, c)
+		err = s.awaitReady(ctx, c, makeRoom)
 	}
 	if !resumes {
 		return err

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
@@ -20,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -60,6 +62,7 @@ type Pool struct {
 	built    sync.Map // the packs of images and of plain Debian, by name
 	spares   chan *spare
 	announce sync.Once
+	cramped  atomic.Int32 // the number of requests that have found no room; no spare starts meanwhile
 }
 
 // spare is on offer while it still starts: it is ahead of any new VM, and may have taken the last room.
@@ -74,11 +77,21 @@ type spare struct {
 func NewPool(ctx context.Context, cfg Config) (*Pool, error) {
 	p := &Pool{cfg: cfg, spares: make(chan *spare)}
 	return p, cfg.Swarm.Use(ctx, func(c *client.Client) (err error) {
-		if err = c.RequireOwnersKey("creation of sandboxes"); err == nil {
+		if err = cmp.Or(c.RequireOwnersKey("creation of sandboxes"), refuseOlderEntry(ctx, c)); err == nil {
 			_, err = p.findTemplate(ctx, c, DefaultTemplate)
 		}
 		return err
 	})
+}
+
+// refuseOlderEntry is needed because such a node reports neither a pause nor the end of a lifetime.
+func refuseOlderEntry(ctx context.Context, c *client.Client) error {
+	self, err := c.API().Node(ctx)
+	if err != nil || self.Node.Supports(plan.FeatureSleep) {
+		return err
+	}
+	return usererr.Errorf(api.ExitFailed, "form is connected to node %s, which is too old for sandboxes", c.NodeName(ctx, self.Node.Key)).
+		Hint("run {form node upgrade}, or name a newer node with --peer")
 }
 
 // Limit returns the part of a list that this pool may give to a sandbox, also to one that another pool has created.
@@ -91,7 +104,9 @@ func (p *Pool) Run(ctx context.Context) {
 	for range p.cfg.Spares {
 		keepers.Go(func() {
 			for ; ctx.Err() == nil; wakeup.Sleep(ctx, refillPause) {
-				if err := p.offerSpare(ctx); err != nil && ctx.Err() == nil {
+				if p.cramped.Load() > 0 {
+					continue
+				} else if err := p.offerSpare(ctx); err != nil && ctx.Err() == nil {
 					progress.Warn(ctx, Kind, "no spare sandbox for the next minute: %v", err)
 					wakeup.Sleep(ctx, time.Minute)
 				}
@@ -116,7 +131,7 @@ func (p *Pool) offerSpare(ctx context.Context) (err error) {
 		defer close(s.started)
 		defer cancel()
 		s.err = p.cfg.Swarm.Use(starting, func(c *client.Client) (err error) {
-			s.Sandbox, err = p.start(starting, c, Request{Record: Record{Template: DefaultTemplate}})
+			s.Sandbox, err = p.start(starting, c, Request{Record: Record{Template: DefaultTemplate}}, nil)
 			if err != nil {
 				return err
 			}
@@ -203,7 +218,9 @@ func (p *Pool) Create(ctx context.Context, c *client.Client, r Request) (Sandbox
 		p.discard(ctx, s.Sandbox)
 	case <-time.After(patience):
 	}
-	s, err := p.start(ctx, c, r)
+	makeRoom, done := p.offerRoom(ctx)
+	defer done()
+	s, err := p.start(ctx, c, r, makeRoom)
 	if err == nil {
 		err = s.assign(ctx, c, r)
 	}
@@ -213,8 +230,39 @@ func (p *Pool) Create(ctx context.Context, c *client.Client, r Request) (Sandbox
 	return s, err
 }
 
+// Connect resumes a sandbox if it is paused, and lets it run for at least this time.
+func (p *Pool) Connect(ctx context.Context, c *client.Client, s *Sandbox, timeout time.Duration) error {
+	makeRoom, done := p.offerRoom(ctx)
+	defer done()
+	return s.connect(ctx, c, timeout, makeRoom)
+}
+
+// offerRoom returns a function that deletes the spares. No new ones start then until done is called.
+func (p *Pool) offerRoom(ctx context.Context) (makeRoom, done func()) {
+	var counted int32
+	makeRoom = sync.OnceFunc(func() {
+		counted = 1
+		p.cramped.Add(counted)
+		p.discardSpares(ctx)
+	})
+	return makeRoom, func() { p.cramped.Add(-counted) }
+}
+
+func (p *Pool) discardSpares(ctx context.Context) {
+	for range p.cfg.Spares {
+		select {
+		case s := <-p.spares:
+			s.cancel()
+			<-s.started
+			p.discard(ctx, s.Sandbox)
+		case <-time.After(offerGap):
+			return
+		}
+	}
+}
+
 // start signs a spare and waits for its VM. With an error too, the result has an ID if the swarm may have the instance.
-func (p *Pool) start(ctx context.Context, c *client.Client, r Request) (s Sandbox, err error) {
+func (p *Pool) start(ctx context.Context, c *client.Client, r Request, makeRoom func()) (s Sandbox, err error) {
 	caller := ctx
 	ctx = progress.WithObserver(ctx, func(e progress.Event) {
 		if e.Type == progress.TypeWarning { // a ship's notes are about apps
@@ -256,7 +304,7 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request) (s Sandbo
 		err = c.LearnSigned(ctx, au, s.ID)
 	}
 	if err == nil {
-		err = s.awaitReady(ctx, c)
+		err = s.awaitReady(ctx, c, makeRoom)
 	}
 	return s, err
 }

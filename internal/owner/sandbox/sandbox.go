@@ -84,7 +84,7 @@ func (s Sandbox) hasEnded() bool { return !s.End().IsZero() && time.Now().After(
 
 func (s Sandbox) isVisible() bool { return !s.Started.IsZero() && (s.AutoPause || !s.hasEnded()) }
 
-// IsPaused reports whether the sandbox needs [Connect] to run again.
+// IsPaused reports whether the sandbox needs [Pool.Connect] to run again.
 func (s Sandbox) IsPaused() bool { return s.Paused || s.Phase == crdt.PhaseStopped || s.hasEnded() }
 
 func newRecordCipher(c *client.Client) (cipher.AEAD, error) {

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -67,7 +68,7 @@ func TestNoVerbTouchesAnotherInstance(t *testing.T) {
 		s := addSandbox(t, c, name, Record{Started: time.Now()}, time.Hour, spoil)
 		before := fmt.Sprint(n.Instances())
 		_, err := Find(ctx, c, s.ID)
-		for verb, err := range []error{err, s.SetTimeout(ctx, c, 0), s.SetEgress(ctx, c, fence.Any), s.Pause(ctx, c, true), s.Connect(ctx, c, 0), s.Kill(ctx, c)} {
+		for verb, err := range []error{err, s.SetTimeout(ctx, c, 0), s.SetEgress(ctx, c, fence.Any), s.Pause(ctx, c, true), s.connect(ctx, c, 0, nil), s.Kill(ctx, c)} {
 			if !errors.Is(err, ErrNotFound) {
 				t.Errorf("%s: verb %d gives %v", name, verb, err)
 			}
@@ -107,7 +108,7 @@ func TestFailedResumeLeavesTheSandboxPaused(t *testing.T) {
 	must(t, s.Pause(t.Context(), c, false))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second) // no node starts it
 	defer cancel()
-	if s.Connect(ctx, c, 0) == nil {
+	if s.connect(ctx, c, 0, nil) == nil {
 		t.Error("the sandbox has resumed without a VM")
 	}
 	if s, err := Find(t.Context(), c, s.ID); err != nil || !s.IsPaused() || !s.End().IsZero() {
@@ -166,5 +167,31 @@ func TestPauseEndsWhenAResumeOvertakesIt(t *testing.T) {
 	must(t, same.change(t.Context(), other, func(s *Sandbox) error { s.Paused = false; return nil }))
 	if err := <-ended; !strings.Contains(fmt.Sprint(err), "another call") || n.Instances()[0].Paused {
 		t.Errorf("the pause gives %v", err)
+	}
+}
+
+func TestPoolRefusesAnOlderNode(t *testing.T) {
+	n := clienttest.NewNode(t)
+	n.Old.Store(true)
+	if _, err := NewPool(t.Context(), Config{Swarm: n.Dial()}); !strings.Contains(fmt.Sprint(err), "too old for sandboxes") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestSpareGivesWayToASandboxWithoutRoom(t *testing.T) {
+	n := clienttest.NewNode(t)
+	c := n.Dial()
+	p := &Pool{cfg: Config{Swarm: c, Spares: 1}, spares: make(chan *spare, 1)}
+	idle := &spare{Sandbox: addSandbox(t, c, "spare", Record{}, time.Hour, nil), started: make(chan struct{}), cancel: func() {}}
+	close(idle.started)
+	p.spares <- idle
+	s := addSandbox(t, c, "box", Record{Started: time.Now()}, time.Hour, nil)
+	n.StatusWord.Store(api.StatusFailure) // no node takes it
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan error, 1)
+	go func() { ended <- p.Connect(ctx, c, &s, time.Minute) }()
+	testwait.Until(t, time.Minute, "the spare's deletion", func() bool { return len(n.Instances()) == 1 })
+	if cancel(); <-ended == nil || n.Instances()[0].Name != "box" || p.cramped.Load() != 0 {
+		t.Errorf("%s is left, and %d requests keep new spares away", n.Instances()[0].Name, p.cramped.Load())
 	}
 }
