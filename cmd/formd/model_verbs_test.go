@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
@@ -139,10 +140,22 @@ func (f *form) setSleep() error {
 }
 
 func (f *form) pauseAndResume() error {
-	if err := lifecycle.Pause(f.ctx, f.client, f.instance); err != nil {
+	if err := edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Paused = true }); err != nil {
 		return err
 	}
-	return lifecycle.Resume(f.ctx, f.client, f.instance)
+	if err := lifecycle.AwaitPaused(f.ctx, f.client, f.instance); err != nil {
+		return err
+	}
+	if err := edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Paused = false }); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(f.ctx, 3*time.Minute)
+	defer cancel()
+	_, err := await.Until(ctx, f.client, f.instance.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
+		lags := func(r api.Replica) bool { return r.Live != "dead" && r.Generation < i.Generation && r.Undone == "" }
+		return i.Desired.Phase == string(crdt.PhaseStopped) || !await.IsResuming(i) && !slices.ContainsFunc(i.Replicas, lags), nil
+	})
+	return err
 }
 
 func (f *form) setCopies() error {

@@ -119,7 +119,7 @@ func (s *Sandbox) Pause(ctx context.Context, c *client.Client, keepMemory bool) 
 	if err != nil {
 		return err
 	} else if s.Paused {
-		return lifecycle.AwaitPaused(ctx, c, s.instance, true)
+		return lifecycle.AwaitPaused(ctx, c, s.instance)
 	}
 	return await.Stopped(ctx, c, s.instance)
 }
