@@ -202,7 +202,7 @@ func New(c Config) (*Ingress, error) {
 	return g, nil
 }
 
-// Set replaces what is served.
+// Set replaces what is served. It does not wait for the connections of a replica that is gone to close.
 func (g *Ingress) Set(d Desired) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

@@ -152,9 +152,9 @@ func TestUDPPort(t *testing.T) {
 		t.Errorf("%d bytes of 1402", len(got))
 	}
 	f.Set(Desired{Ports: map[Port]Service{{"udp", port}: {Port: 53, Replicas: []Replica{{ID: "a", Gone: true}, {ID: "b"}}}}})
-	if got := sendUntilAnswered(t, one, "pong", 20*time.Second); got != "b pong" {
-		t.Errorf("after replica a is gone the answer is %q, want one from b", got)
-	}
+	testwait.Until(t, 20*time.Second, "the flow to leave the replica that is gone", func() bool {
+		return sendUntilAnswered(t, one, "pong", 200*time.Millisecond) == "b pong"
+	})
 	two, three := open(), open()
 	if got := sendUntilAnswered(t, two, "two", 20*time.Second); got != "b two" {
 		t.Errorf("%q", got)
