@@ -21,6 +21,7 @@ import (
 	msmux "github.com/multiformats/go-multistream"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
 // rawHost returns a plain libp2p host that follows none of this package's rules.
@@ -227,7 +228,8 @@ func TestGoneComesOnceWithTheLastConnection(t *testing.T) {
 	}
 	stopB()
 	eventually(t, "Gone", func() bool { return ac.left(b.ID()) == 1 })
-	eventually(t, "no entry left in the gate", func() bool {
+	// An attempt to reach b again keeps its entry until that dial times out.
+	testwait.Until(t, 2*time.Minute, "no entry left in the gate", func() bool {
 		a.gate.mu.Lock()
 		defer a.gate.mu.Unlock()
 		return len(a.gate.peers) == 0
