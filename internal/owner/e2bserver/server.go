@@ -220,8 +220,11 @@ func (r *request) admitByToken() error {
 	return nil
 }
 
+// findSandbox always asks the node something, so that a dead one shows while the call can still be repeated.
 func (r *request) findSandbox() (err error) {
-	if r.id != "" {
+	if r.id == "" {
+		_, err = r.c.API().Health(r.ctx)
+	} else {
 		r.box, err = sandbox.Find(r.ctx, r.c, r.id)
 	}
 	return err

@@ -16,22 +16,16 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/sandbox"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
-// losingOnce fails its first use, as after the death of its node. No request must notice.
-type losingOnce struct {
-	client.Lender
-	hasFailed bool
-}
+// losingOnce first lends a client whose node has died. No request must notice.
+type losingOnce struct{ dead, live *client.Client }
 
-func (l *losingOnce) Use(ctx context.Context, f func(*client.Client) error) error {
-	if l.hasFailed {
-		return l.Lender.Use(ctx, f)
-	}
-	l.hasFailed = true
-	return api.Problemf(api.ExitTimeout, "failed to dial")
+func (l *losingOnce) Use(_ context.Context, f func(*client.Client) error) error {
+	c := cmp.Or(l.dead, l.live)
+	l.dead = nil
+	return f(c)
 }
 
 func TestRequestsAreRefusedByName(t *testing.T) {
@@ -42,7 +36,13 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	s := New(Config{Listener: l, Key: "key", Swarm: &losingOnce{Lender: n.Dial()}, Pool: &sandbox.Pool{}, Logger: slog.New(slog.DiscardHandler)})
+	dying := clienttest.NewNode(t)
+	swarm := &losingOnce{dying.Dial(), n.Dial()}
+	swarm.dead.API().Close()
+	if err := os.Remove(filepath.Join(dying.Dir, "s")); err != nil {
+		t.Fatal(err)
+	}
+	s := New(Config{Listener: l, Key: "key", Swarm: swarm, Pool: &sandbox.Pool{}, Logger: slog.New(slog.DiscardHandler)})
 	const key = "X-Api-Key=key "
 	selected := "E2b-Sandbox-Id=" + app + " X-Access-Token="
 	for _, c := range []struct {
@@ -50,6 +50,7 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 		status                 int
 		text                   string
 	}{
+		{"POST /v2/sandboxes", key, `{"templateID":"` + clienttest.SomePack + `"}`, 404, clienttest.SomePack},
 		{"GET /v2/sandboxes", key, "", 200, "[]"},
 		{"GET /v2/sandboxes", "", "", 401, "E2B_API_KEY"},
 		{"GET /v2/sandboxes", "X-Api-Key=" + s.makeToken(agentToken, app), "", 401, "E2B_API_KEY"},
