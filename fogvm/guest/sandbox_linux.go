@@ -110,7 +110,7 @@ func (a *agent) runSandboxCall(call sandboxwire.Call, body io.Reader, stream net
 	if err != nil {
 		return sandboxwire.Invalid.Errorf("%v", err)
 	}
-	files := sandboxfiles.Files{Accounts: users, As: cmd.As, Dir: cmd.Dir}
+	files := sandboxfiles.Files{Accounts: users, As: cmd.As, Dir: cmp.Or(a.statedWorkdir(), cmd.Dir)}
 	if call.Op != sandboxwire.Start {
 		return files.Serve(call, body, stream)
 	}
@@ -133,6 +133,17 @@ func (a *agent) runSandboxCall(call sandboxwire.Call, body io.Reader, stream net
 	d.addListener(stream)
 	go d.run(call.Timeout, func() { a.detached.CompareAndDelete(d.pid, d) })
 	return d.awaitEnd(stream)
+}
+
+// statedWorkdir returns the pack's WORKDIR, or "" if it has none or the folder is gone.
+func (a *agent) statedWorkdir() string {
+	a.mu.Lock()
+	dir := a.config.Workdir
+	a.mu.Unlock()
+	if info, err := os.Stat(dir); dir == "/" || err != nil || !info.IsDir() {
+		return ""
+	}
+	return dir
 }
 
 // detachedCommand outlives the stream that has started it. While no stream listens, its output is dropped.

@@ -17,7 +17,7 @@ import (
 func newSandboxCaller(t *testing.T) func(sandboxwire.Call, func(sandboxwire.Event) error) error {
 	skipUnlessRoot(t)
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
-	a.procs = startReaper(t)
+	a.procs, a.config.Workdir = startReaper(t), "/usr"
 	usual := sandboxEnvFile
 	sandboxEnvFile = t.TempDir() + "/env"
 	t.Cleanup(func() { sandboxEnvFile = usual })
@@ -69,5 +69,17 @@ func TestSandboxCommandIsKilledAtItsTimeout(t *testing.T) {
 	}
 	if e, ok := do(sandboxwire.Call{Op: sandboxwire.Attach, PID: pid}, nil).(*sandboxwire.Error); !ok || e.Code != sandboxwire.NotFound {
 		t.Errorf("an attempt to attach gives %v", e)
+	}
+}
+
+func TestSandboxPathsBeginAtTheWorkdir(t *testing.T) {
+	err := newSandboxCaller(t)(startScript("share", `[ "$PWD" = /usr/share ]`), func(e sandboxwire.Event) error {
+		if e.Exit != nil && *e.Exit != 0 {
+			return errors.New("the command ran elsewhere")
+		}
+		return nil
+	})
+	if err != nil {
+		t.Error(err)
 	}
 }
