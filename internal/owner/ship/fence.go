@@ -101,7 +101,22 @@ func checkFence(ctx context.Context, c *client.Client, name string, i api.Instan
 			return RefuseOlderNode(ctx, c, n.Key, name)
 		}
 	}
-	progress.Note(ctx, KindFence, "the fence of %s: %s", name, cmp.Or(after.String(), "no limits"))
+	return noteFence(ctx, c, name, after)
+}
+
+// noteFence tells what the nodes will enforce, which the root's fence around the owner may narrow.
+func noteFence(ctx context.Context, c *client.Client, name string, asked fence.Fence) error {
+	members, err := c.API().Members(ctx)
+	if err != nil {
+		return err
+	}
+	for _, m := range members {
+		if held := asked.Narrow(m.Fence); c.IsOwn(m.Key) && held.String() != asked.String() {
+			progress.Note(ctx, KindFence, "the fence of %s: %s, because all your instances are limited to: %s", name, held, m.Fence)
+			return nil
+		}
+	}
+	progress.Note(ctx, KindFence, "the fence of %s: %s", name, cmp.Or(asked.String(), "no limits"))
 	return nil
 }
 

@@ -34,6 +34,10 @@ func TestE2EAnOlderNodeRunsNothingOfAFencedSandbox(t *testing.T) {
 		}
 		return nil
 	})
+	if _, talk, _ := me.run("--config", a.kit, "update", "box", "--egress", "a.test"); !strings.Contains(talk, "the fence of box: egress none; isolated, because") {
+		t.Errorf("a list that the owner's fence makes void: %s", talk)
+	}
+	me.must("--config", a.kit, "update", "box", "--egress", "any")
 
 	me.must("member", "add", a.key(), "--egress", "any", "--isolated=false")
 	me.must("--config", a.kit, "wait", "box")
