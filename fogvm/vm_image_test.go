@@ -50,7 +50,7 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 	t.Parallel()
 	layer := makeLayer(t, "busybox f 755 0 0 cat /bin/busybox",
 		"etc d 755 0 0", "etc/resolv.conf s 777 0 0 /missing/resolv.conf", "etc/hosts s 777 0 0 hosts",
-		"run d 755 0 0", "run/db d 2775 70 71", "run/formation s 777 0 0 /etc", "run/.formation s 777 0 0 /etc", "sys f 644 0 0 true",
+		"run d 755 0 0", "run/db d 2775 70 71", "run/formation s 777 0 0 /etc", "sys f 644 0 0 true",
 		"tmp d 1777 0 0", "tmp/kept f 644 0 0 echo kept", "data d 700 70 71", "data/seed f 600 70 71 echo seed")
 	r := imageRig(t, slices.Repeat([]string{layer}, guestwire.MaxLowers-2)...)
 	g := &r.vm.Guest
@@ -74,7 +74,7 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 		{"", "echo a b | gzip | zcat | awk '{print $2}'", "b"},
 		{"root", "nsenter -S 99 -G 99 sh -c 'echo dropped >/dev/stdout'", "dropped"},
 		{"root", "ip link add test type wireguard; echo from cron >/proc/1/fd/1; kill -HUP 1", ""},
-		{"root", "touch /tmp/new; /busybox find /run/* -name base -prune -o -name seed -print -o -name new -print", ""}, // as rm -rf would walk
+		{"root", "touch /tmp/new; /busybox find /run -name base -prune -o -name seed -print -o -name new -print", ""}, // as rm -rf would walk
 		{"root", "cat /run/formation/volumes/*/seed /run/formation/disk/upper/tmp/new", "seed"},
 	} {
 		out, code := m.exec(t, "web-0", guestwire.ExecRequest{User: c.user, Argv: []string{"bash", "-ec", c.script}})

@@ -235,10 +235,10 @@ func switchRoot(layers layerMounts) error {
 	if err := mountRun(layers); err != nil {
 		return err
 	}
-	if err := os.MkdirAll(newRoot+guestwire.DiskHome, 0o700); err != nil {
+	if err := errors.Join(os.MkdirAll(guestwire.DisksHome, 0o755), os.Mkdir(guestwire.DiskHome, 0o700)); err != nil {
 		return err
 	}
-	moves := [][2]string{{diskMount, newRoot + guestwire.DiskHome}}
+	moves := [][2]string{{diskMount, guestwire.DiskHome}} // moves on with /dev
 	for _, m := range []string{"/proc", "/sys", "/dev"} {
 		if err := os.MkdirAll(newRoot+m, 0o755); err != nil {
 			return err

@@ -57,7 +57,7 @@ func mountReadOnly(layers []string, at string) error {
 func mountRun(layers layerMounts) error {
 	mountMemory := func(at string) error { return mountAt("tmpfs", at, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755") }
 	if !layers.isImage() {
-		return cmp.Or(mountMemory(newRoot+"/run"), makeMountPoints(newRoot, agentHome, guestwire.DisksHome), linkDisks())
+		return cmp.Or(mountMemory(newRoot+"/run"), makeMountPoints(newRoot, agentHome), linkDisks())
 	}
 	const staged = "/newrun"
 	if err := errors.Join(makeMountPoints(newRoot, "dev", "proc", "run", "sys"), mountMemory(staged)); err != nil {
@@ -69,11 +69,11 @@ func mountRun(layers layerMounts) error {
 	if err := unix.Mount(staged, newRoot+"/run", "", unix.MS_MOVE, ""); err != nil {
 		return fmt.Errorf("move /run: %w", err)
 	}
-	if err := makeMountPoints(newRoot, agentHome, guestwire.DisksHome, guestwire.SecretsDir, "run/lock"); err != nil {
+	if err := makeMountPoints(newRoot, agentHome, guestwire.SecretsDir, "run/lock"); err != nil {
 		return err
 	}
 	// The image may let its user write to /run, but nobody can rename a mount.
-	if err := errors.Join(mountMemory(newRoot+agentHome), mountMemory(newRoot+guestwire.DisksHome), mountMemory(newRoot+guestwire.SecretsDir), linkDisks()); err != nil {
+	if err := errors.Join(mountMemory(newRoot+agentHome), mountMemory(newRoot+guestwire.SecretsDir), linkDisks()); err != nil {
 		return err
 	}
 	return mountToolbox(layers.toolbox, cmp.Or(layers.agent, "/init"))

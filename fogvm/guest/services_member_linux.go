@@ -81,8 +81,8 @@ func enterServiceRoot(home string) error {
 		return err
 	}
 	if err := errors.Join(
-		bindAt(home+"/disk", newRoot+guestwire.DiskHome), bindAt(volumesHome, newRoot+volumesHome),
 		copyDevices(newRoot+"/dev"),
+		bindAt(home+"/disk", newRoot+guestwire.DiskHome), bindAt(volumesHome, newRoot+volumesHome),
 		mountAt("proc", newRoot+"/proc", "proc", unix.MS_NOSUID, ""), mountAt("sysfs", newRoot+"/sys", "sysfs", unix.MS_NOSUID, ""),
 	); err != nil {
 		return err

@@ -110,7 +110,7 @@ func (a *agent) createSharedVolume(v run.Volume, services []guestwire.Service) e
 // mountOverRun mounts a volume at /run, where services share their sockets. The folders of the
 // agent stay visible. Their mounts are private, so other services do not see them in the volume.
 func mountOverRun(source string) error {
-	for _, own := range []string{guestwire.SecretsDir, agentHome, guestwire.DisksHome} {
+	for _, own := range []string{guestwire.SecretsDir, agentHome} {
 		if err := bindAt(own, filepath.Join(source, filepath.Base(own))); err != nil {
 			return err
 		}

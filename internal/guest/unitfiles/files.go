@@ -52,8 +52,6 @@ const (
 func Generate(cfg guestwire.Config, env login.Environment, generators []string) map[string]string {
 	files := map[string]string{
 		"system.conf.d/10-formation.conf": fmt.Sprintf("[Manager]\nShowStatus=no\nDefaultTimeoutStopSec=%ds\n", cmp.Or(cfg.StopTimeout, 45)),
-		// The agent keeps its state on this mount until the VM is down.
-		"system/run-.formation-disk.mount.d/10-formation.conf": "[Unit]\nDefaultDependencies=no\n",
 		"system/" + EntrypointUnit: "[Unit]\nDescription=ENTRYPOINT of the Formfile\n" +
 			"[Service]\nType=exec\nExecStart=/bin/sleep infinity\nDelegate=yes\nSyslogIdentifier=entrypoint\n",
 		// A commit freezes system.slice but needs the agent, so this unit is outside that slice. A

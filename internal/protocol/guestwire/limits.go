@@ -88,9 +88,10 @@ const ToolboxMark = "_"
 // DiskHome is the mount point of the writable disk. Its folder "upper" has the changes to the root.
 const DiskHome = DisksHome + "/disk"
 
-// DisksHome has the mount points of a guest's disks. Its name hides them from "rm -rf /run/*", which is harmless in a
-// container. Commands from outside use the links in /run/formation, where older guests have the disks themselves.
-const DisksHome = "/run/.formation"
+// DisksHome has the mount points of a guest's disks. Scripts that were written for containers empty /run, or change its
+// owner, so it lies elsewhere. Docker and Podman search /dev for devices, but skip folders of this name. Commands from outside use
+// the links in /run/formation, where older guests have the disks themselves.
+const DisksHome = "/dev/.formation/.lxc"
 
 // InitVariable is a kernel parameter that process 1 receives as an environment variable. The value
 // InitSystemd makes systemd process 1.
