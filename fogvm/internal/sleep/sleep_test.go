@@ -99,6 +99,30 @@ func TestAnImageCannotBeReadOrChanged(t *testing.T) {
 	}
 }
 
+func TestAnImageReturnsOnlyWholeAndInOrder(t *testing.T) {
+	const stored = chunkSize + 16
+	for what, damage := range map[string]func(*os.File) error{
+		"an end after a chunk": func(f *os.File) error { return f.Truncate(stored) },
+		"a repeated chunk": func(f *os.File) error {
+			_, err := io.Copy(io.NewOffsetWriter(f, stored), io.NewSectionReader(f, 0, stored))
+			return err
+		},
+	} {
+		f, err := CreateFile(t.TempDir(), 1<<20)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer f.Close()
+		image := Image{File: f}
+		if err := errors.Join(image.SendMemory(bytes.NewReader(make([]byte, 2*chunkSize))), image.ReceiveMemory(io.Discard), damage(f)); err != nil {
+			t.Fatal(err)
+		}
+		if image.ReceiveMemory(io.Discard) == nil {
+			t.Errorf("%s passes", what)
+		}
+	}
+}
+
 func TestVMsThatStartAtOnceShareTheSpareMemory(t *testing.T) {
 	dir, rooms := t.TempDir(), [3]Room{}
 	for n, step := range []struct {
