@@ -163,6 +163,8 @@ func (p *part) found(want Want) error {
 	if err := errors.Join(err, c.Close()); err != nil {
 		return err
 	}
+	p.update(func() { p.lead.founding = true })
+	defer p.update(func() { p.lead.founding = false })
 	if _, err := p.changeMembership(func(m *membership) error {
 		if m.ID != before.ID {
 			return errors.New("another node has become the holder meanwhile")

@@ -64,6 +64,7 @@ type leadState struct {
 	runs int             // counts the changes of log
 
 	reserved bool // there is no log, because a VM that has arrived is about to borrow the disks
+	founding bool // the membership may already name the epoch that this node is about to lead
 }
 
 func (l leadState) leads() bool { return l.rule.Epoch != 0 }
@@ -115,7 +116,7 @@ func (p *part) step(ctx context.Context) (time.Duration, error) {
 		return 0, err
 	}
 	want, planned := p.s.wantOf(p.id)
-	m, lead := p.membership(), p.leadState()
+	m, lead := p.membership(), p.leadState() // in this order, because found changes the lead last
 	if p.holder != nil && p.holder.epoch != lead.rule.Epoch {
 		p.endHolder()
 	}
@@ -124,6 +125,8 @@ func (p *part) step(ctx context.Context) (time.Duration, error) {
 		p.update(func() { p.waiting = nil })
 	}
 	switch {
+	case lead.founding: // a takeover would end the VM of the worker that founds the data
+		return busyTick, nil
 	case lead.lent && !lead.leads(): // the worker may have started a VM since the epoch ended
 		return 0, p.withOwnDisks(ctx, always, always)
 	case m.ID != 0 && want.Deleted && !lead.lent:
