@@ -11,6 +11,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
@@ -28,7 +29,9 @@ const (
 )
 
 // The shim keeps retrying, and shows the reason for the pause until the VM stays running.
-func TestPausedVMIsResumed(t *testing.T) {
+func TestPausedVMIsResumed(t *testing.T) { synctest.Test(t, testPausedVMIsResumed) }
+
+func testPausedVMIsResumed(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
 	m := &qemuProcess{pauses: make(chan struct{}, 1), checkMayRun: func() error { return nil }}
