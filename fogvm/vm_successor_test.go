@@ -82,4 +82,7 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 	if err != nil || logged("asked to end") != 1 || strings.Contains(string(shim), "power button") {
 		t.Errorf("the VM did not shut down cleanly (%v):\n%s", err, shim)
 	}
+	if console, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", consoleLog)); err != nil || strings.Contains(string(console), "will be replayed") {
+		t.Errorf("the guest did not unmount its disks (%v):\n%s", err, console)
+	}
 }
