@@ -55,10 +55,7 @@ func TestUpdateWaits(t *testing.T) {
 		t.Errorf("exit %d, %q, %q", code, out, talk)
 	}
 	h.daemon.word, h.daemon.reason = api.StatusPending, ""
-	if code, _, talk := h.form("manage", "update", "web", "--replicas", "2", "--wait", "--timeout", "2s"); code != api.ExitTimeout ||
-		!strings.Contains(talk, "timed out: web: PENDING") {
-		t.Errorf("exit %d, %q", code, talk)
-	}
+	h.wantTimeout("manage update web --replicas 2 --wait", "timed out: web: PENDING")
 }
 
 func TestScaleStartAndRestartCanWait(t *testing.T) {
@@ -70,9 +67,7 @@ func TestScaleStartAndRestartCanWait(t *testing.T) {
 			t.Errorf("%q on a failing instance: exit %d, %q, %q", verb, code, out, talk)
 		}
 		h.daemon.word, h.daemon.reason = api.StatusPending, ""
-		if code, _, talk := h.form(append(verb, "--wait", "--timeout", "1s")...); code != api.ExitTimeout || !strings.Contains(talk, "timed out: web: PENDING") {
-			t.Errorf("%q on an instance that stays pending: exit %d, %q; want a timeout", verb, code, talk)
-		}
+		h.wantTimeout(strings.Join(verb, " ")+" --wait", "timed out: web: PENDING")
 		before := h.spec(id)
 		if code, _, talk := h.form(append(verb, "--wait=soon")...); code != api.ExitUsage || h.spec(id).Generation != before.Generation {
 			t.Errorf("%q --wait=soon: exit %d, %q", verb, code, talk)

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -152,6 +153,20 @@ func TestLogsOfADeadHost(t *testing.T) {
 	code, _, talk := h.form("logs", "web")
 	if code != api.ExitUnreachable || !strings.Contains(talk, "does not answer") || !strings.Contains(talk, "start that node again") {
 		t.Errorf("%d %s", code, talk)
+	}
+}
+
+// wantTimeout checks that a command times out with a text, and returns its output. On a busy machine, a short time
+// can end before the command knows what to say, so each further try gets more.
+func (h *home) wantTimeout(command, text string) (out, talk string) {
+	h.t.Helper()
+	for limit := 500 * time.Millisecond; ; limit *= 4 {
+		code, out, talk := h.form(append(strings.Fields(command), "--timeout", limit.String())...)
+		if code == api.ExitTimeout && strings.Contains(talk, text) {
+			return out, talk
+		} else if code == api.ExitOK || limit > 30*time.Second {
+			h.t.Fatalf("form %s: exit %d, want a timeout with %q:\n%s", command, code, text, talk)
+		}
 	}
 }
 

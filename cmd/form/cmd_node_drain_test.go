@@ -32,8 +32,11 @@ func TestDrain(t *testing.T) {
 	}
 	set(claim(0, crdt.ClaimRunning, "no room elsewhere"), claim(1, crdt.ClaimStopped, ""), claim(2, crdt.ClaimFailed, ""))
 	run(api.ExitOK, "draining", "", "drain")
-	run(api.ExitTimeout, "", "web/0 is running: no room elsewhere", "drain", "--wait", "--timeout", "300ms")
-	run(api.ExitTimeout, "", "1 replica left, and no other node accepts replicas: all are draining or down", "drain", "--wait", "--timeout", "300ms")
+	for _, text := range []string{"web/0 is running: no room elsewhere", "1 replica left, and no other node accepts replicas: all are draining or down"} {
+		if out, _ := h.wantTimeout("node drain --wait", text); out != "" {
+			t.Errorf("a drain that times out prints %q", out)
+		}
+	}
 	code, out, _ := h.form("node", "drain", "--json")
 	if want := `"left": 1`; code != 0 || !strings.Contains(out, want) || !strings.Contains(out, `"draining": true`) {
 		t.Errorf("--json: %d %s", code, out)

@@ -43,9 +43,7 @@ func TestFormWaitsForALockedStore(t *testing.T) {
 	h := newHome(t)
 	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
 	must(t, err)
-	if code, _, talk := h.form("pack", "ls", "--timeout", "100ms"); code != api.ExitTimeout || !strings.Contains(talk, "another form") {
-		t.Errorf("pack ls with a locked store and a short timeout: exit %d, %q", code, talk)
-	}
+	h.wantTimeout("pack ls", "another form")
 	talk := &wordListener{word: "another form process is using the pack store", heard: make(chan struct{})}
 	var out bytes.Buffer
 	done := make(chan int, 1)

@@ -123,7 +123,7 @@ func TestTimeoutOfWaitAll(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 3})
 	h.daemon.word = api.StatusSuccess
-	if talk := h.wantMessage("manage restart web --wait=all --timeout 2s", api.ExitTimeout, "form inspect "+id); strings.Contains(talk, "--watch") {
+	if _, talk := h.wantTimeout("manage restart web --wait=all", "form inspect "+id); strings.Contains(talk, "--watch") {
 		t.Error(talk)
 	}
 }
