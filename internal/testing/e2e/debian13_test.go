@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -45,6 +46,12 @@ func TestE2EDebian13(t *testing.T) {
 		} else {
 			u.must("base", "build", "--publish", "--name", "debian:13")
 		}
+		f.eventually(bootTime, "the restarted node to publish the server's kernel", func() error {
+			if i := u.instance("old"); len(i.Replicas) == 0 || i.Replicas[0].Kernel == "" {
+				return fmt.Errorf("%+v", i.Replicas)
+			}
+			return nil
+		})
 		u.wantOutput("ls --attention", "old has an outdated base", "form upgrade old")
 		u.must("upgrade", "old", "--wait")
 		now := inGuest("old", "modprobe xfs; grep -q xfs /proc/filesystems; uname -r")
