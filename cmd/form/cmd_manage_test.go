@@ -164,7 +164,7 @@ func (h *home) wantTimeout(command, text string) (out, talk string) {
 		code, out, talk := h.form(append(strings.Fields(command), "--timeout", limit.String())...)
 		if code == api.ExitTimeout && strings.Contains(talk, text) {
 			return out, talk
-		} else if code == api.ExitOK || limit > 30*time.Second {
+		} else if code != api.ExitTimeout || limit > 30*time.Second {
 			h.t.Fatalf("form %s: exit %d, want a timeout with %q:\n%s", command, code, text, talk)
 		}
 	}
