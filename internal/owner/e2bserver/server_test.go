@@ -16,16 +16,24 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/sandbox"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
-// losingOnce first lends a client whose node has died. No request must notice.
-type losingOnce struct{ dead, live *client.Client }
+// losingOnce first lends a client whose node has died, and then fails to dial. No request must notice.
+type losingOnce struct {
+	dead, live *client.Client
+	uses       int
+}
 
 func (l *losingOnce) Use(_ context.Context, f func(*client.Client) error) error {
-	c := cmp.Or(l.dead, l.live)
-	l.dead = nil
-	return f(c)
+	switch l.uses++; l.uses {
+	case 1:
+		return f(l.dead)
+	case 2:
+		return api.Problemf(api.ExitTimeout, "failed to dial")
+	}
+	return f(l.live)
 }
 
 func TestRequestsAreRefusedByName(t *testing.T) {
@@ -37,7 +45,7 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 	}
 	defer l.Close()
 	dying := clienttest.NewNode(t)
-	swarm := &losingOnce{dying.Dial(), n.Dial()}
+	swarm := &losingOnce{dead: dying.Dial(), live: n.Dial()}
 	swarm.dead.API().Close()
 	if err := os.Remove(filepath.Join(dying.Dir, "s")); err != nil {
 		t.Fatal(err)
