@@ -43,7 +43,7 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 		{"restore " + garbage, api.ExitUsage, "not a complete backup"},
 		{"restore " + filepath.Join(dir, "none"), api.ExitNotFound, "no such file"},
 		{"clone db/0 db", api.ExitUsage, "instance db already exists"},
-		{"clone db/0 DB_2", api.ExitUsage, `"DB_2" is not a valid name`},
+		{"clone db/0 DB_2", api.ExitUsage, `"DB_2" is not a valid instance name`},
 	} {
 		if code, _, talk := h.form(strings.Fields(c.args)...); code != c.code || !strings.Contains(talk, c.says) {
 			t.Errorf("form %s: %d %s", c.args, code, talk)

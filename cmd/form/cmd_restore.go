@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -87,9 +86,6 @@ func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
 func (a *app) readTarget(cmd *cobra.Command, o targetFlags, name string, words ...string) (to restore.Target, err error) {
-	if err := packer.CheckName(name); err != nil {
-		return to, err
-	}
 	to = o.target
 	to.Name, to.Command = name, phrase.CommandLine(append([]string{"form"}, words...)...)
 	to.Region, to.AllVariables = ifGiven(cmd.Flags().Changed("region"), o.region), len(o.secrets.envFiles) > 0

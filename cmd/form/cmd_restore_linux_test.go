@@ -142,6 +142,20 @@ func TestRestoreAfterANodeIsLost(t *testing.T) {
 	h.hasRows("web", 5)
 }
 
+func TestRestoreTakesAnyReferenceToAReplica(t *testing.T) {
+	h := newDataHome(t)
+	t.Chdir(h.dir)
+	h.insert(5)
+	h.succeeds("backup", "web", "-o", "file")
+	for _, name := range []string{"web/0", "WEB", h.named("web").ID + "/0"} {
+		h.insert(7)
+		h.succeeds("restore", "file", "--name", name)
+		h.hasRows("web", 5)
+	}
+	h.wantMessage("restore file --name web/1", api.ExitNotFound, "web has no replica 1")
+	h.wantMessage("restore file --name web_2", api.ExitUsage, `"web_2" is not a valid instance name`)
+}
+
 func TestBackupNamesItsFile(t *testing.T) {
 	h := newDataHome(t)
 	t.Chdir(h.dir)

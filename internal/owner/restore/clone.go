@@ -10,7 +10,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 )
 
@@ -18,7 +17,7 @@ import (
 // replica's data, as in a backup. With noSecrets, its app is held until the owner has set other secrets.
 func Clone(ctx context.Context, c *client.Client, from client.Ref, to Target, noSecrets bool) (done Result, err error) {
 	if !stmt.IsLabel(to.Name) {
-		return done, usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to.Name).Hint("use at most 63 lower-case letters, digits and hyphens")
+		return done, errInvalidName(to.Name)
 	}
 	p := &Plan{target: to}
 	if _, err := findResumable(ctx, c, p); err != nil {

@@ -12,6 +12,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
@@ -240,6 +241,8 @@ func findTarget(ctx context.Context, c *client.Client, p *Plan) error {
 		p.Instance, h.Name, replicas = i, i.Name, i.Desired.Replicas
 	case client.ExitCode(err) != api.ExitNotFound:
 		return err
+	case !stmt.IsLabel(h.Name):
+		return errInvalidName(h.Name)
 	}
 	if p.Name, p.Slot = h.Name, h.Slot; h.Slot < 0 {
 		p.Slot = max(min(p.Source.Slot, replicas-1), 0)
@@ -261,6 +264,10 @@ func findTarget(ctx context.Context, c *client.Client, p *Plan) error {
 		p.IsLost, err = staysUnclaimed(ctx, c, spec, i, p.Slot)
 	}
 	return err
+}
+
+func errInvalidName(name string) error {
+	return usererr.Errorf(api.ExitUsage, "%.80q is not a valid instance name", name).Hint("use at most 63 lower-case letters, digits and hyphens")
 }
 
 // findResumable is findTarget for a restore that must create its instance. It accepts an instance
