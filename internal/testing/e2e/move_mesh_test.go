@@ -88,10 +88,10 @@ func (s *numberStream) awaitMore(t *testing.T, what string) (pause time.Duration
 }
 
 // TestE2EMeshConnectionsSurviveLiveMoves moves a server away from its first node, then on, and then by
-// the shutdown of its host. Last, a formd with --stop-vms shuts it down.
+// the shutdown of its host. Last, a formd with --stop-vms shuts it down. The test runs alone, because
+// a busy host stretches the pauses that it measures.
 func TestE2EMeshConnectionsSurviveLiveMoves(t *testing.T) {
 	testtier.NeedAll(t)
-	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")
 	}
