@@ -458,3 +458,10 @@ func TestADrainNamesTheReplicasThatHaveNoOtherHost(t *testing.T) {
 		t.Errorf("the drain ends with %v", err)
 	}
 }
+
+// Such a node accepts only its operators, and the owner becomes one only during the ship.
+func TestTheFirstShipCanNameTheLocalNode(t *testing.T) {
+	r := newDataRigOn(t, func(*dataRig) []*proc { return []*proc{newProc(t).start()} })
+	r.shipWithRows(ship.Settings{On: hostsOf(r.procs[0])}, edit.Secret{Name: "TOKEN", Value: []byte("x")})
+	r.hasRows("db", 5)
+}

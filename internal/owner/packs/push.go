@@ -95,6 +95,7 @@ func PushFor(ctx context.Context, c *client.Client, id cid.Cid, s crdt.Spec) (er
 	if s.Labels[plan.HostsLabel] == "" {
 		nodes, proof = hosts.Allowed(), ""
 	}
+	nodes = lists.Map(nodes, func(n api.Node) api.Node { return hosting.ForCaller(c, n) })
 	targets := AcceptingNodes(nodes, hosts.Spec, stmt.Key{})
 	if len(targets) == 0 {
 		if err := hosting.Check(ctx, c, hosts); err != nil {
