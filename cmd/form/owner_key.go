@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/charmbracelet/huh"
+	"github.com/charmbracelet/lipgloss"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -301,6 +302,7 @@ func (a *app) readPassword(prompt string) (string, error) {
 }
 
 func (a *app) runWizard(ctx context.Context, f *huh.Form) error {
+	lipgloss.SetHasDarkBackground(lipgloss.NewRenderer(a.stdout).HasDarkBackground()) // quietstart has put this query off
 	err := f.WithInput(a.stdin).WithOutput(a.stderr).RunWithContext(ctx)
 	if errors.Is(err, huh.ErrUserAborted) {
 		return context.Canceled
