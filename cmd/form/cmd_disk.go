@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/rollback"
@@ -169,6 +170,9 @@ func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, 
 		return fmt.Sprintf("%s/%d on %s (%s, ID %s)", v.Name, v.Slot, a.nodeName(v.Node), phrase.Bytes(v.Used), v.ID)
 	}
 	question := "Erase these volumes and their checkpoints for good?"
+	if len(p.Volumes) == 0 {
+		question = "Erase the settings and secrets of the deleted " + p.Name + " for good?"
+	}
 	for _, v := range p.Volumes {
 		question += "\n  " + describe(v)
 	}
@@ -176,8 +180,8 @@ func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, 
 		return err
 	}
 	erased, err := restore.Erase(ctx, c, p)
-	if len(erased) == 0 {
+	if len(erased) == 0 && err != nil {
 		return err
 	}
-	return errors.Join(answerEach(a, erased, func(v restore.NodeVolumes) string { return "erased the volumes of " + describe(v) }), err)
+	return errors.Join(answerEach(a, lists.OrEmpty(erased), func(v restore.NodeVolumes) string { return "erased the volumes of " + describe(v) }), err)
 }

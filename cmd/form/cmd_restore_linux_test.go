@@ -176,3 +176,10 @@ func TestBackupMentionsItsBase(t *testing.T) {
 		t.Errorf("with --no-base: %s", talk)
 	}
 }
+
+func TestEraseOfSettingsAlonePrintsAnEmptyList(t *testing.T) {
+	testtier.NeedSlow(t) // form gives the nodes five seconds to report volumes
+	h := newDataHome(t)
+	h.succeeds("rm", "web", "-y")
+	h.wantOutput("disk erase web --json", "[]")
+}
