@@ -205,61 +205,6 @@ func (a *app) nodeName(k stmt.Key) string {
 	return a.nodeNames(k)
 }
 
-func newNodeDrainCommand(a *app, on bool) *cobra.Command {
-	var wait bool
-	c := &cobra.Command{
-		Use: "drain [NODE]", Short: "move the local node's replicas elsewhere, and accept no new ones", Args: argsBetween(0, 1, "at most one NODE"),
-		Long: `Moves the local node's replicas to other nodes, one at a time. Each replica serves here until
-its replacement is ready; one with copies stops first, and takes its data along. A replica
-that fits nowhere else keeps running here. The node accepts no new replicas until
-form node undrain, even after a restart.
-
---wait returns when no replica runs here any more; stopped replicas do not count. Replicas
-with volumes move only if they have copies. If only others are left, --wait names them and fails.`,
-		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, args []string) error {
-			if len(args) > 0 {
-				if err := requireLocalNode(ctx, c, args[0]); err != nil {
-					return err
-				}
-			}
-			return a.runDrain(ctx, c, on, wait)
-		}),
-	}
-	if on {
-		c.Flags().BoolVar(&wait, "wait", false, "wait until no replica runs on this node")
-		return c
-	}
-	c.Use, c.Short, c.Long = "undrain [NODE]", "let the local node accept replicas again", ""
-	return c
-}
-
-// requireLocalNode fails unless word names the node that c is connected to.
-func requireLocalNode(ctx context.Context, c *client.Client, word string) error {
-	n, err := c.FindNode(ctx, word)
-	if err == nil && !n.Self {
-		return usererr.Errorf(api.ExitNotAllowed, "%s is not the local node; nothing was changed", word).Hint("run the command on the host of %s", word)
-	}
-	return err
-}
-
-func (a *app) runDrain(ctx context.Context, c *client.Client, on, wait bool) error {
-	left, err := admin.Drain(ctx, c, on, wait)
-	if err != nil {
-		return err
-	}
-	v := struct {
-		Draining bool `json:"draining"`
-		Left     int  `json:"left"` // replicas that still run here
-	}{on, left}
-	switch {
-	case !on:
-		return a.p.PrintLine(v, "not draining")
-	case left == 0:
-		return a.p.PrintLine(v, "drained")
-	}
-	return a.p.PrintLine(v, "draining")
-}
-
 func newNodeLeaveCommand(a *app) *cobra.Command {
 	yes, force := false, false
 	c := &cobra.Command{

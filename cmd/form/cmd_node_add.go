@@ -160,7 +160,7 @@ interruption.`,
 	}
 	f := c.Flags()
 	o.addFlags(f)
-	f.StringVar(&server, "ssh", "", "the node's server as [USER@]HOST[:PORT] (default: as it was named to form node add)")
+	f.StringVar(&server, "ssh", "", sshFlagUsage)
 	f.BoolVar(&r.AcceptLoss, "accept-loss", false, "remove the node even if apps stop, or data has no other copy")
 	return c
 }

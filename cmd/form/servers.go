@@ -28,9 +28,15 @@ type loginOptions struct {
 	dryRun, yes                bool
 }
 
-func (o *loginOptions) addFlags(f *pflag.FlagSet) {
+const sshFlagUsage = "the node's server as [USER@]HOST[:PORT] (default: as it was named to form node add)"
+
+func (o *loginOptions) addLoginFlags(f *pflag.FlagSet) {
 	f.StringVarP(&o.identity, "identity", "i", "", "private key for ssh (default: from ssh's configuration or agent)")
 	f.StringVar(&o.sudoPasswordFile, "sudo-password-file", "", "file with the password for sudo on the server (default: ask if sudo does)")
+}
+
+func (o *loginOptions) addFlags(f *pflag.FlagSet) {
+	o.addLoginFlags(f)
 	f.BoolVar(&o.dryRun, "dry-run", false, "only check, and list what would change")
 	f.BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 }
@@ -55,7 +61,7 @@ func (o loginOptions) target(text string) (t rootshell.Target, err error) {
 // laptop connects package servers to the kit and the terminal. server is for prompts.
 func (a *app) laptop(o loginOptions, server rootshell.Target) (l servers.Laptop, err error) {
 	if a.getenv("FORM_OWNER") != "" {
-		return l, usererr.Errorf(api.ExitNotAllowed, "a limited key cannot add or remove nodes").Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
+		return l, usererr.Errorf(api.ExitNotAllowed, "a limited key cannot add, drain or remove nodes").Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
 	}
 	password := ""
 	if o.sudoPasswordFile != "" {

@@ -26,13 +26,20 @@ func Drain(ctx context.Context, c *client.Client, on, wait bool) (left int, err 
 		return 0, err
 	}
 	self, err := c.API().Node(ctx)
-	if err == nil && wait {
-		err = waitDrained(ctx, c, self.Node.Key)
-	}
 	if err != nil {
 		return 0, err
 	}
-	list, err := replicasOn(ctx, c, self.Node.Key, false)
+	return FollowDrain(ctx, c, self.Node.Key, wait)
+}
+
+// FollowDrain is the rest of Drain, for any node whose drain has just begun or ended.
+func FollowDrain(ctx context.Context, c *client.Client, node stmt.Key, wait bool) (left int, err error) {
+	if wait {
+		if err := waitDrained(ctx, c, node); err != nil {
+			return 0, err
+		}
+	}
+	list, err := replicasOn(ctx, c, node, false)
 	return len(list), err
 }
 
@@ -147,7 +154,7 @@ func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 		}
 		drains := slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == node && n.Draining })
 		if hasBegun && !drains {
-			return false, usererr.Errorf(api.ExitFailed, "another command has ended the drain").Hint("to start it again: {form node drain}")
+			return false, usererr.Errorf(api.ExitFailed, "another command has ended the drain").Hint("to start it again: {form node drain %s}", c.NodeName(ctx, node))
 		}
 		if confined, err = namesWithoutOtherHost(ctx, c, left); err != nil {
 			return false, err
@@ -163,12 +170,12 @@ func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 	if err == nil && len(confined) > 0 {
 		return usererr.Errorf(api.ExitFailed, "%s cannot move, because no other host is named: %s", phrase.Count(len(confined), "replica"), strings.Join(confined, ", ")).
 			Hint("the drain continues; an owner can name another host: {form update INSTANCE --on NODE}").
-			Hint("to stop an app, and tell its owner why: {form node refuse INSTANCE --reason TEXT}").
-			Hint("to leave the network without them: {form node leave --force}; their data stays on this machine")
+			Hint("on its host, to stop an app and tell its owner why: {form node refuse INSTANCE --reason TEXT}").
+			Hint("on its host, to leave the network without them: {form node leave --force}; their data stays there")
 	}
 	if err == nil && len(left) > 0 {
 		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
-			Hint("they shut down with this machine, and start again with it").
+			Hint("they shut down with their host, and start again with it").
 			Hint("to let one move, its owner can give it copies: {form update %s --replicate sync}", left[0].instance)
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {

@@ -242,7 +242,7 @@ func refuseLosses(name string, losses []loss, outcome string) error {
 
 // drain moves replicas, data and packs to other nodes. If that fails, the node goes on as before.
 func (p *RemovePlan) drain(ctx context.Context) error {
-	if err := p.server.do(ctx, "drain", vars{"verb": "drain"}, "draining "+p.Name, "drain the node"); err != nil {
+	if err := p.server.setDraining(ctx, true); err != nil {
 		return err
 	}
 	task := progress.Start(ctx, KindServer, "moving replicas")
@@ -277,7 +277,7 @@ func (p *RemovePlan) drain(ctx context.Context) error {
 		return nil
 	}
 	if !p.node.Draining {
-		if undoErr := p.server.do(ctx, "drain", vars{"verb": "undrain"}, "ending the drain", "end the drain"); undoErr != nil {
+		if undoErr := p.server.setDraining(ctx, false); undoErr != nil {
 			progress.Warn(ctx, KindServer, "the node is still draining: %v", undoErr)
 		}
 	}

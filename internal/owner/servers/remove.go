@@ -196,17 +196,10 @@ func (p *RemovePlan) openServer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err = s.loadSettings(); err == nil {
-		err = s.findNode(ctx, s.cfg.Data)
-	}
-	if err == nil && s.node != nil && s.node.key.IsZero() && s.has("running") { // an open network has no admissions
-		var self api.Self
-		self, err = s.status(ctx)
-		s.node.key = self.Node.Key
-	}
+	key, err := s.identifyNode(ctx)
 	switch host := p.request.Target.Host; {
 	case err != nil:
-	case s.node == nil || s.node.key != p.node.Key:
+	case key != p.node.Key:
 		err = usererr.Errorf(api.ExitNotFound, "%s is not the server of %s", host, p.Name).Hint("name the right one: {form node rm %s --ssh USER@HOST}", p.Name)
 	case s.has("own-unit") || s.has("by-hand"):
 		err = refuse(host, "runs a formd that is not from the package").Hint("on the server: {form node drain --wait}, then {form node leave}")
@@ -217,6 +210,22 @@ func (p *RemovePlan) openServer(ctx context.Context) error {
 	}
 	p.server = s
 	return nil
+}
+
+// identifyNode returns the key of the server's node, or zero.
+func (s *server) identifyNode(ctx context.Context) (_ stmt.Key, err error) {
+	if err = s.loadSettings(); err == nil {
+		err = s.findNode(ctx, s.cfg.Data)
+	}
+	if err != nil || s.node == nil {
+		return stmt.Key{}, err
+	}
+	if s.node.key.IsZero() && s.has("running") { // an open network has no admissions
+		var self api.Self
+		self, err = s.status(ctx)
+		s.node.key = self.Node.Key
+	}
+	return s.node.key, err
 }
 
 // awaitDeath reports whether the network finds the node dead. It returns false at once if the node answers.

@@ -239,6 +239,17 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	}
 	me.awaitCopies("db", 1)
 
+	t.Log("a laptop drains each node in turn")
+	me.expect(0, []string{"node", "drain", "one", "--wait"}, "drained")
+	me.requireData("two")
+	me.must("node", "undrain", "one")
+	first.expect(5, []string{"node", "drain", "two"}, "does not know the server of two", "--ssh")
+	first.expect(3, []string{"node", "drain", "two", "--ssh", "root@one"}, "nothing was changed")
+	first.expect(0, []string{"node", "drain", "two", "--ssh", "root@two", "--wait"}, "drained")
+	me.requireData("one")
+	me.must("node", "undrain", "two")
+	me.awaitCopies("db", 1)
+
 	t.Log("a node leaves with its data moved away")
 	me.ship("db", "--name", "scratch", "--replicate", "off", "--on", "one")
 	me.expect(1, []string{"node", "rm", "one"}, "the volumes of scratch/0 exist only on this node", "nothing was changed")
