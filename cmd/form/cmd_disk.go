@@ -25,14 +25,14 @@ func newDiskCommand(a *app) *cobra.Command {
 
 func newDiskLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls INSTANCE", Short: "list the disks of an instance, in use or set aside",
+		Use: "ls [INSTANCE]", Short: "list the disks and volumes of an instance, in use or set aside",
 		Long: `Lists the disks of an instance's replicas on all nodes. A disk is set aside when the owner
 replaces it or its replica leaves the node. The node deletes it after a week, or earlier if
 it needs the space. PACK is the last pack that ran on the disk; form disk restore
 restores that pack too. A disk gets a name that starts with old- once another node has run
 its replica, and is then used only if you restore it.`,
-		Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+		Args: argsBetween(0, 1, "at most one INSTANCE"),
+		RunE: a.onEachInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
 			disks, err := rollback.Disks(ctx, c, i)
 			if err != nil {
 				return err

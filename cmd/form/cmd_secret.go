@@ -135,8 +135,8 @@ func (a *app) addBundledVariables(ctx context.Context, c *client.Client, i api.I
 
 func newSecretLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls INSTANCE", Short: "list an instance's secrets, without their values", Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+		Use: "ls [INSTANCE]", Short: "list an instance's secrets, without their values", Args: argsBetween(0, 1, "at most one INSTANCE"),
+		RunE: a.onEachInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
 			return a.runSecretLs(ctx, c, i)
 		}),
 	}

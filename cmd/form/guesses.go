@@ -17,7 +17,8 @@ const hintShipImage = "to run an image as a new instance: form ship nginx:1.27 -
 // commandGuesses answers unknown commands. after is a path.
 var commandGuesses = []guess{
 	{"", "launch create", "to run this folder or an image: form ship; to start a plain server: form new"},
-	{"", "init setup login auth", "to set up this machine: form kit init"},
+	{"", "init", "to set up this machine: form kit init; an app needs only a Formfile or a Dockerfile, and then: form ship"},
+	{"", "setup login auth", "to set up this machine: form kit init"},
 	{"", "logout", "to make form ask for the key's password again: form key lock"},
 	{"", "whoami", "did you mean: form key show"},
 	{"", "app container containers instance machine machines service services vm", "the commands for instances need no such word: form ls, form stop INSTANCE"},
@@ -32,7 +33,7 @@ var commandGuesses = []guess{
 	{"", "expose", "to open a port to everybody: form update INSTANCE --public 80"},
 	{"", "port-forward tunnel", "did you mean: form forward"},
 	{"", "cert certs dns", "a domain gets its certificate by itself: form domain add INSTANCE HOST"},
-	{"", "volume volumes storage data", "to list volumes: form disk ls INSTANCE; to add one: form update INSTANCE --volume /data"},
+	{"", "storage data", "to list volumes: form disk ls INSTANCE; to add one: form update INSTANCE --volume /data"},
 	{"", "file copy scp sftp", "to copy files: form cp SRC DST; to copy an instance: form clone INSTANCE NEW"},
 	{"", "rename", "a name cannot change; to make a copy with another name: form clone INSTANCE NEW"},
 	{"", "export save", "for an instance's data: form backups create; for a pack: form pack export"},
@@ -53,6 +54,7 @@ var commandGuesses = []guess{
 	{"node", "invite join", "to add a server: form node add HOST; for a ticket: form member invite"},
 	{"secret", "add create", "did you mean: form secret set"},
 	{"secret", "import", "to set the secrets of a file: form ship --env-file .env"},
+	{"volume", "create add extend resize", "to add or enlarge a volume: form update INSTANCE --volume /data:10G"},
 }
 
 // flagGuesses answers unknown flags. after has the names of commands, or is empty for all.

@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -148,6 +149,32 @@ type runFunc = func(cmd *cobra.Command, args []string) error
 func (a *app) onSwarm(f func(context.Context, *client.Client, []string) error) runFunc {
 	return func(cmd *cobra.Command, args []string) error {
 		return a.withSwarm(cmd.Context(), func(c *client.Client) error { return f(cmd.Context(), c, args) })
+	}
+}
+
+// onEachInstance is onInstance for a listing. Without an argument, it runs f for each of the caller's instances.
+func (a *app) onEachInstance(f func(context.Context, *client.Client, api.Instance, []string) error) runFunc {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) > 0 {
+			return a.onInstance(f)(cmd, args)
+		} else if a.p.JSON { // its rows do not name their instance
+			return argsBetween(1, 1, "one INSTANCE with --json")(cmd, args)
+		}
+		return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+			owner, err := c.Owner()
+			if err != nil {
+				return err
+			}
+			all, err := c.API().Instances(cmd.Context(), &owner)
+			if err == nil && len(all) == 0 {
+				a.p.Note("you have no instances")
+			}
+			for n, i := range all {
+				fmt.Fprintf(a.stdout, "%s%s:\n", textIf(n > 0, "\n"), i.Name)
+				err = errors.Join(err, f(cmd.Context(), c, i, args))
+			}
+			return err
+		})
 	}
 }
 

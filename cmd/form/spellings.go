@@ -46,6 +46,7 @@ var twins = []twin{
 	{"pack ship", "ship", newShipCommand},
 	{"peers", "net peers", newNetPeersCommand},
 	{"validate", "pack validate", newPackValidateCommand},
+	{"volume ls", "disk ls", newDiskLsCommand},
 }
 
 // synonyms has further names for every command of a name.
@@ -60,7 +61,7 @@ var aliases = map[string][]string{
 	"inspect": {"info", "describe"}, "jobs": {"job"}, "key": {"keys"}, "logs": {"log"}, "ls": {"ps", "apps", "instances"}, "member": {"members"},
 	"net": {"network"}, "node": {"nodes"}, "node status": {"inspect"}, "pack": {"packs"}, "restart": {"reboot"}, "rm": {"destroy"},
 	"secret": {"secrets"}, "secret rm": {"unset"}, "ship": {"deploy"}, "site log": {"logs"}, "top": {"stats"},
-	"releases": {"history"}, "ui": {"dashboard"}, "urls": {"url"},
+	"releases": {"history"}, "ui": {"dashboard"}, "urls": {"url"}, "volume": {"volumes"},
 }
 
 // addSpellings adds the twins, synonyms and aliases to the tree of the shown commands.
@@ -68,13 +69,14 @@ func addSpellings(a *app, root *cobra.Command) {
 	manage := newGroupCommand("manage", "inspect and change instances; each command also has a shorter form",
 		newGroupCommand("get", "print one fact about an instance"))
 	compose := newGroupCommand("compose", "run a compose project; the word compose is optional")
-	manage.Hidden, compose.Hidden = true, true
-	root.AddCommand(manage, compose)
+	volume := newGroupCommand("volume", "list volumes; form update --volume adds one")
+	manage.Hidden, compose.Hidden, volume.Hidden = true, true, true
+	root.AddCommand(manage, compose, volume)
 	for _, t := range twins {
 		words, c := strings.Fields(t.path), t.build(a)
 		c.Use = words[len(words)-1] + strings.TrimPrefix(c.Use, c.Name())
 		c.Short += " (form " + t.shown + ")"
-		c.Hidden = words[0] != manage.Name() && words[0] != compose.Name() && t.path != "pack ship"
+		c.Hidden = !slices.Contains([]string{manage.Name(), compose.Name(), volume.Name()}, words[0]) && t.path != "pack ship"
 		commandAt(root, words[:len(words)-1]).AddCommand(c)
 	}
 	for path, names := range aliases {
@@ -88,7 +90,7 @@ func addSpellings(a *app, root *cobra.Command) {
 }
 
 // listingPlurals are aliases of groups that, without a subcommand, mean its ls.
-var listingPlurals = []string{"bases", "members", "nodes", "packs"}
+var listingPlurals = []string{"bases", "checkpoints", "disks", "domains", "members", "nodes", "packs", "secrets", "snapshots", "volumes"}
 
 func listAsPlural(group *cobra.Command, plural string) {
 	ls, usual := commandAt(group, []string{"ls"}), group.Args

@@ -145,6 +145,20 @@ func TestFirstGuessesWork(t *testing.T) {
 	h.wantMessage("node drain beta", api.ExitNotAllowed, "run the command on the host of beta")
 }
 
+func TestListingsWithoutAnInstanceShowAll(t *testing.T) {
+	h := newHome(t)
+	h.wantMessage("secrets list", api.ExitOK, "you have no instances")
+	for _, name := range []string{"db", "web"} {
+		h.addInstance(crdt.Spec{Name: name, Replicas: 1})
+		h.formWithStdin("x", "secret", "set", name, "KEY_OF_"+name)
+	}
+	h.wantOutput("secrets list", "KEY_OF_db", "KEY_OF_web")
+	for _, line := range []string{"secrets", "volumes list", "checkpoints", "urls"} {
+		h.wantOutput(line, "db:", "web:")
+		h.wantMessage(line+" --json", api.ExitUsage, "one INSTANCE")
+	}
+}
+
 func TestHintsKeepTheSwarm(t *testing.T) {
 	h := newHome(t)
 	h.wantMessage("--api unix://"+h.socket()+" stop web", api.ExitNotFound, "form --api unix://"+h.socket()+" ls")
