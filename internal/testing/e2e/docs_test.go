@@ -71,7 +71,9 @@ func TestE2EDocs(t *testing.T) {
 	}
 	// This proxy is the hosts' only way out. It leads to the test's registry and to Debian's archive.
 	gateway := &httputil.ReverseProxy{Rewrite: func(r *httputil.ProxyRequest) {
-		if r.Out.URL.Scheme = "http"; r.In.URL.Host != "deb.debian.org" {
+		if r.Out.URL.Scheme = "http"; r.In.Host == "deb.debian.org" {
+			r.Out.URL.Host = r.In.Host
+		} else {
 			r.Out.URL.Host = registry.Host
 		}
 	}}
@@ -96,6 +98,9 @@ func TestE2EDocs(t *testing.T) {
 					}
 				case c.Text == "copy ticket to beta":
 					hosts["beta"].shell(c, "cp "+hosts["alpha"].dir+"/app/ticket .")
+				case c.Text == "let guests reach Debian's archive": // a guest knows no proxy
+					hosts["beta"].serve("192.168.77.2:80", gateway)
+					hosts["alpha"].shell(c, "echo 192.168.77.2 deb.debian.org >>/etc/hosts")
 				case c.Text == "power off beta":
 					hosts["beta"].powerOff()
 					hosts["alpha"].shell(c, "until form node ls | grep 'beta.*dead'; do sleep 1; done") // the reader takes that long
@@ -145,12 +150,7 @@ func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHo
 	} else {
 		h.env = append(h.env, "FORMATION_TEST_FIXED_ADDRESSES=1")
 	}
-	var listener net.Listener
-	if err := h.ns.Do(func() (err error) { listener, err = net.Listen("tcp", proxy); return err }); err != nil {
-		t.Fatal(err)
-	}
-	server := &http.Server{Handler: gateway}
-	go server.Serve(listener) // until Close
+	h.serve(proxy, gateway)
 	t.Cleanup(func() {
 		h.powerOff()
 		for _, file := range imagetest.Must(filepath.Glob(h.dir + "/app/*.log")) {
@@ -158,11 +158,20 @@ func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHo
 				t.Logf("%s on %s:\n%s", filepath.Base(file), name, log[max(0, len(log)-4000):])
 			}
 		}
-		if err := cmp.Or(server.Close(), os.RemoveAll(h.dir)); err != nil {
+		if err := os.RemoveAll(h.dir); err != nil {
 			t.Error(err)
 		}
 	})
 	return h
+}
+
+// serve answers HTTP at one of the host's addresses until the test ends.
+func (h *docsHost) serve(address string, handler http.Handler) {
+	var listener net.Listener
+	must(h.t, h.ns.Do(func() (err error) { listener, err = net.Listen("tcp", address); return err }))
+	server := &http.Server{Handler: handler}
+	go server.Serve(listener) // until Close
+	h.t.Cleanup(func() { must(h.t, server.Close()) })
 }
 
 func (h *docsHost) powerOn() {
