@@ -241,12 +241,12 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 
 	t.Log("a laptop drains each node in turn")
 	me.expect(0, []string{"node", "drain", "one", "--wait"}, "drained")
-	me.requireData("two")
 	me.must("node", "undrain", "one")
+	me.awaitCopies("db", 1)
 	first.expect(5, []string{"node", "drain", "two"}, "does not know the server of two", "--ssh")
 	first.expect(3, []string{"node", "drain", "two", "--ssh", "root@one"}, "nothing was changed")
 	first.expect(0, []string{"node", "drain", "two", "--ssh", "root@two", "--wait"}, "drained")
-	me.requireData("one")
+	me.must("wait", "db")
 	me.must("node", "undrain", "two")
 	me.awaitCopies("db", 1)
 
