@@ -23,10 +23,10 @@ import (
 // NoteSilentNodes names the nodes whose disks are missing from a survey.
 func (c *Client) NoteSilentNodes(ctx context.Context, s DiskSurvey) {
 	for _, n := range s.Silent {
-		progress.Note(ctx, KindSilent, "node %s does not answer; it may have more disks", c.NodeName(ctx, n))
+		progress.Warn(ctx, KindSilent, "node %s does not answer; it may have more disks", c.NodeName(ctx, n))
 	}
 	for _, n := range s.Down {
-		progress.Note(ctx, KindSilent, "node %s is down; it has run a replica, and may have more disks", c.NodeName(ctx, n))
+		progress.Warn(ctx, KindSilent, "node %s is down; it has run a replica, and may have more disks", c.NodeName(ctx, n))
 	}
 	for _, n := range s.Outdated {
 		progress.Note(ctx, KindOldNode, "node %s runs an older version of formd, which does not set disks aside", c.NodeName(ctx, n))
