@@ -17,7 +17,6 @@ const hintShipImage = "to run an image as a new instance: form ship nginx:1.27 -
 // commandGuesses answers unknown commands. after is a path.
 var commandGuesses = []guess{
 	{"", "launch create", "to run this folder or an image: form ship; to start a plain server: form new"},
-	{"", "init", "to set up this machine: form kit init; an app needs only a Formfile or a Dockerfile, and then: form ship"},
 	{"", "setup login auth", "to set up this machine: form kit init"},
 	{"", "logout", "to make form ask for the key's password again: form key lock"},
 	{"", "whoami", "did you mean: form key show"},

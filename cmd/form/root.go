@@ -121,7 +121,7 @@ func addCommands(a *app, root *cobra.Command) {
 			root.AddCommand(c)
 		}
 	}
-	add("make", "Build and ship:", newShipCommand, newUpCommand, newDownCommand, newNewCommand, newCommitCommand, newPackCommand, newBaseCommand)
+	add("make", "Build and ship:", newShipCommand, newUpCommand, newDownCommand, newInitCommand, newNewCommand, newCommitCommand, newPackCommand, newBaseCommand)
 	add("change", "Change instances:", newStartCommand, newStopCommand, newRestartCommand, newUpdateCommand, newUpgradeCommand, newScaleCommand,
 		newRollbackCommand, newRmCommand, newEnvCommand, newSecretCommand, newDomainCommand, newSiteCommand, newJobsCommand)
 	add("watch", "Watch instances:", newLsCommand, newStatusCommand, newLogsCommand, newInspectCommand, newExplainCommand, newURLsCommand,

@@ -25,11 +25,18 @@ func CheckName(name string) error {
 		return nil
 	}
 	e := usererr.Errorf(api.ExitUsage, "--name: %.80q is not a valid name; use at most 63 lower-case letters, digits and hyphens", name)
-	like := strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(name), "-"), "-")
-	if stmt.IsLabel(like) {
+	if like := suggestName(name); like != "" {
 		e.Hint("--name %s", like)
 	}
 	return e
+}
+
+// suggestName returns a valid name that resembles text, or "".
+func suggestName(text string) string {
+	if like := strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(text), "-"), "-"); stmt.IsLabel(like) {
+		return like
+	}
+	return ""
 }
 
 // NameError is the cause of Resolve's error if several packs have the name.
