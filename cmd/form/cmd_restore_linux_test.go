@@ -183,3 +183,12 @@ func TestEraseOfSettingsAlonePrintsAnEmptyList(t *testing.T) {
 	h.succeeds("rm", "web", "-y")
 	h.wantOutput("disk erase web --json", "[]")
 }
+
+func TestScaleChangesTheSizeAndKeepsTheData(t *testing.T) {
+	h := newDataHome(t)
+	h.insert(5)
+	h.wantMessage("scale web 2 --memory 1G", api.ExitUsage, "--replicas")
+	h.succeeds("scale", "web", "--memory", "1G")
+	h.wantOutput("inspect web --json", `"memory_bytes": 1073741824`)
+	h.hasRows("web", 5)
+}

@@ -15,10 +15,21 @@ import (
 )
 
 func newScaleCommand(a *app) *cobra.Command {
-	var wait waitFlag
+	update := newUpdateCommand(a)
+	resizes := func() bool { return update.Flags().Changed("memory") || update.Flags().Changed("cpus") }
 	c := &cobra.Command{
-		Use: "scale INSTANCE N", Short: "change the number of replicas", Args: argsBetween(2, 2, "an INSTANCE and a number"),
+		Use: "scale INSTANCE [N]", Short: "change the number or the size of replicas",
+		Args: func(cmd *cobra.Command, args []string) error {
+			if resizes() {
+				return argsBetween(1, 1, "one INSTANCE and no number with a size", "to change both: form update INSTANCE --replicas 3 --memory 1G")(cmd, args)
+			}
+			return argsBetween(2, 2, "an INSTANCE and a number")(cmd, args)
+		},
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if resizes() {
+				update.SetContext(cmd.Context())
+				return update.RunE(update, args)
+			}
 			n, err := strconv.Atoi(args[1])
 			if err != nil || n < 1 || n > crdt.MaxReplicas {
 				e := usererr.Errorf(api.ExitUsage, "%q is not a number of replicas between 1 and %d", args[1], crdt.MaxReplicas)
@@ -30,12 +41,15 @@ func newScaleCommand(a *app) *cobra.Command {
 				}
 				return e.Hint("for example: {form %s %s 3}", commandWords(cmd.CommandPath()), args[0])
 			}
+			wait := waitFlag(cmd.Flag("wait").Value.String())
 			return a.changeInstances(cmd.Context(), args[:1], fmt.Sprintf("scaling to %d", n), wait, false,
 				func(ctx context.Context, c *client.Client, i api.Instance) error {
 					return lifecycle.Scale(ctx, c, i, n)
 				})
 		},
 	}
-	wait.addFlag(c.Flags())
+	for _, name := range []string{"memory", "cpus", "wait"} {
+		c.Flags().AddFlag(update.Flag(name))
+	}
 	return c
 }

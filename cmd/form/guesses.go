@@ -64,7 +64,6 @@ var flagGuesses = []guess{
 	{"ship update new run", "-m", "did you mean --memory?"},
 	{"ship build", "-t --tag -a --app", "did you mean --name?"},
 	{"update", "--secret --secret-env", "to set a secret: form secret set INSTANCE KEY"},
-	{"scale", "--memory --cpus", "to change the size of each replica: form update INSTANCE --memory 1G --cpus 2"},
 	{"run", "-d --detach -p --publish --name -v --volume", hintShipImage},
 	{"run", "-i -t --rm", "omit it: a task gets form's input and terminal, and its VM is always removed"},
 	{"logs status ssh scale releases restart set", "-a --app", "name the instance as an argument, without a flag"},
