@@ -60,7 +60,7 @@ func partsOf(d api.Disk) string {
 
 func newCheckpointLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls [INSTANCE]", Short: "list the checkpoints of an instance", Args: argsBetween(0, 1, "at most one INSTANCE"),
+		Use: "ls [INSTANCE]", Short: "list the checkpoints of one or all instances", Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: a.onEachInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
 			if err := c.RequireOwner(i); err != nil {
 				return err

@@ -25,7 +25,7 @@ func newDiskCommand(a *app) *cobra.Command {
 
 func newDiskLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls [INSTANCE]", Short: "list the disks and volumes of an instance, in use or set aside",
+		Use: "ls [INSTANCE]", Short: "list the disks and volumes of one or all instances, in use or set aside",
 		Long: `Lists the disks of an instance's replicas on all nodes. A disk is set aside when the owner
 replaces it or its replica leaves the node. The node deletes it after a week, or earlier if
 it needs the space. PACK is the last pack that ran on the disk; form disk restore

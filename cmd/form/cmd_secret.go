@@ -135,7 +135,7 @@ func (a *app) addBundledVariables(ctx context.Context, c *client.Client, i api.I
 
 func newSecretLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls [INSTANCE]", Short: "list an instance's secrets, without their values", Args: argsBetween(0, 1, "at most one INSTANCE"),
+		Use: "ls [INSTANCE]", Short: "list the secrets of one or all instances, without their values", Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: a.onEachInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
 			return a.runSecretLs(ctx, c, i)
 		}),

@@ -14,12 +14,12 @@ import (
 
 func newURLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "urls [INSTANCE]", Short: "print the public URLs of an instance",
+		Use: "urls INSTANCE", Short: "print the public URLs of an instance",
 		Long: `Prints the URLs of the ports that an instance EXPOSEs as public, one per line: https, http,
 tcp or udp. The URLs come from the swarm's ingress nodes. --json also lists those nodes, and
 the addresses that the DNS names must point to.`,
-		Args: argsBetween(0, 1, "at most one INSTANCE"),
-		RunE: a.onEachInstance(func(_ context.Context, _ *client.Client, i api.Instance, _ []string) error {
+		Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: a.onInstance(func(_ context.Context, _ *client.Client, i api.Instance, _ []string) error {
 			if len(i.Public) == 0 {
 				a.p.Note("%s", sites.ExplainNoURLs(i))
 			}

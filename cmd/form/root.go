@@ -3,8 +3,8 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -158,7 +158,7 @@ func (a *app) onEachInstance(f func(context.Context, *client.Client, api.Instanc
 		if len(args) > 0 {
 			return a.onInstance(f)(cmd, args)
 		} else if a.p.JSON { // its rows do not name their instance
-			return argsBetween(1, 1, "one INSTANCE with --json")(cmd, args)
+			return usererr.Errorf(api.ExitUsage, "%s takes one INSTANCE with --json", cmd.CommandPath()).Hint("to list them: {form ls --json}")
 		}
 		return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 			owner, err := c.Owner()
@@ -169,9 +169,14 @@ func (a *app) onEachInstance(f func(context.Context, *client.Client, api.Instanc
 			if err == nil && len(all) == 0 {
 				a.p.Note("you have no instances")
 			}
+			slices.SortFunc(all, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 			for n, i := range all {
 				fmt.Fprintf(a.stdout, "%s%s:\n", textIf(n > 0, "\n"), i.Name)
-				err = errors.Join(err, f(cmd.Context(), c, i, args))
+				if failure := f(cmd.Context(), c, i, args); cmd.Context().Err() != nil {
+					return cmd.Context().Err()
+				} else if failure != nil {
+					err = usererr.ExitStatus(a.reportError(failure))
+				}
 			}
 			return err
 		})

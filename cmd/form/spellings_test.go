@@ -153,7 +153,7 @@ func TestListingsWithoutAnInstanceShowAll(t *testing.T) {
 		h.formWithStdin("x", "secret", "set", name, "KEY_OF_"+name)
 	}
 	h.wantOutput("secrets list", "KEY_OF_db", "KEY_OF_web")
-	for _, line := range []string{"secrets", "volumes list", "checkpoints", "urls"} {
+	for _, line := range []string{"secrets", "volumes list", "checkpoints"} {
 		h.wantOutput(line, "db:", "web:")
 		h.wantMessage(line+" --json", api.ExitUsage, "one INSTANCE")
 	}
