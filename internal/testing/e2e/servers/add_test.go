@@ -247,7 +247,7 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	first.expect(3, []string{"node", "drain", "two", "--ssh", "root@one"}, "nothing was changed")
 	first.expect(0, []string{"node", "drain", "two", "--ssh", "root@two", "--wait"}, "drained")
 	me.must("wait", "db")
-	me.must("node", "undrain", "two")
+	me.must("node", "undrain", "two", "--sudo-password-file", l.path("password"))
 	me.awaitCopies("db", 1)
 
 	t.Log("a node leaves with its data moved away")
