@@ -16,6 +16,7 @@ import (
 
 	"github.com/charmbracelet/huh"
 	"github.com/charmbracelet/lipgloss"
+	"golang.org/x/term"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -303,6 +304,11 @@ func (a *app) readPassword(prompt string) (string, error) {
 
 func (a *app) runWizard(ctx context.Context, f *huh.Form) error {
 	lipgloss.SetHasDarkBackground(lipgloss.NewRenderer(a.stdout).HasDarkBackground()) // quietstart has put this query off
+	if screen, ok := a.stderr.(*os.File); ok {
+		if _, rows, err := term.GetSize(int(screen.Fd())); err == nil && rows == 0 { // as on a serial line; huh would show no question
+			f = f.WithWidth(80).WithHeight(20)
+		}
+	}
 	err := f.WithInput(a.stdin).WithOutput(a.stderr).RunWithContext(ctx)
 	if errors.Is(err, huh.ErrUserAborted) {
 		return context.Canceled
