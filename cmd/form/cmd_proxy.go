@@ -34,6 +34,9 @@ through a stream to the replica's host.`,
 			if err != nil {
 				return err
 			}
+			if a.isInteractive() {
+				a.p.Note("what you type goes to that port; to open a local port instead: {form forward %s %s}", args[1], args[0])
+			}
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				conn, err := a.dialGuest(cmd.Context(), c, i, h, port)
 				if err != nil {
