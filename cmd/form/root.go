@@ -24,7 +24,8 @@ socket. No command needs a local daemon: form can also connect directly to the p
 --peer, FORM_PEER or the kit.
 
 Longer spellings work too, such as form pack ship and form manage get status;
-see form manage --help.
+see form manage --help. At a terminal, everyday commands take a missing INSTANCE
+from the Formfile in the current folder.
 
 Exit codes: 0 done, 1 failed, 2 usage or invalid input, 3 not found, 4 daemon or peer
 unreachable, 5 not allowed, 6 timed out.`
@@ -100,6 +101,7 @@ func newRootCommand(a *app) *cobra.Command {
 	root.AddCommand(newCheckSyntaxCommand())
 	addSpellings(a, root)
 	addCommandGuesses(root)
+	addFolderDefaults(a, root)
 	usualHelp := root.HelpFunc()
 	root.SetHelpFunc(func(cmd *cobra.Command, args []string) {
 		if cmd == root {

@@ -1,13 +1,18 @@
 package main
 
 import (
+	"bufio"
 	"io"
 	"os"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/creack/pty"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestACommandLeavesPastedLinesToTheShell(t *testing.T) {
@@ -23,5 +28,51 @@ func TestACommandLeavesPastedLinesToTheShell(t *testing.T) {
 	screen, _ := io.ReadAll(user) // a closed terminal is an error
 	if err := shell.Wait(); err != nil || !strings.Contains(string(screen), "the shell reads two") {
 		t.Errorf("%v: %q", err, screen)
+	}
+}
+
+// answerPrompt runs form on a terminal without a size, and presses a key once the screen shows the question.
+func (h *home) answerPrompt(question, key string, args ...string) (code int) {
+	user, terminal, err := pty.Open()
+	must(h.t, err)
+	defer user.Close()
+	var reading sync.WaitGroup
+	reading.Go(func() {
+		for lines := bufio.NewScanner(user); lines.Scan(); {
+			if strings.Contains(lines.Text(), question) {
+				_, _ = io.WriteString(user, key) // without the key, form times out
+			}
+		}
+	})
+	code = run(append(args, "--timeout", "1m"), terminal, terminal, terminal)
+	must(h.t, terminal.Close())
+	reading.Wait()
+	return code
+}
+
+func TestAMissingInstanceIsTheFoldersApp(t *testing.T) {
+	h := newHome(t)
+	t.Setenv("TERM", "xterm")
+	t.Chdir(t.TempDir())
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	expect := func(line string, want int, says string) {
+		t.Helper()
+		if code, screen := h.formAtTerminal("", strings.Fields(line)...); code != want || !strings.Contains(screen, says) {
+			t.Errorf("form %s: exit %d, want %d and %q: %s", line, code, want, says, screen)
+		}
+	}
+	expect("inspect", api.ExitUsage, "one INSTANCE")
+	must(t, os.WriteFile("Formfile", []byte("NAME web\n"), 0o600))
+	expect("inspect", api.ExitOK, id)
+	expect("inspect db", api.ExitNotFound, "db")
+	expect("scale web", api.ExitUsage, "a number")
+	expect("rm", api.ExitUsage, "one INSTANCE")
+	h.wantMessage("stop", api.ExitUsage, "one INSTANCE") // without a terminal
+
+	for _, step := range []struct{ key, replicas string }{{"n", "0/1"}, {"y", "0/3"}} {
+		if code := h.answerPrompt("Apply form scale to web", step.key, "scale", "3"); code != api.ExitOK {
+			t.Fatalf("the answer %s: exit %d", step.key, code)
+		}
+		h.wantOutput("ls", step.replicas)
 	}
 }

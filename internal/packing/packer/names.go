@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -17,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/text/spell"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 )
 
 // CheckName fails unless name is empty, or valid for a pack and an instance.
@@ -29,6 +31,15 @@ func CheckName(name string) error {
 		e.Hint("--name %s", like)
 	}
 	return e
+}
+
+// NameInFolder returns the NAME in a folder's Formfile, or "" if the folder has no valid one.
+func NameInFolder(dir string) string {
+	path := filepath.Join(dir, "Formfile")
+	if f, err := formfile.Parse(path, peekFile(path, formfile.MaxFileBytes)); err == nil {
+		return f.Name
+	}
+	return ""
 }
 
 // suggestName returns a valid name that resembles text, or "".
