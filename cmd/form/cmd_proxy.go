@@ -6,6 +6,7 @@ import (
 	"io"
 	"net"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -31,7 +32,9 @@ through a stream to the replica's host.`,
 		Args: argsBetween(2, 2, "a HOST and a PORT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			port, err := parsePort(args[1])
-			if err != nil {
+			if err != nil && strings.Trim(args[0], "0123456789:") == "" {
+				return usererr.Errorf(api.ExitUsage, "%w", err).Hint("to open a local port: {form forward %s %s}", args[0], args[1])
+			} else if err != nil {
 				return err
 			}
 			if a.isInteractive() {

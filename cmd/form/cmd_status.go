@@ -41,7 +41,10 @@ SUCCESS or FAILURE, and exits 1 on FAILURE.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE or CID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return a.runSwarmStatus(cmd.Context())
+				if err := a.runSwarmStatus(cmd.Context()); err != nil {
+					return err
+				}
+				return a.noteFolderApp(cmd.Context())
 			}
 			return a.runGetStatus(cmd.Context(), args[0], watch)
 		},

@@ -1,12 +1,15 @@
 package main
 
 import (
+	"context"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 // folderCommands take a missing INSTANCE from the Formfile in the current folder, as form ship does. The value tells
@@ -47,4 +50,20 @@ func addFolderDefaults(a *app, root *cobra.Command) {
 	for path, changes := range folderCommands {
 		a.defaultToFolderApp(commandAt(root, strings.Fields(path)), changes)
 	}
+}
+
+// noteFolderApp adds the status of the folder's app to that of the swarm, at a terminal.
+func (a *app) noteFolderApp(ctx context.Context) error {
+	name := packer.NameInFolder(".")
+	if name == "" || !a.isInteractive() {
+		return nil
+	}
+	return a.withSwarm(ctx, func(c *client.Client) error {
+		if i, err := c.FindNamed(ctx, name); err != nil { // it may not be shipped yet
+			a.p.Note("the Formfile here names %s: %v", name, err)
+		} else {
+			a.p.Note("%s: %s, %d/%d ready", name, c.StatusText(i), appinfo.CountReadySlots(i, appinfo.ServingPack(i)), i.Desired.Replicas)
+		}
+		return nil
+	})
 }

@@ -86,7 +86,23 @@ func addSpellings(a *app, root *cobra.Command) {
 	for _, plural := range listingPlurals {
 		listAsPlural(commandAt(root, []string{plural}), plural)
 	}
+	respellArgs(commandAt(root, []string{"ls"}), func(args []string) []string { // form apps list
+		return slices.DeleteFunc(args, func(word string) bool { return word == "list" || word == "ls" })
+	})
+	respellArgs(commandAt(root, []string{"scale"}), func(args []string) []string { // web=3, as in Docker Compose
+		if len(args) == 1 {
+			return strings.SplitN(args[0], "=", 2)
+		}
+		return args
+	})
 	addSynonyms(root)
+}
+
+// respellArgs lets a command accept other spellings of its arguments. respell gets a copy.
+func respellArgs(c *cobra.Command, respell func([]string) []string) {
+	check, run := c.Args, c.RunE
+	c.Args = func(cmd *cobra.Command, args []string) error { return check(cmd, respell(slices.Clone(args))) }
+	c.RunE = func(cmd *cobra.Command, args []string) error { return run(cmd, respell(slices.Clone(args))) }
 }
 
 // listingPlurals are aliases of groups that, without a subcommand, mean its ls.

@@ -64,6 +64,7 @@ func TestAMissingInstanceIsTheFoldersApp(t *testing.T) {
 	expect("inspect", api.ExitUsage, "one INSTANCE")
 	must(t, os.WriteFile("Formfile", []byte("NAME web\n"), 0o600))
 	expect("inspect", api.ExitOK, id)
+	expect("status", api.ExitOK, "web: PENDING")
 	expect("inspect db", api.ExitNotFound, "db")
 	expect("scale web", api.ExitUsage, "a number")
 	expect("rm", api.ExitUsage, "one INSTANCE")
