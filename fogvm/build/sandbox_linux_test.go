@@ -15,14 +15,14 @@ import (
 )
 
 // othersMount reports whether a line of mountinfo belongs to concurrent tests of other packages.
-func othersMount(t *testing.T, line string) bool {
+func othersMount(t *testing.T, cache, line string) bool {
 	f := strings.Fields(line)
 	if len(f) < 5 {
 		return false
 	}
 	mine, _, _ := strings.Cut(t.Name(), "/")
-	tests := filepath.Join(os.TempDir(), "Test")
-	return strings.HasPrefix(f[4], tests) && !strings.HasPrefix(f[4], filepath.Join(os.TempDir(), mine)) || strings.HasPrefix(f[4], "/run/netns")
+	isBelow := func(prefix string) bool { return strings.HasPrefix(f[4], prefix) }
+	return slices.ContainsFunc([]string{os.TempDir() + "/", "/dev/shm/", "/run/"}, isBelow) && !isBelow(cache) && !isBelow(filepath.Join(os.TempDir(), mine))
 }
 
 // hostState returns the state that a build must leave unchanged.
@@ -37,7 +37,7 @@ func hostState(t *testing.T, cache string) string {
 		t.Fatal(err)
 	}
 	lines := strings.SplitAfter(string(mounts), "\n")
-	s := strings.Join(slices.DeleteFunc(lines, func(l string) bool { return othersMount(t, l) }), "")
+	s := strings.Join(slices.DeleteFunc(lines, func(l string) bool { return othersMount(t, cache, l) }), "")
 	for _, e := range tmp {
 		s += "left in tmp: " + e.Name() + "\n"
 	}
