@@ -7,7 +7,7 @@ import (
 
 // verbs are the words that follow "form" in a command, in any release. A test in scripts/archtest keeps them complete.
 var verbs = strings.Fields(`backup backups base checkpoint clone commit completion config cp disk doctor domain down env events exec explain
-	forward help inspect jobs key kit logs ls manage mcp member move net new node notify pack peers proxy releases restart
+	forward help init inspect jobs key kit logs ls manage mcp member move net new node notify pack peers proxy releases restart
 	restore rm rollback run sandbox scale secret shell ship sim site ssh ssh-config start status stop takeover top ui up
 	update upgrade urls usage verify version wait`)
 
