@@ -62,7 +62,7 @@ func (a *app) noteFolderApp(ctx context.Context) error {
 		if i, err := c.FindNamed(ctx, name); err != nil { // it may not be shipped yet
 			a.p.Note("the Formfile here names %s: %v", name, err)
 		} else {
-			a.p.Note("%s: %s, %d/%d ready", name, c.StatusText(i), appinfo.CountReadySlots(i, appinfo.ServingPack(i)), i.Desired.Replicas)
+			a.p.Note("%s: %s, %s ready", name, i.Status, appinfo.ReadinessText(i))
 		}
 		return nil
 	})
