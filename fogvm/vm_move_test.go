@@ -2,6 +2,7 @@ package fogvm
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -113,7 +114,7 @@ while True:
 	for range 5 {
 		s.failAt("frozen", func() {
 			defer s.breakStreams()
-			if n, err := countDifferentPages(filepath.Join(a.r.cfg.Dir, s.vm.ID), filepath.Join(b.r.cfg.Dir, arrivalsDir, "*"), s.vm); n > 0 || err != nil {
+			if n, err := countDifferentPages(t, filepath.Join(a.r.cfg.Dir, s.vm.ID), filepath.Join(b.r.cfg.Dir, arrivalsDir, "*"), s.vm); n > 0 || err != nil {
 				t.Errorf("%d pages differ: %v", n, err)
 			}
 		})
@@ -123,22 +124,31 @@ while True:
 	}
 }
 
-func countDifferentPages(dir, otherDir string, vm VM) (n int, err error) {
-	a, err := guestMemoryOf(dir, vm)
-	if err != nil {
+// countDifferentPages must end before the target gives the move up. So it reads in pieces: with the race detector, a
+// buffer for a whole guest takes many seconds to allocate.
+func countDifferentPages(t *testing.T, dir, otherDir string, vm VM) (n int, err error) {
+	first, firstErr := openGuestMemory(t, dir, vm)
+	second, err := openGuestMemory(t, otherDir, vm)
+	if err = errors.Join(firstErr, err); err != nil {
 		return 0, err
 	}
-	b, err := guestMemoryOf(otherDir, vm)
-	for at := 0; at < len(b); at += 4096 {
-		if !bytes.Equal(a[at:at+4096], b[at:at+4096]) {
-			n++
+	a, b := make([]byte, 1<<20), make([]byte, 1<<20)
+	for left := int(second.Size()); left > 0 && err == nil; left -= len(a) {
+		size := min(left, len(a))
+		if _, err = io.ReadFull(first, a[:size]); err == nil {
+			_, err = io.ReadFull(second, b[:size])
+		}
+		for at := 0; at < size; at += 4096 {
+			if !bytes.Equal(a[at:at+4096], b[at:at+4096]) {
+				n++
+			}
 		}
 	}
 	return n, err
 }
 
-// guestMemoryOf reads a guest's memory from the QEMU of the one folder that matches pattern.
-func guestMemoryOf(pattern string, vm VM) ([]byte, error) {
+// openGuestMemory opens a guest's memory in the QEMU of the one folder that matches pattern.
+func openGuestMemory(t *testing.T, pattern string, vm VM) (*io.SectionReader, error) {
 	var st Status
 	states, err := filepath.Glob(filepath.Join(pattern, stateFile))
 	if err != nil || len(states) != 1 || durable.ReadJSON(states[0], &st) != nil {
@@ -154,10 +164,8 @@ func guestMemoryOf(pattern string, vm VM) ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		defer process.Close()
-		memory := make([]byte, to-from)
-		_, err = io.ReadFull(io.NewSectionReader(process, int64(from), int64(to-from)), memory)
-		return memory, err
+		t.Cleanup(func() { process.Close() })
+		return io.NewSectionReader(process, int64(from), int64(to-from)), nil
 	}
 	return nil, fmt.Errorf("QEMU has no region of the guest's size: %v", err)
 }
