@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -52,7 +53,11 @@ func newDataRig(t *testing.T) *dataRig {
 
 func newDataRigOn(t *testing.T, startNodes func(*dataRig) []*proc) *dataRig {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
+	limit := 15 * time.Minute
+	if testtier.All() { // the tests are longer, and their daemons have the race detector
+		limit = time.Hour
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), limit)
 	t.Cleanup(cancel)
 	r := &dataRig{t: t, ctx: ctx, key: nodetest.NewKey(t)}
 	r.procs = startNodes(r)
