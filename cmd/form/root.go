@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/tree"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -173,6 +174,9 @@ func (a *app) onEachInstance(f func(context.Context, *client.Client, api.Instanc
 			}
 			slices.SortFunc(all, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 			for n, i := range all {
+				if !stmt.IsLabel(i.Name) { // it could control the terminal
+					return usererr.Errorf(api.ExitFailed, "the node lists an instance with the invalid name %.80q", i.Name)
+				}
 				fmt.Fprintf(a.stdout, "%s%s:\n", textIf(n > 0, "\n"), i.Name)
 				if failure := f(cmd.Context(), c, i, args); cmd.Context().Err() != nil {
 					return cmd.Context().Err()
