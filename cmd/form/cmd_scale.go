@@ -21,7 +21,7 @@ func newScaleCommand(a *app) *cobra.Command {
 		Use: "scale INSTANCE [N]", Short: "change the number or the size of replicas",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if resizes() {
-				return argsBetween(1, 1, "one INSTANCE and no number with a size", "to change both: form update INSTANCE --replicas 3 --memory 1G")(cmd, args)
+				return argsBetween(1, 1, "only an INSTANCE if you pass --memory or --cpus", "to change both: form update INSTANCE --replicas 3 --memory 1G")(cmd, args)
 			}
 			return argsBetween(2, 2, "an INSTANCE and a number")(cmd, args)
 		},

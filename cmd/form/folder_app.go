@@ -19,7 +19,7 @@ var folderCommands = map[string]bool{
 	"domain add": true, "env set": true, "restart": true, "rollback": true, "scale": true, "secret set": true, "start": true, "stop": true,
 }
 
-// defaultToFolderApp applies only at a terminal, because a script may lack the argument by an empty variable. A command
+// defaultToFolderApp applies only at a terminal, because an empty variable can drop an argument in a script. A command
 // that changes the app asks first, since a script can have a terminal too.
 func (a *app) defaultToFolderApp(c *cobra.Command, changes bool) {
 	check, run, name := c.Args, c.RunE, ""
