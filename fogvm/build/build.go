@@ -23,8 +23,8 @@
 // and RUN also share the host's network, including loopback. Build only Formfiles that you trust.
 //
 // COPY of a directory or a glob skips the paths in .formignore (which has .gitignore's syntax), the
-// Formfile, its lock, .formignore and any .git. These are copied if COPY names them. Symlinks below
-// a directory are copied as symlinks; a symlink that is itself a source is followed within the
+// Formfile, its lock, backups, .formignore and any .git. These are copied if COPY names them. Symlinks
+// below a directory are copied as symlinks; a symlink that is itself a source is followed within the
 // context. Permissions become 0755 (directories, and files that their owner may execute) or 0644.
 // Times become [Epoch]. Files belong to root, or in a home directory to its user. formfile.Copy
 // defines when the destination is a directory.

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/backups/backupfile"
 	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store/formfile"
@@ -78,15 +79,15 @@ type copySet struct {
 }
 
 // isIncluded reports whether COPY of a directory or a glob includes the path. It skips the Formfile
-// being built, the root's Formfile, locks, .formignore and .git. They are not content, and their
-// changes would defeat caching and reproducibility.
+// being built, the root's Formfile, locks, backups, .formignore and .git. They are not content, and
+// their changes would defeat caching and reproducibility.
 func (c *buildContext) isIncluded(p string, isDir bool) bool {
-	return p != c.formfile && p != formfileName && p != ignoreFile && path.Base(p) != gitDir && (isDir || !c.isLock(p)) && !c.ignore.matchPath(p, isDir)
+	return p != c.formfile && p != formfileName && p != ignoreFile && path.Base(p) != gitDir && (isDir || !c.isFormOutput(p)) && !c.ignore.matchPath(p, isDir)
 }
 
-// isLock reports whether a build writes the file: this build, or that of another Formfile.
-func (c *buildContext) isLock(p string) bool {
-	return lockfile.IsLockName(p) || c.formfile != "" && p == c.formfile+lockfile.Suffix
+// isFormOutput reports whether form writes the file: it is a backup, or the lock of this or another Formfile.
+func (c *buildContext) isFormOutput(p string) bool {
+	return lockfile.IsLockName(p) || c.formfile != "" && p == c.formfile+lockfile.Suffix || backupfile.Is(c.root.FS(), p)
 }
 
 // A wordError is a problem with one word of a COPY: a source or, after those, the destination.

@@ -123,8 +123,8 @@ func (c *buildContext) walkSelection(ctx context.Context, pattern string, visit 
 			return nil
 		case name == formfileName && pattern != formfileName && !d.IsDir():
 			return nil // a change of MEM must not change the files
-		case c.isLock(name) && pattern != name && !d.IsDir():
-			return nil // the first build writes it
+		case c.isFormOutput(name) && pattern != name && !d.IsDir():
+			return nil // a first build or a backup must not change the next pack
 		case d.Type().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0: // the library's Type has permissions too
 			c.addWarning("COPY leaves %s out: neither a file, a directory nor a symlink", name)
 			return nil

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -38,6 +39,23 @@ func TestLocksAreNotPartOfTheContext(t *testing.T) {
 	p.write(map[string]string{"prod.lock": "", "Formfile.lock": "", "sub/Formfile.worker.lock": ""})
 	if second := p.mustBuild(); second.CID != first.CID || !strings.Contains(p.list(first.Layers[1]), "yarn.lock") {
 		t.Errorf("got %s, then %s:\n%s", first.CID, second.CID, p.list(second.Layers[1]))
+	}
+}
+
+// A new pack would replace the disk of the app that was backed up.
+func TestBackupsAreNotPartOfTheContext(t *testing.T) {
+	const backup, dockerfile = "age-encryption.org/v1\n-> ssh-ed25519 x", "FROM scratch\nCOPY . /app/\nCOPY named.backup /\n"
+	p := newProject(t, map[string]string{"Formfile": "NAME a\nCOPY . /app/\nCOPY named.backup /\n", "seed.backup": "PGDMP", "named.backup": backup})
+	pack, image := p.mustBuild(), p.mustBuildImage(dockerfile)
+	p.write(map[string]string{"a-20260301-020000.backup": backup})
+	if again := p.mustBuild(); again.CID != pack.CID {
+		t.Errorf("a backup changed the pack of a Formfile from %s to %s", pack.CID, again.CID)
+	}
+	if again := p.mustBuildImage(dockerfile); !reflect.DeepEqual(again.Layers, image.Layers) {
+		t.Errorf("a backup changed the layers of a Dockerfile from %v to %v", image.Layers, again.Layers)
+	}
+	if files := p.list(pack.Layers[0]) + p.list(pack.Layers[1]); !strings.Contains(files, "seed.backup") || strings.Count(files, "named.backup") != 1 {
+		t.Errorf("want another program's dump, and a backup only where COPY names it:\n%s", files)
 	}
 }
 

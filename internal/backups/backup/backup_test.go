@@ -6,12 +6,15 @@ import (
 	"crypto/ed25519"
 	"errors"
 	"io"
+	"io/fs"
 	"reflect"
 	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/backups/backupfile"
 )
 
 var owner = ed25519.NewKeyFromSeed(bytes.Repeat([]byte{7}, ed25519.SeedSize))
@@ -125,6 +128,19 @@ func writeDisk(t testing.TB, m Manifest, disk string) []byte {
 		t.Fatal(err)
 	}
 	return b.Bytes()
+}
+
+func TestBuildsRecogniseABackup(t *testing.T) {
+	file := writeDisk(t, Manifest{Name: "db"}, "disk")
+	folder := fstest.MapFS{
+		"db.backup": {Data: file}, "secrets.age": {Data: file}, "dump.backup": {Data: []byte("PGDMP" + strings.Repeat("x", 99))},
+		"empty.backup": {}, "folder.backup/file": {}, "pipe.backup": {Data: file, Mode: fs.ModeNamedPipe},
+	}
+	for _, name := range []string{"db.backup", "secrets.age", "dump.backup", "empty.backup", "folder.backup", "pipe.backup", "missing.backup"} {
+		if got, want := backupfile.Is(folder, name), name == "db.backup"; got != want {
+			t.Errorf("%s is a backup: %v, want %v", name, got, want)
+		}
+	}
 }
 
 func TestDiskRoundTrip(t *testing.T) {

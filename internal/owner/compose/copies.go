@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/formthefog/formation/internal/backups/backupfile"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store/run"
 )
@@ -179,12 +180,13 @@ func (t *translator) scanFolder(s *Service, l listing, m sourceMount, prefix str
 		skipped[h.source] = true
 	}
 	covered := s.listTargets()
-	return fs.WalkDir(os.DirFS(m.source), ".", func(rel string, d fs.DirEntry, err error) error {
+	folder := os.DirFS(m.source)
+	return fs.WalkDir(folder, ".", func(rel string, d fs.DirEntry, err error) error {
 		if err != nil || rel == "." {
 			return err
 		}
 		name := filepath.Join(m.source, rel)
-		if skipped[name] || slices.Contains(covered, path.Join(m.target, rel)) || d.Name() == ".git" || ignored(rel, d.IsDir()) {
+		if skipped[name] || slices.Contains(covered, path.Join(m.target, rel)) || d.Name() == ".git" || backupfile.Is(folder, rel) || ignored(rel, d.IsDir()) {
 			if d.IsDir() {
 				return fs.SkipDir
 			}

@@ -131,10 +131,10 @@ func TestSecretsStayOutOfThePack(t *testing.T) {
 	}
 }
 
-func TestCopiedFolderLeavesCredentialsOut(t *testing.T) {
+func TestCopiedFolderLeavesCredentialsAndBackupsOut(t *testing.T) {
 	all := files{
 		"src/main.js": "", "ca.pem": "CERTIFICATE", "key.pem": "PRIVATE KEY", ".env": "A=1", "vars": "B=2",
-		".git/config": "", "ignored/x": "", "node_modules/x": "",
+		".git/config": "", "ignored/x": "", "node_modules/x": "", "web.backup": "age-encryption.org/v1\n-> ssh-ed25519 x",
 	}
 	r := releaseOf(t, "env_file: vars\n    volumes: [.:/app, /app/node_modules]", all)
 	var copied, secrets []string
