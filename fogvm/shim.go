@@ -287,7 +287,6 @@ func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool,
 		}
 	}
 	s.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopping, false })
-	defer s.followDiskStats()()
 	return true, false, s.stopQEMU(m, force)
 }
 

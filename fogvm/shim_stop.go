@@ -53,8 +53,8 @@ type stopStep struct {
 	over <-chan struct{} // closed when the step has nothing more to do; nil: never
 }
 
-// stopQEMU escalates from the agent to the power button, SIGINT and SIGKILL. If the Manager has
-// requested a final copy of the volumes, that comes before SIGINT.
+// stopQEMU escalates from the agent to the power button, SIGINT and SIGKILL. QEMU stays after the
+// guest's shutdown, for its last counters and for a final copy of the volumes, if the Manager has requested one.
 func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	limit := s.spec.StopTimeout
 	if !force && !s.moves.end() {
@@ -71,11 +71,14 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	}
 	var steps []stopStep
 	var halted <-chan struct{}
-	if last != nil && !force {
+	if !force {
 		var err error
 		if halted, err = m.pauseOnShutdown(); err != nil {
-			last.replyError(err)
-			last = nil
+			s.log.Warn("QEMU will end with its guest", "err", err)
+			if last != nil {
+				last.replyError(err)
+				last = nil
+			}
 		}
 	}
 	if !force && agent != nil {
@@ -93,6 +96,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 		// A guest without an agent has not booted far enough to lose data.
 		steps = append(steps, stopStep{"power button", press, min(limit/4, 2*time.Second), halted})
 	}
+	steps = append(steps, s.lastCountStep(force))
 	if last != nil {
 		steps = append(steps, s.finalCopyStep(m, last))
 	}

@@ -21,12 +21,8 @@ type shimUsage struct {
 	IsAway  bool           `json:"away"`    // the VM is paused for a live move, so its other node may count the time
 }
 
-const (
-	// diskStatsTimeout limits the wait for QEMU's counters. After it, the earlier ones are used.
-	diskStatsTimeout = 500 * time.Millisecond
-	// QEMU's counters end with it, so the shim reads them often while a guest shuts down and flushes its disks.
-	stoppingMeasureInterval = 100 * time.Millisecond
-)
+// diskStatsTimeout limits the wait for QEMU's counters. After it, the earlier ones are used.
+const diskStatsTimeout = 500 * time.Millisecond
 
 // trafficCounter sums a guest's traffic over its boots.
 type trafficCounter struct {
@@ -69,15 +65,18 @@ func (t *trafficCounter) sum() meter.Counters {
 	return sum
 }
 
-// followDiskStats reads QEMU's counters again and again, until end is called.
-func (s *shim) followDiskStats() (end func()) {
-	ctx, end := context.WithCancel(context.Background())
-	go func() {
-		for ok := true; ok; ok = wakeup.Sleep(ctx, stoppingMeasureInterval) {
-			s.readDiskStats(ctx)
-		}
-	}()
-	return end
+// lastCountStep returns the stop step that reads QEMU's counters before they end with it. They include what the
+// guest has flushed during its shutdown. A forced stop does not wait for them.
+func (s *shim) lastCountStep(force bool) stopStep {
+	over, wait := make(chan struct{}), diskStatsTimeout
+	if force {
+		wait = 0
+	}
+	return stopStep{"last count", func() error {
+		defer close(over)
+		s.readDiskStats(context.Background())
+		return nil
+	}, wait, over}
 }
 
 // readDiskStats asks QEMU for the traffic of the guest's disks.

@@ -83,7 +83,7 @@ func checkTheEndIsCounted(t *testing.T, m *managed, r rig, before VMUsage) {
 	last := m.readUsage(t, 1)[0]
 	t.Logf("written at the end: %d KiB for a load of 8192", (last.Written-rebooted.Written)>>10)
 	if rebooted.Run != before.Run || rebooted.Read < before.Read+4<<20 || rebooted.CPU <= before.CPU || rebooted.Sent-before.Sent > 1<<20 ||
-		!last.Ended || last.CPU <= rebooted.CPU || last.Ready >= last.Running || last.Written <= rebooted.Written {
+		!last.Ended || last.CPU <= rebooted.CPU || last.Ready >= last.Running || last.Written < rebooted.Written+8<<20 {
 		t.Errorf("before the reboots, after them, and at the end:\n%+v\n%+v\n%+v", before, rebooted, last)
 	}
 }
