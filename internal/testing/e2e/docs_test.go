@@ -57,9 +57,23 @@ var docsServers = map[string]string{"^formd run": "ready peer=", "^form forward"
 // releasePages boot many VMs for features that other tests run on real VMs too.
 var releasePages = []string{"docs/how-to/build-on-a-node.md", "docs/how-to/back-up-and-restore.md", "docs/how-to/run-a-task.md"}
 
-// TestE2EDocs runs the blocks of each page as a reader would paste them into a shell.
+const tutorialPage = "docs/tutorial.md"
+
 func TestE2EDocs(t *testing.T) {
 	t.Parallel()
+	pages := readDocsFixtures(t)
+	delete(pages, tutorialPage)
+	runPages(t, pages)
+}
+
+// The tutorial takes as long as all other pages. As a subtest, it would start last and end alone.
+func TestE2ETutorial(t *testing.T) {
+	t.Parallel()
+	runPages(t, map[string][]doctest.Command{tutorialPage: readDocsFixtures(t)[tutorialPage]})
+}
+
+// runPages runs the blocks of each page after its fixtures, as a reader would paste them into a shell.
+func runPages(t *testing.T, fixtures map[string][]doctest.Command) {
 	requireRoot(t)
 	files, registry := t.TempDir(), imagetest.NewRegistry()
 	t.Cleanup(registry.Close)
@@ -77,13 +91,15 @@ func TestE2EDocs(t *testing.T) {
 			r.Out.URL.Host = registry.Host
 		}
 	}}
-	commands, fixtures := doctest.Read(t, repoRoot), readDocsFixtures(t)
+	commands := doctest.Read(t, repoRoot)
 	for _, page := range slices.Sorted(maps.Keys(fixtures)) {
 		t.Run(filepath.Base(page), func(t *testing.T) {
 			if slices.Contains(releasePages, page) {
 				testtier.NeedAll(t)
 			}
-			t.Parallel()
+			if len(fixtures) > 1 { // a parallel subtest waits behind all other tests
+				t.Parallel()
+			}
 			hosts := map[string]*docsHost{"alpha": newDocsHost(t, "alpha", files, gateway), "beta": newDocsHost(t, "beta", files, gateway)}
 			wgtest.Link(hosts["alpha"].ns, "eth0", "192.168.77.1/24", hosts["beta"].ns, "eth0", "192.168.77.2/24")
 			for _, c := range slices.Concat(fixtures[page], commands) {
