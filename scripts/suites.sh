@@ -107,7 +107,7 @@ list_packages() { go list ./cmd/form ./fogvm/reconcile ./fogvm/build ./fogvm ./c
 run_raced_tests() {
 	local packages at_once limit=40m
 	# The quick tests wait much of the time. Some slow tests measure speed, and need a core.
-	at_once=$(($(nproc) + 1))
+	at_once=$(($(nproc) + 2))
 	[ -z "${FORMATION_ALL:-}" ] || at_once=$(nproc) limit=3h
 	mapfile -t packages < <(list_packages | grep -Ev "$computing")
 	step compile-with-race go list "${race[@]}" -export -test -deps -f '{{""}}' "${packages[@]}"
