@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
@@ -38,21 +39,43 @@ func LoadDevice(path string) (ed25519.PrivateKey, error) {
 }
 
 // LoadOrCreateDevice is like LoadDevice, but creates a missing key. made reports whether it did.
+// Concurrent callers get the same key, also in different processes, and only one creates it.
 func LoadOrCreateDevice(path string) (key ed25519.PrivateKey, made bool, err error) {
 	key, err = LoadDevice(path)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return key, false, err
 	}
-	if _, key, err = ed25519.GenerateKey(rand.Reader); err != nil {
+	lock, err := lockDir(filepath.Dir(path))
+	if err != nil {
 		return nil, false, fmt.Errorf("device: %w", err)
 	}
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+	defer lock.Close()
+	if key, err = LoadDevice(path); !errors.Is(err, fs.ErrNotExist) {
+		return key, false, err // another caller had the lock first
+	}
+	if _, key, err = ed25519.GenerateKey(rand.Reader); err != nil {
 		return nil, false, fmt.Errorf("device: %w", err)
 	}
 	if err := keystore.Save(path, key, nil); err != nil {
 		return nil, false, fmt.Errorf("device: %w", err)
 	}
 	return key, true, nil
+}
+
+// lockDir creates a folder and waits for an exclusive lock on it. Closing the result releases the lock.
+// A lock file would not do: root may create a key in a user's kit, and would own that file.
+func lockDir(dir string) (*os.File, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX); err != nil {
+		return nil, errors.Join(fmt.Errorf("lock %s: %w", dir, err), f.Close())
+	}
+	return f, nil
 }
 
 // MeshKey derives a device's private WireGuard key by HKDF-SHA256. A device therefore needs only

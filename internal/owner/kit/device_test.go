@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"github.com/formthefog/formation/internal/protocol/keystore"
@@ -52,5 +54,42 @@ func TestDeviceIsMadeOnce(t *testing.T) {
 	}
 	if _, _, err := LoadOrCreateDevice(path); !errors.Is(err, keystore.ErrExposed) {
 		t.Errorf("loading a world-readable key: %v, want ErrExposed", err)
+	}
+}
+
+// Each key gets a mesh agent of its own, so callers that find no key must agree on one.
+func TestConcurrentCallersGetOneDevice(t *testing.T) {
+	for range 5 {
+		path := filepath.Join(t.TempDir(), "kit", "device.pem")
+		keys := make([]ed25519.PrivateKey, 16)
+		var created atomic.Int32
+		var callers sync.WaitGroup
+		begin := make(chan struct{})
+		for i := range keys {
+			callers.Go(func() {
+				<-begin
+				key, made, err := LoadOrCreateDevice(path)
+				if keys[i] = key; err != nil {
+					t.Error(err)
+				}
+				if made {
+					created.Add(1)
+				}
+			})
+		}
+		close(begin)
+		callers.Wait()
+		if n := created.Load(); n != 1 {
+			t.Fatalf("%d callers created a key, want 1", n)
+		}
+		saved, err := LoadDevice(path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for i, key := range keys {
+			if !key.Equal(saved) {
+				t.Fatalf("caller %d got a key that is not in the file", i)
+			}
+		}
 	}
 }
