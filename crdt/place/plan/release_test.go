@@ -277,6 +277,28 @@ func TestStoppedVMOfTheOwnerDoesNotPreventTwoVMs(t *testing.T) {
 	h.want(Pending, codes.StartsBeside, "one two")
 }
 
+// takeOverOnAnotherNode makes the host a second node, which sees the first one dead.
+func (h *releaseHost) takeOverOnAnotherNode() {
+	other := h.in.World.Nodes[0]
+	other.Key = stmt.Key{2}
+	h.in.World.Nodes, h.in.World.Dead = append(h.in.World.Nodes, other), map[stmt.Key]time.Duration{h.in.Self: h.in.Now}
+	h.in.Self, h.in.VMs, h.in.Timers = other.Key, map[string]VMStatus{}, Timers{}
+	h.pass(time.Minute)
+}
+
+func TestATakeoverPutsNoServingReleaseOnTrialAgain(t *testing.T) {
+	h := newReleaseHost(t, false)
+	h.in.MayStartBeside = false
+	h.release(true)
+	h.newest(becomesReady)
+	h.takeOverOnAnotherNode()
+	h.newest(func(vm *VMStatus) { *vm = VMStatus{Phase: VMStopped} }) // listed, but not yet launched
+	h.newest(crashes(crashLoopRestarts))
+	if got := h.in.VMs["web-0"].Incarnation; got != "two" {
+		t.Errorf("the next node runs disk %q, want that of the release that served", got)
+	}
+}
+
 func TestTakeoverRunsTheReleaseThatServed(t *testing.T) {
 	for disk, outcome := range map[string]func(*VMStatus){"one": crashes(crashLoopRestarts), "two": becomesReady} {
 		h := newReleaseHost(t, false)
@@ -284,11 +306,7 @@ func TestTakeoverRunsTheReleaseThatServed(t *testing.T) {
 		h.release(true)
 		h.newest(outcome)
 		h.newest(becomesReady)
-		other := h.in.World.Nodes[0]
-		other.Key = stmt.Key{2}
-		h.in.World.Nodes, h.in.World.Dead = append(h.in.World.Nodes, other), map[stmt.Key]time.Duration{h.in.Self: h.in.Now}
-		h.in.Self, h.in.VMs, h.in.Timers = other.Key, map[string]VMStatus{}, Timers{}
-		h.pass(time.Minute)
+		h.takeOverOnAnotherNode()
 		h.newest(crashes(crashLoopRestarts))
 		if got := h.in.VMs["web-0"].Incarnation; got != disk {
 			t.Errorf("the next node runs disk %q, want %q", got, disk)
