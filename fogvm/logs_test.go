@@ -55,3 +55,16 @@ func TestLogsOutliveReleasesButNotTheInstance(t *testing.T) {
 		return err == nil && len(left) == 0
 	})
 }
+
+func TestShimCountsStoredOutputUpToTheLastLineBreak(t *testing.T) {
+	var s shim
+	counter := lineCounter{to: io.Discard, complete: &s.storedOutput}
+	for _, step := range []struct {
+		text string
+		want int64
+	}{{"on", 0}, {"e\ntw", 4}, {"o", 4}, {"\nthree\n", 14}} {
+		if _, err := io.WriteString(&counter, step.text); err != nil || s.storedOutput.Load() != step.want {
+			t.Errorf("after %q: %d bytes, %v; want %d", step.text, s.storedOutput.Load(), err, step.want)
+		}
+	}
+}

@@ -41,6 +41,7 @@ type shim struct {
 	totalTimeout time.Duration // for all boot attempts together
 	firstTimeout time.Duration // for the first attempt; each further one gets twice as long
 	waited       time.Duration // spent on consecutive failed boots
+	storedOutput atomic.Int64  // bytes of the guest's latest stream of logs that app has; see lineCounter
 
 	mu         sync.Mutex
 	status     Status

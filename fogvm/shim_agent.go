@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -10,6 +11,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
@@ -180,16 +182,33 @@ func (s *shim) onAgentSilent() {
 
 func (s *shim) copyLogs(ctx context.Context, conn *guestwire.Conn) {
 	defer panics.Contain(panics.Guest, nil)
-	stream, err := conn.Logs()
+	stream, err := conn.LogsAfter(s.storedOutput.Swap(0))
 	if err != nil {
 		s.log.Warn("logs", "err", err)
 		return
 	}
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
-	if _, err := io.Copy(s.app, stream); err != nil && ctx.Err() == nil {
+	if _, err := io.Copy(&lineCounter{to: s.app, complete: &s.storedOutput}, stream); err != nil && ctx.Err() == nil {
 		s.log.Warn("logs", "err", err)
 	}
+}
+
+// lineCounter counts the bytes that it has passed on, up to the last line break. So the guest's next host
+// gets an unfinished line as a whole.
+type lineCounter struct {
+	to       io.Writer
+	written  int64
+	complete *atomic.Int64
+}
+
+func (c *lineCounter) Write(p []byte) (int, error) {
+	n, err := c.to.Write(p)
+	if end := bytes.LastIndexByte(p[:n], '\n'); end >= 0 {
+		c.complete.Store(c.written + int64(end) + 1)
+	}
+	c.written += int64(n)
+	return n, err
 }
 
 // syncClock sets the guest's clock every minute, because the host may have been suspended.

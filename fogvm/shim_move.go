@@ -130,6 +130,7 @@ func (s *movingShim) resume(guest json.RawMessage) error {
 			return fmt.Errorf("the description of the guest: %w", err)
 		}
 		s.egress.Remember(s.arrival.guest.Lookups...)
+		s.storedOutput.Store(s.arrival.guest.StoredOutput)
 	}
 	if err := s.m.resumeAfterMove(); err != nil {
 		return err
@@ -159,6 +160,8 @@ type guestHandover struct {
 	// Connections end in the source's user-mode network, so the target resets them.
 	Connections []guestnet.Connection `json:"connections,omitempty"`
 	Lookups     []guestnet.Lookup     `json:"lookups,omitempty"`
+	// StoredOutput is how many bytes of the guest's stream of logs the source has in its files.
+	StoredOutput int64 `json:"stored_output,omitempty"`
 }
 
 // handOverGuest describes the guest for another shim. It changes nothing.
@@ -173,7 +176,7 @@ func (s *shim) handOverGuest() (guestHandover, error) {
 	if !marks.IsValid() {
 		return guestHandover{}, errors.New("the guest's agent is too old for a live move")
 	}
-	return guestHandover{marks, st.StartedAt, st.ReadyAt, st.StartedBeside, network.Connections(), s.egress.Lookups()}, nil
+	return guestHandover{marks, st.StartedAt, st.ReadyAt, st.StartedBeside, network.Connections(), s.egress.Lookups(), s.storedOutput.Load()}, nil
 }
 
 // followMovedAgent is followAgents for a guest that has just resumed from another shim's memory.

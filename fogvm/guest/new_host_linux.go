@@ -19,6 +19,9 @@ func (a *agent) ChangeHost() (configured bool) {
 	return configured
 }
 
+// SkipStoredOutput implements guestwire.MovingHandler.
+func (a *agent) SkipStoredOutput(stored int64) { a.output.SkipStored(stored) }
+
 // followMove applies the part of a new host's configuration that names its node. It does not block:
 // the disks confirm no write until the takeover is complete.
 func (a *agent) followMove(cfg guestwire.Config) {

@@ -22,7 +22,9 @@ type Buffer struct {
 	max     int
 	dropped int64
 	wake    chan struct{}
-	sent    []byte // the last bytes that CopyTo took; see rewind
+	sent    []byte // the last bytes that CopyTo took; see Rewind
+	taken   int64  // how many bytes the latest CopyTo took
+	again   []byte // the end of those bytes, which the next CopyTo repeats
 	rewinds int
 }
 
@@ -50,6 +52,7 @@ func (r *Buffer) Write(p []byte) (int, error) {
 func (r *Buffer) CopyTo(ctx context.Context, w io.Writer) error {
 	r.mu.Lock()
 	rewinds := r.rewinds
+	r.buf, r.again, r.taken = append(r.again, r.buf...), nil, 0
 	r.mu.Unlock()
 	for {
 		r.mu.Lock()
@@ -59,13 +62,14 @@ func (r *Buffer) CopyTo(ctx context.Context, w io.Writer) error {
 		}
 		chunk, dropped := r.buf, r.dropped
 		r.buf, r.dropped = nil, 0
-		if r.sent = append(r.sent, lastLines(chunk, resentBytes)...); len(r.sent) > 2*resentBytes {
-			r.sent = append(r.sent[:0], lastLines(r.sent, resentBytes)...)
-		}
-		r.mu.Unlock()
 		if dropped > 0 {
 			chunk = append(fmt.Appendf(nil, "[%d bytes of output dropped]\n", dropped), chunk...)
 		}
+		r.taken += int64(len(chunk))
+		if r.sent = append(r.sent, chunk[max(0, len(chunk)-2*resentBytes):]...); len(r.sent) > 2*resentBytes {
+			r.sent = append(r.sent[:0], lastLines(r.sent, resentBytes)...)
+		}
+		r.mu.Unlock()
 		for frame := range slices.Chunk(chunk, guestwire.MaxFrame) {
 			if _, err := w.Write(frame); err != nil {
 				return err
@@ -94,8 +98,17 @@ func (r *Buffer) ForgetSent() {
 func (r *Buffer) Rewind() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.buf, r.sent = append(lastLines(r.sent, resentBytes), r.buf...), nil
+	r.again, r.sent = append(r.again, lastLines(r.sent, resentBytes)...), nil
 	r.rewinds++
+}
+
+// SkipStored shortens what Rewind repeats. stored is how many bytes the former reader has kept.
+func (r *Buffer) SkipStored(stored int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if missed := r.taken - stored; missed >= 0 && missed < int64(len(r.again)) {
+		r.again = r.again[len(r.again)-int(missed):]
+	}
 }
 
 // lastLines returns at most the last n bytes of text, from the start of a line if they contain one.

@@ -69,6 +69,33 @@ func TestNewHostGetsTheLastOutputAgain(t *testing.T) {
 	})
 }
 
+func TestNewHostGetsOnlyWhatTheFormerHasNotStored(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		output := NewBuffer(16)
+		for n, host := range []struct {
+			stored      int // by the host before
+			write, want string
+		}{
+			{0, "lost\nsame\nsame\nsame\n\n", "[5 bytes of output dropped]\nsame\nsame\nsame\n\n"},
+			{len("[5 bytes of output dropped]\nsame\nsame\n"), "two\n", "same\n\ntwo\n"},
+			{len("same\n\ntwo\n"), "three\n", "three\n"},
+			{0, "four\n", "three\nfour\n"}, // an older shim tells nothing
+			{1000, "", "three\nfour\n"},
+		} {
+			fmt.Fprint(output, host.write)
+			output.SkipStored(int64(host.stored))
+			var got strings.Builder
+			ended, cancel := context.WithCancel(t.Context())
+			cancel()
+			check(t, output.CopyTo(ended, &got))
+			if got.String() != host.want {
+				t.Errorf("host %d got %q, want %q", n, got.String(), host.want)
+			}
+			output.Rewind()
+		}
+	})
+}
+
 func check(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {

@@ -166,7 +166,13 @@ func (c *Conn) Exec(req ExecRequest) (net.Conn, error) {
 
 // Logs returns the entrypoint's raw output, starting with the bytes that the guest has buffered.
 // Only a single reader gets all of it.
-func (c *Conn) Logs() (net.Conn, error) { return c.openStream(openStream{Kind: streamLogs}) }
+func (c *Conn) Logs() (net.Conn, error) { return c.LogsAfter(0) }
+
+// LogsAfter is Logs for a guest whose former host has stored so many bytes of its own stream of logs.
+// The guest does not repeat those bytes, unless its agent is older.
+func (c *Conn) LogsAfter(stored int64) (net.Conn, error) {
+	return c.openStream(openStream{Kind: streamLogs, Stored: stored})
+}
 
 // Locate sends the complete list of known peer locations, which replaces the previous list.
 func (c *Conn) Locate(where []Location) error {

@@ -65,6 +65,8 @@ type MovingHandler interface {
 	Handler
 	// ChangeHost is called between two sessions. It reports whether the handler has a configuration.
 	ChangeHost() (configured bool)
+	// SkipStoredOutput is called before ServeLogs, with the argument of Conn.LogsAfter.
+	SkipStoredOutput(stored int64)
 }
 
 // newHostTimeout is how long an agent waits for the mark after a broken frame. The first bytes of

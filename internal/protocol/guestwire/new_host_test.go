@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"slices"
@@ -16,9 +17,14 @@ type movingGuest struct {
 	echoGuest
 	running chan context.Context // of each command
 	release chan struct{}
+	stored  int64
 }
 
 func (g *movingGuest) ChangeHost() bool { return true }
+
+func (g *movingGuest) SkipStoredOutput(stored int64) { g.stored = stored }
+
+func (g *movingGuest) ServeLogs(_ context.Context, w io.Writer) { fmt.Fprint(w, "after ", g.stored) }
 
 func (g *movingGuest) ServeExec(ctx context.Context, _ ExecRequest, _ net.Conn) {
 	g.running <- ctx
@@ -33,7 +39,7 @@ func leave(t *testing.T, host *Channel, c *Conn) {
 
 func TestAgentAcceptsAnotherHostInTheMiddleOfAFrame(t *testing.T) {
 	hostEnd, port := net.Pipe()
-	g := &movingGuest{echoGuest{told: make(chan struct{}, 1)}, make(chan context.Context), make(chan struct{})}
+	g := &movingGuest{echoGuest{told: make(chan struct{}, 1)}, make(chan context.Context), make(chan struct{}), 0}
 	statuses, served := make(chan Status, 1), make(chan error, 1)
 	go func() { served <- ServeHosts(t.Context(), port, Info{HostMark: HostMarkOf(testMark)}, statuses, g) }()
 	host := NewChannel(hostEnd)
@@ -102,6 +108,19 @@ func TestNewHostAcceptsTheSuccessorOfAnAgentThatDiedInTheMove(t *testing.T) {
 	check(t, <-rejoined)
 	_, kill := connectAgent(t, host, port, Info{})
 	kill()
+}
+
+func TestAgentLearnsHowMuchOutputTheFormerHostHasStored(t *testing.T) {
+	hostEnd, port := net.Pipe()
+	go ServeHosts(t.Context(), port, Info{HostMark: HostMarkOf(testMark)}, nil, &movingGuest{})
+	c, err := NewChannel(hostEnd).Connect(t.Context())
+	check(t, err)
+	defer c.Close()
+	logs, err := c.LogsAfter(42)
+	check(t, err)
+	if got, err := io.ReadAll(logs); err != nil || string(got) != "after 42" {
+		t.Errorf("the logs are %q, %v", got, err)
+	}
 }
 
 func TestOlderAgentAcceptsNoOtherHost(t *testing.T) {

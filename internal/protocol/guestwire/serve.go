@@ -81,6 +81,9 @@ func serveStream(ctx context.Context, stream net.Conn, info Info, statuses <-cha
 			h.ServeExec(ctx, *first.Exec, stream)
 		}
 	case streamLogs:
+		if moving, ok := h.(MovingHandler); ok {
+			moving.SkipStoredOutput(first.Stored)
+		}
 		h.ServeLogs(ctx, stream)
 	case streamMesh:
 		h.ServeMesh(ctx, stream)

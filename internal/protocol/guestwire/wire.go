@@ -44,6 +44,8 @@ const (
 type openStream struct {
 	Kind streamKind   `json:"kind"`
 	Exec *ExecRequest `json:"exec,omitempty"`
+	// Stored is the argument of Conn.LogsAfter.
+	Stored int64 `json:"stored,omitempty"`
 }
 
 // Control is a control message from the host; one field is set.
