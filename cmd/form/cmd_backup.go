@@ -80,6 +80,8 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	if err != nil {
 		return err
 	}
+	ctx, stop := cancelOnHangUp(ctx) // the unfinished file would stay
+	defer stop()
 	var done backups.Backup
 	var cleanUp error // after the backup was complete
 	write := func(w io.Writer) error {

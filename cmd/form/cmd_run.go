@@ -99,11 +99,8 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
-		var stop context.CancelFunc
-		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
-		defer stop()
-	}
+	ctx, stop := cancelOnHangUp(ctx)
+	defer stop()
 	return a.withWholeInstance(ctx, name, func(c *client.Client, i api.Instance) error {
 		r.Instance = i
 		return exitWith(tasks.Run(ctx, c, r))

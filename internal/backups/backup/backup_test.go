@@ -136,8 +136,8 @@ func TestBuildsRecogniseABackup(t *testing.T) {
 		"db.backup": {Data: file}, "secrets.age": {Data: file}, "dump.backup": {Data: []byte("PGDMP" + strings.Repeat("x", 99))},
 		"empty.backup": {}, "folder.backup/file": {}, "pipe.backup": {Data: file, Mode: fs.ModeNamedPipe},
 	}
-	for _, name := range []string{"db.backup", "secrets.age", "dump.backup", "empty.backup", "folder.backup", "pipe.backup", "missing.backup"} {
-		if got, want := backupfile.Is(folder, name), name == "db.backup"; got != want {
+	for _, name := range []string{"db.backup", "secrets.age", "dump.backup", "empty.backup", "folder.backup", "pipe.backup", "missing.backup", "sub/.db.backup-2146808625", "db.backup-1"} {
+		if got, want := backupfile.Is(folder, name), name == "db.backup" || name == "sub/.db.backup-2146808625"; got != want {
 			t.Errorf("%s is a backup: %v, want %v", name, got, want)
 		}
 	}
