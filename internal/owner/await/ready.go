@@ -72,6 +72,13 @@ type Shipped struct {
 // Ready waits until an instance is ready. If the release fails, the error wraps a
 // ReleaseFailure. Replicas that wait for their secrets get them.
 func Ready(ctx context.Context, c *client.Client, inst string, want Release) error {
+	if want.Shipped != nil && want.Shipped.After.Phase == crdt.PhaseStopped { // an update has kept it stopped
+		i, err := c.API().Instance(ctx, inst)
+		if err == nil {
+			warnStopped(ctx, i)
+		}
+		return err
+	}
 	report := NewReporter(ctx, c, "waiting")
 	defer report.Done()
 	seen, deadline := false, readyDeadline{limit: want.Within}
