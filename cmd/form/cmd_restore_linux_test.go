@@ -194,4 +194,26 @@ func TestScaleChangesTheSizeAndKeepsTheData(t *testing.T) {
 	h.succeeds("scale", "web", "2", "--memory", "2G")
 	h.wantOutput("inspect web --json", `"memory_bytes": 2147483648`)
 	h.wantOutput("inspect web --json", `"replicas": 2`)
+	h.wantMessage("scale 2 --memory 1G", api.ExitUsage, "an INSTANCE")
+	h.succeeds("stop", "web")
+	h.wantMessage("scale web --memory 1G --wait", api.ExitOK, "web is stopped, so there is nothing to wait for")
+	h.wantOutput("inspect web --json", `"memory_bytes": 1073741824`)
+}
+
+func TestScaleTriesNoUndoneReleaseAgain(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("web: {image: app:1}")
+	h.expect("up -d", 0, "web created")
+	h.setServices("web: {image: app:2}")
+	h.expect("up -d", 0, "web updated")
+	failed, claims := h.service("web"), h.daemon.claims
+	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+		list := claims(s)
+		list[0].Release = crdt.ReleaseState{Trial: s.Fallback.From, Undone: "it exits"}
+		return list
+	}
+	h.expect("scale shop-web --memory 1G", api.ExitFailed, "", "first run: form rollback shop-web")
+	if now := h.service("web"); now.Generation != failed.Generation {
+		t.Errorf("the refused command has changed the spec: %+v", now)
+	}
 }

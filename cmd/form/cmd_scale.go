@@ -17,20 +17,28 @@ import (
 func newScaleCommand(a *app) *cobra.Command {
 	update := newUpdateCommand(a)
 	resizes := func() bool { return update.Flags().Changed("memory") || update.Flags().Changed("cpus") }
+	resize := func(ctx context.Context, instance string) error {
+		err := a.withWholeInstance(ctx, instance, func(_ *client.Client, i api.Instance) error { return lifecycle.CheckResize(i) })
+		if err != nil {
+			return err
+		}
+		update.SetContext(ctx)
+		return update.RunE(update, []string{instance})
+	}
 	c := &cobra.Command{
 		Use: "scale INSTANCE [N]", Short: "change the number or the size of replicas",
 		Args: func(cmd *cobra.Command, args []string) error {
-			if resizes() {
+			if resizes() && (len(args) != 1 || !isReplicaCount(args[0])) {
 				return argsBetween(1, 2, "an INSTANCE and at most one number")(cmd, args)
 			}
 			return argsBetween(2, 2, "an INSTANCE and a number")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if update.SetContext(cmd.Context()); len(args) == 1 {
-				return update.RunE(update, args)
+			if len(args) == 1 {
+				return resize(cmd.Context(), args[0])
 			}
 			n, err := strconv.Atoi(args[1])
-			if err != nil || n < 1 || n > crdt.MaxReplicas {
+			if !isReplicaCount(args[1]) {
 				e := usererr.Errorf(api.ExitUsage, "%q is not a number of replicas between 1 and %d", args[1], crdt.MaxReplicas)
 				if _, swapped := strconv.Atoi(args[0]); swapped == nil && err != nil {
 					return e.Hint("the name comes first: {form %s %s %s}", commandWords(cmd.CommandPath()), args[1], args[0])
@@ -44,7 +52,7 @@ func newScaleCommand(a *app) *cobra.Command {
 				if err := update.Flags().Set("replicas", strconv.Itoa(n)); err != nil {
 					return err
 				}
-				return update.RunE(update, args[:1])
+				return resize(cmd.Context(), args[0])
 			}
 			wait := waitFlag(cmd.Flag("wait").Value.String())
 			return a.changeInstances(cmd.Context(), args[:1], fmt.Sprintf("scaling to %d", n), wait, false,
@@ -57,4 +65,9 @@ func newScaleCommand(a *app) *cobra.Command {
 		c.Flags().AddFlag(update.Flag(name))
 	}
 	return c
+}
+
+func isReplicaCount(word string) bool {
+	n, err := strconv.Atoi(word)
+	return err == nil && n >= 1 && n <= crdt.MaxReplicas
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // Stop stops an instance's VMs and keeps their disks.
@@ -79,6 +80,17 @@ func RestartVMs(ctx context.Context, c *client.Client, i api.Instance) error {
 func Scale(ctx context.Context, c *client.Client, i api.Instance, replicas int) error {
 	client.NoteWholeVM(ctx, i)
 	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Replicas = replicas })
+}
+
+// CheckResize refuses a new size while the latest release is undone. A size is part of the pack, so the nodes would
+// stop the release that serves, and try the failed one again.
+func CheckResize(i api.Instance) error {
+	if appinfo.WhyUndone(i) == "" {
+		return nil
+	}
+	return usererr.Errorf(api.ExitFailed, "the latest release of %s is undone; nothing was changed", i.Name).
+		Hint("to resize the release that serves, first run: {form rollback %s}", i.Name).
+		Hint("to try the undone release with another size, use --memory or --cpus with {form update %s}", i.Name)
 }
 
 // Delete deletes instances and their disks, in order. It returns how many it has deleted, also with
