@@ -37,6 +37,7 @@ type trialVM struct {
 	opened   chan struct{} // closed once log is set, or the start has failed
 	log      *disklog.Log
 	stopping atomic.Bool
+	boot     int // its number in the history; set before opened is closed
 }
 
 func (vm *trialVM) run(rule rules.Rule) {
@@ -53,8 +54,9 @@ func (vm *trialVM) run(rule rules.Rule) {
 		close(vm.opened)
 		return
 	}
-	close(vm.opened)
 	boot := n.history.boot(n.String(), rule.Epoch.Era())
+	vm.boot = boot
+	close(vm.opened)
 	n.note("VM %d starts on %v in epoch %d.%d", boot, n, rule.Epoch.Era(), rule.Epoch.Number())
 	var threads sync.WaitGroup
 	for disk := range disklog.Disks {

@@ -21,6 +21,7 @@ type access struct {
 	began, ended int64
 	flushedAt    time.Time // zero: no flush has followed
 	confirmed    bool
+	era          uint16 // of its VM, when the access was flushed
 }
 
 // guestHistory records what all guests of a run have seen. An access is confirmed by the next flush of
@@ -42,6 +43,8 @@ type vmStart struct {
 	tick int64
 	host string
 	era  uint16
+	// eraNow is later than era if the owner has ordered a takeover on the host of a running VM.
+	eraNow uint16
 }
 
 func (h *guestHistory) tick() int64 {
@@ -52,14 +55,20 @@ func (h *guestHistory) tick() int64 {
 func (h *guestHistory) boot(host string, era uint16) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.boots = append(h.boots, vmStart{h.tick(), host, era})
+	h.boots = append(h.boots, vmStart{h.tick(), host, era, era})
 	return len(h.boots) - 1
+}
+
+func (h *guestHistory) enterEra(boot int, era uint16) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.boots[boot].eraNow = max(h.boots[boot].eraNow, era)
 }
 
 func (h *guestHistory) begin(boot, cell int, isWrite bool) *access {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	a := &access{boot: boot, cell: cell, isWrite: isWrite, began: h.tick()}
+	a := &access{boot: boot, cell: cell, isWrite: isWrite, began: h.tick(), era: h.boots[boot].eraNow}
 	a.value = uint64(a.began)
 	h.accesses = append(h.accesses, a)
 	return a
@@ -75,7 +84,7 @@ func (h *guestHistory) flushed(boot, disk int, accesses []*access) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, a := range accesses {
-		a.flushedAt = time.Now()
+		a.flushedAt, a.era = time.Now(), h.boots[boot].eraNow
 	}
 	if h.waiting == nil {
 		h.waiting = map[[2]int][]*access{}
@@ -97,9 +106,9 @@ func (h *guestHistory) confirmsSince(t time.Time) bool {
 // their own, which begins with any content.
 func (h *guestHistory) allowLoss(era uint16) { h.lossyEras = append(h.lossyEras, era) }
 
-// branchOf returns the number of the history to which a VM belongs.
-func (h *guestHistory) branchOf(boot int) int {
-	n, _ := slices.BinarySearch(h.lossyEras, h.boots[boot].era+1)
+// branchOf returns the number of the history to which an era belongs.
+func (h *guestHistory) branchOf(era uint16) int {
+	n, _ := slices.BinarySearch(h.lossyEras, era+1)
 	return n
 }
 
@@ -107,12 +116,16 @@ func (h *guestHistory) branchOf(boot int) int {
 // other writes that a confirmed read has seen. A holder that was cut off may serve stale reads, and
 // lose writes that it has not confirmed.
 func (h *guestHistory) effective(branch int) []*access {
-	all := slices.DeleteFunc(slices.Clone(h.accesses), func(a *access) bool { return h.branchOf(a.boot) != branch })
+	all := slices.DeleteFunc(slices.Clone(h.accesses), func(a *access) bool {
+		vm := h.boots[a.boot]
+		return branch < h.branchOf(vm.era) || branch > h.branchOf(vm.eraNow)
+	})
+	isConfirmed := func(a *access) bool { return a.confirmed && h.branchOf(a.era) == branch }
 	seen := map[uint64]bool{}
 	for _, a := range all {
-		seen[a.value] = seen[a.value] || a.confirmed
+		seen[a.value] = seen[a.value] || isConfirmed(a)
 	}
-	return slices.DeleteFunc(all, func(a *access) bool { return !a.confirmed && !(a.isWrite && seen[a.value]) })
+	return slices.DeleteFunc(all, func(a *access) bool { return !isConfirmed(a) && !(a.isWrite && seen[a.value]) })
 }
 
 const anyValue = ^uint64(0)

@@ -309,6 +309,7 @@ func (s shimSocket) Status(ctx context.Context) (disklog.Status, error) {
 func (s shimSocket) SetRule(ctx context.Context, rule rules.Rule) (disklog.Status, error) {
 	return s.call(func() (disklog.Status, error) {
 		s.d.node.note("the VM on %v obeys %s", s.d.node, describeRule(rule))
+		s.d.node.history.enterEra(s.vm.boot, rule.Epoch.Era())
 		return s.vm.log.SetRule(ctx, rule)
 	})
 }
