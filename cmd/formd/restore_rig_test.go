@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
@@ -48,7 +49,23 @@ type dataRig struct {
 }
 
 func newDataRig(t *testing.T) *dataRig {
-	return newDataRigOn(t, func(*dataRig) []*proc { return swarm(t, 2) })
+	r := newDataRigOn(t, func(*dataRig) []*proc { return swarm(t, 2) })
+	r.awaitFirstObservations()
+	return r
+}
+
+// awaitFirstObservations waits until the first node has probed the others, and its history records changes. A test
+// can be over within the second that both take.
+func (r *dataRig) awaitFirstObservations() {
+	testwait.Until(r.t, time.Minute, "the first node's probes and history", func() (records bool) {
+		nodes, err := r.c.API().Nodes(r.ctx)
+		r.must(err)
+		r.must(r.c.API().History(r.ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
+			records = records || e.Kind == history.KindSynchronised
+			return nil
+		}))
+		return records && !slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Live != "alive" })
+	})
 }
 
 func newDataRigOn(t *testing.T, startNodes func(*dataRig) []*proc) *dataRig {
