@@ -70,7 +70,8 @@ func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r
 		return r
 	}
 	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
-	// A host lists the VM of a new claim before that VM has a disk. It has then run no earlier release.
+	// A host lists the VM of a new claim before it has chosen a disk. That VM has run no earlier release, so it
+	// begins no trial.
 	exists = exists && (vm.Incarnation != "" || c.SpecGeneration < s.Fallback.From)
 	switch {
 	case isStranded(s, &c) && vm.runs(s) && vm.ReadyAt != 0:
