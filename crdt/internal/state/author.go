@@ -313,7 +313,7 @@ func (a *Author) isBurst(d *document) bool {
 
 // newRoot returns an unsigned root with vals, and its body. It takes ownership of vals.
 func (a *Author) newRoot(vals []Op, delegates []stmt.Key, device stmt.Key, counter, epoch, generation uint64, heads []stmt.ID) (st stmt.Statement, b specBody, err error) {
-	ops := append(vals, Op{Key: keyGeneration, Value: stmt.AppendUint(nil, generation)})
+	ops := append(markContract(vals, len(delegates) > 0), Op{Key: keyGeneration, Value: stmt.AppendUint(nil, generation)})
 	sortOps(ops)
 	if len(ops) > MaxOps {
 		return st, b, fmt.Errorf("%w: %d keys, at most %d (environment and labels count one each)", ErrInvalid, len(ops), MaxOps)

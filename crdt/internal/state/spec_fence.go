@@ -27,13 +27,6 @@ func (s *Spec) SetFence(f fence.Fence) {
 	s.Labels = labels
 }
 
-// closeLostFence is for an instance that an older form has derived from one with a fence. It has only the label.
-func (s *Spec) closeLostFence() {
-	if s.Fence.IsZero() && s.Labels[fence.Label] != "" {
-		s.Fence = fence.Closed
-	}
-}
-
 // EnforcedFence returns what a host enforces. It is closed while an expired guest shuts down.
 func (s *Spec) EnforcedFence() fence.Fence {
 	if s.Expired {
@@ -55,6 +48,7 @@ func readFence(raw []byte) (fence.Fence, error) {
 }
 
 func (d *differ) diffFence(old, now *Spec) {
+	diffValue(d, keyOlderLabel, olderLabelOf(old), olderLabelOf(now))
 	switch f := now.Fence; {
 	case f == old.Fence:
 	case f.IsZero():
@@ -63,7 +57,7 @@ func (d *differ) diffFence(old, now *Spec) {
 	case now.IsConfidential():
 		d.addStruct(keyFence, f, false, "a confidential instance with a fence")
 	default:
-		if d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f); old.Fence.IsZero() || old.Fence == fence.Closed { // see closeLostFence
+		if d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f); old.Fence.IsZero() || old.Fence == fence.Closed { // see readFenceMarks
 			d.addOp(keyCritical, criticalFence)
 		}
 	}

@@ -39,17 +39,16 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 	if spec.setValues([]Op{{Key: keyFence, Value: newer}}); !slices.Equal(spec.Critical, []string{keyFence}) {
 		t.Errorf("with a newer fence: %+v", spec)
 	}
-	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, Spec{Name: "copy", Labels: map[string]string{fence.Label: fence.Kept}})
-	for _, want := range []fence.Fence{fence.Closed, {}} { // its owner sees the fence, and can remove it
-		_, err := olga.Set(id, func(s *Spec) {
-			if s.Fence != want {
-				t.Errorf("with only the label: %+v, want %+v", s.Fence, want)
-			}
-			s.SetFence(fence.Fence{})
-		})
-		if err != nil {
-			t.Fatal(err)
+	for label, value := range map[string]string{fence.Label: fence.Kept, fence.OlderLabel: fence.OlderValue} {
+		w, olga, _ := confidentialWorld(t)
+		id := w.createSpec(olga, Spec{Name: "copy", Labels: map[string]string{label: value}})
+		for _, want := range []fence.Fence{fence.Closed, {}} { // its owner sees the fence, and can remove it
+			w.keep(olga.Set(id, func(s *Spec) {
+				if s.Fence != want {
+					t.Errorf("with only the label %s: %+v, want %+v", label, s.Fence, want)
+				}
+				s.SetFence(fence.Fence{})
+			}))
 		}
 	}
 }
@@ -63,6 +62,53 @@ func TestAWrongClockOnlyStopsAnInstanceUntilItIsCorrected(t *testing.T) {
 		node.SetTime(now)
 		if s, _ := node.View().Instance(id); s.Expired != (now >= 100) || s.Expired != (s.Phase == PhaseStopped) || s.Expired != (s.EnforcedFence() == fence.Closed) {
 			t.Errorf("at %d: %+v", now, s)
+		}
+	}
+}
+
+// signedValues returns what an older version reads in a spec.
+func signedValues(t *testing.T, a *Author, id string) (contract, label string) {
+	t.Helper()
+	doc, _ := ParseDocID(id)
+	vals, err := a.state.mergedValues(a.state.liveDoc(doc))
+	if err != nil {
+		t.Fatal(err)
+	}
+	var s Spec
+	for _, op := range vals {
+		s.setValue(op.Key, op.Value)
+	}
+	return s.Partition, s.Labels[fence.OlderLabel]
+}
+
+func TestOnlyOlderVersionsSeeTheMarksOfAFence(t *testing.T) {
+	for _, contract := range []string{"", PartitionKeep} {
+		w, olga, _ := confidentialWorld(t)
+		id := w.createSpec(olga, Spec{Name: "box", Partition: contract})
+		ci, marked := []stmt.Key{pub("ci")}, contract+fencedContract
+		for _, step := range []struct {
+			fence           fence.Fence
+			delegates       []stmt.Key
+			contract, label string
+		}{
+			{fence.Closed, nil, contract, fence.OlderValue},
+			{fence.Closed, ci, marked, fence.OlderValue},
+			{fence.Fence{Expires: 100}, ci, marked, ""},
+			{fence.Fence{}, ci, contract, ""},
+			{fence.Fence{Egress: "a.test"}, ci, marked, fence.OlderValue},
+			{fence.Fence{Egress: "a.test"}, nil, contract, fence.OlderValue},
+		} {
+			w.keep(olga.Set(id, func(s *Spec) { s.SetFence(step.fence); s.Delegates = step.delegates }))
+			if step.delegates != nil {
+				w.keep(w.delegate("ci", "olga", w.raws).Set(id, func(s *Spec) { s.Restart++ }))
+				olga = w.author("olga", w.raws)
+			}
+			if contract, label := signedValues(t, olga, id); contract != step.contract || label != step.label {
+				t.Errorf("%+v: signed are the contract %q and the label %q", step, contract, label)
+			}
+			if s, _ := olga.state.View().Instance(id); s.Fence != step.fence || s.Partition != contract || s.Labels[fence.OlderLabel] != "" {
+				t.Errorf("%+v: the spec is %+v", step, s)
+			}
 		}
 	}
 }

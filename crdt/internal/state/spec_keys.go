@@ -81,7 +81,7 @@ func (s *Spec) setValues(vals []Op) {
 		s.setValue(op.Key, op.Value)
 	}
 	s.Phase = cmp.Or(s.Phase, PhaseRunning)
-	s.closeLostFence()
+	s.readFenceMarks()
 	s.setCritical()
 }
 

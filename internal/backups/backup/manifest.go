@@ -53,7 +53,9 @@ func Describe(s crdt.Spec, slot int) Manifest {
 // withoutMarks returns copies of a spec's labels and variables, without those that a restore derives anew.
 func withoutMarks(s crdt.Spec) (labels, env map[string]string) {
 	labels, env = maps.Clone(s.Labels), maps.Clone(s.Env)
-	maps.DeleteFunc(labels, func(k, _ string) bool { return strings.HasPrefix(k, nodelabel.Reserved) })
+	maps.DeleteFunc(labels, func(k, v string) bool {
+		return strings.HasPrefix(k, nodelabel.Reserved) || k == fence.OlderLabel && v == fence.OlderValue
+	})
 	for _, k := range []string{guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource} {
 		delete(env, k)
 	}
@@ -73,12 +75,21 @@ func (m Manifest) Spec() (s crdt.Spec) {
 		}
 	}
 	s.ID, s.Name, s.Pack, s.Replicas = m.Instance, m.Name, m.Pack, max(m.Replicas, 1)
+	if m.LacksItsFence() {
+		s.Fence = fence.Closed
+	}
 	if s.Labels, s.Env = withoutMarks(s); saved.Hosts == HostsNamed {
 		labels := map[string]string{crdt.HostsLabel: HostsNamed}
 		maps.Copy(labels, s.Labels)
 		s.Labels = labels
 	}
 	return s
+}
+
+// LacksItsFence reports whether an older form has made the backup, of a guest with a limited network. Spec then has a
+// closed fence.
+func (m Manifest) LacksItsFence() bool {
+	return m.Settings != nil && m.Settings.Whole == nil && m.Settings.Labels[fence.OlderLabel] == fence.OlderValue
 }
 
 // ListMissing names the settings of a Manifest.Spec that an instance lacks, or has with another value.

@@ -16,3 +16,10 @@ func TestOlderFormFindsTheLabelOfAFence(t *testing.T) {
 		}
 	}
 }
+
+func TestAnOlderFormsBackupOfAFencedGuestIsClosed(t *testing.T) {
+	m := Manifest{Settings: &Settings{Labels: map[string]string{fence.OlderLabel: fence.OlderValue}}}
+	if s := m.Spec(); !m.LacksItsFence() || s.Fence != fence.Closed || len(s.Labels) > 0 {
+		t.Errorf("the fence is %+v, and the labels are %v", s.Fence, s.Labels)
+	}
+}

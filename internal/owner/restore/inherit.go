@@ -34,7 +34,9 @@ type relatives struct {
 // savedSpec returns the spec of the source, with the hosts and the fence that the owner has chosen since.
 func (p *Plan) savedSpec() crdt.Spec {
 	s := p.Source.Spec()
-	s.Fence = s.Fence.Narrow(p.laterFence)
+	if s.Fence = s.Fence.Narrow(p.laterFence); p.Source.LacksItsFence() && !p.laterFence.Network().IsZero() {
+		s.Fence = p.laterFence
+	}
 	if !slices.Equal(p.laterHosts.Keys, s.Operators) {
 		p.laterHosts.Apply(&s)
 	}

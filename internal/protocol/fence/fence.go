@@ -20,6 +20,13 @@ const (
 	Kept  = "kept"
 )
 
+// The signed spec of a guest with a limited network also has the label OlderLabel, which no node has and this version
+// hides. An older form copies that label to its clones and backups, while it omits the fence and Label.
+const (
+	OlderLabel = "formation.fenced-in"
+	OlderValue = "upgrade-form"
+)
+
 // Fence has an instance's limits. The zero value has none.
 type Fence struct {
 	Egress   Egress `cbor:"egress,omitempty" json:"egress,omitempty"`
