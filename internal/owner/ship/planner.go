@@ -149,6 +149,7 @@ func (pl *planner) planPlacement(ctx context.Context) (err error) {
 	placed := pl.base
 	placed.Name, placed.Grant = pl.name, pl.grant
 	pl.hosts.Apply(&placed)
+	placed.SetFence(pl.fence)
 	if grant.SetLabels(&placed); p.IsNew() {
 		if err := checkConfidentialHosts(ctx, pl.c, placed, len(r.Nodes) > 0); err != nil {
 			return err

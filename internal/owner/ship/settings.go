@@ -196,7 +196,8 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		return err
 	}
 	now, hasFence := time.Now().Unix(), w.Fence != fence.Change{}
-	if err := checkFence(ctx, c, i.Name, i, before.Fence, w.Fence.Apply(before.Fence, now), before.IsConfidential()); err != nil {
+	after.SetFence(w.Fence.Apply(before.Fence, now))
+	if err := checkFence(ctx, c, i.Name, i, before.Fence, after.Fence, before.IsConfidential()); err != nil {
 		return err
 	}
 	if after.Grant, err = ChangeGrant(i.Name, before.Grant, w.Grant); err != nil {
@@ -211,7 +212,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		}
 	}
 	var voters []stmt.Key
-	if w.Voters.IsGiven() || hosts.IsMade() {
+	if w.Voters.IsGiven() || hosts.IsMade() || hasFence && after.Partition == crdt.PartitionFence {
 		if voters, err = hosting.ChooseVoters(ctx, c, w.Voters, after.Partition, after); err != nil {
 			return err
 		}
