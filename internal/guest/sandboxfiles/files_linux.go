@@ -1,6 +1,7 @@
 // Package sandboxfiles carries out the calls about a sandbox's files, in its guest.
 //
-// A write replaces a file whole or not at all. The calls have the agent's rights; an account only owns what they create.
+// A write replaces a file whole or not at all, and a change is on the disk when its call ends. The calls have the agent's
+// rights; an account only owns what they create.
 package sandboxfiles
 
 import (
@@ -53,18 +54,18 @@ func (f Files) Serve(call sandboxwire.Call, body io.Reader, out io.Writer) (err 
 	case sandboxwire.List:
 		return f.sendTree(path, call.Number, out)
 	case sandboxwire.Remove:
-		return os.RemoveAll(path)
+		return cmp.Or(os.RemoveAll(path), syncFolderOf(path))
 	case sandboxwire.Stat:
 	case sandboxwire.MakeDir:
 		if info, err := os.Stat(path); err == nil && info.IsDir() {
 			return sandboxwire.Exists.Errorf("the folder %s already exists", path)
 		}
-		err = f.makeFolders(path)
+		err = cmp.Or(f.makeFolders(path), syncFolderOf(path))
 	case sandboxwire.Move:
 		source := path
 		path = f.Resolve(call.Target)
 		if _, err = os.Lstat(source); err == nil {
-			err = cmp.Or(f.makeFolders(filepath.Dir(path)), os.Rename(source, path))
+			err = cmp.Or(f.makeFolders(filepath.Dir(path)), os.Rename(source, path), syncFolderOf(path))
 		}
 	case sandboxwire.Write:
 		err = f.replaceFile(path, body, call.Metadata)
@@ -142,13 +143,24 @@ func (f Files) replaceFile(path string, content io.Reader, metadata map[string]s
 	for name, value := range metadata {
 		err = cmp.Or(err, os.NewSyscallError("set the metadata "+name, unix.Fsetxattr(int(file.Fd()), metadataPrefix+name, []byte(value), 0)))
 	}
-	if err = cmp.Or(err, file.Chown(uid, gid), file.Chmod(mode), file.Close()); err == nil {
+	if err = cmp.Or(err, file.Chown(uid, gid), file.Chmod(mode), file.Sync(), file.Close()); err == nil {
 		err = os.Rename(file.Name(), path)
 	}
 	if err != nil {
 		return errors.Join(err, os.Remove(file.Name()))
 	}
-	return nil
+	return syncFolderOf(path)
+}
+
+// syncFolderOf makes the change of a name durable. The file system's journal then also has the new folders above it.
+func syncFolderOf(path string) error {
+	folder, err := os.Open(filepath.Dir(path))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // nothing has changed there
+	} else if err != nil {
+		return err
+	}
+	return cmp.Or(folder.Sync(), folder.Close())
 }
 
 var entryTypes = map[fs.FileMode]string{0: "FILE_TYPE_FILE", fs.ModeDir: "FILE_TYPE_DIRECTORY", fs.ModeSymlink: "FILE_TYPE_SYMLINK"}

@@ -111,3 +111,19 @@ func TestE2EPausedSandboxSurvivesItsHost(t *testing.T) {
 		t.Errorf("the sandbox has %q", got)
 	}
 }
+
+func TestE2EASandboxKeepsAConfirmedFileInACrash(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
+	f := newFleet(t, 1)
+	me := f.as(f.nodes[0])
+	me.setUp()
+	_, env := serveSandboxes(t, me, "--spares", "0")
+	id := runSDK(t, env, "crash.js")
+	f.nodes[0].crash()
+	f.nodes[0].run()
+	_, env = serveSandboxes(t, me, "--spares", "0")
+	if got := runSDK(t, env, "crash.js", id); got != "kept" {
+		t.Errorf("the sandbox has %q", got)
+	}
+}
