@@ -91,6 +91,9 @@ func (cs *calls) keep(c *call, turn int, announces bool) bool {
 	if !c.changes || !c.isKept && lists.Count(cs.list, func(o *call) bool { return o.isKept }) >= maxKeptCalls {
 		return false
 	}
+	if announces && turn == 1 { // the agent has begun the other changes while it waited for this one
+		c.isOvertaken = false
+	}
 	c.isKept, c.isOwed, c.isAnnounced = true, c.isOwed || turn == c.requests, c.isAnnounced || announces
 	return true
 }

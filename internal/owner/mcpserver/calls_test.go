@@ -116,6 +116,16 @@ var longCalls = map[string]func(*slowTools){
 		s.expect("change", "90s", patient, "may be outdated")
 		s.expect("change", "90s", patient, "run 3")
 	},
+	"calls that begin together do not outdate each other": func(s *slowTools) {
+		var both sync.WaitGroup
+		for _, lasts := range []string{"80s", "90s"} {
+			both.Go(func() { s.expect("change", lasts, time.Minute, goesOn, "answer_within_seconds", "50") })
+			synctest.Wait()
+		}
+		both.Wait()
+		s.expect("change", "80s", patient, "run 1")
+		s.expect("change", "90s", patient, "run 2")
+	},
 	"a result from before an edit is no success": func(s *slowTools) {
 		s.expect("change", "90s", time.Minute, goesOn, "answer_within_seconds", "50")
 		must(s.T, os.WriteFile(filepath.Join(s.folder, "Formfile"), nil, 0o600))

@@ -110,7 +110,8 @@ func newTool[In any, P input[In]](s *Server, name string, e effect, needs func(c
 		}
 		if isOutdated {
 			notes = append(notes, "since that call began, files were edited or another change was made")
-			err = cmp.Or[error](err, usererr.Errorf(api.ExitFailed, "the result of the earlier call may be outdated").Hint("to run the call anew, repeat it"))
+			err = cmp.Or[error](err, usererr.Errorf(api.ExitFailed, "the earlier call has run, but its result may be outdated").
+				Hint("a further repeat runs it a second time; do that only if you need a new result"))
 		}
 		if out.proposal != nil && err == nil {
 			var question *mcp.CallToolResult
