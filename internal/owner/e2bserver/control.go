@@ -88,8 +88,11 @@ func (o egressOptions) toEgress(internet *bool) (fence.Egress, error) {
 		return fence.None, nil
 	}
 	list, err := fence.ParseEgress(strings.Join(o.AllowOut, ","))
-	if err != nil || list == fence.Any {
-		return fence.None, sandboxwire.Invalid.Errorf("allowOut: %v", cmp.Or(err, errors.New("to allow everything, write "+allTraffic)))
+	if slices.Contains(o.AllowOut, "*") || err == nil && list == fence.Any {
+		err = errors.New("to allow everything, write " + allTraffic)
+	}
+	if err != nil {
+		return fence.None, sandboxwire.Invalid.Errorf("allowOut: %v", err)
 	}
 	return list, nil
 }

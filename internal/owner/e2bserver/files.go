@@ -11,6 +11,7 @@ import (
 	"mime"
 	"mime/multipart"
 	"net/http"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -106,6 +107,8 @@ func uploadFiles(r *request) error {
 	return r.answer(http.StatusOK, written.items, err)
 }
 
+var escapedInForm = regexp.MustCompile(`%(22|0A|0D)`)
+
 func forEachPart(r *http.Request, use func(name string, content io.Reader) error) error {
 	parts, err := r.MultipartReader()
 	for err == nil {
@@ -118,7 +121,9 @@ func forEachPart(r *http.Request, use func(name string, content io.Reader) error
 		_, fields, err := mime.ParseMediaType(part.Header.Get("Content-Disposition")) // FileName would drop the folders
 		if err != nil || fields["name"] != "file" {
 			return refuse(fmt.Sprintf("the form field %.40q", fields["name"]))
-		} else if err := use(fields["filename"], part); err != nil {
+		} else if name := fields["filename"]; escapedInForm.MatchString(name) && r.URL.Query().Get("path") == "" {
+			return sandboxwire.Invalid.Errorf("%.200q is ambiguous, because a form writes quotes and line breaks like that; write this file with a call of its own", name)
+		} else if err := use(name, part); err != nil {
 			return err
 		}
 	}

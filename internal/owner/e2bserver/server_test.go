@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http/httptest"
 	"os"
@@ -74,6 +75,7 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 		{"POST /v2/sandboxes", key, `{"network":{"egressProxy":{}}}`, 400, "egressProxy"},
 		{"POST /v2/sandboxes", key, `{"network":{"denyOut":["192.0.2.1"]}}`, 400, "192.0.2.1"},
 		{"POST /v2/sandboxes", key, `{"network":{"allowOut":["any"]}}`, 400, "allowOut"},
+		{"POST /v2/sandboxes", key, `{"network":{"allowOut":["*"]}}`, 400, allTraffic},
 		{"POST /v2/sandboxes", key, `{"timeout":-1}`, 400, "timeout"},
 		{"POST /v2/sandboxes", key, `{"envVars":{"A=B":""}}`, 400, "A=B"},
 		{"POST /v2/sandboxes", key, `{"metadata":{"formation.copies":"2"}}`, 400, replicateKey},
@@ -111,6 +113,18 @@ func TestTheOwnersLimitIsARateLimitForTheSDK(t *testing.T) {
 		r := request{Request: httptest.NewRequest("POST", "/sandboxes", nil), w: w}
 		if err := r.answerError(refusal); err != nil || w.Code != 429 || !strings.Contains(w.Body.String(), "at most 256 instances") {
 			t.Errorf("%T: got %d %s, %v", refusal, w.Code, w.Body, err)
+		}
+	}
+}
+
+func TestAFormWritesNoFileUnderAnotherName(t *testing.T) {
+	const form = "--b\r\nContent-Disposition: form-data; name=\"file\"; filename=\"a%22b\"\r\n\r\ntext\r\n--b--\r\n"
+	for target, isWritten := range map[string]bool{"/files": false, "/files?path=a%22b": true} {
+		r := httptest.NewRequest("POST", target, strings.NewReader(form))
+		r.Header.Set("Content-Type", "multipart/form-data; boundary=b")
+		written := false
+		if err := forEachPart(r, func(string, io.Reader) error { written = true; return nil }); written != isWritten || (err == nil) != isWritten {
+			t.Errorf("%s: written: %v, %v", target, written, err)
 		}
 	}
 }
