@@ -66,7 +66,11 @@ func (s *Sandbox) awaitReady(ctx context.Context, c *client.Client, makeRoom fun
 			makeRoom()
 		}
 		if w.HasFailed(i) && w.Passed(w.Begun, roomWait) || i.Expired || w.Passed(w.Begun, startLimit) {
-			return false, usererr.Errorf(api.ExitFailed, "the sandbox %s did not start: %s", s.Name, i.Reason).Hint("check the nodes' free capacity with {form node ls}, or kill other sandboxes")
+			failure := usererr.Errorf(api.ExitFailed, "the sandbox %s did not start: %s", s.Name, i.Reason)
+			if i.HasCode(codes.NodeSilent) {
+				return false, failure.Hint("start that node again, or kill the sandbox and create another")
+			}
+			return false, failure.Hint("check the nodes' free capacity with {form node ls}, or kill other sandboxes")
 		}
 		return false, nil
 	})
