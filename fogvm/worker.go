@@ -48,6 +48,7 @@ type worker struct {
 	unsure    bool                // have and inst may be out of date; see inspectRunDir
 	keys      *[]string           // the SSH keys in the running guest; nil: unknown
 	secrets   *[]guestwire.Secret // the secrets in the running guest; nil: unknown
+	noted     *[]string           // the names of secrets in the note of the volumes; nil: unknown
 	failures  int                 // consecutive failures
 	retryAt   time.Time           // back-off
 	drainTime time.Duration       // for the next beginStop

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
@@ -44,8 +45,10 @@ func changedSecrets(before, after []guestwire.Secret) string {
 // syncSecrets sends secrets to the running guest, unless they are nil or it already has them.
 func (w *worker) syncSecrets(ctx context.Context, want VM) error {
 	secrets := want.Secrets
-	if secrets == nil || w.secrets != nil && guestwire.EqualSecrets(*w.secrets, secrets) {
+	if secrets == nil {
 		return nil
+	} else if w.secrets != nil && guestwire.EqualSecrets(*w.secrets, secrets) {
+		return w.noteNeededSecrets(want)
 	}
 	if want.Confidential == nil {
 		if err := w.currentVM().call(ctx, shimwire.Request{Op: shimwire.OpSecrets, Secrets: secrets}); err != nil {
@@ -55,14 +58,28 @@ func (w *worker) syncSecrets(ctx context.Context, want VM) error {
 	if w.secrets != nil {
 		w.m.emitEvent(Event{ID: w.id, Kind: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})
 	}
-	w.secrets = &secrets
+	w.secrets, w.noted = &secrets, nil
+	return w.noteNeededSecrets(want)
+}
+
+// noteNeededSecrets keeps their names with the volumes, for a restore that finds no record of the instance.
+func (w *worker) noteNeededSecrets(want VM) error {
 	if want.VolumeBytes == 0 {
 		return nil
 	}
 	names := slices.Clone(want.MissingSecrets)
-	for _, s := range secrets {
+	for _, s := range want.Secrets {
 		names = append(names, run.NeededSecret(s.Name, s.Env))
 	}
+	if !want.Fence.Network().IsZero() {
+		names = append(names, fence.OlderHold)
+	}
 	slices.Sort(names)
-	return w.m.disks.NoteVolumesSecrets(w.id, slices.Compact(names))
+	if names = slices.Compact(names); w.noted != nil && slices.Equal(*w.noted, names) {
+		return nil
+	} else if err := w.m.disks.NoteVolumesSecrets(w.id, names); err != nil {
+		return err
+	}
+	w.noted = &names
+	return nil
 }

@@ -21,7 +21,6 @@ import (
 // Kinds of events about changes by owners.
 const (
 	kindChanged        = "instance-changed"
-	kindDeleted        = "instance-deleted"
 	kindVouchWithdrawn = "vouch-withdrawn"
 	kindSecretSet      = "secret-set"
 	kindSecretRemoved  = "secret-removed"
@@ -70,7 +69,7 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 			is = is[1:]
 		case len(is) == 0 || was[0].ID < is[0].ID:
 			if s := was[0]; now.Deleted(s.Owner, s.ID) {
-				addEvent(s, kindDeleted, fmt.Sprintf("learned that the owner deleted %s", s.Name))
+				addEvent(s, history.KindInstanceDeleted, fmt.Sprintf("learned that the owner deleted %s", s.Name))
 				events[len(events)-1].Hosts, events[len(events)-1].Fence = s.Operators, s.Fence
 			}
 			was = was[1:]

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -160,6 +161,9 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	if raws = append(raws, secrets...); len(raws) == 0 {
 		return after.ID, false, nil
 	}
+	if err := refuseOlderEntry(ctx, c, after); err != nil {
+		return "", false, err
+	}
 	if !e.IsPlanned {
 		if err := CheckDiskQuota(ctx, c, st.Spec, after); err != nil {
 			return "", false, err
@@ -182,6 +186,19 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 		warnLaterSettings(ctx, c, st, after)
 	}
 	return after.ID, true, nil
+}
+
+// refuseOlderEntry is needed because such a node reports that no instance with a fence can run. A stop needs no report.
+func refuseOlderEntry(ctx context.Context, c *client.Client, s crdt.Spec) error {
+	if s.Fence.IsZero() || s.Phase == crdt.PhaseStopped {
+		return nil
+	}
+	self, err := c.API().Node(ctx)
+	if err != nil || self.Node.Labels[fence.Label] == fence.Kept {
+		return err
+	}
+	return usererr.Errorf(api.ExitFailed, "%s has a fence, but form is connected to node %s: %w; nothing was changed", s.Name, c.NodeName(ctx, self.Node.Key), client.ErrOutdated).
+		Hint("run {form node upgrade}, or name a newer node with --peer")
 }
 
 func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (after crdt.Spec, raws [][]byte, err error) {

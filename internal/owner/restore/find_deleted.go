@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -38,6 +39,7 @@ type deletedVolumes struct {
 	node stmt.Key
 	api.LeftVolumes
 	mayBeOlder bool // than the last holder's; set by keepBestCopies
+	hadFence   bool // its guest's network was limited
 }
 
 func (v deletedVolumes) instanceID() string { return v.ID[:max(strings.LastIndexByte(v.ID, '-'), 0)] }
@@ -224,7 +226,7 @@ func lastEventOfDeleted(ctx context.Context, c *client.Client, name string) (las
 		}
 		// A node records the changes of one second in any order, so a deletion may follow the
 		// creation of the next instance of that name.
-		const deleted = "instance-deleted"
+		const deleted = history.KindInstanceDeleted
 		if recorded[e.Instance] = true; e.Kind != deleted || last.Kind == deleted || e.Instance == last.Instance || e.Time.Sub(last.Time) > time.Second {
 			last = e
 		}
@@ -271,7 +273,9 @@ func surveyVolumes(ctx context.Context, c *client.Client, list func(*api.Client,
 			silent = append(silent, fmt.Sprintf("%s (%v)", c.NodeName(ctx, n.Key), errs[i]))
 		}
 		for _, v := range lists[i] {
-			all = append(all, deletedVolumes{node: n.Key, LeftVolumes: v})
+			hadFence := slices.Contains(v.Secrets, fence.OlderHold)
+			v.Secrets = slices.DeleteFunc(v.Secrets, func(name string) bool { return name == fence.OlderHold })
+			all = append(all, deletedVolumes{node: n.Key, LeftVolumes: v, hadFence: hadFence})
 		}
 	}
 	if len(silent) > 0 && len(silent) == len(nodes) {

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -71,6 +72,9 @@ func planWithoutRecord(ctx context.Context, c *client.Client, p *Plan) error {
 	})
 	if err != nil && client.ExitCode(err) != api.ExitNotFound {
 		return fmt.Errorf("look up the fence of %s: %w", p.Name, err)
+	}
+	if p.deleted.hadFence && p.laterFence.Network().IsZero() {
+		p.laterFence = fence.Closed
 	}
 	if known, err := carryOutRestores(ctx, c, p.deleted.node); err != nil {
 		return err

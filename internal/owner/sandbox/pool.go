@@ -275,7 +275,7 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request, makeRoom 
 			return err
 		}
 		planned, err := ship.NewPlan(ctx, c, ship.Request{
-			Pack: pack, Name: "sandbox-" + strings.ToLower(rand.Text()[:12]), New: true, LeastFence: p.cfg.Fence.Network(),
+			Pack: pack, Name: "sandbox-" + strings.ToLower(rand.Text()[:12]), IsNameRandom: true, New: true, LeastFence: p.cfg.Fence.Network(),
 			Settings: ship.Settings{Replicas: 1, On: p.cfg.On, Replicate: cmp.Or(r.Replicate, p.cfg.Replicate), Fence: fence.Change{Lifetime: new(int64(startLimit.Seconds()))}},
 		})
 		if err != nil {

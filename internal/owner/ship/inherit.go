@@ -3,6 +3,7 @@ package ship
 import (
 	"bytes"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -116,7 +118,7 @@ func (h *Inheritance) findSources(ctx context.Context) error {
 	gained := slices.DeleteFunc(slices.Concat(r.Draft.Domains, r.Domains.File, r.Domains.Ensure), func(d domain.Rule) bool {
 		return d.Redirect != "" || domain.Index(had, d.Address()) >= 0
 	})
-	if !p.IsNew() && len(r.Predecessors)+len(gained) == 0 {
+	if (!p.IsNew() || r.IsNameRandom) && len(r.Predecessors)+len(gained) == 0 {
 		return nil
 	}
 	all, err := h.ListInstances(ctx)
@@ -131,8 +133,13 @@ func (h *Inheritance) findSources(ctx context.Context) error {
 		h.sources = append(h.sources, Source{Predecessor: named, Spec: all[at].Spec, Deletion: all[at].Deletion})
 	}
 	at := slices.IndexFunc(all, func(s Source) bool { return s.Deletion != nil && RunsService(s.Spec, h.name) })
-	if at >= 0 && p.IsNew() && len(r.Predecessors) == 0 {
-		h.sources = append(h.sources, all[at])
+	if p.IsNew() && len(r.Predecessors) == 0 {
+		if at >= 0 {
+			h.sources = append(h.sources, all[at])
+		}
+		if err := h.findUnrecordedFence(ctx); err != nil {
+			return err
+		}
 	}
 	for _, d := range gained {
 		at := FindLastHolder(all, d)
@@ -145,6 +152,29 @@ func (h *Inheritance) findSources(ctx context.Context) error {
 		if s.Deletion != nil || slices.Contains(r.Domains.Rewritten, s.Spec.ID) || p.IsNew() && s.Spec.IsConfidential() == h.isConfidential() {
 			h.sources = append(h.sources, s)
 		}
+	}
+	return nil
+}
+
+// findUnrecordedFence asks the node's history for the last instance of the same name, because an older form signs no
+// record when it deletes one. A fence only narrows, so the node's word is enough.
+func (h *Inheritance) findUnrecordedFence(ctx context.Context) error {
+	records := h.Author.DeletedRecords()
+	if h.Author.NumDeletions() <= len(records) {
+		return nil
+	}
+	var last history.PastEvent
+	err := h.Client.API().History(ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
+		if e.Kind == history.KindInstanceDeleted && e.Owner == h.Author.Owner() && e.Name == h.name {
+			last = e
+		}
+		return nil
+	})
+	if err != nil && client.ExitCode(err) != api.ExitNotFound { // the first version keeps no history
+		return fmt.Errorf("look up the fence of the deleted %s: %w", h.name, err)
+	}
+	if !last.Fence.IsZero() && last.Fence.IsValid() && !slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance }) {
+		h.sources = append(h.sources, Source{Spec: crdt.Spec{ID: last.Instance, Name: h.name, Fence: last.Fence}, Deletion: &crdt.Record{}})
 	}
 	return nil
 }

@@ -60,6 +60,7 @@ type Request struct {
 	LeastFence fence.Fence
 	// Predecessors pass their protection on. Without any, a new instance follows the last deleted one of its name.
 	Predecessors []Predecessor
+	IsNameRandom bool     // so no instance has had it
 	asked        *Request // as it was before it inherited anything
 
 	Settings

@@ -27,6 +27,10 @@ const (
 	OlderValue = "upgrade-form"
 )
 
+// OlderHold is among the secrets that a node lists for the volumes of such a guest. If an older form restores them, the
+// app waits for that secret, and so does not run without its fence.
+const OlderHold = "its-fence-is-missing"
+
 // Fence has an instance's limits. The zero value has none.
 type Fence struct {
 	Egress   Egress `cbor:"egress,omitempty" json:"egress,omitempty"`

@@ -14,6 +14,9 @@ const KindProgramKilled = "program-killed"
 // KindInstanceCreated is the kind of the event about an instance that is new to a synchronised node.
 const KindInstanceCreated = "instance-created"
 
+// KindInstanceDeleted is the kind of the event about an instance that its owner has deleted.
+const KindInstanceDeleted = "instance-deleted"
+
 // The kinds of a node's events about its own formd. After a crash, the next start records the stop.
 const (
 	KindFormdStarted = "formd-started"

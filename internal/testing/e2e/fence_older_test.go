@@ -4,7 +4,9 @@ package e2e
 
 import (
 	"crypto/ed25519"
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -46,8 +48,10 @@ func TestE2EOlderVersionsEndNoFence(t *testing.T) {
 	older := f.start("--vm-driver", "fake", "--join", f.ticket, "--accept", "any")
 	f.bin = today
 	me.setUp()
-	pack := lastLine(me.must("pack", "build", filepath.Join(writeMCPProject(f), "v1.tar")))
-	me.must("ship", pack, "--name", "box", "--replicas", "1", "--memory", "256M", "--disk", "1G", "--on", "any", "--egress", "a.test", "--wait")
+	app := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME box\nNOCOPY\nMEM 256\nDISK 1\nVOLUME /data\nENTRYPOINT [\"/bin/true\"]\n"), 0o644))
+	pack := lastLine(me.must("pack", "build", app))
+	me.must("ship", pack, "--on", "any", "--egress", "a.test", "--wait")
 	listed := fence.Fence{Egress: "a.test"}
 
 	f.step("a deploy key frees no guest on an older node", func(t *testing.T) {
@@ -79,5 +83,31 @@ func TestE2EOlderVersionsEndNoFence(t *testing.T) {
 				t.Errorf("%s has the fence %q", name, has)
 			}
 		}
+	})
+	f.step("an older node as the entry takes only a stop", func(t *testing.T) {
+		if _, talk, code := f.as(older).run("update", "box", "--egress", "none"); code != 1 || !strings.Contains(talk, "--peer") {
+			t.Errorf("exit %d: %s", code, talk)
+		}
+		f.as(older).must("stop", "restored")
+	})
+	f.step("a deletion ends no fence", func(t *testing.T) {
+		olderForm.must("rm", "box", "-y")
+		f.eventually(time.Minute, "the event of the deletion", func() error {
+			if events := me.must("events"); !strings.Contains(events, "deleted box") {
+				return errors.New(events)
+			}
+			return nil
+		})
+		me.must("ship", pack, "--on", "any", "--wait")
+		if has := me.instance("box").Spec.Fence; has != listed {
+			t.Errorf("the next box has the fence %q", has)
+		}
+		me.must("rm", "box", "-y")
+		f.eventually(time.Minute, "the older form's restore to be held", func() error {
+			if _, talk, _ := olderForm.run("restore", "--deleted", "box", "--name", "held", "--on", "any"); !strings.Contains(talk, fence.OlderHold) {
+				return errors.New(talk)
+			}
+			return nil
+		})
 	})
 }
