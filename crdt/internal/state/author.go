@@ -180,7 +180,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	if err != nil || d == nil || d.owner != a.owner {
 		return nil, fmt.Errorf("set %s: %w", id, ErrNotFound)
 	}
-	vals, err := a.state.mergedValues(d)
+	vals, err := a.state.effectiveValues(d)
 	if err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
@@ -217,7 +217,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 			return nil, fmt.Errorf("set %s: %w", id, err)
 		}
 	}
-	change, body, err := a.nextStatement(d, valuesAfter(vals, ops), spec.Delegates, old.Generation, ops)
+	change, body, err := a.nextStatement(d, d.countTurns(valuesAfter(vals, ops), old.Fence, spec.Fence), spec.Delegates, old.Generation, ops)
 	if _, isRefusal := errors.AsType[keyRefusal](err); isRefusal {
 		return nil, err
 	} else if err != nil {
@@ -269,7 +269,7 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
 	notOwner, burst := a.requireOwnerKey(), a.isBurst(d)
 	switch {
-	case notOwner == nil && (mustReroot || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
+	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
 			a.bursts[d.id] = d.epoch + 1
 		}

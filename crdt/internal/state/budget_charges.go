@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // The cost of a statement is an upper bound of the memory that it takes with its decoded form, its
@@ -31,6 +32,7 @@ const (
 	chargeListedRoot
 	chargeUnlistedRoot
 	chargeSecret
+	chargeRival
 	chargeChange
 	chargeClaim
 	chargeBase
@@ -45,7 +47,7 @@ type charge struct {
 	cost  uint64
 	class chargeClass
 	doc   DocID
-	name  string     // of a secret or base
+	name  string     // of a secret or base, or the ID of a rival
 	key   stmt.Key   // the owner in a claim, or the node in a vouch
 	index int        // the slot of a claim or publication, or a change's depth
 	page  *ownerStmt // an owner statement, which sorts before all that it subsumes
@@ -110,6 +112,9 @@ func (s *State) chargesOf(key stmt.Key) []charge {
 	for id := range s.docsOf[key] { // any order: sorted below
 		d := s.docs.get(id)
 		add(charge{rec: d.root.rec, class: s.rootClass(key, id), doc: id})
+		for _, r := range d.rivals {
+			add(charge{rec: r.rec, class: chargeRival, doc: id, name: string(r.id[:])})
+		}
 		for _, c := range d.order[1:] {
 			add(charge{rec: c.rec, class: chargeChange, doc: id, index: c.depth})
 		}
@@ -155,8 +160,12 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 		add.class, replaces = chargeNode, func(c charge) bool { return c.class == chargeClaim && c.isBefore(read.floor) }
 	case stmt.KindSpec:
 		add.doc = read.spec.instanceID(st.Author)
+		d := s.docs.get(add.doc)
+		if read.spec.isRoot() && d != nil && d.beatsRoot(add.rec) {
+			add.class, add.name = chargeRival, string(st.ID[:])
+			return add.priced(), replaces, d.isRival(readFenceRoot(add.rec, read.change))
+		}
 		if add.class = s.rootClass(st.Author, add.doc); !read.spec.isRoot() {
-			d := s.docs.get(add.doc)
 			if d == nil || d.findChange(st.Deps[0]) == nil {
 				return add, nil, false
 			}
@@ -202,6 +211,9 @@ func (s *State) dropCharged(key stmt.Key, c charge) {
 		s.dropDoc(s.docs.get(c.doc))
 	case chargeSecret:
 		s.dropSecret(c.doc, c.name)
+	case chargeRival:
+		d := s.writableDoc(s.docs.get(c.doc))
+		s.setRivals(d, lists.Filter(d.rivals, func(r *fenceRoot) bool { return r.id != c.id }))
 	case chargeChange:
 		d := s.writableDoc(s.docs.get(c.doc))
 		s.keepChain(d, d.order[:c.index])

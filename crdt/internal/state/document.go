@@ -31,6 +31,8 @@ type document struct {
 	seenBytes   int               // bytes of the root and of seen
 	proof       []rec             // the statements of an equivocation; non-nil means frozen
 	linear      map[string][]byte // merged values of a linear history beyond the root, else nil
+	fenceRoot   *fenceRoot        // the root, if it follows a change of the fence
+	rivals      []*fenceRoot      // losing roots that decide a limit of the fence; never modified in place
 }
 
 type change struct {
@@ -104,7 +106,7 @@ type actorSeq struct {
 	seq   uint64
 }
 
-// storedRecords returns the document's statements in causal order.
+// storedRecords returns the statements of the document's epoch in causal order.
 func (d *document) storedRecords() []rec {
 	out := make([]rec, 0, len(d.order)+len(d.proof))
 	for _, c := range d.order {
@@ -113,8 +115,10 @@ func (d *document) storedRecords() []rec {
 	return append(out, d.proof...)
 }
 
-// rawStatements returns the raw form of storedRecords.
-func (d *document) rawStatements() [][]byte { return rawsOf(d.storedRecords()) }
+// rawStatements returns the raw form of storedRecords, and then the rivals.
+func (d *document) rawStatements() [][]byte {
+	return rawsOf(append(d.storedRecords(), d.rivalRecords()...))
+}
 
 // checkAuthor returns an error unless author may change the document in this epoch.
 func (d *document) checkAuthor(author stmt.Key) error {
@@ -144,22 +148,28 @@ func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
 // applyRoot starts a new epoch. Among roots of one epoch the lowest ID wins, so concurrent re-roots
 // end the same way on every replica.
 func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) (bool, error) {
-	b := read.spec
+	b, fenced := read.spec, readFenceRoot(ch.rec, read.change)
 	d := s.docs.get(id)
-	if d != nil {
-		if ch.epoch < d.epoch || (ch.epoch == d.epoch && ch.id.Compare(d.root.id) > 0) {
+	if d == nil {
+		if err := s.makeDocRoom(id, ch.author); err != nil {
+			return false, err
+		}
+	} else if d.beatsRoot(ch.rec) {
+		if !d.isRival(fenced) {
 			return false, fmt.Errorf("%w: root of epoch %d of %s", ErrStale, ch.epoch, id)
 		}
-	} else if err := s.makeDocRoom(id, ch.author); err != nil {
-		return false, err
+		s.setRivals(s.writableDoc(d), append(slices.Clone(d.rivals), fenced))
+		return true, nil
 	}
 	var p priorEpochs
 	var text string
+	var losers []*fenceRoot
 	if d == nil {
 		text = id.String()
 	} else {
-		text, p = d.text, s.closeEpoch(d, heads, ch.epoch)
+		text, p, losers = d.text, s.closeEpoch(d, heads, ch.epoch), d.listFenceRoots()
 		s.forgetIDs(d)
+		s.forgetRivals(d)
 		s.engine.Drop(id)
 		if !slices.Equal(d.delegates, b.Delegates) {
 			s.dropRecords(d.owner, func(p *recordPart) bool {
@@ -171,13 +181,17 @@ func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) 
 	d = &document{
 		id: id, text: text, owner: ch.author, device: b.Device, counter: b.Counter,
 		epoch: ch.epoch, root: ch, delegates: b.Delegates, prior: p, order: []*change{ch}, decodedRoot: read.root,
-		bytes: len(ch.raw), seenBytes: len(ch.raw),
+		bytes: len(ch.raw), seenBytes: len(ch.raw), fenceRoot: fenced,
 	}
 	s.docs.set(id, d)
 	s.writableDocsOf(d.owner)[id] = struct{}{}
-	s.dirtyInst[id] = struct{}{}
+	s.setRivals(d, losers)
 	s.pending.releaseWaiting(waitDoc(id))
 	return true, nil
+}
+
+func (d *document) beatsRoot(r rec) bool {
+	return r.epoch < d.epoch || r.epoch == d.epoch && r.id.Compare(d.root.id) > 0
 }
 
 func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) (bool, error) {
@@ -301,6 +315,15 @@ const TasksLabel = "formd.tasks"
 
 const keyTasksLabel = prefixLabel + TasksLabel
 
+// effectiveValues is mergedValues with the limits of the rivals.
+func (s *State) effectiveValues(d *document) ([]Op, error) {
+	vals, err := s.mergedValues(d)
+	if err != nil || len(d.rivals) == 0 {
+		return vals, err
+	}
+	return d.applyRivals(vals)
+}
+
 // mergedValues returns the keys and values of a document, in any order.
 func (s *State) mergedValues(d *document) ([]Op, error) {
 	vals := d.linear
@@ -407,6 +430,7 @@ func (s *State) forgetIDs(d *document) {
 
 func (s *State) dropDoc(d *document) {
 	s.forgetIDs(d)
+	s.forgetRivals(d)
 	s.engine.Drop(d.id)
 	s.dropSecrets(d.id)
 	s.dropRecords(d.owner, func(p *recordPart) bool { return p.doc == d.id && !p.deleted })

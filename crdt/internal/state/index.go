@@ -241,6 +241,9 @@ func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 }
 
 func (s *State) indexDoc(x *indexer, id DocID, d *document) {
+	for _, r := range d.rivals { // not reused, because the item had another class while this root counted
+		x.addItem(SubjectOf(stmt.KindSpec, id[:]), classSet, rankSpec+1, r.rec)
+	}
 	if d.proof == nil {
 		for i, c := range d.order {
 			x.listStatement(c.rec, classDoc, rankSpec+i, stmt.KindSpec, id[:])
@@ -250,7 +253,7 @@ func (s *State) indexDoc(x *indexer, id DocID, d *document) {
 	// A frozen document has one fixed entry, so that replicas agree even if their proofs differ.
 	h := sha256.Sum256(append([]byte("formation/frozen/1\x00"), d.root.id[:]...))
 	it := indexItem{entry: entry{Subject: SubjectOf(stmt.KindSpec, id[:]), ID: shortID(h[:16]), Class: classDoc, Epoch: d.epoch}, rank: rankSpec}
-	it.raws = d.rawStatements()
+	it.raws = rawsOf(d.storedRecords())
 	x.fresh = append(x.fresh, it)
 }
 

@@ -82,7 +82,7 @@ func changesContract(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
 		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover) ||
 			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost || op.Key == prefixLabel+HostsLabel || op.Key == keyPublicChain ||
-			op.Key == keyGrant || op.Key == keyDomains || op.Key == keyFence || op.Key == prefixLabel+fence.Label || op.Key == keyOlderLabel
+			op.Key == keyGrant || op.Key == keyDomains || op.Key == keyFence || op.Key == prefixLabel+fence.Label || op.Key == keyOlderLabel || op.Key == keyFenceTurns
 	})
 }
 
@@ -112,7 +112,7 @@ func (s *State) precheckSpec(st *stmt.Statement, read *Decoded) error {
 	case d == nil:
 	case st.Epoch < d.epoch && s.queueOmissions && b.Root != (stmt.ID{}) && d.prior.wasOmitted(st.ID, st.Epoch):
 		return d.checkAuthor(st.Author) // let it through to reportLateChange
-	case st.Epoch < d.epoch:
+	case st.Epoch < d.epoch && !d.mayBeRival(st):
 		return fmt.Errorf("%w: epoch %d of %s", ErrStale, st.Epoch, d.id)
 	case st.Epoch == d.epoch && b.Root == d.root.id:
 		return d.checkAuthor(st.Author)

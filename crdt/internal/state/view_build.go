@@ -152,8 +152,8 @@ func (s *State) liveDoc(id DocID) *document {
 // affect other instances.
 func (s *State) buildSpec(d *document) *Spec {
 	spec := d.decodedRoot // buildInst then clears it, because the View owns it
-	if spec == nil || len(d.order) > 1 {
-		vals, err := s.mergedValues(d)
+	if spec == nil || len(d.order) > 1 || len(d.rivals) > 0 {
+		vals, err := s.effectiveValues(d)
 		if err != nil {
 			return nil
 		}

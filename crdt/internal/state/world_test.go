@@ -17,6 +17,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -253,8 +254,11 @@ func history(t *rapid.T, withdraw bool) *world {
 			}
 			id := mine[rapid.IntRange(0, len(mine)-1).Draw(t, "instance")].ID
 			n := rapid.IntRange(0, 5).Draw(t, "n")
+			limits := rapid.SampledFrom([]fence.Fence{{}, fence.Closed, {Egress: "a.test"}, {Isolated: true, Expires: 1 << 36}}).Draw(t, "fence")
 			raws, err := a.Set(id, func(s *Spec) {
-				s.Replicas = n
+				if s.Replicas = n; n < 3 && dev < 2 {
+					s.SetFence(limits)
+				}
 				if n > 2 {
 					s.Env = map[string]string{fmt.Sprint("K", n): fmt.Sprint(n)}
 				}
