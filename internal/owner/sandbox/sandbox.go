@@ -64,9 +64,10 @@ type Sandbox struct {
 	instance api.Instance
 }
 
-// End returns when the sandbox's time ends, or zero if it has no limit.
+// End returns when the sandbox's time ends, or zero if it has no limit. A stop by form stop counts as a pause, because
+// it promises to keep the disks.
 func (s Sandbox) End() time.Time {
-	if s.Fence.Expires == 0 || s.Paused {
+	if s.Fence.Expires == 0 || s.Paused || s.Phase == crdt.PhaseStopped && !s.Started.IsZero() {
 		return time.Time{}
 	} else if s.AutoPause {
 		return time.Unix(s.Fence.Expires-pauseGrace, 0)

@@ -86,6 +86,7 @@ func TestSweepDeletesOnlyWhatHasEnded(t *testing.T) {
 	addSandbox(t, c, "spare", Record{}, time.Hour, nil)
 	addSandbox(t, c, "old-spare", Record{}, -time.Hour, nil)
 	addSandbox(t, c, "pauses", Record{Started: time.Now(), AutoPause: true}, -time.Hour, nil)
+	addSandbox(t, c, "stopped", used, -time.Hour, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
 	ended := addSandbox(t, c, "ended", used, -time.Hour, nil)
 	if err := ended.SetTimeout(ctx, c, time.Hour); !errors.Is(err, ErrNotFound) {
 		t.Errorf("a new timeout after the end gives %v", err)
@@ -96,7 +97,10 @@ func TestSweepDeletesOnlyWhatHasEnded(t *testing.T) {
 	got := lists.Map(all, func(s Sandbox) string {
 		return fmt.Sprintf("%s visible=%t paused=%t ends=%t", s.Name, s.isVisible(), s.IsPaused(), !s.End().IsZero())
 	})
-	want := []string{"pauses visible=true paused=true ends=false", "running visible=true paused=false ends=true", "spare visible=false paused=false ends=true"}
+	want := []string{
+		"pauses visible=true paused=true ends=false", "running visible=true paused=false ends=true",
+		"spare visible=false paused=false ends=true", "stopped visible=true paused=true ends=false",
+	}
 	if slices.Sort(got); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
