@@ -169,7 +169,7 @@ func stateOf(b sandbox.Sandbox) string {
 // describe returns the fields of all answers about a sandbox.
 func (s *Server) describe(b sandbox.Sandbox) object {
 	network, onTimeout, metadata := object{"allowPublicTraffic": !b.PrivatePorts}, "kill", map[string]string{}
-	if list := b.Fence.Egress; list != fence.Any {
+	if list := b.Reach(); list != fence.Any {
 		if network["denyOut"] = []string{allTraffic}; list != fence.None {
 			network["allowOut"] = strings.Split(string(list), ",")
 		}
@@ -181,7 +181,7 @@ func (s *Server) describe(b sandbox.Sandbox) object {
 		"sandboxID": b.ID, "templateID": b.Template, "clientID": "formation", "metadata": metadata, "state": stateOf(b),
 		"startedAt": b.Started, "endAt": cmp.Or(b.End(), b.Started.Add(fence.MaxLifetime*time.Second)).UTC(),
 		"cpuCount": b.VCPU, "memoryMB": b.MemoryBytes >> 20, "diskSizeMB": b.DiskBytes >> 20,
-		"allowInternetAccess": b.Fence.Egress != fence.None, "network": network, "lifecycle": object{"onTimeout": onTimeout, "autoResume": b.AutoResume},
+		"allowInternetAccess": b.Reach() != fence.None, "network": network, "lifecycle": object{"onTimeout": onTimeout, "autoResume": b.AutoResume},
 		"envdVersion": agentVersion, "envdAccessToken": s.makeToken(agentToken, b.ID), "trafficAccessToken": s.makeToken(trafficToken, b.ID),
 		"domain": fmt.Sprintf("%s.localhost:%d", s.makeToken(hostToken, b.ID), s.cfg.Listener.Addr().(*net.TCPAddr).Port),
 	}

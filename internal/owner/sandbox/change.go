@@ -69,6 +69,8 @@ func (s *Sandbox) awaitReady(ctx context.Context, c *client.Client, makeRoom fun
 			failure := usererr.Errorf(api.ExitFailed, "the sandbox %s did not start: %s", s.Name, i.Reason)
 			if i.HasCode(codes.NodeSilent) {
 				return false, failure.Hint("start that node again, or kill the sandbox and create another")
+			} else if i.HasCode(codes.OverQuota) {
+				return false, failure.Hint("kill other sandboxes, or ask the network's founder for a larger quota")
 			}
 			return false, failure.Hint("check the nodes' free capacity with {form node ls}, or kill other sandboxes")
 		}

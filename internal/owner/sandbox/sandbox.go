@@ -81,6 +81,9 @@ func (s *Sandbox) setTimeout(timeout time.Duration) {
 	}
 }
 
+// Reach returns the list that the sandbox's node enforces. The fence around its owner may narrow the signed one.
+func (s Sandbox) Reach() fence.Egress { return s.Fence.Egress.Intersect(s.instance.Spec.Fence.Egress) }
+
 func (s Sandbox) hasEnded() bool { return !s.End().IsZero() && time.Now().After(s.End()) }
 
 func (s Sandbox) isVisible() bool { return !s.Started.IsZero() && (s.AutoPause || !s.hasEnded()) }
