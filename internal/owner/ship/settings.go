@@ -200,6 +200,11 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	if err := checkFence(ctx, c, i.Name, i, before.Fence, after.Fence, before.IsConfidential()); err != nil {
 		return err
 	}
+	if hasFence && after.Fence == before.Fence { // the root's fence may leave the flags without effect
+		if err := noteFence(ctx, c, i.Name, after.Fence); err != nil {
+			return err
+		}
+	}
 	if after.Grant, err = ChangeGrant(i.Name, before.Grant, w.Grant); err != nil {
 		return err
 	}
