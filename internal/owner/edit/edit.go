@@ -161,7 +161,7 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	if raws = append(raws, secrets...); len(raws) == 0 {
 		return after.ID, false, nil
 	}
-	if err := refuseOlderEntry(ctx, c, after); err != nil {
+	if err := refuseOlderEntry(ctx, c, st.Spec, after); err != nil {
 		return "", false, err
 	}
 	if !e.IsPlanned {
@@ -188,9 +188,11 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	return after.ID, true, nil
 }
 
-// refuseOlderEntry is needed because such a node reports that no instance with a fence can run. A stop needs no report.
-func refuseOlderEntry(ctx context.Context, c *client.Client, s crdt.Spec) error {
-	if s.Fence.IsZero() || s.Phase == crdt.PhaseStopped {
+// refuseOlderEntry is needed because such a node reports that no instance with a fence can run. A change that
+// starts no VM and keeps the fence needs no report, so a key can be revoked through any node.
+func refuseOlderEntry(ctx context.Context, c *client.Client, before, s crdt.Spec) error {
+	isQuiet := s.Fence == before.Fence && s.ReleaseID() == before.ReleaseID() && s.Phase == before.Phase && s.Restart == before.Restart && s.Replicas <= before.Replicas
+	if s.Fence.IsZero() || s.Phase == crdt.PhaseStopped || isQuiet {
 		return nil
 	}
 	self, err := c.API().Node(ctx)

@@ -52,10 +52,9 @@ func TestE2EOlderVersionsEndNoFence(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME box\nNOCOPY\nMEM 256\nDISK 1\nVOLUME /data\nENTRYPOINT [\"/bin/true\"]\n"), 0o644))
 	pack := lastLine(me.must("pack", "build", app))
 	me.must("ship", pack, "--on", "any", "--egress", "a.test", "--wait")
-	listed := fence.Fence{Egress: "a.test"}
+	listed, ci := fence.Fence{Egress: "a.test"}, testKey(91)
 
 	f.step("a deploy key frees no guest on an older node", func(t *testing.T) {
-		ci := testKey(91)
 		me.must("key", "device", "add", stmt.KeyOf(ci).String(), "--name", "ci", "--may", "deploy:box")
 		owner := me.instance("box").Owner
 		f.eventually(time.Minute, "the older node to accept the change", func() error {
@@ -84,11 +83,12 @@ func TestE2EOlderVersionsEndNoFence(t *testing.T) {
 			}
 		}
 	})
-	f.step("an older node as the entry takes only a stop", func(t *testing.T) {
+	f.step("an older node as the entry starts nothing", func(t *testing.T) {
 		if _, talk, code := f.as(older).run("update", "box", "--egress", "none"); code != 1 || !strings.Contains(talk, "--peer") {
 			t.Errorf("exit %d: %s", code, talk)
 		}
 		f.as(older).must("stop", "restored")
+		f.as(older).must("key", "device", "rm", stmt.KeyOf(ci).String())
 	})
 	f.step("a deletion ends no fence", func(t *testing.T) {
 		olderForm.must("rm", "box", "-y")
