@@ -15,12 +15,12 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -196,7 +196,7 @@ func refuseOlderEntry(ctx context.Context, c *client.Client, before, s crdt.Spec
 		return nil
 	}
 	self, err := c.API().Node(ctx)
-	if err != nil || self.Node.Labels[fence.Label] == fence.Kept {
+	if err != nil || self.Node.Supports(plan.FeatureSleep) { // came with fences
 		return err
 	}
 	return usererr.Errorf(api.ExitFailed, "%s has a fence, but form is connected to node %s: %w; nothing was changed", s.Name, c.NodeName(ctx, self.Node.Key), client.ErrOutdated).
