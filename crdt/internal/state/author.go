@@ -26,6 +26,9 @@ type Author struct {
 	// at every change, and lists its instances in few statements. Of two concurrent changes, only one
 	// then counts.
 	Frugal bool
+	// Outbids lets each root win against concurrent ones. Older nodes keep no rivals, so they would otherwise miss a first
+	// fence that was set while the network was split.
+	Outbids bool
 
 	key     ed25519.PrivateKey
 	owner   stmt.Key
@@ -260,7 +263,11 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 	heads := d.headIDs()
 	// Another Author of the owner may have removed a device that d still names.
 	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
-	root, b, err := a.newRoot(vals, left, d.device, d.counter, d.epoch+1, generation+1, heads[:min(len(heads), stmt.MaxDeps)])
+	epoch := d.epoch + 1
+	if a.Outbids {
+		epoch += outbidEpochs
+	}
+	root, b, err := a.newRoot(vals, left, d.device, d.counter, epoch, generation+1, heads[:min(len(heads), stmt.MaxDeps)])
 	if err != nil {
 		return st, b, err
 	}
@@ -271,7 +278,7 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 	switch {
 	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
-			a.bursts[d.id] = d.epoch + 1
+			a.bursts[d.id] = epoch
 		}
 		return root, b, nil
 	case errors.Is(notOwner, ErrRevokedKey) && d.checkAuthor(stmt.KeyOf(a.key)) != nil:

@@ -70,3 +70,17 @@ func TestASplitEndsNoLimit(t *testing.T) {
 		}))
 	}
 }
+
+func TestAnOutbiddingFenceNeedsNoRival(t *testing.T) {
+	w, olga, _ := confidentialWorld(t)
+	id := w.createSpec(olga, Spec{Name: "box"})
+	other := w.author("olga", w.raws)
+	for range 3 {
+		w.keep(other.Set(id, func(s *Spec) { s.AnyHost = !s.AnyHost }))
+	}
+	olga.Outbids = true
+	w.keep(olga.Set(id, func(s *Spec) { s.SetFence(fence.Closed) }))
+	if _, label := signedValues(t, w.author("olga", w.raws), id); label != fence.OlderValue {
+		t.Error("an older node sees no fence")
+	}
+}
