@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/logfile"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/fogvm/internal/templates"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -73,8 +74,8 @@ type keeper struct {
 // and that call of RunShim becomes the shim. The shim and QEMU die with the keeper.
 // SIGTERM and SIGHUP shut the guest down gracefully; SIGINT ends it at once.
 func RunShim(ctx context.Context, dir string) error {
-	// Most of the heap is garbage from the start of packages that only formd uses.
-	defer time.AfterFunc(10*time.Second, debug.FreeOSMemory).Stop()
+	release := newMemoryRelease()
+	defer time.AfterFunc(10*time.Second, release).Stop()
 	var err error
 	switch os.Getenv(shimVariable) {
 	case "":
@@ -82,12 +83,24 @@ func RunShim(ctx context.Context, dir string) error {
 	case templateRole:
 		err = runTemplateShim(ctx)
 	default:
-		err = runConfinedShim(ctx)
+		err = runConfinedShim(ctx, release)
 	}
 	if err != nil {
 		return fmt.Errorf("shim: %w", err)
 	}
 	return nil
+}
+
+// newMemoryRelease returns a function that gives back what this process does not use. Most of that is left from the start
+// of packages that only formd needs. The function also works once the process can open no file.
+func newMemoryRelease() func() {
+	program, unread := sleep.FindProgram()
+	return func() {
+		debug.FreeOSMemory()
+		if err := errors.Join(unread, program.Unmap()); err != nil {
+			slog.Debug("the program's pages stay mapped", "err", err)
+		}
+	}
 }
 
 // takeReadyPipe returns nil if no parent waits for the result of the start-up.

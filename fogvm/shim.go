@@ -64,8 +64,9 @@ type shim struct {
 	arrival *shimArrival  // nil unless spec.Arrival is set
 	stalled bool          // under mu; see showStall
 
-	gate  sleep.Gate
-	saved atomic.Pointer[savedGuest] // nil unless the guest sleeps
+	gate          sleep.Gate
+	saved         atomic.Pointer[savedGuest] // nil unless the guest sleeps
+	releaseMemory func()                     // see newMemoryRelease
 
 	lease   lease
 	egress  guestnet.Fence

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"runtime/debug"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/guestnet"
@@ -242,7 +241,7 @@ func (s *shim) awaitStart(ctx context.Context) bool {
 		need := (s.spec.VM.MemoryBytes - s.spec.VM.BorrowedBytes) / 2 // few boots touch more
 		if g != nil {
 			s.takeRoom(ctx, 0)
-			debug.FreeOSMemory()
+			s.releaseMemory()
 			need = uint64(g.image.Bytes)
 		}
 		if g == nil || s.gate.AwaitRequest(ctx) {

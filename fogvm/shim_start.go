@@ -42,9 +42,10 @@ const (
 )
 
 // runConfinedShim gives up its privileges before it opens anything of the VM.
-func runConfinedShim(ctx context.Context) error {
+func runConfinedShim(ctx context.Context, releaseMemory func()) error {
 	ready := takeReadyPipe()
 	s := &shim{totalTimeout: totalBootTimeout, firstTimeout: firstBootTimeout, stop: make(chan bool, 1), ended: make(chan struct{}), watchers: map[chan struct{}]struct{}{}}
+	s.releaseMemory = releaseMemory
 	signals := notifyOfStopSignals()
 	listener, err := s.confine()
 	if err != nil {
