@@ -28,7 +28,7 @@ import (
 // Limits on what an attack may cost a node.
 const (
 	// hostileHeap is how much a node's live heap may grow.
-	hostileHeap = 48 << 20
+	hostileHeap = 32 << 20
 	// hostileHeld is how many statements the rate limits let a short attack store.
 	hostileHeld = 20_000
 	// hostileRounds is how many anti-entropy sessions an honest owner's change may need.
@@ -67,6 +67,9 @@ func (p *proc) get(path string) string {
 	}
 	return string(b)
 }
+
+// liveHeap is the metric of what a collection has left. The spans in use also depend on the garbage before it.
+const liveHeap = "go_memstats_heap_alloc_bytes"
 
 // metricsAfterGC is for metrics of memory.
 func (p *proc) metricsAfterGC() map[string]float64 {
@@ -188,14 +191,18 @@ func TestHostilePeers(t *testing.T) {
 		return nil
 	})
 	for i, p := range procs {
-		after := p.metricsAfterGC()
+		var after map[string]float64
 		grown := func(name string) float64 { return after[name] - before[i][name] }
+		// What a node allocates during a collection counts as live, and it may still be working.
+		testwait.UntilNil(t, time.Minute, "the attack leaves little memory behind", func() error {
+			if after = p.metricsAfterGC(); grown(liveHeap) > hostileHeap {
+				return fmt.Errorf("%s: the heap grew by %.0f MiB", p.key, grown(liveHeap)/(1<<20))
+			}
+			return nil
+		})
 		t.Logf("%s: heap %+.1f MiB, resident %.0f MiB, peak %d MiB, %.0f statements stored, %.0f pending, %.0f refused", p.key,
-			grown("go_memstats_heap_inuse_bytes")/(1<<20), after["process_resident_memory_bytes"]/(1<<20), p.peakMemory()>>20,
+			grown(liveHeap)/(1<<20), after["process_resident_memory_bytes"]/(1<<20), p.peakMemory()>>20,
 			after["formd_statements_held"], after["formd_statements_pending"], sum(after, "formd_statements_refused_total{"))
-		if g := grown("go_memstats_heap_inuse_bytes"); g > hostileHeap {
-			t.Errorf("%s: the heap grew by %.0f MiB", p.key, g/(1<<20))
-		}
 		if peak := p.peakMemory(); peak > hostilePeak() {
 			t.Errorf("%s: peak memory of %d MiB is over the limit", p.key, peak>>20)
 		}
