@@ -26,9 +26,9 @@ type Author struct {
 	// at every change, and lists its instances in few statements. Of two concurrent changes, only one
 	// then counts.
 	Frugal bool
-	// Outbids lets each root win against concurrent ones. Older nodes keep no rivals, so they would otherwise miss a first
-	// fence that was set while the network was split.
-	Outbids bool
+	// HasOlderNodes, if not nil, reports whether some nodes keep no rivals. A first fence, new hosts or a change of the
+	// public chain then wins against all concurrent changes, or those nodes could miss it.
+	HasOlderNodes func() (bool, error)
 
 	key     ed25519.PrivateKey
 	owner   stmt.Key
@@ -220,7 +220,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 			return nil, fmt.Errorf("set %s: %w", id, err)
 		}
 	}
-	change, body, err := a.nextStatement(d, d.countTurns(valuesAfter(vals, ops), old.Fence, spec.Fence), spec.Delegates, old.Generation, ops)
+	change, body, err := a.nextStatement(d, old, &spec, valuesAfter(vals, ops), ops)
 	if _, isRefusal := errors.AsType[keyRefusal](err); isRefusal {
 		return nil, err
 	} else if err != nil {
@@ -257,17 +257,30 @@ func valuesAfter(vals, ops []Op) []Op {
 	return out
 }
 
-// nextStatement returns the unsigned change or root that applies ops to d, and its body. vals are
-// the resulting values.
-func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, generation uint64, ops []Op) (st stmt.Statement, b specBody, err error) {
-	heads := d.headIDs()
+// nextEpoch returns the epoch of the root that changes old to now.
+func (a *Author) nextEpoch(old, now *Spec) (uint64, error) {
+	if a.HasOlderNodes != nil && isHiddenFromOlderNodes(old, now) {
+		if has, err := a.HasOlderNodes(); has || err != nil {
+			return old.Epoch + 1 + outbidEpochs, err
+		}
+	}
+	return old.Epoch + 1, nil
+}
+
+// nextStatement returns the unsigned change or root that turns old, the spec of d, into now, and its body. ops are the
+// difference, and vals the resulting values.
+func (a *Author) nextStatement(d *document, old, now *Spec, vals, ops []Op) (st stmt.Statement, b specBody, err error) {
+	heads, delegates := d.headIDs(), now.Delegates
 	// Another Author of the owner may have removed a device that d still names.
 	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
-	epoch := d.epoch + 1
-	if a.Outbids {
-		epoch += outbidEpochs
+	epoch, err := a.nextEpoch(old, now)
+	if err != nil {
+		return st, b, err
 	}
-	root, b, err := a.newRoot(vals, left, d.device, d.counter, epoch, generation+1, heads[:min(len(heads), stmt.MaxDeps)])
+	if vals, err = d.countTurns(vals, old, now); err != nil {
+		return st, b, err
+	}
+	root, b, err := a.newRoot(vals, left, d.device, d.counter, epoch, old.Generation+1, heads[:min(len(heads), stmt.MaxDeps)])
 	if err != nil {
 		return st, b, err
 	}

@@ -163,7 +163,7 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 		d := s.docs.get(add.doc)
 		if read.spec.isRoot() && d != nil && d.beatsRoot(add.rec) {
 			add.class, add.name = chargeRival, string(st.ID[:])
-			return add.priced(), replaces, d.isRival(readFenceRoot(add.rec, read.change))
+			return add.priced(), replaces, d.isRival(readTurnedRoot(add.rec, read.change))
 		}
 		if add.class = s.rootClass(st.Author, add.doc); !read.spec.isRoot() {
 			if d == nil || d.findChange(st.Deps[0]) == nil {
@@ -213,7 +213,7 @@ func (s *State) dropCharged(key stmt.Key, c charge) {
 		s.dropSecret(c.doc, c.name)
 	case chargeRival:
 		d := s.writableDoc(s.docs.get(c.doc))
-		s.setRivals(d, lists.Filter(d.rivals, func(r *fenceRoot) bool { return r.id != c.id }))
+		s.setRivals(d, lists.Filter(d.rivals, func(r *turnedRoot) bool { return r.id != c.id }))
 	case chargeChange:
 		d := s.writableDoc(s.docs.get(c.doc))
 		s.keepChain(d, d.order[:c.index])

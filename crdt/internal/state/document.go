@@ -31,8 +31,8 @@ type document struct {
 	seenBytes   int               // bytes of the root and of seen
 	proof       []rec             // the statements of an equivocation; non-nil means frozen
 	linear      map[string][]byte // merged values of a linear history beyond the root, else nil
-	fenceRoot   *fenceRoot        // the root, if it follows a change of the fence
-	rivals      []*fenceRoot      // losing roots that decide a limit of the fence; never modified in place
+	turnedRoot  *turnedRoot       // the root, if it follows a change of a guard
+	rivals      []*turnedRoot     // losing roots with the latest change of a guard; never modified in place
 }
 
 type change struct {
@@ -148,26 +148,26 @@ func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
 // applyRoot starts a new epoch. Among roots of one epoch the lowest ID wins, so concurrent re-roots
 // end the same way on every replica.
 func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) (bool, error) {
-	b, fenced := read.spec, readFenceRoot(ch.rec, read.change)
+	b, turned := read.spec, readTurnedRoot(ch.rec, read.change)
 	d := s.docs.get(id)
 	if d == nil {
 		if err := s.makeDocRoom(id, ch.author); err != nil {
 			return false, err
 		}
 	} else if d.beatsRoot(ch.rec) {
-		if !d.isRival(fenced) {
+		if !d.isRival(turned) {
 			return false, fmt.Errorf("%w: root of epoch %d of %s", ErrStale, ch.epoch, id)
 		}
-		s.setRivals(s.writableDoc(d), append(slices.Clone(d.rivals), fenced))
+		s.setRivals(s.writableDoc(d), append(slices.Clone(d.rivals), turned))
 		return true, nil
 	}
 	var p priorEpochs
 	var text string
-	var losers []*fenceRoot
+	var losers []*turnedRoot
 	if d == nil {
 		text = id.String()
 	} else {
-		text, p, losers = d.text, s.closeEpoch(d, heads, ch.epoch), d.listFenceRoots()
+		text, p, losers = d.text, s.closeEpoch(d, heads, ch.epoch), d.listTurnedRoots()
 		s.forgetIDs(d)
 		s.forgetRivals(d)
 		s.engine.Drop(id)
@@ -181,7 +181,7 @@ func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) 
 	d = &document{
 		id: id, text: text, owner: ch.author, device: b.Device, counter: b.Counter,
 		epoch: ch.epoch, root: ch, delegates: b.Delegates, prior: p, order: []*change{ch}, decodedRoot: read.root,
-		bytes: len(ch.raw), seenBytes: len(ch.raw), fenceRoot: fenced,
+		bytes: len(ch.raw), seenBytes: len(ch.raw), turnedRoot: turned,
 	}
 	s.docs.set(id, d)
 	s.writableDocsOf(d.owner)[id] = struct{}{}
@@ -315,7 +315,7 @@ const TasksLabel = "formd.tasks"
 
 const keyTasksLabel = prefixLabel + TasksLabel
 
-// effectiveValues is mergedValues with the limits of the rivals.
+// effectiveValues is mergedValues with the guards of the rivals.
 func (s *State) effectiveValues(d *document) ([]Op, error) {
 	vals, err := s.mergedValues(d)
 	if err != nil || len(d.rivals) == 0 {

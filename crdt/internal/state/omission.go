@@ -69,8 +69,8 @@ func (s *State) closeEpoch(d *document, heads []stmt.ID, epoch uint64) priorEpoc
 		taken[id] = true
 	}
 	for _, c := range d.order {
-		// The old root counts as included, unless it lost to another root of its own epoch, or was outbid.
-		if !taken[c.id] && (c != d.root || d.epoch == epoch || d.epoch+outbidEpochs == epoch) {
+		// The old root counts as included, unless the new one follows too few roots for that.
+		if !taken[c.id] && (c != d.root || d.epoch%outbidEpochs >= epoch%outbidEpochs) {
 			s.reportOmission(d.id, c.rec)
 		}
 		p.ids = append(p.ids, priorOf(c.id, c.epoch))

@@ -18,9 +18,6 @@ const (
 	fencedContract = "+fenced-in"
 )
 
-// outbidEpochs is how many concurrent roots an Author with Outbids beats.
-const outbidEpochs = 1 << 10
-
 func olderLabelOf(s *Spec) string {
 	if s.Fence.Network().IsZero() {
 		return ""

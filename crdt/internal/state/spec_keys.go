@@ -160,7 +160,7 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Needs, raw, readTexts, anyValue)
 	case keyPackProofs:
 		return setIfValid(&s.PackProofs, raw, readTexts, anyValue)
-	case keyFenceTurns:
+	case keyTurns:
 		return true // only the document needs them
 	case keyPartition:
 		return setIfValid(&s.Partition, raw, stmt.Text, isValidWord)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -81,6 +82,10 @@ func (c *Client) loadAuthor(ctx context.Context, key ed25519.PrivateKey, mayChan
 		}
 	}
 	au.Frugal = state.Budget > 0
+	au.HasOlderNodes = func() (bool, error) {
+		nodes, err := c.API().Nodes(ctx)
+		return slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureSleep) }), err // came with rivals
+	}
 	return au, nil
 }
 

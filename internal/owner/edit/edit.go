@@ -10,7 +10,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/ipfs/go-cid"
@@ -204,15 +203,8 @@ func refuseOlderEntry(ctx context.Context, c *client.Client, before, s crdt.Spec
 		Hint("run {form node upgrade}, or name a newer node with --peer")
 }
 
-// hasOlderNode reports whether a node of the swarm knows no fences.
-func hasOlderNode(ctx context.Context, c *client.Client) (bool, error) {
-	nodes, err := c.API().Nodes(ctx)
-	return slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureSleep) }), err
-}
-
 func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (after crdt.Spec, raws [][]byte, err error) {
 	id, before := st.Instance.ID, st.Spec
-	var unlisted error
 	mutate := func(s *crdt.Spec) {
 		if e.Change != nil {
 			e.Change(s)
@@ -223,9 +215,7 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 			grant.Follow(before, s)
 			jobspec.ForgetPause(&before, s)
 		}
-		if after = *s; id != "" && before.Fence.IsZero() && !s.Fence.IsZero() {
-			st.Author.Outbids, unlisted = hasOlderNode(ctx, c)
-		}
+		after = *s
 	}
 	if id != "" {
 		raws, err = st.Author.Set(id, mutate)
@@ -236,8 +226,6 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 		}
 	}
 	switch name := cmp.Or(st.Instance.Name, after.Name); {
-	case unlisted != nil:
-		err = unlisted
 	case err == nil:
 		after, _ = client.FindSpec(st.Author, id)
 	case e.IsPlanned:
