@@ -1312,6 +1312,7 @@ components:
         signer: {type: string, description: the key that signed the session of an access to a replica}
         hosts: {type: array, items: {type: string}, description: "with instance-deleted: the hosts that the instance named"}
         fence: {$ref: "#/components/schemas/Fence"}
+        generation: {type: integer, description: "with instance-deleted: the last generation that the node knew"}
         node_name: {type: string, description: "with node-left: the name that the node had"}
         before: {type: array, items: {type: string}, description: "about placement: the nodes that had the replica"}
         after: {type: array, items: {type: string}, description: "about placement: the nodes that have it from now on"}

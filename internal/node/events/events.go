@@ -20,6 +20,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/pelletier/go-toml/v2"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
@@ -85,6 +86,8 @@ type Recorder struct {
 	placements    eventlog.Placements // this and the next two fields belong to the watch goroutine
 	hasPlacements bool                // placements has seen a view
 	hasCaughtUp   bool                // and one from after the first synchronisation
+
+	fenced []crdt.Spec // see FollowFences
 
 	mu            sync.Mutex
 	takeovers     uint64

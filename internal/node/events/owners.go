@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/history"
@@ -69,8 +70,7 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 			is = is[1:]
 		case len(is) == 0 || was[0].ID < is[0].ID:
 			if s := was[0]; now.Deleted(s.Owner, s.ID) {
-				addEvent(s, history.KindInstanceDeleted, fmt.Sprintf("learned that the owner deleted %s", s.Name))
-				events[len(events)-1].Hosts, events[len(events)-1].Fence = s.Operators, s.Fence
+				events = append(events, describeDeletion(s))
 			}
 			was = was[1:]
 		default:
@@ -101,13 +101,36 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 			events = append(events, deviceChanges(owner, last.Devices(owner), now.Devices(owner))...)
 		}
 	}
+	unnamed := 0
 	for i, e := range events {
-		if i == MaxSpecEvents {
-			c.Record(history.PastEvent{Kind: kindChanged, Text: fmt.Sprintf("learned of %d more changes by owners", len(events)-i)})
-			return
+		if i < MaxSpecEvents || !e.Fence.IsZero() { // a successor may need the fence
+			c.Record(e)
+		} else {
+			unnamed++
 		}
-		c.Record(e)
 	}
+	if unnamed > 0 {
+		c.Record(history.PastEvent{Kind: kindChanged, Text: fmt.Sprintf("learned of %d more changes by owners", unnamed)})
+	}
+}
+
+func describeDeletion(s crdt.Spec) history.PastEvent {
+	return history.PastEvent{
+		Kind: history.KindInstanceDeleted, Instance: s.ID, Name: s.Name, Owner: s.Owner, Slot: WholeInstance,
+		Text: "learned that the owner deleted " + s.Name, Hosts: s.Operators, Fence: s.Fence, Generation: s.Generation,
+	}
+}
+
+// FollowFences records the deletions of the instances that had a fence at its last call. A node records no other changes
+// that it has missed, but this one may be the only one that knows such a fence. Call it with the stored state, before
+// Watch.
+func (c *Recorder) FollowFences(now *crdt.View) {
+	for _, s := range c.fenced {
+		if now.Deleted(s.Owner, s.ID) {
+			c.Record(describeDeletion(s))
+		}
+	}
+	c.fenced = lists.Filter(now.Instances(), func(s crdt.Spec) bool { return !s.Fence.IsZero() })
 }
 
 type withdrawal struct{ by, node stmt.Key }

@@ -127,7 +127,9 @@ func (c *Recorder) Watch(ctx context.Context, n Node) {
 			now.slept = 0
 		}
 		at = boottime.Now()
-		c.recordChanges(last, now, at, ready)
+		if c.recordChanges(last, now, at, ready); !ready {
+			c.FollowFences(now.state)
+		}
 		last, ready = now, ready || now.deciding
 		c.recordPlacements(now, ready)
 	}

@@ -64,7 +64,11 @@ func (p *Plan) updateProtection(ctx context.Context, c *client.Client) error {
 				Hint("choose another name, as with --name %s-plain", p.Name)
 		}
 	}
-	for _, s := range append(r.later, r.own) {
+	fenced := append(slices.Clone(r.later), r.own)
+	if err := ship.AddMissedFences(ctx, c, fenced); err != nil {
+		return err
+	}
+	for _, s := range fenced {
 		p.laterFence = p.laterFence.Narrow(s.Spec.Fence)
 	}
 	if err := p.updateHosts(ctx, c, r); err != nil {

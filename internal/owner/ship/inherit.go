@@ -3,7 +3,6 @@ package ship
 import (
 	"bytes"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -20,7 +19,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
-	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -83,8 +81,9 @@ func inheritProtection(ctx context.Context, c *client.Client, p *Plan, au *crdt.
 		return err
 	}
 	// A fence is about the app's code, so it does not follow a domain.
-	if p.predecessors = lists.Filter(h.sources, func(s Source) bool { return s.address == "" && !s.SkipFence }); p.request.Spec != nil {
-		return nil
+	p.predecessors = lists.Filter(h.sources, func(s Source) bool { return s.address == "" && !s.SkipFence })
+	if err := AddMissedFences(ctx, c, p.predecessors); err != nil || p.request.Spec != nil {
+		return err
 	}
 	for _, step := range []func(context.Context) error{h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets} {
 		if err := step(ctx); err != nil {
@@ -152,29 +151,6 @@ func (h *Inheritance) findSources(ctx context.Context) error {
 		if s.Deletion != nil || slices.Contains(r.Domains.Rewritten, s.Spec.ID) || p.IsNew() && s.Spec.IsConfidential() == h.isConfidential() {
 			h.sources = append(h.sources, s)
 		}
-	}
-	return nil
-}
-
-// findUnrecordedFence asks the node's history for the last instance of the same name, because an older form signs no
-// record when it deletes one. A fence only narrows, so the node's word is enough.
-func (h *Inheritance) findUnrecordedFence(ctx context.Context) error {
-	records := h.Author.DeletedRecords()
-	if h.Author.NumDeletions() <= len(records) {
-		return nil
-	}
-	var last history.PastEvent
-	err := h.Client.API().History(ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
-		if e.Kind == history.KindInstanceDeleted && e.Owner == h.Author.Owner() && e.Name == h.name {
-			last = e
-		}
-		return nil
-	})
-	if err != nil && client.ExitCode(err) != api.ExitNotFound { // the first version keeps no history
-		return fmt.Errorf("look up the fence of the deleted %s: %w", h.name, err)
-	}
-	if !last.Fence.IsZero() && last.Fence.IsValid() && !slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance }) {
-		h.sources = append(h.sources, Source{Spec: crdt.Spec{ID: last.Instance, Name: h.name, Fence: last.Fence}, Deletion: &crdt.Record{}})
 	}
 	return nil
 }

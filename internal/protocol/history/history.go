@@ -65,8 +65,9 @@ type PastEvent struct {
 	Signer stmt.Key `json:"signer,omitzero"`
 	// Hosts are the hosts that a deleted instance named.
 	Hosts []stmt.Key `json:"hosts,omitempty"`
-	// Fence is that of a deleted instance.
-	Fence fence.Fence `json:"fence,omitzero"`
+	// Fence and Generation are the last ones that the node knew of a deleted instance.
+	Fence      fence.Fence `json:"fence,omitzero"`
+	Generation uint64      `json:"generation,omitempty"`
 	// NodeName is the name that a removed node had.
 	NodeName string `json:"node_name,omitempty"`
 	// Before and After are the nodes that had the replica, in an event about placement. Reason tells why they differ.

@@ -887,6 +887,7 @@ declare namespace Go.history {
     signer?: string;
     hosts?: Array<string>;
     fence?: Go.fence.Fence;
+    generation?: number;
     node_name?: string;
     before?: Array<string>;
     after?: Array<string>;
