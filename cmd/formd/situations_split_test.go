@@ -1,0 +1,69 @@
+package main_test
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/store/run"
+)
+
+// split runs commands on the holder while the other nodes are down, and others on those while the holder is down.
+func (s *situation) split(withHolder, without func()) {
+	holder := s.holder()
+	others := slices.DeleteFunc(slices.Clone(s.nodes), func(n *node) bool { return n == holder })
+	s.must(retry(s.checkAgreement))
+	for _, n := range others {
+		s.must(n.kill())
+	}
+	withHolder()
+	s.must(holder.kill())
+	for _, n := range others {
+		s.must(s.start(n))
+	}
+	without()
+	s.must(s.start(holder))
+	s.must(s.awaitNodes())
+	s.must(retry(s.checkAgreement))
+}
+
+func (s *situation) fenceMeetsDeletion(bringBack func(*form) error) {
+	limit := fence.Fence{Egress: "a.test"}
+	s.shipAndAwaitStandbys(1)
+	s.split(func() {
+		s.must(s.run(func(f *form) error { return f.changeFence(fence.Change{Egress: &limit.Egress}) }))
+	}, func() {
+		s.must(s.run((*form).delete))
+	})
+	s.awaitRest()
+	s.must(s.run(bringBack))
+	s.await(func(f *form) error {
+		if guests := s.listGuests()[f.instance.ID]; len(guests) != 1 || guests[0].Fence != limit {
+			return fmt.Errorf("want one guest with %q: %+v", limit, f.instance.Spec)
+		}
+		return nil
+	})
+}
+
+func (s *situation) hostsMeetOtherChanges() {
+	holder := s.shipAndAwaitStandbys(1)
+	s.split(func() {
+		s.must(s.run(func(f *form) error {
+			return f.updateSettings(ship.Settings{On: []string{holder.cfg.Name}, Replicate: run.Replication{Mode: crdt.ReplicateOff}, LeaveNow: true})
+		}))
+	}, func() {
+		for range 2 {
+			s.must(s.run((*form).addDomain))
+			s.must(s.run((*form).removeDomain))
+		}
+	})
+	s.await(func(f *form) error {
+		if hosts := f.instance.Spec.Operators; len(hosts) != 1 || hosts[0] != holder.key || s.holder() != holder {
+			return fmt.Errorf("want the app only on %s: %+v", holder.cfg.Name, f.instance)
+		}
+		return nil
+	})
+	s.writeAndCheckRows(holder)
+}
