@@ -231,7 +231,7 @@ func opMap(ops []Op) map[string][]byte {
 // Roots, linear histories and merged documents all read as in the model.
 func TestDocumentsReadAsInTheModel(t *testing.T) {
 	var roots, lines, merged int
-	rapid.Check(t, func(t *rapid.T) {
+	property := func(t *rapid.T) {
 		w := newWorld(t)
 		if rapid.Bool().Draw(t, "many devices at once") {
 			flood(t, w, rapid.IntRange(0, 12).Draw(t, "changes"))
@@ -262,9 +262,12 @@ func TestDocumentsReadAsInTheModel(t *testing.T) {
 				merged++
 			}
 		}
-	})
-	if roots == 0 || lines == 0 || merged == 0 {
-		t.Errorf("generated %d lone roots, %d linear histories and %d merged documents; want some of each", roots, lines, merged)
+	}
+	for round := 0; min(roots, lines, merged) == 0; round++ { // the 20 cases of make check sometimes lack a kind
+		if round == 5 {
+			t.Fatalf("generated %d lone roots, %d linear histories and %d merged documents; want some of each", roots, lines, merged)
+		}
+		rapid.Check(t, property)
 	}
 }
 
