@@ -53,6 +53,7 @@ type (
 	SlotGrant      = state.SlotGrant
 	FirmwareLevels = state.FirmwareLevels
 	Fallback       = state.Fallback
+	Turns          = state.Turns
 	FormerSecret   = state.FormerSecret
 	ReleaseState   = state.ReleaseState
 	Resources      = state.Resources

@@ -211,7 +211,8 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	spec.Delegates = sortedKeys(spec.Delegates)
-	if len(ops) == 0 && slices.Equal(spec.Delegates, old.Delegates) {
+	// A repeated command still takes the rivals in, so that older nodes get their values.
+	if len(ops) == 0 && slices.Equal(spec.Delegates, old.Delegates) && (len(d.rivals) == 0 || a.requireOwnerKey() != nil) {
 		return nil, nil
 	}
 	if !slices.ContainsFunc(ops, func(op Op) bool { return op.Key == keyFallback }) && fmt.Sprint(signed) != fmt.Sprint(old.Fallback) {
@@ -259,9 +260,9 @@ func valuesAfter(vals, ops []Op) []Op {
 
 // nextEpoch returns the epoch of the root that changes old to now.
 func (a *Author) nextEpoch(old, now *Spec) (uint64, error) {
-	if a.HasOlderNodes != nil && isHiddenFromOlderNodes(old, now) {
+	if outbid := findOutbid(old, now); outbid > 0 && a.HasOlderNodes != nil {
 		if has, err := a.HasOlderNodes(); has || err != nil {
-			return old.Epoch + 1 + outbidEpochs, err
+			return old.Epoch + 1 + outbid, err
 		}
 	}
 	return old.Epoch + 1, nil
@@ -289,7 +290,7 @@ func (a *Author) nextStatement(d *document, old, now *Spec, vals, ops []Op) (st 
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
 	notOwner, burst := a.requireOwnerKey(), a.isBurst(d)
 	switch {
-	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
+	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || turnsAnyGuard(old, now) || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
 			a.bursts[d.id] = epoch
 		}

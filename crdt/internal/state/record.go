@@ -62,6 +62,7 @@ type recordContent struct {
 	Secrets      []SecretChange `cbor:"secrets,omitempty"`
 	Kept         []KeptSecret   `cbor:"kept,omitempty"`
 	AfterFailure bool           `cbor:"failed,omitempty"`
+	Turns        Turns          `cbor:"turns,omitzero"`
 }
 
 // EncodeSpec returns all values of a spec and its generation, as a root has them. It omits ID, Owner, Delegates and
@@ -98,6 +99,9 @@ func DecodeSpec(raw []byte) (s Spec, err error) {
 // Errors wrap ErrInvalid.
 func (a *Author) SignRecord(r Record) (raws [][]byte, err error) {
 	c := recordContent{Author: r.Author, Verb: r.Verb, Secrets: r.Secrets, Kept: r.Kept, AfterFailure: r.AfterFailure}
+	if r.Deleted {
+		c.Turns = r.Spec.Turns
+	}
 	if !r.Time.IsZero() {
 		c.Millis = r.Time.UnixMilli()
 	}
@@ -219,7 +223,7 @@ func joinRecord(owner stmt.Key, parts []*recordPart) (r Record, ok bool) {
 		return r, false
 	}
 	spec, err := DecodeSpec(c.Spec)
-	if spec.ID, spec.Owner = first.doc.String(), owner; !first.deleted {
+	if spec.ID, spec.Owner, spec.Turns = first.doc.String(), owner, c.Turns; !first.deleted {
 		spec.Generation = first.epoch
 	}
 	r = Record{

@@ -124,6 +124,8 @@ type Spec struct {
 	Epoch uint64
 	// ChangedBy is the owner or delegate that signed the last accepted change. The View fills it.
 	ChangedBy stmt.Key
+	// Turns is filled by the View, and kept in the record of a deletion.
+	Turns Turns `json:"-"`
 }
 
 // Phase is the state that an owner wants for an instance.

@@ -3,9 +3,6 @@ package state
 import (
 	"bytes"
 	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
-	"math"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -19,96 +16,8 @@ import (
 
 const keyTurns = "turns"
 
-// outbidEpochs is what a root adds to its epoch to beat all concurrent ones. The remainder still counts the roots.
-const outbidEpochs = 1 << 32
-
 // maxFormerSums is how many changes of one side a rival can bridge.
-const maxFormerSums = 32
-
-// guard is a setting that protects an instance. It has either compare or text.
-type guard struct {
-	copyTo func(to, from *Spec)
-	// compare is a total order of the values of a fence's limit, in which the narrower one is less.
-	compare func(a, b fence.Fence) int
-	// text encodes a value that an older form changes without counting it. A rival therefore replaces only a value that
-	// its own side has had.
-	text func(*Spec) []byte
-}
-
-var guards = [...]guard{
-	{
-		copyTo: func(to, from *Spec) { to.Fence.Egress, to.Fence.FromFile = from.Fence.Egress, from.Fence.FromFile },
-		compare: func(a, b fence.Fence) int {
-			return cmp.Or(cmp.Compare(widthOf(a.Egress), widthOf(b.Egress)), cmp.Compare(a.Egress, b.Egress))
-		},
-	},
-	{
-		copyTo:  func(to, from *Spec) { to.Fence.Isolated = from.Fence.Isolated },
-		compare: func(a, b fence.Fence) int { return cmp.Compare(byteOf(b.Isolated), byteOf(a.Isolated)) },
-	},
-	{
-		copyTo: func(to, from *Spec) { to.Fence.Expires = from.Fence.Expires },
-		compare: func(a, b fence.Fence) int {
-			return cmp.Compare(cmp.Or(a.Expires, math.MaxInt64), cmp.Or(b.Expires, math.MaxInt64))
-		},
-	},
-	{copyTo: copyHosts, text: encodeHosts},
-	{
-		copyTo: func(to, from *Spec) { to.PublicChain = from.PublicChain },
-		text:   func(s *Spec) []byte { return []byte{byteOf(s.PublicChain)} },
-	},
-}
-
-func byteOf(b bool) byte {
-	if b {
-		return 1
-	}
-	return 0
-}
-
-func widthOf(list fence.Egress) int {
-	switch list {
-	case fence.None:
-		return 0
-	case fence.Any:
-		return math.MaxInt
-	}
-	return len(list)
-}
-
-func encodeHosts(s *Spec) []byte {
-	text := []byte{byteOf(s.AnyHost), byteOf(s.Labels[HostsLabel] != "")}
-	for _, k := range s.Operators {
-		text = append(text, k[:]...)
-	}
-	return text
-}
-
-// copyHosts also takes the voters that were chosen among the new hosts.
-func copyHosts(to, from *Spec) {
-	to.Operators, to.AnyHost, to.Leaving = from.Operators, from.AnyHost, from.Leaving
-	if delete(to.Labels, HostsLabel); from.Labels[HostsLabel] != "" {
-		if to.Labels == nil {
-			to.Labels = map[string]string{}
-		}
-		to.Labels[HostsLabel] = from.Labels[HostsLabel]
-	}
-	if from.Term > to.Term && len(from.Voters) > 0 && len(to.Voters) > 0 {
-		to.Voters, to.Term = from.Voters, from.Term
-	}
-}
-
-func (g guard) sumOf(s *Spec) uint32 {
-	sum := sha256.Sum256(g.text(s))
-	return binary.BigEndian.Uint32(sum[:])
-}
-
-func (g guard) differs(a, b *Spec) bool {
-	if g.text != nil {
-		return !bytes.Equal(g.text(a), g.text(b))
-	}
-	return g.compare(a.Fence, b.Fence) != 0
-}
+const maxFormerSums = 16
 
 // turn is how often the owner has changed a guard. For one with a text, Former has the sums of its last values.
 type turn struct {
@@ -181,6 +90,16 @@ func (d *document) readSetter(g int) (s *Spec, t turn, isRival bool, err error) 
 // listTurnedRoots may have nil as its first element.
 func (d *document) listTurnedRoots() []*turnedRoot {
 	return append([]*turnedRoot{d.turnedRoot}, d.rivals...)
+}
+
+func (d *document) sumTurns() Turns {
+	var n [len(guards)]uint32
+	for _, r := range d.listTurnedRoots() {
+		for g := 0; r != nil && g < len(n); g++ {
+			n[g] = max(n[g], uint32(r.counts[g]))
+		}
+	}
+	return Turns{n[guardEgress] + n[guardIsolation] + n[guardLifetime], n[guardHosts], n[guardPassword]}
 }
 
 // chooseRivals returns those of the losing roots that have the latest change of a guard.
@@ -257,7 +176,7 @@ func (d *document) countTurns(vals []Op, old, now *Spec) ([]Op, error) {
 		if err != nil {
 			return nil, err
 		}
-		if g.differs(old, now) {
+		if g.isTurned(old, now) {
 			if t.Count++; g.text != nil {
 				t.Former = append(t.Former[max(0, len(t.Former)+1-maxFormerSums):], g.sumOf(old))
 			}
@@ -273,10 +192,4 @@ func (d *document) countTurns(vals []Op, old, now *Spec) ([]Op, error) {
 		return vals, err
 	}
 	return counted, err
-}
-
-// isHiddenFromOlderNodes reports whether such nodes, which keep no rivals, could miss a change that matters to them.
-// They run no instance that has a fence already.
-func isHiddenFromOlderNodes(old, now *Spec) bool {
-	return old.Fence.IsZero() && !now.Fence.IsZero() || slices.ContainsFunc(guards[:], func(g guard) bool { return g.text != nil && g.differs(old, now) })
 }

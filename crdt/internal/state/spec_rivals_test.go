@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
 
 // addDomain is a change that needs a root, and is no guard.
@@ -131,6 +132,50 @@ func TestASplitUndoesNoChangeOfHosts(t *testing.T) {
 				expect(nodes[0])
 			}
 		}))
+	}
+}
+
+func TestASplitKeepsAPasswordAndTheEndOfAnSSHKey(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		w := newWorld(t)
+		w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner})
+		id := w.createSpec(w.author("olga", nil), Spec{Name: "box", SSHKeys: []string{"olga", "former colleague"}})
+		for _, node := range splitAndHeal(t, w, id, [][]func(*Spec){
+			{func(s *Spec) { s.SSHKeys = s.SSHKeys[:1] }},
+			{func(s *Spec) { s.Labels = map[string]string{sitepass.Label: sitepass.Checked} }},
+			{addDomain, addDomain},
+		}) {
+			if s, _ := node.View().Instance(id); len(s.SSHKeys) != 1 || s.Labels[sitepass.Label] == "" || len(s.Domains) != 2 || s.Turns != (Turns{Password: 1}) {
+				t.Fatalf("a side has lost its change: %+v", s)
+			}
+		}
+	})
+}
+
+func TestOlderNodesGetTheFenceFirstAndTheHostsFromARepeatedCommand(t *testing.T) {
+	w, olga, _ := confidentialWorld(t)
+	id := w.createSpec(olga, Spec{Name: "box"})
+	other, hasOlder := w.author("olga", w.raws), func() (bool, error) { return true, nil }
+	olga.HasOlderNodes, other.HasOlderNodes = hasOlder, hasOlder
+	w.keep(olga.Set(id, func(s *Spec) { s.SetFence(fence.Closed) }))
+	w.keep(other.Set(id, onHosts("b")))
+	w.keep(other.Set(id, onHosts("c")))
+	doc, _ := ParseDocID(id)
+	withoutRivals := func() (s Spec) {
+		node := w.author("olga", w.raws).state
+		vals, err := node.mergedValues(node.docs.get(doc))
+		if err != nil {
+			t.Fatal(err)
+		}
+		s.setValues(vals)
+		return s
+	}
+	if withoutRivals().Fence != fence.Closed {
+		t.Error("an older node sees no fence")
+	}
+	w.keep(w.author("olga", w.raws).Set(id, func(*Spec) {}))
+	if s := withoutRivals(); s.Fence != fence.Closed || !slices.Equal(s.Operators, []stmt.Key{pub("c")}) {
+		t.Errorf("an older node sees %+v", s)
 	}
 }
 

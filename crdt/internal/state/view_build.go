@@ -170,6 +170,6 @@ func (s *State) buildSpec(d *document) *Spec {
 func (d *document) fillMetadata(spec *Spec) *Spec {
 	spec.ID, spec.Owner, spec.Frozen, spec.Epoch, spec.Delegates = d.text, d.owner, d.proof != nil, d.epoch, d.delegates
 	spec.Generation += uint64(len(d.order) - 1)
-	spec.ChangedBy = d.order[len(d.order)-1].author
+	spec.ChangedBy, spec.Turns = d.order[len(d.order)-1].author, d.sumTurns()
 	return spec
 }

@@ -41,7 +41,7 @@ var fields = map[Part][]string{
 	},
 	Order:   {"Phase", "Paused", "Restart", "Recreate", "Leaving", "Fallback", "Moves", "Takeovers", "Restores", "HeldFor"},
 	byEntry: {"Env", "Labels", "Jobs", "Domains"},
-	derived: {"ID", "Owner", "Generation", "Term", "Vouches", "OwnerIsPublic", "Critical", "Expired", "Frozen", "Epoch", "ChangedBy"},
+	derived: {"ID", "Owner", "Generation", "Term", "Vouches", "OwnerIsPublic", "Critical", "Expired", "Frozen", "Epoch", "ChangedBy", "Turns"},
 }
 
 func partOfVariable(name, _ string) Part {
