@@ -1298,6 +1298,13 @@ components:
         voters: {type: integer}
         left: {type: integer}
         majority: {type: boolean}
+    Turns:
+      type: object
+      description: How often the owner had changed three protections of a deleted instance, as far as the node knew.
+      properties:
+        fence: {type: integer}
+        hosts: {type: integer}
+        password: {type: integer}
     PastEvent:
       type: object
       description: One entry of a node's history. Later versions may add kinds.
@@ -1312,7 +1319,8 @@ components:
         signer: {type: string, description: the key that signed the session of an access to a replica}
         hosts: {type: array, items: {type: string}, description: "with instance-deleted: the hosts that the instance named"}
         fence: {$ref: "#/components/schemas/Fence"}
-        generation: {type: integer, description: "with instance-deleted: the last generation that the node knew"}
+        had_password: {type: boolean, description: "with instance-deleted: its site had a password"}
+        turns: {$ref: "#/components/schemas/Turns"}
         node_name: {type: string, description: "with node-left: the name that the node had"}
         before: {type: array, items: {type: string}, description: "about placement: the nodes that had the replica"}
         after: {type: array, items: {type: string}, description: "about placement: the nodes that have it from now on"}

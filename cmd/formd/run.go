@@ -275,7 +275,7 @@ func (d *formd) openState() (err error) {
 			return fmt.Errorf("own membership: %w", err)
 		}
 	}
-	d.recorder.FollowFences(d.state.View())
+	d.recorder.FollowProtected(d.state.View())
 	d.membership = membership.New(membership.Config{Identity: d.id, State: d.state, IsAlive: d.isAlive, Logger: d.log})
 	if d.id.RootKey != nil {
 		if err := d.state.SetAnyOwner(context.Background(), d.terms.Policy.Any && !d.state.View().Public()); err != nil {

@@ -3,9 +3,13 @@ package main_test
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/store/run"
 )
@@ -47,23 +51,64 @@ func (s *situation) fenceMeetsDeletion(bringBack func(*form) error) {
 	})
 }
 
+func (s *situation) passwordMeetsDeletion() {
+	s.shipAndAwaitStandbys(1)
+	s.split(func() { s.must(s.run((*form).setPassword)) }, func() { s.must(s.run((*form).delete)) })
+	s.awaitRest()
+	for _, bringBack := range []func(*form) error{(*form).undelete, (*form).shipFiles} {
+		err := s.run(bringBack)
+		s.require(client.ExitCode(err) == api.ExitUsage && strings.Contains(err.Error(), "has a password"), "want a refusal, got %v", err)
+	}
+}
+
+func (s *situation) keepOnlyHost(host *node) {
+	s.must(s.run(func(f *form) error {
+		return f.updateSettings(ship.Settings{On: []string{host.cfg.Name}, Replicate: run.Replication{Mode: crdt.ReplicateOff}, LeaveNow: true})
+	}))
+}
+
+func (s *situation) awaitOnlyHost(host *node) {
+	s.await(func(f *form) error {
+		if hosts := f.instance.Spec.Operators; len(hosts) != 1 || hosts[0] != host.key || s.holder() != host {
+			return fmt.Errorf("want the app only on %s: %+v", host.cfg.Name, f.instance)
+		}
+		return nil
+	})
+}
+
+func (s *situation) hostsMeetDeletion(bringBack func(*form) error) {
+	holder := s.shipAndAwaitStandbys(1)
+	s.split(func() { s.keepOnlyHost(holder) }, func() { s.must(s.run((*form).delete)) })
+	s.awaitRest()
+	s.must(s.run(bringBack))
+	s.awaitOnlyHost(holder)
+}
+
+func (s *situation) fenceEndsWhileHolderIsDown() {
+	s.shipAndAwaitStandbys(1)
+	s.must(s.run((*form).setFence))
+	s.split(func() {}, func() {
+		s.must(s.run(func(f *form) error {
+			return edit.Spec(f.ctx, f.client, f.instance, func(spec *crdt.Spec) { spec.SetFence(fence.Fence{}) })
+		}))
+		s.must(s.run((*form).delete))
+	})
+	s.awaitRest()
+	s.must(s.run((*form).shipFiles))
+	s.must(s.run(func(f *form) error {
+		s.require(f.instance.Spec.Fence.IsZero(), "the ended fence is back: %s", f.instance.Spec.Fence)
+		return nil
+	}))
+}
+
 func (s *situation) hostsMeetOtherChanges() {
 	holder := s.shipAndAwaitStandbys(1)
-	s.split(func() {
-		s.must(s.run(func(f *form) error {
-			return f.updateSettings(ship.Settings{On: []string{holder.cfg.Name}, Replicate: run.Replication{Mode: crdt.ReplicateOff}, LeaveNow: true})
-		}))
-	}, func() {
+	s.split(func() { s.keepOnlyHost(holder) }, func() {
 		for range 2 {
 			s.must(s.run((*form).addDomain))
 			s.must(s.run((*form).removeDomain))
 		}
 	})
-	s.await(func(f *form) error {
-		if hosts := f.instance.Spec.Operators; len(hosts) != 1 || hosts[0] != holder.key || s.holder() != holder {
-			return fmt.Errorf("want the app only on %s: %+v", holder.cfg.Name, f.instance)
-		}
-		return nil
-	})
+	s.awaitOnlyHost(holder)
 	s.writeAndCheckRows(holder)
 }

@@ -87,7 +87,7 @@ type Recorder struct {
 	hasPlacements bool                // placements has seen a view
 	hasCaughtUp   bool                // and one from after the first synchronisation
 
-	fenced []crdt.Spec // see FollowFences
+	protected []crdt.Spec // see FollowProtected
 
 	mu            sync.Mutex
 	takeovers     uint64

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/phrase"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -103,7 +104,7 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 	}
 	unnamed := 0
 	for i, e := range events {
-		if i < MaxSpecEvents || !e.Fence.IsZero() { // a successor may need the fence
+		if i < MaxSpecEvents || !e.Fence.IsZero() || e.Turns != (history.Turns{}) { // a successor may need them
 			c.Record(e)
 		} else {
 			unnamed++
@@ -117,20 +118,21 @@ func (c *Recorder) recordSpecChanges(before, after observation) {
 func describeDeletion(s crdt.Spec) history.PastEvent {
 	return history.PastEvent{
 		Kind: history.KindInstanceDeleted, Instance: s.ID, Name: s.Name, Owner: s.Owner, Slot: WholeInstance,
-		Text: "learned that the owner deleted " + s.Name, Hosts: s.Operators, Fence: s.Fence, Generation: s.Generation,
+		Text:  "learned that the owner deleted " + s.Name,
+		Hosts: s.Operators, Fence: s.Fence, HadPassword: s.Labels[sitepass.Label] != "", Turns: history.Turns(s.Turns),
 	}
 }
 
-// FollowFences records the deletions of the instances that had a fence at its last call. A node records no other changes
-// that it has missed, but this one may be the only one that knows such a fence. Call it with the stored state, before
-// Watch.
-func (c *Recorder) FollowFences(now *crdt.View) {
-	for _, s := range c.fenced {
+// FollowProtected records the deletions of the instances that had a fence, or a changed protection, at its last call. A
+// node records no other changes that it has missed, but it may be the only one that knows of that protection. Call it
+// with the stored state, before Watch.
+func (c *Recorder) FollowProtected(now *crdt.View) {
+	for _, s := range c.protected {
 		if now.Deleted(s.Owner, s.ID) {
 			c.Record(describeDeletion(s))
 		}
 	}
-	c.fenced = lists.Filter(now.Instances(), func(s crdt.Spec) bool { return !s.Fence.IsZero() })
+	c.protected = lists.Filter(now.Instances(), func(s crdt.Spec) bool { return !s.Fence.IsZero() || s.Turns != crdt.Turns{} })
 }
 
 type withdrawal struct{ by, node stmt.Key }

@@ -128,7 +128,7 @@ func (c *Recorder) Watch(ctx context.Context, n Node) {
 		}
 		at = boottime.Now()
 		if c.recordChanges(last, now, at, ready); !ready {
-			c.FollowFences(now.state)
+			c.FollowProtected(now.state)
 		}
 		last, ready = now, ready || now.deciding
 		c.recordPlacements(now, ready)

@@ -64,11 +64,12 @@ func (p *Plan) updateProtection(ctx context.Context, c *client.Client) error {
 				Hint("choose another name, as with --name %s-plain", p.Name)
 		}
 	}
-	fenced := append(slices.Clone(r.later), r.own)
-	if err := ship.AddMissedFences(ctx, c, fenced); err != nil {
+	missed, err := ship.FindMissed(ctx, c, append(slices.Clone(r.later), r.own)...)
+	if err != nil {
 		return err
 	}
-	for _, s := range fenced {
+	r.later = append(missed, r.later...)
+	for _, s := range append(r.later, r.own) {
 		p.laterFence = p.laterFence.Narrow(s.Spec.Fence)
 	}
 	if err := p.updateHosts(ctx, c, r); err != nil {

@@ -80,10 +80,14 @@ func inheritProtection(ctx context.Context, c *client.Client, p *Plan, au *crdt.
 	if err := h.findSources(ctx); err != nil {
 		return err
 	}
-	// A fence is about the app's code, so it does not follow a domain.
-	p.predecessors = lists.Filter(h.sources, func(s Source) bool { return s.address == "" && !s.SkipFence })
-	if err := AddMissedFences(ctx, c, p.predecessors); err != nil || p.request.Spec != nil {
+	missed, err := FindMissed(ctx, c, h.sources...)
+	if err != nil {
 		return err
+	}
+	h.sources = append(missed, h.sources...)
+	// A fence is about the app's code, so it does not follow a domain.
+	if p.predecessors = lists.Filter(h.sources, func(s Source) bool { return s.address == "" && !s.SkipFence }); p.request.Spec != nil {
+		return nil
 	}
 	for _, step := range []func(context.Context) error{h.keepConfidential, h.keepHosts, h.keepPassword, h.keepSecrets} {
 		if err := step(ctx); err != nil {

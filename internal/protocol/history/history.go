@@ -65,9 +65,10 @@ type PastEvent struct {
 	Signer stmt.Key `json:"signer,omitzero"`
 	// Hosts are the hosts that a deleted instance named.
 	Hosts []stmt.Key `json:"hosts,omitempty"`
-	// Fence and Generation are the last ones that the node knew of a deleted instance.
-	Fence      fence.Fence `json:"fence,omitzero"`
-	Generation uint64      `json:"generation,omitempty"`
+	// Fence, HadPassword and Turns are the last that the node knew of a deleted instance.
+	Fence       fence.Fence `json:"fence,omitzero"`
+	HadPassword bool        `json:"had_password,omitempty"`
+	Turns       Turns       `json:"turns,omitzero"`
 	// NodeName is the name that a removed node had.
 	NodeName string `json:"node_name,omitempty"`
 	// Before and After are the nodes that had the replica, in an event about placement. Reason tells why they differ.
@@ -78,6 +79,13 @@ type PastEvent struct {
 	Text string `json:"text"`
 	// OperatorOnly reports that only the node's operator may see the event.
 	OperatorOnly bool `json:"operator,omitempty"`
+}
+
+// Turns tells how often the owner has changed three protections of an instance.
+type Turns struct {
+	Fence    uint32 `json:"fence"`
+	Hosts    uint32 `json:"hosts"`
+	Password uint32 `json:"password"`
 }
 
 // Limits limits the stored events. The limit that is reached first applies.

@@ -887,13 +887,19 @@ declare namespace Go.history {
     signer?: string;
     hosts?: Array<string>;
     fence?: Go.fence.Fence;
-    generation?: number;
+    had_password?: boolean;
+    turns?: Go.history.Turns;
     node_name?: string;
     before?: Array<string>;
     after?: Array<string>;
     reason?: string;
     text: string;
     operator?: boolean;
+  }
+  interface Turns {
+    fence: number;
+    hosts: number;
+    password: number;
   }
 }
 

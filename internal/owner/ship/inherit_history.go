@@ -4,21 +4,17 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
 
-// The record of a deletion may be missing, or lack a fence. The nodes' histories then have it. A fence only narrows, so
-// their word is enough.
-
-// cutOffAfter is how late a node must hear of a deletion to count as cut off from it.
-const cutOffAfter = 10 * time.Second
+// The record of a deletion may be missing, or lack a protection. The nodes' histories then have it. They can only narrow
+// what a successor gets, so their word is enough.
 
 // findUnrecordedFence asks the node's history for the last instance of the same name, because an older form signs no
 // record when it deletes one.
@@ -43,27 +39,26 @@ func (h *Inheritance) findUnrecordedFence(ctx context.Context) error {
 	return nil
 }
 
-// AddMissedFences gives deleted sources the limits that were set on the other side of a split. Every host has confirmed
-// those, so it asks the former hosts that are alive.
-func AddMissedFences(ctx context.Context, c *client.Client, sources []Source) error {
-	for i := range sources {
-		s := &sources[i]
-		if s.Deletion == nil || s.Deletion.Time.IsZero() || s.Spec.IsConfidential() {
+// FindMissed returns further sources, with the fences, hosts and passwords that deleted ones got on the other side of a
+// split. A command confirms such a change only once the hosts know it, so FindMissed asks the former hosts that are alive.
+func FindMissed(ctx context.Context, c *client.Client, sources ...Source) (missed []Source, _ error) {
+	for _, s := range sources {
+		if s.Deletion == nil || s.Deletion.Time.IsZero() {
 			continue
 		}
 		hosts, err := listLiveHosts(ctx, c, s.Spec.ID)
 		if err != nil {
-			return fmt.Errorf("look up the hosts of %s: %w", s, err)
+			return nil, fmt.Errorf("look up the hosts of %s: %w", s, err)
 		}
 		ask, cancel := context.WithTimeout(ctx, client.SurveyTimeout)
 		for _, host := range hosts {
-			if missed, err := askMissedFence(ask, c, host, s.Deletion); err == nil { // a silent host must not block a ship
-				s.Spec.Fence = s.Spec.Fence.Narrow(missed)
+			if found, err := askMissed(ask, c, host, s); err == nil { // a silent host must not block a ship
+				missed = append(missed, found...)
 			}
 		}
 		cancel()
 	}
-	return ctx.Err()
+	return missed, ctx.Err()
 }
 
 // listLiveHosts returns the nodes that have run an instance and know fences, the latest first.
@@ -86,15 +81,26 @@ func listLiveHosts(ctx context.Context, c *client.Client, instance string) (host
 	return hosts, err
 }
 
-// askMissedFence returns the last fence that a host knew, unless the signer of the deletion knew it too.
-func askMissedFence(ctx context.Context, c *client.Client, host stmt.Key, deletion *crdt.Record) (missed fence.Fence, _ error) {
+// askMissed returns a source with the protections that a host has seen change more often than the signer of a deletion,
+// if there are any.
+func askMissed(ctx context.Context, c *client.Client, host stmt.Key, s Source) (missed []Source, _ error) {
 	node, err := c.APIOf(ctx, host)
 	if err != nil {
-		return missed, err
+		return nil, err
 	}
-	err = node.History(ctx, api.HistoryOptions{Instance: deletion.Spec.ID}, func(e history.PastEvent) error {
-		if e.Kind == history.KindInstanceDeleted && e.Fence.IsValid() && (e.Generation > deletion.Spec.Generation || e.Time.Sub(deletion.Time) > cutOffAfter) {
-			missed = e.Fence
+	err = node.History(ctx, api.HistoryOptions{Instance: s.Spec.ID}, func(e history.PastEvent) error {
+		known, spec := s.Spec.Turns, crdt.Spec{ID: s.Spec.ID, Name: s.Spec.Name}
+		if e.Turns.Fence > known.Fence && e.Fence.IsValid() {
+			spec.Fence = e.Fence
+		}
+		if e.Turns.Hosts > known.Hosts {
+			spec.Operators = e.Hosts
+		}
+		if e.Turns.Password > known.Password && e.HadPassword {
+			spec.Labels = map[string]string{sitepass.Label: sitepass.Checked}
+		}
+		if !spec.Fence.IsZero() || len(spec.Operators)+len(spec.Labels) > 0 {
+			missed = []Source{{Predecessor: s.Predecessor, Spec: spec, Deletion: &crdt.Record{}, address: s.address}}
 		}
 		return nil
 	})
