@@ -168,28 +168,31 @@ func (d *document) applyRivals(vals []Op) ([]Op, error) {
 	return append(valuesAfter(vals, ops), Op{Key: keyGeneration, Value: stmt.AppendUint(nil, signed.Generation)}), err
 }
 
-// countTurns returns the values of the next root, which changes old to now.
+// countTurns returns the values of the next root, which changes old to now. A spec that fills its root goes without turns,
+// as those of older versions do, unless an earlier root would then overrule it.
 func (d *document) countTurns(vals []Op, old, now *Spec) ([]Op, error) {
-	turns, isChanged := make([]turn, len(guards)), false
+	turns, isChanged, isNeeded := make([]turn, len(guards)), false, false
 	for i, g := range guards {
-		_, t, _, err := d.readSetter(i)
+		setter, t, _, err := d.readSetter(i)
 		if err != nil {
 			return nil, err
+		}
+		if g.text != nil && slices.Contains(t.Former, g.sumOf(now)) && !bytes.Equal(g.text(setter), g.text(now)) {
+			isNeeded = true
 		}
 		if g.isTurned(old, now) {
 			if t.Count++; g.text != nil {
 				t.Former = append(t.Former[max(0, len(t.Former)+1-maxFormerSums):], g.sumOf(old))
 			}
 		}
-		turns[i], isChanged = t, isChanged || t.Count > 0
+		turns[i], isChanged, isNeeded = t, isChanged || t.Count > 0, isNeeded || g.text == nil && t.Count > 0
 	}
 	if !isChanged {
 		return vals, nil
 	}
 	value, err := stmt.Marshal(turns)
-	counted := valuesAfter(vals, []Op{{Key: keyTurns, Value: value}})
-	if len(counted) >= MaxOps && now.Fence == old.Fence { // a spec that fills its root still takes new hosts
-		return vals, err
+	if vals = valuesAfter(vals, []Op{{Key: keyTurns, Value: value}}); len(vals) >= MaxOps && !isNeeded {
+		vals = slices.DeleteFunc(vals, func(op Op) bool { return op.Key == keyTurns })
 	}
-	return counted, err
+	return vals, err
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
@@ -214,13 +215,24 @@ func TestAnOlderFormStillChangesHosts(t *testing.T) {
 	}
 }
 
-func TestAFullSpecStillTakesNewHosts(t *testing.T) {
+func TestTurnsTakeNoKeyFromAFullSpec(t *testing.T) {
 	w, olga, _ := confidentialWorld(t)
-	spec := Spec{Name: "box", Operators: []stmt.Key{pub("a")}, Env: map[string]string{}}
-	for n := range MaxOps - 3 { // beside the name, the hosts and the generation
-		spec.Env[fmt.Sprint("V", n)] = "1"
+	id := w.createSpec(olga, Spec{Name: "box", Operators: []stmt.Key{pub("a")}})
+	on := func(host string) func(*Spec) { return func(s *Spec) { s.Operators = []stmt.Key{pub(host)} } }
+	w.keep(olga.Set(id, on("b")))
+	w.keep(olga.Set(id, func(s *Spec) {
+		s.Env = map[string]string{}
+		for n := range MaxOps - 3 { // beside the name, the hosts and the generation
+			s.Env[fmt.Sprint("V", n)] = "1"
+		}
+	}))
+	w.keep(olga.Set(id, on("c")))
+	if _, err := olga.Set(id, on("a")); !errors.Is(err, ErrInvalid) {
+		t.Errorf("a change that the first root would undo: %v", err)
 	}
-	w.keep(olga.Set(w.createSpec(olga, spec), func(s *Spec) { s.Operators = []stmt.Key{pub("b")} }))
+	if s := w.author("olga", w.raws).Instances()[0]; s.Operators[0] != pub("c") || len(s.Env) != MaxOps-3 {
+		t.Errorf("got %+v", s)
+	}
 }
 
 func TestOlderNodesNeedNoRival(t *testing.T) {
