@@ -193,7 +193,7 @@ func TestHostilePeers(t *testing.T) {
 	for i, p := range procs {
 		var after map[string]float64
 		grown := func(name string) float64 { return after[name] - before[i][name] }
-		// What a node allocates during a collection counts as live, and it may still be working.
+		// The node may still be working, and its allocations during a collection count as live.
 		testwait.UntilNil(t, time.Minute, "the attack leaves little memory behind", func() error {
 			if after = p.metricsAfterGC(); grown(liveHeap) > hostileHeap {
 				return fmt.Errorf("%s: the heap grew by %.0f MiB", p.key, grown(liveHeap)/(1<<20))
