@@ -78,9 +78,24 @@ func (s *situation) awaitOnlyHost(host *node) {
 
 func (s *situation) hostsMeetDeletion(bringBack func(*form) error) {
 	holder := s.shipAndAwaitStandbys(1)
+	s.must(s.run(func(f *form) error { return f.updateSettings(ship.Settings{On: []string{"n1", "n2"}}) }))
 	s.split(func() { s.keepOnlyHost(holder) }, func() { s.must(s.run((*form).delete)) })
 	s.awaitRest()
 	s.must(s.run(bringBack))
+	s.awaitOnlyHost(holder)
+}
+
+func (s *situation) firstHostsMeetDeletion() {
+	holder := s.shipAndAwaitStandbys(1)
+	s.split(func() { s.keepOnlyHost(holder) }, func() { s.must(s.run((*form).delete)) })
+	s.awaitRest()
+	for _, bringBack := range []func(*form) error{(*form).undelete, (*form).shipFiles} {
+		err := s.run(bringBack)
+		s.require(client.ExitCode(err) == api.ExitUsage && strings.Contains(err.Error(), "cannot verify"), "want a refusal, got %v", err)
+	}
+	s.must(s.run(func(f *form) error {
+		return f.shipProgram("app", ship.Request{Settings: ship.Settings{On: []string{holder.cfg.Name}}})
+	}))
 	s.awaitOnlyHost(holder)
 }
 

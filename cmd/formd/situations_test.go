@@ -68,6 +68,7 @@ var situations = map[string]struct {
 	"a split hides a fence from a restore":       {2, func(s *situation) { s.fenceMeetsDeletion((*form).undelete) }},
 	"a split hides hosts from a ship":            {2, func(s *situation) { s.hostsMeetDeletion((*form).shipFiles) }},
 	"a split hides hosts from a restore":         {2, func(s *situation) { s.hostsMeetDeletion((*form).undelete) }},
+	"a split hides the first hosts":              {2, (*situation).firstHostsMeetDeletion},
 	"a split hides a password":                   {2, (*situation).passwordMeetsDeletion},
 	"a split hides the end of a fence":           {2, (*situation).fenceEndsWhileHolderIsDown},
 	"hosts change on one side of a split":        {2, (*situation).hostsMeetOtherChanges},

@@ -120,6 +120,9 @@ func (p *Plan) updateHosts(ctx context.Context, c *client.Client, r relatives) e
 	if p.target.On != nil {
 		return nil
 	}
+	if err := ship.RefuseClaimedHosts(ctx, c, r.later); err != nil && p.Instance.ID == "" {
+		return err
+	}
 	if p.from == nil || p.Instance.ID != "" { // otherwise see useLatestAccess
 		p.laterHosts = hosting.Choice{Keys: r.own.Spec.Operators, IsAny: r.own.Spec.AnyHost}
 	}

@@ -47,6 +47,8 @@ type Source struct {
 	Spec     crdt.Spec
 	Deletion *crdt.Record // nil for a present instance
 	address  string       // set if only this domain ties it to the ship
+
+	claimedHosts []stmt.Key // see RefuseClaimedHosts
 }
 
 func (s Source) String() string {
@@ -197,6 +199,9 @@ func (h *Inheritance) keepHosts(ctx context.Context) error {
 	p := h.plan
 	if p.request.On != nil || len(p.request.Nodes) > 0 {
 		return nil
+	}
+	if err := RefuseClaimedHosts(ctx, h.Client, h.sources); err != nil && p.IsNew() {
+		return err
 	}
 	hosts := p.Before.Operators
 	var from []string

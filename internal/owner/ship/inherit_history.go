@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // The record of a deletion may be missing, or lack a protection. The nodes' histories then have it. They can only narrow
@@ -93,16 +95,30 @@ func askMissed(ctx context.Context, c *client.Client, host stmt.Key, s Source) (
 		if e.Turns.Fence > known.Fence && e.Fence.IsValid() {
 			spec.Fence = e.Fence
 		}
-		if e.Turns.Hosts > known.Hosts {
-			spec.Operators = e.Hosts
+		var claimed []stmt.Key
+		if e.Turns.Hosts > known.Hosts && len(s.Spec.Operators) > 0 {
+			spec.Operators = e.Hosts // a successor gets only those that the record names too
+		} else if e.Turns.Hosts > known.Hosts {
+			claimed = e.Hosts
 		}
 		if e.Turns.Password > known.Password && e.HadPassword {
 			spec.Labels = map[string]string{sitepass.Label: sitepass.Checked}
 		}
-		if !spec.Fence.IsZero() || len(spec.Operators)+len(spec.Labels) > 0 {
-			missed = []Source{{Predecessor: s.Predecessor, Spec: spec, Deletion: &crdt.Record{}, address: s.address}}
+		if !spec.Fence.IsZero() || len(spec.Operators)+len(claimed)+len(spec.Labels) > 0 {
+			missed = []Source{{Predecessor: s.Predecessor, Spec: spec, Deletion: &crdt.Record{}, address: s.address, claimedHosts: claimed}}
 		}
 		return nil
 	})
 	return missed, err
+}
+
+// RefuseClaimedHosts fails if only a node's word names the hosts of a source. A hostile node could name itself.
+func RefuseClaimedHosts(ctx context.Context, c *client.Client, sources []Source) error {
+	for _, s := range sources {
+		if len(s.claimedHosts) > 0 && !s.SkipHosts {
+			return usererr.Errorf(api.ExitUsage, "a node reports that %s had the hosts %s, and this machine cannot verify that; nothing was changed", s, c.NodeNames(ctx, s.claimedHosts)).
+				Hint("if they are right, run the command with --on %s", strings.Join(HostsOf(s.claimedHosts), ","))
+		}
+	}
+	return nil
 }
