@@ -268,6 +268,26 @@ func TestAChangedServiceGetsThePasswordWithItsFirstPublicPort(t *testing.T) {
 	h.expect("up -d --public edge", 0, "edge created", "password of the deleted")
 }
 
+// A split can leave out the pack that closed a port. Only the spec then has it closed.
+func TestUpReopensAWithdrawnPortOnlyOnRequest(t *testing.T) {
+	h := &privateSite{composeHome: newComposeHome(t)}
+	withdraw := func(s *crdt.Spec) { s.Expose = []string{"80/tcp public", "81/tcp"} }
+	expectPublic := func(ports int) {
+		t.Helper()
+		if s := h.service("a"); len(policy.PublicPorts(&s)) != ports {
+			t.Fatalf("want %d public ports, got %q", ports, s.Expose)
+		}
+	}
+	h.setServices("a: {image: app:1, ports: [80], volumes: [vv:/data]}", "b: {image: app:2, ports: [81], volumes: [vv:/data]}")
+	h.expect("up -d --public a --public b", 0, "a created, b created")
+	h.edit("a", withdraw)
+	h.expect("up -d --public b", 0, "a updated, b updated")
+	expectPublic(2)
+	h.edit("a", withdraw)
+	h.expect("up -d", 0, "a updated, b updated")
+	expectPublic(1)
+}
+
 func TestDownKeepsVolumesWhoseLabelIsGone(t *testing.T) {
 	h := &privateSite{composeHome: newComposeHome(t)}
 	h.setServices(appService)

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -204,7 +205,24 @@ func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt
 	if err == nil && root == nil {
 		err = errors.New("it is a base")
 	}
-	return root, err
+	if err != nil {
+		return nil, err
+	}
+	root = new(*root)
+	root.Run = withPortsOf(&spec, root.Run)
+	return root, nil
+}
+
+// withPortsOf makes the ports private that are so in spec. A split may have left out the pack that closed them.
+func withPortsOf(spec *crdt.Spec, run store.RunConfig) store.RunConfig {
+	run.Expose, run.Services = slices.Clone(run.Expose), slices.Clone(run.Services)
+	for i, p := range run.Expose {
+		run.Expose[i].Public = p.Public && policy.IsPublic(spec, p.Proto, p.Port)
+	}
+	for i, s := range run.Services {
+		run.Services[i].Run = withPortsOf(spec, s.Run)
+	}
+	return run
 }
 
 // listRewritten returns the IDs of the instances that the plan ships or deletes, so that a domain can move
