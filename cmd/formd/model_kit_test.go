@@ -100,6 +100,7 @@ type form struct {
 	// memory and volume are the bytes that a ship asks for; 0 means the usual.
 	memory, volume uint64
 	borrowed       uint64 // of memory
+	isPrivate      bool   // a ship makes no port public
 }
 
 var errKilled = errors.New("killed")

@@ -81,7 +81,7 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 			return err
 		}
 		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
-			VCPU: 1, MemoryBytes: cmp.Or(f.memory, 256<<20), BorrowedBytes: f.borrowed, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: true}},
+			VCPU: 1, MemoryBytes: cmp.Or(f.memory, 256<<20), BorrowedBytes: f.borrowed, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: !f.isPrivate}},
 			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: cmp.Or(f.volume, 1<<30)}}, Jobs: []run.Job{f.job("file")}},
 		}}
 		done, err = ship.Run(f.ctx, f.client, r)

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -116,14 +117,61 @@ func (s *situation) fenceEndsWhileHolderIsDown() {
 	}))
 }
 
+// winWithOtherChanges signs more roots than the other side of a split.
+func (s *situation) winWithOtherChanges() {
+	for n := range 4 {
+		s.must(s.run(func(f *form) error {
+			return edit.Spec(f.ctx, f.client, f.instance, func(spec *crdt.Spec) { spec.Domains = append(spec.Domains, fileDomain(n)) })
+		}))
+	}
+}
+
 func (s *situation) hostsMeetOtherChanges() {
 	holder := s.shipAndAwaitStandbys(1)
-	s.split(func() { s.keepOnlyHost(holder) }, func() {
-		for range 2 {
-			s.must(s.run((*form).addDomain))
-			s.must(s.run((*form).removeDomain))
-		}
-	})
+	s.split(func() { s.keepOnlyHost(holder) }, s.winWithOtherChanges)
 	s.awaitOnlyHost(holder)
 	s.writeAndCheckRows(holder)
+}
+
+func (s *situation) closingMeetsOtherChanges() {
+	s.shipAndAwaitStandbys(1)
+	s.must(s.run((*form).addDomain))
+	s.split(func() {
+		s.must(s.run((*form).removeDomain))
+		s.must(s.run(func(f *form) error {
+			f.isPrivate = true
+			return f.shipFiles()
+		}))
+	}, s.winWithOtherChanges)
+	s.awaitRest()
+	s.await(func(f *form) error {
+		if i := f.instance; i.Status != api.StatusSuccess || !slices.Equal(i.Spec.Expose, []string{"80/tcp"}) || len(i.Spec.Domains) != 4 {
+			return fmt.Errorf("want a private app with only the other side's domains: %+v", i)
+		}
+		return nil
+	})
+	s.writeAndCheckRows(s.holder())
+}
+
+func (s *situation) stopMeetsOtherChanges() {
+	s.shipAndAwaitStandbys(1)
+	s.split(func() {
+		s.must(s.run(func(f *form) error { return lifecycle.Stop(f.ctx, f.client, f.instance) }))
+	}, s.winWithOtherChanges)
+	s.awaitRest()
+	s.require(s.holder() == nil, "the stopped app runs")
+	s.must(s.run(func(f *form) error { return lifecycle.Start(f.ctx, f.client, f.instance) }))
+	s.writeAndCheckRows(s.awaitAnotherHolder(nil))
+}
+
+func (s *situation) copiesMeetOtherChanges() {
+	replicate := func(mode string) {
+		s.must(s.run(func(f *form) error { return f.updateSettings(ship.Settings{Replicate: run.Replication{Mode: mode}}) }))
+	}
+	s.shipAndAwaitStandbys(1)
+	replicate(crdt.ReplicateOff)
+	s.awaitRest()
+	s.split(func() { replicate(crdt.ReplicateSync) }, s.winWithOtherChanges)
+	s.awaitStandbys(1)
+	s.writeAndCheckRows(s.holder())
 }

@@ -221,7 +221,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 			return nil, fmt.Errorf("set %s: %w", id, err)
 		}
 	}
-	change, body, err := a.nextStatement(d, old, &spec, valuesAfter(vals, ops), ops)
+	change, body, err := a.nextStatement(d, old, &spec, vals, ops)
 	if _, isRefusal := errors.AsType[keyRefusal](err); isRefusal {
 		return nil, err
 	} else if err != nil {
@@ -268,9 +268,9 @@ func (a *Author) nextEpoch(old, now *Spec) (uint64, error) {
 	return old.Epoch + 1, nil
 }
 
-// nextStatement returns the unsigned change or root that turns old, the spec of d, into now, and its body. ops are the
-// difference, and vals the resulting values.
-func (a *Author) nextStatement(d *document, old, now *Spec, vals, ops []Op) (st stmt.Statement, b specBody, err error) {
+// nextStatement returns the unsigned change or root that turns old, the spec of d, into now, and its body. before are the
+// values of old, and ops the difference.
+func (a *Author) nextStatement(d *document, old, now *Spec, before, ops []Op) (st stmt.Statement, b specBody, err error) {
 	heads, delegates := d.headIDs(), now.Delegates
 	// Another Author of the owner may have removed a device that d still names.
 	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
@@ -278,30 +278,40 @@ func (a *Author) nextStatement(d *document, old, now *Spec, vals, ops []Op) (st 
 	if err != nil {
 		return st, b, err
 	}
-	if vals, err = d.countTurns(vals, old, now); err != nil {
+	vals, err := d.countTurns(valuesAfter(before, ops), old, now)
+	if err != nil {
 		return st, b, err
 	}
+	if vals, err = d.markOpenings(vals, old, now); err != nil {
+		return st, b, err
+	}
+	notOwner, burst, isOverruled := a.requireOwnerKey(), a.isBurst(d), false
+	if notOwner == nil {
+		ops = withMarks(ops, before, vals)
+	} else if isOverruled, err = a.state.isOverruled(d, now, ops); err != nil {
+		return st, b, err
+	}
+	isDelegate := slices.Contains(old.Delegates, stmt.KeyOf(a.key))
 	root, b, err := a.newRoot(vals, left, d.device, d.counter, epoch, old.Generation+1, heads[:min(len(heads), stmt.MaxDeps)])
 	if err != nil {
 		return st, b, err
 	}
-	mustReroot := d.proof != nil || len(heads) > stmt.MaxDeps || len(ops) > MaxOps || !slices.Equal(delegates, d.delegates) ||
+	mustReroot := d.proof != nil || len(heads) > stmt.MaxDeps || len(ops) > MaxOps || !slices.Equal(delegates, old.Delegates) ||
 		changesContract(ops)
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
-	notOwner, burst := a.requireOwnerKey(), a.isBurst(d)
 	switch {
 	case notOwner == nil && (mustReroot || len(d.rivals) > 0 || turnsAnyGuard(old, now) || a.Frugal || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
 			a.bursts[d.id] = epoch
 		}
 		return root, b, nil
-	case errors.Is(notOwner, ErrRevokedKey) && d.checkAuthor(stmt.KeyOf(a.key)) != nil:
+	case errors.Is(notOwner, ErrRevokedKey) && !isDelegate:
 		return st, b, notOwner
-	case notOwner != nil && (changesContract(ops) || !slices.Equal(delegates, d.delegates)):
+	case notOwner != nil && (changesContract(ops) || !slices.Equal(delegates, old.Delegates)):
 		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the fence, the domains or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
-	case notOwner != nil && (mustReroot || d.bytes > MaxDocBytes):
+	case notOwner != nil && (mustReroot || isOverruled || d.bytes > MaxDocBytes):
 		return st, b, refuseKey(ErrNotOwner, "the instance takes no such change from a limited key until its owner has changed it again, so this needs the owner's key")
-	case notOwner != nil && d.checkAuthor(stmt.KeyOf(a.key)) != nil:
+	case notOwner != nil && !isDelegate:
 		return st, b, refuseKey(stmt.ErrAuthority, "the limited key %s may not change this instance, because it is not a delegate of it", stmt.KeyOf(a.key))
 	}
 	// Refuse a change whose result does not fit in a root: the document could never be re-rooted.

@@ -161,9 +161,9 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 	case stmt.KindSpec:
 		add.doc = read.spec.instanceID(st.Author)
 		d := s.docs.get(add.doc)
-		if read.spec.isRoot() && d != nil && d.beatsRoot(add.rec) {
+		if d != nil && d.hasBeaten(add.rec, read.spec) {
 			add.class, add.name = chargeRival, string(st.ID[:])
-			return add.priced(), replaces, d.isRival(readTurnedRoot(add.rec, read.change))
+			return add.priced(), replaces, d.isRival(readContender(add.rec, read.spec))
 		}
 		if add.class = s.rootClass(st.Author, add.doc); !read.spec.isRoot() {
 			if d == nil || d.findChange(st.Deps[0]) == nil {
@@ -213,7 +213,7 @@ func (s *State) dropCharged(key stmt.Key, c charge) {
 		s.dropSecret(c.doc, c.name)
 	case chargeRival:
 		d := s.writableDoc(s.docs.get(c.doc))
-		s.setRivals(d, lists.Filter(d.rivals, func(r *turnedRoot) bool { return r.id != c.id }))
+		s.setRivals(d, lists.Filter(d.rivals, func(r *contender) bool { return r.id != c.id }))
 	case chargeChange:
 		d := s.writableDoc(s.docs.get(c.doc))
 		s.keepChain(d, d.order[:c.index])

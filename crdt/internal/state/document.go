@@ -31,8 +31,7 @@ type document struct {
 	seenBytes   int               // bytes of the root and of seen
 	proof       []rec             // the statements of an equivocation; non-nil means frozen
 	linear      map[string][]byte // merged values of a linear history beyond the root, else nil
-	turnedRoot  *turnedRoot       // the root, if it follows a change of a guard
-	rivals      []*turnedRoot     // losing roots with the latest change of a guard; never modified in place
+	rivals      []*contender      // losers with the latest change of a guard or an opening; never modified in place
 }
 
 type change struct {
@@ -43,6 +42,8 @@ type change struct {
 	deps  []stmt.ID
 	depth int        // 0 for the root, else one more than its deepest dependency
 	past  []actorSeq // the highest seq of each actor among the change and its ancestors
+
+	contender *contender // nil unless the change is one
 }
 
 // seqOf returns the highest seq of actor among c and its ancestors.
@@ -139,6 +140,7 @@ func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
 		return false, fmt.Errorf("%w: instance %s is deleted", ErrStale, id)
 	}
 	ch := &change{rec: recOf(st), root: b.Root, actor: b.Actor, time: st.Time, deps: c.Deps}
+	ch.contender = readContender(ch.rec, b)
 	if b.isRoot() {
 		return s.applyRoot(id, ch, read, st.Deps)
 	}
@@ -148,26 +150,25 @@ func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
 // applyRoot starts a new epoch. Among roots of one epoch the lowest ID wins, so concurrent re-roots
 // end the same way on every replica.
 func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) (bool, error) {
-	b, turned := read.spec, readTurnedRoot(ch.rec, read.change)
+	b := read.spec
 	d := s.docs.get(id)
 	if d == nil {
 		if err := s.makeDocRoom(id, ch.author); err != nil {
 			return false, err
 		}
-	} else if d.beatsRoot(ch.rec) {
-		if !d.isRival(turned) {
+	} else if d.hasBeaten(ch.rec, b) {
+		if !s.keepIfRival(id, ch.contender) {
 			return false, fmt.Errorf("%w: root of epoch %d of %s", ErrStale, ch.epoch, id)
 		}
-		s.setRivals(s.writableDoc(d), append(slices.Clone(d.rivals), turned))
 		return true, nil
 	}
 	var p priorEpochs
 	var text string
-	var losers []*turnedRoot
+	var losers []*contender
 	if d == nil {
 		text = id.String()
 	} else {
-		text, p, losers = d.text, s.closeEpoch(d, heads, ch.epoch), d.listTurnedRoots()
+		text, p, losers = d.text, s.closeEpoch(d, heads, ch.epoch), d.listContenders()
 		s.forgetIDs(d)
 		s.forgetRivals(d)
 		s.engine.Drop(id)
@@ -181,17 +182,13 @@ func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) 
 	d = &document{
 		id: id, text: text, owner: ch.author, device: b.Device, counter: b.Counter,
 		epoch: ch.epoch, root: ch, delegates: b.Delegates, prior: p, order: []*change{ch}, decodedRoot: read.root,
-		bytes: len(ch.raw), seenBytes: len(ch.raw), turnedRoot: turned,
+		bytes: len(ch.raw), seenBytes: len(ch.raw),
 	}
 	s.docs.set(id, d)
 	s.writableDocsOf(d.owner)[id] = struct{}{}
 	s.setRivals(d, losers)
 	s.pending.releaseWaiting(waitDoc(id))
 	return true, nil
-}
-
-func (d *document) beatsRoot(r rec) bool {
-	return r.epoch < d.epoch || r.epoch == d.epoch && r.id.Compare(d.root.id) > 0
 }
 
 func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) (bool, error) {
@@ -206,6 +203,9 @@ func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) 
 	case ch.epoch < d.epoch || ch.root != d.root.id:
 		if s.members.budget[d.owner] == 0 || len(d.prior.ids) < 2*maxPriorIDs {
 			s.reportLateChange(s.writableDoc(d), ch.rec)
+		}
+		if s.keepIfRival(id, ch.contender) {
+			return true, nil
 		}
 		return false, fmt.Errorf("%w: change of another root of %s", ErrStale, id)
 	case d.proof != nil:
@@ -315,7 +315,7 @@ const TasksLabel = "formd.tasks"
 
 const keyTasksLabel = prefixLabel + TasksLabel
 
-// effectiveValues is mergedValues with the guards of the rivals.
+// effectiveValues is mergedValues with the guards and withdrawals of the rivals.
 func (s *State) effectiveValues(d *document) ([]Op, error) {
 	vals, err := s.mergedValues(d)
 	if err != nil || len(d.rivals) == 0 {

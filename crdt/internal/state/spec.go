@@ -144,6 +144,13 @@ const (
 	PartitionFence        = "fence"         // runs only with a lease from a majority of the voters
 )
 
+// CanSleep reports whether a host may save the guest's memory. It cannot read that of a confidential guest, and a
+// guest with a lease must not resume without one.
+func (s *Spec) CanSleep() bool { return !s.IsConfidential() && s.Partition != PartitionFence }
+
+// Sleeps reports whether Sleep or Paused takes effect.
+func (s *Spec) Sleeps() bool { return (s.Sleep != 0 || s.Paused) && s.CanSleep() }
+
 // NameDisk sets the disk that the replicas use; name is a DNS label. Older versions of form ignore
 // the name and raise Recreate to get an empty disk, so the value also records the current Recreate.
 // Call NameDisk after changing Recreate.

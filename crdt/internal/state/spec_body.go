@@ -68,7 +68,7 @@ func (b *specBody) validate(st *stmt.Statement) error {
 		return fmt.Errorf("%w: delegates in a change", ErrInvalid)
 	case len(b.Ops) == 0 || len(b.Ops) > MaxOps:
 		return fmt.Errorf("%w: %d ops", ErrInvalid, len(b.Ops))
-	case !b.Owner.IsZero() && changesContract(b.Ops):
+	case !b.Owner.IsZero() && (changesContract(b.Ops) || findOp(b.Ops, keyMarks) >= 0):
 		return fmt.Errorf("%w: a delegate's change of the hosts or the partition contract, or order of a takeover", ErrInvalid)
 	}
 	return checkDelegates(st.Author, b.Delegates)

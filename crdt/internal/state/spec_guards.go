@@ -5,10 +5,12 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"math"
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
@@ -17,6 +19,9 @@ const outbidEpochs = 1 << 32
 
 // passwordLabel is sitepass.Label. The password itself is a secret, which no root can undo.
 const passwordLabel = "formd.passwords"
+
+// copiesLabel is plan.CopiesLabel.
+const copiesLabel = "formd.copies"
 
 // Turns tells how often the owner has changed three protections of an instance.
 type Turns struct {
@@ -46,6 +51,8 @@ const (
 	guardChain
 	guardPassword
 	guardSSH
+	guardCopies
+	guardGrant
 )
 
 var guards = [...]guard{
@@ -81,6 +88,14 @@ var guards = [...]guard{
 			return slices.ContainsFunc(old.SSHKeys, func(k string) bool { return !slices.Contains(now.SSHKeys, k) })
 		},
 	},
+	guardCopies: {
+		copyTo: func(to, from *Spec) {
+			to.Replicate, to.Copies = from.Replicate, from.Copies
+			copyLabel(to, from, copiesLabel)
+		},
+		text: func(s *Spec) []byte { return fmt.Appendf(nil, "%s %d", s.Replicate, s.Copies) },
+	},
+	guardGrant: {copyTo: copyGrantRule, text: encodeGrantRule},
 }
 
 func byteOf(b bool) byte {
@@ -115,6 +130,28 @@ func copyHosts(to, from *Spec) {
 	if from.Term > to.Term && len(from.Voters) > 0 && len(to.Voters) > 0 {
 		to.Voters, to.Term = from.Voters, from.Term
 	}
+}
+
+// encodeGrantRule returns the parts of a grant that say which machines and peers the owner trusts.
+func encodeGrantRule(s *Spec) []byte {
+	if s.Grant == nil {
+		return nil
+	}
+	text, _ := stmt.Marshal(Grant{Firmware: s.Grant.Firmware, Chips: s.Grant.Chips, PlainPeers: s.Grant.PlainPeers}) // these types always encode
+	return text
+}
+
+// copyGrantRule also takes the revocation lists, if they are newer.
+func copyGrantRule(to, from *Spec) {
+	if to.Grant == nil || from.Grant == nil {
+		return
+	}
+	g := *to.Grant
+	g.Firmware, g.Chips, g.PlainPeers = from.Grant.Firmware, from.Grant.Chips, from.Grant.PlainPeers
+	if from.Grant.Time > g.Time {
+		g.Time, g.RevocationLists = from.Grant.Time, from.Grant.RevocationLists
+	}
+	to.Grant = &g
 }
 
 func copyLabel(to, from *Spec, name string) {

@@ -45,6 +45,8 @@ const (
 	keyFallback    = "fallback"
 	keyReplicate   = "replicate"
 	keyCopies      = "copies"
+	keySleep       = "sleep"
+	keyPaused      = "paused"
 	keyCritical    = "critical" // keys that a node must know to claim the instance
 	prefixEnv      = "env/"
 	prefixLabel    = "label/"
@@ -55,7 +57,7 @@ const (
 
 const maxKey = 160 // bytes of one key of a document
 
-const cborTrue = "\xf5"
+const cborTrue, cborNull = "\xf5", "\xf6"
 
 // plainKeys interns the common keys, so that decoding them does not allocate.
 var plainKeys = func() map[string]string {
@@ -160,7 +162,7 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Needs, raw, readTexts, anyValue)
 	case keyPackProofs:
 		return setIfValid(&s.PackProofs, raw, readTexts, anyValue)
-	case keyTurns:
+	case keyTurns, keyMarks:
 		return true // only the document needs them
 	case keyPartition:
 		return setIfValid(&s.Partition, raw, stmt.Text, isValidWord)
@@ -314,7 +316,7 @@ func (d *differ) addOp(key string, v []byte) {
 		return
 	}
 	if v == nil {
-		v = []byte{0xf6}
+		v = []byte(cborNull)
 	}
 	if err := stmt.CheckCanonical(v); err != nil {
 		d.err = fmt.Errorf("%w: %.32s: %w", ErrInvalid, key, err)
@@ -327,7 +329,7 @@ func (d *differ) addOp(key string, v []byte) {
 // diffUnknown adds an op for a key in Spec.Unknown. If a known field has an op for the same key,
 // the field's value wins over v, and either value wins over a removal.
 func (d *differ) diffUnknown(key string, v []byte) {
-	i := slices.IndexFunc(d.ops, func(op Op) bool { return op.Key == key })
+	i := findOp(d.ops, key)
 	switch {
 	case i >= 0 && (v == nil || !isNull(d.ops[i].Value)):
 		return
@@ -394,6 +396,11 @@ func (d *differ) diffMap(prefix string, old, now map[string]string) {
 // compareOpKeys is the canonical order of keys: the shorter first.
 func compareOpKeys(a, b string) int {
 	return cmp.Or(cmp.Compare(len(a), len(b)), strings.Compare(a, b))
+}
+
+// findOp returns the index of the op for a key, or -1.
+func findOp(ops []Op, key string) int {
+	return slices.IndexFunc(ops, func(op Op) bool { return op.Key == key })
 }
 
 func sortOps(ops []Op) {

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -12,7 +13,7 @@ import (
 
 // Of two concurrent roots, only one counts. A protection that the other one has set must not end that way. So a root
 // says how often the owner has changed each guard, and a document keeps the losing roots that have the latest change of
-// one: its rivals.
+// one: its rivals. The marks of openings make rivals too.
 
 const keyTurns = "turns"
 
@@ -26,46 +27,58 @@ type turn struct {
 	Former []uint32
 }
 
-// turnedRoot is a root that follows a change of a guard. It is never modified.
-type turnedRoot struct {
+// contender is an owner's statement with marks, or a root that follows a change of a guard. It is never modified.
+type contender struct {
 	rec
+	isRoot bool
 	fence  fence.Fence
-	counts [len(guards)]uint64
+	counts [len(guards)]uint64 // zero in a change, which lacks the values
+	marks  []mark
 }
 
-// readTurns returns nil unless a root has valid turns.
-func readTurns(c Change) (turns []turn) {
-	at := slices.IndexFunc(c.Ops, func(op Op) bool { return op.Key == keyTurns })
-	if at < 0 || stmt.Unmarshal(c.Ops[at].Value, &turns) != nil || len(turns) != len(guards) ||
-		slices.ContainsFunc(turns, func(t turn) bool { return !isValidCounter(t.Count) }) {
+// readTurns returns a zero turn for each guard unless ops have valid ones.
+func readTurns(ops []Op) (all [len(guards)]turn) {
+	var turns []turn
+	if at := findOp(ops, keyTurns); at >= 0 && stmt.Unmarshal(ops[at].Value, &turns) == nil &&
+		!slices.ContainsFunc(turns, func(t turn) bool { return !isValidCounter(t.Count) }) {
+		copy(all[:], turns)
+	}
+	return all
+}
+
+// readContender returns nil for a statement that can never be a rival.
+func readContender(r rec, b *specBody) *contender {
+	if !b.Owner.IsZero() || findOp(b.Ops, keyTurns) < 0 && findOp(b.Ops, keyMarks) < 0 {
 		return nil
 	}
-	return turns
-}
-
-// readTurnedRoot returns nil if the owner has changed no guard, or if this version cannot read the fence.
-func readTurnedRoot(r rec, c Change) *turnedRoot {
-	turns := readTurns(c)
-	if turns == nil {
-		return nil
+	c := &contender{rec: r, isRoot: b.isRoot(), marks: readMarks(b.Ops)}
+	if !c.isRoot {
+		return c
 	}
 	var s Spec
-	if s.setValues(c.rootValues()); s.Unknown[keyFence] != nil {
-		return nil
+	if s.setValues((&Change{Ops: b.Ops}).rootValues()); s.Unknown[keyFence] == nil {
+		c.fence = s.Fence
+		for g, t := range readTurns(b.Ops) {
+			c.counts[g] = t.Count
+		}
 	}
-	return &turnedRoot{r, s.Fence, [len(guards)]uint64(lists.Map(turns, func(t turn) uint64 { return t.Count }))}
+	return c
+}
+
+// compareContenders puts the winning root before all that have lost.
+func compareContenders(a, b *contender) int {
+	return cmp.Or(cmp.Compare(b.epoch, a.epoch), cmp.Compare(byteOf(b.isRoot), byteOf(a.isRoot)), a.id.Compare(b.id))
 }
 
 // findSetter returns the root with the latest change of a guard, or nil. Of two equally late changes of a limit, that
 // is the narrower one.
-func findSetter(roots []*turnedRoot, g int) (best *turnedRoot) {
+func findSetter(all []*contender, g int) (best *contender) {
 	compare := guards[g].compare
 	if compare == nil {
 		compare = func(_, _ fence.Fence) int { return 0 }
 	}
-	for _, r := range roots {
-		if r != nil && r.counts[g] > 0 && (best == nil || cmp.Or(cmp.Compare(best.counts[g], r.counts[g]),
-			compare(r.fence, best.fence), cmp.Compare(best.epoch, r.epoch), r.id.Compare(best.id)) < 0) {
+	for _, r := range all {
+		if r.counts[g] > 0 && (best == nil || cmp.Or(cmp.Compare(best.counts[g], r.counts[g]), compare(r.fence, best.fence), compareContenders(r, best)) < 0) {
 			best = r
 		}
 	}
@@ -74,7 +87,7 @@ func findSetter(roots []*turnedRoot, g int) (best *turnedRoot) {
 
 // readSetter returns the values and the turn of findSetter's root. The spec is nil if there is none.
 func (d *document) readSetter(g int) (s *Spec, t turn, isRival bool, err error) {
-	r := findSetter(d.listTurnedRoots(), g)
+	r := findSetter(d.listCounted(), g)
 	if r == nil {
 		return nil, t, false, nil
 	}
@@ -84,51 +97,92 @@ func (d *document) readSetter(g int) (s *Spec, t turn, isRival bool, err error) 
 	}
 	s = &Spec{}
 	s.setValues(c.rootValues())
-	return s, readTurns(c)[g], r != d.turnedRoot, nil
+	return s, readTurns(c.Ops)[g], r != d.root.contender, nil
 }
 
-// listTurnedRoots may have nil as its first element.
-func (d *document) listTurnedRoots() []*turnedRoot {
-	return append([]*turnedRoot{d.turnedRoot}, d.rivals...)
+// withRoot returns a new list of losers and the root, if that is a contender.
+func (d *document) withRoot(losers ...*contender) []*contender {
+	if d.root.contender == nil {
+		return slices.Clone(losers)
+	}
+	return append([]*contender{d.root.contender}, losers...)
+}
+
+// listCounted returns the rivals and the root.
+func (d *document) listCounted() []*contender { return d.withRoot(d.rivals...) }
+
+// listContenders is listCounted with the contenders among the root's changes.
+func (d *document) listContenders() []*contender {
+	all := slices.Clone(d.rivals)
+	for _, c := range d.order {
+		if c.contender != nil {
+			all = append(all, c.contender)
+		}
+	}
+	return all
 }
 
 func (d *document) sumTurns() Turns {
 	var n [len(guards)]uint32
-	for _, r := range d.listTurnedRoots() {
-		for g := 0; r != nil && g < len(n); g++ {
+	for _, r := range d.listCounted() {
+		for g := range n {
 			n[g] = max(n[g], uint32(r.counts[g]))
 		}
 	}
 	return Turns{n[guardEgress] + n[guardIsolation] + n[guardLifetime], n[guardHosts], n[guardPassword]}
 }
 
-// chooseRivals returns those of the losing roots that have the latest change of a guard.
-func (d *document) chooseRivals(losers []*turnedRoot) (rivals []*turnedRoot) {
-	all := append([]*turnedRoot{d.turnedRoot}, losers...)
-	for g := range guards {
-		if r := findSetter(all, g); r != nil && r != d.turnedRoot && !slices.Contains(rivals, r) {
+// chooseRivals returns those of the losers that have the latest change of a guard or an opening.
+func (d *document) chooseRivals(losers []*contender) (rivals []*contender) {
+	all := d.withRoot(losers...)
+	slices.SortFunc(all, compareContenders)
+	keep := func(r *contender) {
+		if r != nil && r != d.root.contender && !slices.Contains(rivals, r) {
 			rivals = append(rivals, r)
 		}
+	}
+	for g := range guards {
+		keep(findSetter(all, g))
+	}
+	for _, m := range latestMarks(collectMarks(all)) {
+		first, _ := lists.Find(all, func(r *contender) bool { return slices.Contains(r.marks, m) })
+		keep(first)
 	}
 	return rivals
 }
 
-// isRival reports whether a losing root, which may be nil, would be kept.
-func (d *document) isRival(r *turnedRoot) bool {
+// hasBeaten reports whether a statement has lost to the document's root.
+func (d *document) hasBeaten(r rec, b *specBody) bool {
+	root := cmp.Or(b.Root, r.id)
+	return r.epoch < d.epoch || r.epoch == d.epoch && root.Compare(d.root.id) > 0
+}
+
+// isRival reports whether a losing statement, which may be nil, would be kept.
+func (d *document) isRival(r *contender) bool {
 	return r != nil && slices.Contains(d.chooseRivals(append(slices.Clone(d.rivals), r)), r)
 }
 
-// mayBeRival is isRival for a statement of an earlier epoch whose signature is not checked yet.
+// mayBeRival reports whether a statement has lost and would be kept. It does not check the signature.
 func (d *document) mayBeRival(st *stmt.Statement) bool {
-	if !bytes.Contains(st.Body, []byte(keyTurns)) {
+	if !bytes.Contains(st.Body, []byte(keyTurns)) && !bytes.Contains(st.Body, []byte(keyMarks)) {
 		return false
 	}
-	b, c, err := decodeSpec(st)
-	return err == nil && b.isRoot() && d.isRival(readTurnedRoot(recOf(st), c))
+	b, _, err := decodeSpec(st)
+	return err == nil && d.hasBeaten(recOf(st), b) && d.isRival(readContender(recOf(st), b))
+}
+
+// keepIfRival stores a losing statement, which may be nil, and reports whether it did.
+func (s *State) keepIfRival(id DocID, r *contender) bool {
+	d := s.docs.get(id)
+	if !d.isRival(r) {
+		return false
+	}
+	s.setRivals(s.writableDoc(d), append(slices.Clone(d.rivals), r))
+	return true
 }
 
 // setRivals chooses the rivals of a writable document anew.
-func (s *State) setRivals(d *document, losers []*turnedRoot) {
+func (s *State) setRivals(d *document, losers []*contender) {
 	s.forgetRivals(d)
 	d.rivals = d.chooseRivals(losers)
 	for _, r := range d.rivals {
@@ -144,10 +198,10 @@ func (s *State) forgetRivals(d *document) {
 }
 
 func (d *document) rivalRecords() []rec {
-	return lists.Map(d.rivals, func(r *turnedRoot) rec { return r.rec })
+	return lists.Map(d.rivals, func(r *contender) rec { return r.rec })
 }
 
-// applyRivals returns the values of a document with the guards of its rivals.
+// applyRivals returns the values of a document with the guards and withdrawals of its rivals.
 func (d *document) applyRivals(vals []Op) ([]Op, error) {
 	var signed Spec
 	if signed.setValues(vals); signed.Unknown[keyFence] != nil {
@@ -164,6 +218,9 @@ func (d *document) applyRivals(vals []Op) ([]Op, error) {
 		}
 	}
 	merged.SetFence(merged.Fence)
+	if d.applyWithdrawals(&merged); signed.HasFallback() && !signed.IsConfidential() { // only a signed fallback gets the key
+		merged.Fallback.For = merged.ReleaseID()
+	}
 	ops, err := merged.opsFrom(&signed)
 	return append(valuesAfter(vals, ops), Op{Key: keyGeneration, Value: stmt.AppendUint(nil, signed.Generation)}), err
 }
@@ -195,4 +252,38 @@ func (d *document) countTurns(vals []Op, old, now *Spec) ([]Op, error) {
 		vals = slices.DeleteFunc(vals, func(op Op) bool { return op.Key == keyTurns })
 	}
 	return vals, err
+}
+
+// isOverruled reports whether the rivals would undo one of the ops that lead to now.
+func (s *State) isOverruled(d *document, now *Spec, ops []Op) (bool, error) {
+	vals, err := s.mergedValues(d)
+	if err != nil || len(d.rivals) == 0 {
+		return false, err
+	}
+	if vals, err = d.applyRivals(valuesAfter(vals, ops)); err != nil {
+		return false, err
+	}
+	var got Spec
+	got.setValues(vals)
+	undone, err := got.opsFrom(now)
+	return slices.ContainsFunc(undone, func(op Op) bool { return op.Key != keyFallback && findOp(ops, op.Key) >= 0 }), err
+}
+
+// CheckRivals refuses a client's statement that the merge would accept only because of rivals. One that has lost would
+// count only in part, so its author must repeat the change. And a withdrawn delegate may make none.
+func (s Local) CheckRivals(sts []*stmt.Statement) error {
+	for _, st := range sts {
+		var b specBody
+		if st.Kind != stmt.KindSpec || s.ids.has(st.ID) || b.readHead(st.Body) != nil {
+			continue
+		}
+		switch d := s.docs.get(b.instanceID(st.Author)); {
+		case d == nil:
+		case d.mayBeRival(st):
+			return fmt.Errorf("%w: epoch %d of %s", ErrStale, st.Epoch, d.id)
+		case slices.Contains(d.delegates, st.Author) && !slices.Contains(d.listDelegates(), st.Author):
+			return fmt.Errorf("%w: %s is no longer a delegate of %s", stmt.ErrAuthority, st.Author, d.id)
+		}
+	}
+	return nil
 }

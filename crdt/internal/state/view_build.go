@@ -168,7 +168,7 @@ func (s *State) buildSpec(d *document) *Spec {
 
 // fillMetadata sets the fields of spec that are not values of the document.
 func (d *document) fillMetadata(spec *Spec) *Spec {
-	spec.ID, spec.Owner, spec.Frozen, spec.Epoch, spec.Delegates = d.text, d.owner, d.proof != nil, d.epoch, d.delegates
+	spec.ID, spec.Owner, spec.Frozen, spec.Epoch, spec.Delegates = d.text, d.owner, d.proof != nil, d.epoch, d.listDelegates()
 	spec.Generation += uint64(len(d.order) - 1)
 	spec.ChangedBy, spec.Turns = d.order[len(d.order)-1].author, d.sumTurns()
 	return spec

@@ -56,7 +56,7 @@ func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, l
 	now := r.cfg.Now()
 	var failed error
 	r.mu.Lock()
-	if err := cmp.Or(r.state.CheckRounds(sts), r.state.CheckLimits(sts)); err != nil {
+	if err := cmp.Or(r.state.CheckRounds(sts), r.state.CheckLimits(sts), r.state.CheckRivals(sts)); err != nil {
 		r.mu.Unlock()
 		return err
 	}
