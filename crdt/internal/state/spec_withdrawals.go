@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // An opening is one way into an instance: a public port, a domain, an SSH key, a delegate, or that it runs at all. The
@@ -83,29 +84,26 @@ func (s *Spec) listOpenings() (all []opening) {
 	return all
 }
 
-// listMovedPorts returns the public ports that a change has replaced by others. They are not withdrawn, because the
-// former release would be left without a site.
-func listMovedPorts(old, now *Spec) (moved []opening) {
-	if !slices.ContainsFunc(now.Expose, func(e string) bool { return strings.HasSuffix(e, publicSuffix) && !slices.Contains(old.Expose, e) }) {
-		return nil
-	}
-	for _, entry := range old.Expose {
-		if port, isPublic := strings.CutSuffix(entry, publicSuffix); isPublic && !slices.Contains(now.Expose, port) {
-			moved = append(moved, openingOf("port", port))
-		}
-	}
-	return moved
+// findMovedSite returns the site's former port, if a change has replaced it by a new one. That port is not withdrawn,
+// because the former release would be left without a site.
+func findMovedSite(old, now *Spec) (port opening, isMoved bool) {
+	isSite := func(entry string) bool { return strings.HasSuffix(entry, "/tcp"+publicSuffix) }
+	was, had := lists.Find(old.Expose, isSite)
+	is, has := lists.Find(now.Expose, isSite)
+	was = strings.TrimSuffix(was, publicSuffix)
+	return openingOf("port", was), had && has && !slices.Contains(old.Expose, is) && !slices.Contains(now.Expose, was)
 }
 
 // nextMarks returns the marks after a change from old to now. isNeeded means that a known one would undo the change.
 func nextMarks(known []mark, old, now *Spec) (marks []mark, isNeeded bool) {
 	known = latestMarks(known)
-	stamp, open, moved := uint64(0), now.listOpenings(), listMovedPorts(old, now)
+	stamp, open := uint64(0), now.listOpenings()
+	site, isMoved := findMovedSite(old, now)
 	if len(known) > 0 {
 		stamp = (known[0].Stamp | 1) + 1
 	}
 	for _, o := range old.listOpenings() {
-		if !slices.Contains(open, o) && !slices.Contains(moved, o) {
+		if !slices.Contains(open, o) && (o != site || !isMoved) {
 			marks = append(marks, mark{Of: o, Stamp: stamp + 1})
 		}
 	}

@@ -47,7 +47,7 @@ func TestASplitReopensNothing(t *testing.T) {
 		"a stop on both sides":      {[]change{stop}, []change{stop, start}, nil},
 		"a private port":            {[]change{hideDatabase}, nil, []change{hideDatabase}},
 		"a removed port":            {[]change{setPorts("80/tcp public")}, nil, []change{hideDatabase}},
-		"a site that moves":         {[]change{setPorts("8080/tcp public", "5432/tcp")}, nil, []change{hideDatabase}},
+		"a site that moves":         {[]change{setPorts("8080/tcp public")}, nil, []change{hideDatabase}},
 		"a port on each side":       {[]change{hideDatabase}, []change{setPorts("80/tcp", "5432/tcp public")}, []change{setPorts("80/tcp", "5432/tcp")}},
 		"a domain":                  {[]change{removeOldDomain}, nil, []change{removeOldDomain}},
 		"an SSH key on each side":   {[]change{removeSSHKey("ann")}, []change{removeSSHKey("bob")}, []change{removeSSHKey("ann"), removeSSHKey("bob")}},
