@@ -86,7 +86,10 @@ type OmittedChange struct {
 }
 
 func (s *State) reportOmission(id DocID, r rec) {
-	if s.queueOmissions && len(s.omitted) < maxQueuedOmissions {
+	if !s.queueOmissions || len(s.omitted) >= maxQueuedOmissions {
+		return
+	}
+	if c, err := decodeChange(&change{rec: r}); err != nil || !isOnlyStop(c.Ops) {
 		s.omitted = append(s.omitted, OmittedChange{id, r.id, r.raw})
 	}
 }
@@ -105,5 +108,6 @@ func OmissionOf(st *stmt.Statement, foundAt time.Time) (Omission, error) {
 	if err != nil {
 		return Omission{}, err
 	}
-	return Omission{ID: st.ID, Author: st.Author, Epoch: st.Epoch, SignedAt: st.Time, FoundAt: foundAt, Root: b.isRoot(), Ops: c.Ops}, nil
+	ops := slices.DeleteFunc(c.Ops, func(op Op) bool { return op.Key == keyTurns || op.Key == keyMarks }) // no settings
+	return Omission{ID: st.ID, Author: st.Author, Epoch: st.Epoch, SignedAt: st.Time, FoundAt: foundAt, Root: b.isRoot(), Ops: ops}, nil
 }

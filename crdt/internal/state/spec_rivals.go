@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -52,7 +53,9 @@ func readContender(r rec, b *specBody) *contender {
 		return nil
 	}
 	c := &contender{rec: r, isRoot: b.isRoot(), marks: readMarks(b.Ops)}
-	if !c.isRoot {
+	if !c.isRoot && c.marks == nil {
+		return nil
+	} else if !c.isRoot {
 		return c
 	}
 	var s Spec
@@ -65,9 +68,15 @@ func readContender(r rec, b *specBody) *contender {
 	return c
 }
 
-// compareContenders puts the winning root before all that have lost.
+// compareContenders puts the winning root before all that have lost, and a change before those that it follows.
 func compareContenders(a, b *contender) int {
-	return cmp.Or(cmp.Compare(b.epoch, a.epoch), cmp.Compare(byteOf(b.isRoot), byteOf(a.isRoot)), a.id.Compare(b.id))
+	lateness := func(c *contender) uint64 {
+		if c.isRoot {
+			return math.MaxUint64
+		}
+		return c.marks[0].Stamp
+	}
+	return cmp.Or(cmp.Compare(b.epoch, a.epoch), cmp.Compare(lateness(b), lateness(a)), a.id.Compare(b.id))
 }
 
 // findSetter returns the root with the latest change of a guard, or nil. Of two equally late changes of a limit, that
@@ -141,12 +150,13 @@ func (d *document) chooseRivals(losers []*contender) (rivals []*contender) {
 			rivals = append(rivals, r)
 		}
 	}
+	for _, m := range latestMarks(collectMarks(all)) {
+		if first, _ := lists.Find(all, func(r *contender) bool { return slices.Contains(r.marks, m) }); len(rivals) < maxMarkRivals {
+			keep(first)
+		}
+	}
 	for g := range guards {
 		keep(findSetter(all, g))
-	}
-	for _, m := range latestMarks(collectMarks(all)) {
-		first, _ := lists.Find(all, func(r *contender) bool { return slices.Contains(r.marks, m) })
-		keep(first)
 	}
 	return rivals
 }

@@ -17,10 +17,15 @@ import (
 
 const keyMarks = "marks"
 
-// maxMarks is how many openings a document remembers. The latest marks count.
-const maxMarks = 32
+const (
+	// maxMarks is how many openings a document remembers. The latest marks count.
+	maxMarks = 128
+	// maxMarkRivals limits the rivals that a document keeps for its marks. Each side of a split needs one.
+	maxMarkRivals = 8
+)
 
-const publicSuffix = " public"
+// Parts of the entries of Expose and Domains; see package policy.
+const publicSuffix, formerOption = " public", " former="
 
 // opening is the sum of an opening's name.
 type opening uint32
@@ -40,22 +45,23 @@ type mark struct {
 
 func (m mark) isWithdrawal() bool { return m.Stamp%2 == 1 }
 
-// readMarks returns nil unless ops have valid marks.
+// readMarks returns the marks in ops, the latest first, or nil unless they are valid.
 func readMarks(ops []Op) (marks []mark) {
 	at := findOp(ops, keyMarks)
 	if at < 0 || stmt.Unmarshal(ops[at].Value, &marks) != nil || len(marks) > maxMarks ||
 		slices.ContainsFunc(marks, func(m mark) bool { return !isValidCounter(m.Stamp) }) {
 		return nil
 	}
-	return marks
+	return latestMarks(marks)
 }
 
 // latestMarks returns the marks that count, the latest first. It reorders all.
 func latestMarks(all []mark) (latest []mark) {
 	slices.SortFunc(all, func(a, b mark) int { return cmp.Or(cmp.Compare(b.Stamp, a.Stamp), cmp.Compare(a.Of, b.Of)) })
+	seen := map[opening]bool{}
 	for _, m := range all {
-		if len(latest) < maxMarks && !slices.ContainsFunc(latest, func(l mark) bool { return l.Of == m.Of }) {
-			latest = append(latest, m)
+		if len(latest) < maxMarks && !seen[m.Of] {
+			latest, seen[m.Of] = append(latest, m), true
 		}
 	}
 	return latest
@@ -75,12 +81,21 @@ func (s *Spec) withdraw(selects func(opening) bool) {
 		address, _, _ := strings.Cut(rule, " ")
 		return selects(openingOf("domain", address))
 	})
-	s.SSHKeys = slices.DeleteFunc(s.SSHKeys, func(line string) bool { return selects(openingOf("ssh", line)) })
+	s.SSHKeys = slices.DeleteFunc(s.SSHKeys, func(line string) bool { return selects(openingOf("ssh", keyOfLine(line))) })
 	s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return selects(openingOf("delegate", string(k[:]))) })
 }
 
+// keyOfLine returns the key in a line of authorized_keys, without its options and its comment.
+func keyOfLine(line string) string {
+	key, _ := lists.Find(strings.Fields(line), func(word string) bool { return strings.HasPrefix(word, "AAAA") })
+	return cmp.Or(key, line)
+}
+
+// listOpenings leaves out the domains that a ship has removed, and that stay only for its fallback.
 func (s *Spec) listOpenings() (all []opening) {
-	s.withdraw(func(o opening) bool { all = append(all, o); return false })
+	current := *s
+	current.Domains = lists.Filter(s.Domains, func(rule string) bool { return !strings.Contains(rule, formerOption) })
+	current.withdraw(func(o opening) bool { all = append(all, o); return false })
 	return all
 }
 
@@ -141,6 +156,13 @@ func withMarks(ops, before, after []Op) []Op {
 	ops = append(slices.Clone(ops), op)
 	sortOps(ops)
 	return ops
+}
+
+// isOnlyStop reports whether a change loses nothing when it becomes a rival.
+func isOnlyStop(ops []Op) bool {
+	var s Spec
+	s.setValues(ops)
+	return len(ops) == 2 && findOp(ops, keyMarks) >= 0 && s.Phase == PhaseStopped
 }
 
 func collectMarks(from []*contender) (all []mark) {

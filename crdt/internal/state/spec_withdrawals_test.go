@@ -10,12 +10,15 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 )
+
+const annsKey = "ssh-ed25519 AAAAC3 ann"
 
 func openSpec() Spec {
 	return Spec{
 		Name: "box", Phase: PhaseRunning, Expose: []string{"80/tcp public", "5432/tcp public"}, Domains: []string{"old.test port=80"},
-		SSHKeys: []string{"olga", "ann", "bob"}, Delegates: []stmt.Key{pub("ci")},
+		SSHKeys: []string{"olga", annsKey, "bob"}, Delegates: []stmt.Key{pub("ci")},
 	}
 }
 
@@ -40,20 +43,22 @@ func TestASplitReopensNothing(t *testing.T) {
 		loser, winner []change
 		want          []change // in a network without a split
 	}{
-		"a stop":                    {[]change{stop}, nil, []change{stop}},
-		"a stop and a start":        {[]change{stop, start}, nil, nil},
-		"a stop in a root":          {[]change{stop, addDomain}, nil, []change{stop}},
-		"a start after such a root": {[]change{stop, addDomain, start}, nil, nil},
-		"a stop on both sides":      {[]change{stop}, []change{stop, start}, nil},
-		"a private port":            {[]change{hideDatabase}, nil, []change{hideDatabase}},
-		"a removed port":            {[]change{setPorts("80/tcp public")}, nil, []change{hideDatabase}},
-		"a site that moves":         {[]change{setPorts("8080/tcp public")}, nil, []change{hideDatabase}},
-		"a port on each side":       {[]change{hideDatabase}, []change{setPorts("80/tcp", "5432/tcp public")}, []change{setPorts("80/tcp", "5432/tcp")}},
-		"a domain":                  {[]change{removeOldDomain}, nil, []change{removeOldDomain}},
-		"an SSH key on each side":   {[]change{removeSSHKey("ann")}, []change{removeSSHKey("bob")}, []change{removeSSHKey("ann"), removeSSHKey("bob")}},
-		"a delegate":                {[]change{removeDelegates}, nil, []change{removeDelegates}},
-		"the beginning of copies":   {[]change{keepCopies}, nil, []change{keepCopies}},
-		"roots and other changes":   {[]change{hideDatabase, removeOldDomain, stop}, nil, []change{hideDatabase, removeOldDomain, stop}},
+		"a stop":                        {[]change{stop}, nil, []change{stop}},
+		"a stop and a start":            {[]change{stop, start}, nil, nil},
+		"a stop in a root":              {[]change{stop, addDomain}, nil, []change{stop}},
+		"a start after such a root":     {[]change{stop, addDomain, start}, nil, nil},
+		"a stop on both sides":          {[]change{stop}, []change{stop, start}, nil},
+		"a private port":                {[]change{hideDatabase}, nil, []change{hideDatabase}},
+		"a removed port":                {[]change{setPorts("80/tcp public")}, nil, []change{hideDatabase}},
+		"a site that moves":             {[]change{setPorts("8080/tcp public")}, nil, []change{hideDatabase}},
+		"a port on each side":           {[]change{hideDatabase}, []change{setPorts("80/tcp", "5432/tcp public")}, []change{setPorts("80/tcp", "5432/tcp")}},
+		"a domain":                      {[]change{removeOldDomain}, nil, []change{removeOldDomain}},
+		"a domain that a ship removes":  {[]change{func(s *Spec) { s.Domains[0] += formerOption + "2.7" }}, nil, []change{removeOldDomain}},
+		"an SSH key with a new comment": {[]change{removeSSHKey(annsKey)}, []change{func(s *Spec) { s.SSHKeys[1] += "@home" }}, []change{removeSSHKey(annsKey)}},
+		"an SSH key on each side":       {[]change{removeSSHKey(annsKey)}, []change{removeSSHKey("bob")}, []change{removeSSHKey(annsKey), removeSSHKey("bob")}},
+		"a delegate":                    {[]change{removeDelegates}, nil, []change{removeDelegates}},
+		"the beginning of copies":       {[]change{keepCopies}, nil, []change{keepCopies}},
+		"roots and other changes":       {[]change{hideDatabase, removeOldDomain, stop}, nil, []change{hideDatabase, removeOldDomain, stop}},
 	} {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
 			w := newWorld(t)
@@ -92,19 +97,19 @@ func mustDocID(t interface{ Fatal(...any) }, id string) DocID {
 	return doc
 }
 
-func TestRivalsAreBoundedAndIndependentOfOrder(t *testing.T) {
+func TestRivalsAreIndependentOfOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
 		w.admit("olga", stmt.RoleOwner)
 		spec := openSpec()
-		for n := range 2 * maxMarks {
+		for n := range maxMarks + 20 {
 			spec.SSHKeys = append(spec.SSHKeys, fmt.Sprint(n))
 		}
 		id := w.createSpec(w.author("olga", nil), spec)
 		first := len(w.raws)
-		for range rapid.IntRange(1, 12).Draw(t, "changes") {
+		for range rapid.IntRange(1, maxMarkRivals+1).Draw(t, "changes") {
 			known := w.raws[:rapid.IntRange(first, len(w.raws)).Draw(t, "known")]
-			from := rapid.IntRange(0, maxMarks).Draw(t, "from")
+			from := rapid.IntRange(0, 40).Draw(t, "from")
 			w.keep(w.author("olga", known).Set(id, rapid.SampledFrom([]func(*Spec){
 				setPhase(PhaseStopped), setPhase(PhaseRunning), addDomain, setPorts("80/tcp"), setPorts("80/tcp public"), removeDelegates,
 				func(s *Spec) { s.SSHKeys = s.SSHKeys[:min(from, len(s.SSHKeys))] },
@@ -116,10 +121,67 @@ func TestRivalsAreBoundedAndIndependentOfOrder(t *testing.T) {
 		if a.currentIndex().totalDigest() != b.currentIndex().totalDigest() || render(a.View()) != render(b.View()) {
 			t.Fatalf("the nodes differ:\n%s\n%s", render(a.View()), render(b.View()))
 		}
-		if n := len(a.docs.get(mustDocID(t, id)).rivals); n > maxMarks+len(guards) {
-			t.Fatalf("%d rivals", n)
+	})
+}
+
+func TestNodesAgreeOnTheRivalsOfTooManySides(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		w, spec, sides := newWorld(t), openSpec(), [][]func(*Spec){{addDomain}}
+		w.admit("olga", stmt.RoleOwner)
+		for n := range maxMarkRivals + 2 {
+			spec.Expose = append(spec.Expose, fmt.Sprint(n+1, "/udp public"))
+			sides = append(sides, []func(*Spec){func(s *Spec) { s.Expose = slices.Delete(s.Expose, n+2, n+3) }})
+		}
+		id := w.createSpec(w.author("olga", nil), spec)
+		nodes := splitAndHeal(t, w, id, sides)
+		for _, node := range nodes {
+			if n := len(node.docs.get(mustDocID(t, id)).rivals); n != maxMarkRivals || render(node.View()) != render(nodes[0].View()) {
+				t.Fatalf("%d rivals in\n%s\nbeside\n%s", n, render(node.View()), render(nodes[0].View()))
+			}
 		}
 	})
+}
+
+func TestOneSideMayWithdrawAsManyOpeningsAsThereAreMarks(t *testing.T) {
+	rapid.Check(t, func(t *rapid.T) {
+		w, spec := newWorld(t), Spec{Name: "box"}
+		w.admit("olga", stmt.RoleOwner)
+		var closings []func(*Spec)
+		for n := range maxMarks {
+			if spec.Expose = append(spec.Expose, fmt.Sprint(n+1, "/udp public")); n%8 == 0 {
+				closings = append(closings, func(s *Spec) { s.Expose = s.Expose[8:] })
+			}
+		}
+		for _, node := range splitAndHeal(t, w, w.createSpec(w.author("olga", nil), spec), [][]func(*Spec){closings, slices.Repeat([]func(*Spec){addDomain}, len(closings)+1)}) {
+			if s := node.View().InstancesOf(pub("olga"))[0]; len(s.Expose) != maxMarks || len(s.listOpenings()) != 1+len(s.Domains) {
+				t.Fatalf("ports are public: %q", s.Expose)
+			}
+		}
+	})
+}
+
+func TestAStopThatHoldsIsNotReportedAsOmitted(t *testing.T) {
+	for want, change := range map[string]func(*Spec){"[]": setPhase(PhaseStopped), "[expose]": setPorts()} {
+		w, _, _ := splitOnce(t, change)
+		node, last := w.state(), len(w.raws)-1
+		node.queueOmissions = true
+		applyAll(node, slices.Concat(w.raws[:last-2], w.raws[last:], w.raws))
+		var keys []string
+		for _, x := range node.omitted {
+			st, err := stmt.Reread(x.Raw)
+			if err != nil {
+				t.Fatal(err)
+			}
+			o, err := OmissionOf(st, time.Time{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			keys = append(keys, lists.Map(o.Ops, func(op Op) string { return op.Key })...)
+		}
+		if fmt.Sprint(keys) != want {
+			t.Errorf("want %s, got %s", want, keys)
+		}
+	}
 }
 
 // splitOnce returns a node that knows a change of openSpec, and a concurrent root that has beaten it.
