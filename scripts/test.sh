@@ -66,13 +66,16 @@ test_servers() {
 }
 
 test_end_to_end() {
-	local limit=55m
-	[ -z "$all" ] || limit=5h
+	local limit=55m timed=
 	step web-tools bash -c install_web_tools
 	step servers scripts/servers.sh "$FORMATION_SERVERS"
+	if [ -n "$all" ]; then
+		limit=5h timed='^TestE2EConsoleAtScale$' # it must meet its times, so no other package may run beside it
+		FORMATION_BASE=$BASE_CAR run_tests timed -tags e2e,grpcnotrace -run "$timed" -count 1 ./internal/testing/e2e
+	fi
 	# These tests run the programs in bin/, so -race would check little more than the tests themselves.
 	FORMATION_BASE=$BASE_CAR \
-		run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -count 1 ${all:+"${race[@]}"} -parallel 4 -timeout $limit ./internal/testing/e2e/...
+		run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -skip "$timed" -count 1 ${all:+"${race[@]}"} -parallel 4 -timeout $limit ./internal/testing/e2e/...
 }
 
 scripts/setup.sh test
