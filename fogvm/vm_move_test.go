@@ -98,9 +98,9 @@ cat /run/out; head -n $n /data/rows | awk '$1 != NR { print "row", NR, "is", $1;
 }
 
 // Without the size that memorySize chooses, QEMU 7.2 loses dozens of this guest's pages in most moves.
+// The test is not parallel: the target gives up after 20 s, and beside other guests the comparison takes longer.
 func TestMoveCopiesEveryPageOfABusyGuest(t *testing.T) {
 	testtier.NeedAll(t)
-	t.Parallel()
 	first := copiedRig(t)
 	s := newMoveSwarm(t, first.vm, first, copiedRig(t))
 	a, b := s.nodes[0], s.nodes[1]
