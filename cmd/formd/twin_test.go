@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -19,7 +20,9 @@ import (
 // reports it on every node. An older copy dates from before a restart of the host, and starts when
 // the swarm is idle.
 func TestCopyOfDataIsNoticed(t *testing.T) {
-	t.Parallel()
+	if !testtier.All() { // the host must answer within five seconds, which it cannot beside a release's dozens of daemons
+		t.Parallel()
+	}
 	for name, older := range map[string]bool{"a fresh copy": false, "an older copy": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
