@@ -44,12 +44,13 @@ run_tests() { "$count" go "$events/$1.json" -vet=off '-exec=env -u GOGC' "${@:2}
 # start_computing_tests runs them in the background with the lowest priority. They use the CPU while
 # other tests wait, and do not make those miss a deadline. They keep the larger GOGC.
 start_computing_tests() {
-	local packages
+	local packages limit=90m
+	[ -z "${FORMATION_ALL:-}" ] || limit=5h # they get hardly any CPU while a release's other tests run
 	mapfile -t packages < <(go list ./... | grep -E "$computing")
 	(
 		trap - INT # a background job would ignore Ctrl-C
 		renice -n 19 -p "$BASHPID" >/dev/null
-		run_tests computing -exec=env -timeout 90m "${packages[@]}"
+		run_tests computing -exec=env -timeout $limit "${packages[@]}"
 		# One short run of sim/live still finds races in the code that drives its hosts.
 		run_tests hosts "${race[@]}" -timeout 30m -run '^TestPlayReportsViolations$' ./sim/live
 		exit $failed
