@@ -33,6 +33,14 @@ die() {
 # lack.
 have_base() { [ -s "$CACHE/base.cid" ] && LC_ALL=C grep -qsaE 'rsync [0-9][!-~]* (amd|arm)64' "$BASE_CAR"; }
 
+# need_arm64 installs the tools for arm64, and stops the script if this machine cannot run such programs.
+need_arm64() {
+	scripts/setup.sh arm64
+	arch-test arm64 >/dev/null || die "this machine does not run programs for arm64" \
+		"unless systemd runs, first: sudo mount -t binfmt_misc none /proc/sys/fs/binfmt_misc" \
+		"turn qemu-user-static on: sudo /lib/systemd/systemd-binfmt /usr/lib/binfmt.d/qemu-aarch64.conf"
+}
+
 # now prints seconds with two decimals; since START prints the difference.
 now() { printf '%s.%02d' "$(printf '%(%s)T' -1)" "$((10#${EPOCHREALTIME#*[.,]} / 10000))"; }
 since() { LC_ALL=C awk -v a="$1" -v b="$(now)" 'BEGIN { printf "%.1f", b - a }'; }

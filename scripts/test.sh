@@ -17,6 +17,15 @@ for part in $parts; do
 done
 wants() { [[ " $parts " == *" $1 "* ]]; }
 
+# check_machine refuses at once what the tests for a release would otherwise miss only after hours.
+check_machine() {
+	if wants e2e && ! command -v "${FORMATION_IPFS:-ipfs}" >/dev/null; then
+		die "the part e2e needs kubo, and there is no program ${FORMATION_IPFS:-ipfs}" \
+			"get it with: micromamba create -y -p /tmp/kubo -c conda-forge kubo" "then set FORMATION_IPFS=/tmp/kubo/bin/ipfs"
+	fi
+	if wants packages || wants release || wants servers; then need_arm64; fi
+}
+
 # prepare builds and fetches what the slow tests need, and names it in their variables.
 prepare() {
 	step base scripts/base.sh
@@ -79,6 +88,7 @@ test_end_to_end() {
 }
 
 scripts/setup.sh test
+[ -z "$all" ] || check_machine
 start_counting "$CACHE/test"
 step build make -s build
 if wants source; then check_source; fi

@@ -26,10 +26,7 @@ done
 archs=(amd64)
 if [[ " ${platforms[*]} " == *" linux-arm64 "* ]]; then
 	archs+=(arm64)
-	scripts/setup.sh arm64
-	arch-test arm64 >/dev/null || die "this machine does not run programs for arm64" \
-		"unless systemd runs, first: sudo mount -t binfmt_misc none /proc/sys/fs/binfmt_misc" \
-		"turn qemu-user-static on: sudo /lib/systemd/systemd-binfmt /usr/lib/binfmt.d/qemu-aarch64.conf"
+	need_arm64
 else
 	scripts/setup.sh
 fi
