@@ -39,8 +39,14 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 		if err != nil {
 			return err
 		}
+		hasNoQEMU := func(s fogvm.Status) bool { return s.Asleep && s.PID == 0 }
 		for range 5 {
-			if err := errors.Join(noteMemory(&asleep, func(s fogvm.Status) bool { return s.Asleep && s.PID == 0 }), pack.timeStart(ctx, vm)); err != nil {
+			if _, err := syncVM(ctx, wake.manager, sleeper, hasNoQEMU); err != nil {
+				return err
+			}
+			// The shim frees its memory only after it has reported the sleep, so the reading waits for the other VM to
+			// start and end.
+			if err := errors.Join(pack.timeStart(ctx, vm), noteMemory(&asleep, hasNoQEMU)); err != nil {
 				return err
 			}
 			seconds, err := bare.timeRestore(ctx)
