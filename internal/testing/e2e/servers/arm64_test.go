@@ -11,8 +11,10 @@ import (
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
-// askExample is a command for the example's guest.
-const askExample = `exec 3<>/dev/tcp/127.0.0.1/8080; printf 'GET / HTTP/1.0\r\n\r\n' >&3; tail -n 1 <&3`
+// askExample is a command for the example's guest. It waits for the port, because a Formfile without EXPOSE is ready as
+// soon as its program has started.
+const askExample = `until exec 3<>/dev/tcp/127.0.0.1/8080 || ((SECONDS > 600)); do sleep 2; done
+	printf 'GET / HTTP/1.0\r\n\r\n' >&3; tail -n 1 <&3`
 
 func TestServersOfTwoArchitectures(t *testing.T) {
 	testtier.NeedAll(t)

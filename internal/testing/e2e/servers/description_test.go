@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -75,7 +74,7 @@ func (r *reader) shipTo(image string) {
 }
 
 func (r *reader) logInAndCommit() {
-	address := *decode[api.Instance](r.user, "inspect", "hello-server").Replicas[0].Address // the status has it only at a terminal
+	address := r.awaitAddress("hello-server") // the status has it only at a terminal
 	r.expect(0, []string{"ssh", "bigdog@" + address, "--", "echo kept >note; " + askExample}, "hello from hello-server")
 	r.must("commit", address)
 	r.must("wait", "hello-server", "--for", "ready")

@@ -65,7 +65,7 @@ func TestE2EOwnersFence(t *testing.T) {
 	f.addPlain("one").routeOutside(2)
 	f.must("ship", l.path("shop.tar"), "--volume", "/data", "--wait")
 	f.must("ship", l.path("shop.tar"), "--name", "other", "--replicas", "1", "--wait")
-	askOther := "ping -c 1 -w 10 " + *decode[api.Instance](f.user, "inspect", "other").Replicas[0].Address + " >/dev/null && echo answers || true"
+	askOther := "ping -c 1 -w 10 " + f.awaitAddress("other") + " >/dev/null && echo answers || true"
 	var two *server
 	play(t, []step{
 		{"root reaches only what is listed", f.fenceShop},

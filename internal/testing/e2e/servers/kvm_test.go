@@ -81,6 +81,18 @@ func (f *fleet) addPlain(name string, flags ...string) *server {
 	return s
 }
 
+// awaitAddress returns the mesh address of an app's first replica. A guest can be ready before it has joined the mesh.
+func (f *fleet) awaitAddress(app string) string {
+	var first api.Replica
+	testwait.UntilNil(f.t, patience(f.t), "the address of "+app, func() error {
+		if first = decode[api.Instance](f.user, "inspect", app).Replicas[0]; first.Address == nil {
+			return fmt.Errorf("the replica is %+v", first)
+		}
+		return nil
+	})
+	return *first.Address
+}
+
 func (f *fleet) inShop(script string) string {
 	return f.must("exec", "shop", "--", "sh", "-ec", script)
 }
