@@ -61,6 +61,9 @@ func (a fakeArrival) stop(ctx context.Context, force bool) error {
 }
 
 func (v *fakeVM) describeMachine(context.Context) (vmspec.Machine, error) {
+	if err := v.f.faultOf("describe-machine", v.vm.ID); err != nil {
+		return vmspec.Machine{}, err
+	}
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !v.isMoving && !v.status.Ready {

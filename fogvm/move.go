@@ -179,7 +179,7 @@ func (m *Manager) BeginArrival(ctx context.Context, id string, offered json.RawM
 	}
 	var own vmspec.Machine
 	if a.shim, err = openMove(ctx, a.inst, moveReceive); err == nil {
-		err = a.shim.Receive(&own)
+		err = a.shim.WithPatience(livemove.StartLimit).Receive(&own)
 	}
 	if err != nil && ctx.Err() == nil {
 		m.log.Warn("the VM for a live move did not start", "instance", id, "err", err, "status", m.lastStatus(id, a.dir).Reason)

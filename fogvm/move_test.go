@@ -5,6 +5,8 @@ import (
 	"errors"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
@@ -22,6 +24,10 @@ type fakeMoves struct {
 
 func newFakeMoves(t *testing.T, change func(source, target *rig)) *fakeMoves {
 	t.Parallel()
+	return startFakeMoves(t, change)
+}
+
+func startFakeMoves(t *testing.T, change func(source, target *rig)) *fakeMoves {
 	rigs := []rig{fakeRig(t), fakeRig(t), fakeRig(t)}
 	if change != nil {
 		change(&rigs[0], &rigs[1])
@@ -69,6 +75,22 @@ func TestVMMovesWithItsMemory(t *testing.T) {
 	f.moveLive(f.a, f.b)
 	f.moveLive(f.b, f.c)
 	f.moveLive(f.c, f.a)
+}
+
+func TestVMMovesLiveToANodeWhoseQEMUStartsSlowly(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		f := startFakeMoves(t, func(source, target *rig) {
+			source.patience = 2 * livemove.StartLimit
+			target.cfg.Fake.fault = func(op, _ string) error {
+				if op == "describe-machine" {
+					time.Sleep(livemove.StartLimit - time.Second)
+				}
+				return nil
+			}
+		})
+		f.moveLive(f.a, f.b)
+	})
 }
 
 // The second try is what failed in lxc/incus#2517 and #4054.

@@ -42,8 +42,7 @@ const (
 const (
 	// movePatience is how long either end may be silent.
 	movePatience = 20 * time.Second
-	// moveStartLimit is how long the source waits until both ends can begin, and then for the target's QEMU. A small
-	// node may need much of it for its first VM, and the source's VM runs meanwhile.
+	// moveStartLimit is how long the source waits until both ends can begin.
 	moveStartLimit = time.Minute
 	moveRetry      = 200 * time.Millisecond
 )
@@ -149,10 +148,10 @@ func (p *part) sendVM(ctx context.Context, d *departure) (discarded bool, err er
 	if a.Refusal != "" {
 		return false, errors.New(a.Refusal)
 	}
-	if err := exchange(livemove.NewStream(conn, moveStartLimit), vm.Offer()); err != nil {
+	target := livemove.NewStream(conn, movePatience)
+	if err := exchange(target.WithPatience(livemove.StartLimit), vm.Offer()); err != nil {
 		return false, err
 	}
-	target := livemove.NewStream(conn, movePatience)
 	if err := sendMemory(vm, target); err != nil {
 		return false, err
 	}

@@ -13,6 +13,10 @@ import (
 	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
+// StartLimit is how long both ends wait for the target's QEMU. A small node may need much of it for its first VM,
+// and the source's VM runs meanwhile.
+const StartLimit = time.Minute
+
 // Host has the VMs of a node. An id is that of a replica's VM.
 type Host interface {
 	// BeginDeparture prepares a running VM, whose disks are borrowed, for a move to another node.

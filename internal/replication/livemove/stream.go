@@ -37,6 +37,9 @@ func NewStream(conn io.ReadWriteCloser, patience time.Duration) *Stream {
 	return &Stream{conn: conn, patience: patience}
 }
 
+// WithPatience returns the same end of the connection with another patience, for a step that takes longer.
+func (s *Stream) WithPatience(patience time.Duration) *Stream { return NewStream(s.conn, patience) }
+
 // Close interrupts all calls. It may be called again.
 func (s *Stream) Close() { s.conn.Close() }
 
