@@ -32,7 +32,10 @@ const (
 // patience is ample for any one command on a busy machine. It leaves time to report a hang.
 func patience(t *testing.T) time.Duration {
 	ample := 5 * time.Minute
-	if strings.HasPrefix(t.Name(), "TestServers") { // all of such a server is emulated
+	switch {
+	case t.Name() == "TestServersOfTwoArchitectures": // apt runs in a guest of an emulated arm64 server
+		ample = 2 * time.Hour
+	case strings.HasPrefix(t.Name(), "TestServers"): // all of such a server is emulated
 		ample *= 10
 	}
 	if end, ok := t.Deadline(); ok {
