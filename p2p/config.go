@@ -103,7 +103,7 @@ func (e *ListenError) Unwrap() error { return e.Err }
 // Admission decides which peers may join. Its methods are called concurrently, and must not call
 // back into the Node.
 type Admission interface {
-	// Hello returns the bytes to present to a peer, at most MaxHello.
+	// Hello returns the bytes to present to a peer, at most MaxHello. A client presents new ones every ten minutes.
 	Hello(to peer.ID) ([]byte, error)
 	// Admit checks the hello of a peer whose ID is already authenticated. A nil error admits this
 	// connection; the text of any other error is sent to the peer. If client is true, the peer is
@@ -199,6 +199,7 @@ type tuning struct {
 	explore     time.Duration // interval of dials beyond wantPeers
 	save        time.Duration // longest delay before peers.json is saved
 	pingTimeout time.Duration // timeout of a ping
+	renewal     time.Duration // interval of a client's further hellos
 	tcpPatience time.Duration // how long a tunnel waits for a new dial of addTCP, instead of being refused
 	relayEach   budget        // relay budget of one member
 	relayAll    budget        // relay budget of all members
@@ -214,6 +215,7 @@ func (t tuning) withDefaults() tuning {
 	t.explore = cmp.Or(t.explore, 20*time.Second)
 	t.save = cmp.Or(t.save, 10*time.Second)
 	t.pingTimeout = cmp.Or(t.pingTimeout, 3*time.Second)
+	t.renewal = cmp.Or(t.renewal, 10*time.Minute)
 	t.tcpPatience = cmp.Or(t.tcpPatience, 3*time.Second)
 	t.connGrace = cmp.Or(t.connGrace, connGrace)
 	if t.connHigh == 0 {

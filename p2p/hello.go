@@ -173,6 +173,8 @@ func (n *Node) runAdmission(c network.Conn) {
 	if !n.gate.mayOpen(c) {
 		n.recordStall(c, time.Since(began))
 		n.closeGatedConn(c)
+	} else if n.cfg.ClientOnly {
+		n.tasks.run(func() { n.keepRenewing(c) })
 	}
 }
 
@@ -260,7 +262,7 @@ func (n *Node) serveHello(s network.Stream) {
 	stop := context.AfterFunc(ctx, func() { s.Reset() })
 	defer stop()
 	if !n.gate.claimHello(c) {
-		s.Reset()
+		n.serveRenewal(ctx, s)
 		return
 	}
 	client, err := n.checkHello(ctx, s, c)

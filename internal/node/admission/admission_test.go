@@ -305,3 +305,27 @@ func TestAPeerKeepsTheSignerOfItsSession(t *testing.T) {
 		t.Errorf("after the peer has gone: %v", err)
 	}
 }
+
+func TestAFurtherHelloExtendsASession(t *testing.T) {
+	began := time.Unix(1_750_000_000, 0)
+	ticket := testTicket(t, nodetest.NewKey(t), began.Add(24*time.Hour))
+	id, _, a := testNode(t, ticket, began)
+	owner, client, now := nodetest.NewKey(t), stmt.KeyOf(nodetest.NewKey(t)), began
+	a.cfg.Now = func() time.Time { return now }
+	for range 3 {
+		session, err := stmt.SignSession(owner, id.Network(), stmt.SessionBody{Client: client, Server: id.NodeKey(), Expires: now.Add(time.Hour).Unix()})
+		if err != nil {
+			t.Fatal(err)
+		}
+		hello := stmt.Hello{Member: nodetest.SignJoin(t, ticket, stmt.KeyOf(owner), stmt.RoleOwner, began), Session: session}
+		if _, err := a.Admit(context.Background(), peerOf(client), nodetest.EncodeHello(t, hello)); err != nil {
+			t.Fatal(err)
+		}
+		if now = now.Add(50 * time.Minute); a.SessionOwner(peerOf(client)) != stmt.KeyOf(owner) {
+			t.Fatalf("the client has lost its owner after %s", now.Sub(began))
+		}
+	}
+	if now = now.Add(time.Hour); !a.SessionOwner(peerOf(client)).IsZero() {
+		t.Error("a session outlasts its end")
+	}
+}

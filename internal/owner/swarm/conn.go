@@ -33,7 +33,7 @@ import (
 )
 
 const (
-	// sessionLifetime is how long a signed session can open connections.
+	// sessionLifetime is how long a signed session is valid. Package p2p asks for a new one much sooner.
 	sessionLifetime = time.Hour
 	// dialTimeout limits one attempt to reach one peer.
 	dialTimeout = 12 * time.Second
