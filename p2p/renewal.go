@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// What a client presents in its hello expires, and a connection may last longer. So a client repeats the exchange
+// The session in a client's hello expires, and a connection may last longer. So a client repeats the exchange
 // on each of its connections. A renewal that fails changes nothing: older versions reset its stream, and the streams
 // that are open must go on.
 
