@@ -84,7 +84,7 @@ VOLUME /var/lib/postgresql 2G
 INSTALL postgresql-15
 USER postgres
 RUN pg_ctlcluster 15 main start && psql -c "create table rows (n bigint primary key, body text)" && pg_ctlcluster 15 main stop
-HEALTHCHECK CMD pg_isready
+HEALTHCHECK --timeout=1m CMD /usr/lib/postgresql/15/bin/pg_isready
 ENTRYPOINT ["/usr/lib/postgresql/15/bin/postgres", "-D", "/var/lib/postgresql/15/main", "-c", "config_file=/etc/postgresql/15/main/postgresql.conf"]
 `), 0o644))
 	u.must("ship", dir, "--wait=all", "--timeout", "12m")
