@@ -49,18 +49,18 @@ func (a *action) since(n int) (frames []Frame, next int, changed <-chan struct{}
 	return slices.Clone(a.frames[max(0, len(a.frames)-(a.sent-n)):]), a.sent, a.changed
 }
 
-// replay sends the action's title and frames to a page, and reports whether that page has got the last one.
-func (a *action) replay(open context.Context, page *socket) (ended bool) {
+// replay sends the action's title and frames to a page, until the action or the socket ends.
+func (a *action) replay(open context.Context, page *socket) {
 	frames, n, changed := a.since(0)
 	frames = slices.Insert(frames, 0, Frame{Result: a.title})
 	for {
 		for _, f := range frames {
-			if err := page.send(f); err != nil || f.Done {
-				return err == nil
+			if page.send(f) != nil || f.Done {
+				return
 			}
 		}
 		if !wakeup.Wait(open, changed) {
-			return false
+			return
 		}
 		frames, n, changed = a.since(n)
 	}
@@ -81,14 +81,11 @@ func (b *abandoned) notify() {
 	}
 }
 
-// add ignores an action without a title, such as the making of a plan.
 func (b *abandoned) add(a *action) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if a.title != "" {
-		b.actions = append(b.actions[max(0, len(b.actions)+1-maxAbandoned):], a)
-		b.notify()
-	}
+	b.actions = append(b.actions[max(0, len(b.actions)+1-maxAbandoned):], a)
+	b.notify()
 }
 
 func (b *abandoned) take() (a *action) {
@@ -108,6 +105,15 @@ func (b *abandoned) count() (n int, changed <-chan struct{}) {
 		b.changed = make(chan struct{})
 	}
 	return len(b.actions), b.changed
+}
+
+// abandonUnlessSeen waits for the socket's end, and then offers the action to other pages unless this one has confirmed
+// its last frame. A successful write proves nothing, because the page may already be gone.
+func (c *Console) abandonUnlessSeen(open context.Context, page *socket, a *action) {
+	<-open.Done()
+	if !page.sawEnd.Load() {
+		c.abandoned.add(a)
+	}
 }
 
 // followAbandoned sends a page the number of abandoned actions, at once and after each change.
@@ -133,8 +139,9 @@ func (c *Console) resumeAction(w http.ResponseWriter, r *http.Request, s *sessio
 		a := c.abandoned.take()
 		if a == nil { // another tab was faster
 			c.sendLast(page, "resume", Frame{Done: true})
-		} else if !a.replay(open, page) {
-			c.abandoned.add(a)
+			return
 		}
+		a.replay(open, page)
+		c.abandonUnlessSeen(open, page, a)
 	})
 }

@@ -222,9 +222,34 @@ func TestTheNextPageTakesOverAnActionThatHasLostItsPage(t *testing.T) {
 	if f := readFrame(t, conn); f != (Frame{Done: true}) {
 		t.Errorf("the end should come without its result: %+v", f)
 	}
-	awaitClose(t, conn)
-	seen := c.openSocket("invite?title=Invite", token, "{}")
-	awaitClose(t, seen)
+}
+
+func TestAnEndedActionComesAgainUntilAPageConfirmsItsEnd(t *testing.T) {
+	proceed := make(chan struct{})
+	close(proceed)
+	c := start(t, Config{Routes: []route.Route{pausedAction(proceed, make(chan error, 3))}})
+	token := c.trade(c.newCode())
+	closeAfterEnd := func(conn *websocket.Conn, code int) {
+		for !readFrame(t, conn).Done {
+		}
+		must(t, conn.WriteMessage(websocket.CloseMessage, websocket.FormatCloseMessage(code, "")))
+		awaitClose(t, conn)
+	}
+	takeOver := func(title string) *websocket.Conn {
+		for counts := c.openSocket("../session/abandoned", token, "{}"); readFrame(t, counts).Result == 0.0; {
+		}
+		conn := c.openSocket("../session/resume", token, "{}")
+		if f := readFrame(t, conn); f.Result != title {
+			t.Fatalf("the next page gets %+v, want %s", f, title)
+		}
+		return conn
+	}
+	closeAfterEnd(c.openSocket("pause?title=Seen", token, "{}"), closeSawEnd)
+	closeAfterEnd(c.openSocket("pause?title=Missed", token, "{}"), websocket.CloseGoingAway)
+	closeAfterEnd(takeOver("Missed"), websocket.CloseGoingAway)
+	closeAfterEnd(takeOver("Missed"), closeSawEnd)
+	closeAfterEnd(c.openSocket("pause?title=Last", token, "{}"), websocket.CloseGoingAway)
+	closeAfterEnd(takeOver("Last"), closeSawEnd)
 	if f := readFrame(t, c.openSocket("../session/resume", token, "{}")); f != (Frame{Done: true}) {
 		t.Errorf("an action whose end a page has seen comes again: %+v", f)
 	}

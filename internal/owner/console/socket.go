@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/gorilla/websocket"
@@ -16,6 +17,9 @@ import (
 
 // writeTimeout ends the socket of a page that has stopped reading.
 const writeTimeout = 30 * time.Second
+
+// closeSawEnd is the code with which a page closes its socket after the last frame. No browser sends it by itself.
+const closeSawEnd = 4000
 
 // upgrader accepts every origin, because guard has checked it.
 var upgrader = websocket.Upgrader{Subprotocols: []string{subprotocol}, EnableCompression: true, CheckOrigin: func(*http.Request) bool { return true }}
@@ -33,7 +37,10 @@ func (c *Console) serveSocket(rt route.Route) func(http.ResponseWriter, *http.Re
 			if rt.Kind == route.KindAction { // a closed tab must not leave a change half applied
 				a := newAction(r.URL.Query().Get("title"))
 				ctx, record = c.lifetime, a.add
-				defer context.AfterFunc(open, func() { c.abandoned.add(a) })()
+				if a.title != "" { // no other page should hear of the rest, such as the making of a plan
+					c.serving.Go(func() { c.abandonUnlessSeen(open, page, a) })
+					defer func() { <-open.Done() }() // the page closes the socket
+				}
 			}
 			ctx = progress.WithObserver(ctx, func(e progress.Event) {
 				f := Frame{Progress: describeProgress(e)}
@@ -82,6 +89,7 @@ type socket struct {
 	conn    *websocket.Conn
 	end     context.CancelFunc
 	writeMu sync.Mutex
+	sawEnd  atomic.Bool // the page has confirmed the last frame
 }
 
 func (s *socket) send(f Frame) error {
@@ -123,6 +131,7 @@ func (s *socket) startReading(open context.Context, kind route.Kind) route.Scree
 		for {
 			format, b, err := s.conn.ReadMessage()
 			if err != nil || kind != route.KindTerminal {
+				s.sawEnd.Store(websocket.IsCloseError(err, closeSawEnd))
 				return
 			}
 			if format == websocket.BinaryMessage {

@@ -198,7 +198,7 @@ func (d deployTest) refuseStalePlan(t *testing.T) {
 		return nil
 	})
 	d.me.must("wait", "web")
-	b.load(address)
+	b.Open(address)           // the tray shows a success for only a few seconds, so wait for nothing else
 	b.See("Deploy web: done") // the new page has taken the action over
 }
 

@@ -91,6 +91,9 @@ export function resumeAction(listeners) {
   return connect("/session/resume", {}, listeners);
 }
 
+/** This code confirms the last frame. Without it, form ui gives an action to another page. */
+const closeSawEnd = 4000;
+
 /**
  * @param {string} path
  * @param {unknown} input
@@ -113,6 +116,7 @@ function connect(path, input, { onProgress, onResult, onBytes }) {
       if (frame.progress) return onProgress?.(frame.progress);
       if (!frame.done) return onResult?.(frame.result);
       socket.onclose = null;
+      socket.close(closeSawEnd);
       if (frame.error) reject(new CallError(frame.error));
       else resolve(frame.result);
     };
