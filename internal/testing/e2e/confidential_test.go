@@ -153,6 +153,7 @@ func TestE2EConfidentialLife(t *testing.T) {
 		u.must("checkpoint", "restore", "vault", "early")
 		expect("a checkpoint", sh("vault", "cat /data/diary"), "first-diary-entry")
 		u.must(append([]string{"restore", backup, "--name", "twin"}, grantFlags()...)...)
+		u.must("wait", "twin") // a restore ends before the guest has booted
 		expect("a backup under another name", sh("twin", "cat /data/diary"), "first-diary-entry")
 	})
 	key := u.instanceKey("vault")
