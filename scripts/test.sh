@@ -75,16 +75,17 @@ test_servers() {
 }
 
 test_end_to_end() {
-	local limit=55m timed=
+	local limit=55m timed= at_once=4
 	step web-tools bash -c install_web_tools
 	step servers scripts/servers.sh "$FORMATION_SERVERS"
 	if [ -n "$all" ]; then
+		(($(nproc) >= at_once)) || at_once=$(nproc) # a release's tests build and boot for minutes, and time out without a core each
 		limit=5h timed='^TestE2EConsoleAtScale$' # it must meet its times, so no other package may run beside it
 		FORMATION_BASE=$BASE_CAR run_tests timed -tags e2e,grpcnotrace -run "$timed" -count 1 ./internal/testing/e2e
 	fi
 	# These tests run the programs in bin/, so -race would check little more than the tests themselves.
 	FORMATION_BASE=$BASE_CAR \
-		run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -skip "$timed" -count 1 ${all:+"${race[@]}"} -parallel 4 -timeout $limit ./internal/testing/e2e/...
+		run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -skip "$timed" -count 1 ${all:+"${race[@]}"} -parallel "$at_once" -timeout $limit ./internal/testing/e2e/...
 }
 
 scripts/setup.sh test
