@@ -6,7 +6,7 @@
 //   - Two builds with the same Epoch, key and archive content give the same CID.
 //   - The images contain no names, addresses, host keys, logs, caches or device nodes of the host.
 //   - If a build is cancelled or killed, mmdebstrap ends and undoes its mounts. The next build with
-//     the same WorkDir removes the files of a killed one.
+//     the same WorkDir removes the files of a killed one, and none of the host that it had mounted.
 //
 // Not guaranteed: that the archive's content stays the same. A base rebuilt after a security update
 // has another CID, and its package list shows the differences.

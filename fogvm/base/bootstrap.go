@@ -81,7 +81,7 @@ func runBootstrap(ctx context.Context, o Options, dir, rootfs string) (_ *sideTr
 	cancelWithSIGTERM(cmd)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd.SysProcAttr = parentDeathAttr()
+	cmd.SysProcAttr = bootstrapAttr()
 	if o.lock != nil {
 		cmd.ExtraFiles = []*os.File{o.lock}
 	}

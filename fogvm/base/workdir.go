@@ -40,7 +40,13 @@ func newWorkDir(ctx context.Context, parent string) (*workDir, error) {
 	return nil, ctx.Err()
 }
 
-func (w *workDir) remove() error { return errors.Join(os.RemoveAll(w.path), w.lock.Close()) }
+func (w *workDir) remove() error {
+	err := detachMounts(w.path)
+	if err == nil {
+		err = os.RemoveAll(w.path)
+	}
+	return errors.Join(err, w.lock.Close())
+}
 
 // lockDir locks a directory without waiting. ErrNotExist means that it is locked or was removed.
 func lockDir(path string) (*os.File, error) {

@@ -6,7 +6,7 @@
 . "$(dirname "$0")/../env.sh"
 bin=$1 dir=$2
 kit=$(mktemp -d)
-trap 'rm -rf "$kit"' EXIT
+trap 'rm -rf --one-file-system "$kit"' EXIT # an interrupted build may still have mounts there
 # A base has the time of Debian's last point release, not that of the commit. So it changes only when
 # its packages do, and an upgrade of form brings no new base without need.
 unset SOURCE_DATE_EPOCH "${!FORM_@}"
