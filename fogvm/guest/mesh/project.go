@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/wg"
@@ -75,18 +76,24 @@ func (b roundView) isRunning(p policy.Party) bool {
 }
 
 // chooseNeighbours picks the peers that the guest's program may need at once: the running
-// replicas of its project, or of its owner for a task without a project. m.mu is held.
+// replicas of its project, or of its owner for a task without a project. It starts a handshake
+// with them, and with tasks, which wait for this guest. m.mu is held.
 func (m *Mesh) chooseNeighbours(parties []policy.Party, peers []wg.Peer) {
 	m.neighbours = nil
+	view := m.verifier.currentView()
+	own, _ := view.Instance(m.pin.Instance)
 	for i, p := range parties {
-		near := m.project.hasInstance(p.Name) || m.isTask && !m.project.isSet()
-		if !near || p.Instance == "" || len(m.neighbours) == maxNeighbours || !m.verifier.currentView().isRunning(p) {
+		spec, _ := view.Instance(p.Instance)
+		_, isTask := guestwire.ParseTask(spec.Env)
+		near := (m.project.hasInstance(p.Name) || m.isTask && !m.project.isSet()) && len(m.neighbours) < maxNeighbours
+		waits := isTask && !own.Sleeps()
+		// Each handshake would wake a peer that sleeps.
+		if !near && !waits || p.Instance == "" || spec.Sleeps() || !view.isRunning(p) {
 			continue
 		}
-		if spec, _ := m.verifier.currentView().Instance(p.Instance); spec.Sleeps() { // each handshake would wake it
-			continue
+		if near {
+			m.neighbours = append(m.neighbours, p)
 		}
-		m.neighbours = append(m.neighbours, p)
 		if peers[i].Endpoint.IsValid() {
 			peers[i].Keepalive = neighbourKeepalive
 		}

@@ -1,6 +1,7 @@
 package mesh
 
 import (
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
@@ -78,6 +79,50 @@ func TestNamesOfAProject(t *testing.T) {
 	}
 	if err != nil {
 		t.Error(err)
+	}
+}
+
+// A task waits for a handshake with each app. If the app learns of the task last, it has dropped the
+// task's first attempt, and WireGuard makes the next one only after five seconds.
+func TestAnAppStartsAHandshakeWithATask(t *testing.T) {
+	task := map[string]string{guestwire.TaskVariable: guestwire.Task{ID: "a", Source: "b"}.String()}
+	for name, c := range map[string]struct {
+		own, other crdt.Spec
+		starts     bool
+	}{
+		"a task":                       {other: crdt.Spec{Env: task}, starts: true},
+		"not with another app":         {},
+		"not if the app itself sleeps": {own: crdt.Spec{Sleep: 60}, other: crdt.Spec{Env: task}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t)
+			create := func(name string, s crdt.Spec) string {
+				s.Name, s.Replicas = name, 1
+				id, raws, err := w.olga.Create(s)
+				w.publishAll(raws, err)
+				return id
+			}
+			w.id = create("own", c.own)
+			other, key := create("other", c.other), meshKey("other")
+			b := boot(t, t.TempDir(), w.config())
+			check(t, b.err)
+			w.claim("one", crdt.Claim{MeshKey: b.key})
+			w.claim("three", crdt.Claim{Instance: other, MeshKey: encodeKey(key)})
+			b.Locate([]guestwire.Location{{Key: encodeKey(key), At: netip.MustParseAddrPort("198.18.0.7:51820")}})
+			b.sendRound(w.host.MeshStatements(pub("olga")))
+
+			check(t, retryUntil(t.Context(), 30*time.Second, func() error {
+				peers, err := b.dev.Peers()
+				i := slices.IndexFunc(peers, func(p wg.Status) bool { return p.Key == wg.Key(key) })
+				if err != nil || i < 0 || (peers[i].Keepalive > 0) != c.starts {
+					return fmt.Errorf("the peers are %+v (%v)", peers, err)
+				}
+				return nil
+			}))
+			if err := b.checkNeighbours(); err != nil {
+				t.Errorf("the app waits for the other guest: %v", err)
+			}
+		})
 	}
 }
 
