@@ -39,7 +39,7 @@ func (s *Sandbox) change(ctx context.Context, c *client.Client, mutate func(*San
 			return mutate(&next)
 		},
 		Change: func(spec *crdt.Spec) {
-			spec.Phase, spec.Paused, spec.Unknown = next.Phase, next.Paused, next.Unknown
+			spec.Phase, spec.Paused, spec.Restart, spec.Unknown = next.Phase, next.Paused, next.Restart, next.Unknown
 			spec.SetFence(next.Fence)
 		},
 	})
@@ -142,6 +142,9 @@ func (s *Sandbox) connect(ctx context.Context, c *client.Client, timeout time.Du
 	resumes := false
 	err := s.change(ctx, c, func(s *Sandbox) error {
 		if resumes = s.IsPaused(); resumes {
+			if s.Phase == crdt.PhaseStopped || s.hasEnded() && s.DropMemory {
+				s.Restart++ // its VM may still run, and must lose its processes
+			}
 			// A resume that fails must not end in the deletion of the files, so the timeout begins only after it.
 			s.Phase, s.Paused, s.Fence.Expires = crdt.PhaseRunning, false, 0
 		} else if !s.End().IsZero() && time.Until(s.End()) < timeout {

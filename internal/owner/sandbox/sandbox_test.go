@@ -120,6 +120,41 @@ func TestFailedResumeLeavesTheSandboxPaused(t *testing.T) {
 	}
 }
 
+// A resume can come before the sweep has paused the sandbox, or before its node has stopped the VM.
+func TestAnEarlyResumeKeepsNoMemoryThatWasToBeDropped(t *testing.T) {
+	for name, tc := range map[string]struct {
+		dropMemory, swept bool
+		restarts          uint64
+	}{
+		"before the sweep":          {dropMemory: true, restarts: 1},
+		"after the sweep":           {dropMemory: true, swept: true, restarts: 1},
+		"with memory, before sweep": {},
+		"with memory, after sweep":  {swept: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := clienttest.NewNode(t)
+			c := n.Dial()
+			s := addSandbox(t, c, "box", Record{Started: time.Now(), AutoPause: true, DropMemory: tc.dropMemory}, -2*time.Second, nil)
+			if tc.swept {
+				must(t, Sweep(t.Context(), c))
+			}
+			ctx, cancel := context.WithCancel(t.Context())
+			ended := make(chan error, 1)
+			go func() { ended <- s.connect(ctx, c, time.Hour, nil) }() // no node carries it out
+			testwait.Until(t, time.Minute, "the resume to be signed", func() bool {
+				spec := n.Instances()[0]
+				return spec.Phase == crdt.PhaseRunning && !spec.Paused && spec.Fence.Expires == 0
+			})
+			if got := n.Instances()[0].Restart; got != tc.restarts {
+				t.Errorf("the VM restarts %d times, want %d", got, tc.restarts)
+			}
+			if cancel(); <-ended == nil {
+				t.Error("the sandbox has resumed without a VM")
+			}
+		})
+	}
+}
+
 func TestEgressStaysWithinTheOwnersLimit(t *testing.T) {
 	n := clienttest.NewNode(t)
 	c := n.Dial()
