@@ -422,7 +422,7 @@ func (d *formd) openReconciler() (err error) {
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.Bytes, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.PublishedIdentity, GuestMesh: d.mesh.GuestMesh(), Accepts: d.terms.AcceptsInstancesOf,
 		Operators:   func() []byte { return d.terms.NamedOperators(d.record.Operators) },
 		AcceptLabel: d.terms.AcceptLabel, Refuses: d.terms.RefusalOf, Labels: d.changingLabels, TakeoverDelay: time.Duration(d.cfg.TakeoverDelay),
-		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Decided: d.recorder.RecordDecision,
+		Hysteresis: planHysteresis(d.cfg), Woke: d.node.Recheck, CutOff: d.isCutOff, Synchronised: d.recorder.NoteSynchronised, Decided: d.recorder.RecordDecision,
 		Logger: d.log.With("part", "reconcile"),
 	})
 	return err

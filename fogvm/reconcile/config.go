@@ -178,6 +178,9 @@ type Config struct {
 	// Woke, if not nil, is called after the host has slept, before State is asked to synchronise.
 	// It must not block.
 	Woke func()
+	// Synchronised, if not nil, gets the state after each synchronisation, before the node acts on it.
+	// It must not block.
+	Synchronised func(*crdt.View)
 	// Decided, if not nil, is called once for each decision, after its claims are published. It
 	// must not block.
 	Decided func(plan.Decision, Replica)

@@ -299,6 +299,9 @@ func (r *Reconciler) loop(ctx context.Context) error {
 				continue
 			}
 			synced = nil
+			if r.cfg.Synchronised != nil {
+				r.cfg.Synchronised(r.cfg.View())
+			}
 			r.setDeciding(true)
 		case <-r.cfg.YieldedToTwin:
 			r.setDeciding(false)

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -86,6 +87,8 @@ type Recorder struct {
 	placements    eventlog.Placements // this and the next two fields belong to the watch goroutine
 	hasPlacements bool                // placements has seen a view
 	hasCaughtUp   bool                // and one from after the first synchronisation
+
+	firstSynchronised atomic.Pointer[crdt.View] // see NoteSynchronised
 
 	protected []crdt.Spec // see FollowProtected
 

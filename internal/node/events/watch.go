@@ -130,8 +130,9 @@ func (c *Recorder) Watch(ctx context.Context, n Node) {
 		if c.recordChanges(last, now, at, ready); !ready {
 			c.FollowProtected(now.state)
 		}
-		last, ready = now, ready || now.deciding
-		c.recordPlacements(now, ready)
+		if last, ready = now, ready || now.deciding; ready {
+			c.recordPlacements(now, true)
+		}
 	}
 }
 
@@ -328,31 +329,4 @@ func labelText(labels map[string]string) string {
 		}
 	}
 	return strings.Join(out, " ")
-}
-
-// recordPlacements records the replicas that have changed their nodes, anywhere in the swarm. The history of any node
-// can then show a move, also one away from a node that is dead.
-//
-// Until the node is ready, the state on its disk is the base of the next comparison, so it records what has happened
-// while formd was down. A new node has no such state, and must not record all replicas as new.
-func (c *Recorder) recordPlacements(now observation, ready bool) {
-	if now.state == nil || !ready && (c.hasPlacements || len(now.state.Instances()) == 0) {
-		return
-	}
-	dead := map[stmt.Key]time.Duration{}
-	for k := range c.openOutages { // probes have not confirmed them again yet
-		dead[k] = time.Second
-	}
-	maps.Copy(dead, now.dead)
-	if c.placements.Returned = c.cfg.Self; c.hasCaughtUp {
-		c.placements.Returned = stmt.Key{}
-	}
-	for _, e := range c.placements.Observe(now.state, dead) {
-		e.Time = c.cfg.Now().UTC().Truncate(time.Millisecond)
-		if !c.hasCaughtUp {
-			e.Text += " before this time, while the recording node was down"
-		}
-		c.cfg.Placements.Add(e)
-	}
-	c.hasPlacements, c.hasCaughtUp = true, ready
 }
