@@ -88,7 +88,7 @@ type Recorder struct {
 	hasPlacements bool                // placements has seen a view
 	hasCaughtUp   bool                // and one from after the first synchronisation
 
-	firstSynchronised atomic.Pointer[crdt.View] // see NoteSynchronised
+	synchronised atomic.Pointer[crdt.View] // from NoteSynchronised, until recordPlacements takes it
 
 	protected []crdt.Spec // see FollowProtected
 

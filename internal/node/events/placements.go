@@ -9,7 +9,7 @@ import (
 )
 
 // NoteSynchronised takes the state after a synchronisation, before the node acts on it.
-func (c *Recorder) NoteSynchronised(v *crdt.View) { c.firstSynchronised.CompareAndSwap(nil, v) }
+func (c *Recorder) NoteSynchronised(v *crdt.View) { c.synchronised.CompareAndSwap(nil, v) }
 
 // recordPlacements records the replicas that have changed their nodes, anywhere in the swarm. The history of any node
 // can then show a move, also one away from a node that is dead.
@@ -26,9 +26,12 @@ func (c *Recorder) recordPlacements(now observation, ready bool) {
 		dead[k] = time.Second
 	}
 	maps.Copy(dead, now.dead)
-	if first := c.firstSynchronised.Load(); ready && !c.hasPlacements && first != nil && first.Version() <= now.state.Version() {
-		c.placements.Observe(first, dead)
-		c.hasCaughtUp = true
+	if ready {
+		// An observation that began just before the synchronisation has an older state, and is the base itself.
+		if base := c.synchronised.Swap(nil); !c.hasPlacements && base != nil && base.Version() <= now.state.Version() {
+			c.placements.Observe(base, dead)
+			c.hasCaughtUp = true
+		}
 	}
 	if c.placements.Returned = c.cfg.Self; c.hasCaughtUp {
 		c.placements.Returned = stmt.Key{}

@@ -64,6 +64,9 @@ func TestPlacementsAroundTheFirstSynchronisation(t *testing.T) {
 			c.NoteSynchronised(tc.synchronised)
 			c.recordPlacements(observation{state: tc.observed}, true)
 			checkEvents(t, recorded(), tc.want)
+			if c.synchronised.Load() != nil {
+				t.Error("the recorder keeps the old state in memory")
+			}
 		})
 	}
 }
