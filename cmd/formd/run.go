@@ -416,7 +416,7 @@ func (d *formd) openReconciler() (err error) {
 	d.rec, err = reconcile.New(reconcile.Config{
 		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: guardedStore{d.store, d.guard}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
-		CheckpointPacks: d.earlierPacks, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
+		CheckpointPacks: d.packsForLater, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
 		Accel: d.vms.Accel, MemoryShortage: d.vms.MemoryShortage, OpenExec: d.vms.OpenExec, Streams: d.streams, Confidential: confidential,
 		StartsBeside: d.bridgeConfig(d.id.Full().Prefix4) == nil, // on a bridge, both VMs would have one address
 		Dir:          d.dataPath("reconcile"), Node: d.record, Disk: d.disk.Bytes, Writes: d.isDiskWritable, Addrs: d.node.Addrs, Mesh: d.mesh.PublishedIdentity, GuestMesh: d.mesh.GuestMesh(), Accepts: d.terms.AcceptsInstancesOf,

@@ -40,14 +40,17 @@ func (d *formd) mayGetBlock(p peer.ID, block cid.Cid) bool {
 	return d.guard.MayGet(context.Background(), asker, block)
 }
 
-// earlierPacks lists the packs that owners may go back to: those of checkpoints, and those of recorded releases
-// while a fifth of the host's disk is free.
-func (d *formd) earlierPacks() ([]string, error) {
+// packsForLater lists the packs that owners may still need: those of checkpoints, those that wait for a host, and those
+// of recorded releases while a fifth of the host's disk is free.
+func (d *formd) packsForLater() ([]string, error) {
 	packs, err := d.vms.CheckpointPacks()
 	var fs unix.Statfs_t
 	statErr := unix.Statfs(d.cfg.Data, &fs)
-	if fs.Bavail >= (fs.Blocks-fs.Bfree+fs.Bavail)/5 { // also after an error
-		packs = append(packs, release.PacksToKeep(d.state.View(), d.id.NodeKey(), time.Now())...)
+	hasRoom := fs.Bavail >= (fs.Blocks-fs.Bfree+fs.Bavail)/5 // also after an error
+	view := d.state.View()
+	packs = append(packs, release.AwaitedPacks(view, d.id.NodeKey(), hasRoom)...)
+	if hasRoom {
+		packs = append(packs, release.PacksToKeep(view, d.id.NodeKey(), time.Now())...)
 	}
 	return packs, errors.Join(err, statErr)
 }

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,8 +18,7 @@ const deletedPackLife = 7 * 24 * time.Hour
 func PacksToKeep(v *crdt.View, node stmt.Key, now time.Time) (packs []string) {
 	self, _ := v.Node(node)
 	for _, owner := range v.RecordOwners() {
-		quota, _ := v.Quota(owner)
-		isLimited := quota.Disk > 0 || v.Budget(owner) > 0
+		isLimited := hasLimitedDisk(v, owner)
 		for _, s := range v.InstancesOf(owner) {
 			if !slices.Contains(self.Holds, s.Pack) || !v.MayRun(&s, node) {
 				continue
@@ -43,4 +43,33 @@ func PacksToKeep(v *crdt.View, node stmt.Key, now time.Time) (packs []string) {
 		}
 	}
 	return packs
+}
+
+// AwaitedPacks returns the present packs of the instances that have no host with that pack, for example because no node
+// is eligible yet. The node's copy may then be the last. Nothing counts these packs, so an owner whose disk is limited,
+// in the network or by the node's operator, gets them only if the node has room.
+func AwaitedPacks(v *crdt.View, node stmt.Key, hasRoom bool) (packs []string) {
+	self, _ := v.Node(node)
+	reserve, perOwner := plan.LimitsIn(self.Labels)
+	limitsOthers := reserve.Disk > 0 || perOwner.Disk > 0
+	for _, s := range v.Instances() {
+		_, isRefused := plan.RefusalIn(self.Labels, &s)
+		isLimited := hasLimitedDisk(v, s.Owner) || limitsOthers && !plan.IsOperatorIn(self.Labels, s.Owner)
+		if !isRefused && (hasRoom || !isLimited) && !hasHostWithPack(v, &s) {
+			packs = append(packs, s.Pack)
+		}
+	}
+	return packs
+}
+
+func hasHostWithPack(v *crdt.View, s *crdt.Spec) bool {
+	return slices.ContainsFunc(v.Claims(s.ID), func(c crdt.Claim) bool {
+		host, _ := v.Node(c.Node)
+		return slices.Contains(host.Holds, s.Pack)
+	})
+}
+
+func hasLimitedDisk(v *crdt.View, owner stmt.Key) bool {
+	quota, _ := v.Quota(owner)
+	return quota.Disk > 0 || v.Budget(owner) > 0
 }
