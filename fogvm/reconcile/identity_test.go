@@ -134,7 +134,8 @@ func TestSecondSlotKeepsItsIdentity(t *testing.T) {
 		return a
 	}
 	for _, m := range s.machines {
-		if m != host && (!ask(m, host, 1).Refused || m.rec.hostKeys.seedOf(plan.VMID(s.id, 1)) != nil) {
+		// A machine that lost a race for the slot may still have another key for it.
+		if m != host && (!ask(m, host, 1).Refused || m.rec.hostKeys.seedOf(plan.VMID(s.id, 1)).Public() == want.hostKey) {
 			t.Errorf("machine %d gets the key of a slot that it does not hold", m.n)
 		}
 	}
