@@ -28,7 +28,11 @@ const (
 var agentRoutes = map[string]handler{
 	"GET /health": func(r *request) error {
 		r.box.AutoResume = false // a question must not change its answer
-		return r.answer(http.StatusNoContent, nil, r.call(sandboxwire.Call{Op: sandboxwire.Commands}, nil, nil))
+		err := r.call(sandboxwire.Call{Op: sandboxwire.Commands}, nil, nil)
+		if sandboxwire.Unreachable.IsCodeOf(err) {
+			return sandboxwire.Unavailable.Errorf("%v", err) // isRunning must answer false, and not throw
+		}
+		return r.answer(http.StatusNoContent, nil, err)
 	},
 	"GET /files":                          downloadFile,
 	"POST /files":                         uploadFiles,

@@ -110,7 +110,7 @@ func (r *request) sendMessage(flags byte, v any) error {
 
 var statusOfCode = map[sandboxwire.Code]int{
 	sandboxwire.Invalid: 400, sandboxwire.Unauthenticated: 401, sandboxwire.Denied: 403, sandboxwire.NotFound: 404, sandboxwire.Exists: 409,
-	sandboxwire.Unimplemented: 501, sandboxwire.Unavailable: 502, sandboxwire.TimedOut: 504, sandboxwire.Exhausted: 507,
+	sandboxwire.Unimplemented: 501, sandboxwire.Unavailable: 502, sandboxwire.Unreachable: 503, sandboxwire.TimedOut: 504, sandboxwire.Exhausted: 507,
 }
 
 var codeOfExit = map[int]sandboxwire.Code{

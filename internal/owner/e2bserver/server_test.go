@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/sandbox"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 )
 
 // losingOnce first lends a client whose node has died, and then fails to dial. No request must notice.
@@ -113,6 +114,22 @@ func TestTheOwnersLimitIsARateLimitForTheSDK(t *testing.T) {
 		r := request{Request: httptest.NewRequest("POST", "/sandboxes", nil), w: w}
 		if err := r.answerError(refusal); err != nil || w.Code != 429 || !strings.Contains(w.Body.String(), "at most 256 instances") {
 			t.Errorf("%T: got %d %s, %v", refusal, w.Code, w.Body, err)
+		}
+	}
+}
+
+// The SDK reads 502 and "unavailable" as the end of a sandbox.
+func TestOnlyAnEndedSandboxIsUnavailableForTheSDK(t *testing.T) {
+	for failure, want := range map[error]string{
+		sandbox.ErrNotFound:                      `502 {"code":"unavailable"`,
+		sandbox.ErrPaused:                        `502 {"code":"unavailable"`,
+		sandboxwire.Unreachable.Errorf("silent"): `503 {"code":"aborted"`,
+	} {
+		w := httptest.NewRecorder()
+		r := request{Request: httptest.NewRequest("POST", "/process.Process/List", nil), w: w, toGuest: true}
+		r.Header.Set("Connect-Protocol-Version", "1")
+		if err := r.answerError(failure); err != nil || !strings.HasPrefix(fmt.Sprint(w.Code, " ", w.Body), want) {
+			t.Errorf("%v: got %d %s, %v", failure, w.Code, w.Body, err)
 		}
 	}
 }

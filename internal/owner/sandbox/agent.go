@@ -36,8 +36,22 @@ func (s Sandbox) WithPort(ctx context.Context, c *client.Client, port int, use f
 	})
 }
 
-// withAgent does not fail early, because a program takes that for the end of its sandbox.
+// withAgent tells a sandbox that has ended or is paused from one that only cannot be reached.
 func (s Sandbox) withAgent(ctx context.Context, c *client.Client, use func(net.Conn) error) error {
+	err := s.useAgent(ctx, c, use)
+	if !sandboxwire.Unreachable.IsCodeOf(err) {
+		return err
+	}
+	switch now, findErr := Find(ctx, c, s.ID); {
+	case errors.Is(findErr, ErrNotFound):
+		return findErr
+	case findErr == nil && now.IsPaused():
+		return ErrPaused
+	}
+	return sandboxwire.Unreachable.Errorf("the sandbox does not answer, and may return: %v; to see why: form explain %s", err, s.Name)
+}
+
+func (s Sandbox) useAgent(ctx context.Context, c *client.Client, use func(net.Conn) error) error {
 	deadline := time.Now().Add(returnWait)
 	conn, err := dialAgent(ctx, c, s.instance)
 	for i := s.instance; err != nil && mayReturn(i) && time.Now().Before(deadline) && wakeup.Sleep(ctx, 300*time.Millisecond); {
@@ -47,7 +61,7 @@ func (s Sandbox) withAgent(ctx context.Context, c *client.Client, use func(net.C
 		conn, err = dialAgent(ctx, c, i)
 	}
 	if err != nil {
-		return sandboxwire.Unavailable.Errorf("%v; to see why: form explain %s", err, s.Name)
+		return sandboxwire.Unreachable.Errorf("%v", err)
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()

@@ -12,12 +12,14 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 )
@@ -152,6 +154,28 @@ func TestAnEarlyResumeKeepsNoMemoryThatWasToBeDropped(t *testing.T) {
 				t.Error("the sandbox has resumed without a VM")
 			}
 		})
+	}
+}
+
+func TestOnlyASandboxThatHasEndedIsSaidToBeGone(t *testing.T) {
+	n, ctx := clienttest.NewNode(t), t.Context()
+	c := n.Dial()
+	s := addSandbox(t, c, "box", Record{Started: time.Now()}, time.Hour, nil)
+	n.RunReplica(s.ID)
+	n.Dead.Store(stmt.KeyOf(clienttest.NodeKey), true)
+	s, err := Find(ctx, c, s.ID)
+	must(t, err)
+	call := func() error { return s.Call(ctx, c, sandboxwire.Call{Op: sandboxwire.Commands}, nil, nil) }
+	if err := call(); !sandboxwire.Unreachable.IsCodeOf(err) || !strings.Contains(err.Error(), "may return") {
+		t.Errorf("with a dead node, a call gives %v", err)
+	}
+	must(t, s.change(ctx, c, func(s *Sandbox) error { s.setPaused(true); return nil }))
+	if err := call(); !errors.Is(err, ErrPaused) {
+		t.Errorf("after a pause, a call gives %v", err)
+	}
+	must(t, s.Kill(ctx, c))
+	if err := call(); !errors.Is(err, ErrNotFound) {
+		t.Errorf("after a kill, a call gives %v", err)
 	}
 }
 

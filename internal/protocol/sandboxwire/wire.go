@@ -105,7 +105,8 @@ const (
 	Unauthenticated Code = "unauthenticated"
 	Exhausted       Code = "resource_exhausted"
 	TimedOut        Code = "deadline_exceeded"
-	Unavailable     Code = "unavailable"
+	Unavailable     Code = "unavailable" // the SDK takes this for the end of the sandbox
+	Unreachable     Code = "aborted"     // the sandbox may still exist
 	Unimplemented   Code = "unimplemented"
 	Internal        Code = "internal"
 )
@@ -121,6 +122,12 @@ func (e *Error) Error() string { return e.Message }
 // Errorf returns an *Error with this code.
 func (c Code) Errorf(format string, args ...any) error {
 	return &Error{c, fmt.Sprintf(format, args...)}
+}
+
+// IsCodeOf reports whether err is an *Error with this code.
+func (c Code) IsCodeOf(err error) bool {
+	e, ok := errors.AsType[*Error](err)
+	return ok && e.Code == c
 }
 
 // RecordKey is the key of a spec that makes its instance a sandbox. Nodes keep it unread, and a clone or restore drops it.
@@ -149,13 +156,13 @@ func readEvents(stream io.Reader, handle func(Event) error) error {
 		e := Event{Size: len(payload)}
 		switch {
 		case err != nil:
-			return Unavailable.Errorf("the connection to the sandbox has ended: %v", err)
+			return Unreachable.Errorf("the connection to the sandbox has ended: %v", err)
 		case kind == guestwire.FrameStdout:
 			e.Stdout = payload
 		case kind == guestwire.FrameStderr:
 			e.Stderr = payload
 		case kind == guestwire.FrameError:
-			return Unavailable.Errorf("the sandbox's node cannot reach it: %.200q", payload)
+			return Unreachable.Errorf("the sandbox's node cannot reach it: %.200q", payload)
 		case kind != guestwire.FrameJSON || json.Unmarshal(payload, &e) != nil:
 			return fmt.Errorf("%w: type %d from the sandbox", guestwire.ErrFrame, kind)
 		case e.Error != nil:

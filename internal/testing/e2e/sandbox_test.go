@@ -12,10 +12,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
@@ -115,14 +117,19 @@ func TestE2EPausedSandboxSurvivesItsHost(t *testing.T) {
 func TestE2EASandboxKeepsAConfirmedFileInACrash(t *testing.T) {
 	testtier.NeedAll(t)
 	t.Parallel()
-	f := newFleet(t, 1)
-	me := f.as(f.nodes[0])
+	f := newFleet(t, 2)
+	me := f.via(f.nodes[0])
 	me.setUp()
 	_, env := serveSandboxes(t, me, "--spares", "0")
 	id := runSDK(t, env, "crash.js")
-	f.nodes[0].crash()
-	f.nodes[0].run()
-	_, env = serveSandboxes(t, me, "--spares", "0")
+	host := f.memberOf(me.instance(id).Replicas[0].Node.String())
+	_, env = serveSandboxes(t, f.as(f.nodes[1-slices.Index(f.nodes, host)]), "--spares", "0")
+	runSDK(t, env, append([]string{"crash.js", id}, lists.Map(host.findProcesses(""), strconv.Itoa)...)...)
+	host.crash()
+	host.run()
+	f.eventually(5*time.Minute, "the sandbox to return", func() error {
+		return me.command(t.Context(), me.form, "exec", id, "true").Run()
+	})
 	if got := runSDK(t, env, "crash.js", id); got != "kept" {
 		t.Errorf("the sandbox has %q", got)
 	}
