@@ -242,6 +242,22 @@ func (a *app) newRedialer(plainStatus bool) (*client.Redialer, error) {
 	return client.NewRedialer(cfg), nil
 }
 
+// withFollower calls f with a connection that goes on through another node when its own stops answering. Unlike
+// newRedialer it opens the key only if needed, because a node's local socket serves some followers without it.
+func (a *app) withFollower(f func(*client.Redialer) error) error {
+	route, err := a.findRoute()
+	if err != nil {
+		return err
+	}
+	cfg, err := a.clientConfig(route)
+	if err != nil {
+		return err
+	}
+	swarm := client.NewRedialer(cfg)
+	defer swarm.Close()
+	return f(swarm)
+}
+
 func (a *app) clientConfig(route swarm.Route) (none client.Config, err error) {
 	actsFor, err := a.ownerFromEnv()
 	if err != nil {

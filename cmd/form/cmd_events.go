@@ -28,7 +28,10 @@ Each node keeps its own history. Without INSTANCE, form prints the history of th
 it is connected to. With INSTANCE, it also asks the nodes that run the instance or keep a
 copy. A former host keeps its own events: add it with --node. INSTANCE may be one that was
 deleted. A node's local socket shows all events; from elsewhere you see the events of your
-instances and of nodes.`,
+instances and of nodes.
+
+If the connected node stops answering, --follow warns and goes on through another. --raw
+ends with an error instead, because no node can repeat the raw events that it would miss.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if raw {
@@ -39,7 +42,10 @@ instances and of nodes.`,
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
 				r.Instance = argOr(args, 0, "")
-				err := logs.Events(cmd.Context(), c, r, func(e history.PastEvent) error { return a.p.Event(e, formatEvent(e, time.Now())) })
+				err := a.withFollower(func(swarm *client.Redialer) error {
+					r.Swarm = swarm
+					return logs.Events(cmd.Context(), c, r, func(e history.PastEvent) error { return a.p.Event(e, formatEvent(e, time.Now())) })
+				})
 				if r.Follow {
 					return ignoreInterrupt(cmd.Context(), err)
 				}
@@ -97,7 +103,7 @@ func (a *app) followRawEvents(ctx context.Context, c *client.Client, instance st
 	if err != nil {
 		return err
 	}
-	return ignoreInterrupt(ctx, owner.Events(ctx, instance, func(e api.Event) error {
+	err = owner.Events(ctx, instance, func(e api.Event) error {
 		line := fmt.Sprintf("%s  %-18s %s", e.Time.UTC().Format(time.RFC3339), e.Kind, e.Instance)
 		if e.Node != "" {
 			line += "/" + strconv.Itoa(e.Slot) + " on " + e.Node
@@ -108,5 +114,10 @@ func (a *app) followRawEvents(ctx context.Context, c *client.Client, instance st
 			}
 		}
 		return a.p.Event(e, line)
-	}))
+	})
+	if ctx.Err() == nil && (err == nil || client.ExitCode(err) == api.ExitUnreachable) {
+		return usererr.Errorf(api.ExitUnreachable, "the connection to the node has ended, so later events are missing").
+			Hint("run the command again; to follow events without a gap, also when a node dies: {form events -f --json}")
+	}
+	return ignoreInterrupt(ctx, err)
 }

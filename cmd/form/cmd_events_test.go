@@ -95,6 +95,20 @@ func TestRawEventsFollowOnlyWhatIsNew(t *testing.T) {
 	}
 }
 
+func TestRawEventsSayThatTheirNodeIsGone(t *testing.T) {
+	newHome(t)
+	n := clienttest.NewNode(t)
+	t.Setenv("FORM_API", "unix://"+filepath.Join(n.Dir, "s"))
+	var out, talk strings.Builder
+	exit := make(chan int, 1)
+	go func() { exit <- run(strings.Fields("events --raw --timeout 1m"), strings.NewReader(""), &out, &talk) }()
+	testwait.Until(t, time.Minute, "the stream", func() bool { return n.Requests("/v1/events") > 0 })
+	n.DropStreams()
+	if code := <-exit; code != api.ExitUnreachable || !strings.Contains(talk.String(), "later events are missing") {
+		t.Errorf("exit %d: %s", code, &talk)
+	}
+}
+
 func TestFlagsThatExcludeEachOtherAreAUsageError(t *testing.T) {
 	newHome(t)
 	var out, talk strings.Builder

@@ -42,12 +42,16 @@ former node keeps its part for seven days.`,
 			o.ByTime = timestamps || since != ""
 			return a.withInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance, h client.Ref) error {
 				warned := false
-				err := logs.Read(cmd.Context(), c, i, h, o, func(l api.LogLine, several bool) error {
+				printLine := func(l api.LogLine, several bool) error {
 					if o.ByTime && l.Time.IsZero() && !warned {
 						a.p.Warn("some lines have no time, because an older version of formd started their VM; --since cannot choose among them")
 						warned = true
 					}
 					return a.p.Event(l, formatLogLine(i.Name, l, several, timestamps))
+				}
+				err := a.withFollower(func(swarm *client.Redialer) error {
+					o.Swarm = swarm
+					return logs.Read(cmd.Context(), c, i, h, o, printLine)
 				})
 				if o.Follow && err == nil {
 					err = cmd.Context().Err()

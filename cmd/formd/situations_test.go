@@ -78,6 +78,8 @@ var situations = map[string]struct {
 	"an app borrows more than its host has":      {1, (*situation).borrowerOutgrowsHost},
 	"a host runs out of memory":                  {1, (*situation).hostRunsOutOfMemory},
 	"an idle app gets a checkpoint":              {3, (*situation).idleAppGetsCheckpoint},
+	"followers outlast their node":               {3, (*situation).followersLoseTheirNode},
+	"a follower hears of a later host":           {3, (*situation).followerMeetsLaterHost},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 }
 

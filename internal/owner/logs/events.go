@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -19,7 +17,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
-	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // EventsRequest selects events from the histories of nodes.
@@ -29,6 +26,8 @@ type EventsRequest struct {
 	Nodes    []string      // further nodes to ask about Instance, such as its former hosts
 	AllHosts bool          // without Instance: also ask the nodes that run the caller's instances about those
 	Follow   bool          // also deliver new events, until the context ends
+	// Swarm, if not nil, lets Follow go on through another node.
+	Swarm client.Follower
 }
 
 // Events calls event for each past event, oldest first. For an instance, it also asks the nodes that
@@ -39,6 +38,7 @@ func Events(ctx context.Context, c *client.Client, o EventsRequest, event func(h
 		ask.Since = time.Now().Add(-o.Since)
 	}
 	p := &eventReader{deliver: event, sources: []*api.Client{c.API()}, shown: map[string]bool{}}
+	f := &eventFollower{reader: p, begun: time.Now(), asked: map[stmt.Key]time.Time{}}
 	var hosts []stmt.Key
 	if name != "" {
 		h, err := client.ParseWholeRef(name)
@@ -52,9 +52,8 @@ func Events(ctx context.Context, c *client.Client, o EventsRequest, event func(h
 				return err
 			}
 			ask.Instance = i.ID
-			hosts = appinfo.PresentHosts(i)
-			if c.RequireOwner(i) != nil {
-				hosts = nil
+			if f.asksHosts = c.RequireOwner(i) == nil; f.asksHosts {
+				hosts = appinfo.PresentHosts(i)
 			}
 		case client.ExitCode(err) == api.ExitNotFound:
 			p.deleted = name
@@ -94,7 +93,7 @@ func Events(ctx context.Context, c *client.Client, o EventsRequest, event func(h
 	if !o.Follow {
 		return nil
 	}
-	return p.follow(ctx, ask)
+	return f.run(ctx, c, cmp.Or[client.Follower](o.Swarm, c), ask)
 }
 
 // listOwnHosts returns at most client.MaxSurveyNodes of the nodes that run the caller's instances.
@@ -116,7 +115,8 @@ func listOwnHosts(ctx context.Context, c *client.Client) (hosts []stmt.Key, err 
 // eventReader merges the histories of several nodes.
 type eventReader struct {
 	deliver    func(history.PastEvent) error
-	sources    []*api.Client
+	sources    []*api.Client   // the connected node, and the others that answer
+	named      []stmt.Key      // the hosts, and the nodes that the user names
 	deleted    string          // if set, the name or ID of a deleted instance; other events are skipped
 	shown      map[string]bool // events that were delivered
 	reportedAt map[string]time.Time
@@ -124,9 +124,9 @@ type eventReader struct {
 	onlyInstances bool
 }
 
-// wants reports whether an event of the source with this index is delivered.
-func (p *eventReader) wants(source int, e history.PastEvent) bool {
-	if p.onlyInstances && source > 0 && e.Instance == "" {
+// wants reports whether an event of the connected node, or of another, is delivered.
+func (p *eventReader) wants(isConnected bool, e history.PastEvent) bool {
+	if p.onlyInstances && !isConnected && e.Instance == "" {
 		return false
 	}
 	return p.deleted == "" || e.Name == p.deleted || e.Instance == p.deleted
@@ -176,7 +176,8 @@ func (p *eventReader) addSources(ctx context.Context, c *client.Client, hosts []
 		}
 		required = append(required, n.Key)
 	}
-	keys := slices.DeleteFunc(appinfo.SortedKeys(required, hosts), func(k stmt.Key) bool { return k == self.Node.Key })
+	p.named = appinfo.SortedKeys(required, hosts)
+	keys := slices.DeleteFunc(slices.Clone(p.named), func(k stmt.Key) bool { return k == self.Node.Key })
 	nodes, errs := make([]*api.Client, len(keys)), make([]error, len(keys))
 	dial, cancel := context.WithTimeout(ctx, client.HostTimeout)
 	defer cancel()
@@ -209,7 +210,7 @@ func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history
 	var out []history.PastEvent
 	for i, s := range p.sources {
 		err := s.History(ctx, o, func(e history.PastEvent) error {
-			if p.wants(i, e) {
+			if p.wants(i == 0, e) {
 				out = append(out, e)
 			}
 			return nil
@@ -227,54 +228,6 @@ func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history
 		out = out[len(out)-o.Last:]
 	}
 	return out, nil
-}
-
-// followNode passes one node's events to event until ctx ends. If the node restarts, for example
-// for an upgrade, followNode asks again from the last event.
-func (p *eventReader) followNode(ctx context.Context, s *api.Client, o api.HistoryOptions, event func(history.PastEvent) error) error {
-	last := time.Now()
-	for {
-		err := s.History(ctx, o, func(e history.PastEvent) error {
-			last = e.Time
-			return event(e)
-		})
-		if ctx.Err() == nil && slices.Contains([]int{api.ExitUsage, api.ExitNotFound, api.ExitNotAllowed}, client.ExitCode(err)) {
-			return err
-		}
-		o.Since, o.Last = last, 0
-		if !wakeup.Sleep(ctx, client.ReopenPause) {
-			return ctx.Err()
-		}
-	}
-}
-
-// follow delivers new events until ctx ends.
-func (p *eventReader) follow(ctx context.Context, o api.HistoryOptions) error {
-	o.Follow = true
-	events := make(chan history.PastEvent)
-	g, ctx := errgroup.WithContext(ctx)
-	for i, s := range p.sources {
-		g.Go(func() error {
-			return p.followNode(ctx, s, o, func(e history.PastEvent) error {
-				if !p.wants(i, e) {
-					return nil
-				}
-				if !wakeup.Put(ctx, events, e) {
-					return ctx.Err()
-				}
-				return nil
-			})
-		})
-	}
-	g.Go(func() error {
-		for e := range wakeup.Values(ctx, events) {
-			if err := p.deliverOnce(e); err != nil {
-				return err
-			}
-		}
-		return ctx.Err()
-	})
-	return g.Wait()
 }
 
 func (p *eventReader) deliverOnce(e history.PastEvent) error {

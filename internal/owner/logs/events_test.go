@@ -1,19 +1,11 @@
 package logs
 
 import (
-	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"net"
-	"net/http"
-	"net/http/httptest"
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 )
 
@@ -38,39 +30,6 @@ func TestEventsOfSeveralNodesArePrintedOnce(t *testing.T) {
 		if got := p.isDuplicate(history.PastEvent{Time: at.Add(tt.after), Instance: "a", Slot: tt.slot, Text: tt.text}); got != tt.again {
 			t.Errorf("%s: repeated %v, want %v", tt.text, got, tt.again)
 		}
-	}
-}
-
-// A node's restart ends its stream of events. --follow must also print the events after it.
-func TestEventsAreFollowedOverARestart(t *testing.T) {
-	t.Parallel()
-	asked := 0
-	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		asked++
-		if asked == 2 && r.URL.Query().Get("since") == "" {
-			t.Error("form requested all events again after reconnecting: the request has no since parameter")
-		}
-		event, err := json.Marshal(history.PastEvent{Time: time.Now(), Text: fmt.Sprint("event ", asked)})
-		if err != nil {
-			t.Error(err)
-		}
-		fmt.Fprintf(w, "data: %s\n\n", event)
-	}))
-	defer srv.Close()
-	client := api.NewClient(func(ctx context.Context) (net.Conn, error) {
-		return new(net.Dialer).DialContext(ctx, "tcp", srv.Listener.Addr().String())
-	})
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	var heard []string
-	err := (&eventReader{}).followNode(ctx, client, api.HistoryOptions{Follow: true}, func(e history.PastEvent) error {
-		if heard = append(heard, e.Text); len(heard) == 2 {
-			cancel()
-		}
-		return nil
-	})
-	if !errors.Is(err, context.Canceled) || !slices.Equal(heard, []string{"event 1", "event 2"}) {
-		t.Errorf("heard %q, %v", heard, err)
 	}
 }
 

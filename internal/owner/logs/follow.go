@@ -2,7 +2,6 @@ package logs
 
 import (
 	"context"
-	"errors"
 	"slices"
 	"sync"
 	"time"
@@ -12,14 +11,13 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p"
 )
 
 // Follow calls line with the last tail lines of a slot's current release and with each new line,
 // across releases, restarts and moves. It returns line's error, or nil when ctx ends or the instance
 // is deleted.
-func Follow(ctx context.Context, c *client.Client, id string, slot, tail int, line func(api.LogLine) error) error {
-	return newLogFollower(c, id, slot, line).run(ctx, func(i api.Instance) api.LogOptions { return api.LogOptions{Tail: tail, Pack: i.Pack} })
+func Follow(ctx context.Context, swarm client.Follower, id string, slot, tail int, line func(api.LogLine) error) error {
+	return newLogFollower(id, slot, line).run(ctx, swarm, func(i api.Instance) api.LogOptions { return api.LogOptions{Tail: tail, Pack: i.Pack} })
 }
 
 // logCursor is how far a source has been read.
@@ -30,10 +28,7 @@ type logCursor struct {
 	active bool      // a goroutine reads the source
 }
 
-const (
-	maxRecentLines = 200
-	logRetryPause  = time.Second
-)
+const maxRecentLines = 200
 
 func (c *logCursor) advance(l api.LogLine) {
 	if l.Time.IsZero() {
@@ -45,7 +40,6 @@ func (c *logCursor) advance(l api.LogLine) {
 
 // logFollower reads the log of each node that holds a slot, for as long as the node does.
 type logFollower struct {
-	c    *client.Client
 	id   string
 	slot int // negative: all
 
@@ -54,8 +48,8 @@ type logFollower struct {
 	cursors map[logSource]*logCursor
 }
 
-func newLogFollower(c *client.Client, id string, slot int, line func(api.LogLine) error) *logFollower {
-	return &logFollower{c: c, id: id, slot: slot, line: line, cursors: map[logSource]*logCursor{}}
+func newLogFollower(id string, slot int, line func(api.LogLine) error) *logFollower {
+	return &logFollower{id: id, slot: slot, line: line, cursors: map[logSource]*logCursor{}}
 }
 
 func (f *logFollower) cursor(s logSource) *logCursor {
@@ -65,48 +59,47 @@ func (f *logFollower) cursor(s logSource) *logCursor {
 	return f.cursors[s]
 }
 
-// run follows until parent ends, the instance is deleted or line fails. first selects the lines of
+// run follows until ctx ends, the instance is deleted or line fails. first selects the lines of
 // a source of which none has been read yet.
-func (f *logFollower) run(parent context.Context, first func(api.Instance) api.LogOptions) error {
-	ctx, stop := context.WithCancelCause(parent)
+func (f *logFollower) run(ctx context.Context, swarm client.Follower, first func(api.Instance) api.LogOptions) error {
+	err := client.KeepFollowing(ctx, swarm, func(ctx context.Context, c *client.Client, _ api.Node) error { return f.runWith(ctx, c, first) })
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
+}
+
+// runWith is the part of run that one connection lasts.
+func (f *logFollower) runWith(ctx context.Context, c *client.Client, first func(api.Instance) api.LogOptions) error {
+	ctx, stop := context.WithCancelCause(ctx)
 	var reading sync.WaitGroup
 	defer reading.Wait()
 	defer stop(nil)
+	for _, cursor := range f.cursors {
+		cursor.active = false
+	}
 	for warned := false; ; {
-		_, err := await.Until(ctx, f.c, f.id, func(_ *client.Waiting, i api.Instance) (bool, error) {
+		_, err := await.Until(ctx, c, f.id, func(_ *client.Waiting, i api.Instance) (bool, error) {
 			warned = false
 			for _, s := range f.updateSources(i) {
-				reading.Go(func() { f.followSource(ctx, stop, s, first(i)) })
+				reading.Go(func() { f.followSource(ctx, c, stop, s, first(i)) })
 			}
 			return false, nil
 		})
-		switch refusal := refusalIn(err); {
-		case parent.Err() != nil:
-			return nil
+		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case api.ExitCode(err) == api.ExitNotFound:
 			progress.Note(ctx, client.KindSilent, "the instance was deleted")
 			return nil
-		case refusal != nil: // the key was removed
-			return refusal
+		case client.IsSilence(err):
+			return err
 		case !warned:
 			progress.Warn(ctx, client.KindSilent, "%v; form keeps trying", err)
 			warned = true
 		}
-		wakeup.Sleep(ctx, logRetryPause)
+		wakeup.Sleep(ctx, client.FollowPause)
 	}
-}
-
-// refusalIn returns the peer's refusal if that is why a request got no answer, and otherwise nil.
-func refusalIn(err error) error {
-	if p, ok := errors.AsType[*api.Problem](err); ok {
-		err = p.Cause()
-	}
-	if refusal, ok := errors.AsType[*p2p.RefusedError](err); ok && refusal.ByPeer {
-		return refusal
-	}
-	return nil
 }
 
 // updateSources notes which nodes hold the slots, and returns the sources that need a reader.
@@ -130,20 +123,20 @@ func (f *logFollower) updateSources(i api.Instance) (fresh []logSource) {
 	return fresh
 }
 
-func (f *logFollower) followSource(ctx context.Context, stop context.CancelCauseFunc, s logSource, first api.LogOptions) {
+func (f *logFollower) followSource(ctx context.Context, c *client.Client, stop context.CancelCauseFunc, s logSource, first api.LogOptions) {
 	for {
-		err := f.readSource(ctx, stop, s, first)
+		err := f.readSource(ctx, c, stop, s, first)
 		if api.ExitCode(err) == api.ExitNotAllowed {
 			stop(err)
 		}
-		f.c.Logger().Debug("log stream ended", "instance", f.id, "slot", s.slot, "err", err) // normal at a move
-		if !wakeup.Sleep(ctx, logRetryPause) {
+		c.Logger().Debug("log stream ended", "instance", f.id, "slot", s.slot, "err", err) // normal at a move
+		if !wakeup.Sleep(ctx, client.FollowPause) {
 			return
 		}
 		f.mu.Lock()
-		c := f.cursor(s)
-		wanted := c.wanted
-		c.active = wanted
+		cursor := f.cursor(s)
+		wanted := cursor.wanted
+		cursor.active = wanted
 		f.mu.Unlock()
 		if !wanted {
 			return
@@ -152,18 +145,18 @@ func (f *logFollower) followSource(ctx context.Context, stop context.CancelCause
 }
 
 // readSource reads one stream, from where the last one has ended.
-func (f *logFollower) readSource(ctx context.Context, stop context.CancelCauseFunc, s logSource, o api.LogOptions) error {
+func (f *logFollower) readSource(ctx context.Context, c *client.Client, stop context.CancelCauseFunc, s logSource, o api.LogOptions) error {
 	f.mu.Lock()
-	c := f.cursor(s)
-	repeated := slices.Clone(c.recent)
+	cursor := f.cursor(s)
+	repeated := slices.Clone(cursor.recent)
 	if len(repeated) > 0 {
 		o = api.LogOptions{Tail: len(repeated)}
-	} else if !c.last.IsZero() {
-		o = api.LogOptions{Since: c.last.Add(time.Nanosecond)}
+	} else if !cursor.last.IsZero() {
+		o = api.LogOptions{Since: cursor.last.Add(time.Nanosecond)}
 	}
 	f.mu.Unlock()
 	o.Slot, o.Follow = s.slot, true
-	return f.c.ReplicaLog(ctx, s.node, f.id, o, func(l api.LogLine) error {
+	return c.ReplicaLog(ctx, s.node, f.id, o, func(l api.LogLine) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if at := slices.Index(repeated, l.Text); at >= 0 && l.Time.IsZero() {
@@ -171,7 +164,7 @@ func (f *logFollower) readSource(ctx context.Context, stop context.CancelCauseFu
 			return nil
 		}
 		repeated, l.Slot = nil, s.slot
-		c.advance(l)
+		cursor.advance(l)
 		err := f.line(l)
 		if err != nil {
 			stop(err)

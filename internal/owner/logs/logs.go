@@ -39,6 +39,8 @@ type Request struct {
 	Pack   string    // only the lines of this pack's latest start; it excludes Follow
 	// AfterPast, if not nil, is called once the stored lines have been delivered.
 	AfterPast func()
+	// Swarm, if not nil, lets Follow go on through another node.
+	Swarm client.Follower
 }
 
 // logSource is the log of one slot on one node.
@@ -103,7 +105,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, o
 	if !o.Follow {
 		return nil
 	}
-	f := newLogFollower(c, i.ID, h.Slot, func(l api.LogLine) error {
+	f := newLogFollower(i.ID, h.Slot, func(l api.LogLine) error {
 		if l, ok := FilterService(i, l); ok {
 			return emit(l)
 		}
@@ -114,7 +116,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, h client.Ref, o
 			f.cursor(p.logSource).advance(l)
 		}
 	}
-	return f.run(ctx, func(api.Instance) api.LogOptions { return api.LogOptions{Since: o.Since} })
+	return f.run(ctx, cmp.Or[client.Follower](o.Swarm, c), func(api.Instance) api.LogOptions { return api.LogOptions{Since: o.Since} })
 }
 
 // maxPastLogBytes limits what one node can make the client hold in memory. It is above the size of

@@ -67,7 +67,7 @@ type Node struct {
 
 	mu      sync.Mutex
 	paths   []string             // of the requests so far
-	streams []context.CancelFunc // of status events
+	streams []context.CancelFunc // of events
 }
 
 // NewNode starts a node, which ends with the test.
@@ -111,7 +111,7 @@ func (n *Node) serve(l net.Listener, caller api.Caller) {
 		defer drop()
 		n.mu.Lock()
 		n.paths = append(n.paths, r.URL.Path)
-		if r.URL.Path == "/v1/events/status" {
+		if strings.HasPrefix(r.URL.Path, "/v1/events") {
 			n.streams = append(n.streams, drop)
 		}
 		n.mu.Unlock()
@@ -136,7 +136,7 @@ func (n *Node) Requests(suffix string) int {
 	return lists.Count(n.paths, func(p string) bool { return strings.HasSuffix(p, suffix) })
 }
 
-// DropStreams ends all streams of status events.
+// DropStreams ends all streams of events.
 func (n *Node) DropStreams() {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -1,0 +1,115 @@
+package main_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/logs"
+	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/text/progress"
+)
+
+// terminal has what a command that follows has printed.
+type terminal struct {
+	mu    sync.Mutex
+	lines []string
+	stop  func() // also waits for the command
+}
+
+func (t *terminal) print(line string) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.lines = append(t.lines, line)
+	return nil
+}
+
+// startFollower runs a command whose route names only one node.
+func (s *situation) startFollower(entry *node, follow func(context.Context, *client.Client, client.Follower, *terminal) error) *terminal {
+	t, p := &terminal{}, s.net.newProcess("10.0.1.2")
+	ctx, cancel := context.WithCancel(progress.WithObserver(p.alive, func(e progress.Event) { s.must(t.print(e.Text)) }))
+	cfg := s.configOf(laptop, entry, p)
+	c, err := client.Dial(ctx, cfg)
+	s.must(err)
+	swarm := client.NewRedialer(cfg)
+	var running sync.WaitGroup
+	running.Go(func() {
+		err := follow(ctx, c, swarm, t)
+		s.require(ctx.Err() != nil, "a follower has ended with %v, after %q", err, t.lines)
+	})
+	t.stop = func() {
+		cancel()
+		running.Wait()
+		swarm.Close()
+		s.must(c.Close())
+		p.kill()
+	}
+	<-time.After(5 * time.Second) // for it to connect
+	return t
+}
+
+func (s *situation) followEvents(entry *node, instance string) *terminal {
+	return s.startFollower(entry, func(ctx context.Context, c *client.Client, swarm client.Follower, t *terminal) error {
+		return logs.Events(ctx, c, logs.EventsRequest{Instance: instance, Follow: true, Swarm: swarm}, func(e history.PastEvent) error { return t.print(e.Text) })
+	})
+}
+
+// awaitLines waits until exactly n lines contain a text.
+func (s *situation) awaitLines(t *terminal, n int, text string) {
+	s.must(retry(func() error {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		if got := lists.Count(t.lines, func(line string) bool { return strings.Contains(line, text) }); got != n {
+			return fmt.Errorf("%d lines contain %q, want %d:\n%s", got, text, n, strings.Join(t.lines, "\n"))
+		}
+		return nil
+	}))
+}
+
+func (s *situation) followersLoseTheirNode() {
+	holder := s.shipAndAwaitStandbys(2)
+	ofApp, ofAll := s.followEvents(holder, web), s.followEvents(holder, "")
+	output := s.startFollower(holder, func(ctx context.Context, c *client.Client, swarm client.Follower, t *terminal) error {
+		i, err := c.FindWhole(ctx, refOf(web))
+		s.must(err)
+		return logs.Read(ctx, c, i, refOf(web), logs.Request{Follow: true, Swarm: swarm}, func(l api.LogLine, _ bool) error { return t.print("log: " + l.Text) })
+	})
+	s.awaitLines(output, 1, "log: ")
+
+	s.must(holder.kill())
+	successor := s.awaitAnotherHolder(holder)
+	for _, t := range []*terminal{ofApp, ofAll, output} {
+		defer t.stop()
+		s.awaitLines(t, 1, "the connection to the node has ended")
+		s.awaitLines(t, 1, "connected again")
+	}
+	s.awaitLines(output, 2, "log: ")
+	s.awaitLines(ofAll, 1, "took over web/0")
+	s.awaitLines(ofApp, 1, "took over web/0")
+	s.awaitLines(ofApp, 1, holder.cfg.Name+" does not answer, so its events come when it returns")
+
+	s.must(s.start(holder))
+	s.awaitLines(ofApp, 1, holder.cfg.Name+" answers again")
+	s.awaitLines(ofApp, 1, holder.cfg.Name+" left web/0 to "+successor.cfg.Name)
+	s.awaitLines(ofApp, 1, holder.cfg.Name+" started web/0") // from before its death, and not repeated
+}
+
+func (s *situation) followerMeetsLaterHost() {
+	s.shipAndAwaitStandbys(2)
+	t := s.followEvents(s.nodes[0], web)
+	defer t.stop()
+	later := s.add(func(*config.Config) {})
+	s.must(s.awaitNodes())
+	s.must(s.run(func(f *form) error {
+		_, err := move.Run(f.ctx, f.client, move.Request{Instance: f.instance, Replica: refOf(web), To: later.cfg.Name, Wait: true})
+		return err
+	}))
+	s.awaitLines(t, 1, later.cfg.Name+" took the data of web/0 over")
+}
