@@ -80,6 +80,9 @@ var situations = map[string]struct {
 	"an idle app gets a checkpoint":              {3, (*situation).idleAppGetsCheckpoint},
 	"followers outlast their node":               {3, (*situation).followersLoseTheirNode},
 	"a follower hears of a later host":           {3, (*situation).followerMeetsLaterHost},
+	"a pack waits an hour for a host":            {1, (*situation).packWaitsForHost},
+	"a move brings the lost pack":                {1, func(s *situation) { s.moveLacksPack(true) }},
+	"a move names the lost pack":                 {1, func(s *situation) { s.moveLacksPack(false) }},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 }
 

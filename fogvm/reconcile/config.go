@@ -100,7 +100,7 @@ type Config struct {
 	SetStandbyVMs  func(vms []fogvm.VM)                   // without it, no takeover is prepared
 
 	// These are methods of *fogvm.Manager too, and may be nil.
-	CheckpointPacks     func() ([]string, error)               // without it, the packs of checkpoints are collected
+	CheckpointPacks     func() ([]string, error)               // may add other packs to keep; without it, those of checkpoints are collected
 	RenameOutdatedDisks func(func(fogvm.AsideDisk) bool) error // without it, a takeover may reuse an outdated disk
 	CutStopShort        func(context.Context, string) error    // without it, a VM that may no longer run here has its whole stop timeout
 	Accel               func() (name, warning string)          // without it, Node.Accel never changes

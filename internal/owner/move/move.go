@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
+	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -67,6 +68,9 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { edit.SetOrder(&s.Moves, slot, order) }); err != nil {
 		return done, err
 	}
+	if i.HasCode(codes.FetchFailed) {
+		packs.Supply(ctx, c, i)
+	}
 	if done = (Result{Slot: slot, From: from}); !r.Wait {
 		return done, nil
 	}
@@ -75,10 +79,6 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 			progress.Note(ctx, client.KindCopies, "%s/%d restarts on its new node, with all its data, because %s", i.Name, slot, done.Restarted)
 		}
 		err = awaitReplica(ctx, c, i, slot)
-	}
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		err = usererr.Errorf(api.ExitTimeout, "timed out before %s/%d was ready on another node", i.Name, slot).
-			Hint("the move continues without form; to check it: {form inspect %s}", i.Name)
 	}
 	return done, err
 }
@@ -156,7 +156,7 @@ func whyNoTarget(spec crdt.Spec, i api.Instance, slot int, n api.Node) string {
 func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, order crdt.Move) (node stmt.Key, restarted string, err error) {
 	step := progress.Start(ctx, client.KindWait, fmt.Sprintf("moving %s/%d", i.Name, slot))
 	defer step.Done()
-	_, err = await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
+	last, err := await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		at := slices.IndexFunc(i.Moves, func(m api.Move) bool { return m.Slot == slot && m.ID == order.ID })
 		switch {
 		case at < 0 && !w.Passed(w.Begun, client.PropagationGrace):
@@ -164,7 +164,11 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		case at < 0 || slot >= i.Desired.Replicas:
 			return false, usererr.Errorf(api.ExitFailed, "another command has moved or removed %s/%d in the meantime", i.Name, slot).Hint("{form inspect %s}", i.Name)
 		case i.Moves[at].State == plan.MoveFailed:
-			return false, usererr.Errorf(api.ExitFailed, "%s/%d did not move: %s", i.Name, slot, i.Moves[at].Failure).Hint("it stays on its node; to check it: {form status %s}", i.Name)
+			e := usererr.Errorf(api.ExitFailed, "%s/%d did not move: %s", i.Name, slot, i.Moves[at].Failure)
+			e.Hints = packs.FetchHints(i)
+			return false, e.Hint("it stays on its node; to check it: {form status %s}", i.Name)
+		case i.Moves[at].State == plan.MovePending && i.HasCode(codes.FetchFailed) && w.HasFailed(i):
+			return false, requirePack(ctx, c, i, slot)
 		case i.Moves[at].State == plan.MovePending:
 			return false, await.ResyncSecrets(ctx, c, i)
 		}
@@ -175,14 +179,29 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		}
 		return true, err
 	})
-	return node, restarted, err
+	return node, restarted, explainTimeout(ctx, err, i.Name, slot, last)
+}
+
+// requirePack fails if no live node has the instance's pack, without which no move ends.
+func requirePack(ctx context.Context, c *client.Client, i api.Instance, slot int) error {
+	holders, err := c.API().Holders(ctx, i.Pack)
+	if err != nil {
+		return err
+	}
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil || slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Live != "dead" && slices.Contains(holders.Nodes, n.Key) }) {
+		return cmp.Or(err, await.ResyncSecrets(ctx, c, i))
+	}
+	e := usererr.Errorf(api.ExitFailed, "%s/%d cannot move until a node that answers has its pack", i.Name, slot)
+	e.Hints = packs.FetchHints(i)
+	return e
 }
 
 // awaitReplica waits until one replica is ready, unless only the owner can start its app.
 func awaitReplica(ctx context.Context, c *client.Client, i api.Instance, slot int) error {
 	report := await.NewReporter(ctx, c, "waiting")
 	defer report.Done()
-	_, err := await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
+	last, err := await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) {
 		report.Report(ctx, i)
 		if i.Desired.Phase == string(crdt.PhaseStopped) || len(i.Spec.HeldFor) > 0 || slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 			return r.Slot == slot && appinfo.HoldsSlot(r) && (r.Ready || r.Code == codes.SwitchedOff)
@@ -190,9 +209,26 @@ func awaitReplica(ctx context.Context, c *client.Client, i api.Instance, slot in
 			return true, nil
 		}
 		if w.HasFailed(i) || appinfo.IsInCrashLoop(i) {
-			return false, usererr.Errorf(api.ExitFailed, "%s/%d is on its new node, but is not ready: %s", i.Name, slot, i.Reason).Hint("%s", c.LogHint(i))
+			e := usererr.Errorf(api.ExitFailed, "%s/%d is on its new node, but is not ready: %s", i.Name, slot, i.Reason)
+			if e.Hints = packs.FetchHints(i); len(e.Hints) == 0 {
+				e.Hint("%s", c.LogHint(i))
+			}
+			return false, e
 		}
 		return false, await.ResyncSecrets(ctx, c, i)
 	})
-	return err
+	return explainTimeout(ctx, err, i.Name, slot, last)
+}
+
+// explainTimeout returns err, unless the wait has run out of time. last is the latest state that it has read, if any.
+func explainTimeout(ctx context.Context, err error, name string, slot int, last api.Instance) error {
+	if err == nil || !errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return err
+	}
+	e := usererr.Errorf(api.ExitTimeout, "timed out before %s/%d was ready on another node", name, slot)
+	if last.Reason != "" {
+		e.Text += ": " + last.Reason
+	}
+	e.Hints = packs.FetchHints(last)
+	return e.Hint("the nodes go on without form; to check the replica: {form inspect %s}", name)
 }
