@@ -34,6 +34,7 @@ func (s *situation) moveLacksPack(laptopHasIt bool) {
 	s.must(s.nodes[0].kill())
 	s.addBig()
 	s.addBig()
+	<-time.After(time.Minute) // until all take the first node for dead
 	s.await(func(f *form) error {
 		if !f.instance.HasCode(codes.FetchFailed) {
 			return fmt.Errorf("no fetch has failed: %s", f.instance.Reason)
@@ -50,5 +51,9 @@ func (s *situation) moveLacksPack(laptopHasIt bool) {
 	err := s.run((*form).move)
 	s.require(err != nil, "the replica has moved without its pack")
 	text, hints, _ := client.Explain(err)
-	s.require(strings.Contains(text, "until a node that answers has its pack") && strings.Contains(fmt.Sprint(hints), "send it from the machine"), "the move ends with: %s %s, after %s", text, hints, s.said)
+	s.require(strings.Contains(text, "cannot move without its pack") && strings.Contains(fmt.Sprint(hints), "send it from the machine"), "the move ends with: %s %s, after %s", text, hints, s.said)
+	s.must(s.run(func(f *form) error {
+		s.require(len(f.instance.Moves) == 0, "the refused move is ordered: %+v", f.instance.Moves)
+		return nil
+	}))
 }

@@ -54,6 +54,11 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	if err != nil {
 		return done, err
 	}
+	if i.HasCode(codes.FetchFailed) {
+		if i, err = resendPack(ctx, c, i, slot); err != nil {
+			return done, err
+		}
+	}
 	from, to, err := checkMove(ctx, c, i, slot, r.To)
 	if err != nil {
 		return done, err
@@ -68,9 +73,6 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { edit.SetOrder(&s.Moves, slot, order) }); err != nil {
 		return done, err
 	}
-	if i.HasCode(codes.FetchFailed) {
-		packs.Supply(ctx, c, i)
-	}
 	if done = (Result{Slot: slot, From: from}); !r.Wait {
 		return done, nil
 	}
@@ -81,6 +83,16 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 		err = awaitReplica(ctx, c, i, slot)
 	}
 	return done, err
+}
+
+// resendPack returns the instance once its nodes have noticed the pack. An earlier move would meet their failed fetches.
+func resendPack(ctx context.Context, c *client.Client, i api.Instance, slot int) (api.Instance, error) {
+	if err := packs.Resend(ctx, c, i); err != nil {
+		e := usererr.Errorf(client.ExitCode(err), "%s/%d cannot move without its pack: %w", i.Name, slot, err)
+		e.Hints = packs.FetchHints(i)
+		return i, e
+	}
+	return await.Until(ctx, c, i.ID, func(w *client.Waiting, i api.Instance) (bool, error) { return !w.MayBeMended(i), nil })
 }
 
 // chooseSlot returns the one slot of the caller's instance that h names.
@@ -167,8 +179,6 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 			e := usererr.Errorf(api.ExitFailed, "%s/%d did not move: %s", i.Name, slot, i.Moves[at].Failure)
 			e.Hints = packs.FetchHints(i)
 			return false, e.Hint("it stays on its node; to check it: {form status %s}", i.Name)
-		case i.Moves[at].State == plan.MovePending && i.HasCode(codes.FetchFailed) && w.HasFailed(i):
-			return false, requirePack(ctx, c, i, slot)
 		case i.Moves[at].State == plan.MovePending:
 			return false, await.ResyncSecrets(ctx, c, i)
 		}
@@ -180,21 +190,6 @@ func awaitMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		return true, err
 	})
 	return node, restarted, explainTimeout(ctx, err, i.Name, slot, last)
-}
-
-// requirePack fails if no live node has the instance's pack, without which no move ends.
-func requirePack(ctx context.Context, c *client.Client, i api.Instance, slot int) error {
-	holders, err := c.API().Holders(ctx, i.Pack)
-	if err != nil {
-		return err
-	}
-	nodes, err := c.API().Nodes(ctx)
-	if err != nil || slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Live != "dead" && slices.Contains(holders.Nodes, n.Key) }) {
-		return cmp.Or(err, await.ResyncSecrets(ctx, c, i))
-	}
-	e := usererr.Errorf(api.ExitFailed, "%s/%d cannot move until a node that answers has its pack", i.Name, slot)
-	e.Hints = packs.FetchHints(i)
-	return e
 }
 
 // awaitReplica waits until one replica is ready, unless only the owner can start its app.

@@ -22,12 +22,13 @@ import (
 // Supply sends an instance's pack to a host if this machine has the pack and the hosts lack it. A
 // failure is only a warning, because a node may still find the pack elsewhere.
 func Supply(ctx context.Context, c *client.Client, i api.Instance) {
-	if err := pushMissingPack(ctx, c, i); err != nil && ctx.Err() == nil {
+	if err := Resend(ctx, c, i); err != nil && ctx.Err() == nil {
 		progress.Warn(ctx, client.KindSend, "the hosts of %s may lack its pack: %v\nhint: %s", i.Name, err, ResendRemedy(i.Name, i.Pack))
 	}
 }
 
-func pushMissingPack(ctx context.Context, c *client.Client, i api.Instance) error {
+// Resend is Supply for a caller that cannot go on without the pack.
+func Resend(ctx context.Context, c *client.Client, i api.Instance) error {
 	_, spec, err := c.LoadSpec(ctx, i)
 	if err != nil || c.PackStore() == nil {
 		return err
@@ -61,10 +62,10 @@ func pushMissingPack(ctx context.Context, c *client.Client, i api.Instance) erro
 			return err
 		case has:
 			return PushFor(ctx, c, id, spec)
-		case len(holders.Nodes) > 0:
+		case slices.ContainsFunc(hosts.Nodes, func(n api.Node) bool { return n.Live != "dead" && slices.Contains(holders.Nodes, n.Key) }):
 			return nil
 		}
-		return errors.New("this machine lacks it too")
+		return errors.New("neither a node that answers nor this machine has it")
 	})
 }
 
