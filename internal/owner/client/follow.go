@@ -33,7 +33,7 @@ func KeepFollowing(ctx context.Context, swarm Follower, follow func(context.Cont
 			if err != nil {
 				return err
 			} else if isLost {
-				progress.Note(ctx, KindSilent, "form is connected again, to %s", c.NodeName(ctx, self.Node.Key))
+				progress.Note(ctx, KindConnect, "form is connected again, to %s", c.NodeName(ctx, self.Node.Key))
 			}
 			isLost = false
 			return follow(ctx, c, self.Node)
@@ -44,7 +44,7 @@ func KeepFollowing(ctx context.Context, swarm Follower, follow func(context.Cont
 			return err
 		}
 		if !isLost {
-			progress.Warn(ctx, KindSilent, "the connection to the node has ended; form keeps trying")
+			progress.Warn(ctx, KindConnect, "the connection to the node has ended; form keeps trying")
 		}
 		if isLost = true; !wakeup.Sleep(ctx, FollowPause) {
 			return ctx.Err()

@@ -206,6 +206,9 @@ func (c *Client) findForeign(ctx context.Context, h Ref, mine []api.Instance) (a
 			return api.Instance{}, e.Hint("%s", why)
 		}
 	}
+	if why := c.AloneNotice(ctx); why != nil {
+		e.Hint("%s", why)
+	}
 	var all []string
 	for _, i := range mine {
 		all = append(append(all, i.Name), appinfo.ListServiceInstances(i)...)

@@ -22,17 +22,14 @@ const (
 	maxAnswer    = 32 << 20 // bytes of a guest's events that one call keeps in memory
 	minEventSize = 256      // an empty event needs memory too
 	keepAlive    = 30 * time.Second
+	healthRoute  = "GET /health"
 )
 
 // agentRoutes need a sandbox's token.
 var agentRoutes = map[string]handler{
-	"GET /health": func(r *request) error {
+	healthRoute: func(r *request) error {
 		r.box.AutoResume = false // a question must not change its answer
-		err := r.call(sandboxwire.Call{Op: sandboxwire.Commands}, nil, nil)
-		if sandboxwire.Unreachable.IsCodeOf(err) {
-			return sandboxwire.Unavailable.Errorf("%v", err) // isRunning must answer false, and not throw
-		}
-		return r.answer(http.StatusNoContent, nil, err)
+		return r.answer(http.StatusNoContent, nil, r.call(sandboxwire.Call{Op: sandboxwire.Commands}, nil, nil))
 	},
 	"GET /files":                          downloadFile,
 	"POST /files":                         uploadFiles,

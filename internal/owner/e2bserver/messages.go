@@ -110,11 +110,13 @@ func (r *request) sendMessage(flags byte, v any) error {
 
 var statusOfCode = map[sandboxwire.Code]int{
 	sandboxwire.Invalid: 400, sandboxwire.Unauthenticated: 401, sandboxwire.Denied: 403, sandboxwire.NotFound: 404, sandboxwire.Exists: 409,
-	sandboxwire.Unimplemented: 501, sandboxwire.Unavailable: 502, sandboxwire.Unreachable: 503, sandboxwire.TimedOut: 504, sandboxwire.Exhausted: 507,
+	sandboxwire.Unimplemented: 501, sandboxwire.Unavailable: 502, sandboxwire.TimedOut: 504, sandboxwire.Exhausted: 507,
+	sandboxwire.Unreachable: 504, // after 503, the SDK would repeat a call that may have had an effect
 }
 
 var codeOfExit = map[int]sandboxwire.Code{
 	api.ExitUsage: sandboxwire.Invalid, api.ExitNotFound: sandboxwire.NotFound, api.ExitNotAllowed: sandboxwire.Denied, api.ExitTimeout: sandboxwire.TimedOut,
+	api.ExitUnreachable: sandboxwire.Unreachable,
 }
 
 // answerError uses the codes by which the SDK tells a missing sandbox from a missing file or command.
@@ -131,11 +133,14 @@ func (r *request) answerError(err error) error {
 	case errors.Is(err, sandbox.ErrPaused):
 		e.Code = sandboxwire.Exists
 	}
+	if e.Code == sandboxwire.Unreachable && r.Pattern == healthRoute {
+		e.Code = sandboxwire.Unavailable // isRunning must answer false, and not throw
+	}
 	status := cmp.Or(statusOfCode[e.Code], http.StatusInternalServerError)
 	if isAtLimit(err) {
 		status = http.StatusTooManyRequests // the SDK's RateLimitError, after which programs try again
 	}
-	if r.isStream() && (r.c != nil || e.Code == sandboxwire.Unimplemented) { // a caller that was not admitted gets a status
+	if r.isStream() && (r.isAdmitted || e.Code == sandboxwire.Unimplemented) { // a caller that was not admitted gets a status
 		return r.sendMessage(lastMessage, object{"error": e})
 	} else if r.Header.Get("Connect-Protocol-Version") != "" {
 		return r.answer(status, e, nil)

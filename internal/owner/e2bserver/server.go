@@ -162,9 +162,10 @@ type request struct {
 	ctx    context.Context
 	c      *client.Client
 
-	id      string // of the sandbox that the call may use; "" means none
-	toGuest bool   // the sandbox must run
-	box     sandbox.Sandbox
+	isAdmitted bool
+	id         string // of the sandbox that the call may use; "" means none
+	toGuest    bool   // the sandbox must run
+	box        sandbox.Sandbox
 }
 
 type handler func(*request) error
@@ -174,7 +175,7 @@ func (s *Server) chain(admit, serve handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, raw *http.Request) {
 		r := &request{Request: raw, server: s, w: w, ctx: raw.Context()}
 		err := admit(r)
-		if err == nil {
+		if r.isAdmitted = err == nil; r.isAdmitted {
 			err = r.serveWithClient(serve)
 		}
 		if err != nil {
@@ -185,9 +186,11 @@ func (s *Server) chain(admit, serve handler) http.Handler {
 
 // serveWithClient tries again while the client looks for another node, unless the call may have had an effect.
 func (r *request) serveWithClient(serve handler) error {
-	for deadline := time.Now().Add(redialWait); ; {
+	dialing, cancel := context.WithTimeout(r.ctx, redialWait) // it includes the wait for other calls' dials
+	defer cancel()
+	for {
 		mayRepeat := true
-		err := r.server.cfg.Swarm.Use(r.ctx, func(c *client.Client) error {
+		err := r.server.cfg.Swarm.Use(dialing, func(c *client.Client) error {
 			r.c = c
 			if err := r.findSandbox(); err != nil {
 				return err
@@ -195,9 +198,11 @@ func (r *request) serveWithClient(serve handler) error {
 			mayRepeat = r.Method == http.MethodGet && !r.toGuest
 			return serve(r)
 		})
-		isSilent := slices.Contains([]int{api.ExitUnreachable, api.ExitTimeout}, client.ExitCode(err))
-		if !mayRepeat || !isSilent || time.Now().After(deadline) || !wakeup.Sleep(r.ctx, time.Second) {
+		if !mayRepeat || !client.IsSilence(err) {
 			return err
+		} else if !wakeup.Sleep(dialing, time.Second) {
+			text, _, _ := client.Explain(err)
+			return sandboxwire.Unreachable.Errorf("the swarm does not answer, and may return: %s", text)
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
@@ -123,7 +124,7 @@ func TestOnlyAnEndedSandboxIsUnavailableForTheSDK(t *testing.T) {
 	for failure, want := range map[error]string{
 		sandbox.ErrNotFound:                      `502 {"code":"unavailable"`,
 		sandbox.ErrPaused:                        `502 {"code":"unavailable"`,
-		sandboxwire.Unreachable.Errorf("silent"): `503 {"code":"aborted"`,
+		sandboxwire.Unreachable.Errorf("silent"): `504 {"code":"aborted"`,
 	} {
 		w := httptest.NewRecorder()
 		r := request{Request: httptest.NewRequest("POST", "/process.Process/List", nil), w: w, toGuest: true}
@@ -131,6 +132,29 @@ func TestOnlyAnEndedSandboxIsUnavailableForTheSDK(t *testing.T) {
 		if err := r.answerError(failure); err != nil || !strings.HasPrefix(fmt.Sprint(w.Code, " ", w.Body), want) {
 			t.Errorf("%v: got %d %s, %v", failure, w.Code, w.Body, err)
 		}
+	}
+}
+
+type noSwarm struct{}
+
+func (noSwarm) Use(context.Context, func(*client.Client) error) error {
+	return api.Problemf(api.ExitTimeout, "failed to dial")
+}
+
+func TestASilentSwarmIsNotTheEndOfASandbox(t *testing.T) {
+	s := New(Config{Key: "key", Swarm: noSwarm{}, Logger: slog.New(slog.DiscardHandler)})
+	for request, want := range map[string]string{"POST /process.Process/Start": `"code":"aborted"`, "GET /files": `"code":504`, healthRoute: `"code":502`} {
+		synctest.Test(t, func(t *testing.T) {
+			method, path, _ := strings.Cut(request, " ")
+			r, w := httptest.NewRequest(method, "http://localhost"+path, nil), httptest.NewRecorder()
+			r.Header.Set("X-Access-Token", s.makeToken(agentToken, ""))
+			if method == "POST" {
+				r.Header.Set("Content-Type", streamType)
+			}
+			if s.ServeHTTP(w, r); !strings.Contains(w.Body.String(), want) || method == "POST" && w.Code != 200 {
+				t.Errorf("%s: got %d %s, want %s", request, w.Code, w.Body, want)
+			}
+		})
 	}
 }
 

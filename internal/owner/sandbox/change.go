@@ -3,14 +3,11 @@ package sandbox
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
@@ -196,26 +193,4 @@ func (s Sandbox) killIf(ctx context.Context, c *client.Client, isDue func(Sandbo
 	}
 	defer c.ForgetSpec(s.ID)
 	return edit.DeleteWith(ctx, c, au, s.ID)
-}
-
-// Sweep pauses or deletes the sandboxes and spares whose time has ended. For a deletion, the node's clock must agree.
-func Sweep(ctx context.Context, c *client.Client) error {
-	all, failed := listAll(ctx, c)
-	for _, s := range lists.Filter(all, Sandbox.hasEnded) {
-		var err error
-		if s.AutoPause {
-			err = s.change(ctx, c, func(s *Sandbox) error {
-				if s.hasEnded() {
-					s.setPaused(!s.DropMemory)
-				}
-				return nil
-			})
-		} else if s.instance.Expired {
-			err = s.killIf(ctx, c, Sandbox.hasEnded)
-		}
-		if err != nil && !errors.Is(err, ErrNotFound) { // another front end may be faster
-			failed = errors.Join(failed, fmt.Errorf("%s: %w", s.Name, err))
-		}
-	}
-	return failed
 }

@@ -320,6 +320,7 @@ func (s *Sandbox) assign(ctx context.Context, c *client.Client, r Request) error
 	if err := s.Call(ctx, c, call, nil, nil); err != nil {
 		return err
 	}
+	client.State[nodeWatch](c).recordCreation(s.ID)
 	before := s.Fence.Egress
 	err := s.change(ctx, c, func(s *Sandbox) error {
 		r.Started, r.Limit = time.Now().UTC().Truncate(time.Millisecond), s.Limit

@@ -5,6 +5,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"context"
 	"crypto/aes"
 	"crypto/cipher"
@@ -158,22 +159,24 @@ func verifySandbox(ctx context.Context, c *client.Client, i api.Instance) (Sandb
 
 var instanceID = regexp.MustCompile(`^[a-z2-7]{32}$`)
 
-// Find returns the sandbox with an ID, which is that of its instance.
+// Find returns the sandbox with an ID, which is that of its instance. It returns ErrNotFound only if the connected node
+// is not merely behind.
 func Find(ctx context.Context, c *client.Client, id string) (Sandbox, error) {
 	if !instanceID.MatchString(id) {
 		return Sandbox{}, ErrNotFound
 	}
 	i, err := c.API().Instance(ctx, id)
-	if err != nil && client.ExitCode(err) != api.ExitNotFound {
+	if err == nil {
+		if s, err := verifySandbox(ctx, c, i); err != nil || s.isVisible() {
+			return s, err
+		}
+	} else if client.ExitCode(err) != api.ExitNotFound {
 		return Sandbox{}, err
-	} else if i.ID != id {
-		return Sandbox{}, ErrNotFound
 	}
-	s, err := verifySandbox(ctx, c, i)
-	if err == nil && !s.isVisible() {
-		return Sandbox{}, ErrNotFound
-	}
-	return s, err
+	return Sandbox{}, cmp.Or(c.ConfirmGone(ctx, id, func(spec crdt.Spec) bool {
+		latest, err := openSandbox(c, spec, i)
+		return err == nil && latest.isVisible()
+	}), ErrNotFound)
 }
 
 // List returns the owner's sandboxes, without spares.

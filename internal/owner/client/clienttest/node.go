@@ -51,6 +51,7 @@ type Node struct {
 	api.Guests
 	T           *testing.T
 	State       *crdt.Replica
+	Key         stmt.Key
 	Dir         string
 	Addrs       []string
 	StatusWord  atomic.Value // of every instance, as if probes had changed it
@@ -65,27 +66,45 @@ type Node struct {
 	Past     atomic.Value // []history.PastEvent
 	P2P      *p2p.Node
 
-	mu      sync.Mutex
-	paths   []string             // of the requests so far
-	streams []context.CancelFunc // of events
+	isPrivate atomic.Bool
+	mu        sync.Mutex
+	paths     []string             // of the requests so far
+	streams   []context.CancelFunc // of events
 }
 
 // NewNode starts a node, which ends with the test.
 func NewNode(t *testing.T) *Node {
 	t.Helper()
+	return newNode(t, NodeKey)
+}
+
+// AddPeer starts a second node, and makes the network private. The first node has its record, but the two exchange nothing.
+func (n *Node) AddPeer() *Node {
+	n.T.Helper()
+	other := newNode(n.T, Key(10))
+	must(n.T, n.State.SetNode(n.T.Context(), crdt.Node{Addrs: n.Addrs}))
+	must(n.T, other.State.SetNode(n.T.Context(), crdt.Node{Addrs: other.Addrs}))
+	_, err := n.State.Submit(n.T.Context(), other.State.Held()...)
+	must(n.T, err)
+	n.isPrivate.Store(true)
+	return other
+}
+
+func newNode(t *testing.T, key ed25519.PrivateKey) *Node {
+	t.Helper()
 	dir, err := os.MkdirTemp("", "client-") // a socket's path must be short
 	must(t, err)
 	t.Cleanup(func() { must(t, os.RemoveAll(dir)) })
-	n := &Node{T: t, Dir: dir}
+	n := &Node{T: t, Dir: dir, Key: stmt.KeyOf(key)}
 	n.StatusWord.Store(api.StatusPending)
 	n.PeerList.Store([]api.Peer{})
 	n.DiskList.Store([]api.Disk{{State: api.DiskInUse, HasData: true}})
 	n.Past.Store([]history.PastEvent{})
-	n.State, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: NodeKey, Network: Network, Engine: crdt.NewModel()})
+	n.State, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: key, Network: Network, Engine: crdt.NewModel()})
 	must(t, err)
 	t.Cleanup(func() { must(t, n.State.Close()) })
 
-	peers, err := p2p.New(p2p.Config{Key: NodeKey, Network: Network.String(), Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Admission: openGate{}})
+	peers, err := p2p.New(p2p.Config{Key: key, Network: Network.String(), Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Admission: openGate{}})
 	must(t, err)
 	streams := streamListener{make(chan net.Conn), t.Context()}
 	peers.Handle(api.Proto, func(ctx context.Context, _ peer.ID, c net.Conn) {
@@ -177,7 +196,7 @@ func (n *Node) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func(a
 }
 
 func (n *Node) Self(api.Caller) api.Self {
-	return api.Self{Node: api.Node{Key: stmt.KeyOf(NodeKey), Addrs: n.Addrs}, Network: api.Network{Name: "test", ID: Network.String(), Open: true}}
+	return api.Self{Node: api.Node{Key: n.Key, Addrs: n.Addrs}, Network: api.Network{Name: "test", ID: Network.String(), Open: !n.isPrivate.Load()}}
 }
 
 // Dial returns a client of the owner, on the node's socket. The options change its settings.
