@@ -68,6 +68,9 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 			a.p.Note("%s", why)
 		}
 	}
+	if why := c.AloneNotice(ctx); why != nil {
+		a.p.Warn("%s", why)
+	}
 	if !a.p.JSON {
 		defer a.noteShortages(list)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/text/progress"
 )
 
 const attachLines = 200 // earlier log lines to show
@@ -83,7 +84,12 @@ func (a *app) followReplica(ctx context.Context, swarm *client.Redialer, s deplo
 		}
 		shared, slot = appinfo.AsService(shared, s.ListCopies()[slot]), 0
 	}
-	return logs.Follow(ctx, swarm, s.ID, slot, attachLines, func(l api.LogLine) error {
+	quiet := progress.WithObserver(ctx, func(e progress.Event) {
+		if e.Kind != client.KindConnect { // attachThrough reports an outage once for all replicas
+			progress.Emit(ctx, e)
+		}
+	})
+	return logs.Follow(quiet, swarm, s.ID, slot, attachLines, func(l api.LogLine) error {
 		l, ok := logs.FilterService(shared, l)
 		if !ok {
 			return nil

@@ -2,6 +2,7 @@ package main_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"sync"
@@ -61,6 +62,14 @@ func (s *situation) followEvents(entry *node, instance string) *terminal {
 	})
 }
 
+func (s *situation) followOutput(entry *node) *terminal {
+	return s.startFollower(entry, func(ctx context.Context, c *client.Client, swarm client.Follower, t *terminal) error {
+		i, err := c.FindWhole(ctx, refOf(web))
+		s.must(err)
+		return logs.Read(ctx, c, i, refOf(web), logs.Request{Follow: true, Swarm: swarm}, func(l api.LogLine, _ bool) error { return t.print("log: " + l.Text) })
+	})
+}
+
 // awaitLines waits until exactly n lines contain a text.
 func (s *situation) awaitLines(t *terminal, n int, text string) {
 	s.must(retry(func() error {
@@ -76,11 +85,7 @@ func (s *situation) awaitLines(t *terminal, n int, text string) {
 func (s *situation) followersLoseTheirNode() {
 	holder := s.shipAndAwaitStandbys(2)
 	ofApp, ofAll := s.followEvents(holder, web), s.followEvents(holder, "")
-	output := s.startFollower(holder, func(ctx context.Context, c *client.Client, swarm client.Follower, t *terminal) error {
-		i, err := c.FindWhole(ctx, refOf(web))
-		s.must(err)
-		return logs.Read(ctx, c, i, refOf(web), logs.Request{Follow: true, Swarm: swarm}, func(l api.LogLine, _ bool) error { return t.print("log: " + l.Text) })
-	})
+	output := s.followOutput(holder)
 	s.awaitLines(output, 1, "log: ")
 
 	s.must(holder.kill())
@@ -112,4 +117,17 @@ func (s *situation) followerMeetsLaterHost() {
 		return err
 	}))
 	s.awaitLines(t, 1, later.cfg.Name+" took the data of web/0 over")
+}
+
+func (s *situation) followerMeetsNodeThatIsBehind() {
+	behind := s.nodes[2]
+	s.must(behind.kill())
+	<-time.After(time.Minute) // until the others take it for dead
+	s.shipAndAwaitStandbys(1)
+	output := s.followOutput(s.nodes[0])
+	defer output.stop()
+	s.must(errors.Join(s.nodes[0].kill(), s.nodes[1].kill(), s.start(behind)))
+	s.awaitLines(output, 1, "only 1 of 3 nodes can be asked")
+	s.must(errors.Join(s.start(s.nodes[0]), s.start(s.nodes[1])))
+	s.awaitLines(output, 2, "log: ")
 }

@@ -79,6 +79,7 @@ var situations = map[string]struct {
 	"a host runs out of memory":                  {1, (*situation).hostRunsOutOfMemory},
 	"an idle app gets a checkpoint":              {3, (*situation).idleAppGetsCheckpoint},
 	"followers outlast their node":               {3, (*situation).followersLoseTheirNode},
+	"a node that missed the ship returns first":  {3, (*situation).followerMeetsNodeThatIsBehind},
 	"a follower hears of a later host":           {3, (*situation).followerMeetsLaterHost},
 	"a pack waits an hour for a host":            {1, (*situation).packWaitsForHost},
 	"a move brings the lost pack":                {1, func(s *situation) { s.moveLacksPack(true) }},

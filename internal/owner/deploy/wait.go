@@ -237,7 +237,9 @@ func Watch(ctx context.Context, c *client.Client, services []Running) error {
 		for _, s := range services {
 			i, err := c.API().Instance(ctx, s.ID)
 			if api.ExitCode(err) == api.ExitNotFound {
-				continue
+				if err = c.ConfirmGone(ctx, s.ID, nil); err == nil {
+					continue
+				}
 			}
 			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {
 				err = await.ResyncSecrets(ctx, c, i)

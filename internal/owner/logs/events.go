@@ -192,6 +192,8 @@ func (p *eventReader) addSources(ctx context.Context, c *client.Client, hosts []
 			p.sources = append(p.sources, nodes[n])
 		case slices.Contains(required, key):
 			return fmt.Errorf("ask %s: %w", c.NodeName(ctx, key), err)
+		case client.ExitCode(err) == api.ExitNotAllowed: // such as a key that cannot be opened
+			progress.Note(ctx, client.KindSilent, "the history of %s is missing: %v", c.NodeName(ctx, key), err)
 		default:
 			progress.Note(ctx, client.KindSilent, "%s does not answer, so its history is missing", c.NodeName(ctx, key))
 		}

@@ -68,7 +68,8 @@ func (f *eventFollower) runWith(ctx context.Context, c *client.Client, self api.
 	return api.Problemf(api.ExitUnreachable, "the stream of events has ended")
 }
 
-// watchHosts calls add with the instance's hosts whenever they may have changed, until it is deleted.
+// watchHosts calls add with the instance's hosts whenever they may have changed. It outlasts an instance
+// that is not found, because the connected node may only be behind.
 func (f *eventFollower) watchHosts(ctx context.Context, c *client.Client, add func([]stmt.Key)) {
 	for {
 		err := c.Watch(ctx, f.ask.Instance, func(*client.Waiting) (bool, error) {
@@ -76,7 +77,7 @@ func (f *eventFollower) watchHosts(ctx context.Context, c *client.Client, add fu
 			add(appinfo.PresentHosts(i))
 			return false, err
 		})
-		if c.Logger().Debug("watch the hosts", "err", err); isRefusal(err) || !wakeup.Sleep(ctx, client.FollowPause) {
+		if c.Logger().Debug("watch the hosts", "err", err); !wakeup.Sleep(ctx, client.FollowPause) {
 			return
 		}
 	}
@@ -85,13 +86,13 @@ func (f *eventFollower) watchHosts(ctx context.Context, c *client.Client, add fu
 // followOther reads a node that is not the connected one, and reports each of its outages once.
 func (f *eventFollower) followOther(ctx context.Context, c *client.Client, stop context.CancelCauseFunc, key stmt.Key) {
 	for isSilent := false; ; {
-		node, err := reachNode(ctx, c, key)
+		node, err := c.ReachAPI(ctx, key)
 		if err == nil {
 			if isSilent {
 				progress.Note(ctx, client.KindSilent, "%s answers again", c.NodeName(ctx, key))
 			}
 			isSilent, err = false, f.readNode(ctx, node, stop, key, false)
-		} else if !isSilent && ctx.Err() == nil {
+		} else if !isSilent && ctx.Err() == nil && !isRefusal(err) {
 			progress.Warn(ctx, client.KindSilent, "%s does not answer, so its events come when it returns", c.NodeName(ctx, key))
 			isSilent = true
 		}
@@ -102,16 +103,6 @@ func (f *eventFollower) followOther(ctx context.Context, c *client.Client, stop 
 			return
 		}
 	}
-}
-
-func reachNode(ctx context.Context, c *client.Client, key stmt.Key) (*api.Client, error) {
-	ctx, cancel := context.WithTimeout(ctx, client.HostTimeout)
-	defer cancel()
-	node, err := c.APIOf(ctx, key)
-	if err == nil {
-		_, err = node.Health(ctx)
-	}
-	return node, err
 }
 
 // isRefusal reports whether asking again would give the same error.

@@ -86,13 +86,17 @@ func (f *logFollower) runWith(ctx context.Context, c *client.Client, first func(
 			}
 			return false, nil
 		})
+		isAbsent := api.ExitCode(err) == api.ExitNotFound
+		if isAbsent {
+			err = c.ConfirmGone(ctx, f.id, nil)
+		}
 		switch {
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case api.ExitCode(err) == api.ExitNotFound:
+		case err == nil:
 			progress.Note(ctx, client.KindSilent, "the instance was deleted")
 			return nil
-		case client.IsSilence(err):
+		case !isAbsent && client.IsSilence(err):
 			return err
 		case !warned:
 			progress.Warn(ctx, client.KindSilent, "%v; form keeps trying", err)
