@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -174,7 +175,7 @@ func refusalOf(all []*cursor) error {
 }
 
 func isRefusal(err error) bool {
-	return err != nil && (api.ExitCode(err) == api.ExitNotAllowed || api.ExitCode(err) == api.ExitNotFound)
+	return err != nil && (client.ExitCode(err) == api.ExitNotAllowed || api.ExitCode(err) == api.ExitNotFound)
 }
 
 func (c *cursor) readPage(ctx context.Context, s Source) {

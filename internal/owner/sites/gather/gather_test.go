@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/node/sitelog"
 	"github.com/formthefog/formation/internal/protocol/accesslog"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/keystore"
 )
 
 var site = accesslog.Site{Owner: "me", Instance: "web"}
@@ -99,6 +100,11 @@ func TestTheLogsOfAllNodesAreMergedByTime(t *testing.T) {
 		n.fail('a', errors.New("no route"))
 		if got, err := collect(t.Context(), n, Request{}); got != "b/2 b/3 b/6" || err == nil || !strings.Contains(err.Error(), "incomplete") {
 			t.Errorf("with a silent node: %s, %v", got, err)
+		}
+		n.fail('a', keystore.ErrPassword)
+		n.fail('b', keystore.ErrPassword)
+		if _, err := collect(t.Context(), n, Request{}); !errors.Is(err, keystore.ErrPassword) {
+			t.Errorf("with a key that cannot be opened: %v", err)
 		}
 	})
 }
