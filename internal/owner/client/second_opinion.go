@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -27,15 +28,15 @@ func (c *Client) AloneNotice(ctx context.Context) advice.Text {
 }
 
 // ListEntryNodes returns the other nodes through which the owner's machines may have made a change. In a public or open
-// network these are only the owner's own, because a stranger's silence must block nothing.
+// network these are only the owner's own and the configured ones, because a stranger's silence must block nothing.
 func (c *Client) ListEntryNodes(ctx context.Context, owner stmt.Key) ([]api.Node, error) {
 	self, err := c.API().Node(ctx)
 	if err != nil {
 		return nil, err
 	}
 	nodes, err := c.API().EntryNodes(ctx, owner)
-	hasStrangers := self.Network.Public || self.Network.Open
-	return slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Self || hasStrangers && n.Operator != owner }), err
+	nodes = swarm.ChooseEntries(self.Network, nodes, owner, c.cfg.Route.Peers)
+	return slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Self }), err
 }
 
 // MergeOwnerViews returns what the connected node and others know together of an owner, and which of those do not answer.
@@ -78,9 +79,9 @@ func (c *Client) ReachAPI(ctx context.Context, key stmt.Key) (*api.Client, error
 	return node, err
 }
 
-// ConfirmGone is for an instance of the caller that the connected node lacks, or shows as ended. It returns nil if the
-// owner has deleted it, or if most nodes answer and lives, which may be nil, is false for their latest spec. Otherwise its
-// error has the exit code api.ExitUnreachable.
+// ConfirmGone checks an instance of the caller that the connected node lacks, or shows as ended. It returns nil if the
+// owner has deleted the instance, or if most nodes answer and agree. Doubt has the exit code api.ExitUnreachable.
+// lives tells whether a spec has not ended yet; if it is nil, no spec has.
 func (c *Client) ConfirmGone(ctx context.Context, id string, lives func(crdt.Spec) bool) error {
 	owner, err := c.Owner()
 	if err != nil {

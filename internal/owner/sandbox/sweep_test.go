@@ -48,6 +48,21 @@ func TestANodeThatIsBehindEndsNoSandbox(t *testing.T) {
 	}
 }
 
+func TestInAnOpenNetworkOnlyAConfiguredPeerDelaysADeletion(t *testing.T) {
+	n := clienttest.NewNode(t)
+	other := n.AddPeer()
+	n.IsPrivate.Store(false)
+	n.Dead.Store(other.Key, true)
+	c := n.Dial(func(cfg *client.Config) { cfg.Route.Peers = other.Addrs })
+	addSandbox(t, c, "box", Record{Started: time.Now()}, -time.Minute, nil)
+	if must(t, Sweep(t.Context(), c)); len(n.Instances()) != 1 {
+		t.Error("the sandbox was deleted while a configured peer is dead")
+	}
+	if must(t, Sweep(t.Context(), n.Dial())); len(n.Instances()) != 0 {
+		t.Error("a stranger's dead node delays the deletion")
+	}
+}
+
 func TestAnUnknownSandboxIsGoneOnlyIfOtherNodesAgree(t *testing.T) {
 	behind, ctx := clienttest.NewNode(t), t.Context()
 	ahead, c := behind.AddPeer(), behind.Dial()

@@ -87,20 +87,26 @@ func ListEntries(ctx context.Context, node *api.Client, owner stmt.Key, configur
 	return chooseAddrs(self.Network, nodes, owner, configured), nil
 }
 
+// ChooseEntries returns those of some nodes that an owner's machine connects to; see [ListEntries].
+func ChooseEntries(network api.Network, nodes []api.Node, owner stmt.Key, configured []string) []api.Node {
+	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return (network.Public || network.Open) && !isOwn(n, owner, configured) })
+}
+
+func isOwn(n api.Node, owner stmt.Key, configured []string) bool {
+	return n.Self || n.Operator == owner || slices.ContainsFunc(configured, func(a string) bool { return peerOf(a) == n.Key.String() })
+}
+
 func chooseAddrs(network api.Network, nodes []api.Node, owner stmt.Key, configured []string) (addrs []string) {
-	isOwn := func(n api.Node) bool {
-		return n.Self || n.Operator == owner || slices.ContainsFunc(configured, func(a string) bool { return peerOf(a) == n.Key.String() })
-	}
 	rank := func(n api.Node) int {
 		switch {
 		case n.Live == "dead":
 			return 2
-		case isOwn(n):
+		case isOwn(n, owner, configured):
 			return 0
 		}
 		return 1
 	}
-	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return (network.Public || network.Open) && !isOwn(n) })
+	nodes = ChooseEntries(network, nodes, owner, configured)
 	slices.SortFunc(nodes, func(a, b api.Node) int { return cmp.Or(rank(a)-rank(b), a.Key.Compare(b.Key)) })
 	nodes = nodes[:min(len(nodes), maxNodes)]
 	for turn := range maxAddrs { // in turns, so that no node's addresses crowd out another's

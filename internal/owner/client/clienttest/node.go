@@ -59,6 +59,7 @@ type Node struct {
 	Wanted      atomic.Int32 // holders of every pack
 	Old         atomic.Bool  // it lists no features
 	Featureless atomic.Bool  // it describes itself as the first version does
+	IsPrivate   atomic.Bool  // its network is not open
 	Dead        sync.Map     // of stmt.Key
 	PeerList    atomic.Value // []api.Peer
 
@@ -66,10 +67,9 @@ type Node struct {
 	Past     atomic.Value // []history.PastEvent
 	P2P      *p2p.Node
 
-	isPrivate atomic.Bool
-	mu        sync.Mutex
-	paths     []string             // of the requests so far
-	streams   []context.CancelFunc // of events
+	mu      sync.Mutex
+	paths   []string             // of the requests so far
+	streams []context.CancelFunc // of events
 }
 
 // NewNode starts a node, which ends with the test.
@@ -86,7 +86,7 @@ func (n *Node) AddPeer() *Node {
 	must(n.T, other.State.SetNode(n.T.Context(), crdt.Node{Addrs: other.Addrs}))
 	_, err := n.State.Submit(n.T.Context(), other.State.Held()...)
 	must(n.T, err)
-	n.isPrivate.Store(true)
+	n.IsPrivate.Store(true)
 	return other
 }
 
@@ -196,7 +196,7 @@ func (n *Node) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func(a
 }
 
 func (n *Node) Self(api.Caller) api.Self {
-	return api.Self{Node: api.Node{Key: n.Key, Addrs: n.Addrs}, Network: api.Network{Name: "test", ID: Network.String(), Open: !n.isPrivate.Load()}}
+	return api.Self{Node: api.Node{Key: n.Key, Addrs: n.Addrs}, Network: api.Network{Name: "test", ID: Network.String(), Open: !n.IsPrivate.Load()}}
 }
 
 // Dial returns a client of the owner, on the node's socket. The options change its settings.
