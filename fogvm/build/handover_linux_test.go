@@ -86,6 +86,13 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Sysctls":        composeOnly,
 		"Mounts":         composeOnly,
 		"Data":           composeOnly,
+		"DomainName":     composeOnly,
+		"RunOnce":        composeOnly,
+		"Ulimits":        composeOnly,
+		"Umask":          composeOnly,
+		"Groups":         composeOnly,
+		"Input":          composeOnly,
+		"StopHooks":      composeOnly,
 		"InitWritten":    "without it the builder may choose another INIT, see checkInit",
 		"Steps":          "the builder executes them",
 		"NoCopy":         "it only keeps the builder from copying",
@@ -97,5 +104,6 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
 	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Hosts": composeOnly, "OwnHostname": commitOnly, "PrivateFiles": commitOnly, "Sysctls": composeOnly, "Mounts": composeOnly,
-		"Data": composeOnly, "Services": composeOnly, "Expose.ServedAs": composeOnly, "BorrowedBytes": composeOnly}, packs...)
+		"Data": composeOnly, "Services": composeOnly, "Expose.ServedAs": composeOnly, "BorrowedBytes": composeOnly,
+		"DomainName": composeOnly, "RunOnce": composeOnly, "Ulimits": composeOnly, "Umask": composeOnly, "Groups": composeOnly, "Input": composeOnly, "StopHooks": composeOnly}, packs...)
 }

@@ -60,7 +60,10 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 	if err := a.volumes.allowLinks(); err != nil {
 		return fmt.Errorf("allow links in the volumes: %w", err)
 	}
-	cmd := process.Command{Argv: cfg.Entrypoint, Dir: dir, As: acc, Image: cfg.Image != ""}
+	if err := raiseHardLimits(cfg.Ulimits); err != nil {
+		return err
+	}
+	cmd := process.Command{Argv: cfg.Entrypoint, Dir: dir, As: acc, Image: cfg.Image != "", Launcher: limitsLauncher(cfg.Settings)}
 	diag := &diagnoser{memory: a.memory, ports: cfg.ExposedTCP(), sshPID: a.sshPID, cpuAt: time.Now()}
 	if cmd.Image {
 		diag.agentPorts = sshPorts(cfg)
@@ -98,7 +101,7 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 		a.check, a.cond.awaitsPort = health.AnyPortOf(cfg.ImagePorts), true
 	}
 	a.appCommand = func() process.Command {
-		return process.Command{Dir: dir, As: acc, Image: cfg.Image != "", Env: variables()}
+		return process.Command{Dir: dir, As: acc, Image: cfg.Image != "", Env: variables(), Launcher: limitsLauncher(cfg.Settings)}
 	}
 	a.diagnoser, a.hasHealthcheck = diag, cfg.Health != nil
 	a.mu.Unlock()
@@ -123,6 +126,7 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 		report: a.onAppEvent, explain: diag.explainExit, unit: unit,
 		overdue: func() { a.updateCondition(func(c *condition) { c.overdue = true }) },
 	}
+	app.cmd.OpenInput, app.cmd.OwnTerminal = cfg.Input == run.InputOpen, cfg.Input == run.InputTerminal
 	if unit != nil {
 		app.out = io.MultiWriter(unit.out, a.output)
 		app.report = func(e appEvent) {
@@ -144,6 +148,13 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 			}
 		}
 	}
+	ended, err := a.limitToOneRun(app, cfg)
+	if err != nil {
+		return err
+	} else if ended != nil {
+		a.onAppEvent(ended.asEvent())
+		return nil
+	}
 	a.workers.Go(func() {
 		if err := a.systemd.awaitServices(a.appCtx); err != nil && a.appCtx.Err() == nil {
 			a.log.Error("services", "err", err)
@@ -152,7 +163,7 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 		if !a.awaitTurn() {
 			return
 		}
-		app.run(a.appCtx, a.stopTime)
+		a.runApp(app, cfg)
 	})
 	return nil
 }

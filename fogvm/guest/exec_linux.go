@@ -3,12 +3,10 @@ package guest
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"os"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 	"time"
@@ -170,7 +168,7 @@ func (a *agent) startPipes(cmd process.Command) (*execSession, error) {
 }
 
 func (a *agent) startTTY(cmd process.Command, size guestwire.WindowSize) (*execSession, error) {
-	master, slave, err := openTerminal()
+	master, slave, err := process.OpenTerminal()
 	if err != nil {
 		return nil, err
 	}
@@ -194,30 +192,6 @@ func (a *agent) startTTY(cmd process.Command, size guestwire.WindowSize) (*execS
 	}
 	return &execSession{pid: pid, exited: exited, stdin: master, tty: true,
 		outputs: map[guestwire.FrameType]*os.File{guestwire.FrameStdout: master}}, nil
-}
-
-// openTerminal makes a pseudo-terminal pair, as posix_openpt(3) does.
-func openTerminal() (master, slave *os.File, err error) {
-	master, err = os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		return nil, nil, err
-	}
-	var n int
-	err = withDescriptor(master, func(fd int) (err error) {
-		if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
-			return fmt.Errorf("unlock terminal: %w", err)
-		}
-		n, err = unix.IoctlGetInt(fd, unix.TIOCGPTN)
-		return err
-	})
-	if err != nil {
-		return nil, nil, errors.Join(err, master.Close())
-	}
-	slave, err = os.OpenFile("/dev/pts/"+strconv.Itoa(n), os.O_RDWR|unix.O_NOCTTY, 0)
-	if err != nil {
-		return nil, nil, errors.Join(err, master.Close())
-	}
-	return master, slave, nil
 }
 
 func setWindow(f *os.File, s guestwire.WindowSize) error {

@@ -13,9 +13,10 @@ import (
 
 // Names under which the agent starts its own binary in the guest of an image.
 const (
-	sshHelper  = "form-sshd"
-	sftpHelper = "form-sftp"
-	initHelper = "form-init"
+	sshHelper    = "form-sshd"
+	sftpHelper   = "form-sftp"
+	initHelper   = "form-init"
+	limitsHelper = "form-limits"
 )
 
 // RunHelper is the main function of form-guest when it is started under the name of a tool or of
@@ -32,6 +33,8 @@ func RunHelper() {
 		err = runMemberAgent(os.Args[1:])
 	case name == initHelper:
 		err = becomeFirstProcess(os.Args[1:])
+	case name == limitsHelper:
+		err = execWithLimits(os.Args[1:])
 	case slices.Contains(toolbox.Names(), name):
 		var argv []string
 		if argv, err = toolbox.Command(toolboxRoot, name, os.Args[1:]); err == nil {

@@ -48,6 +48,11 @@ func applyHostname(cfg guestwire.Config) error {
 	if err := unix.Sethostname([]byte(name)); err != nil {
 		return fmt.Errorf("set hostname: %w", err)
 	}
+	if cfg.DomainName != "" {
+		if err := unix.Setdomainname([]byte(cfg.DomainName)); err != nil {
+			return fmt.Errorf("set domainname: %w", err)
+		}
+	}
 	if err := writeFile("/etc/hostname", name+"\n", 0o644); err != nil {
 		return err
 	}

@@ -103,7 +103,7 @@ func mountToolbox(layers []string, agent string) error {
 	if err := unix.Mount(agent, newRoot+agentBinary, "", unix.MS_BIND, ""); err != nil {
 		return fmt.Errorf("mount %s: %w", agentBinary, err)
 	}
-	for _, name := range append(toolbox.Names(), sshHelper, sftpHelper, initHelper, serviceHelper) {
+	for _, name := range append(toolbox.Names(), sshHelper, sftpHelper, initHelper, limitsHelper, serviceHelper) {
 		if err := os.Symlink(agentBinary, newRoot+toolPath(name)); err != nil {
 			return err
 		}
@@ -127,6 +127,13 @@ func tuneForImage() error {
 // writeImageHosts replaces /etc/hosts, as a container runtime does. Programs listen on the
 // address of their host name, so that must not be a loopback address.
 func writeImageHosts(hostname, address string, extra []run.Host) error {
+	var system unix.Utsname
+	if err := unix.Uname(&system); err != nil {
+		return err
+	}
+	if domain := unix.ByteSliceToString(system.Domainname[:]); run.IsHostname(domain) { // the kernel's default is "(none)"
+		hostname = hostname + "." + domain + " " + hostname
+	}
 	text := hostsfile.Local + hostsfile.Format(extra) + address + "\t" + hostname + "\n"
 	return errors.Join(writeFile("/etc/hosts", text, 0o644), RecordWritten("/etc/hosts", text))
 }

@@ -56,6 +56,8 @@ func applyMounts(s run.Settings, user login.Account) error {
 		flags := uintptr(unix.MS_REMOUNT | unix.MS_BIND | unix.MS_RDONLY)
 		if m.Kind == mountVolume {
 			flags |= volumeFlags(s) // a remount clears the flags that it does not name
+		} else if m.Kind == run.MountTmpfs {
+			flags |= tmpfsFlags(m)
 		}
 		if err := unix.Mount("", m.Path, "", flags, ""); err != nil {
 			return fmt.Errorf("make %s read-only: %w", m, err)
@@ -67,11 +69,7 @@ func applyMounts(s run.Settings, user login.Account) error {
 func applyMount(m run.Mount, user login.Account) (err error) {
 	switch m.Kind {
 	case run.MountTmpfs:
-		options := fmt.Sprintf("mode=%o,uid=%d,gid=%d", m.Mode, m.UID, m.GID)
-		if m.Bytes > 0 {
-			options += fmt.Sprintf(",size=%d", m.Bytes)
-		}
-		return mountAt("tmpfs", m.Path, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options)
+		return mountTmpfs(m)
 	case run.MountSecret:
 		if m.Parts == 0 {
 			m.Source = filepath.Join(guestwire.SecretsDir, m.Source)
@@ -99,6 +97,63 @@ func applyMount(m run.Mount, user login.Account) (err error) {
 		return err
 	}
 	return unix.Mount(m.Source, m.Path, "", unix.MS_BIND, "")
+}
+
+// mountTmpfs mounts an empty folder in memory. /run is in memory already and has the agent's files, so it only takes the options.
+func mountTmpfs(m run.Mount) error {
+	flags, size := tmpfsFlags(m), ""
+	if m.Bytes > 0 {
+		size = fmt.Sprintf("size=%d", m.Bytes)
+	}
+	if target, _ := filepath.EvalSymlinks(m.Path); target != "/run" { // the path may not exist yet
+		return mountAt("tmpfs", m.Path, "tmpfs", flags, fmt.Sprintf("mode=%o,uid=%d,gid=%d,%s", cmp.Or(m.Mode, 0o1777), m.UID, m.GID, size))
+	}
+	if err := unix.Mount("", "/run", "", unix.MS_REMOUNT|flags, size); err != nil {
+		return err
+	}
+	if m.UID != 0 || m.GID != 0 {
+		if err := chownFileSystem("/run", m.UID, m.GID); err != nil {
+			return err
+		}
+	}
+	if m.Mode == 0 {
+		return nil
+	}
+	return unix.Chmod("/run", m.Mode)
+}
+
+func tmpfsFlags(m run.Mount) (flags uintptr) {
+	named := strings.Fields(m.Flags)
+	if slices.Contains(named, "noexec") {
+		flags |= unix.MS_NOEXEC
+	}
+	if !slices.Contains(named, "suid") {
+		flags |= unix.MS_NOSUID
+	}
+	if !slices.Contains(named, "dev") {
+		flags |= unix.MS_NODEV
+	}
+	return flags
+}
+
+// chownFileSystem changes the owner of top and all below it, except for other file systems that are mounted there.
+func chownFileSystem(top string, uid, gid int) error {
+	var outer unix.Stat_t
+	if err := unix.Stat(top, &outer); err != nil {
+		return err
+	}
+	return filepath.WalkDir(top, func(name string, entry fs.DirEntry, err error) error {
+		var st unix.Stat_t
+		if err := cmp.Or(err, unix.Lstat(name, &st)); err != nil {
+			return err
+		}
+		if st.Dev == outer.Dev {
+			return os.Lchown(name, uid, gid)
+		} else if entry.IsDir() {
+			return fs.SkipDir
+		}
+		return nil
+	})
 }
 
 // chownTreeOnce gives a tree to a user other than root. It changes top last, to mark the work done.

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/store/run"
 )
 
 // serviceGroup runs the services that share a VM. It is the host of one agent for each of them, so
@@ -34,6 +35,7 @@ type serviceGroup struct {
 	members []*member // dependencies first
 	network *serviceNetwork
 	release string // identifies the configuration, for provenMark
+	runs    endedRuns
 
 	prepared chan struct{} // closed once the mounts of all services and the network are ready
 	sending  sync.Mutex    // orders the secrets and keys that go to the agents
@@ -51,6 +53,7 @@ type member struct {
 	log        *applog.LinePrefixer
 	restart    chan struct{}
 	ended      chan struct{}   // closed once it has stopped for the VM's shutdown
+	outcome    *runOutcome     // nil unless its one run has ended; only runAgent uses it after the boot
 	conn       *guestwire.Conn // nil while it has no agent
 	pid        int             // of that agent
 	hasStarted bool            // so a restart does not wait for its dependencies
@@ -94,6 +97,10 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 		return err
 	}
 	if err := errors.Join(applyHostname(cfg), a.keys.ApplyConfig(cfg), a.mountServices(cfg)); err != nil {
+		return err
+	}
+	g.runs = endedRunsOf(cfg)
+	if err := g.loadOutcomes(); err != nil {
 		return err
 	}
 	if cfg.Mesh != nil && a.mesh != nil {
@@ -252,19 +259,23 @@ func (g *serviceGroup) runAgent(ctx context.Context, m *member) error {
 	var following sync.WaitGroup
 	starting, cancel := context.WithCancel(ctx)
 	if err == nil {
-		following.Go(func() { g.startProgram(starting, m, conn) })
+		if m.outcome == nil {
+			following.Go(func() { g.startProgram(starting, m, conn) })
+		}
 		following.Go(func() { _, _ = io.Copy(m.log, logs) }) // both end with the agent
 		following.Go(func() {
 			_ = conn.Run(context.Background(), func(s guestwire.Status, _ error) {
 				g.routePorts() // a ready service must be reachable
-				g.setStatus(m, s)
+				g.setStatus(m, g.trackOutcome(m, s))
 			})
 		})
 	}
+	isRestarted := false
 	select {
 	case status := <-exited:
 		err = cmp.Or(err, fmt.Errorf("its agent ended with code %d", process.ExitCode(status)))
 	case <-m.restart:
+		isRestarted = true
 		g.stopAgent(m, conn, pid, exited)
 	case <-ctx.Done():
 		g.awaitDependents(m)
@@ -272,6 +283,9 @@ func (g *serviceGroup) runAgent(ctx context.Context, m *member) error {
 	}
 	cancel()
 	following.Wait()
+	if isRestarted { // the owner has named the service
+		m.outcome = nil
+	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	m.conn, m.pid = nil, 0
@@ -359,26 +373,38 @@ func (g *serviceGroup) updateAccess() {
 	}
 }
 
-// awaitDependents lets the services that need m stop first. It leaves m half of the VM's time.
+// stopSeconds returns a service's own stop timeout, or else half of the VM's time.
+func (g *serviceGroup) stopSeconds(m *member) int {
+	return cmp.Or(m.Config.StopTimeout, max(int(g.vm.stopTime().Seconds())/2, 10))
+}
+
+// awaitDependents lets the services that need m stop first. It leaves m its stop timeout of the VM's time, or half if that is less.
 func (g *serviceGroup) awaitDependents(m *member) {
-	limit := time.After(g.vm.stopTime() / 2)
-	for _, other := range g.members {
-		for _, d := range other.DependsOn {
-			if d.Service != m.Name {
-				continue
-			}
-			select {
-			case <-other.ended:
-			case <-limit:
-				return
-			}
+	whole := g.vm.stopTime()
+	limit := time.After(max(whole/2, whole-time.Duration(g.stopSeconds(m))*time.Second))
+	for _, other := range g.listDependents(m) {
+		select {
+		case <-other.ended:
+		case <-limit:
+			return
 		}
 	}
 }
 
-// stopAgent ends a service. Its program has its own stop timeout, or else half of the VM's time.
+// listDependents includes the services that need m through another one, because that one may be stopped already.
+func (g *serviceGroup) listDependents(m *member) (all []*member) {
+	needed := []string{m.Name}
+	for _, other := range g.members {
+		if slices.ContainsFunc(other.DependsOn, func(d run.Dependency) bool { return slices.Contains(needed, d.Service) }) {
+			all, needed = append(all, other), append(needed, other.Name)
+		}
+	}
+	return all
+}
+
+// stopAgent ends a service.
 func (g *serviceGroup) stopAgent(m *member, conn *guestwire.Conn, pid int, exited <-chan syscall.WaitStatus) {
-	seconds := cmp.Or(m.Config.StopTimeout, max(int(g.vm.stopTime().Seconds())/2, 10))
+	seconds := g.stopSeconds(m)
 	if err := conn.Power(guestwire.Power{GraceSeconds: seconds}); err != nil {
 		g.vm.log.Warn("cannot ask a service to stop", "service", m.Name, "err", err)
 	}

@@ -125,3 +125,15 @@ func FuzzGateRequest(f *testing.F) {
 		}
 	})
 }
+
+func TestAServiceStopsAfterAllThatNeedIt(t *testing.T) {
+	g := &serviceGroup{}
+	for _, s := range []guestwire.Service{
+		{Name: "db"}, {Name: "other"}, {Name: "api", Stopped: true, DependsOn: []run.Dependency{{Service: "db"}}}, {Name: "web", DependsOn: []run.Dependency{{Service: "api"}}},
+	} {
+		g.members = append(g.members, &member{serviceState: serviceState{Service: &s}})
+	}
+	if got := g.listDependents(g.members[0]); !slices.Equal(got, g.members[2:]) {
+		t.Errorf("db waits for %d services, want api and web", len(got))
+	}
+}

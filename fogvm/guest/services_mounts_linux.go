@@ -89,7 +89,7 @@ func (a *agent) createSharedVolume(v run.Volume, services []guestwire.Service) e
 	var filled, empty string
 	for _, s := range services {
 		for _, view := range s.Config.Data.Views {
-			if view.Place != whole || local {
+			if view.Place != whole || local || slices.Contains(s.Config.Data.NoCopy, view.Path) {
 				continue
 			}
 			folder, err := copyfs.RootPath(filepath.Join(servicesHome, s.Name, "root"), view.Path)
@@ -103,7 +103,7 @@ func (a *agent) createSharedVolume(v run.Volume, services []guestwire.Service) e
 			}
 		}
 	}
-	_, err := a.volumes.ensureFolderFrom(v, cmp.Or(filled, empty, servicesHome+"/.missing"))
+	_, err := a.volumes.ensureFolderFrom(v, cmp.Or(filled, empty, noFiles))
 	return err
 }
 

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -65,6 +66,8 @@ func combineStatuses(all []serviceState, proven bool) (s guestwire.Status, allWe
 			worst = &all[i]
 		case m.isWell() && !m.isCompleted() && m.status.Reason != "":
 			notes, s.Why = append(notes, m.Name+": "+m.status.Reason), m.status.Why
+		case m.isCompleted() && m.Config.RunOnce != "": // without any reason, form up assumes that the service still runs
+			notes, s.Why = append(notes, m.Name+" has completed"), cmp.Or(s.Why, codes.Why{Code: codes.Ready})
 		}
 	}
 	switch {

@@ -23,6 +23,7 @@ func (a *agent) sessionCommand(req guestwire.ExecRequest) (process.Command, erro
 		cmd.Argv, cmd.Env = append([]string{filepath.Base(req.Argv[0])}, req.Argv[1:]...), []string{"PATH=" + toolsDir}
 		return cmd, nil
 	}
+	cmd.Launcher = limitsLauncher(cfg.Settings)
 	users, err := readAccounts()
 	if err != nil {
 		return cmd, err

@@ -93,6 +93,9 @@ func (v volumes) mountDisk(flags uintptr) error {
 }
 
 func (v volumes) mountFolders(list []run.Volume, data run.Data) error {
+	if err := v.createUncopied(list, data); err != nil {
+		return err
+	}
 	if err := v.prepareSeeded(list, data); err != nil {
 		return err
 	}
@@ -196,6 +199,26 @@ func (v volumes) ensureFolderFrom(one run.Volume, from string) (string, error) {
 		return "", err
 	}
 	return folder, syncFolder(v.home)
+}
+
+// noFiles is a folder that never exists. A volume that starts from it is empty.
+const noFiles = agentHome + "/.missing"
+
+// createUncopied creates the missing volumes that are mounted at a path of data.NoCopy.
+func (v volumes) createUncopied(list []run.Volume, data run.Data) error {
+	for _, one := range list {
+		isUncopied := slices.Contains(data.NoCopy, one.Path) && !slices.Contains(data.Hidden, one.Path) ||
+			slices.ContainsFunc(data.Views, func(view run.View) bool {
+				return view.Place == run.Place{Volume: one.Path} && slices.Contains(data.NoCopy, view.Path)
+			})
+		if !isUncopied {
+			continue
+		}
+		if _, err := v.ensureFolderFrom(one, noFiles); err != nil {
+			return fmt.Errorf("VOLUME %s: %w", one.Path, err)
+		}
+	}
+	return nil
 }
 
 // chownNew gives the volumes that were created empty to the application's user.

@@ -173,3 +173,20 @@ func TestALockedGuestFollowsNoLinksInItsVolumesBeforeItsAppStarts(t *testing.T) 
 		}
 	}
 }
+
+func TestAVolumeWithNoCopyBeginsEmpty(t *testing.T) {
+	v := volumesAt(t)
+	own, viewed, other := run.Volume{Path: "/own"}, run.Volume{Path: "/viewed"}, run.Volume{Path: "/other"}
+	data := run.Data{NoCopy: []string{"/own", "/view"}, Views: []run.View{{Place: run.Place{Volume: viewed.Path}, Path: "/view"}}}
+	for _, folder := range []string{"own", "viewed", "view", "other"} {
+		putFile(t, "of the image", v.root, folder, "x")
+	}
+	check(t, v.createUncopied([]run.Volume{own, viewed, other}, data))
+	for one, want := range map[run.Volume]int{own: 0, viewed: 0, other: 1} {
+		folder, err := v.ensureFolderFrom(one, filepath.Join(v.root, one.Path))
+		check(t, err)
+		if files, err := os.ReadDir(folder); err != nil || len(files) != want {
+			t.Errorf("%s begins with %d files, want %d: %v", one.Path, len(files), want, err)
+		}
+	}
+}

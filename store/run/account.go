@@ -3,6 +3,7 @@ package run
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -36,6 +37,19 @@ func FindAccount(spec, passwd, group string) (Account, error) {
 	if len(lines) > 0 {
 		a.Name, a.Shell = lines[0].Name, cmp.Or(lines[0].Shell, a.Shell)
 	}
+	return a, nil
+}
+
+// WithGroups returns the account with further groups. group is the text of group(5); a number needs no line there.
+func (a Account) WithGroups(names []string, group string) (Account, error) {
+	if len(names) == 0 {
+		return a, nil
+	}
+	ids, err := user.GetAdditionalGroups(names, strings.NewReader(group))
+	if err != nil {
+		return Account{}, fmt.Errorf("group_add: %w; use a group of the image, or a number", err)
+	}
+	a.Groups = slices.Compact(slices.Sorted(slices.Values(slices.Concat(a.Groups, ids))))
 	return a, nil
 }
 

@@ -20,6 +20,8 @@ type Data struct {
 	Views []View `json:"views,omitempty" cbor:"views,omitempty"`
 	// Hidden lists the paths of volumes that are not mounted at that path. Only Views show them.
 	Hidden []string `json:"hidden,omitempty" cbor:"hidden,omitempty"`
+	// NoCopy lists the mount paths at which a new volume begins empty, instead of with the image's files.
+	NoCopy []string `json:"no_copy,omitempty" cbor:"no_copy,omitempty"`
 }
 
 // Place is a file or folder in a volume.
@@ -86,6 +88,9 @@ func (d Data) String() string {
 	for _, v := range d.Views {
 		list = append(list, v.Path+" (in "+v.Volume+")")
 	}
+	for _, target := range d.NoCopy {
+		list = append(list, target+" (nocopy)")
+	}
 	return fmt.Sprint(list)
 }
 
@@ -117,7 +122,7 @@ func isSecretSource(name string, parts int) bool {
 }
 
 func (d Data) check(volumes []Volume) error {
-	if n := max(len(d.Seeds), len(d.Views), len(d.Hidden)); n > MaxMounts {
+	if n := max(len(d.Seeds), len(d.Views), len(d.Hidden), len(d.NoCopy)); n > MaxMounts {
 		return fmt.Errorf("%d mounts: at most %d are allowed", n, MaxMounts)
 	}
 	exists := func(p Place) bool {

@@ -3,6 +3,7 @@ package run
 import (
 	"fmt"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -14,7 +15,7 @@ const MaxMounts = 128
 const (
 	MountCopy   = "copy"   // Source is a file or folder of the pack
 	MountSecret = "secret" // Source names a secret of the instance
-	MountTmpfs  = "tmpfs"  // an empty folder in memory
+	MountTmpfs  = "tmpfs"  // an empty folder in memory; for /run, which is one already, only its options
 )
 
 // Mount hides the files that the pack or a volume has at Path. Volumes below Path stay visible, and
@@ -31,6 +32,14 @@ type Mount struct {
 	Mode  uint32 `json:"mode,omitempty" cbor:"mode,omitempty"`
 	Bytes uint64 `json:"bytes,omitempty" cbor:"bytes,omitempty"` // of a tmpfs; 0: half of the memory
 	Parts int    `json:"parts,omitempty" cbor:"parts,omitempty"` // of a secret; see SecretParts
+
+	// Flags are the options of a tmpfs that differ from exec, nosuid and nodev, separated by spaces; see IsMountFlag.
+	Flags string `json:"flags,omitempty" cbor:"flags,omitempty"`
+}
+
+// IsMountFlag reports whether Mount.Flags may contain an option.
+func IsMountFlag(option string) bool {
+	return option == "noexec" || option == "suid" || option == "dev"
 }
 
 func (m Mount) String() string { return m.Path + " (" + m.Kind + ")" }
@@ -49,6 +58,8 @@ func checkMounts(mounts []Mount) error {
 			return fmt.Errorf("cannot mount at %.80q: use an absolute path below /", m.Path)
 		case m.UID < 0 || m.GID < 0 || m.Mode > 0o7777:
 			return fmt.Errorf("the mount at %.80q has an invalid owner or mode", m.Path)
+		case slices.ContainsFunc(strings.Fields(m.Flags), func(flag string) bool { return !IsMountFlag(flag) }):
+			return fmt.Errorf("the mount at %.80q has an unknown flag", m.Path)
 		case m.Kind == MountCopy && isBelowRoot(m.Source):
 		case m.Kind == MountSecret && isSecretSource(m.Source, m.Parts):
 		case m.Kind == MountTmpfs:

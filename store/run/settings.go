@@ -41,8 +41,21 @@ type Settings struct {
 	Project string `json:"project,omitempty" cbor:"project,omitempty"`
 	// Aliases are further host names for instances of the owner.
 	Aliases []Alias `json:"aliases,omitempty" cbor:"aliases,omitempty"`
-	// OwnHostname replaces the instance's name as the guest's host name. A commit sets it.
+	// OwnHostname replaces the instance's name as the guest's host name. A commit or a compose file sets it.
 	OwnHostname string `json:"own_hostname,omitempty" cbor:"own_hostname,omitempty"`
+	// DomainName follows the host name of an image's guest in its full name.
+	DomainName string `json:"domain_name,omitempty" cbor:"domain_name,omitempty"`
+	// RunOnce is the ID of an order to run a compose service. Once the entrypoint has ended, no later boot starts it for this ID.
+	RunOnce string `json:"run_once,omitempty" cbor:"run_once,omitempty"`
+	// Ulimits and Umask (octal) apply to an image's entrypoint, checks, jobs and sessions.
+	Ulimits []Ulimit `json:"ulimits,omitempty" cbor:"ulimits,omitempty"`
+	Umask   string   `json:"umask,omitempty" cbor:"umask,omitempty"`
+	// Groups are further groups of those programs, by name or number.
+	Groups []string `json:"groups,omitempty" cbor:"groups,omitempty"`
+	// Input is the entrypoint's standard input: InputOpen or InputTerminal. Empty: /dev/null.
+	Input string `json:"input,omitempty" cbor:"input,omitempty"`
+	// StopHooks run in turn before the stop signal, within StopTimeout.
+	StopHooks []Hook `json:"stop_hooks,omitempty" cbor:"stop_hooks,omitempty"`
 	// PrivateFiles is the ID of the files that a commit kept out of the pack; see PrivateSecret.
 	PrivateFiles string `json:"private_files,omitempty" cbor:"private_files,omitempty"`
 	// Hosts are added to /etc/hosts.
@@ -103,7 +116,7 @@ func (s Settings) Check() error {
 	if s.PrivateFiles != "" && !privateID.MatchString(s.PrivateFiles) {
 		return fmt.Errorf("%.80q is not the ID of private files", s.PrivateFiles)
 	}
-	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s), s.Fence.Check()); err != nil {
+	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s), s.checkProcess(), s.Fence.Check()); err != nil {
 		return err
 	}
 	if !s.Sleep.IsValid() {

@@ -49,6 +49,9 @@ func reduceForTask(s *crdt.Spec, root *rootnode.Root) (*rootnode.Root, *guestwir
 	reduced := *root
 	run := &reduced.Run
 	run.Init, run.Entrypoint, run.Health, run.Expose = guestwire.InitAgent, nil, nil, nil
+	if run.Project != "" { // the service's host name must lead to the service, not to its task
+		run.OwnHostname = ""
+	}
 	if s.Labels[volumesLabel] == "" {
 		for _, v := range run.Volumes {
 			task.Folders = append(task.Folders, v.Path)

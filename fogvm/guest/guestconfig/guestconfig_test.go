@@ -72,13 +72,15 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
 		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Jobs: []run.Job{{Name: "a", Cron: "@daily", Zone: "UTC", Command: []string{"a"}, Timeout: 1}},
 		Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
-		Mounts:  []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2}},
+		Mounts:  []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2, Flags: "noexec"}},
+		Ulimits: []run.Ulimit{{Name: "nofile", Soft: 1, Hard: 2}}, Groups: []string{"adm"},
+		StopHooks: []run.Hook{{Command: []string{"save"}, Env: []string{"A=b"}, User: "root", Workdir: "/w"}},
 		Data: run.Data{
 			Seeds: []run.Seed{{
 				Place: run.Place{Volume: "/v", Sub: "s"}, Name: "./n", Target: "/t", File: true, Missing: true, Source: "/s",
 				Secrets: []run.SecretFile{{Path: "p", Source: "s", Parts: 2}}, Carry: []run.Carry{{From: "/f", Edited: []string{"e"}, Compared: true}},
 			}},
-			Views: []run.View{{Place: run.Place{Volume: "/v", Sub: "s"}, Path: "/p", File: true, ReadOnly: true}}, Hidden: []string{"/v"},
+			Views: []run.View{{Place: run.Place{Volume: "/v", Sub: "s"}, Path: "/p", File: true, ReadOnly: true}}, Hidden: []string{"/v"}, NoCopy: []string{"/p"},
 		},
 	}
 	runtest.FillScalars(&command.Settings)

@@ -152,7 +152,11 @@ func (a Accounts) LookupUser(name string) (Account, error) {
 
 // EntrypointAccount returns the account that runs the entrypoint and its health check.
 func (a Accounts) EntrypointAccount(cfg guestwire.Config) (Account, error) {
-	return run.FindAccount(cmp.Or(cfg.User, cfg.EntrypointUser, "root"), a.Passwd, a.Group)
+	acc, err := run.FindAccount(cmp.Or(cfg.User, cfg.EntrypointUser, "root"), a.Passwd, a.Group)
+	if err != nil {
+		return acc, err
+	}
+	return acc.WithGroups(cfg.Groups, a.Group)
 }
 
 func splitLines(s string) []string {

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -87,6 +88,12 @@ type Command struct {
 	Image bool
 	// Namespaces are the clone(2) flags for new namespaces.
 	Namespaces uintptr
+	// Launcher, if set, is the argv of a program that starts instead. It also gets the path of Argv[0], and Argv.
+	Launcher []string
+	// OpenInput replaces descriptor 0 with a pipe that never ends.
+	OpenInput bool
+	// OwnTerminal replaces descriptors 0, 1 and 2 with a new terminal, whose output goes to Files[1].
+	OwnTerminal bool
 }
 
 // Start runs c in a new session. The channel delivers the exit status once.
@@ -94,6 +101,22 @@ func (p *Reaper) Start(c Command) (pid int, exited <-chan syscall.WaitStatus, er
 	path, err := LookPath(c.Argv[0], c.Env, c.Dir)
 	if err != nil {
 		return 0, nil, err
+	}
+	switch {
+	case c.OwnTerminal:
+		terminal, err := openLoggedTerminal(c.Files[1])
+		if err != nil {
+			return 0, nil, fmt.Errorf("open a terminal for %s: %w", c.Argv[0], err)
+		}
+		defer terminal.Close()
+		c.Files, c.TTY = slices.Concat([]*os.File{terminal, terminal, terminal}, c.Files[3:]), true
+	case c.OpenInput:
+		input, err := openEndlessInput()
+		if err != nil {
+			return 0, nil, fmt.Errorf("open an input for %s: %w", c.Argv[0], err)
+		}
+		defer input.Close()
+		c.Files = slices.Concat([]*os.File{input}, c.Files[1:])
 	}
 	fds := make([]uintptr, len(c.Files))
 	for i, f := range c.Files {
@@ -124,9 +147,13 @@ func (p *Reaper) Start(c Command) (pid int, exited <-chan syscall.WaitStatus, er
 		defer dir.Close()
 		attr.Sys.UseCgroupFD, attr.Sys.CgroupFD = true, int(dir.Fd())
 	}
+	argv := c.Argv
+	if len(c.Launcher) > 0 {
+		path, argv = c.Launcher[0], slices.Concat(c.Launcher, []string{path}, c.Argv)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	pid, err = syscall.ForkExec(path, c.Argv, attr)
+	pid, err = syscall.ForkExec(path, argv, attr)
 	if err != nil {
 		return 0, nil, fmt.Errorf("start %s: %w", c.Argv[0], err)
 	}
