@@ -258,6 +258,9 @@ func (a *app) withFollower(f func(*client.Redialer) error) error {
 	return f(swarm)
 }
 
+// commandsForAnyNode also work through a node that is too old for all other commands, because they lead to its upgrade.
+var commandsForAnyNode = []string{"form doctor", "form node ls", "form node add", "form node upgrade", "form node forget", "form node rm"}
+
 func (a *app) clientConfig(route swarm.Route) (none client.Config, err error) {
 	actsFor, err := a.ownerFromEnv()
 	if err != nil {
@@ -275,7 +278,8 @@ func (a *app) clientConfig(route swarm.Route) (none client.Config, err error) {
 		route.KnownDir, route.Owner = a.kitDir().Nodes(), cmp.Or(actsFor, a.knownKey(k))
 	}
 	return client.Config{
-		Route: route, Hosts: hosts, Key: a.openKey, KnownKey: a.knownKey(k), PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
+		AnyProtocol: slices.Contains(commandsForAnyNode, a.command),
+		Route:       route, Hosts: hosts, Key: a.openKey, KnownKey: a.knownKey(k), PublicKey: a.ownKey, ActsFor: actsFor, Keyless: a.hasNoKitOrKey(), KeyNeedsPrompt: a.keyNeedsPrompt,
 		SSHKeys: a.readKitSSHKeys, Store: a.packStore(), Logger: a.logger(), ConfidentialDir: a.kitDir().Confidential(),
 		InvitesDir: a.kitDir().Invites(), CacheDir: a.kitDir().Cache, Mirrors: a.getenv(packer.MirrorsVariable), Insecure: a.getenv(packer.InsecureVariable), Publishers: k.BasePublishers,
 		Release: download.Own(a.getenv, a.kitDir().Cache), NoLocalBuilder: a.getenv(packer.OnNodeVariable) != "", QuotasDir: a.kitDir().Quotas(),

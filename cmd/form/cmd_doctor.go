@@ -15,8 +15,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -212,8 +214,31 @@ func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, er
 	}
 	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.nodeName(self.Node.Key), networkName(self.Network), way)})
 	checks = append(checks, a.checkMembership(ctx, c)...)
+	checks = append(checks, a.checkVersions(ctx, c, self.Node)...)
 	node, err := c.API().Doctor(ctx)
 	return append(checks, node...), c.IsLocal(), err
+}
+
+// checkVersions fails if the connected node is too old to talk to, and warns of nodes that hold up new releases.
+func (a *app) checkVersions(ctx context.Context, c *client.Client, entry api.Node) []api.Check {
+	check := api.Check{Name: "versions", State: checkWarn, Fix: client.UpgradeStep.String()}
+	if err := c.RequireFloor(ctx, entry); err != nil {
+		check.State, check.Detail = checkFail, err.Error()
+		return []api.Check{check}
+	}
+	owner := c.Config().Route.Owner // known without a password
+	if owner.IsZero() && a.openedKey != nil {
+		owner = stmt.KeyOf(a.openedKey)
+	}
+	older, err := hosting.ListOlderNodes(ctx, c, owner)
+	if err != nil {
+		return []api.Check{{Name: check.Name, State: checkWarn, Detail: "not checked: " + err.Error()}}
+	}
+	if len(older) == 0 {
+		return nil
+	}
+	check.Detail = "new releases need a newer formd on " + hosting.NameWithVersions(ctx, c, older)
+	return []api.Check{check}
 }
 
 // checkMembership fails if the network has removed the owner. A node's socket still answers such an

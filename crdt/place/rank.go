@@ -108,6 +108,8 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 		return false, "not one of the instance's hosts"
 	case ArchOf(spec.Labels) != ArchOf(c.Labels):
 		return false, fmt.Sprintf("its processor is %.20s, and the pack is for %s", ArchOf(c.Labels), ArchOf(spec.Labels))
+	case ProtocolIn(spec.Labels) > ProtocolIn(c.Labels):
+		return false, "its formd is older than the release needs"
 	case spec.Region != "" && spec.Region != c.Region:
 		return false, fmt.Sprintf("region %q, wanted %q", c.Region, spec.Region)
 	case spec.GPU != "" && c.GPU == "":
@@ -116,7 +118,7 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 		return false, fmt.Sprintf("GPU %q, wanted %q", c.GPU, spec.GPU)
 	}
 	for _, k := range sortedKeys(spec.Labels) {
-		if have, ok := c.Labels[k]; !ok || have != spec.Labels[k] {
+		if have, ok := c.Labels[k]; k != ProtocolLabel && (!ok || have != spec.Labels[k]) {
 			return false, fmt.Sprintf("label %s=%s missing", k, spec.Labels[k])
 		}
 	}

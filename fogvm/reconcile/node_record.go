@@ -4,8 +4,10 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"strconv"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/protocol/fence"
 )
@@ -37,6 +39,7 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	}
 	labels := map[string]string{plan.DisksLabel: plan.DisksKept, plan.VolumesLabel: plan.VolumesKept, plan.TasksLabel: plan.TasksRun, plan.ImagesLabel: plan.ImagesRun}
 	labels[plan.FeaturesLabel], labels[plan.RestoresLabel] = plan.OwnFeatures, plan.RestoresRun
+	labels[place.ProtocolLabel] = strconv.Itoa(plan.Protocol)
 	labels[plan.MountsLabel] = plan.MountsMerged
 	labels[plan.BackupsLabel] = plan.BackupsMade
 	labels[fence.Label] = fence.Kept

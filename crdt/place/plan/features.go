@@ -4,6 +4,7 @@ import "strings"
 
 // FeaturesLabel is the node label that lists a node's features, separated by commas. It is a label,
 // because older nodes show their clients the labels of other nodes, but no unknown fields.
+// The list is complete: a later version raises Protocol instead.
 const FeaturesLabel = "formd.features"
 
 // The features that a node may have. docs/reference/codes.md describes them.

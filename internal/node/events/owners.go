@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -211,8 +212,8 @@ func specChanges(was, is crdt.Spec) string {
 	changed(was.Backups != is.Backups, "its schedule of backups")
 	changed(!maps.EqualFunc(was.Jobs, is.Jobs, crdt.Job.Equal) || was.JobsPaused != is.JobsPaused, "its scheduled jobs")
 	was.Labels, is.Labels = maps.Clone(was.Labels), maps.Clone(is.Labels)
-	// The end of a restore removes the first of these labels. The others follow REPLICATE, the jobs and the fence.
-	for _, label := range []string{plan.RestoresLabel, plan.CopiesLabel, plan.JobsLabel, fence.Label} {
+	// The end of a restore removes the first of these labels. The others follow REPLICATE, the jobs, the fence and the release.
+	for _, label := range []string{plan.RestoresLabel, plan.CopiesLabel, plan.JobsLabel, fence.Label, place.ProtocolLabel} {
 		delete(was.Labels, label)
 		delete(is.Labels, label)
 	}

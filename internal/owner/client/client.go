@@ -36,6 +36,8 @@ import (
 // Config has the settings of a Client.
 type Config struct {
 	Route swarm.Route
+	// AnyProtocol lets Dial accept a node of any version, for the verbs that list, upgrade and remove nodes.
+	AnyProtocol bool
 	// Key opens the caller's private key. It is called when the key is first needed, and only once.
 	Key func() (ed25519.PrivateKey, error)
 	// PublicKey returns the caller's public key without opening the private one. It may be nil.
@@ -103,7 +105,7 @@ type Client struct {
 	namesAt time.Time
 }
 
-// Dial connects to a swarm.
+// Dial connects to a swarm. The error wraps ErrOutdated if the node is below plan.ProtocolFloor.
 func Dial(ctx context.Context, cfg Config) (_ *Client, err error) {
 	step := progress.Start(ctx, KindConnect, "connecting")
 	defer step.Done()
@@ -117,6 +119,12 @@ func Dial(ctx context.Context, cfg Config) (_ *Client, err error) {
 	c.Conn, err = cfg.Route.Dial(ctx, conn, func(format string, args ...any) { progress.Note(ctx, KindConnect, format, args...) })
 	if err != nil {
 		return nil, err
+	}
+	if cfg.AnyProtocol {
+		return c, nil
+	}
+	if err := c.checkEntryFloor(ctx); err != nil {
+		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
 }

@@ -6,5 +6,4 @@ const (
 	MaxStreams    = maxStreams
 )
 
-func (c *Client) IsKeyOpen() bool { return c.key != nil }
-func (s *Store) IsOpen() bool     { return s.open.Load() != nil }
+func (s *Store) IsOpen() bool { return s.open.Load() != nil }

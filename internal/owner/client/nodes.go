@@ -135,18 +135,21 @@ func IsLoopback(multiaddr string) bool {
 	return strings.HasPrefix(multiaddr, "/ip4/127.") || strings.HasPrefix(multiaddr, "/ip6/::1/")
 }
 
-// ErrOutdated means that a node lacks a feature.
+// ErrOutdated means that a node is too old for a request.
 var ErrOutdated = codes.Unsupported.Wrap(errors.New("the node runs an older version of formd"))
 
 // APIWith is APIOf for a request that needs a feature, such as plan.FeatureDisks. It asks the node,
-// and returns ErrOutdated if the node lacks the feature.
+// and the error wraps ErrOutdated if the node is below plan.ProtocolFloor or lacks the feature.
 func (c *Client) APIWith(ctx context.Context, node stmt.Key, feature string) (*api.Client, error) {
 	n, err := c.APIOf(ctx, node)
 	if err != nil {
 		return nil, err
 	}
-	has, err := n.Supports(ctx, feature)
-	if err == nil && !has {
+	self, err := n.Node(ctx)
+	if err == nil {
+		err = c.RequireFloor(ctx, self.Node)
+	}
+	if err == nil && !self.Node.Supports(feature) {
 		err = ErrOutdated
 	}
 	return n, err

@@ -6,7 +6,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -103,8 +102,8 @@ const (
 	maxStreams = 12
 	// ReopenPause is the time between two attempts to open a stream of events.
 	ReopenPause = 500 * time.Millisecond
-	// A wait reads the state again after such a silence. A stream may be dead without a sign, and
-	// the events of an older node omit the death of nodes and the holders of packs.
+	// A wait reads the state again after such a silence, because a stream may be dead without a sign. The shorter time
+	// applies until a stream has sent its first event.
 	statusSilence = 30 * time.Second
 	eventsSilence = 2 * time.Second
 )
@@ -113,38 +112,21 @@ const (
 // a stream counts as a change. So nothing is missed while no stream is open, a node that gives this
 // caller no stream is polled, and the caller's own request reports a node that is gone.
 func (c *Client) followChanges(ctx context.Context, what watched, changed chan<- struct{}, recheck *time.Ticker) {
-	c.keyMu.Lock()
-	session := c.key != nil // a wait must not ask for a password
-	c.keyMu.Unlock()
 	follow := func() error {
 		defer c.streams.Add(-1)
 		if c.streams.Add(1) > maxStreams {
 			return errors.New("too many waits have a stream")
 		}
-		self, err := c.API().Node(ctx)
-		if self.Node.Supports(plan.FeatureStatusEvents) {
-			defer recheck.Reset(eventsSilence)
-			event := func(api.Event) error {
-				if !what.nodes || self.Node.Supports(plan.FeatureOverview) {
-					recheck.Reset(statusSilence)
-				}
-				wakeup.Send(changed)
-				return nil
-			}
-			if what.nodes {
-				return c.API().SwarmEvents(ctx, event)
-			}
-			return c.API().StatusEvents(ctx, what.instance, event)
+		defer recheck.Reset(eventsSilence)
+		event := func(api.Event) error {
+			recheck.Reset(statusSilence)
+			wakeup.Send(changed)
+			return nil
 		}
-		if err != nil || !session {
-			return err
+		if what.nodes {
+			return c.API().SwarmEvents(ctx, event)
 		}
-		owner, err := c.OwnerAPI(ctx) // an older node has events only for an owner's session
-		if session = err == nil; !session {
-			return err
-		}
-		wakeup.Send(changed)
-		return owner.Events(ctx, what.instance, func(api.Event) error { wakeup.Send(changed); return nil })
+		return c.API().StatusEvents(ctx, what.instance, event)
 	}
 	for {
 		err := follow()

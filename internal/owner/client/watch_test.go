@@ -69,30 +69,6 @@ func TestWaitSurvivesADroppedStream(t *testing.T) {
 	}
 }
 
-// An older node has events only for an owner's session. A wait uses one if the key is open, and
-// never opens the key itself.
-func TestWaitOnAnOlderNode(t *testing.T) {
-	t.Parallel()
-	for _, keyIsOpen := range []bool{true, false} {
-		n := clienttest.NewNode(t)
-		n.Old.Store(true)
-		id, c := n.AddInstance("web").ID, n.Dial()
-		if keyIsOpen {
-			_, err := c.Key()
-			must(t, err)
-		}
-		ctx, _ := clienttest.Listen(t)
-		checks, ended := startWait(ctx, c, id)
-		testwait.Until(t, time.Minute, "the wait to begin", func() bool { return n.Requests("/v1/events") > 0 || !keyIsOpen && checks.Load() > 1 })
-		n.StatusWord.Store(api.StatusSuccess)
-		n.RunReplica(id)
-		must(t, <-ended)
-		if streams := n.Requests("/v1/events"); n.Requests("/events/status") > 0 || keyIsOpen && streams != 1 || !keyIsOpen && (streams != 0 || c.IsKeyOpen()) {
-			t.Errorf("key open before %v, after %v: %d streams", keyIsOpen, c.IsKeyOpen(), streams)
-		}
-	}
-}
-
 // More waits than a node has connections for all end, and each hears only of its own instance.
 func TestConcurrentCallsKeepTheirEventsApart(t *testing.T) {
 	t.Parallel()

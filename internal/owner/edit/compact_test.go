@@ -18,7 +18,6 @@ func TestCreationCompactsOnlyIfEveryNodeAnswers(t *testing.T) {
 		warning string
 	}{
 		"all answer":    {func(*clienttest.Node) {}, ""},
-		"an older node": {func(n *clienttest.Node) { n.Old.Store(true) }, "node first"},
 		"a silent node": {func(n *clienttest.Node) { n.Join("second", clienttest.Key(7), false) }, "node second"},
 		"a dead node":   {func(n *clienttest.Node) { n.Dead.Store(n.Join("second", clienttest.Key(7), false).Key, true) }, "node second is dead"},
 	} {

@@ -15,7 +15,6 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -161,7 +160,7 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	if raws = append(raws, secrets...); len(raws) == 0 {
 		return after.ID, false, nil
 	}
-	if err := refuseOlderEntry(ctx, c, st.Spec, after); err != nil {
+	if err := CheckProtocol(ctx, c, st.Instance, st.Spec, after); err != nil {
 		return "", false, err
 	}
 	if !e.IsPlanned {
@@ -188,21 +187,6 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	return after.ID, true, nil
 }
 
-// refuseOlderEntry is needed because such a node reports that no instance with a fence can run. A change that
-// starts no VM and keeps the fence needs no report, so a key can be revoked through any node.
-func refuseOlderEntry(ctx context.Context, c *client.Client, before, s crdt.Spec) error {
-	isQuiet := s.Fence == before.Fence && s.ReleaseID() == before.ReleaseID() && s.Phase == before.Phase && s.Restart == before.Restart && s.Replicas <= before.Replicas
-	if s.Fence.IsZero() || s.Phase == crdt.PhaseStopped || isQuiet {
-		return nil
-	}
-	self, err := c.API().Node(ctx)
-	if err != nil || self.Node.Supports(plan.FeatureSleep) { // came with fences
-		return err
-	}
-	return usererr.Errorf(api.ExitFailed, "%s has a fence, but form is connected to node %s: %w; nothing was changed", s.Name, c.NodeName(ctx, self.Node.Key), client.ErrOutdated).
-		Hint("run {form node upgrade}, or name a newer node with --peer")
-}
-
 func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (after crdt.Spec, raws [][]byte, err error) {
 	id, before := st.Instance.ID, st.Spec
 	mutate := func(s *crdt.Spec) {
@@ -215,6 +199,7 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 			grant.Follow(before, s)
 			jobspec.ForgetPause(&before, s)
 		}
+		st.setProtocol(s)
 		after = *s
 	}
 	if id != "" {

@@ -228,14 +228,20 @@ const MaxShownNodes = 5
 // foreignNodes returns the nodes that would run s, and that its owner does not operate. A node that
 // names no operator counts as the owner's if the owner operates another node of a private network.
 func foreignNodes(c *client.Client, nodes []api.Node, s crdt.Spec, amongStrangers bool) []api.Node {
-	isOwn := func(n api.Node) bool {
-		return n.Self && c.IsLocal() || n.Operator == s.Owner || slices.Contains(n.Operators, s.Owner) || plan.IsOperatorIn(n.Labels, s.Owner) ||
-			slices.ContainsFunc(n.Vouches, func(v api.Vouch) bool { return v.By == s.Owner })
-	}
+	isOwn := func(n api.Node) bool { return isOwnNode(c, n, s.Owner) }
 	ownsUnnamed := !amongStrangers && slices.ContainsFunc(nodes, isOwn)
 	return slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool {
 		return isOwn(n) || ownsUnnamed && len(n.Operators) == 0 && !plan.HasOperators(n.Labels) && n.Operator.IsZero() || !plan.Welcomes(n.Labels, &s)
 	})
+}
+
+// isOwnNode reports whether a node is on the caller's machine, or the owner operates it or vouches for it.
+func isOwnNode(c *client.Client, n api.Node, owner stmt.Key) bool {
+	if n.Self && c.IsLocal() {
+		return true
+	}
+	return !owner.IsZero() && (n.Operator == owner || slices.Contains(n.Operators, owner) || plan.IsOperatorIn(n.Labels, owner) ||
+		slices.ContainsFunc(n.Vouches, func(v api.Vouch) bool { return v.By == owner }))
 }
 
 // PrivateData names what an instance's hosts could read besides its pack, or is "".

@@ -253,6 +253,9 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 			return nil
 		},
 	}
+	if err := edit.CheckProtocol(ctx, c, st.Instance, st.Spec, next); err != nil {
+		return err
+	}
 	return ship.CheckJobs(ctx, c, st.Spec, next, i)
 }
 

@@ -21,7 +21,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/sandboxwire"
 	"github.com/formthefog/formation/internal/text/progress"
-	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -77,21 +76,11 @@ type spare struct {
 func NewPool(ctx context.Context, cfg Config) (*Pool, error) {
 	p := &Pool{cfg: cfg, spares: make(chan *spare)}
 	return p, cfg.Swarm.Use(ctx, func(c *client.Client) (err error) {
-		if err = cmp.Or(c.RequireOwnersKey("creation of sandboxes"), refuseOlderEntry(ctx, c)); err == nil {
+		if err = c.RequireOwnersKey("creation of sandboxes"); err == nil {
 			_, err = p.findTemplate(ctx, c, DefaultTemplate)
 		}
 		return err
 	})
-}
-
-// refuseOlderEntry is needed because such a node reports neither a pause nor the end of a lifetime.
-func refuseOlderEntry(ctx context.Context, c *client.Client) error {
-	self, err := c.API().Node(ctx)
-	if err != nil || self.Node.Supports(plan.FeatureSleep) {
-		return err
-	}
-	return usererr.Errorf(api.ExitFailed, "form is connected to node %s, which is too old for sandboxes", c.NodeName(ctx, self.Node.Key)).
-		Hint("run {form node upgrade}, or name a newer node with --peer")
 }
 
 // Limit returns the part of a list that this pool may give to a sandbox, also to one that another pool has created.

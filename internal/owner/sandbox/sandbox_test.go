@@ -233,14 +233,6 @@ func TestPauseEndsWhenAResumeOvertakesIt(t *testing.T) {
 	}
 }
 
-func TestPoolRefusesAnOlderNode(t *testing.T) {
-	n := clienttest.NewNode(t)
-	n.Old.Store(true)
-	if _, err := NewPool(t.Context(), Config{Swarm: n.Dial()}); !strings.Contains(fmt.Sprint(err), "too old for sandboxes") {
-		t.Errorf("got %v", err)
-	}
-}
-
 func TestSpareGivesWayToASandboxWithoutRoom(t *testing.T) {
 	n := clienttest.NewNode(t)
 	c := n.Dial()

@@ -240,6 +240,9 @@ func (pl *planner) completeSpec(ctx context.Context) (err error) {
 // reviewPlan checks the whole plan against the quota and the caller's rights, and warns of its effects.
 func (pl *planner) reviewPlan(ctx context.Context) error {
 	p := pl.plan
+	if err := edit.CheckProtocol(ctx, pl.c, pl.now, p.Before, p.After); err != nil {
+		return err
+	}
 	if err := edit.CheckDiskQuota(ctx, pl.c, pl.inUse, p.withKeptSize()); err != nil {
 		return err
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/p2p"
@@ -19,10 +20,10 @@ import (
 // headStart is how long an attempt to reach a node runs alone before the next address is tried as well.
 const headStart = 500 * time.Millisecond
 
-// errCannotWrite marks a node that answers, but would fail every change.
-var errCannotWrite = errors.New("it cannot write to its disk")
+// errLastResort marks a node that answers, but would fail every change.
+var errLastResort = errors.New("it cannot write to its disk, or is too old")
 
-// dialPeers chooses the entry: the first peer that answers and can write, or else one that only answers.
+// dialPeers chooses the entry: the first peer that answers, can write and is new enough, or else one that only answers.
 func (c *Conn) dialPeers(ctx context.Context) error {
 	attempts, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -53,7 +54,7 @@ func (c *Conn) dialPeers(ctx context.Context) error {
 			case r.err == nil:
 				entry = r.peer
 				cancel()
-			case errors.Is(r.err, errCannotWrite):
+			case errors.Is(r.err, errLastResort):
 				entry = r.peer
 			case errors.Is(r.err, p2p.ErrRefused) && codes.Of(r.err) == codes.NodeNotMember: // a client is no node, so the peer means itself
 				removed = r.err
@@ -97,8 +98,8 @@ func isFinalError(err error) bool {
 	return errors.Is(err, p2p.ErrRefused) || errors.As(err, new(*KeyError)) || errors.Is(err, ErrNetwork)
 }
 
-// dialPeer connects to one address. With checksDisk, it returns errCannotWrite beside the ID of such a peer.
-func (c *Conn) dialPeer(ctx context.Context, addr string, checksDisk bool) (peer.ID, error) {
+// dialPeer connects to one address. With hasChoice, it returns errLastResort beside the ID of such a peer.
+func (c *Conn) dialPeer(ctx context.Context, addr string, hasChoice bool) (peer.ID, error) {
 	id, err := c.discoverNetwork(ctx, addr)
 	if err == nil {
 		err = c.startNode(ctx, id) // without a timeout, because it may ask for the key's password
@@ -109,15 +110,19 @@ func (c *Conn) dialPeer(ctx context.Context, addr string, checksDisk bool) (peer
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	p, err := c.connect(ctx, addr)
-	if err != nil || !checksDisk {
+	if err != nil || !hasChoice {
 		return p, err
 	}
 	c.mu.Lock()
 	node := c.apiClient(p)
 	c.mu.Unlock()
 	health, err := node.Health(ctx)
-	if err == nil && health.Unwritable {
-		err = errCannotWrite
+	if err != nil {
+		return p, err
+	}
+	self, err := node.Node(ctx)
+	if health.Unwritable || err == nil && self.Node.Protocol() < plan.ProtocolFloor {
+		return p, errLastResort
 	}
 	return p, err
 }

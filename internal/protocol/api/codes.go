@@ -15,6 +15,9 @@ func (i Instance) HasCode(c codes.Code) bool {
 	return i.Code == c || slices.ContainsFunc(i.Replicas, func(r Replica) bool { return r.Code == c && r.Live != "dead" })
 }
 
+// Protocol returns the node's protocol number; see plan.Protocol. A brief list of nodes lacks the labels for it.
+func (n Node) Protocol() int { return plan.ProtocolOf(n.Labels, n.Features) }
+
 // Supports reports whether the node has a feature, such as plan.FeatureDisks.
 func (n Node) Supports(feature string) bool { return slices.Contains(n.Features, feature) }
 

@@ -4,10 +4,12 @@ import (
 	"context"
 	"maps"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -79,6 +81,7 @@ func (s *server) describeNode(v *crdt.View, n crdt.Node, self stmt.Key) Node {
 	out.Live, out.Self, out.Instances = s.Placement.Live(n.Key), n.Key == self, len(v.ClaimsBy(n.Key))
 	if out.Self {
 		out.Live = "alive"
+		out.Labels[place.ProtocolLabel] = strconv.Itoa(plan.Protocol) // the record may be from before an upgrade
 	}
 	out.Equivocations = []Equivocation{}
 	for _, e := range s.Statements.Equivocations() {

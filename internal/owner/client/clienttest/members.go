@@ -3,10 +3,12 @@ package clienttest
 import (
 	"crypto/ed25519"
 	"path/filepath"
+	"strconv"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -29,7 +31,7 @@ func (n *Node) Join(name string, key ed25519.PrivateKey, old bool) Member {
 		must(n.T, err)
 		n.T.Cleanup(func() { must(n.T, m.State.Close()) })
 	}
-	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept}
+	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept, place.ProtocolLabel: strconv.Itoa(plan.Protocol)}
 	if !old {
 		labels[plan.CopiesLabel] = plan.CopiesKept
 	}

@@ -1,0 +1,28 @@
+package clienttest
+
+import (
+	"maps"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
+)
+
+// ChangeRecord publishes what change makes of the member's record.
+func (m Member) ChangeRecord(change func(*crdt.Node)) {
+	m.via.T.Helper()
+	record, _ := m.State.View().Node(m.Key)
+	record.Labels = maps.Clone(record.Labels)
+	change(&record)
+	must(m.via.T, m.State.SetNode(m.via.T.Context(), record))
+	m.gossip()
+}
+
+// Downgrade publishes the member's record as version bac285a6 does, whose protocol number is 1.
+func (m Member) Downgrade() {
+	m.via.T.Helper()
+	m.ChangeRecord(func(n *crdt.Node) {
+		n.Version, n.Labels[plan.FeaturesLabel] = "bac285a6", plan.OwnFeatures
+		delete(n.Labels, place.ProtocolLabel)
+	})
+}

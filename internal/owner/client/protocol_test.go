@@ -1,0 +1,46 @@
+package client_test
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/swarm"
+)
+
+func TestNodeBelowTheFloorServesOnlyItsUpgrade(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	n.Old.Store(true)
+	_, err := client.Dial(t.Context(), client.Config{Route: swarm.Route{Socket: filepath.Join(n.Dir, "s")}})
+	if !errors.Is(err, client.ErrOutdated) || !strings.Contains(fmt.Sprint(client.Explain(err)), "form node upgrade") {
+		t.Errorf("Dial gives %v", err)
+	}
+	c := n.Dial(func(cfg *client.Config) { cfg.AnyProtocol = true })
+	if _, err := c.APIWith(t.Context(), n.Key, plan.FeatureDisks); !errors.Is(err, client.ErrOutdated) || !strings.Contains(err.Error(), "bac285a6") {
+		t.Errorf("APIWith gives %v", err)
+	}
+}
+
+func TestDialPrefersANodeAboveTheFloor(t *testing.T) {
+	t.Parallel()
+	older := clienttest.NewNode(t)
+	newer := older.AddPeer()
+	older.Old.Store(true)
+	c, err := client.Dial(t.Context(), client.Config{
+		Route: swarm.Route{Peers: slices.Concat(older.Addrs, newer.Addrs)}, Key: func() (ed25519.PrivateKey, error) { return clienttest.OwnerKey, nil },
+	})
+	must(t, err)
+	self, err := c.API().Node(t.Context())
+	must(t, errors.Join(err, c.Close()))
+	if self.Node.Key != newer.Key {
+		t.Errorf("connected to %s", self.Node.Key)
+	}
+}
