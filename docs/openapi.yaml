@@ -1026,6 +1026,8 @@ components:
         lacks: {type: string, description: what the last backup leaves out}
         damaged: {type: integer, description: earlier backups whose index or objects were not intact at the last one}
         overdue: {type: boolean, description: "the backup is late by half its interval, and by at least 15 minutes"}
+        same_disk: {type: boolean, description: "the backups are on the file system of the node's data"}
+        same_disk_accepted: {type: boolean, description: the owner or an operator had accepted that when the schedule was set}
         schedule: {type: string, description: "the SHA-256 sum of the secret that the node follows; empty if it has none"}
         follows: {$ref: "#/components/schemas/BackupSchedule"}
     BackupRequest:
@@ -1038,6 +1040,7 @@ components:
       properties:
         folder: {type: string, description: its absolute path on the node}
         same_disk: {type: boolean, description: "the folder is on the file system of the node's data"}
+        by_operator: {type: boolean, description: "the node's operator has set backup-dir"}
         versioned: {type: boolean, description: the bucket keeps deleted objects}
     LeftVolumes:
       type: object

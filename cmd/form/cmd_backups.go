@@ -26,6 +26,7 @@ func newBackupsCommand(a *app) *cobra.Command {
 func newBackupsSetCommand(a *app) *cobra.Command {
 	var s3 s3Flags
 	var to, every, keep string
+	var sameDisk bool
 	var project projectFlag
 	c := &cobra.Command{
 		Use: "set INSTANCE|--project NAME --to DIR|s3://BUCKET/PATH", Short: "set or change the schedule of backups",
@@ -34,6 +35,7 @@ all that form backups create writes, stores only what has changed, and only your
 
 The command fails unless the node can write to the place. DIR is a folder of the node, within its
 backup-dir. Flags that you omit keep their values; another place needs its credentials again.
+A folder on the replica's own disk needs --same-disk, unless the node's operator has set backup-dir.
 
 --project schedules all services of a compose project, also those without data, and those that a
 later form up adds.`,
@@ -42,7 +44,7 @@ later form up adds.`,
   form backups set --project blog --to nightly`,
 		Args: project.checkArgs(0, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			var r backups.ScheduleRequest
+			r := backups.ScheduleRequest{SameDisk: sameDisk}
 			if err := backups.CheckNodePlace(to); err != nil {
 				return err
 			}
@@ -79,6 +81,7 @@ later form up adds.`,
 	c.Flags().StringVar(&to, "to", "", "the place: s3://BUCKET/PATH, or a folder of the node")
 	c.Flags().StringVar(&every, "every", "", "time between two backups, such as 30m, 6h or 7d (default "+backups.EveryText(uint64(backups.DefaultEvery.Seconds()))+")")
 	c.Flags().StringVar(&keep, "keep", "", "how many of the last backups stay, or a list of last=N, daily=N, weekly=N and monthly=N (default "+backups.DefaultKeep.String()+")")
+	c.Flags().BoolVar(&sameDisk, "same-disk", false, "accept a folder on the replica's own disk, whose backups are lost with that disk")
 	s3.addFlags(c.Flags())
 	return project.addTo(c)
 }
@@ -154,6 +157,9 @@ func (a *app) noteBackups(i api.Instance, list []api.BackupStatus) {
 			a.p.Warn("the backups of %s wait; %s: %s", name, last, s.Waits)
 		default:
 			a.p.Note("%s is backed up every %s; %s", name, backups.EveryText(cmp.Or(s.Follows, i.Spec.Backups).EverySeconds), last)
+			if s.SameDisk {
+				a.p.Note("the backups of %s are on its own disk, and would be lost with that disk", name)
+			}
 		}
 		if s.Lacks != "" {
 			a.p.Warn("the last backup of %s lacks %s", name, s.Lacks)

@@ -61,7 +61,7 @@ func (r *dataRig) hasPolicy(name string) {
 	}
 }
 
-var nightly = backups.ScheduleRequest{Place: place.Address{To: "nightly"}}
+var nightly = backups.ScheduleRequest{Place: place.Address{To: "nightly"}, SameDisk: true}
 
 func TestBackupProtectsTheInstanceThatTookItsName(t *testing.T) {
 	t.Parallel()

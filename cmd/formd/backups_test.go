@@ -219,7 +219,7 @@ func TestNewestBackupMayBeInTheFolderOfAFormerNode(t *testing.T) {
 		r.awaitBackup()
 	}
 	r.addRow("first node")
-	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}, SameDisk: true})
 	r.must(err)
 	r.awaitBackup()
 	moveTo(second)
@@ -250,7 +250,7 @@ func TestBackupsStayReadableAfterAMoveToANodeWithoutFolders(t *testing.T) {
 	second := r.otherThan(r.awaitHolder(nil, 1))
 	r.use(r.otherThan(second))
 	r.addRow("first node")
-	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}})
+	_, err := backups.SetSchedule(r.ctx, r.c, r.instance("db"), backups.ScheduleRequest{Place: place.Address{To: "nightly"}, SameDisk: true})
 	r.must(err)
 	r.awaitBackup()
 	second.kill()

@@ -20,6 +20,8 @@ type Schedule struct {
 	Key      []byte        `json:"key"` // a series.Key
 	// Project has the IDs of all instances of a compose project by name, if the schedule is that of the project.
 	Project map[string]string `json:"project,omitempty"`
+	// SameDisk means that the owner or an operator has accepted a place on the replica's own disk.
+	SameDisk bool `json:"same_disk,omitempty"`
 	// Restored is when the owner gave the instance the data of an earlier one, or zero.
 	Restored time.Time `json:"restored,omitzero"`
 }

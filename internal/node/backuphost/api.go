@@ -53,6 +53,7 @@ func (b *Host) CheckPlace(ctx context.Context, spec crdt.Spec, p api.BackupPlace
 	err = series.Series{Place: to, Owner: spec.Owner, Instance: spec.ID, Slot: claims[at].Slot}.Probe(ctx)
 	if out.Versioned = place.IsVersioned(to); err == nil && !address.IsS3() {
 		out.Folder, out.SameDisk, err = b.places.Describe(address.To, b.cfg.Settings.Data)
+		out.ByOperator = b.cfg.Settings.BackupDir != ""
 	}
 	if err != nil {
 		return out, placeProblem(err)

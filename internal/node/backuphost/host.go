@@ -80,7 +80,8 @@ func New(c Config) (*Host, error) {
 		b.places.Dir = ""
 	}
 	b.Service = backupjobs.New(backupjobs.Config{
-		Key: c.Key, File: filepath.Join(c.Settings.Data, "backups.json"), Places: b.places, Host: b, Replicas: b.listReplicas, Logger: c.Logger,
+		Key: c.Key, File: filepath.Join(c.Settings.Data, "backups.json"), Data: c.Settings.Data, Places: b.places,
+		Host: b, Replicas: b.listReplicas, Logger: c.Logger,
 		OnEvent: func(r backupjobs.Replica, kind, text string) {
 			c.Record(history.PastEvent{Kind: kind, Text: text, Instance: r.Spec.ID, Name: r.Spec.Name, Owner: r.Spec.Owner, Slot: r.Slot})
 		},

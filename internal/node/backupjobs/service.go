@@ -21,6 +21,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/singleflight"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
@@ -60,6 +62,7 @@ const (
 type Config struct {
 	Key    ed25519.PrivateKey // this node's
 	File   string             // keeps the statuses across restarts
+	Data   string             // the node's data folder
 	Places Places
 	Host   Host
 	// Replicas returns false while the node does not know what it runs.
@@ -82,8 +85,9 @@ const (
 
 // Service makes the backups. Its methods are safe for concurrent use.
 type Service struct {
-	cfg  Config
-	wake chan struct{}
+	diskChecks singleflight.Group // by folder
+	cfg        Config
+	wake       chan struct{}
 
 	mu      sync.Mutex
 	jobs    map[string]*job // by VM
@@ -361,7 +365,17 @@ func (s *Service) saveRecords() {
 }
 
 // Statuses returns the statuses of an instance's replicas by slot, or with "" those of all instances.
-func (s *Service) Statuses(instance string) (list []api.BackupStatus) {
+func (s *Service) Statuses(instance string) []api.BackupStatus {
+	list, places := s.listStatuses(instance)
+	for n := range list {
+		list[n].SameDisk = s.isOnDataDisk(places[n])
+	}
+	slices.SortFunc(list, func(a, b api.BackupStatus) int { return a.Slot - b.Slot })
+	return list
+}
+
+// listStatuses also returns the place of each status.
+func (s *Service) listStatuses(instance string) (list []api.BackupStatus, places []place.Address) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, j := range s.jobs {
@@ -380,10 +394,10 @@ func (s *Service) Statuses(instance string) (list []api.BackupStatus) {
 		} else {
 			status.Waits = j.unusable.Error()
 		}
-		list = append(list, status)
+		status.SameDiskAccepted = j.schedule.SameDisk
+		list, places = append(list, status), append(places, j.schedule.Place)
 	}
-	slices.SortFunc(list, func(a, b api.BackupStatus) int { return a.Slot - b.Slot })
-	return list
+	return list, places
 }
 
 // Request makes a replica's next backup due now. Errors are Problems.

@@ -37,6 +37,9 @@ type ScheduleRequest struct {
 	Keep  series.Keep
 	// Project is as in backup.Schedule.
 	Project map[string]string
+	// SameDisk accepts a folder on the replica's own disk. IsInherited means that the place is that of an existing
+	// schedule, which goes on wherever it is.
+	SameDisk, IsInherited bool
 }
 
 // DefaultEvery is the time between two backups, unless the owner chooses.
@@ -131,11 +134,18 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 				return nil, err
 			}
 		}
-		if err := CheckPlaceOn(ctx, c, node, i, s.Place); errors.Is(err, client.ErrOutdated) {
+		checked, err := tryPlaceOn(ctx, c, node, i, s.Place)
+		if errors.Is(err, client.ErrOutdated) {
 			return nil, err
 		} else if err != nil {
 			return nil, usererr.Errorf(client.ExitCode(err), "%w; nothing was changed", err).Hint("correct the place, and run the command again; see {form backups set --help}")
 		}
+		s.SameDisk = s.SameDisk || checked.SameDisk && checked.ByOperator && !r.IsInherited
+		if checked.SameDisk && !s.SameDisk && !r.IsInherited && !isSamePlace(old.Place, s.Place) {
+			return nil, usererr.Errorf(api.ExitUsage, "%s; nothing was changed", describeSameDisk(ctx, c, node, i, checked)).
+				Hint(otherDiskHint).Hint("if the backups need only undo mistakes, add --same-disk to {form backups set}")
+		}
+		describePlace(ctx, c, node, i, s.Place, checked)
 	}
 	return &SchedulePlan{c, i, old.Place, s, replicas}, nil
 }
@@ -156,7 +166,10 @@ func (p *SchedulePlan) Apply(ctx context.Context) (ScheduleSet, error) {
 // ApplyTo returns a schedule with the request's values.
 func (r ScheduleRequest) ApplyTo(s backup.Schedule) backup.Schedule {
 	s.Seconds = uint64(max(cmp.Or(r.Every, s.Every(), DefaultEvery), 0) / time.Second)
-	if s.Keep, s.Place = cmp.Or(r.Keep, s.Keep, DefaultKeep), mergePlaces(s.Place, r.Place); r.Project != nil {
+	to := mergePlaces(s.Place, r.Place)
+	s.SameDisk = r.SameDisk || s.SameDisk && isSamePlace(s.Place, to)
+	s.Keep, s.Place = cmp.Or(r.Keep, s.Keep, DefaultKeep), to
+	if r.Project != nil {
 		s.Project = r.Project
 	}
 	return s
@@ -225,26 +238,42 @@ func backupsAPI(ctx context.Context, c *client.Client, node stmt.Key) (*api.Clie
 
 // CheckPlaceOn fails unless a node can write an instance's backups to a place.
 func CheckPlaceOn(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, to place.Address) error {
+	checked, err := tryPlaceOn(ctx, c, node, i, to)
+	if err == nil {
+		describePlace(ctx, c, node, i, to, checked)
+	}
+	return err
+}
+
+func tryPlaceOn(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, to place.Address) (checked api.CheckedPlace, err error) {
 	name := c.NodeName(ctx, node)
 	step := progress.Start(ctx, client.KindBackup, fmt.Sprintf("checking that %s can write to %s", name, to))
 	defer step.Done()
 	n, err := backupsAPI(ctx, c, node)
 	if err != nil {
-		return err
+		return checked, err
 	}
-	checked, err := n.CheckBackupPlace(ctx, i.ID, api.BackupPlace(to))
+	if checked, err = n.CheckBackupPlace(ctx, i.ID, api.BackupPlace(to)); err != nil {
+		return checked, usererr.Errorf(client.ExitCode(err), "node %s cannot keep backups in %s: %w", name, to, err)
+	}
+	return checked, nil
+}
+
+const otherDiskHint = "use s3://BUCKET/PATH, or have the node's operator set backup-dir to another disk or a NAS"
+
+func describeSameDisk(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, checked api.CheckedPlace) string {
+	return fmt.Sprintf("%s on node %s is on the same disk as %s, so backups there do not survive the loss of that disk", checked.Folder, c.NodeName(ctx, node), i.Name)
+}
+
+func describePlace(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, to place.Address, checked api.CheckedPlace) {
 	switch {
-	case err != nil:
-		return usererr.Errorf(client.ExitCode(err), "node %s cannot keep backups in %s: %w", name, to, err)
 	case checked.SameDisk:
-		progress.Warn(ctx, client.KindBackup, "%s on node %s is on the same disk as %s, so these backups do not survive the loss of that disk\n"+
-			"hint: use s3://BUCKET/PATH, or have the node's operator set backup-dir to another disk or a NAS", checked.Folder, name, i.Name)
+		progress.Warn(ctx, client.KindBackup, "%s\nhint: "+otherDiskHint, describeSameDisk(ctx, c, node, i, checked))
 	case checked.Versioned:
 		warnOfVersions(ctx, to.To)
 	case checked.Folder != "":
-		progress.Note(ctx, client.KindBackup, "node %s writes to its folder %s", name, checked.Folder)
+		progress.Note(ctx, client.KindBackup, "node %s writes to its folder %s", c.NodeName(ctx, node), checked.Folder)
 	}
-	return nil
 }
 
 func warnOfVersions(ctx context.Context, to string) {

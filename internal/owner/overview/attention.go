@@ -92,6 +92,8 @@ func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text 
 		text = advice.Textf("stop any other program that signs with its owner's key, and sign any change, such as: {form restart %s}", i.Name)
 	case attention.BackupOverdue, attention.BackupFailed, attention.BackupWaits, attention.BackupDamaged:
 		text = advice.Textf("to see its backups: {form backups ls %s}", i.Name)
+	case attention.BackupOnSameDisk:
+		text = advice.Textf("choose a place that outlives that disk: {form backups set %s --to s3://BUCKET/PATH}", i.Name)
 	case attention.JobFailed, jobsUnknown:
 		text = advice.Textf("to see its runs: {form jobs %s}", i.Name)
 	default:

@@ -103,7 +103,7 @@ func (p *Project) makeRequest(s backup.Schedule) backups.ScheduleRequest {
 	for _, m := range p.members {
 		ids[m.Name] = m.ID
 	}
-	return backups.ScheduleRequest{Place: s.Place, Every: s.Every(), Keep: s.Keep, Project: ids}
+	return backups.ScheduleRequest{Place: s.Place, Every: s.Every(), Keep: s.Keep, Project: ids, SameDisk: s.SameDisk}
 }
 
 // Scheduled is the schedule of one instance.
@@ -173,6 +173,7 @@ func Extend(ctx context.Context, c *client.Client, project string) error {
 		return nil
 	}
 	r := p.makeRequest(common)
+	r.IsInherited = true
 	for _, m := range p.members {
 		// If every schedule names an instance without one, the owner has ended its backups.
 		isNew := slices.ContainsFunc(p.members, func(o member) bool { return o.schedule.Project != nil && o.schedule.Project[m.Name] != m.ID })

@@ -45,9 +45,10 @@ type BackupPlace struct {
 
 // CheckedPlace describes a place in which a node has written, read and deleted an object.
 type CheckedPlace struct {
-	Folder    string `json:"folder,omitempty"`    // its absolute path on the node; empty for S3
-	SameDisk  bool   `json:"same_disk,omitempty"` // the folder is on the file system of the node's data
-	Versioned bool   `json:"versioned,omitempty"` // the bucket keeps deleted objects
+	Folder     string `json:"folder,omitempty"`      // its absolute path on the node; empty for S3
+	SameDisk   bool   `json:"same_disk,omitempty"`   // the folder is on the file system of the node's data
+	Versioned  bool   `json:"versioned,omitempty"`   // the bucket keeps deleted objects
+	ByOperator bool   `json:"by_operator,omitempty"` // the node's operator has set backup-dir
 }
 
 // BackupRequest asks a node for a backup of one replica now.
@@ -76,6 +77,9 @@ type BackupStatus struct {
 	Lacks   string `json:"lacks"`             // what the last backup leaves out
 	Damaged int    `json:"damaged"`           // earlier backups whose index or objects were not intact at the last one
 	Overdue bool   `json:"overdue"`
+	// SameDisk is as in CheckedPlace. SameDiskAccepted means that this was known when the schedule was set.
+	SameDisk         bool `json:"same_disk,omitempty"`
+	SameDiskAccepted bool `json:"same_disk_accepted,omitempty"`
 	// Schedule identifies the schedule that the node follows: the SHA-256 sum of the secret's value.
 	Schedule string `json:"schedule"`
 	// Follows is that schedule. The spec may show another after a merge, or a delegate's change. Older nodes omit it.

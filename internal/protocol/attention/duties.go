@@ -29,6 +29,7 @@ func OfBackups(i api.Instance, list []api.BackupStatus) (found []Finding) {
 		if s.Damaged > 0 {
 			add(Warning, BackupDamaged, name+" has "+phrase.Count(s.Damaged, "damaged backup"))
 		}
+		found = append(found, ofBackupDisk(i, s)...)
 	}
 	return found
 }
