@@ -42,11 +42,12 @@ If there is none, the replica waits for form secret sync.`
 }
 
 type secretOptions struct {
-	env      bool
-	envGiven bool
-	file     string
-	wait     bool
-	instance string // for hints; "" if the secret comes from a flag of form ship
+	env       bool
+	envGiven  bool
+	file      string
+	wait      bool
+	noRestart bool
+	instance  string // for hints; "" if the secret comes from a flag of form ship
 }
 
 // inputHints returns the command that reads key's value from standard input, and the flag that
@@ -66,8 +67,9 @@ func newSecretSetCommand(a *app) *cobra.Command {
 trailing line break is removed from standard input; a file is used byte for byte. A value can
 have at most 4096 bytes.
 
-Running replicas get the new file within moments; --wait waits for that. A variable (--env) changes only when the entrypoint
-next starts, for example after form restart.`,
+Running replicas get the new file within moments; --wait waits for that. If the secret is a
+variable (--env), the command restarts the replicas in turn, and waits until they are ready. To
+change several variables with one restart, add --no-restart to all but the last.`,
 		Example: `  pwgen 32 1 | form secret set web DB_PASSWORD
   form secret set web tls.key --from-file tls.key`,
 		Args: argsBetween(2, 2, "an INSTANCE and a KEY; the value comes on standard input"),
@@ -85,9 +87,12 @@ next starts, for example after form restart.`,
 	}
 	c.Flags().BoolVar(&o.env, "env", false, "also pass the secret to the entrypoint as an environment variable")
 	c.Flags().BoolVar(&o.wait, "wait", false, "wait until the running replicas have the new file, at most --timeout")
+	c.Flags().BoolVar(&o.noRestart, "no-restart", false, noRestartUsage)
 	c.Flags().StringVar(&o.file, "from-file", "", "read the value from a file")
 	return c
 }
+
+const noRestartUsage = "leave the running program its variables until its next start"
 
 func newSecretGetCommand(a *app) *cobra.Command {
 	return &cobra.Command{
@@ -143,15 +148,20 @@ func newSecretLsCommand(a *app) *cobra.Command {
 }
 
 func newSecretRmCommand(a *app) *cobra.Command {
-	return &cobra.Command{
+	var noRestart bool
+	c := &cobra.Command{
 		Use: "rm INSTANCE KEY", Short: "remove a secret from an instance", Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
+		Long: "If the secret is a variable, the command restarts the replicas in turn, and waits until they are ready.",
 		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
-			if err := secrets.Remove(ctx, c, i, args[1]); err != nil {
+			done, err := secrets.Apply(ctx, c, i, secrets.Change{Name: args[1], Remove: true, NoRestart: noRestart})
+			if !done.IsSigned {
 				return err
 			}
-			return a.answerChange(i, "secret "+args[1]+" is removed")
+			return errors.Join(a.answerChange(i, "secret "+args[1]+" is removed"), err)
 		}),
 	}
+	c.Flags().BoolVar(&noRestart, "no-restart", false, noRestartUsage)
+	return c
 }
 
 func newSecretSyncCommand(a *app) *cobra.Command {
@@ -227,17 +237,14 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 		return err
 	}
 	return a.withWholeInstance(ctx, instance, func(c *client.Client, i api.Instance) error {
-		nodes, err := secrets.Set(ctx, c, i, key, value, ifGiven(o.envGiven, o.env))
-		if err != nil {
+		done, err := secrets.Apply(ctx, c, i, secrets.Change{Name: key, Value: value, Env: ifGiven(o.envGiven, o.env), NoRestart: o.noRestart})
+		if !done.IsSigned {
 			return err
 		}
-		if o.wait && o.env && len(i.Spec.HeldFor) == 0 {
-			a.p.Note("the variable changes when the entrypoint next starts: {form restart %s --wait}", i.Name)
-		}
-		if o.wait {
+		if err == nil && o.wait {
 			err = await.Secret(ctx, c, i.ID, key, value)
 		}
-		readers := phrase.Count(nodes, "node")
+		readers := phrase.Count(done.Nodes, "node")
 		if i.Confidential {
 			readers = "its guests"
 		}

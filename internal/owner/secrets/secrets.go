@@ -103,7 +103,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, name string) (e
 }
 
 // Set sets a secret, and returns the number of nodes that can read it. env says whether the
-// entrypoint also gets it as a variable; nil keeps that setting.
+// entrypoint also gets it as a variable; nil keeps that setting. It restarts nothing; see [Apply].
 func Set(ctx context.Context, c *client.Client, i api.Instance, name string, value []byte, env *bool) (nodes int, err error) {
 	if err := cmp.Or(client.RefuseFurtherService(i, "its secrets"), RefusePasswordSecret(i, name)); err != nil {
 		return 0, err
@@ -143,7 +143,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, name string, val
 	return len(keepers.Of(api.Secret{Nodes: p.Nodes, SetAt: setAt})), errors.Join(err, keepersErr)
 }
 
-// Remove removes a secret, or stops holding the app for one that is missing.
+// Remove removes a secret, or stops holding the app for one that is missing. It restarts nothing; see [Apply].
 func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) error {
 	if !edit.IsGuestSecret(name) {
 		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: {form backups off %s}", i.Name)

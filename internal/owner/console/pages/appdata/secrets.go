@@ -72,12 +72,13 @@ type SetSecretRequest struct {
 }
 
 func setSecret(ctx context.Context, c *client.Client, i api.Instance, r SetSecretRequest) (route.None, error) {
-	_, err := secrets.Set(ctx, c, i, r.Name, r.Value, r.Env)
+	_, err := secrets.Apply(ctx, c, i, secrets.Change{Name: r.Name, Value: r.Value, Env: r.Env})
 	return route.None{}, err
 }
 
 func removeSecret(ctx context.Context, c *client.Client, i api.Instance, r SecretRequest) (route.None, error) {
-	return route.None{}, secrets.Remove(ctx, c, i, r.Name)
+	_, err := secrets.Apply(ctx, c, i, secrets.Change{Name: r.Name, Remove: true})
+	return route.None{}, err
 }
 
 func syncSecrets(ctx context.Context, c *client.Client, i api.Instance, _ Request) (route.None, error) {
