@@ -78,7 +78,8 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 			}
 			list := slices.DeleteFunc(all.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint })
 			return answerTable(a, lists.OrEmpty(list), []string{"CHECKPOINT", "REPLICA", "MADE", "USED", "NODE", "HAS", "WHY"}, func(d client.NodeDisk) []string {
-				return []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), partsOf(d.Disk), textIf(d.Damaged, "DAMAGED; ") + d.Reason}
+				why := textIf(d.Damaged, "DAMAGED; ") + checkpoints.DescribeReason(i, d)
+				return []string{d.Name, strconv.Itoa(d.Slot), phrase.Time(d.Since), phrase.Bytes(d.Used), a.nodeName(d.Node), partsOf(d.Disk), why}
 			})
 		}),
 	}

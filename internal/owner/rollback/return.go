@@ -135,6 +135,9 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	if err != nil {
 		return nil, err
 	}
+	if r.Volumes && (r.Release == 0 || r.Release == st.History.Latest().Number) && failsAfterGivingUp(st) {
+		return planReturnOfVolumes(ctx, c, st)
+	}
 	at, isFallback := st.ChooseRelease(r.Release)
 	switch {
 	case at >= 0 && !isFallback && r.Release == 0 && checkpoints.OpensPort(st.Spec, st.History[at].Spec):

@@ -42,7 +42,7 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 			out = append(out, startNodesRemedy)
 		}
 	case codes.Undone:
-		out = append(out, c.LogHint(i), KeepPreviousRemedy(i))
+		out = append(append(out, c.LogHint(i)), UndoRemedies(i)...)
 	case codes.NeedsTakeover, codes.Held, codes.AwaitsSecrets, codes.AwaitsKey:
 	default:
 		if appinfo.HasLog(i) {
