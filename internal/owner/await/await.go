@@ -119,7 +119,11 @@ func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finis
 	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
 		warnStopped(ctx, i)
 	default:
-		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: true}); err == nil {
+		want := Release{Pack: i.Pack, All: f.All, AnyRelease: true}
+		if !f.Starts {
+			want.Patience = patienceFor(i)
+		}
+		if err = Ready(ctx, c, i.ID, want); err == nil {
 			err = Service(ctx, c, i)
 		}
 		return err == nil, err
@@ -137,7 +141,11 @@ func Change(ctx context.Context, c *client.Client, i api.Instance, all bool) err
 			return nil
 		}
 	}
-	if err := Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: all}); err != nil {
+	if err := Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: all, Patience: patienceFor(i)}); err != nil {
+		if now, unread := c.API().Instance(ctx, i.ID); unread == nil && now.Expired && !errors.As(err, new(ReleaseFailure)) { // as its owner has asked
+			warnStopped(ctx, now)
+			return nil
+		}
 		return err
 	}
 	return Service(ctx, c, i)
@@ -188,5 +196,5 @@ func Until(ctx context.Context, c *client.Client, id string, goal Goal) (last ap
 }
 
 func warnStopped(ctx context.Context, i api.Instance) {
-	progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for\nhint: %s", i.Name, client.StartRemedy(i, "--wait"))
+	progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for; the change applies when it starts\nhint: %s", i.Name, client.StartRemedy(i, "--wait"))
 }

@@ -57,6 +57,9 @@ type Release struct {
 	// Within fails the release if a VM runs for so long without becoming ready; 0 means no limit.
 	// Nodes report such a replica as launching for ever.
 	Within time.Duration
+	// Patience ends the wait with api.ExitTimeout if a VM runs for so long without becoming ready, and no node will
+	// undo its release. It has no effect if it is 0, or if the context has a deadline.
+	Patience time.Duration
 	// AnyRelease says that the change was no release. The wait then succeeds with whichever release serves.
 	AnyRelease bool
 	// Shipped may be nil. After an undo, the wait then restores the domains that the ship removed.
@@ -67,6 +70,8 @@ type Release struct {
 type Shipped struct {
 	After        crdt.Spec
 	ReplacesDisk bool
+	ReadyWithin  time.Duration // as the owner has set it, or 0
+	StartPeriod  time.Duration // that the pack asks for
 }
 
 // Ready waits until an instance is ready. If the release fails, the error wraps a
@@ -82,7 +87,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 	report := NewReporter(ctx, c, "waiting")
 	defer report.Done()
 	seen, deadline := false, readyDeadline{limit: want.Within}
-	crash := ""
+	crash, starts := "", newStartWatch(ctx, want.Patience)
 	i, err := Until(ctx, c, inst, func(w *client.Waiting, i api.Instance) (done bool, _ error) {
 		defer func() { report.reportCheck(ctx, i, done) }()
 		if i.Pack != want.Pack {
@@ -96,6 +101,9 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		}
 		seen, crash = true, guests.RecallCrash(ctx, c, i)
 		if err := deadline.check(i, time.Now()); err != nil {
+			return false, err
+		}
+		if err := starts.check(w, i); err != nil {
 			return false, err
 		}
 		for _, since := range deadline.seen {
@@ -160,6 +168,9 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 			return ExplainUndo(e, i, want.Shipped)
 		} else if i.Code == codes.Undone {
 			return ExplainUndo(e, i, want.Shipped).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
+		}
+		if i.Code == codes.NoNode || i.Code == codes.NoMemory {
+			e.Hint("it starts as soon as a node can run it; %s", status.RoomRemedy(i))
 		}
 		return e.Hint("to see why: {form explain %s}", i.Name)
 	}
@@ -271,13 +282,15 @@ func (r *Reporter) reportCheck(ctx context.Context, i api.Instance, done bool) {
 func ExplainUndo(e *usererr.Error, i api.Instance, shipped *Shipped) *usererr.Error {
 	if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Ready && r.Undone != "" }) {
 		e.Text += "\nthe previous release serves"
+	} else if status.PreviousFails(i) {
+		e.Text += "\nthe previous release does not start either, so the app is down"
 	}
 	if shipped != nil && shipped.ReplacesDisk && appinfo.IsUndoneEverywhere(i) {
 		e.Text += "\nthe nodes have returned to the previous disks, so no disk needs a restore"
 	}
 	if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
 		e.Text += "\nits volumes were not rolled back, so they have whatever the failed release wrote"
-		e.Hint("to see whether a checkpoint has an earlier state: {form checkpoint ls %s}", i.Name)
 	}
-	return e.Hint("%s", status.KeepPreviousRemedy(i))
+	e.Hints = append(e.Hints, status.UndoRemedies(i)...)
+	return e
 }

@@ -174,12 +174,8 @@ func ToPack(ctx context.Context, c *client.Client, r PackRequest) (done Reverted
 	} else {
 		err = sign(nil)
 	}
-	switch {
-	case err != nil:
-	case r.Wait:
-		err = await.Ready(ctx, c, r.Instance.ID, await.Release{Pack: done.Pack, All: r.All})
-	case !p.step.IsFallback && p.step.Disks != DisksReturn:
-		err = await.WarnShortage(ctx, c, r.Instance.ID)
+	if err == nil && (r.Wait || !p.step.IsFallback && p.step.Disks != DisksReturn) {
+		err = await.FinishRelease(ctx, c, r.Instance.ID, await.Release{Pack: done.Pack, All: r.All}, r.Wait)
 	}
 	return done, err
 }
