@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/pflag"
@@ -75,6 +76,19 @@ type waitFlag string
 func (w *waitFlag) addFlag(f *pflag.FlagSet) {
 	f.StringVar((*string)(w), "wait", "", "wait until the instance is ready, at most --timeout; --wait=all waits for every replica")
 	f.Lookup("wait").NoOptDefVal = waitReady
+}
+
+// addDefaultFlags is addFlag for a command that waits unless it gets --no-wait. The last of the two flags counts.
+func (w *waitFlag) addDefaultFlags(f *pflag.FlagSet) {
+	f.StringVar((*string)(w), "wait", waitReady, "wait until the instance is ready, at most --timeout; --wait=all waits for every replica")
+	f.Lookup("wait").NoOptDefVal = waitReady
+	f.BoolFunc("no-wait", "return before the instance is ready; exit code 0 then means only that the change is signed", func(value string) error {
+		skips, err := strconv.ParseBool(value)
+		if skips {
+			*w = ""
+		}
+		return err
+	})
 }
 
 func (w waitFlag) check() error {

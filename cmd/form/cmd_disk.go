@@ -109,7 +109,7 @@ that is undone or not yet ready. To return to a whole release, use form rollback
 
 Volumes do not change, unless you add --volumes. They then return to their content at the end
 of that release, if the node still has it. Their current content becomes a checkpoint.`,
-		Example: `  form disk rollback web --wait
+		Example: `  form disk rollback web
   form disk rollback web 2
   form disk rollback db --volumes`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one N"),
@@ -132,7 +132,7 @@ of that release, if the node still has it. Their current content becomes a check
 			})
 		},
 	}
-	wait.addFlag(c.Flags())
+	wait.addDefaultFlags(c.Flags())
 	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the volumes too")
 	return c
 }

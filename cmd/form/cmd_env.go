@@ -36,5 +36,6 @@ func newEnvEditCommand(a *app, use, short, suffix string) *cobra.Command {
 		},
 	}
 	c.Flags().AddFlag(update.Flags().Lookup("wait"))
+	c.Flags().AddFlag(update.Flags().Lookup("no-wait"))
 	return c
 }

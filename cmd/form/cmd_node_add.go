@@ -123,7 +123,7 @@ func (a *app) runNodeAdd(ctx context.Context, o nodeAddOptions) error {
 	case done.New && done.Ingress && done.Address != "":
 		a.p.Note("next: point your domain's DNS record at %s, and run: {form ship nginx --domain example.org}", done.Address)
 	case done.Founded:
-		a.p.Note("next: {form ship nginx --wait}")
+		a.p.Note("next: {form ship nginx}")
 	case len(done.Steps) == 0:
 		a.p.Note("node %s is up to date", done.Name)
 	}

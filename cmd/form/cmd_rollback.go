@@ -25,7 +25,7 @@ password, hosts, copies, backups, and the jobs and domains that you added by com
 
 Volumes do not change, unless you add --volumes. They then return to their last checkpoint
 of that release, and their present content becomes a checkpoint.`,
-		Example: `  form rollback web --wait
+		Example: `  form rollback web
   form rollback web --release 3
   form rollback db --volumes`,
 		Args: argsBetween(1, 1, "one INSTANCE; --release takes the number"),
@@ -47,7 +47,7 @@ of that release, and their present content becomes a checkpoint.`,
 			})
 		},
 	}
-	wait.addFlag(c.Flags())
+	wait.addDefaultFlags(c.Flags())
 	c.Flags().IntVar(&r.Release, "release", 0, "the release's number in form releases (default: the previous one)")
 	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the volumes too")
 	return c

@@ -17,9 +17,13 @@ import (
 func newScaleCommand(a *app) *cobra.Command {
 	update := newUpdateCommand(a)
 	resizes := func() bool { return update.Flags().Changed("memory") || update.Flags().Changed("cpus") }
+	var wait waitFlag
 	resize := func(ctx context.Context, instance string) error {
 		err := a.withWholeInstance(ctx, instance, func(_ *client.Client, i api.Instance) error { return lifecycle.CheckResize(i) })
 		if err != nil {
+			return err
+		}
+		if err := update.Flags().Set("wait", string(wait)); err != nil {
 			return err
 		}
 		update.SetContext(ctx)
@@ -54,16 +58,16 @@ func newScaleCommand(a *app) *cobra.Command {
 				}
 				return resize(cmd.Context(), args[0])
 			}
-			wait := waitFlag(cmd.Flag("wait").Value.String())
 			return a.changeInstances(cmd.Context(), args[:1], fmt.Sprintf("scaling to %d", n), wait, false,
 				func(ctx context.Context, c *client.Client, i api.Instance) error {
 					return lifecycle.Scale(ctx, c, i, n)
 				})
 		},
 	}
-	for _, name := range []string{"memory", "cpus", "wait"} {
+	for _, name := range []string{"memory", "cpus"} {
 		c.Flags().AddFlag(update.Flag(name))
 	}
+	wait.addFlag(c.Flags())
 	return c
 }
 

@@ -57,13 +57,13 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync with a VOLUME)")
 	f.BoolVar(&r.KeepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
 	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
-	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
+	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --target and similar flags of earlier ships, which an update otherwise keeps")
 	addGrantFlags(f, &r.Grant)
 	addFenceFlags(f, &r.Fence)
 	addSleepFlag(f, &r.Settings)
 	f.BoolVar(&r.NoRollback, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
 	f.DurationVar(&r.ReadyWithin, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
-	o.wait.addFlag(f)
+	o.wait.addDefaultFlags(f)
 	f.DurationVar(&o.hold, "hold", await.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
@@ -93,6 +93,8 @@ func newShipCommand(a *app) *cobra.Command {
 		Use: "ship [CID|DIR|IMAGE|FILE.tar|URL|-]", Short: "run a folder, an image or a pack on the swarm, or update its instance",
 		Long: `Ships a pack to the swarm and prints the instance's ID as the last line. If you already have an
 instance of that name, it is updated and keeps its ID. Use --name to create a second instance.
+An instance remembers its folder or image, and form refuses another app that only has the same
+name, unless --name names the instance. A clone, a moved folder and a new tag are the same app.
 
 A folder (default .) is built first, from its Formfile or else its Dockerfile. A container image
 runs unchanged, from a registry, a file that docker save wrote, an OCI layout, or standard
@@ -101,8 +103,9 @@ one such as nginx. A local folder or pack wins over an image of the same name. T
 an IPFS gateway is pulled first; see form pack publish.
 
 --memory, --cpus, --disk, --expose, --public, --volume, --command and --entrypoint override the
-image or the Formfile. Updates keep them until you pass --reset. A replaced command loses the
-original ports and health check, unless --expose or --public names such a port.
+image or the Formfile. Updates keep them, and also -f and --target, until you pass --reset.
+They must repeat each --build-arg. A replaced command loses the original ports and health check,
+unless --expose or --public names such a port.
 
 An update keeps the replicas' disks if the pack's files are the same. Settings such as MEM, DISK,
 ENV, EXPOSE, USER and ENTRYPOINT may change. If the files differ, the replicas start with empty
@@ -118,8 +121,10 @@ requests during the swap. If the new release does not become ready, the nodes re
 one, also after form has exited. Volumes keep their content.
 
 form waits until enough peers have stored the pack; after that, the swarm no longer needs the
-copy that form has, so a laptop can go offline. --wait also waits until a replica is ready and
-every eligible node is used. --wait=all waits until every replica is ready.
+copy that form has, so a laptop can go offline. It then waits until a replica is ready and
+every eligible node is used, and fails if the release does. --wait=all waits until every replica
+is ready, and --no-wait for none. Without --timeout, form gives up on a VM that is not ready after
+ten minutes, or after --ready-within. A stopped instance gets the release, and stays stopped.
 
 --secret sets a secret before the instance starts. form then also waits until nodes have claimed
 the replicas, and encrypts the secret for them. Values come from files or standard input, never
@@ -130,9 +135,9 @@ from the command line.`,
   form ship -f Dockerfile.prod --memory 1G --volume /data:10G
   form ship --name worker --command 'node worker.js'
   docker save web | form ship -
-  form ship --replicas 3 --wait --timeout 5m
+  form ship --replicas 3 --wait=all --timeout 5m
   form ship --peer /ip4/192.0.2.7/tcp/51820/p2p/12D3Koo...
-  form ship --secret tls.key=tls.key --wait
+  form ship --secret tls.key=tls.key
   pwgen 32 1 | form ship --secret-env DB_PASSWORD
   form pack ship bafyrei... --name canary --env MODE=canary`,
 		Args: argsBetween(0, 1, "at most one CID, DIR or IMAGE"),
@@ -163,11 +168,18 @@ func (a *app) runShip(ctx context.Context, source string, build packer.Request, 
 			return err
 		}
 	}
+	build.Name, build.Site.Hosts = r.Name, r.On
+	build, err := a.completeRequest(build, source)
+	if err == nil {
+		err = ship.PrepareBuild(ctx, a.connect, &r, &build)
+	}
+	if err != nil {
+		return err
+	}
 	var done ship.Result
 	// Close the store before waiting for the replicas: other form processes may need it.
-	err := a.withStore(ctx, func(s *store.Store) (err error) {
-		build.Name, build.Site.Hosts = r.Name, r.On
-		if r.Draft, err = a.draftPack(ctx, s, source, build); err != nil {
+	err = a.withStore(ctx, func(s *store.Store) (err error) {
+		if r.Draft, err = a.draftPack(ctx, s, build); err != nil {
 			return err
 		}
 		return a.withSwarm(ctx, func(c *client.Client) (err error) {
@@ -179,25 +191,19 @@ func (a *app) runShip(ctx context.Context, source string, build packer.Request, 
 		return err
 	}
 	// The instance exists, even if the wait fails.
-	if err == nil && wait != "" {
-		err = await.Ready(ctx, a.client, done.ID, await.Release{Pack: done.Plan.Pack.String(), All: wait == waitAll, Shipped: done.Plan.Shipped()})
-	} else if err == nil {
-		err = await.WarnShortage(ctx, a.client, done.ID)
+	if err == nil {
+		err = done.Finish(ctx, a.client, wait != "", wait == waitAll)
 	}
 	return errors.Join(a.answerInstance(ctx, a.client, done.ID), err)
 }
 
-func (a *app) draftPack(ctx context.Context, s *store.Store, source string, build packer.Request) (packer.Draft, error) {
-	if strings.HasPrefix(source, "http://") || strings.HasPrefix(source, "https://") {
-		id, err := gateway.Pull(ctx, s, source)
+func (a *app) draftPack(ctx context.Context, s *store.Store, r packer.Request) (packer.Draft, error) {
+	if strings.HasPrefix(r.Source, "http://") || strings.HasPrefix(r.Source, "https://") {
+		id, err := gateway.Pull(ctx, s, r.Source)
 		if err != nil {
 			return packer.Draft{}, err
 		}
-		source = id.String()
-	}
-	r, err := a.completeRequest(build, source)
-	if err != nil {
-		return packer.Draft{}, err
+		r.Source = id.String()
 	}
 	return offeringBase(ctx, a, s, r, a.packer(s).Draft)
 }

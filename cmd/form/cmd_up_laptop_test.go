@@ -157,8 +157,9 @@ func TestALostBuildArgumentIsRefused(t *testing.T) {
 	t.Setenv("SHOP_URL", "example.org")
 	u.expect(0, "updating", ship)
 	must(t, os.Unsetenv("SHOP_URL"))
-	u.expect(api.ExitUsage, "export SHOP_URL", ship)
-	u.expect(0, "updating", "ship --name web")
+	u.expect(api.ExitUsage, "--build-arg SHOP_URL=VALUE", ship)
+	u.expect(api.ExitUsage, "nothing was changed", "ship --name web")
+	u.expect(0, "updating", "ship --name web --reset")
 }
 
 func TestANewLaptopKeepsTheFilesOfAnUnchangedFormfile(t *testing.T) {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"os"
 	"regexp"
 	"slices"
@@ -13,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -32,8 +34,9 @@ With --recreate, starts the replicas from their current pack with empty disks. F
 form disk restore can bring the old disks back. form manage update does that if it gets neither
 a pack nor flags.
 
-The instance always keeps its ID.`,
-		Example: `  form update web --env MODE=live --memory 1G --wait
+The instance always keeps its ID. The command waits until the change is rolled out, unless you
+add --no-wait.`,
+		Example: `  form update web --env MODE=live --memory 1G
   form update web nginx:1.28`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if err := refuseBareVariables(cmd, args); err != nil {
@@ -103,10 +106,16 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		if err != nil {
 			return err
 		}
-		if i = c.WithVerifiedFields(i); o.wait != "" {
+		i = c.WithVerifiedFields(i)
+		isRelease := done == "recreating" || slices.ContainsFunc([]string{"env", "ssh-key", "replicate"}, o.given)
+		switch {
+		case o.wait == "":
+		case appinfo.WhyUndone(i) == "" || isRelease:
 			return a.waitAndAnswer(ctx, c, i, done, o.wait)
+		default: // the change holds for the previous release, and did not cause the undo
+			_, err = await.FinishChange(ctx, c, i, await.Finish{Wait: true, All: o.wait == waitAll})
 		}
-		return a.answerChange(i, done)
+		return errors.Join(a.answerChange(i, done), err)
 	})
 }
 

@@ -49,6 +49,6 @@ after --timeout.`,
 			})
 		},
 	}
-	c.Flags().StringVar(&goal, "for", waitAll, "all: every replica is ready; ready: as for form ship --wait; stopped: no VM runs")
+	c.Flags().StringVar(&goal, "for", waitAll, "all: every replica is ready; ready: as for form ship; stopped: no VM runs")
 	return c
 }

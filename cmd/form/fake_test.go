@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -49,6 +50,7 @@ type daemon struct {
 	keys        struct{ api.Keys } // set by the tests that need it
 	*crdt.Replica
 	word, reason string
+	code         codes.Code                                        // overrides that of the reason
 	status       func(*crdt.View, crdt.Spec) (word, reason string) // overrides word and reason
 	wanted       int
 	onWanted     func()   // called first
@@ -196,7 +198,7 @@ func (d *daemon) Status(v *crdt.View, s crdt.Spec) (word, reason string, code co
 	if d.status != nil {
 		word, reason = d.status(v, s)
 	}
-	return word, reason, codes.FromText(reason).Code
+	return word, reason, cmp.Or(d.code, codes.FromText(reason).Code)
 }
 
 func (d *daemon) Claims(v *crdt.View, id string) []crdt.Claim {
@@ -330,6 +332,23 @@ func (h *home) form(args ...string) (code int, stdout, stderr string) {
 }
 
 func (h *home) formWithStdin(stdin string, args ...string) (code int, stdout, stderr string) {
+	return h.formAsTyped(stdin, withoutDefaultWait(args)...)
+}
+
+// withoutDefaultWait adds --no-wait or --no-restart to a command that would wait unasked, because this daemon starts no VM.
+func withoutDefaultWait(args []string) []string {
+	cmd, _, err := newRootCommand(&app{getenv: os.Getenv}).Find(args)
+	if err == nil && cmd.Flag("no-restart") != nil {
+		return append(slices.Clone(args), "--no-restart")
+	}
+	if err != nil || cmd.Flag("no-wait") == nil || cmd.Flag("wait") == nil || cmd.Flag("wait").DefValue != waitReady ||
+		slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "--wait") }) {
+		return args
+	}
+	return append(slices.Clone(args), "--no-wait")
+}
+
+func (h *home) formAsTyped(stdin string, args ...string) (code int, stdout, stderr string) {
 	var out, talk bytes.Buffer
 	h.commands.Add(1)
 	code = run(args, strings.NewReader(stdin), &out, &talk)

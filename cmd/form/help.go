@@ -35,14 +35,14 @@ func rootHelp(root *cobra.Command) string {
 
 // shipFlagGroups divides the flags of ship and update.
 var shipFlagGroups = []struct{ title, flags string }{
-	{"Everyday flags", "name replicas memory cpus env public domain volume wait help"},
+	{"Everyday flags", "name replicas memory cpus env public domain volume no-wait help"},
 	{"Command and access", "command entrypoint expose ssh-key"},
 	{"Secrets", "secret secret-env env-file site-password"},
 	{"Build", "file target build-arg build-secret no-cache pull platform verbose"},
 	{"Data", "disk keep-disk new-disk recreate replicate"},
 	{"Placement", "on leave-now region label voters sleep"},
 	{"Fence", "egress isolated lifetime"},
-	{"Rollout", "ready-within no-rollback reset hold"},
+	{"Rollout", "wait ready-within no-rollback reset hold"},
 	{"Confidential instances", "confidential chip min-firmware plain-peer allow-simulated"},
 }
 

@@ -82,7 +82,8 @@ func TestShipDockerfile(t *testing.T) {
 	u.expect(0, "updating my-app", "ship My_App/Dockerfile --target first --build-arg PORT=81")
 	u.expectSettings(id, "1 512M 5G [] [81/tcp] [/first] health=false")
 	t.Chdir("My_App")
-	u.expect(0, "updating my-app", "ship -f Dockerfile.prod")
+	u.expect(api.ExitUsage, "--target first\nhint: --reset drops them", "ship -f Dockerfile.prod")
+	u.expect(0, "updating my-app", "ship -f Dockerfile.prod --reset")
 	u.expectSettings(id, "1 512M 5G [] [] [/prod] health=false")
 }
 

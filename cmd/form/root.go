@@ -38,7 +38,7 @@ func newRootCommand(a *app) *cobra.Command {
 		SilenceErrors: true, SilenceUsage: true,
 		Example: `  form kit init
   form node add root@203.0.113.7
-  form ship nginx:1.27 --name web --public 80 --wait
+  form ship nginx:1.27 --name web --public 80
   form logs web`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {

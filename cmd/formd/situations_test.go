@@ -85,6 +85,15 @@ var situations = map[string]struct {
 	"a move brings the lost pack":                {1, func(s *situation) { s.moveLacksPack(true) }},
 	"a move names the lost pack":                 {1, func(s *situation) { s.moveLacksPack(false) }},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
+
+	"effect: the first releases fail":          {1, (*situation).firstReleasesFail},
+	"effect: a stopped app gets releases":      {1, (*situation).stoppedAppGetsReleases},
+	"effect: a sleeping app gets releases":     {1, (*situation).sleepingAppGetsReleases},
+	"effect: a secret reaches the program":     {2, (*situation).secretReachesProgram},
+	"effect: a migration gets more time":       {1, (*situation).migrationGetsMoreTime},
+	"effect: a migration is rolled back":       {1, (*situation).migrationIsRolledBack},
+	"effect: a migration is given up first":    {1, (*situation).migrationIsGivenUpFirst},
+	"effect: backups share the replica's disk": {1, (*situation).backupsShareTheDisk},
 }
 
 func TestSituations(t *testing.T) {

@@ -57,7 +57,7 @@ func measureIdleVolumes(ctx context.Context, outer env, commit string, counts ..
 			ships.SetLimit(20) // the nodes then handle many changes at once
 			for n := 1; n <= slices.Max(counts) && err == nil; n++ {
 				ships.Go(func() error {
-					_, err := s.runForm(ctx, "ship", pack, "--name", fmt.Sprint("app", n), "--replicas", "1")
+					_, err := s.runForm(ctx, "ship", pack, "--name", fmt.Sprint("app", n), "--replicas", "1", "--wait=") // --no-wait, for both releases
 					return err
 				})
 				if n > 1 && !slices.Contains(counts, n) { // the first ship uploads the pack

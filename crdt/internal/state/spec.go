@@ -99,6 +99,10 @@ type Spec struct {
 	Needs []string
 	// KitKeys marks those SSHKeys that come from a kit of the owner. Nodes ignore it.
 	KitKeys []string
+	// Origin tells the owner and the delegates, and nobody else, which folder or image the instance came from. Build has
+	// the flags that later builds keep. Nodes ignore both.
+	Origin string   `json:",omitempty"`
+	Build  []string `json:",omitempty"`
 
 	// Backups shows how often nodes back the instance up.
 	Backups Backups
@@ -306,5 +310,6 @@ func (s *Spec) clone() Spec {
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
 	c.Moves, c.Takeovers, c.Jobs = maps.Clone(s.Moves), maps.Clone(s.Takeovers), maps.Clone(s.Jobs)
 	c.Domains, c.Needs, c.KitKeys = slices.Clone(s.Domains), slices.Clone(s.Needs), slices.Clone(s.KitKeys)
+	c.Build = slices.Clone(s.Build)
 	return c
 }

@@ -37,6 +37,8 @@ const (
 	keyPackProofs  = "proofs"
 	keyNeeds       = "needs"
 	keyKitKeys     = "kitkeys"
+	keyOrigin      = "origin"
+	keyBuild       = "build"
 	keyPartition   = "partition"
 	keyVoters      = "voters"
 	keyTerm        = "term"
@@ -158,6 +160,10 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 		return setIfValid(&s.Leaving, raw, readKeys, anyValue)
 	case keyKitKeys:
 		return setIfValid(&s.KitKeys, raw, readTexts, anyValue)
+	case keyOrigin:
+		return setIfValid(&s.Origin, raw, stmt.Text, anyValue)
+	case keyBuild:
+		return setIfValid(&s.Build, raw, readTexts, anyValue)
 	case keyNeeds:
 		return setIfValid(&s.Needs, raw, readTexts, anyValue)
 	case keyPackProofs:
@@ -262,6 +268,8 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffList(&d, keyDomains, old.Domains, s.Domains)
 	diffList(&d, keyLeaving, old.Leaving, s.Leaving)
 	diffList(&d, keyKitKeys, old.KitKeys, s.KitKeys)
+	diffValue(&d, keyOrigin, old.Origin, s.Origin)
+	diffList(&d, keyBuild, old.Build, s.Build)
 	diffList(&d, keyNeeds, old.Needs, s.Needs)
 	diffList(&d, keyPackProofs, old.PackProofs, s.PackProofs)
 	diffValue(&d, keyPartition, old.Partition, s.Partition)

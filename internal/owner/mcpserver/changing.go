@@ -48,6 +48,13 @@ type waiting struct {
 	Wait bool `json:"wait,omitempty" jsonschema:"wait until the instance is ready, and fail if it does not become ready"`
 }
 
+// waitingByDefault is waiting for the tools that sign a release.
+type waitingByDefault struct {
+	Wait *bool `json:"wait,omitempty" jsonschema:"default true: wait until the instance is ready, and fail if it does not become ready"`
+}
+
+func (w waitingByDefault) waits() bool { return w.Wait == nil || *w.Wait }
+
 // finishChange does what follows a signed change of the replicas. Its outcome is valid also with an error.
 func finishChange(ctx context.Context, c *client.Client, i api.Instance, done string, f await.Finish) (outcome, error) {
 	isReady, err := await.FinishChange(ctx, c, i, f)

@@ -2,6 +2,7 @@ package mcpserver
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/x509"
@@ -89,7 +90,7 @@ func (f folder) source(ctx context.Context, path string) (string, error) {
 		if err := f.checkTree(ctx, real); err != nil {
 			return "", err
 		}
-		return real, f.checkFrom(ctx, real)
+		return real, f.checkFrom(ctx, real, filepath.Join(real, "Formfile"))
 	case !info.Mode().IsRegular() || !formfile.IsArchiveName(real) || formfile.IsDockerfileName(real):
 		return "", usererr.Errorf(api.ExitUsage, "%s is neither a folder nor an image file", path).Hint("name the folder that has the Formfile or the Dockerfile")
 	}
@@ -124,8 +125,7 @@ func (f folder) checkTree(ctx context.Context, dir string) error {
 }
 
 // checkFrom checks the file or folder that a Formfile's FROM names.
-func (f folder) checkFrom(ctx context.Context, dir string) error {
-	name := filepath.Join(dir, "Formfile")
+func (f folder) checkFrom(ctx context.Context, dir, name string) error {
 	if info, err := os.Stat(name); err != nil {
 		return nil // the build uses a Dockerfile, or reports this
 	} else if !info.Mode().IsRegular() {
@@ -151,6 +151,19 @@ func (f folder) checkFrom(ctx context.Context, dir string) error {
 		}
 	}
 	return nil
+}
+
+// checkBuildFile checks a Formfile or Dockerfile that findSource has not seen.
+func (s *Server) checkBuildFile(ctx context.Context, build packer.Request) error {
+	f, err := openFolder(s.cfg.Folder, s.cfg.Private)
+	if err != nil {
+		return err
+	}
+	real, err := f.resolve(build.File)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(refuseKey(real), f.checkFrom(ctx, build.Source, real))
 }
 
 // refuseKey fails if a file looks like the key of an owner, a device or a node.

@@ -20,7 +20,7 @@ type rollbackInput struct {
 	Instance string `json:"instance" jsonschema:"name or ID"`
 	Back     int    `json:"back,omitempty" jsonschema:"the number of releases with different files to go back; default 1"`
 	Release  int    `json:"release,omitempty" jsonschema:"instead of back: the number of a release from history, which returns with its variables and secrets"`
-	waiting
+	waitingByDefault
 	timeLimit
 }
 
@@ -33,7 +33,7 @@ func (s *Server) rollback(ctx context.Context, c *client.Client, in rollbackInpu
 	if in.Release != 0 {
 		return s.returnToRelease(ctx, c, i, in)
 	}
-	request := rollback.PackRequest{Instance: i, Back: cmp.Or(in.Back, 1), Wait: in.Wait}
+	request := rollback.PackRequest{Instance: i, Back: cmp.Or(in.Back, 1), Wait: in.waits()}
 	step, err := rollback.PlanToPack(ctx, c, request)
 	if err != nil {
 		return outcome{}, err
@@ -57,7 +57,7 @@ func (s *Server) returnToRelease(ctx context.Context, c *client.Client, i api.In
 	if in.Back != 0 {
 		return outcome{}, usererr.Errorf(api.ExitUsage, "back and release cannot be combined; leave one out")
 	}
-	request := rollback.ReleaseRequest{Instance: i, Release: in.Release, Wait: in.Wait}
+	request := rollback.ReleaseRequest{Instance: i, Release: in.Release, Wait: in.waits()}
 	p, err := rollback.PlanToRelease(ctx, c, request)
 	if err != nil {
 		return outcome{}, err

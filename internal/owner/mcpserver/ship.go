@@ -14,7 +14,6 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
@@ -49,7 +48,7 @@ type shipInput struct {
 	UnsetEnv   []string          `json:"unset_env,omitempty" jsonschema:"variables to remove; an update keeps all others"`
 	Reset      bool              `json:"reset,omitempty" jsonschema:"drop the memory, cpus, disk, ports, volumes, command and entrypoint of earlier ships, which an update otherwise keeps; repeat those that should stay"`
 	DryRun     bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
-	waiting
+	waitingByDefault
 	timeLimit
 }
 
@@ -157,9 +156,13 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 			progress.Emit(ctx, e)
 		}
 	})
+	build := packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}
+	if err := s.prepareBuild(ctx, c, &r, &build); err != nil {
+		return outcome{}, err
+	}
 	var p *ship.Plan
 	err = c.WithStore(ctx, func(packs *store.Store) (err error) {
-		if r.Draft, err = tasks.NewPacker(c, packs).Draft(ctx, packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}); err == nil {
+		if r.Draft, err = tasks.NewPacker(c, packs).Draft(ctx, build); err == nil {
 			p, err = ship.NewPlan(planning, c, r)
 		}
 		return err
@@ -182,7 +185,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 			max(0, p.Before.Replicas-p.After.Replicas), removesCopies, overQuota}}, nil
 	}
 	apply := func(ctx context.Context, c *client.Client) (outcome, error) {
-		out, err := s.applyShip(ctx, c, p, in.Wait)
+		out, err := s.applyShip(ctx, c, p, in.waits())
 		for _, e := range p.Notices {
 			if out.result != nil && !out.isUndone && !out.hasCode(codes.OverQuota) && isAboutDisk(e) {
 				progress.Emit(ctx, e)
@@ -218,6 +221,14 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 			phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
 		command: s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
 	}, apply)
+}
+
+// prepareBuild is ship.PrepareBuildOn, and keeps the -f of an earlier ship within the server's folder.
+func (s *Server) prepareBuild(ctx context.Context, c *client.Client, r *ship.Request, build *packer.Request) error {
+	if err := ship.PrepareBuildOn(ctx, c, r, build); err != nil || build.File == "" {
+		return err
+	}
+	return s.checkBuildFile(ctx, *build)
 }
 
 // refuseComposeService refuses a service's name before the key's rights are checked, because more rights would not
@@ -271,10 +282,8 @@ func (s *Server) applyShip(ctx context.Context, c *client.Client, p *ship.Plan, 
 	if done.ID == "" {
 		return outcome{}, err
 	}
-	if err == nil && wait {
-		err = await.Ready(ctx, c, done.ID, await.Release{Pack: p.Pack.String(), Shipped: p.Shipped()})
-	} else if err == nil {
-		err = await.WarnShortage(ctx, c, done.ID)
+	if err == nil {
+		err = done.Finish(ctx, c, wait, false)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second) // the wait may have used up the time
 	defer cancel()

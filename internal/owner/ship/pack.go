@@ -56,10 +56,17 @@ func FetchLayers(ctx context.Context, c *client.Client, s *store.Store, pack str
 	return root, files, nil
 }
 
-// planPack sets a plan's Before, Pack and Root, and returns the instance's name. It applies the
-// overrides of this and earlier ships. An existing pack without overrides stays unchanged, which a
-// rollback relies on.
+// planPack sets a plan's Before, Pack, Root and origin, and returns the instance's name.
 func planPack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) (au *crdt.Author, name string, err error) {
+	if au, name, err = choosePack(ctx, c, s, p); err == nil {
+		p.origin, err = planOrigin(c, p, au.Owner())
+	}
+	return au, name, err
+}
+
+// choosePack applies the overrides of this and earlier ships. An existing pack without overrides stays unchanged, which
+// a rollback relies on.
+func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) (au *crdt.Author, name string, err error) {
 	r := p.request
 	d := r.Draft
 	if r.Pack.Defined() {
@@ -77,7 +84,7 @@ func planPack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) (a
 	if au, err = c.LoadAuthorFor(ctx); err != nil {
 		return nil, "", err
 	}
-	name = cmp.Or(r.Name, cmp.Or(r.Spec, &crdt.Spec{}).Name, d.Root.Name)
+	name = cmp.Or(r.Name, r.folder.name, cmp.Or(r.Spec, &crdt.Spec{}).Name, d.Root.Name)
 	if p.Before, err = findUpdateTarget(au.Instances(), r.Instance, name); err != nil {
 		return nil, "", err
 	}

@@ -1,7 +1,7 @@
 // Package ship creates an instance or gives it a new release, and changes its settings.
 //
 // [NewPlan] changes nothing in the swarm. [Apply] signs a plan only if the instance has not changed since. Neither
-// waits for the app; package await does.
+// waits for the app; [Result.Finish] does.
 package ship
 
 import (
@@ -62,6 +62,7 @@ type Request struct {
 	Predecessors []Predecessor
 	IsNameRandom bool     // so no instance has had it
 	asked        *Request // as it was before it inherited anything
+	folder       shippedFolder
 
 	Settings
 	// Domains are joined by those of the Draft's Formfile.
@@ -140,6 +141,7 @@ type Plan struct {
 	Notices []progress.Event
 
 	request   Request
+	origin    string // see planOrigin
 	change    func(*crdt.Spec)
 	had       []crdt.Secret
 	leftSlots []int                       // see hosting.FindLeftSlots
@@ -163,18 +165,34 @@ func (p *Plan) Shipped() *await.Shipped {
 	if p == nil {
 		return nil
 	}
-	return &await.Shipped{After: p.After, ReplacesDisk: p.ReplacesDisk}
+	return &await.Shipped{After: p.After, ReplacesDisk: p.ReplacesDisk, ReadyWithin: p.request.ReadyWithin, StartPeriod: startPeriodOf(p.Root)}
 }
 
-// ChangesSpec reports whether the plan changes more than secrets.
+// startPeriodOf adds up the times that a pack's programs may take to start.
+func startPeriodOf(root *store.Root) time.Duration {
+	sum := time.Duration(root.Run.StartPeriod)
+	for _, s := range root.Run.Services {
+		sum += time.Duration(s.Run.StartPeriod)
+	}
+	return sum * time.Second
+}
+
+// ChangesSpec reports whether the plan changes more than secrets, and than the record of the source.
 func (p *Plan) ChangesSpec() bool {
-	return fmt.Sprint(p.Before) != fmt.Sprint(p.After) // in print, an empty map or list equals nil
+	after := p.After
+	after.Origin, after.Build = p.Before.Origin, p.Before.Build
+	return fmt.Sprint(p.Before) != fmt.Sprint(after) // in print, an empty map or list equals nil
 }
 
 // Result is the result of a ship.
 type Result struct {
 	ID   string // of the instance; "" if nothing was signed
 	Plan *Plan  // as it was applied
+}
+
+// Finish waits until the release serves: in one replica, or with all in every one. See [await.FinishRelease].
+func (r Result) Finish(ctx context.Context, c *client.Client, wait, all bool) error {
+	return await.FinishRelease(ctx, c, r.ID, await.Release{Pack: r.Plan.Pack.String(), All: all, Shipped: r.Plan.Shipped()}, wait)
 }
 
 // ApplyAndServe is Run for a plan that the user has seen, so it never plans again.
@@ -190,7 +208,7 @@ func ApplyAndServe(ctx context.Context, c *client.Client, p *Plan) (done Result,
 
 // Run plans and applies a request. It then serves the pack until enough nodes have it, and gives
 // the secrets to the nodes that claim the replicas. If that fails, it returns the Result and the
-// error. It does not wait for the app; see [await.Ready].
+// error. It does not wait for the app; see [Result.Finish].
 func Run(ctx context.Context, c *client.Client, r Request) (done Result, err error) {
 	err = c.WithStore(ctx, func(*store.Store) error {
 		p, err := NewPlan(ctx, c, r)
@@ -262,6 +280,7 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (*Plan, error) {
 	if err := c.WithStore(ctx, func(s *store.Store) error { return (&planner{c: c, store: s, plan: p}).fillPlan(ctx) }); err != nil {
 		return nil, err
 	}
+	p.recordSource()
 	return p, nil
 }
 
@@ -293,7 +312,7 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
 	if chosen := r.Swap != nil || r.Spec != nil || r.Replicas > 0 || p.Root.Run.Replicas > 0; !chosen && p.After.Replicas > 1 {
 		progress.Note(ctx, client.KindDisk, "%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", p.After.Replicas)
 	}
-	if !isSigned {
+	if !isSigned || !p.ChangesSpec() && len(p.Secrets) == 0 {
 		progress.Note(ctx, client.KindShip, "%s is already up to date", name)
 	}
 	if slices.Contains(p.Secrets, sitepass.SecretName) && !p.IsNew() {

@@ -262,8 +262,12 @@ func (r dataRig) secrets(t *testing.T, b consoleTab) {
 	const value = " tulip\nzwölf\n"
 	b.visit("apps/shop/secrets")
 	b.See("No secrets yet")
-	ready := r.me.instance("shop").Replicas[0].ReadyAt
-	b.Await("a later second than the app's start", fmt.Sprintf("Date.now() >= %d", ready.Add(time.Second).UnixMilli()))
+	awaitLaterSecond := func() (ready time.Time) {
+		ready = *r.me.instance("shop").Replicas[0].ReadyAt
+		b.Await("a later second than the app's start", fmt.Sprintf("Date.now() >= %d", ready.Add(time.Second).UnixMilli()))
+		return ready
+	}
+	before := awaitLaterSecond()
 	b.Press("Set a secret…")
 	b.Fill("Name", "DB_PASSWORD")
 	b.Fill("Value", value)
@@ -272,6 +276,10 @@ func (r dataRig) secrets(t *testing.T, b consoleTab) {
 	b.reviewTab("secrets-set")
 	b.agreeTo("Set", "")
 	r.awaitSecret("DB_PASSWORD", value)
+	if !awaitLaterSecond().After(before) {
+		t.Error("the app has not restarted for its variable")
+	}
+	r.me.with(value+"\n").must("secret", "set", "shop", "DB_PASSWORD", "--no-restart")
 
 	b.Press("Set a secret…")
 	b.Fill("Name", "tls.key")
@@ -376,7 +384,7 @@ func (b consoleTab) wantReader(party, parts string) {
 
 func (r dataRig) trust(t *testing.T, b consoleTab) {
 	r.me.must("key", "device", "add", stmt.KeyOf(testKey(8)).String(), "--name", "dashboard", "--may", "read")
-	r.me.must("manage", "backups", "set", "shop", "--to", "weekly")
+	r.me.must("manage", "backups", "set", "shop", "--to", "weekly", "--same-disk")
 	b.visit("apps/shop/trust")
 	b.wantReader("runs a replica", "Memory Disk Secrets Shell Traffic Logs Files Settings")
 	b.wantReader("dashboard", "Logs Files Settings")
@@ -396,7 +404,7 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	}
 	b.reviewTab("trust")
 
-	r.me.must("manage", "update", "shop", "--on", "any")
+	r.me.must("manage", "update", "shop", "--on", "any", "--no-wait")
 	r.me.must("verify", "shop", "--publish")
 	b.See("any node may host it", "every node of the network")
 	b.wantReader("Anybody", "Settings")

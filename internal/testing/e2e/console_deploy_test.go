@@ -179,7 +179,7 @@ func (d deployTest) refuseStalePlan(t *testing.T) {
 	b.startDeployment("deploy/web", "Pack", "CID", d.me.instance("web").Pack, "Memory", "320M")
 	b.Press("Show the plan")
 	b.See("New release of web", "256 MiB → 320 MiB")
-	d.me.must("manage", "update", "web", "--env", "NOTE="+hostileText)
+	d.me.must("manage", "update", "web", "--env", "NOTE="+hostileText, "--no-wait")
 	before := d.me.instance("web")
 	b.Press("Deploy web")
 	b.See("The plan is out of date")
@@ -336,7 +336,7 @@ func (d deployTest) runProject(t *testing.T) {
 	b.Choose("File", "shop/compose.yaml")
 	b.Press("Show the plan")
 	b.See("shop-db no change", "shop-front update", "no longer public")
-	d.me.must("manage", "update", "shop-db", "--env", "A=1")
+	d.me.must("manage", "update", "shop-db", "--env", "A=1", "--no-wait")
 	b.Press("Deploy shop")
 	if b.See("The plan is out of date"); len(d.me.instance("shop-front").Public) == 0 {
 		t.Error("a part of the stale plan was signed")

@@ -43,7 +43,7 @@ func TestE2EConsoleOverview(t *testing.T) {
 
 	ship("db", "REPLICAS 1\nVOLUME /data 1G\nREPLICATE sync copies=3\n", "--wait")
 	ship("web", "REPLICAS 2\n", "--wait=all")
-	ship("render", "REPLICAS 1\n", "--region", "mars")
+	ship("render", "REPLICAS 1\n", "--region", "mars", "--no-wait")
 	b.See("Needs attention", "render", "web/1", "3 of 4", "of 512 MiB")
 	b.Await("two copies in step", `document.querySelectorAll(".chip.copy:not(.trouble)").length === 2`)
 	b.review("overview")

@@ -75,7 +75,8 @@ func TestE2ECutoffsBesideOlderVersions(t *testing.T) {
 	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	pack := lastLine(me.must("pack", "build", filepath.Join(writeMCPProject(f), "v1.tar")))
 	ship := func(u user, name string) (talk string) {
-		_, talk, code := u.run("ship", pack, "--name", name, "--replicas", "1", "--memory", "256M", "--disk", "1G", "--on", "any")
+		// The older form lacks --no-wait; an empty --wait means the same to both.
+		_, talk, code := u.run("ship", pack, "--name", name, "--replicas", "1", "--memory", "256M", "--disk", "1G", "--on", "any", "--wait=")
 		if code != 0 {
 			f.t.Fatalf("ship %s: %s", name, talk)
 		}

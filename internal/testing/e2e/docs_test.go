@@ -46,7 +46,7 @@ var docsReplacer = strings.NewReplacer(
 	// On the page about public networks, one host plays an operator, an owner and the founder.
 	"form node operator NODE", "form node operator alpha",
 	"form kit init --ticket example.org", "stop formd && export FORM_CONFIG=~/owner && form kit init --ticket example.org",
-	"form ship --on NODE", "form ship --on founder --wait",
+	"form ship --on NODE", "form ship --on founder",
 	"form member invite --public", "FORM_CONFIG=~/founder-kit FORM_API=unix:///run/founder.sock form member invite --public",
 	"formd run --mesh-prefix", "formd run --data ~/first-start --mesh-prefix",
 )

@@ -184,7 +184,7 @@ func TestE2EFence(t *testing.T) {
 		}
 	}()
 	begun := time.Now()
-	me.must("ship", lastLine(me.must("pack", "build", app)))
+	me.must("ship", lastLine(me.must("pack", "build", app)), "--no-wait")
 	next := func(what string, since time.Time, not ...int) (node int) {
 		t.Helper()
 		f.eventually(4*time.Minute, what, func() error {

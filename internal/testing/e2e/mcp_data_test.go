@@ -46,7 +46,7 @@ func TestE2EMCPData(t *testing.T) {
 	}
 	a.call("exec", mcpArgs{"instance": "app", "command": []string{"sleep", "1000"}, "timeout_seconds": 1}, codes.TimedOut, "timeout_seconds")
 	a.cancelCommand(f, shell)
-	me.with("tulip-42").must("--config", a.kit, "secret", "set", "app", "TOKEN", "--env", "--wait")
+	me.with("tulip-42").must("--config", a.kit, "secret", "set", "app", "TOKEN", "--env", "--wait", "--no-restart")
 	if got := shell("env; cat /run/secrets/TOKEN", "TOKEN=[secret]"); strings.Contains(got.text, "tulip") {
 		t.Errorf("exec shows a secret: %s", got.text)
 	}

@@ -23,7 +23,7 @@ func TestE2EAnOlderNodeRunsNothingOfAFencedSandbox(t *testing.T) {
 	f.bin = today
 	image := filepath.Join(writeMCPProject(f), "v1.tar")
 	a := startMCPAgent(t, me, me.must("mcp", "init", "--sandbox", "--egress", "none", "--isolated"), newestMCP)
-	lines := strings.Fields(me.must("--config", a.kit, "ship", image, "--name", "box", "--replicas", "2", "--memory", "256M", "--disk", "1G", "--on", "any"))
+	lines := strings.Fields(me.must("--config", a.kit, "ship", image, "--name", "box", "--replicas", "2", "--memory", "256M", "--disk", "1G", "--on", "any", "--no-wait"))
 	a.call("list", nil, "", `"fence":"egress none; isolated"`)
 	f.eventually(time.Minute, "the older node to refuse the second replica", func() error {
 		if out, talk, _ := f.as(older).run("inspect", lines[len(lines)-1], "--json"); !strings.Contains(out, string(codes.OverQuota)) {
@@ -34,10 +34,10 @@ func TestE2EAnOlderNodeRunsNothingOfAFencedSandbox(t *testing.T) {
 		}
 		return nil
 	})
-	if _, talk, _ := me.run("--config", a.kit, "update", "box", "--egress", "a.test"); !strings.Contains(talk, "the fence of box: egress none; isolated, because") {
+	if _, talk, _ := me.run("--config", a.kit, "update", "box", "--egress", "a.test", "--no-wait"); !strings.Contains(talk, "the fence of box: egress none; isolated, because") {
 		t.Errorf("a list that the owner's fence makes void: %s", talk)
 	}
-	me.must("--config", a.kit, "update", "box", "--egress", "any")
+	me.must("--config", a.kit, "update", "box", "--egress", "any", "--no-wait")
 
 	me.must("member", "add", a.key(), "--egress", "any", "--isolated=false")
 	me.must("--config", a.kit, "wait", "box")

@@ -160,7 +160,7 @@ func TestE2EMCP(t *testing.T) {
 			t.Error("the way back has not undone the rollback")
 		}
 
-		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "command": "sleep 7", "env": mcpArgs{"MODE": "x"}}, "")
+		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "command": "sleep 7", "env": mcpArgs{"MODE": "x"}, "wait": false}, "")
 		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "reset": true, "memory": "256M", "disk": "1G", "unset_env": []string{"MODE"}}, "")
 		if now := me.instance("web"); now.Spec.Env["MODE"] != "" || strings.Contains(me.must("--config", a.kit, "pack", "inspect", now.Pack), "sleep 7") {
 			t.Errorf("the command or the variable has stayed: %+v", now)

@@ -29,7 +29,7 @@ func TestE2EClosedPorts(t *testing.T) {
 	me.setUp()
 	app := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME none\nNOCOPY\n"), 0o644))
-	me.must("ship", app, "--replicas", "1")
+	me.must("ship", app, "--replicas", "1", "--no-wait")
 	if hasRealVMs(t) {
 		f.eventually(bootTime, "a login attempt while the guest boots", func() error {
 			_, talk, code := me.run("ssh", "root@none", "--", "true")

@@ -80,7 +80,7 @@ func TestE2ESandboxes(t *testing.T) {
 				t.Errorf("a commit of the sandbox is not refused: %s", said)
 			}
 		} else { // the next spare, which would stay for ten minutes
-			me.must("update", i.Name, "--lifetime", "1s")
+			me.must("update", i.Name, "--lifetime", "1s", "--no-wait")
 		}
 	}
 	if fenced != 1 {

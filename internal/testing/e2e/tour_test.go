@@ -82,7 +82,7 @@ func TestE2ELine(t *testing.T) {
 		}
 	})
 	f.step("a secret reaches the replicas", func(t *testing.T) {
-		me.with(secretValue+"\n").must("secret", "set", "hello-server", "DB_PASSWORD", "--env")
+		me.with(secretValue+"\n").must("secret", "set", "hello-server", "DB_PASSWORD", "--env", "--no-restart")
 		if out := me.must("secret", "ls", "hello-server", "--json"); !strings.Contains(out, `"DB_PASSWORD"`) || strings.Contains(out, secretValue) {
 			t.Errorf("secret ls: %s", out)
 		}

@@ -92,7 +92,7 @@ func TestE2EOwnersFence(t *testing.T) {
 			f.must("ssh", "shop", "--", "echo precious >/data/file; sync")
 		}},
 		{"the end of the lifetime stops the VM, and deletes nothing", func() {
-			f.must("update", "shop", "--lifetime", "10s")
+			f.must("update", "shop", "--lifetime", "10s", "--no-wait")
 			two.sh("kill $(cat /run/formd.pid); pgrep ^qemu-system")
 			testwait.Until(t, patience(t), "the end of the VM without formd", func() bool { return two.sh("pgrep ^qemu-system || true") == "" })
 			two.sh("flock /run/formd.lock true; systemctl restart formd") // the VM has inherited that lock

@@ -9,7 +9,6 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/deploy"
 	"github.com/formthefog/formation/internal/owner/packs"
@@ -43,6 +42,9 @@ func (s *server) planShip(ctx context.Context, c *client.Client, in ShipRequest)
 		return Plan{}, err
 	}
 	if err := ship.CheckAllowed(ctx, c, r); err != nil {
+		return Plan{}, err
+	}
+	if err := ship.PrepareBuildOn(ctx, c, &r, &build); err != nil {
 		return Plan{}, err
 	}
 	var p *ship.Plan
@@ -111,7 +113,7 @@ func predictAction(p *ship.Plan) deploy.Action {
 	return deploy.Unchanged
 }
 
-// applyShip does what form ship --wait does after its plan, but never plans again.
+// applyShip does what form ship does after its plan, but never plans again.
 func applyShip(ctx context.Context, c *client.Client, p *ship.Plan) error {
 	if err := ship.CheckShownPlan(ctx, c, p); err != nil {
 		return err
@@ -120,7 +122,7 @@ func applyShip(ctx context.Context, c *client.Client, p *ship.Plan) error {
 	if err != nil {
 		return err
 	}
-	if err := await.Ready(ctx, c, done.ID, await.Release{Pack: p.Pack.String(), Shipped: p.Shipped()}); err != nil {
+	if err := done.Finish(ctx, c, true, false); err != nil {
 		return err
 	}
 	i, err := c.API().Instance(ctx, done.ID)

@@ -1,0 +1,349 @@
+package main_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/backups"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
+	"github.com/formthefog/formation/internal/owner/overview"
+	"github.com/formthefog/formation/internal/owner/rollback"
+	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/status"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/attention"
+	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/protocol/idle"
+	"github.com/formthefog/formation/internal/text/advice"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+// These situations show that a command succeeds only if its effect holds, and that its hints fit.
+
+// shipAndFinish ships a pack with a volume as form ship does, without --timeout.
+func (f *form) shipAndFinish(program string, memory uint64, r ship.Request) error {
+	ctx := context.WithoutCancel(f.ctx)
+	var done ship.Result
+	err := f.client.WithStore(ctx, func(s *store.Store) error {
+		base, err := s.Resolve(formfile.DefaultFrom)
+		if err != nil {
+			return err
+		}
+		layer, err := addImage(ctx, s, "layer", "squashfs", program)
+		if err != nil {
+			return err
+		}
+		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
+			VCPU: 1, MemoryBytes: memory, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp"}},
+			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}},
+		}}
+		done, err = ship.Run(ctx, f.client, r)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return done.Finish(ctx, f.client, true, false)
+}
+
+func (s *situation) shipAndFinish(program string, r ship.Request) error {
+	return s.run(func(f *form) error { return f.shipAndFinish(program, 256<<20, r) })
+}
+
+// requireFailure checks an exit code, and the texts in the error or its hints. It returns them all.
+func (s *situation) requireFailure(err error, code int, texts ...string) string {
+	s.require(err != nil, "the command succeeds; want %q", texts)
+	text, hints, got := client.Explain(err)
+	text += "\n" + strings.Join(advice.RenderAll(hints, nil), "\n")
+	s.require(got == code, "exit code %d, want %d: %s", got, code, text)
+	for _, want := range texts {
+		s.require(strings.Contains(text, want), "%q is not in: %s", want, text)
+	}
+	return text
+}
+
+func (s *situation) requireProgram(want string) {
+	vms := s.nodes[0].vms.Ready()
+	s.require(len(vms) == 1 && vms[0].Guest.Entrypoint[0] == want, "want one ready VM with %s, and have %d", want, len(vms))
+}
+
+func (s *situation) firstReleasesFail() {
+	s.nodes[0].vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+		if vm.Guest.Entrypoint[0] == "silent" {
+			return fogvm.FakeRun{ReadyAfter: 24 * time.Hour}
+		}
+		return fogvm.FakeRun{}
+	}
+	began := time.Now()
+	err := s.run(func(f *form) error { return f.shipAndFinish("app", 64<<30, ship.Request{}) })
+	s.requireFailure(err, api.ExitFailed, "no node is eligible", "it starts as soon as a node can run it")
+	s.require(time.Since(began) < 10*time.Second, "a ship that fits no node took %v", time.Since(began))
+
+	s.requireFailure(s.shipAndFinish("silent", ship.Request{}), api.ExitTimeout, "is not ready after 10m", "form logs web", "form wait web")
+	s.requireFailure(s.shipAndFinish("silent", ship.Request{ReadyWithin: time.Minute}), api.ExitTimeout, "is not ready after 1m")
+	s.must(s.shipAndFinish("app", ship.Request{}))
+	s.requireProgram("app")
+}
+
+func (s *situation) stoppedAppGetsReleases() {
+	s.must(s.shipAndFinish("one", ship.Request{}))
+	s.must(s.run(func(f *form) error {
+		return errors.Join(lifecycle.Stop(f.ctx, f.client, f.instance), await.Stopped(f.ctx, f.client, f.instance))
+	}))
+	for _, verb := range []func(*form) error{
+		func(f *form) error {
+			return f.shipAndFinish("two", 256<<20, ship.Request{InPlace: true, Secrets: []edit.Secret{{Name: "KEY", Value: []byte("1"), Env: true}}})
+		},
+		func(f *form) error { return f.shipAndFinish("three", 256<<20, ship.Request{InPlace: true}) },
+		func(f *form) error {
+			_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance, Wait: true})
+			return err
+		},
+	} {
+		began := time.Now()
+		s.must(s.run(verb))
+		s.require(time.Since(began) < 10*time.Second && strings.Contains(s.said, "form start web"), "after %v: %s", time.Since(began), s.said)
+	}
+	s.must(s.changeSecret(secrets.Change{Name: "KEY", Value: []byte("2")}))
+	s.must(s.run(func(f *form) error {
+		s.require(f.instance.Desired.Phase == string(crdt.PhaseStopped), "the app has started")
+		return errors.Join(lifecycle.Start(f.ctx, f.client, f.instance), await.Ready(f.ctx, f.client, f.instance.ID, await.Release{Pack: f.instance.Pack}))
+	}))
+	s.requireProgram("two")
+}
+
+func (s *situation) sleepingAppGetsReleases() {
+	awaitSleep := func() {
+		s.await(func(f *form) error {
+			if !f.instance.Replicas[0].Asleep {
+				return errors.New("the app is awake")
+			}
+			return nil
+		})
+	}
+	update := func(value string) func(*form) error {
+		return func(f *form) error {
+			err := f.updateSettings(ship.Settings{Env: client.Edits{Set: map[string]string{"MODE": value}}})
+			return errors.Join(err, await.Change(f.ctx, f.client, f.instance, false))
+		}
+	}
+	s.must(s.shipAndFinish("one", ship.Request{Settings: ship.Settings{Sleep: new(idle.Seconds(10)), Replicate: run.Replication{Mode: crdt.ReplicateOff}}}))
+	awaitSleep()
+	s.must(s.shipAndFinish("one", ship.Request{}))
+	s.requireFailure(s.shipAndFinish("false", ship.Request{}), api.ExitFailed, "the previous release serves")
+	s.must(s.shipAndFinish("two", ship.Request{}))
+	s.requireProgram("two")
+	awaitSleep()
+	s.must(s.run(update("a")))
+	awaitSleep()
+	s.must(s.changeSecret(secrets.Change{Name: "KEY", Value: []byte("1"), Env: new(true)}))
+	s.must(s.run(func(f *form) error {
+		err := edit.Spec(f.ctx, f.client, f.instance, func(s *crdt.Spec) { s.Paused = true })
+		return errors.Join(err, lifecycle.AwaitPaused(f.ctx, f.client, f.instance))
+	}))
+	s.must(s.run(update("b")))
+	s.must(s.run(func(f *form) error {
+		err := f.updateSettings(ship.Settings{Env: client.Edits{Set: map[string]string{"MODE": "c"}}, Fence: fence.Change{Lifetime: new(int64(1))}})
+		time.Sleep(2 * time.Second) // virtual; the lifetime ends before the wait begins
+		return errors.Join(err, await.Change(f.ctx, f.client, f.instance, false))
+	}))
+}
+
+func (s *situation) changeSecret(change secrets.Change) error {
+	return s.run(func(f *form) error {
+		_, err := secrets.Apply(f.ctx, f.client, f.instance, change)
+		return err
+	})
+}
+
+func (s *situation) secretReachesProgram() {
+	var mu sync.Mutex
+	var starts []string // the variables of each VM that has started
+	for _, n := range s.nodes {
+		n.vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+			variables := ""
+			for _, secret := range vm.Secrets {
+				if secret.Env {
+					variables += secret.Name + "=" + string(secret.Value) + ";"
+				}
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			if starts = append(starts, variables); strings.Contains(variables, "wrong") {
+				return fogvm.FakeRun{Unhealthy: "the app exited with code 1", DieAfter: time.Second, DieReason: "the app exited with code 1"}
+			}
+			return fogvm.FakeRun{ReadyAfter: 5 * time.Second}
+		}
+	}
+	countReady := func() int { return lists.Count(s.nodes, func(n *node) bool { return len(n.vms.Ready()) > 0 }) }
+	s.must(s.shipAndFinish("app", ship.Request{Settings: ship.Settings{Replicas: 2, Replicate: run.Replication{Mode: crdt.ReplicateOff}}}))
+	var wasDown atomic.Bool
+	go func() {
+		for range time.Tick(200 * time.Millisecond) {
+			wasDown.CompareAndSwap(false, countReady() == 0)
+		}
+	}()
+	for _, step := range []struct {
+		change secrets.Change
+		starts []string
+	}{
+		{secrets.Change{Name: "file", Value: []byte("1")}, nil},
+		{secrets.Change{Name: "A", Value: []byte("1"), Env: new(true), NoRestart: true}, nil},
+		{secrets.Change{Name: "B", Value: []byte("1"), Env: new(true)}, []string{"A=1;B=1;", "A=1;B=1;"}},
+		{secrets.Change{Name: "A", Value: []byte("2")}, []string{"A=2;B=1;", "A=2;B=1;"}},
+		{secrets.Change{Name: "B", Value: []byte("1"), Env: new(false)}, []string{"A=2;", "A=2;"}},
+		{secrets.Change{Name: "file", Remove: true}, nil},
+		{secrets.Change{Name: "A", Remove: true}, []string{"", ""}},
+	} {
+		mu.Lock()
+		starts = nil
+		mu.Unlock()
+		s.must(s.changeSecret(step.change))
+		s.require(countReady() == 2, "%d replicas are ready after a change of %s", countReady(), step.change.Name)
+		requireStarts := func() {
+			mu.Lock()
+			defer mu.Unlock()
+			s.require(slices.Equal(starts, step.starts), "a change of %s has started VMs with %q, want %q", step.change.Name, starts, step.starts)
+		}
+		requireStarts()
+		s.awaitRest()
+		requireStarts()
+	}
+	s.require(!wasDown.Load(), "both replicas were down at once")
+	s.requireFailure(s.changeSecret(secrets.Change{Name: "A", Value: []byte("wrong"), Env: new(true)}), api.ExitFailed, "exited with code 1")
+	s.must(s.changeSecret(secrets.Change{Name: "A", Value: []byte("right")}))
+	s.require(countReady() == 2, "%d replicas are ready after the correction", countReady())
+}
+
+// undoAfterMigration ships a release that changes its data and starts slowly. The first release refuses such data.
+func (s *situation) undoAfterMigration() {
+	n := s.nodes[0]
+	var isMigrated atomic.Bool
+	n.vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+		if vm.Guest.Entrypoint[0] == "two" {
+			isMigrated.Store(true)
+			time.AfterFunc(time.Second, func() { s.must(n.vms.WriteDisk(vm.ID, "volumes", volumeBytes, []byte("2"))) })
+			return fogvm.FakeRun{ReadyAfter: time.Minute}
+		}
+		if isMigrated.Load() {
+			return fogvm.FakeRun{Unhealthy: "schema 2 is unknown", Restarts: 5}
+		}
+		return fogvm.FakeRun{}
+	}
+	s.must(s.shipAndFinish("one", ship.Request{}))
+	s.writeAndCheckRows(n)
+	err := s.shipAndFinish("two", ship.Request{ReadyWithin: 30 * time.Second})
+	hints := s.requireFailure(err, api.ExitFailed, "the app is down", "--ready-within 30m", "form rollback web --volumes")
+	s.must(s.run(func(f *form) error {
+		hints += strings.Join(advice.RenderAll(status.UndoRemedies(f.instance), nil), "\n")
+		all, err := f.client.SurveyDisks(f.ctx, f.instance, false, client.SurveyTimeout)
+		saved := lists.Filter(all.Disks, func(d client.NodeDisk) bool { return d.BeforeRelease })
+		reasons := lists.Unique(lists.Map(saved, func(d client.NodeDisk) string { return checkpoints.DescribeReason(f.instance, d) }))
+		s.require(len(reasons) == 2, "the checkpoints of the release and of its undo are described as %q", reasons)
+		return err
+	}))
+	s.require(!strings.Contains(hints, "disk rollback"), "a hint keeps the release that does not start: %s", hints)
+}
+
+func (s *situation) returnWithVolumes() {
+	n := s.nodes[0]
+	n.vms.Script = nil // the data that the first release refuses is checked below
+	s.must(s.run(func(f *form) error {
+		_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance, Volumes: true, Wait: true})
+		return err
+	}))
+	s.requireProgram("one")
+	schema, err := n.vms.ReadDisk(n.vms.Ready()[0].ID, "volumes", volumeBytes, 1)
+	s.require(err == nil && schema[0] == 0, "the volume still has the schema %q (%v)", schema, err)
+	s.writeAndCheckRows(n)
+}
+
+func (s *situation) migrationGetsMoreTime() {
+	s.undoAfterMigration()
+	s.must(s.shipAndFinish("two", ship.Request{ReadyWithin: 30 * time.Minute}))
+	s.requireProgram("two")
+}
+
+func (s *situation) migrationIsRolledBack() {
+	s.undoAfterMigration()
+	s.returnWithVolumes()
+}
+
+func (s *situation) migrationIsGivenUpFirst() {
+	s.undoAfterMigration()
+	err := s.run(func(f *form) error {
+		_, err := rollback.ToPack(f.ctx, f.client, rollback.PackRequest{Instance: f.instance, Wait: true})
+		return err
+	})
+	s.requireFailure(err, api.ExitFailed, "schema 2 is unknown")
+	s.returnWithVolumes()
+}
+
+// awaitSameDisk waits for the severity of the finding about backups on the app's disk; "" means none.
+func (s *situation) awaitSameDisk(want attention.Severity) {
+	s.await(func(f *form) error {
+		all, err := overview.CheckDuties(f.ctx, f.client)
+		got, _ := lists.Find(all, func(c overview.Concern) bool { return c.Kind == attention.BackupOnSameDisk })
+		if got.Severity != want {
+			return errors.Join(err, fmt.Errorf("want the severity %q: %+v", want, all))
+		}
+		return err
+	})
+}
+
+func (s *situation) backupsShareTheDisk() {
+	schedule := func(to string, r backups.ScheduleRequest) error {
+		return s.run(func(f *form) error {
+			r.Place = place.Address{To: to}
+			_, err := backups.SetSchedule(f.ctx, f.client, f.instance, r)
+			return err
+		})
+	}
+	n := s.nodes[0]
+	restartWith := func(backupDir string) {
+		n.cfg.BackupDir = backupDir
+		s.must(errors.Join(n.kill(), s.start(n), s.awaitNodes()))
+		s.awaitAnotherHolder(nil)
+	}
+	s.must(s.shipAndFinish("app", ship.Request{}))
+	s.must(schedule("operators", backups.ScheduleRequest{}))
+	s.awaitSameDisk(attention.Notice)
+	s.must(s.run(func(f *form) error { _, err := backups.EndSchedule(f.ctx, f.client, f.instance); return err }))
+
+	restartWith("")
+	s.requireFailure(schedule("nightly", backups.ScheduleRequest{}), api.ExitUsage, "is on the same disk as web", "nothing was changed", "--same-disk")
+	s.awaitSameDisk("")
+	s.must(schedule("nightly", backups.ScheduleRequest{SameDisk: true}))
+	s.must(schedule("", backups.ScheduleRequest{Every: time.Hour}))
+	s.awaitSameDisk(attention.Notice)
+	s.requireFailure(schedule("weekly", backups.ScheduleRequest{}), api.ExitUsage, "--same-disk")
+
+	// Nobody has accepted the place of an earlier form's schedule, or the one that a replica finds after a move.
+	s.must(s.run(func(f *form) error {
+		earlier, err := backups.LoadSchedule(f.ctx, f.client, f.instance)
+		if earlier.SameDisk = false; err == nil {
+			_, err = backups.SignSchedule(f.ctx, f.client, f.instance, earlier)
+		}
+		return err
+	}))
+	s.awaitSameDisk(attention.Warning)
+	s.must(schedule("", backups.ScheduleRequest{Every: 2 * time.Hour}))
+	s.awaitSameDisk(attention.Warning)
+}
