@@ -77,11 +77,11 @@ func (a *app) runCommit(ctx context.Context, arg string, r commit.Request, dryRu
 			return errors.Join(err, a.answerCID(id))
 		}
 		changes, err := commit.Preview(ctx, c, r)
-		if err != nil {
+		if changes.List == nil {
 			return err
 		}
 		defer changes.Report(ctx)
-		return a.p.PrintResult(changes.List, func(w io.Writer) { writeChangedFiles(w, changes.List) })
+		return errors.Join(err, a.p.PrintResult(changes.List, func(w io.Writer) { writeChangedFiles(w, changes.List) }))
 	})
 }
 

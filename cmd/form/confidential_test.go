@@ -103,7 +103,7 @@ func TestOwnerReachesAConfidentialGuestPastItsHost(t *testing.T) {
 	h.expect(api.ExitUnreachable, "logs db", "before the end of the log")
 
 	h.expect(0, "ship --name vault --allow-simulated --on any "+h.putPack(settings.ConfidentialLocked))
-	for _, line := range []string{"manage exec vault -- x", "logs vault", "proxy vault 80", "run vault -- x"} {
+	for _, line := range []string{"manage exec vault -- x", "logs vault", "proxy vault 80", "run vault -- x", "commit vault --dry-run"} {
 		h.expect(api.ExitNotAllowed, line, "vault is locked", "CONFIDENTIAL in place of")
 	}
 	h.expect(0, "secret set vault OTHER --wait", "cannot confirm it")

@@ -89,29 +89,26 @@ func (f Changes) Report(ctx context.Context) {
 	progress.Note(ctx, client.KindCommit, "changed: %s, %s; deleted: %d", phrase.Count(f.Files, "file"), phrase.Bytes(uint64(f.Bytes)), f.Deleted)
 }
 
+// giveUpUndone ends a release that the nodes have undone, so that a commit builds on the one that serves.
+var giveUpUndone = edit.Edit{Verb: edit.VerbRollback, GivesUp: true}
+
 // Run makes a pack from the changes in a replica, and updates the replicas one at a time. If the
 // pack does not run, the instance returns to its earlier pack. Once the pack is made, Run returns
 // its CID also with an error.
 func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err error) {
 	i, h := r.Instance, r.Replica
-	if err := r.Check(); err != nil {
-		return cid.Undef, err
-	}
-	if err := errors.Join(c.RequireOwner(i), refuseSharedCommit(i), client.RequireOneReplica(i, h, "commit")); err != nil {
-		return cid.Undef, err
-	}
 	if err := checkCommit(ctx, c, r); err != nil {
 		return cid.Undef, err
 	}
-	if err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRollback, GivesUp: true}); err != nil {
+	if err := refuseRevealing(c, r); err != nil {
+		return cid.Undef, err
+	}
+	if err = edit.SignNext(ctx, c, i, giveUpUndone); err != nil {
 		return cid.Undef, err
 	}
 	i.Pack = appinfo.ServingPack(i)
 	r.Instance = i
-	parent, err := replicaPack(ctx, c, i, h)
-	if err == nil {
-		err = c.RequireGrantedPack(ctx, i.ID, parent)
-	}
+	parent, err := findParent(ctx, c, i, h)
 	if err != nil {
 		return cid.Undef, err
 	}
@@ -127,9 +124,13 @@ func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err erro
 	return id, rollOut(ctx, c, i, parent, id, r.ReadyWithin)
 }
 
-// Preview lists the files that Run would include. It does not pause the app.
+// Preview lists the files that Run would include, and refuses what Run refuses. It does not pause the app. If only
+// Request.Reveal is missing, it returns the files with the refusal.
 func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, err error) {
-	if err := errors.Join(c.RequireOwner(r.Instance), refuseSharedCommit(r.Instance), client.RequireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
+	if err := checkCommit(ctx, c, r); err != nil {
+		return found, err
+	}
+	if err := edit.CheckNext(ctx, c, r.Instance, giveUpUndone); err != nil {
 		return found, err
 	}
 	filter, err := newCommitFilter(c, r)
@@ -138,7 +139,7 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 	}
 	var root *store.Root
 	err = c.WithStore(ctx, func(s *store.Store) error {
-		parent, err := replicaPack(ctx, c, r.Instance, r.Replica)
+		parent, err := findParent(ctx, c, r.Instance, r.Replica)
 		if err == nil {
 			root, err = c.ReadPackRoot(ctx, s, parent)
 		}
@@ -146,6 +147,9 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 	})
 	if err != nil || root == nil {
 		return found, cmp.Or(err, fmt.Errorf("the pack of %s is a base", r.Instance.Name))
+	}
+	if err := checkLayerLimit(r.Instance, root); err != nil {
+		return found, err
 	}
 	list, look := []ChangedFile{}, filter.changes(root)
 	look.OnFile = func(name string, size int64, deleted bool) {
@@ -161,9 +165,30 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 			err = filter.checkNodes(ctx, c, r.Instance)
 		}
 	}
+	if err != nil {
+		return found, explainPrivateError(err, r.Replica)
+	}
 	found = filter.summarize(files)
 	found.List = append(list, filter.kept...)
-	return found, explainPrivateError(err, r.Replica)
+	return found, refuseRevealing(c, r)
+}
+
+// findParent returns the pack that a commit builds on.
+func findParent(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) (string, error) {
+	parent, err := replicaPack(ctx, c, i, h)
+	if err != nil {
+		return "", err
+	}
+	return parent, c.RequireGrantedPack(ctx, i.ID, parent)
+}
+
+func checkLayerLimit(i api.Instance, root *store.Root) error {
+	const baseLayers = 2 // the modules and the root file system
+	if len(root.Layers) < guestwire.MaxLowers-baseLayers {
+		return nil
+	}
+	return usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
+		Hint("add the changes to its Formfile and ship that instead")
 }
 
 // rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
@@ -252,10 +277,8 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 	if err != nil {
 		return cid.Undef, err
 	}
-	const baseLayers = 2 // the modules and the root file system
-	if len(root.Layers) >= guestwire.MaxLowers-baseLayers {
-		return cid.Undef, usererr.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
-			Hint("add the changes to its Formfile and ship that instead")
+	if err := checkLayerLimit(i, root); err != nil {
+		return cid.Undef, err
 	}
 	site := packer.Site{Platform: cmp.Or(root.Arch, packer.DefaultArch), Instance: i.Name, Confidential: root.Run.Confidential != ""}
 	p, done, err := tasks.NewPacker(c, s).At(ctx, site)
@@ -315,8 +338,14 @@ func readChanges(ctx context.Context, c *client.Client, i api.Instance, h client
 	return err
 }
 
-// checkCommit refuses to put the files of a confidential guest into a pack, unless the caller insists.
+// checkCommit refuses a replica that cannot be committed.
 func checkCommit(ctx context.Context, c *client.Client, r Request) error {
+	if err := r.Check(); err != nil {
+		return err
+	}
+	if err := errors.Join(c.RequireOwner(r.Instance), refuseSharedCommit(r.Instance), client.RequireOneReplica(r.Instance, r.Replica, "commit")); err != nil {
+		return err
+	}
 	spec, err := c.VerifiedSpec(ctx, r.Instance.ID)
 	if plan.IsSandbox(spec.Labels, spec.Env) {
 		return usererr.Errorf(api.ExitUsage, "%s is a sandbox, and a commit would replace the disk that its program uses; nothing was committed", spec.Name).
@@ -324,8 +353,15 @@ func checkCommit(ctx context.Context, c *client.Client, r Request) error {
 	} else if err != nil || !spec.IsConfidential() {
 		return err
 	}
-	if err := c.RefuseLocked(ctx, spec.ID); err != nil || r.Reveal {
-		return err
+	return c.RefuseLocked(ctx, spec.ID)
+}
+
+// refuseRevealing refuses to put the files of a confidential guest into a pack, unless the caller insists. It follows
+// checkCommit, which verifies the spec.
+func refuseRevealing(c *client.Client, r Request) error {
+	spec := c.KnownSpec(r.Instance.ID)
+	if !spec.IsConfidential() || r.Reveal {
+		return nil
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, and a commit would put its changed files into a pack, which its hosts can read; nothing was committed", spec.Name).
 		Hint("to list those files: {form commit %s --dry-run}", spec.Name).Hint("if they may be read, add --reveal")
