@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/internal/owner/swarm"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -48,7 +49,8 @@ Ctrl-C ends that, but the services keep running until form down.
 
 Variables are sent as secrets. Mounted files from this machine are copied into the pack, which
 members of the swarm can read. A writable mount lives in a volume: form up brings in local changes,
-and keeps what the service wrote. --dry-run lists every difference from Docker.
+and keeps what the service wrote. --dry-run lists every difference from Docker, and refuses what
+form up would refuse.
 
 Files and variables that this machine lacks stay as they are deployed. form up removes a file only if
 this checkout once had it, or if git shows it as deleted.`,
@@ -83,7 +85,7 @@ this checkout once had it, or if git shows it as deleted.`,
 	f.StringArrayVar(&o.project.Unset, "unset", nil, "drop the stored value of a `VARIABLE` that is not set here (repeatable)")
 	f.StringArrayVar(&o.project.Prune, "prune", nil, "remove the files that other checkouts have shipped below this local `PATH`, and that it lacks (repeatable)")
 	f.StringArrayVar(&o.sitePasswords, "site-password", nil, "`SERVICE=FILE` with a password that the visitors of that service need from its first start (repeatable)")
-	f.BoolVar(&o.dryRun, "dry-run", false, "only show the services and all findings, also the files that would be removed; needs no image, and works without a swarm")
+	f.BoolVar(&o.dryRun, "dry-run", false, "build and check as usual, and show the services and all findings, but change no instance; without a swarm, check only the files")
 	return c
 }
 
@@ -112,7 +114,7 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 		return err
 	}
 	if o.dryRun {
-		return a.previewProject(ctx, o.Project)
+		return a.previewProject(ctx, o.UpRequest)
 	}
 	if err := deploy.ReportLoaded(ctx, o.Project); err != nil {
 		return err
@@ -157,23 +159,38 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 	return nil
 }
 
-// previewProject is the dry run. Without a swarm, it shows the project as a first form up would run it.
-func (a *app) previewProject(ctx context.Context, p *compose.Project) error {
-	if !p.IsRefused() || p.IsIncomplete {
-		err := a.withSwarm(ctx, func(c *client.Client) error {
-			compared, err := deploy.Preview(ctx, c, p)
-			if err == nil {
-				p = compared
-			}
+// previewProject is the dry run.
+func (a *app) previewProject(ctx context.Context, r deploy.UpRequest) error {
+	p, err := a.planProject(ctx, r)
+	return errors.Join(err, a.p.PrintResult(p, func(w io.Writer) { writeProject(w, p) }))
+}
+
+// planProject returns the project also with an error.
+func (a *app) planProject(ctx context.Context, r deploy.UpRequest) (*compose.Project, error) {
+	if err := deploy.ReportLoaded(ctx, r.Project); err != nil {
+		return r.Project, err
+	}
+	c, err := a.connect(ctx)
+	if err != nil {
+		return r.Project, a.checkWithoutSwarm(ctx, r, err)
+	}
+	return deploy.Preview(ctx, c, r)
+}
+
+// checkWithoutSwarm ends a dry run that could not connect. It fails as form up does, unless this machine knows no swarm.
+func (a *app) checkWithoutSwarm(ctx context.Context, r deploy.UpRequest, connectErr error) error {
+	if r.Project.IsIncomplete {
+		if err := deploy.ReportFindings(ctx, r.Project.Findings); err != nil {
 			return err
-		})
-		if errors.Is(err, context.Canceled) {
-			return err
-		} else if err != nil && !a.p.JSON {
-			a.p.Note("not compared with the swarm, so this shows neither removed files nor stored values: %v", err)
 		}
 	}
-	return errors.Join(deploy.ReportFindings(ctx, p.Findings), a.p.PrintResult(p, func(w io.Writer) { writeProject(w, p) }))
+	if silent, ok := errors.AsType[*swarm.UnreachableError](connectErr); !ok || !silent.NoNetwork {
+		return connectErr
+	}
+	if !a.p.JSON {
+		a.p.Note("this machine belongs to no swarm yet, so only the files were checked")
+	}
+	return r.CheckSitePasswords()
 }
 
 func writeProject(w io.Writer, p *compose.Project) {

@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-// checkServices adds the findings of PlanUp that need neither a registry nor a swarm, so that a dry
-// run has them too.
+// checkServices adds the findings of PlanUp that need neither a registry nor a swarm, so that they
+// come before any build, and a dry run without a swarm has them too.
 func checkServices(ctx context.Context, p *compose.Project) error {
 	for _, s := range p.Services {
 		if s.Replicas > 0 {

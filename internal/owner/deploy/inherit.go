@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/owner/tasks"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -32,22 +31,6 @@ func ReportLoaded(ctx context.Context, p *compose.Project) error {
 		return nil
 	}
 	return ReportFindings(ctx, p.Findings)
-}
-
-// Preview returns a project as PlanUp would run it, with all findings that need no image. It builds and changes nothing.
-func Preview(ctx context.Context, c *client.Client, p *compose.Project) (out *compose.Project, err error) {
-	au, err := c.LoadAuthorFor(ctx)
-	if err != nil {
-		return nil, err
-	}
-	err = c.WithStore(ctx, func(s *store.Store) error {
-		d := &Plan{client: c, request: UpRequest{Project: p}, packer: tasks.NewPacker(c, s), present: findProject(ctx, c, s, au.Instances(), p)}
-		if d.deleted, err = edit.DeletedRecords(ctx, c); err == nil {
-			out, err = d.completeProject(ctx, au)
-		}
-		return err
-	})
-	return out, err
 }
 
 // inheritData adapts the project to its present instances, and reports the findings that are new.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
@@ -95,12 +96,34 @@ func (d *Plan) WarnOrphans(ctx context.Context) {
 	}
 }
 
-// PlanUp builds every pack and makes every check. It changes nothing in the swarm.
+// PlanUp builds every pack and makes every check. It changes no instance.
 func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
-	if r.Project.IsRefused() && !r.Project.IsIncomplete {
-		return nil, ReportFindings(ctx, r.Project.Findings)
+	d := &Plan{client: c, request: r}
+	if err := d.fillPlan(ctx); err != nil {
+		return nil, err
 	}
-	d := &Plan{client: c, request: r, images: map[imageSource]*image.Image{}}
+	return d, nil
+}
+
+// Preview is PlanUp for a dry run. It returns the project as Apply would run it, with all findings. With an error,
+// it returns as much as the plan had found.
+func Preview(ctx context.Context, c *client.Client, r UpRequest) (*compose.Project, error) {
+	d := &Plan{client: c, request: r}
+	err := d.fillPlan(ctx)
+	if err == nil {
+		d.WarnOrphans(ctx)
+	}
+	p := *d.request.Project
+	p.Findings = lists.OrEmpty(lists.Unique(slices.Concat(p.Findings, d.Findings)))
+	return &p, err
+}
+
+func (d *Plan) fillPlan(ctx context.Context) error {
+	c, r := d.client, d.request
+	if r.Project.IsRefused() && !r.Project.IsIncomplete {
+		return ReportFindings(ctx, r.Project.Findings)
+	}
+	d.images = map[imageSource]*image.Image{}
 	err := c.WithStore(ctx, func(s *store.Store) error {
 		if d.packer = tasks.NewPacker(c, s); r.Builders != nil {
 			d.packer.Nodes = r.Builders
@@ -108,22 +131,19 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 		return d.prepareServices(ctx)
 	})
 	if err != nil {
-		return nil, err
+		return err
 	}
 	for _, s := range d.services {
 		d.Changes = append(d.Changes, s.splitChange(s.describe(d.predictAction(s)))...)
 	}
 	sortChanges(d.Changes)
 	if err := d.planTransfers(ctx); err != nil {
-		return nil, err
+		return err
 	}
 	if r.RemoveOrphans {
 		d.Changes = append(d.Changes, planTakeDown(c, d.orphans, false).Changes...)
 	}
-	if err := d.checkRights(ctx); err != nil {
-		return nil, err
-	}
-	return d, nil
+	return d.checkRights(ctx)
 }
 
 func (d *Plan) predictAction(s *service) Action {
@@ -144,15 +164,18 @@ func (d *Plan) predictAction(s *service) Action {
 	return Unchanged
 }
 
-// checkSitePasswords refuses a password that no instance would get, because its site would be open.
-func (d *Plan) checkSitePasswords() error {
-	for _, name := range slices.Sorted(maps.Keys(d.request.SitePasswords)) {
-		at := slices.IndexFunc(d.services, func(s *service) bool {
-			return s.Replicas > 0 && slices.ContainsFunc(s.listMembers(), func(m *compose.Service) bool { return m.Name == name })
+// CheckSitePasswords refuses a password that no instance would get, because its site would be open. PlanUp calls it too.
+func (r UpRequest) CheckSitePasswords() error {
+	instances := r.Project.ListInstances()
+	for _, name := range slices.Sorted(maps.Keys(r.SitePasswords)) {
+		at := slices.IndexFunc(instances, func(s *compose.Service) bool {
+			members := (&service{Service: s}).listMembers()
+			return s.Replicas > 0 && slices.ContainsFunc(members, func(m *compose.Service) bool { return m.Name == name })
 		})
 		if at < 0 {
-			return usererr.Errorf(api.ExitUsage, "--site-password: this command starts no service %q", name).Hint("to list the services: {form up --dry-run}")
-		} else if own := d.services[at].Name; own != name {
+			return usererr.Errorf(api.ExitUsage, "--site-password: this command starts no service %q", name).
+				Hint("name one of these: %s", lists.Join(r.Project.Services, ", ", func(s *compose.Service) string { return s.Name }))
+		} else if own := instances[at].Name; own != name {
 			return usererr.Errorf(api.ExitUsage, "--site-password: %s runs in the VM of %s, whose services have one password", name, own).Hint("use --site-password %s=FILE", own)
 		}
 	}
@@ -163,7 +186,7 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 	if err := d.matchInstances(ctx); err != nil {
 		return err
 	}
-	if err := d.checkSitePasswords(); err != nil {
+	if err := d.request.CheckSitePasswords(); err != nil {
 		return err
 	}
 	at, done, err := d.packer.At(ctx, d.chooseSite())
