@@ -27,6 +27,15 @@ func describeConflict(d run.Data, s run.Seed, c seed.Conflict) string {
 	return fmt.Sprintf("conflict: %q was changed locally and by the service; the service's version stays at %q, and the other is at %q", local, inside(c.Path), inside(c.Copy))
 }
 
+// findMountPath returns the path at which the app sees a whole volume, or else the volume's own path.
+func findMountPath(d run.Data, volume string) string {
+	at := slices.IndexFunc(d.Views, func(v run.View) bool { return v.Place == run.Place{Volume: volume} })
+	if at < 0 || !slices.Contains(d.Hidden, volume) {
+		return volume
+	}
+	return d.Views[at].Path
+}
+
 // showPlace returns the path at which the app sees a file below a place.
 func showPlace(d run.Data, p run.Place, rel string) string {
 	sub := path.Join("/", p.Sub, rel)

@@ -59,7 +59,7 @@ func (v volumes) prepareSeeded(list []run.Volume, d run.Data) error {
 		}
 		err := errors.Join(os.RemoveAll(part), os.Mkdir(part, 0o755))
 		var st unix.Stat_t
-		if unix.Stat(filepath.Join(v.root, s.Volume), &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR {
+		if unix.Stat(filepath.Join(v.root, findMountPath(d, s.Volume)), &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFDIR {
 			err = errors.Join(err, os.Chown(part, int(st.Uid), int(st.Gid)), unix.Chmod(part, st.Mode&0o7777))
 		}
 		if err == nil {
@@ -71,7 +71,7 @@ func (v volumes) prepareSeeded(list []run.Volume, d run.Data) error {
 	}
 	for _, one := range list {
 		if slices.ContainsFunc(d.Seeds, func(s run.Seed) bool { return strings.HasPrefix(one.Path, s.Volume+"/") }) {
-			if _, err := v.ensureFolder(one); err != nil {
+			if _, err := v.ensureFolder(one, d); err != nil {
 				return fmt.Errorf("VOLUME %s: %w", one.Path, err)
 			}
 		}

@@ -103,7 +103,7 @@ func (v volumes) mountFolders(list []run.Volume, data run.Data) error {
 	slices.SortFunc(list, func(a, b run.Volume) int { return strings.Compare(a.Path, b.Path) })
 	paths := ""
 	for _, one := range list {
-		folder, err := v.ensureFolder(one)
+		folder, err := v.ensureFolder(one, data)
 		if err == nil && slices.Contains(data.Hidden, one.Path) {
 			continue
 		}
@@ -159,9 +159,9 @@ func (v volumes) finishRestore() error {
 }
 
 // ensureFolder returns a volume's folder on the volume disk. It creates a missing folder
-// atomically: as a copy of the root's folder at that path, or else empty and without an owner.
-func (v volumes) ensureFolder(one run.Volume) (string, error) {
-	return v.ensureFolderFrom(one, filepath.Join(v.root, one.Path))
+// atomically: as a copy of the root's folder at which the app sees it, or else empty and without an owner.
+func (v volumes) ensureFolder(one run.Volume, data run.Data) (string, error) {
+	return v.ensureFolderFrom(one, filepath.Join(v.root, findMountPath(data, one.Path)))
 }
 
 func (v volumes) ensureFolderFrom(one run.Volume, from string) (string, error) {

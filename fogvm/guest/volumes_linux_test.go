@@ -39,14 +39,14 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 	v := volumesAt(t)
 	data, next, none := run.Volume{Path: "/data"}, run.Volume{Path: "/data.new"}, run.Volume{Path: "/none"}
 	putFile(t, "new", v.root, "data.new/x")
-	if _, err := v.ensureFolder(next); err != nil {
+	if _, err := v.ensureFolder(next, run.Data{}); err != nil {
 		t.Fatal(err)
 	}
 	putFile(t, "mine", v.home, next.Folder(), "x")
 	putFile(t, "one", v.root, "data/sub/x")
 	for range 2 {
 		for _, one := range []run.Volume{data, next, none} {
-			if folder, err := v.ensureFolder(one); err != nil || folder != filepath.Join(v.home, one.Folder()) {
+			if folder, err := v.ensureFolder(one, run.Data{}); err != nil || folder != filepath.Join(v.home, one.Folder()) {
 				t.Fatalf("%s: %q, %v", one.Path, folder, err)
 			}
 		}
@@ -54,14 +54,14 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 		hasText(t, "mine", v.home, next.Folder(), "x")
 		putFile(t, "two", v.root, "data/sub/x") // the next release
 	}
-	if _, err := v.ensureFolder(run.Volume{Path: "/data/sub/x"}); err == nil {
+	if _, err := v.ensureFolder(run.Volume{Path: "/data/sub/x"}, run.Data{}); err == nil {
 		t.Error("a regular file was accepted as a volume")
 	}
 	// A VM that stopped while it filled a volume starts that volume over.
 	half := run.Volume{Path: "/half"}
 	putFile(t, "half", v.home, fillingPrefix+half.Folder(), "y")
 	putFile(t, "whole", v.root, "half/x")
-	if _, err := v.ensureFolder(half); err != nil {
+	if _, err := v.ensureFolder(half, run.Data{}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(v.home, half.Folder(), "y")); err == nil {
@@ -74,7 +74,7 @@ func TestEmptyVolumesBelongToTheAppUser(t *testing.T) {
 	skipUnlessRoot(t)
 	v := volumesAt(t)
 	one := run.Volume{Path: "/srv/up"}
-	if _, err := v.ensureFolder(one); err != nil {
+	if _, err := v.ensureFolder(one, run.Data{}); err != nil {
 		t.Fatal(err)
 	}
 	owner := func() int {
@@ -189,4 +189,15 @@ func TestAVolumeWithNoCopyBeginsEmpty(t *testing.T) {
 			t.Errorf("%s begins with %d files, want %d: %v", one.Path, len(files), want, err)
 		}
 	}
+}
+
+func TestHiddenVolumeBeginsWithTheFilesAtItsMount(t *testing.T) {
+	v, hidden := volumesAt(t), run.Volume{Path: "/.compose/volume-1"}
+	putFile(t, "from the image", v.root, "data/x")
+	data := run.Data{Hidden: []string{hidden.Path}, Views: []run.View{
+		{Place: run.Place{Volume: hidden.Path, Sub: "part"}, Path: "/part"}, {Place: run.Place{Volume: hidden.Path}, Path: "/data"},
+	}}
+	folder, err := v.ensureFolder(hidden, data)
+	check(t, err)
+	hasText(t, "from the image", folder, "x")
 }
