@@ -191,6 +191,8 @@ func TestUpdatesKeepEarlierFlags(t *testing.T) {
 	u.expectSettings(id, "1 512M 5G [] [80/tcp] [/start serve] health=true")
 	plain := u.spec(id).Pack
 	u.expect(0, "", "ship "+flagged.Pack)
+	u.expect(api.ExitUsage, "add: --volume /data:20G --volume /logs:5G", "ship "+plain)
+	u.expect(0, "no longer has VOLUME /data, /logs", "update db --volume /data:off --volume /logs:off")
 	u.expect(0, "to set them again: form update db --command debug --cpus 4", "ship "+plain)
 	if got := u.spec(id).Pack; got != plain {
 		t.Errorf("shipping a CID without flags gave pack %s, want the same CID", got)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/ipfs/go-cid"
 
@@ -96,7 +95,9 @@ func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) 
 			return nil, "", err
 		}
 	}
-	name = cmp.Or(p.Before.Name, name)
+	if !r.Renames {
+		name = cmp.Or(p.Before.Name, name)
+	}
 	if err := refuseOtherArch(ctx, c, s, p.Before, d.Root); err != nil {
 		return nil, "", err
 	}
@@ -184,9 +185,6 @@ func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spe
 // warnLostSettings warns about settings that the next pack drops although the user did not ask for
 // it.
 func warnLostSettings(ctx context.Context, name string, present, next *store.Root, o Request) {
-	if left := appinfo.MissingFrom(PathsOf(present.Run.Volumes), PathsOf(next.Run.Volumes)); len(left) > 0 {
-		progress.Warn(ctx, client.KindSettings, "%s no longer has VOLUME %s; the data stays on its node, but the app cannot see it\nhint: to get it back, name the folder again in the Formfile or with --volume", name, strings.Join(left, ", "))
-	}
 	if o.Reset {
 		return
 	}

@@ -62,7 +62,7 @@ type planner struct {
 
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
-		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.planDisk, pl.planPlacement,
+		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.checkLeftVolumes, pl.planDisk, pl.planPlacement,
 		pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.reviewPlan,
 	} {
 		if err := step(ctx); err != nil {
@@ -271,7 +271,8 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 	default:
 		r.release(s, pl.disk.pack, p.Root, !p.IsNew())
 	}
-	if pl.hosts.Apply(s); p.IsNew() {
+	pl.hosts.Apply(s)
+	if p.IsNew() || r.Renames {
 		s.Name = pl.name
 	}
 	if p.IsNew() && len(r.Nodes) > 0 {

@@ -44,6 +44,7 @@ type Request struct {
 
 	Name     string // of the instance to create or update; "" means the pack's
 	Instance string // the ID of the instance to update; "" finds it by its name
+	Renames  bool   // Instance gets Name, instead of keeping its own
 	New      bool   // fail with edit.ErrNameTaken rather than update an instance
 	// Spec is the complete spec of a new instance, as from a backup. It implies New. The pack's
 	// settings do not change it, but Name, Settings and the pack's CID do. Without a Disk or

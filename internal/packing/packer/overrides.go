@@ -54,6 +54,7 @@ type override struct {
 
 	number uint64     // bytes or processors; 0 for a volume without a size
 	path   string     // of a volume
+	isOff  bool       // the volume is given up; such an override is for one ship, so no pack records it
 	port   store.Port // of --expose and --public
 	words  []string   // of --command and --entrypoint
 }
@@ -119,7 +120,8 @@ func (v *override) parseVolume() error {
 	}
 	v.path = path.Clean(at)
 	v.setting = "volume " + v.path
-	if sized {
+	v.isOff = size == "off"
+	if sized && !v.isOff {
 		size = phrase.InFormfileSyntax(size)
 		v.value = at + ":" + size
 		if err := v.parseAsInstruction("disk", size); err != nil {
@@ -167,6 +169,16 @@ func (o Overrides) Has(flag string) bool {
 	return slices.ContainsFunc(o, func(v override) bool { return v.flag == flag })
 }
 
+// AddsVolume reports whether o has a volume at a path.
+func (o Overrides) AddsVolume(at string) bool {
+	return slices.ContainsFunc(o, func(v override) bool { return v.path == at && !v.isOff })
+}
+
+// DropsVolume reports whether o gives up the volume at a path.
+func (o Overrides) DropsVolume(at string) bool {
+	return slices.ContainsFunc(o, func(v override) bool { return v.path == at && v.isOff })
+}
+
 func (o Overrides) index(setting string) int {
 	return slices.IndexFunc(o, func(v override) bool { return v.setting == setting })
 }
@@ -178,7 +190,7 @@ func (o Overrides) MergedWith(later Overrides) Overrides {
 		switch at := out.index(v.setting); {
 		case at < 0:
 			out = append(out, v)
-		case v.flag != "volume" || v.number > 0: // a volume without a size keeps its size
+		case v.flag != "volume" || v.number > 0 || v.isOff || out[at].isOff: // a volume without a size keeps its size
 			out[at] = v
 		}
 	}
@@ -238,6 +250,14 @@ func (o Overrides) apply(cfg *store.RunConfig) (note string, err error) {
 		all = all.Except(Overrides{{setting: "confidential"}}) // a flag of an earlier ship must not unlock a Formfile
 	}
 	cfg.Expose, cfg.Volumes = slices.Clone(cfg.Expose), slices.Clone(cfg.Volumes)
+	for _, v := range cfg.Volumes {
+		if all.DropsVolume(v.Path) && !recorded.AddsVolume(v.Path) {
+			return "", usererr.Errorf(api.ExitUsage, "--volume %s:off: the image or its file declares that volume; nothing was changed", v.Path).
+				Hint("omit the flag, or remove the VOLUME from the file")
+		}
+	}
+	cfg.Volumes = slices.DeleteFunc(cfg.Volumes, func(v storerun.Volume) bool { return all.DropsVolume(v.Path) })
+	all = slices.DeleteFunc(all, func(v override) bool { return v.isOff })
 	original := cfg.Entrypoint
 	if err := all.replaceCommand(cfg); err != nil {
 		return "", err
