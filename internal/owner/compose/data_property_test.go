@@ -90,8 +90,7 @@ func (h *history) up(t *rapid.T) {
 		p, err = p.Inherit(t.Context(), Deployed{Packs: present})
 		must(t, err)
 	}
-	r, err := p.Services[0].NewRelease(&image.Image{Name: fmt.Sprint("web:", h.image)})
-	must(t, err)
+	r := inheritRelease(t, p.Services[0], &image.Image{Name: fmt.Sprint("web:", h.image)}, present)
 	if r.CompareVolumes(present); p.IsRefused() || len(r.Findings) > 0 && r.Findings[0].Level == Refusal {
 		t.Fatal(p.Findings, r.Findings)
 	}

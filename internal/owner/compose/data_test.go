@@ -90,14 +90,26 @@ func TestOnlyMountsThatNeedANewNodeAskForOne(t *testing.T) {
 	}
 }
 
+// inheritRelease makes a service's release as form up does, for images that have no base.
+func inheritRelease(t interface{ Fatal(...any) }, s *Service, img *image.Image, present map[string]*store.Root) *Release {
+	r, err := s.NewRelease(img)
+	if err == nil {
+		err = r.KeepUnmountedData(img, present)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.CompareMounts(img, present, func(string) ([]string, error) { return nil, nil })
+	return r
+}
+
 // update writes the compose file anew, and translates it for an instance that runs old.
 func update(t *testing.T, old store.RunConfig, mounts string, local files) (*Release, []Finding) {
 	t.Helper()
 	present := map[string]*store.Root{"shop-web": {Run: old}}
-	p, err := loadProject(t, web+"volumes: ["+mounts+"]\nvolumes: {vv: }", local).Inherit(t.Context(), Deployed{Packs: present})
+	p, err := loadProject(t, web+"volumes: ["+mounts+"]\nvolumes: {vv: , ww: }", local).Inherit(t.Context(), Deployed{Packs: present})
 	check(t, err)
-	r, err := p.Services[0].NewRelease(&image.Image{Name: "web"})
-	check(t, err)
+	r := inheritRelease(t, p.Services[0], &image.Image{Name: "web"}, present)
 	r.CompareVolumes(present)
 	return r, append(slices.DeleteFunc(p.Findings, func(f Finding) bool { return f.Level != Refusal }), r.Findings...)
 }
@@ -110,7 +122,9 @@ func TestDataStaysWhereTheServiceWroteIt(t *testing.T) {
 		{"./data/logs:/logs", "./data:/data", "/data (/logs) /data/logs=/logs", ""},
 		{"./data/logs:/data", "./data:/data", "(/data) /data=pool /data/logs=/data", ""},
 		{"./data:/a, ./data:/b", "./data:/b", "(/a) /b=/a", ""},
-		{"./data:/data", "./other:/data", "/data", at + "warning: …./other has the data of ./data"},
+		{"./data:/data", "./other:/data", "/data=pool", at + "warning: …/data has another volume now; the data of ./data stays"},
+		{"/missing/ann/data:/data", "/missing/bob/data:/data", "/data", at + "warning: …/missing/bob/data has the data of /missing/ann/data"},
+		{"/data", "vv:/data", "/data", ""},
 		{"./data:/a", "./data:/b", "(/a) /b=/a", at + "error: …is at /a in shop-web"},
 		{"vv:/a", "vv:/b", "(/a) /b=/a", at + "error: …is at /a in shop-web"},
 		{"./file:/f", "", "", at + "warning: …/f is no longer a volume"},
@@ -124,14 +138,23 @@ func TestDataStaysWhereTheServiceWroteIt(t *testing.T) {
 			expectEqual(t, "a repeated form up", again.Run, r.Run)
 		}
 	}
-	old, _ := update(t, store.RunConfig{}, "./store:/s", files{"store": "a file"})
-	r, findings := update(t, old.Run, "./store:/s", nil)
+	old, _ := update(t, store.RunConfig{}, "./data:/data", files{"data/a": ""})
+	r, findings := update(t, old.Run, "./renamed:/data", files{"renamed/a": ""})
+	expectFindings(t, findings, at+"warning: …./renamed has the data of ./data")
+	expectEqual(t, "the folder was renamed", describeLayout(r.Run), "/data")
+
+	old, _ = update(t, store.RunConfig{}, "./store:/s", files{"store": "a file"})
+	r, findings = update(t, old.Run, "./store:/s", nil)
 	expectFindings(t, findings)
 	expectEqual(t, "the file has vanished", r.Run.Data.Views, old.Run.Data.Views)
 	_, findings = update(t, old.Run, "./store:/s", files{"store/a": ""})
 	if !slices.ContainsFunc(findings, func(f Finding) bool { return strings.Contains(f.Text, "was a file") }) {
 		t.Errorf("a file became a folder: %v", findings)
 	}
+	r, _ = update(t, old.Run, "", nil)
+	r, findings = update(t, r.Run, "./store:/s", files{"store/a": ""})
+	expectFindings(t, findings)
+	expectEqual(t, "the folder, after a form up without the mount", describeLayout(r.Run), "/s")
 }
 
 func TestRemovedMountReturnsWithItsData(t *testing.T) {

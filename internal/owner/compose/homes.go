@@ -2,7 +2,11 @@ package compose
 
 import (
 	"cmp"
+	"errors"
+	"io/fs"
+	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -15,7 +19,7 @@ import (
 const (
 	// poolVolume has a folder for each home that cannot be a volume at its own path, such as a file.
 	poolVolume = copiesDir + "/data"
-	// retiredLabel followed by a path marks a volume that is no longer mounted, but has data.
+	// retiredLabel followed by a path marks a volume without a name that is no longer mounted, but has data.
 	retiredLabel = "formation.retired:"
 	// maxOwnVolumes leaves room for poolVolume and for the volumes of the image.
 	maxOwnVolumes = run.MaxVolumes - 4
@@ -24,7 +28,8 @@ const (
 // home is the place in a volume that has the data of a local path or a named volume. Mounts of that
 // source, and of paths inside or around it, all show the home.
 //
-// Data never moves. A release therefore inherits every home that one of its mounts still reaches.
+// Data never moves, and is known by its name. A release inherits every home that one of its mounts
+// reaches, and records the others, so that no other name gets their places.
 type home struct {
 	run.Place
 	name, source string // as in sourceMount
@@ -33,6 +38,39 @@ type home struct {
 	size         uint64 // 0: the default
 	carry        []run.Carry
 	at           key
+
+	isDormant          bool   // the pack of a single service only records it
+	movedFrom, movedTo string // set if the file now mounts it at another path
+}
+
+func (h *home) isAnonymous() bool { return h.name == "" || strings.HasPrefix(h.name, "@") }
+
+// takesName reports whether a home becomes that of a mount which has a new name, and the home's former path. Data without
+// a name gets that name. Local data follows a folder that was renamed, or that this machine has in another parent.
+func (h *home) takesName(m sourceMount) bool {
+	switch {
+	case h.file != m.file || !m.local && h.Sub != "":
+		return false
+	case h.isAnonymous():
+		return true
+	case h.isDormant || !m.local || !isLocalName(h.name):
+		return false
+	}
+	_, err := os.Lstat(h.source)
+	return errors.Is(err, fs.ErrNotExist) && !m.missing || filepath.IsAbs(h.name) && filepath.IsAbs(m.name) && filepath.Base(h.name) == filepath.Base(m.name)
+}
+
+// placeByName returns the place for a home that cannot have a volume at its own path.
+func placeByName(name string, isTaken func(run.Place) bool) run.Place {
+	p := run.Place{Volume: path.Join(copiesDir, "volume-"+hashPath(name))}
+	for isTaken(p) { // a renamed home has that place
+		p.Volume += "+"
+	}
+	return p
+}
+
+func hasPlace(homes []*home, p run.Place) bool {
+	return slices.ContainsFunc(homes, func(h *home) bool { return h.Place == p })
 }
 
 func (h *home) contains(source string) bool {
@@ -52,12 +90,15 @@ func (h *home) placeOf(source string) run.Place {
 // anonymous, or the image's, is a home without a name.
 func listHomes(cfg store.RunConfig) (homes []*home) {
 	if len(cfg.Services) > 0 {
-		return listSharedHomes(cfg)
+		return listRecordedHomes(cfg)
 	}
 	for _, v := range cfg.Volumes {
 		h := &home{Place: run.Place{Volume: v.Path}, target: v.Path}
 		if at := slices.IndexFunc(cfg.Labels, func(l store.EnvVar) bool { return l.Key == volumeLabel+v.Path }); at >= 0 {
 			h.name = cfg.Labels[at].Value
+		}
+		if targets := h.listTargets(cfg); isWithin(v.Path, copiesDir) && len(targets) > 0 {
+			h.target = targets[0]
 		}
 		if v.Path != poolVolume && v.Path != anchorVolume {
 			homes = append(homes, h)
@@ -70,8 +111,12 @@ func listHomes(cfg store.RunConfig) (homes []*home) {
 	return homes
 }
 
-func listHomesWithRetired(cfg store.RunConfig) []*home {
+// listKnownHomes is listHomes with the homes that no mount reaches.
+func listKnownHomes(cfg store.RunConfig) []*home {
 	homes := listHomes(cfg)
+	if len(cfg.Services) == 0 {
+		homes = append(homes, listRecordedHomes(cfg)...)
+	}
 	for _, l := range cfg.Labels {
 		if target, ok := strings.CutPrefix(l.Key, retiredLabel); ok {
 			homes = append(homes, &home{Place: run.Place{Volume: target}, target: target})
@@ -101,22 +146,21 @@ func (t *translator) chooseHomes(s *Service) {
 	}
 	slices.SortStableFunc(mounts, func(a, b sourceMount) int { return rank(a) - rank(b) })
 	old := t.previous[s.Instance]
-	left := listHomesWithRetired(old)
+	left := listKnownHomes(old)
 	left = slices.DeleteFunc(left, func(h *home) bool { return t.inheritHome(s, h, mounts) })
 	for _, m := range mounts {
 		h := s.findHome(m.source)
 		isCopy := m.local && m.readOnly
-		// Data also belongs to the path at which the service has written it.
-		earlier := slices.IndexFunc(left, func(o *home) bool { return o.target == m.target && o.file == m.file && (m.local || o.Sub == "") })
+		earlier := slices.IndexFunc(left, func(o *home) bool { return o.target == m.target && o.takesName(m) })
 		copied := slices.IndexFunc(old.Mounts, func(o run.Mount) bool { return m.local && o.Kind == run.MountCopy && !o.ReadOnly && o.Path == m.target })
 		switch {
 		case h != nil && h.source == m.source:
 		case earlier >= 0 && !isCopy:
 			h = left[earlier]
 			h.name, h.source, h.at = m.name, m.source, m.at
-			s.homes = append(s.homes, h)
+			s.homes, left = append(s.homes, h), slices.Delete(left, earlier, earlier+1)
 		case copied >= 0 || h == nil && !isCopy:
-			h = t.addHome(s, m)
+			h = t.addHome(s, m, left)
 		}
 		if h != nil && copied >= 0 {
 			h.carry = append(h.carry, run.Carry{From: old.Mounts[copied].Source})
@@ -126,7 +170,7 @@ func (t *translator) chooseHomes(s *Service) {
 		}
 	}
 	for _, h := range left {
-		if h.Sub == "" {
+		if h.name == "" && h.Sub == "" {
 			s.earlierVolumes = append(s.earlierVolumes, h.Volume)
 		}
 	}
@@ -151,6 +195,8 @@ func (t *translator) inheritHome(s *Service, h *home, mounts []sourceMount) bool
 			if h.contains(m.source) && !(m.file && m.readOnly) || isWithin(h.source, m.source) {
 				h.at = m.at
 			}
+		case differs && h.isDormant:
+			return false
 		case differs && !m.readOnly:
 			t.addFinding(Refusal, m.at, "%s was a %s when the service wrote its data, and is a %s now; change it back, or run form up once without this mount to leave that data behind",
 				m.name, describeKind(h.file), describeKind(m.file))
@@ -162,9 +208,10 @@ func (t *translator) inheritHome(s *Service, h *home, mounts []sourceMount) bool
 	if len(same) > 0 {
 		h.at = same[0].at
 		before := h.listTargets(t.previous[s.Instance])
-		if len(before) > 0 && !slices.ContainsFunc(same, func(m sourceMount) bool { return m.target == h.target || slices.Contains(before, m.target) }) {
-			t.addFinding(Refusal, h.at, "the data of %s is at %s in %s, and the service may not find it at %s; mount it there again, or at both paths for one form up",
-				h.name, before[0], s.Instance, same[0].target)
+		stays := slices.ContainsFunc(same, func(m sourceMount) bool { return m.target == h.target || slices.Contains(before, m.target) })
+		isReplaced := slices.ContainsFunc(mounts, func(m sourceMount) bool { return slices.Contains(before, m.target) && !isWithin(h.source, m.source) })
+		if len(before) > 0 && !stays && !isReplaced {
+			h.movedFrom, h.movedTo = before[0], same[0].target
 		}
 	}
 	if h.at != nil {
@@ -182,7 +229,8 @@ func describeKind(file bool) string {
 
 // listTargets returns the paths at which a pack mounts the whole home.
 func (h *home) listTargets(cfg store.RunConfig) (targets []string) {
-	if h.Sub == "" && !slices.Contains(cfg.Data.Hidden, h.Volume) {
+	isDeclared := slices.ContainsFunc(cfg.Volumes, func(v run.Volume) bool { return v.Path == h.Volume })
+	if h.Sub == "" && isDeclared && !slices.Contains(cfg.Data.Hidden, h.Volume) {
 		targets = append(targets, h.Volume)
 	}
 	for _, v := range cfg.Data.Views {
@@ -193,21 +241,21 @@ func (h *home) listTargets(cfg store.RunConfig) (targets []string) {
 	return targets
 }
 
-// addHome creates a home: a volume at the mount's path if possible, and else a folder of poolVolume.
-func (t *translator) addHome(s *Service, m sourceMount) *home {
+// addHome creates a home: a volume at the mount's path if possible, and else another volume or a folder of poolVolume.
+// left are the homes of the previous release that have no mount so far.
+func (t *translator) addHome(s *Service, m sourceMount, left []*home) *home {
 	h := &home{Place: run.Place{Volume: m.target}, name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
-	isTaken := func() bool { return slices.ContainsFunc(s.homes, func(o *home) bool { return o.Place == h.Place }) }
+	isTaken := func(p run.Place) bool { return hasPlace(s.homes, p) || hasPlace(left, p) }
 	count := len(s.Volumes) + lists.Count(s.homes, func(o *home) bool { return o.Sub == "" })
 	own := run.Settings{Volumes: []run.Volume{{Path: m.target, Bytes: run.MinVolumeBytes}}}
 	switch {
-	case !m.local && isTaken():
-		t.addFinding(Refusal, m.at, "%s has the data of another mount, which the service still uses; choose another path", m.target)
-		return nil
 	case !m.local && !t.checkSettings(m.at, own):
 		return nil
-	case m.local && (m.file || isTaken() || count >= maxOwnVolumes || own.Check() != nil):
+	case !m.local && isTaken(h.Place):
+		h.Place = placeByName(m.name, isTaken)
+	case m.local && (m.file || isTaken(h.Place) || count >= maxOwnVolumes || own.Check() != nil):
 		h.Place = run.Place{Volume: poolVolume, Sub: describeKind(m.file) + "-" + hashPath(m.target)}
-		for isTaken() {
+		for isTaken(h.Place) {
 			h.Sub += "+"
 		}
 	}

@@ -212,7 +212,7 @@ func (t *translator) findStoredSeed(instance string, at run.Place) (storedServic
 	}
 	cfg := t.previous[instance]
 	return storedService{}, run.Seed{Missing: slices.Contains(cfg.Labels, store.EnvVar{Key: retiredLabel + at.Volume}) ||
-		slices.ContainsFunc(listSharedHomes(cfg), func(h *home) bool { return h.Place == at })}
+		slices.ContainsFunc(listRecordedHomes(cfg), func(h *home) bool { return h.Place == at })}
 }
 
 // completeSeed adds what a writable mount lacks, and its notes.

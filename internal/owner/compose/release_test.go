@@ -167,7 +167,6 @@ func TestChangedVolumesAreReported(t *testing.T) {
 	}{
 		{"shop-web", "vv:/a, ww:/b", nil},
 		{"shop-web", "", []string{at + "warning: …/a is no longer a volume"}},
-		{"shop-web", "ww:/a", []string{at + "warning: …ww has the data of vv"}},
 		{"shop-old", "vv:/a", []string{at + "error: …at /a in shop-old"}},
 	} {
 		r := mount(c.mounts)

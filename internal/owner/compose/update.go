@@ -2,13 +2,17 @@ package compose
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -19,43 +23,114 @@ const (
 	anchorVolume = copiesDir + "/kept"
 )
 
-// CompareVolumes adds findings about data that the release would no longer see. Here, data belong
-// to an instance; in Docker they follow the volume's name. present is Deployed.Packs.
+// CompareVolumes adds findings about data that the release no longer mounts, or that another instance has. present is
+// Deployed.Packs.
 func (r *Release) CompareVolumes(present map[string]*store.Root) {
-	s := r.service
-	report := func(level Level, target, format string, args ...any) {
-		r.Findings = append(r.Findings, s.sources.newFinding(level, s.key("volumes").item(target), format, args...))
+	previous := findRunConfig(present, r.service.Instance)
+	r.refuseDataOfOthers(present, listKnownHomes(previous))
+	r.reportChangedMounts(listHomes(previous))
+}
+
+func findRunConfig(present map[string]*store.Root, instance string) store.RunConfig {
+	return cmp.Or(present[instance], &store.Root{}).Run
+}
+
+// KeepUnmountedData records the homes that the release does not mount, and keeps anonymous volumes out of them. img is
+// the image of NewRelease, and present is Deployed.Packs.
+func (r *Release) KeepUnmountedData(img *image.Image, present map[string]*store.Root) error {
+	if r.service.vm != nil { // Combine does the same
+		return nil
 	}
-	var before []*home
-	if own := present[s.Instance]; own != nil {
-		before = listHomes(own.Run)
-	}
-	after := listHomes(r.Run)
-	find := func(list []*home, h *home) int {
-		return slices.IndexFunc(list, func(o *home) bool { return o.Place == h.Place })
-	}
-	for _, h := range after {
-		old := ""
-		if at := find(before, h); at >= 0 {
-			old = before[at].name
+	previous := findRunConfig(present, r.service.Instance)
+	dormant := lists.Filter(listKnownHomes(previous), func(h *home) bool { return h.name != "" && !hasPlace(r.service.homes, h.Place) })
+	slices.SortFunc(dormant, func(a, b *home) int { return strings.Compare(a.OnDisk(), b.OnDisk()) })
+	for _, h := range dormant {
+		label, err := h.toLabel()
+		if err != nil {
+			return err
 		}
-		if h.name == "" || old == h.name || len(h.carry) > 0 {
+		r.Run.Labels = append(r.Run.Labels, label)
+	}
+	r.separateAnonymousVolumes(listImageVolumes(img), dormant)
+	return nil
+}
+
+// AddHomes returns the pack that serves as if it recorded the homes of a release that its instance has gone back from.
+func AddHomes(serving, abandoned store.RunConfig) (store.RunConfig, error) {
+	known := listKnownHomes(serving)
+	for _, h := range listKnownHomes(abandoned) {
+		if h.isAnonymous() || slices.ContainsFunc(known, func(o *home) bool { return o.Place == h.Place || o.name == h.name }) {
 			continue
 		}
-		if old != "" {
-			report(Warning, h.target, "%s has the data of %s, because it is mounted at the same path", h.name, old)
+		label, err := h.toLabel()
+		if err != nil {
+			return serving, err
+		}
+		serving.Labels = append(slices.Clip(serving.Labels), label)
+	}
+	return serving, nil
+}
+
+// separateAnonymousVolumes gives another place to each anonymous volume whose path is the place of a home with a name.
+func (r *Release) separateAnonymousVolumes(ofImage []string, dormant []*home) {
+	s := r.service
+	isTaken := func(p run.Place) bool { return hasPlace(dormant, p) || hasPlace(s.homes, p) }
+	separate := func(target string) string {
+		place := placeByName(anonymousName("", target), isTaken)
+		r.Run.Data.Hidden = append(slices.Clip(r.Run.Data.Hidden), place.Volume)
+		r.Run.Data.Views = append(slices.Clip(r.Run.Data.Views), run.View{Place: place, Path: target})
+		r.Run.Labels = slices.DeleteFunc(r.Run.Labels, func(l store.EnvVar) bool { return l.Key == retiredLabel+place.Volume })
+		return place.Volume
+	}
+	for n, v := range r.Run.Volumes {
+		if hasPlace(dormant, run.Place{Volume: v.Path}) {
+			r.Run.Volumes[n].Path = separate(v.Path)
+		}
+	}
+	for _, target := range ofImage {
+		if slices.Contains(s.hidden, target) && !s.hasMount(target) {
+			r.Run.Volumes = append(r.Run.Volumes, run.Volume{Path: separate(target), Bytes: formfile.DefaultVolumeBytes})
+		}
+	}
+}
+
+func (r *Release) reportMount(level Level, target, format string, args ...any) {
+	r.Findings = append(r.Findings, r.service.sources.newFinding(level, r.service.key("volumes").item(target), format, args...))
+}
+
+// refuseDataOfOthers refuses a name that is new to the instance, and whose data another instance has. own are the
+// instance's earlier homes.
+func (r *Release) refuseDataOfOthers(present map[string]*store.Root, own []*home) {
+	for _, h := range listHomes(r.Run) {
+		hasName := func(o *home) bool { return o.name == h.name && !(o.isDormant && isLocalName(o.name)) }
+		if h.name == "" || len(h.carry) > 0 || slices.ContainsFunc(own, func(o *home) bool { return o.name == h.name }) {
+			continue
 		}
 		for _, instance := range sortedKeys(present) {
-			for _, o := range listHomes(present[instance].Run) {
-				if o.name == h.name && instance != s.Instance {
-					report(Refusal, h.target, "the data of %s is at %s in %s, and cannot move here; mount it there again, or begin anew after form rm %[3]s", o.name, o.target, instance)
-				}
+			if o, ok := lists.Find(listKnownHomes(present[instance].Run), hasName); ok && instance != r.service.Instance {
+				r.reportMount(Refusal, h.target, "the data of %s is at %s in %s, and cannot move to another instance; "+
+					"mount it in both services for one form up, so that they share a VM, or use a new name to begin anew", o.name, o.target, instance)
 			}
 		}
 	}
+}
+
+// reportChangedMounts warns of the earlier homes that have lost their mounts or their names.
+func (r *Release) reportChangedMounts(before []*home) {
+	after := listHomes(r.Run)
 	for _, h := range before {
-		if find(after, h) < 0 {
-			report(Warning, h.target, "%s is no longer a volume; its data stays on the node, and returns when a volume is mounted there again", h.target)
+		now, stays := lists.Find(after, func(o *home) bool { return o.Place == h.Place })
+		isReplaced := slices.ContainsFunc(after, func(o *home) bool { return slices.Contains(o.listTargets(r.Run), h.target) })
+		switch {
+		case stays && h.name != "" && now.name != h.name:
+			r.reportMount(Warning, h.target, "%s has the data of %s, because that path seems to have moved on this machine", now.name, h.name)
+		case stays:
+		case h.name == "":
+			r.reportMount(Warning, h.target, "%s is no longer a volume; its data stays on the node, and returns when a volume is mounted there again", h.target)
+		case isReplaced:
+			r.reportMount(Warning, h.target, "%s has another volume now; the data of %s stays on the node, and returns under that name", h.target, h.name)
+		default:
+			r.reportMount(Warning, h.target, "%s is no longer a volume; the data of %s stays on the node, and returns under that name", h.target, h.name)
 		}
 	}
 }

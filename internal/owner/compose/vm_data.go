@@ -3,7 +3,6 @@ package compose
 import (
 	"encoding/json"
 	"maps"
-	"path"
 	"slices"
 	"strings"
 
@@ -14,8 +13,8 @@ import (
 // The services of a SharedVM have their homes in common, and see them only through views. A new
 // home's place follows from its name. A home that a service had while it ran alone stays in place.
 
-// homeLabel followed by a home's name is the key of a label in the pack of a SharedVM. The value is
-// a homeRecord. Later packs repeat it, also while no service mounts the home.
+// homeLabel followed by a home's name is the key of a label, whose value is a homeRecord. The pack of a SharedVM has
+// one for every home, and that of a single service for those that it does not mount. Later packs repeat it.
 const homeLabel = "formation.home:"
 
 type homeRecord struct {
@@ -29,12 +28,12 @@ func (h *home) toLabel() (store.EnvVar, error) {
 	return store.EnvVar{Key: homeLabel + h.name, Value: string(value)}, err
 }
 
-// listSharedHomes is listHomes for the pack of a SharedVM.
-func listSharedHomes(cfg store.RunConfig) (homes []*home) {
+// listRecordedHomes returns the homes that have a homeLabel.
+func listRecordedHomes(cfg store.RunConfig) (homes []*home) {
 	for _, l := range cfg.Labels {
 		var r homeRecord
 		if name, ok := strings.CutPrefix(l.Key, homeLabel); ok && json.Unmarshal([]byte(l.Value), &r) == nil {
-			homes = append(homes, &home{Place: r.Place, name: name, target: r.Target, file: r.File})
+			homes = append(homes, &home{Place: r.Place, name: name, target: r.Target, file: r.File, isDormant: len(cfg.Services) == 0})
 		}
 	}
 	return homes
@@ -55,7 +54,9 @@ func (t *translator) chooseSharedHomes(vm *SharedVM, services []string, mountsOf
 	slices.SortStableFunc(uses, func(a, b use) int { return len(a.source) - len(b.source) }) // outer ones first
 	all := &Service{Name: services[0], Instance: vm.Instance, Secrets: map[string][]byte{}}
 	vm.data = all
-	for _, h := range listHomesWithRetired(vm.previous) {
+	known := listKnownHomes(vm.previous)
+	t.followRenamedMembers(vm, known, services, mountsOf)
+	for _, h := range known {
 		if h.name == "" {
 			h.name = anonymousName(vm.own, h.target)
 		}
@@ -86,8 +87,8 @@ func (t *translator) chooseSharedHomes(vm *SharedVM, services []string, mountsOf
 	t.addHomeVolumes(all)
 }
 
-// wakeHome gives a mount the dormant home of its name, or else the one that the service had at its
-// path: data also belongs to the path at which the service has written it. It returns nil if there is none.
+// wakeHome gives a mount the dormant home of its name, or else one that the service had at its path, and that takes
+// the name. It returns nil if there is none.
 func (vm *SharedVM) wakeHome(service string, m sourceMount) *home {
 	at := slices.IndexFunc(vm.dormant, func(h *home) bool { return h.name == m.name })
 	if at < 0 {
@@ -97,7 +98,7 @@ func (vm *SharedVM) wakeHome(service string, m sourceMount) *home {
 				wasThere = wasThere && !strings.HasPrefix(h.Volume, copiesDir) ||
 					slices.ContainsFunc(old.Run.Data.Views, func(v run.View) bool { return v.Path == m.target && v.Place == h.placeOf(h.source) })
 			}
-			return wasThere && h.file == m.file && (m.local || h.Sub == "")
+			return wasThere && h.takesName(m)
 		})
 	}
 	if at < 0 {
@@ -110,14 +111,11 @@ func (vm *SharedVM) wakeHome(service string, m sourceMount) *home {
 }
 
 func (vm *SharedVM) addHome(m sourceMount) *home {
-	h := &home{Place: run.Place{Volume: path.Join(copiesDir, "volume-"+hashPath(m.name))}, name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
+	isTaken := func(p run.Place) bool { return hasPlace(vm.data.homes, p) || hasPlace(vm.dormant, p) }
+	h := &home{Place: placeByName(m.name, isTaken), name: m.name, source: m.source, target: m.target, file: m.file, at: m.at}
 	if m.local && (m.file || len(vm.data.homes) >= maxOwnVolumes/2) {
 		h.Place = run.Place{Volume: poolVolume, Sub: "shared-" + hashPath(m.name)}
-	}
-	for slices.ContainsFunc(slices.Concat(vm.data.homes, vm.dormant), func(o *home) bool { return o.Place == h.Place }) {
-		if h.Sub == "" { // a renamed home has that place
-			h.Volume += "+"
-		} else {
+		for isTaken(h.Place) {
 			h.Sub += "+"
 		}
 	}

@@ -68,9 +68,7 @@ func releaseAll(t *testing.T, text string, present map[string]*store.Root, withV
 		if img.Config.Cmd = []string{"/app"}; strings.Contains(withVolume, s.Name) {
 			img.Config.Volumes = map[string]struct{}{"/image": {}}
 		}
-		r, err := s.NewRelease(img)
-		check(t, err)
-		return r
+		return inheritRelease(t, s, img, present)
 	}
 	next := map[string]*store.Root{}
 	for _, s := range p.ListInstances() {

@@ -40,6 +40,9 @@ func (d *Plan) inheritData(ctx context.Context, au *crdt.Author) error {
 	if err != nil {
 		return err
 	}
+	if err := d.findRenamedByVolumes(ctx, p); err != nil {
+		return err
+	}
 	d.request.Project = p
 	d.Findings = slices.DeleteFunc(slices.Clone(p.Findings), func(f compose.Finding) bool { return !loaded.IsIncomplete && slices.Contains(loaded.Findings, f) })
 	err = ReportFindings(ctx, d.Findings)
@@ -157,7 +160,10 @@ func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving edit.Se
 	}
 	switch {
 	case err == nil:
+		root = new(*root)
+		root.Run, err = d.addAbandonedHomes(ctx, i, serving.Spec.Pack, compose.NameService(root.Run, i.service))
 		d.serving[i.Name] = servingRelease{serving.Spec, root}
+		return err
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case d.needsPackOf(i) || d.needsPackOf(projectInstance{Spec: serving.Spec, service: i.service}):
@@ -167,6 +173,26 @@ func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving edit.Se
 		progress.Warn(ctx, KindService, "the pack of %s cannot be read, so its volumes are not compared with the file: %v", i.Name, err)
 	}
 	return nil
+}
+
+// addAbandonedHomes adds to the pack that serves where the releases that its instance has gone back from have their data.
+func (d *Plan) addAbandonedHomes(ctx context.Context, i projectInstance, serving string, cfg store.RunConfig) (store.RunConfig, error) {
+	past := d.past[i.ID]
+	first := max(0, slices.IndexFunc(past, func(r crdt.Record) bool { return r.Spec.Pack == serving }))
+	seen := map[string]bool{serving: true}
+	for _, r := range past[first:] {
+		if seen[r.Spec.Pack] || !(projectInstance{Spec: r.Spec}).hasVolumes() {
+			continue
+		}
+		seen[r.Spec.Pack] = true
+		root, err := readPackOf(ctx, d.client, d.packer.Store, r.Spec)
+		if err != nil {
+			progress.Note(ctx, KindService, "%s has gone back from a release that cannot be read, so the volumes of that release are unknown: %v", i.Name, err)
+		} else if cfg, err = compose.AddHomes(cfg, root.Run); err != nil {
+			return cfg, err
+		}
+	}
+	return cfg, ctx.Err()
 }
 
 // fetchAbandoned returns an entry of compose.Deployed.Abandoned.

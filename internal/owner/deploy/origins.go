@@ -326,6 +326,9 @@ func (d *Plan) listDeletedRelatives(s *service, cfg *store.RunConfig) (ids []str
 
 // beginRename notes a rename in the new instance, because the old one runs on until --remove-orphans.
 func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
+	if err := d.findRenamedByProgram(ctx, o); err != nil {
+		return err
+	}
 	d.renamed = append(d.renamed, o.was)
 	entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[edit.RenamedVariable])
 	entries = append(entries[max(0, len(entries)-storerun.MaxServices):], o.renameEntry())

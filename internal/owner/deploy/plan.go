@@ -84,6 +84,7 @@ type Plan struct {
 	deleted   []crdt.Record            // of the owner's instances, newest first
 	past      map[string][]crdt.Record // see readPast
 	renamed   []string                 // the former names of the services that this plan renames
+	newNames  map[string]string        // the new service of each instance that this plan renames, by ID
 	dissolved []projectInstance        // shared VMs whose services all move out
 }
 
@@ -98,8 +99,8 @@ func (d *Plan) WarnOrphans(ctx context.Context) {
 
 // PlanUp builds every pack and makes every check. It changes no instance.
 func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
-	d := &Plan{client: c, request: r}
-	if err := d.fillPlan(ctx); err != nil {
+	d, err := makePlan(ctx, c, r)
+	if err != nil {
 		return nil, err
 	}
 	return d, nil
@@ -108,14 +109,24 @@ func PlanUp(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
 // Preview is PlanUp for a dry run. It returns the project as Apply would run it, with all findings. With an error,
 // it returns as much as the plan had found.
 func Preview(ctx context.Context, c *client.Client, r UpRequest) (*compose.Project, error) {
-	d := &Plan{client: c, request: r}
-	err := d.fillPlan(ctx)
+	d, err := makePlan(ctx, c, r)
 	if err == nil {
 		d.WarnOrphans(ctx)
 	}
 	p := *d.request.Project
 	p.Findings = lists.OrEmpty(lists.Unique(slices.Concat(p.Findings, d.Findings)))
 	return &p, err
+}
+
+// makePlan returns the plan also with an error.
+func makePlan(ctx context.Context, c *client.Client, r UpRequest) (*Plan, error) {
+	newNames := map[string]string{}
+	for {
+		d := &Plan{client: c, request: r, newNames: newNames}
+		if err := d.fillPlan(ctx); !errors.Is(err, errRenamed) {
+			return d, err
+		}
+	}
 }
 
 func (d *Plan) fillPlan(ctx context.Context) error {
@@ -203,7 +214,7 @@ func (d *Plan) prepareServices(ctx context.Context) error {
 		more, err := d.prepareService(ctx, s)
 		if errors.Is(err, edit.ErrNameTaken) {
 			return nameTakenError(s, err)
-		} else if errors.Is(err, client.ErrOutdated) || isOvertaken(err) {
+		} else if errors.Is(err, client.ErrOutdated) || errors.Is(err, errRenamed) || isOvertaken(err) {
 			return err
 		} else if err != nil {
 			progress.Note(ctx, KindService, "service %s cannot be shipped, so nothing was changed", s.Name)
@@ -266,7 +277,7 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	if d.deleted, err = edit.DeletedRecords(ctx, d.client); err != nil {
 		return err
 	}
-	mine := au.Instances()
+	mine := d.applyNewNames(au.Instances())
 	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
 	if err := d.readPast(ctx); err != nil {
 		return err
@@ -330,6 +341,11 @@ func (d *Plan) makeRelease(ctx context.Context, s *service) (*compose.Release, *
 	if err != nil {
 		return nil, nil, []compose.Finding{s.Refuse(err)}, nil
 	}
+	present := d.listServingPacks()
+	if err := r.KeepUnmountedData(img, present); err != nil {
+		return nil, nil, nil, err
+	}
+	r.CompareMounts(img, present, func(name string) ([]string, error) { return d.packer.ListBaseVolumes(ctx, name) })
 	if len(r.Files) > 0 {
 		if img, err = d.addFiles(ctx, img, r); err != nil {
 			return nil, nil, nil, err
@@ -434,7 +450,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, err error) {
 	w = ship.Request{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas, w.On = s.Replicas, d.request.On
-	w.BuildsOn = &s.old.Spec
+	w.BuildsOn, w.Renames = &s.old.Spec, d.newNames[s.old.ID] != ""
 	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
 		w.Replicate = d.request.Replicate

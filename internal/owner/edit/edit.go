@@ -303,6 +303,7 @@ func buildOnServing(ctx context.Context, c *client.Client, st *State, e Edit) (E
 	e.Change = func(s *crdt.Spec) {
 		*s, _ = s.Previous()
 		s.Domains = domains
+		KeepServiceName(s, st.Spec)
 		if s.Generation = st.Spec.Generation; root != nil {
 			SetSpecPack(s, cid.MustParse(previous.Pack), root) // for its labels
 		}

@@ -221,6 +221,7 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 	release.Copy(&next, record.Spec, release.Release)
 	edit.SetSpecPack(&next, cid.MustParse(p.Pack), root)
 	next.Domains = st.Spec.Domains
+	edit.KeepServiceName(&next, st.Spec)
 	if err := checkReturnFits(st, record, trusted, next); err != nil {
 		return err
 	}
