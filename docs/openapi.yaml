@@ -544,6 +544,8 @@ components:
         started_at: {type: [string, "null"], format: date-time}
         ready_at: {type: [string, "null"], format: date-time}
         live: {enum: [alive, suspect, dead, unknown]}
+        replaces: {type: string, description: "the dead node that ran the replica before"}
+        started_empty: {type: boolean, description: "the replica's earlier files have stayed on that node"}
         copies: {type: array, description: "the copies of its data on other nodes", items: {$ref: "#/components/schemas/Copy"}}
         loss: {enum: [nothing, last-seconds, since, everything], description: "as in Protection; everything if it has no copies"}
     Copy:

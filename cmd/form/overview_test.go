@@ -37,18 +37,25 @@ func TestAttentionAndWhatIf(t *testing.T) {
 	}
 
 	swarm.CrashApp(1, "it exited\x1b[2J with code 1")
-	swarm.KillNode(1 + swarm.NodeOf(1)%2)
-	if out := h.wantOutput("ls --attention"); !strings.HasPrefix(out, "critical app-0001 crashes at every start") || strings.Contains(out, "\x1b") {
+	dead, down := 1+swarm.NodeOf(1)%2, 0
+	swarm.KillNode(dead)
+	for app := range swarm.Apps {
+		if swarm.NodeOf(app) == dead {
+			down++
+			h.wantOutput("ls --attention", "critical "+overviewtest.AppName(app)+" is down")
+		}
+	}
+	if out := h.wantOutput("ls --attention", "critical app-0001 crashes at every start"); !strings.HasPrefix(out, "critical") || strings.Contains(out, "\x1b") {
 		t.Errorf("the list is:\n%s", out)
 	}
 	h.wantOutput("--config "+h.dir+" ls --attention", "form --config "+h.dir+" explain app-0001", "for its owner: to see its output: form logs app-0001")
 	var list []overview.Concern
 	must(t, json.Unmarshal([]byte(h.wantOutput("ls --attention --json")), &list))
-	if len(list) != 2 {
+	if len(list) != 2+down {
 		t.Fatalf("the list is %+v", list)
 	}
 	for _, concern := range list {
-		h.wantOutput(strings.TrimPrefix(concern.Remedies[1].Command, "form "))
+		h.wantOutput(strings.TrimPrefix(concern.Remedies[len(concern.Remedies)-1].Command, "form "))
 	}
 }
 

@@ -72,6 +72,13 @@ var generalAdvice = map[string]advice.Text{
 func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text {
 	var text advice.Text
 	switch f.Kind {
+	case attention.AwaitsTakeover:
+		if f.Place > 0 {
+			return status.QueueRemedies(i)
+		}
+		return status.Remedies(a.client, i)
+	case attention.StartedEmpty:
+		return status.EmptyStartRemedies(i)
 	case attention.NoCopies:
 		text = status.CopiesRemedy(i)
 	case attention.ManualTakeover:

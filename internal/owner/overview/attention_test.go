@@ -70,6 +70,19 @@ func TestConcernsAboutAnApp(t *testing.T) {
 			i.Spec.Operators, i.Replicas[0].Live = []stmt.Key{{1}}, "dead"
 		}, "critical waits-for-node; node ls; explain web"},
 		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.NoNode); i.Spec.Operators = []stmt.Key{{1}} }, "critical shortage; explain web"},
+		{func(i *api.Instance) {
+			fail(i, api.StatusFailure, codes.NodeSilent)
+			i.Spec.Backups.Keep, i.Replicas[0].Live = "7", "dead"
+		}, "critical waits-for-node; node ls; restore --instance web; explain web"},
+		{func(i *api.Instance) {
+			fail(i, api.StatusPending, codes.AwaitsCopy)
+			i.Protection, i.Replicas[0].Live = []api.Protection{{HolderAbsent: true, Successor: stmt.Key{2}, Wanted: 2, Epoch: 1}}, "dead"
+		}, "critical awaits-takeover; explain web"},
+		{func(i *api.Instance) {
+			i.Status, i.Code, i.Desired.Replicas = api.StatusPending, codes.AwaitsNode, 2
+			i.Replicas = append(i.Replicas, api.Replica{Node: stmt.Key{2}, Slot: 1, Live: "dead"})
+		}, "warning awaits-takeover; explain web"},
+		{func(i *api.Instance) { fail(i, api.StatusPending, codes.AwaitsData) }, "critical data-missing; logs web; explain web"},
 		{func(i *api.Instance) { i.Code = codes.KeepsSize }, "notice keeps-size; disk ls web"},
 		{func(i *api.Instance) { i.Code = codes.DiskFull }, "warning remark; logs web; explain web"},
 		{func(i *api.Instance) { fail(i, api.StatusPending, codes.Held); i.Spec.HeldFor = []string{"TOKEN", "*"} },
@@ -78,7 +91,7 @@ func TestConcernsAboutAnApp(t *testing.T) {
 		{func(i *api.Instance) {
 			fail(i, api.StatusFailure, codes.NeedsTakeover)
 			i.Protection = []api.Protection{{HolderAbsent: true, NeedsOwner: true, NeedsAcceptLoss: true, Successor: stmt.Key{2}, Wanted: 2, Epoch: 1}}
-		}, "critical needs-takeover; takeover web/0 --accept-loss; explain web"},
+		}, "critical needs-takeover; takeover web/0 --accept-loss; node ls; explain web"},
 		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, Epoch: 1}} }, "critical no-copy-in-step; inspect web"},
 		{func(i *api.Instance) { i.Protection = []api.Protection{{Wanted: 2, InStep: 1, Epoch: 1}} }, "warning copies-missing; inspect web"},
 		{func(i *api.Instance) {

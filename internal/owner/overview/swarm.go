@@ -65,6 +65,7 @@ type App struct {
 	Code         codes.Code `json:"code"`
 	Undone       bool       `json:"undone"` // its latest release has failed, and the previous one serves
 	Stopped      bool       `json:"stopped"`
+	Down         bool       `json:"down"` // no replica serves since the death of a node
 	Wanted       int        `json:"wanted"`
 	Ready        int        `json:"ready"`
 	URLs         []string   `json:"urls"`
@@ -104,7 +105,7 @@ func compactNodes(nodes []api.Node, names crdt.NodeNames) []Node {
 func compactApp(i api.Instance, caller stmt.Key) App {
 	a := App{
 		ID: i.ID, Name: i.Name, RunsIn: i.RunsIn, Status: i.Status, Reason: i.Reason, Code: i.Code, Stopped: appinfo.IsStopped(i),
-		Confidential: i.Confidential, Simulated: i.Simulated, URLs: []string{}, Replicas: []Replica{}, Copies: []Copy{},
+		Down: appinfo.IsDown(i), Confidential: i.Confidential, Simulated: i.Simulated, URLs: []string{}, Replicas: []Replica{}, Copies: []Copy{},
 	}
 	if i.Owner != caller {
 		a.Owner = i.Owner

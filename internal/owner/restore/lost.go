@@ -24,8 +24,6 @@ import (
 const (
 	// lostRestore is the ID that such a replica waits for until its upload is complete.
 	lostRestore = "lost"
-	// floorStride is more generations than the absent nodes can use up among themselves.
-	floorStride = 1 << 20
 	// claimLimit is how long the nodes may take to claim the replica.
 	claimLimit = 3 * time.Minute
 )
@@ -79,7 +77,7 @@ func (j *restoreJob) replaceLostHost(ctx context.Context) error {
 					order = crdt.Restore{ID: lostRestore, Command: j.entry.Command}
 				}
 				edit.SetOrder(&s.Restores, n, order)
-				edit.SetOrder(&s.Takeovers, n, crdt.Takeover{Node: s.Owner, Era: max(s.Takeovers[n].Era, 1), Restore: order.ID, Floor: s.Generation * floorStride})
+				edit.SetOrder(&s.Takeovers, n, crdt.Takeover{Node: s.Owner, Era: max(s.Takeovers[n].Era, 1), Restore: order.ID, Floor: s.Generation * plan.FloorStride})
 			}
 		}
 		s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -43,13 +44,55 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 		}
 	case codes.Undone:
 		out = append(append(out, c.LogHint(i)), UndoRemedies(i)...)
-	case codes.NeedsTakeover, codes.Held, codes.AwaitsSecrets, codes.AwaitsKey:
+	case codes.NeedsTakeover:
+		out = append(out, startNodesRemedy)
+	case codes.Held, codes.AwaitsSecrets, codes.AwaitsKey:
 	default:
 		if appinfo.HasLog(i) {
 			out = append(out, c.LogHint(i))
 		}
 	}
-	return append(out, advice.Textf("to see why: {form explain %s}", i.Name))
+	if needsRestore(i) {
+		out = append(out, restoreRemedy(i))
+	}
+	return append(out, explainRemedy(i))
+}
+
+func explainRemedy(i api.Instance) advice.Text {
+	return advice.Textf("to see why: {form explain %s}", i.Name)
+}
+
+// needsRestore reports whether a replica waits for a dead node, and no standby can take it over.
+func needsRestore(i api.Instance) bool {
+	return i.Code == codes.NodeSilent && !slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return !p.Successor.IsZero() })
+}
+
+func restoreRemedy(i api.Instance) advice.Text {
+	if i.Spec.Backups != (api.BackupSchedule{}) {
+		return advice.Textf("if its node will not return, restore its newest backup: {form restore --instance %s}", i.Name)
+	}
+	return advice.Textf("if its node will not return, restore a backup: {form restore FILE --name %s}", i.Name)
+}
+
+// QueueRemedies are for a replica of a dead node that another node will take over by itself.
+func QueueRemedies(i api.Instance) []advice.Text {
+	out := []advice.Text{advice.Textf("wait: each node takes over up to %d replicas a minute", plan.TakeoverBudget)}
+	if !i.HasCopies() && slices.ContainsFunc(appinfo.DisplacedReplicas(i), appinfo.MayHaveData) {
+		out = append(out, advice.Plain("it has no copies, so it will get an empty disk; to keep its files, start its node again"))
+	}
+	return append(out, explainRemedy(i))
+}
+
+// EmptyStartRemedies are for a replica that has left its files on a dead node.
+func EmptyStartRemedies(i api.Instance) []advice.Text {
+	out := []advice.Text{
+		advice.Textf("start that node: it takes the replica back, or sets the old disk aside for seven days; to list the disks: {form disk ls %s}", i.Name),
+		restoreRemedy(i),
+	}
+	if !i.HasCopies() {
+		out = append(out, CopiesRemedy(i))
+	}
+	return out
 }
 
 // IngressRemedy is for a site that has no ingress that answers.

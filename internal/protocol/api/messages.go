@@ -187,6 +187,9 @@ type Replica struct {
 	// Live is the state of the replica's node according to the answering node's probes: alive,
 	// suspect, dead or unknown. It is only a hint.
 	Live string `json:"live"`
+	// Replaces is the dead node that ran the replica before. StartedEmpty means that its files have stayed there.
+	Replaces     stmt.Key `json:"replaces,omitzero"`
+	StartedEmpty bool     `json:"started_empty,omitempty"`
 	// Copies are those on other nodes; never null. Loss is what the replica would lose with its node.
 	Copies []Copy    `json:"copies"`
 	Loss   plan.Loss `json:"loss"`

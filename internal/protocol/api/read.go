@@ -156,7 +156,8 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 	}
 	claims := s.Placement.Claims(v, spec.ID) // must follow Live: a node's claims are in doubt once it answers again
 	out := []Replica{}
-	for _, c := range plan.ShownClaims(claims, func(k stmt.Key) bool { return alive[k] == "dead" }) {
+	isDead := func(k stmt.Key) bool { return alive[k] == "dead" }
+	for _, c := range plan.ShownClaims(claims, isDead) {
 		live := alive[c.Node]
 		address, address6 := c.SlotAddresses()
 		rep := Replica{
@@ -167,6 +168,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
 			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy,
 		}
+		rep.Replaces, rep.StartedEmpty = plan.Replaced(&spec, claims, c, isDead)
 		why := c.Why()
 		if live == "dead" {
 			rep.Phase, rep.Ready, rep.Reason, why = "unhealthy", false, "its node does not answer", codes.Why{Code: codes.NodeSilent}

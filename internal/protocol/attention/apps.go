@@ -34,7 +34,7 @@ func classifyStatus(i api.Instance) (kind, words string) {
 		return "release-undone", "has returned to its previous release"
 	case slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.CrashLoop && !r.Ready && r.Live != "dead" }):
 		return "crash-loop", "crashes at every start"
-	case i.Code == codes.NodeSilent, i.Code == codes.NoMajority, (i.Code == codes.NoNode || i.Code == codes.NoMemory) && appinfo.HasDeadHost(i):
+	case i.Code == codes.NoMajority, appinfo.WaitsForDeadHost(i) && i.Code != codes.NeedsTakeover:
 		return "waits-for-node", "waits for nodes that do not answer"
 	case i.Code == codes.NoNode && len(i.Spec.Operators) > 0:
 		return "shortage", "lacks a host for its replicas"
@@ -42,6 +42,10 @@ func classifyStatus(i api.Instance) (kind, words string) {
 		return "shortage", "lacks room for its replicas"
 	case i.Status == api.StatusFailure, i.HasCode(codes.FetchFailed), i.HasCode(codes.OlderDisk):
 		return "failed", "has failed"
+	case i.Code == codes.AwaitsData:
+		return "data-missing", "waits for a restore"
+	case i.Status == api.StatusPending && len(appinfo.DisplacedReplicas(i)) > 0:
+		return AwaitsTakeover, ""
 	case i.Status == api.StatusPending, slices.Contains(harmless, i.Code):
 		return "", ""
 	case ready < wanted:
@@ -58,10 +62,13 @@ var harmless = []codes.Code{
 	codes.HandsOver, codes.Moving, codes.Switching, codes.StartsBeside, codes.FetchesPack,
 }
 
-func ofStatus(i api.Instance) []Finding {
+func ofStatus(i api.Instance, queue takeoverQueue, names crdt.NodeNames) []Finding {
 	kind, words := classifyStatus(i)
-	if kind == "" {
+	switch kind {
+	case "":
 		return nil
+	case AwaitsTakeover:
+		return ofTakeovers(i, queue, names)
 	}
 	severity := Warning
 	if ready, _ := appinfo.Readiness(i); ready == 0 || kind == SiteUnreachable || kind == "needs-takeover" { // its writes wait

@@ -41,6 +41,8 @@ type Finding struct {
 	Node     stmt.Key `json:"node,omitzero"`
 	Name     string   `json:"name"` // of the app or node
 	Text     string   `json:"text"` // one sentence, which contains the name
+	// Place is that of a replica in the queue for a takeover, counted from 1 among the listed apps.
+	Place int `json:"place,omitempty"`
 
 	About      string          `json:"-"` // tells apart the findings of one kind about one app: a slot, or a job
 	Instance   *api.Instance   `json:"-"` // nil for a node
@@ -87,9 +89,11 @@ func OfNode(severity Severity, kind string, node stmt.Key, names crdt.NodeNames,
 func Find(nodes []api.Node, list []api.Instance) (found []Finding) {
 	names, seen := NameNodes(nodes), map[string]bool{}
 	hosts := lists.Count(nodes, func(n api.Node) bool { return !plan.IsWitness(n.Labels) })
+	queue := newTakeoverQueue(list)
 	for _, i := range list {
-		if found = append(found, ofStatus(i)...); !seen[i.ID] { // services share their VM's data and settings
+		if found = append(found, ofStatus(i, queue, names)...); !seen[i.ID] { // services share their VM's data and settings
 			seen[i.ID], i = true, WholeVM(i)
+			found = append(found, ofEmptyStarts(i, names)...)
 			found = append(append(found, ofCopies(i, hosts, names)...), ofSettings(i, names)...)
 		}
 	}

@@ -207,6 +207,17 @@ func (s *Swarm) ChangeReplica(app int, change func(*crdt.Claim)) {
 	s.must(s.node.publish(func(state *crdt.State) ([]stmt.Verified, error) { return s.registers[n].Claims(state, claims) }))
 }
 
+// TakeOver makes Nodes[n] claim the replica of Apps[app], with an empty disk. The former node keeps its claim.
+func (s *Swarm) TakeOver(app, n int, isReady bool) {
+	s.t.Helper()
+	c := s.node.View().Claims(s.Apps[app])[0]
+	if c.Node, c.Generation = s.Nodes[n], 2; !isReady {
+		c.Phase, c.Ready, c.StartedAt, c.ReadyAt = crdt.ClaimClaimed, false, 0, 0
+	}
+	claims := append(s.node.View().ClaimsBy(s.Nodes[n]), c)
+	s.must(s.node.publish(func(state *crdt.State) ([]stmt.Verified, error) { return s.registers[n].Claims(state, claims) }))
+}
+
 // CrashApp makes the replica of Apps[app] report a crash loop. The app's status becomes FAILURE.
 func (s *Swarm) CrashApp(app int, reason string) {
 	s.t.Helper()
