@@ -375,7 +375,7 @@ func closeKeepingError(c io.Closer, err *error) {
 // confirm asks the question in title. It returns true without asking if yes is set or there is no
 // terminal.
 func (a *app) confirm(ctx context.Context, title, do, leave string, yes bool) (bool, error) {
-	if yes || !a.isInteractive() {
+	if !a.asks(yes) {
 		return true, nil
 	}
 	q := huh.NewForm(huh.NewGroup(huh.NewConfirm().Title(title).Affirmative(do).Negative(leave).Value(&yes)))
@@ -387,3 +387,6 @@ func (a *app) confirm(ctx context.Context, title, do, leave string, yes bool) (b
 	}
 	return yes, nil
 }
+
+// asks reports whether confirm would put its question. yes is the flag --yes.
+func (a *app) asks(yes bool) bool { return !yes && a.isInteractive() }

@@ -101,6 +101,9 @@ func newBackupsOffCommand(a *app) *cobra.Command {
 				return a.endProjectBackups(cmd.Context(), project)
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				if err := backups.PlanEndSchedule(cmd.Context(), c, i); err != nil {
+					return err
+				}
 				to, err := backups.EndSchedule(cmd.Context(), c, i)
 				if err != nil {
 					return err

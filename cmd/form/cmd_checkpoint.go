@@ -36,6 +36,7 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backups
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
 			return a.withVolumeReplicas(cmd.Context(), args[0], func(c *client.Client, i api.Instance, slots []api.Replica) error {
+				checkpoints.DescribeCreate(cmd.Context(), c, i, slots)
 				if err := checkpoints.Create(cmd.Context(), c, i, slots, name, volumesOnly); err != nil {
 					return err
 				}
@@ -121,6 +122,9 @@ func newCheckpointRmCommand(a *app) *cobra.Command {
 		Use: "rm INSTANCE[/N] CHECKPOINT", Short: "delete a checkpoint", Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withVolumeReplicas(cmd.Context(), args[0], func(c *client.Client, i api.Instance, slots []api.Replica) error {
+				if err := checkpoints.PlanDelete(cmd.Context(), c, i, slots, args[1]); err != nil {
+					return err
+				}
 				if err := checkpoints.Delete(cmd.Context(), c, i, slots, args[1]); err != nil {
 					return err
 				}
@@ -146,6 +150,9 @@ func (a *app) restoreCheckpoint(ctx context.Context, c *client.Client, i api.Ins
 	p, err := checkpoints.PlanRestore(ctx, c, i, slots, name, scope)
 	if err != nil {
 		return err
+	}
+	if a.asks(yes) {
+		p.Describe(ctx)
 	}
 	ok, err := a.confirm(ctx, fmt.Sprintf("Start %s with the %s of checkpoint %s?", i.Name, restoredParts(p.ReplacesDisk, p.ChangesPack), name), "Restore", "Keep", yes)
 	if err != nil || !ok {

@@ -207,6 +207,9 @@ A certificate of your own goes with the last one.`,
 				return err
 			}
 			return a.withOptionalInstance(cmd.Context(), args[:len(args)-1], func(c *client.Client, id string) error {
+				if err := sites.PlanRemove(cmd.Context(), c, r.Address(), id); err != nil {
+					return err
+				}
 				removed, err := sites.Remove(cmd.Context(), c, r.Address(), id)
 				if err != nil {
 					return err

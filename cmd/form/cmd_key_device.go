@@ -96,6 +96,9 @@ lost device that turns up needs a new key. KEY may also be a delegate that is no
 				return err
 			}
 			return a.withSwarm(cmd.Context(), func(c *client.Client) error {
+				if err := admin.PlanDeviceRemoval(cmd.Context(), c, key); err != nil {
+					return err
+				}
 				ids, err := admin.RemoveDevice(cmd.Context(), c, key)
 				if err != nil {
 					return err

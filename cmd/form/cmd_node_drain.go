@@ -53,13 +53,13 @@ func (a *app) drainNode(ctx context.Context, c *client.Client, args []string, o 
 	if len(args) == 0 && o.server != "" {
 		return 0, usererr.Errorf(api.ExitUsage, "--ssh needs a NODE").Hint("to list the nodes: {form node ls}")
 	} else if len(args) == 0 {
-		return admin.Drain(ctx, c, o.on, o.wait)
+		return drainLocalNode(ctx, c, o)
 	}
 	n, err := c.FindNode(ctx, args[0])
 	if err != nil {
 		return 0, err
 	} else if n.Self && c.IsLocal() && o.server == "" {
-		return admin.Drain(ctx, c, o.on, o.wait)
+		return drainLocalNode(ctx, c, o)
 	}
 	target, err := o.target(o.server)
 	if err == nil {
@@ -72,6 +72,9 @@ func (a *app) drainNode(ctx context.Context, c *client.Client, args []string, o 
 			Hint("run the command on the host of %s, or add --ssh USER@HOST", args[0])
 	}
 	laptop, err := a.laptop(o.loginOptions, target)
+	if err == nil && o.on {
+		err = admin.PlanDrain(ctx, c, n.Key)
+	}
 	if err == nil {
 		err = laptop.SetDraining(ctx, target, n.Key, o.on)
 	}
@@ -82,6 +85,19 @@ func (a *app) drainNode(ctx context.Context, c *client.Client, args []string, o 
 		return 0, err
 	}
 	return admin.FollowDrain(ctx, c, n.Key, o.wait)
+}
+
+func drainLocalNode(ctx context.Context, c *client.Client, o drainOptions) (left int, err error) {
+	if o.on && c.IsLocal() { // otherwise the node refuses the drain
+		self, err := c.API().Node(ctx)
+		if err == nil {
+			err = admin.PlanDrain(ctx, c, self.Node.Key)
+		}
+		if err != nil {
+			return 0, err
+		}
+	}
+	return admin.Drain(ctx, c, o.on, o.wait)
 }
 
 func (a *app) answerDrain(on bool, left int) error {

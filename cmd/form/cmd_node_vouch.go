@@ -59,6 +59,8 @@ Without an argument, lists your vouches.`,
 						return err
 					}
 					r.Node = p.Node.String()
+				} else if err := admin.PlanVouch(cmd.Context(), c, r.Node); err != nil {
+					return err
 				}
 				v, err := admin.Vouch(cmd.Context(), c, r)
 				if err != nil {

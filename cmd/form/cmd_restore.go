@@ -242,7 +242,11 @@ func (a *app) runRestore(cmd *cobra.Command, file string, o restoreOptions) erro
 }
 
 func (a *app) confirmAndRestore(ctx context.Context, c *client.Client, p *restore.Plan, yes bool) error {
+	p.Describe(ctx, c)
 	if p.Replaces {
+		if a.asks(yes) {
+			p.DescribeReplacement(ctx)
+		}
 		question := fmt.Sprintf("Replace the %s of %s with the backup from %s?", restoredParts(p.ReplacesDisk, p.ChangesPack), p.Name, p.Source.Made.Local().Format(time.DateTime))
 		if p.IsLost {
 			question = "No node that answers has the present data. " + question

@@ -49,6 +49,13 @@ func (a *app) runDelete(ctx context.Context, args []string, yes bool) (err error
 		}
 		return err
 	}
+	if a.asks(yes) { // a plan asks the nodes, which a script need not wait for
+		for _, i := range list {
+			if err := lifecycle.PlanDelete(ctx, c, i); err != nil {
+				return err
+			}
+		}
+	}
 	if ok, err := a.confirmDelete(ctx, list, yes); err != nil || !ok {
 		return err
 	}

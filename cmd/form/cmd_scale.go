@@ -60,6 +60,9 @@ func newScaleCommand(a *app) *cobra.Command {
 			}
 			return a.changeInstances(cmd.Context(), args[:1], fmt.Sprintf("scaling to %d", n), wait, false,
 				func(ctx context.Context, c *client.Client, i api.Instance) error {
+					if err := lifecycle.PlanScale(ctx, c, i, n); err != nil {
+						return err
+					}
 					return lifecycle.Scale(ctx, c, i, n)
 				})
 		},

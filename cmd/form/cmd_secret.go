@@ -153,7 +153,11 @@ func newSecretRmCommand(a *app) *cobra.Command {
 		Use: "rm INSTANCE KEY", Short: "remove a secret from an instance", Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
 		Long: "If the secret is a variable, the command restarts the replicas in turn, and waits until they are ready.",
 		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, args []string) error {
-			done, err := secrets.Apply(ctx, c, i, secrets.Change{Name: args[1], Remove: true, NoRestart: noRestart})
+			change := secrets.Change{Name: args[1], Remove: true, NoRestart: noRestart}
+			if err := secrets.PlanChange(ctx, c, i, change); err != nil {
+				return err
+			}
+			done, err := secrets.Apply(ctx, c, i, change)
 			if !done.IsSigned {
 				return err
 			}

@@ -52,6 +52,7 @@ A later call changes the password, and keeps --user and --except-port unless you
 				return err
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *client.Client, i api.Instance) error {
+				secrets.DescribeSitePassword(cmd.Context(), i)
 				done, err := secrets.SetSitePassword(cmd.Context(), c, i, r)
 				if err != nil {
 					return err
@@ -122,6 +123,7 @@ func newSitePasswordRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE", Short: "open a site to everybody again", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
+			secrets.DescribeOpenSite(ctx, i)
 			if err := secrets.RemoveSitePassword(ctx, c, i); err != nil {
 				return err
 			}

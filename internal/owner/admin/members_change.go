@@ -48,6 +48,9 @@ func ParseOwnerKey(text string) (stmt.Key, error) {
 
 // AddMember admits an owner or an operator with these limits. Without any, the owner keeps its previous ones.
 func AddMember(ctx context.Context, c *client.Client, key stmt.Key, role string, limits QuotaChange, f fence.Change) (api.Member, error) {
+	if err := PlanReadmission(ctx, c, key); err != nil {
+		return api.Member{}, err
+	}
 	if !limits.IsZero() {
 		return AdmitFenced(ctx, c, key, api.AdmitRequest{Role: role, Quota: limits.ApplyTo(api.Quota{})}, f)
 	}
@@ -138,7 +141,9 @@ func PlanRemoval(ctx context.Context, c *client.Client, m api.Member) (RemovalPl
 	names := lists.Map(list, func(i api.Instance) string { return i.Name })
 	if len(names) > 0 {
 		progress.Note(ctx, client.KindMembers, "%s of this owner will stop: %s", phrase.Count(len(names), "instance"), strings.Join(names, ", "))
+		progress.Note(ctx, client.KindMembers, "nodes keep their disks for seven days; until then, admitting the owner again brings everything back")
 	}
+	progress.Note(ctx, client.KindMembers, "no ticket will admit %s again, and the network forgets a quota that you have set", m.Key.Short())
 	return RemovalPlan{Instances: len(names), member: m}, cmp.Or(err, warnOwnRemoval(ctx, c, m.Key))
 }
 
@@ -213,47 +218,4 @@ func CreateTicket(ctx context.Context, c *client.Client, r api.InviteRequest) (a
 		packs.WarnNoHost(ctx, c)
 	}
 	return inv, nil
-}
-
-// RevocationPlan is the revocation of a ticket.
-type RevocationPlan struct {
-	Removes     int // how many members would be removed
-	invite      api.InviteInfo
-	withMembers bool
-}
-
-// PlanRevocation finds a ticket; see findInvite. If withMembers is true, it names those that would be removed.
-func PlanRevocation(ctx context.Context, c *client.Client, name string, withMembers bool) (RevocationPlan, error) {
-	inv, err := findInvite(ctx, c, name)
-	p := RevocationPlan{invite: inv, withMembers: withMembers}
-	if err != nil || !withMembers || len(inv.Members) == 0 {
-		return p, err
-	}
-	p.Removes = len(inv.Members)
-	progress.Note(ctx, client.KindMembers, "%s joined with this ticket: %s", phrase.Count(p.Removes, "member"), lists.Join(inv.Members[:min(p.Removes, 50)], ", ", stmt.Key.Short))
-	if inv.Public {
-		progress.Warn(ctx, client.KindMembers, "the network drops their instances for good; to keep a member, first run: {form member quota KEY --max-state 256K}")
-	}
-	nodes, err := c.API().Nodes(ctx)
-	for _, n := range nodes {
-		if err == nil && slices.Contains(inv.Members, n.Key) {
-			_, err = warnLostData(ctx, c, n.Key)
-		}
-	}
-	return p, cmp.Or(err, warnOwnRemoval(ctx, c, inv.Members...))
-}
-
-// ApplyRevocation revokes the ticket, and tells what has become of its members.
-func ApplyRevocation(ctx context.Context, c *client.Client, p RevocationPlan) (api.InviteInfo, error) {
-	done, err := RevokeInvite(ctx, c, p.invite.Invite, p.withMembers)
-	if err != nil {
-		return done, err
-	}
-	progress.Note(ctx, client.KindMembers, "the ticket is revoked; nobody else can join with it")
-	if joined := phrase.Count(len(p.invite.Members), "member"); p.Removes > 0 {
-		progress.Note(ctx, client.KindMembers, "removed %s that joined with it", joined)
-	} else if len(p.invite.Members) > 0 {
-		progress.Note(ctx, client.KindMembers, "%s joined with it and will stay; to remove them too: {form member invite rm --members %s}", joined, p.invite.Invite)
-	}
-	return done, nil
 }

@@ -53,6 +53,7 @@ func PlanForget(ctx context.Context, c *client.Client, r ForgetRequest) (p Forge
 		return p, usererr.Errorf(api.ExitFailed, "node %s is alive", p.Name).
 			Hint("first move its replicas, by running this on the node: {form node drain}").Hint("to remove it permanently anyway, add --force")
 	}
+	progress.Note(ctx, client.KindMembers, "all nodes will refuse %s for good; to join again, its machine needs an empty data folder and a new ticket", p.Name)
 	if p.bases, err = basesToKeep(ctx, c, n.Key, r.DropBases); err != nil {
 		return p, err
 	}

@@ -93,10 +93,15 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, j run.Job) (stri
 
 // Remove deletes a job and its runs. A run that has started goes on.
 func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) error {
-	if !slices.ContainsFunc(i.Spec.Jobs, func(j api.Job) bool { return j.Name == name }) {
-		return unknownJob(i, name)
+	if err := PlanRemove(ctx, i, name); err != nil {
+		return err
 	}
 	return change(ctx, c, i, name, func(all map[string]crdt.Job) { delete(all, name) })
+}
+
+func packsJobError(i api.Instance, name string) error {
+	return usererr.Errorf(api.ExitUsage, "the job %s belongs to the Formfile or compose file of %s; nothing was changed", name, i.Name).
+		Hint("change it in that file, and ship again; that restarts no VM").Hint("to stop all jobs for now: {form jobs pause %s}", i.Name)
 }
 
 func change(ctx context.Context, c *client.Client, i api.Instance, name string, editJobs func(map[string]crdt.Job)) error {
@@ -109,8 +114,7 @@ func change(ctx context.Context, c *client.Client, i api.Instance, name string, 
 	}
 	before, _ := client.FindSpec(au, i.ID)
 	if before.Jobs[name].FromPack {
-		return usererr.Errorf(api.ExitUsage, "the job %s belongs to the Formfile or compose file of %s; nothing was changed", name, i.Name).
-			Hint("change it in that file, and ship again; that restarts no VM").Hint("to stop all jobs for now: {form jobs pause %s}", i.Name)
+		return packsJobError(i, name)
 	}
 	mutate := func(s *crdt.Spec) {
 		all := map[string]crdt.Job{}

@@ -66,9 +66,7 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	if to == from && !slices.ContainsFunc(i.Moves, func(m api.Move) bool { return m.Slot == slot && m.State == plan.MovePending }) {
 		return Result{Slot: slot, From: from, To: to}, nil
 	}
-	if !i.HasCopies() {
-		progress.Warn(ctx, client.KindCopies, "%s has no copies, so the replica starts with an empty disk; its present disk is set aside\nhint: to let later moves keep the disk: {form update %[1]s --replicate sync}", i.Name)
-	}
+	describeMove(ctx, c, i, slot, from)
 	order := crdt.Move{ID: strings.ToLower(rand.Text()[:10]), To: to}
 	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { edit.SetOrder(&s.Moves, slot, order) }); err != nil {
 		return done, err

@@ -35,8 +35,17 @@ const onFlag = " --on "
 
 // Deleted creates a deleted instance again from its last record, and gives it the volumes that a node has kept.
 func Deleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (Result, error) {
-	if err := c.RequireOwnersKey("restore"); err != nil {
+	p, err := PlanDeleted(ctx, c, h, to)
+	if err != nil {
 		return Result{}, err
+	}
+	return Apply(ctx, c, p)
+}
+
+// PlanDeleted tells what Deleted would bring back. It changes nothing, but may wait until the deleted VM has shut down.
+func PlanDeleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (*Plan, error) {
+	if err := c.RequireOwnersKey("restore"); err != nil {
+		return nil, err
 	}
 	asked := h.Name
 	h, records, err := findDeletedRecords(ctx, c, h)
@@ -44,13 +53,13 @@ func Deleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (Re
 		to.Name, err = nameOfDeleted(ctx, c, h, records, to.Command)
 	}
 	if err != nil {
-		return Result{}, err
+		return nil, err
 	}
 	if len(records) > 0 && !appinfo.SpecHasVolumes(records[0].Spec) {
 		if has, err := hasLeftVolumes(ctx, c, h, records[0]); err != nil {
-			return Result{}, err
+			return nil, err
 		} else if !has {
-			return restoreRecord(ctx, c, records[0], to)
+			return planRecord(ctx, c, records[0], to)
 		}
 	}
 	p := &Plan{target: to}
@@ -61,7 +70,7 @@ func Deleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (Re
 		}
 	}
 	if err != nil {
-		return Result{}, err
+		return nil, err
 	}
 	if p.target.Command = cmp.Or(pending.Command, p.command()); to.On != nil && !strings.Contains(p.target.Command, onFlag) {
 		p.target.Command = fmt.Sprintf("%.*s", crdt.MaxRestoreCommand, p.target.Command+onFlag+strings.Join(to.On, ","))
@@ -69,7 +78,7 @@ func Deleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (Re
 	var living crdt.Record
 	if len(records) == 0 {
 		if living, err = recordOfLiving(ctx, c, h); err != nil {
-			return Result{}, err
+			return nil, err
 		}
 	}
 	p.deleted = &deletedVolumes{}
@@ -96,12 +105,13 @@ func Deleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (Re
 		records = append(records, living)
 	}
 	if err == nil {
-		err = planDeleted(ctx, c, p, h, records, replicas)
+		err = completeDeletedPlan(ctx, c, p, h, records, replicas)
 	}
 	if err != nil {
-		return Result{}, err
+		return nil, err
 	}
-	return Apply(ctx, c, p)
+	p.Describe(ctx, c)
+	return p, nil
 }
 
 // findDeletedRecords returns the records of the deleted instances that h names, newest first. For a service in a
@@ -162,11 +172,11 @@ func useRecord(c *client.Client, p *Plan, r crdt.Record) error {
 	return p.Source.AddSecrets(values, true)
 }
 
-// restoreRecord is Deleted for an instance without volumes.
-func restoreRecord(ctx context.Context, c *client.Client, r crdt.Record, to Target) (Result, error) {
+// planRecord is PlanDeleted for an instance without volumes.
+func planRecord(ctx context.Context, c *client.Client, r crdt.Record, to Target) (*Plan, error) {
 	p := &Plan{target: to}
 	if err := useRecord(c, p, r); err != nil {
-		return Result{}, err
+		return nil, err
 	}
 	_, err := findResumable(ctx, c, p)
 	if i := p.Instance; i.Pack == r.Spec.Pack && maps.Equal(i.Spec.Env, to.Env.ApplyTo(p.Source.Env)) {
@@ -182,14 +192,15 @@ func restoreRecord(ctx context.Context, c *client.Client, r crdt.Record, to Targ
 		err = planNewInstance(ctx, c, p)
 	}
 	if err != nil {
-		return Result{}, err
+		return nil, err
 	}
 	progress.Note(ctx, client.KindRestore, "%s had no volumes, so it starts with the files of its pack", r.Spec.Name)
-	return Apply(ctx, c, p)
+	p.Describe(ctx, c)
+	return p, nil
 }
 
-// planDeleted completes a plan that has its volumes.
-func planDeleted(ctx context.Context, c *client.Client, p *Plan, h client.Ref, records []crdt.Record, replicas int) (err error) {
+// completeDeletedPlan completes a plan that has its volumes.
+func completeDeletedPlan(ctx context.Context, c *client.Client, p *Plan, h client.Ref, records []crdt.Record, replicas int) (err error) {
 	left := p.deleted
 	p.Source = backup.Manifest{Pack: left.Pack, Settings: &backup.Settings{SecretNames: left.Secrets}}
 	at := slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.ID == left.instanceID() })

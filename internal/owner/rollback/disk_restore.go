@@ -86,7 +86,7 @@ func restoreDisk(ctx context.Context, c *client.Client, r DiskRestoreRequest, di
 	return done, err
 }
 
-// CheckDiskRestore refuses what RestoreDisk would refuse, so that a front end does not ask in vain. It changes nothing.
+// CheckDiskRestore tells what RestoreDisk would do, and refuses what it would refuse. It changes nothing.
 func CheckDiskRestore(ctx context.Context, c *client.Client, r DiskRestoreRequest) error {
 	disks, err := Disks(ctx, c, r.Instance)
 	if err != nil {
@@ -97,15 +97,19 @@ func CheckDiskRestore(ctx context.Context, c *client.Client, r DiskRestoreReques
 
 func checkDiskRestore(ctx context.Context, c *client.Client, r DiskRestoreRequest, disks client.DiskSurvey) error {
 	back, pack, err := chooseDisksAndPack(ctx, c, r, disks)
-	if err != nil || r.KeepPack || pack == r.Instance.Pack {
-		return err
+	if err == nil && !r.KeepPack && pack != r.Instance.Pack {
+		err = c.WithStore(ctx, func(s *store.Store) error {
+			if c.FindRoot(ctx, s, pack) == nil {
+				return cmp.Or(ctx.Err(), lostPackError(r.Instance, back[0].Name, pack, nil))
+			}
+			return nil
+		})
 	}
-	return c.WithStore(ctx, func(s *store.Store) error {
-		if c.FindRoot(ctx, s, pack) == nil {
-			return cmp.Or(ctx.Err(), lostPackError(r.Instance, back[0].Name, pack, nil))
-		}
-		return nil
-	})
+	if err == nil && !r.isRollback { // a rollback has its own plan
+		progress.Note(ctx, client.KindDisk, "%s restarts with disk %s, and its volumes keep their present content", r.Instance.Name, back[0].Name)
+		describeDiskRestore(ctx, c, r.Instance, disks, back[0].Name, pack)
+	}
+	return err
 }
 
 // chooseDisksAndPack returns the disks that a request means, and the pack that is to run on them.
@@ -148,6 +152,21 @@ func chooseDisksAndPack(ctx context.Context, c *client.Client, r DiskRestoreRequ
 	return back, pack, err
 }
 
+// describeDiskRestore tells which disk and pack each replica gets, and what becomes of its present disk.
+func describeDiskRestore(ctx context.Context, c *client.Client, i api.Instance, disks client.DiskSurvey, disk, pack string) {
+	for _, r := range i.Replicas {
+		if !client.HasDisk(disks.Disks, r, disk) {
+			progress.Warn(ctx, client.KindDisk, "replica %d on %s has no such disk, and starts with an empty one", r.Slot, c.NodeName(ctx, r.Node))
+		}
+	}
+	if serves := appinfo.ServingPack(i); pack != serves {
+		progress.Note(ctx, client.KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: {form update %s %s --keep-disk}", i.Name, disk, i.Name, serves)
+	}
+	if now := slices.IndexFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskInUse && d.HasData && d.Name != disk }); now >= 0 {
+		progress.Note(ctx, client.KindDisk, "the current disk is set aside; to go back to it: {form disk restore %s %s}", i.Name, disks.Disks[now].Name)
+	}
+}
+
 // signDiskRestore signs the change to an earlier disk and its pack. It returns their names if the
 // change was signed, even with an error.
 func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o DiskRestoreRequest, disks client.DiskSurvey) (disk, pack string, err error) {
@@ -181,17 +200,7 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 	if err := warnOtherPack(ctx, c, s, i, back, pack, o.KeepPack); err != nil {
 		return "", "", err
 	}
-	for _, r := range i.Replicas {
-		if !client.HasDisk(disks.Disks, r, disk) {
-			progress.Warn(ctx, client.KindDisk, "replica %d on %s has no such disk, and starts with an empty one", r.Slot, c.NodeName(ctx, r.Node))
-		}
-	}
-	if serves := appinfo.ServingPack(i); pack != serves {
-		progress.Note(ctx, client.KindDisk, "%s returns to the pack that disk %s ran with; to run the current pack on this disk later: {form update %s %s --keep-disk}", i.Name, disk, i.Name, serves)
-	}
-	if now := slices.IndexFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskInUse && d.HasData && d.Name != disk }); now >= 0 {
-		progress.Note(ctx, client.KindDisk, "the current disk is set aside; to go back to it: {form disk restore %s %s}", i.Name, disks.Disks[now].Name)
-	}
+	describeDiskRestore(ctx, c, i, disks, disk, pack)
 	err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: o.leavesLatestRelease(pack), Change: func(s *crdt.Spec) {
 		change(s)
 		s.NameDisk(disk)

@@ -145,10 +145,7 @@ func Set(ctx context.Context, c *client.Client, i api.Instance, name string, val
 
 // Remove removes a secret, or stops holding the app for one that is missing. It restarts nothing; see [Apply].
 func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) error {
-	if !edit.IsGuestSecret(name) {
-		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: {form backups off %s}", i.Name)
-	}
-	if err := cmp.Or(client.RefuseFurtherService(i, "its secrets"), RefusePasswordSecret(i, name)); err != nil {
+	if err := checkRemoval(i, name); err != nil {
 		return err
 	}
 	p, err := edit.NewSecretWriter(ctx, c, i)
@@ -169,6 +166,13 @@ func Remove(ctx context.Context, c *client.Client, i api.Instance, name string) 
 		progress.Note(ctx, client.KindSecrets, "at its next start, %s gets the %s of its last deployed file again\nhint: to see that value: {form secret get %[1]s %[2]s}", i.Name, name)
 	}
 	return p.AfterSecretChange(ctx, name)
+}
+
+func checkRemoval(i api.Instance, name string) error {
+	if !edit.IsGuestSecret(name) {
+		return usererr.Errorf(api.ExitUsage, "the secret %s has the schedule of backups", name).Hint("to end the schedule: {form backups off %s}", i.Name)
+	}
+	return cmp.Or(client.RefuseFurtherService(i, "its secrets"), RefusePasswordSecret(i, name))
 }
 
 // Synced counts what Sync has done.

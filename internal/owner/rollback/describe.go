@@ -1,0 +1,25 @@
+package rollback
+
+import (
+	"context"
+
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/internal/text/progress"
+)
+
+// Describe tells what ToRelease would report for this plan, and which data would stay.
+func (p *ReleasePlan) Describe(ctx context.Context, r ReleaseRequest) {
+	name := r.Instance.Name
+	p.report(ctx, name)
+	if p.Disks == DisksStay {
+		progress.Note(ctx, client.KindDisk, "%s keeps its present disk", name)
+	}
+	if r.Volumes {
+		progress.Note(ctx, client.KindDisk, "the volumes of %s return to their last checkpoint of that release, from %s; their present content becomes a checkpoint",
+			name, phrase.Time(p.VolumesAt))
+	} else if appinfo.HasVolumes(r.Instance) {
+		progress.Note(ctx, client.KindDisk, "the volumes of %s keep their present content", name)
+	}
+}
