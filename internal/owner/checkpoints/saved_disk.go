@@ -41,9 +41,8 @@ const KindLeftOut progress.Kind = "left-out"
 
 // Omission tells why a copy or a restore leaves a disk out. Its zero value needs no warning.
 type Omission struct {
-	Why       string
-	Hint      advice.Text // may be nil
-	NeedsPack bool        // ScopeWithPack would bring the disk back
+	Why  string
+	Hint advice.Text // may be nil
 }
 
 // warn reports the omission after the words of start.
@@ -178,7 +177,6 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 			d, err = leaveOut("they were made on another pack, and the other replicas need the current one", advice.Textf("to get them, first run: {form scale %s 1}", i.Name))
 		case scope != ScopeWithPack && !packs.HaveSameFiles(ctx, c, s, originOf(ctx, c, s, spec.Pack), originOf(ctx, c, s, saved.Pack)):
 			d, err = leaveOut("they were made on another release", advice.Plain("to return to that release with its disk, run the command again with --with-pack"))
-			d.LeftOut.NeedsPack = true
 		case spec.Phase == crdt.PhaseStopped:
 			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.What).
 				Hint("start it, and run the command again: {form start %s}", i.Name).Hint("or keep its disk and pack: add --volumes-only")

@@ -101,6 +101,7 @@ func TestE2EConsoleApp(t *testing.T) {
 
 func (p appPage) checkDomains(dns *dnstest.Server) {
 	p.Press("Add a domain…")
+	p.See("Enter a domain first")
 	p.Fill("Domain", "no such name")
 	p.Press("Add")
 	p.Await("the refusal", `!!document.querySelector("dialog .notice.bad")`)
@@ -122,6 +123,7 @@ func (p appPage) checkDomains(dns *dnstest.Server) {
 	p.Press("Check again")
 	p.See("works at", "http://shop.test:")
 	p.Press("Remove…")
+	p.See("visitors of shop.test will no longer reach web")
 	p.confirm("Remove")
 	if got := p.me.instance(p.app).Spec.Domains; len(got) > 0 {
 		p.t.Errorf("the domains are still %q", got)
@@ -172,6 +174,7 @@ func (p appPage) checkJobs() {
 	p.Press("Resume all")
 	p.awaitInstance("the jobs to resume", func(i api.Instance) bool { return !i.Spec.JobsPaused })
 	p.PressBeside("Remove…", "broken")
+	p.See("the record of the runs of broken is deleted")
 	p.Fill("Type broken to confirm", "broken")
 	p.confirm("Remove")
 	if jobs := p.me.instance(p.app).Spec.Jobs; len(jobs) != 1 || jobs[0].Name != "tidy" {
@@ -297,6 +300,14 @@ func (p appPage) checkHead() {
 	p.awaitInstance("the stop", func(i api.Instance) bool { return i.Desired.Phase == "stopped" })
 	p.Press("Start")
 	p.awaitInstance("the start", func(i api.Instance) bool { return countReadyReplicas(i) == 1 })
+	p.me.must("update", p.app, "--lifetime", "1s")
+	p.See("Its lifetime has ended")
+	p.SeeNo("Press Start")
+	p.Press("Extend…")
+	p.Fill("Lifetime from now", "off")
+	p.review("app-extend")
+	p.confirm("Extend")
+	p.awaitInstance("a new lifetime", func(i api.Instance) bool { return !i.Expired && countReadyReplicas(i) == 1 })
 	p.Press("Scale…")
 	p.Fill("Replicas", "2")
 	p.confirm("Scale")
@@ -304,7 +315,7 @@ func (p appPage) checkHead() {
 	p.See("2 of 2 replicas ready")
 	p.Press("Scale…")
 	p.Fill("Replicas", "1")
-	p.See("Replica 1 ends")
+	p.See("web loses 1 replica", "of web/1 aside for seven days", "Type web first")
 	p.Fill("Type web to confirm", "web")
 	p.review("app-scale")
 	p.confirm("Scale")
@@ -330,6 +341,7 @@ func (p appPage) checkMoves() {
 		p.awaitInstance("a copy", isProtected)
 		from := holder()
 		p.Press("Move…")
+		p.See("with all its data")
 		p.confirm("Move")
 		p.awaitInstance("the move", isProtected)
 		if holder() == from {
@@ -337,10 +349,11 @@ func (p appPage) checkMoves() {
 		}
 	}
 	p.f.nodes[1].kill()
-	p.See("node down", "Replica 0 waits for you")
+	p.See("node down", "Replica 0 waits for you", "web is down", "web needs a takeover by its owner", "start the nodes that do not answer", "Restore a backup")
+	p.SeeNo("Deploy a fix")
 	p.review("app-node-down")
 	p.Press("Take over…")
-	p.See("takes over from", "This may lose")
+	p.See("a takeover of web/0 by", "may lose")
 	p.Fill("Type web to confirm", "web")
 	p.review("app-takeover")
 	p.confirm("Take over")
@@ -351,7 +364,7 @@ func (p appPage) checkMoves() {
 
 func (p appPage) checkDelete() {
 	p.Press("Delete…")
-	p.See("form restore --deleted web")
+	p.See("sets the volumes", "form restore --deleted web")
 	p.Await("the question to need the name", `document.querySelector("dialog [type=submit]").disabled`)
 	p.Fill("Type web to confirm", "web")
 	p.review("app-delete")

@@ -141,9 +141,9 @@ func (r dataRig) checkpoints(t *testing.T, b consoleTab) {
 	r.write("later")
 	b.PressBeside("Restore…", "before-sale")
 	b.Choose("Bring back", "Only the volumes")
-	b.See("It stays as it is.", "form checkpoint restore shop before-sale --volumes-only")
+	b.See("the disk of shop stays as it is", "form checkpoint restore shop before-sale --volumes-only")
 	b.Choose("Bring back", "The volumes, and the disk if it fits the release")
-	b.See("It gets the content of the checkpoint too.")
+	b.See("the disk of shop gets the content of checkpoint before-sale", "the present content becomes a new checkpoint")
 	b.reviewTab("data-restore")
 	b.agreeTo("Restore", "shop")
 	r.wantVolume(t, "early")
@@ -192,7 +192,7 @@ func (r dataRig) backups(t *testing.T, b consoleTab) {
 	r.write("wrong")
 	b.PressBeside("Restore backup…", id)
 	b.Press("Show the plan")
-	b.See("They get the content of the backup")
+	b.See("the volumes of shop get the content of the backup")
 	r.wantVolume(t, "wrong")
 	b.agreeTo("Restore", "shop")
 	r.wantVolume(t, "saved")
@@ -242,6 +242,7 @@ func (r dataRig) backups(t *testing.T, b consoleTab) {
 	}
 
 	b.Press("End schedule…")
+	b.See("shop gets no more backups")
 	b.agreeTo("End schedule", "")
 	b.See("No scheduled backups")
 	if got := r.me.instance("shop").Spec.Backups.EverySeconds; got != 0 {
@@ -272,7 +273,7 @@ func (r dataRig) secrets(t *testing.T, b consoleTab) {
 	b.Fill("Name", "DB_PASSWORD")
 	b.Fill("Value", value)
 	b.Press("Also pass it as an environment variable")
-	b.See("14 bytes, with a line break at the end", "form secret set shop DB_PASSWORD --env")
+	b.See("14 bytes, with a line break at the end", "form secret set shop DB_PASSWORD --env", "the replicas of shop restart in turn")
 	b.reviewTab("secrets-set")
 	b.agreeTo("Set", "")
 	r.awaitSecret("DB_PASSWORD", value)
@@ -316,8 +317,10 @@ func (r dataRig) secrets(t *testing.T, b consoleTab) {
 	b.Press("Sync")
 	b.See("of 3 secrets encrypted again")
 	b.PressBeside("Remove…", "tls.key")
+	b.See("shop loses the secret tls.key")
 	b.agreeTo("Remove", "tls.key")
 	b.Press("Remove password…")
+	b.See("without a password, anybody can visit shop")
 	b.agreeTo("Remove password", "shop")
 	if list := r.me.must("secret", "ls", "shop"); strings.Contains(list, "tls.key") || strings.Contains(list, "site-password") || !strings.HasSuffix(list, "yes\n") {
 		t.Errorf("want only the variable DB_PASSWORD: %s", list)
@@ -353,9 +356,9 @@ func (r dataRig) releases(t *testing.T, b consoleTab) {
 	r.me.must("key", "device", "rm", key)
 
 	b.Press("Roll back…")
-	b.See("The disks of that release return", "They keep their present content")
+	b.See("the disk of that release returns", "the volumes of shop keep their present content")
 	b.Press("Roll back the volumes too")
-	b.See("form rollback shop --release", "--volumes --wait", "They return to the last checkpoint")
+	b.See("form rollback shop --release", "--volumes --wait", "return to their last checkpoint")
 	b.review("releases-rollback")
 	b.agreeTo("Roll back", "shop")
 	if got := r.me.instance("shop").Pack; got != first {
@@ -367,7 +370,7 @@ func (r dataRig) releases(t *testing.T, b consoleTab) {
 	b.See("Disks set aside")
 	b.reviewTab("data-disks")
 	b.Press("Restore disk…")
-	b.See("Each replica restarts with this disk")
+	b.See("shop restarts with disk", "its volumes keep their present content")
 	b.agreeTo("Restore disk", "shop")
 	if got := r.me.instance("shop").Pack; got != second {
 		t.Fatalf("it runs %s, want %s", got, second)
@@ -419,12 +422,14 @@ func (r dataRig) bringBack(t *testing.T, b consoleTab) {
 	b.visit("apps")
 	b.Press("Restore a file…")
 	b.Fill("File", "shop.backup")
-	b.Press("Restore")
+	b.Press("Show the plan")
 	b.See("shop exists, and has data", "form restore shop.backup --new")
 	if _, talk, code := r.me.run("restore", filepath.Join(r.folder, "shop.backup"), "--new"); code != 2 {
 		t.Errorf("the command beside the button exits with %d: %s", code, talk)
 	}
 	b.Fill("Name", "twin")
+	b.Press("Show the plan")
+	b.See("twin gets the data that shop had at", "twin is created with the pack")
 	b.Press("Restore")
 	b.Await("the new app's page", `location.hash === "#/apps/twin"`)
 	if got := disk("read", "volumes", "1048576", "5"); got != "saved" {
@@ -435,12 +440,14 @@ func (r dataRig) bringBack(t *testing.T, b consoleTab) {
 	b.Press("Restore a file…")
 	b.Fill("File", "shop.backup")
 	b.Press("Show the plan")
-	b.See("This is a backup of shop, and not of twin")
+	b.See("this is a backup of shop, and not of twin")
 	b.Press("Cancel")
 	disk("write", "volumes", "1048576", "later")
 	r.me.must("rm", "twin", "--yes")
 	b.See("twin has been deleted")
 	b.Press("Bring a deleted app back…")
+	b.Press("Show the plan")
+	b.See("twin gets the data of replica 0 that")
 	b.reviewTab("data-bring-back")
 	b.Press("Bring back")
 	b.See("Bring twin back: done")
@@ -451,10 +458,13 @@ func (r dataRig) bringBack(t *testing.T, b consoleTab) {
 
 // inBackground leaves the dialogs of two restores, of which one fails.
 func (r dataRig) inBackground(t *testing.T, b consoleTab) {
-	restoreAs := func(name string) {
+	restoreAs := func(name string, afterPlan func()) {
 		b.Press("Restore a file…")
 		b.Fill("File", "shop.backup")
 		b.Fill("Name", name)
+		b.Press("Show the plan")
+		b.See(name + " is created with")
+		afterPlan()
 		// Both in one turn of the page's script, so that the restore cannot end between them.
 		b.Await("the dialog to be left", `(() => {
 			const form = document.querySelector("dialog form");
@@ -465,9 +475,10 @@ func (r dataRig) inBackground(t *testing.T, b consoleTab) {
 		})()`)
 	}
 	b.visit("apps")
-	restoreAs("twin")
+	r.me.must("rm", "twin", "--yes")
+	restoreAs("twin", func() { r.me.must("restore", filepath.Join(r.folder, "shop.backup"), "--name", "twin") })
 	b.See("Restore shop.backup: failed", "twin exists, and has data")
-	restoreAs("third")
+	restoreAs("third", func() {})
 	b.Await("the newer result to be on top", `document.querySelectorAll(".task.failed").length === 1 &&
 		document.querySelector(".task.done:first-child")?.textContent.includes("third has the data")`)
 	var page string

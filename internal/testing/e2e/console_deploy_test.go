@@ -130,6 +130,8 @@ func (d deployTest) requireSameResult(t *testing.T, command, stdin string, names
 func (d deployTest) shipImage(t *testing.T) {
 	const secret = "tulip-4711\nrose"
 	b := d.b
+	b.startDeployment("deploy", "Container image")
+	b.See("Enter an image first")
 	b.startDeployment("deploy", "Container image", "Image", "web:1", "Memory", "much")
 	b.Press("Show the plan")
 	b.See("No plan could be made", `--memory "much"`)

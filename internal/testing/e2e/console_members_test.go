@@ -119,6 +119,7 @@ func (r *nodesRig) limitedKeys(t *testing.T, b consoleTab) {
 	b.load(r.link())
 	b.visit("members")
 	b.Press("Remove key…")
+	b.See("you can never add that key again")
 	b.Fill("Type ci to confirm", "ci")
 	b.confirmDialog("Remove")
 	if left := jsonOf[[]any](t, r.me, "key", "device", "ls"); len(left) > 0 {
@@ -172,7 +173,7 @@ func manageOwner(t *testing.T, b consoleTab, founder user, key string, review fu
 		t.Errorf("after the removal: %+v", m)
 	}
 	b.Press("Admit again…")
-	b.See("will have at most 3 replicas, 2 GiB of memory")
+	b.See("will have at most 3 replicas, 2 GiB of memory", "gets its instances back")
 	b.confirmDialog("Admit")
 	if m := memberOf(t, founder, key); !slices.Contains(m.Roles, "owner") || m.Quota != (api.Quota{Replicas: 3, Memory: 2 << 30}) {
 		t.Errorf("admitted again, it should have its ticket's limits: %+v", m)

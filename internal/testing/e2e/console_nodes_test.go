@@ -179,6 +179,7 @@ func (r *nodesRig) drain(t *testing.T, b consoleTab) {
 	}
 	r.me.must("wait", "web")
 	b.Press("Drain…")
+	b.See("will stay on berlin, because no other host is named")
 	b.Press("Wait until the node is empty")
 	b.Press("Drain")
 	b.See("cannot move, because no other host is named", "berlin is draining now")
@@ -198,6 +199,7 @@ func (r *nodesRig) vouch(t *testing.T, b consoleTab) {
 	b.visit("nodes/" + r.oslo.peer)
 	b.See(hostileTextShown)
 	b.Press("Vouch…")
+	b.See("oslo becomes a host of every instance that names your key")
 	b.Fill("Most memory that counts", "lots")
 	b.Press("Vouch")
 	b.See(`--memory: "lots" is not a size`)
@@ -284,6 +286,7 @@ func (r *nodesRig) forget(t *testing.T, b consoleTab) {
 	r.oslo.kill()
 	b.See("oslo does not answer")
 	b.Press("Forget…")
+	b.See("all nodes will refuse oslo for good")
 	b.Fill("Type oslo to confirm", "oslo")
 	b.review("node-forget")
 	b.confirmDialog("Forget")

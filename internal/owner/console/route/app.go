@@ -18,12 +18,13 @@ func (r AppRequest) Find(ctx context.Context, c *client.Client) (api.Instance, e
 	return c.FindNamed(ctx, r.App)
 }
 
-type appFinder interface {
+// AppFinder is an input that embeds AppRequest.
+type AppFinder interface {
 	Find(context.Context, *client.Client) (api.Instance, error)
 }
 
 // OnApp gives a verb the app that its input names.
-func OnApp[In appFinder, Out any](f func(context.Context, *client.Client, api.Instance, In) (Out, error)) func(context.Context, *client.Client, In) (Out, error) {
+func OnApp[In AppFinder, Out any](f func(context.Context, *client.Client, api.Instance, In) (Out, error)) func(context.Context, *client.Client, In) (Out, error) {
 	return func(ctx context.Context, c *client.Client, in In) (none Out, _ error) {
 		i, err := in.Find(ctx, c)
 		if err != nil {

@@ -9,9 +9,11 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/move"
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -46,12 +48,53 @@ type ScaleRequest struct {
 	Replicas int `json:"replicas"`
 }
 
-func scale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest) (route.None, error) {
+func (r ScaleRequest) check(i api.Instance) error {
 	if r.Replicas < 1 || r.Replicas > crdt.MaxReplicas {
-		return route.None{}, usererr.Errorf(api.ExitUsage, "%d is not a number of replicas between 1 and %d", r.Replicas, crdt.MaxReplicas).
+		return usererr.Errorf(api.ExitUsage, "%d is not a number of replicas between 1 and %d", r.Replicas, crdt.MaxReplicas).
 			Hint("to run no replicas: {form stop %s}", i.Name)
 	}
+	return nil
+}
+
+func planScale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest) error {
+	if err := r.check(i); err != nil {
+		return err
+	}
+	client.NoteWholeVM(ctx, i)
+	return lifecycle.PlanScale(ctx, c, i, r.Replicas)
+}
+
+func scale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest) (route.None, error) {
+	if err := r.check(i); err != nil {
+		return route.None{}, err
+	}
 	return finish(ctx, c, i, await.Finish{}, lifecycle.Scale(ctx, c, i, r.Replicas))
+}
+
+// ExtendRequest is form update --lifetime.
+type ExtendRequest struct {
+	Request
+	Lifetime string `json:"lifetime"`
+}
+
+func extend(ctx context.Context, c *client.Client, i api.Instance, r ExtendRequest) (route.None, error) {
+	ctx, cancel := context.WithTimeout(ctx, waitLimit)
+	defer cancel()
+	settings := ship.Settings{KeepSSHKeys: true}
+	if err := settings.Fence.Set("lifetime", r.Lifetime); err != nil {
+		return route.None{}, usererr.Errorf(api.ExitUsage, "the lifetime %.40q: %w", r.Lifetime, err)
+	}
+	if err := client.RefuseFurtherService(i, "its settings"); err != nil {
+		return route.None{}, err
+	}
+	if err := ship.Update(ctx, c, i, settings); err != nil {
+		return route.None{}, err
+	}
+	return route.None{}, await.Change(ctx, c, i, false)
+}
+
+func planDelete(ctx context.Context, c *client.Client, i api.Instance, _ Request) error {
+	return lifecycle.PlanDelete(ctx, c, i)
 }
 
 func deleteApp(ctx context.Context, c *client.Client, i api.Instance, _ Request) (none route.None, err error) {
@@ -66,6 +109,11 @@ type MoveRequest struct {
 	Request
 	Slot uint16 `json:"slot"`
 	To   string `json:"to"` // "" lets the swarm choose
+}
+
+func planMove(ctx context.Context, c *client.Client, i api.Instance, r MoveRequest) error {
+	client.NoteWholeVM(ctx, i)
+	return move.Plan(ctx, c, move.Request{Instance: i, Replica: replicaOf(i, &r.Slot), To: r.To})
 }
 
 func moveReplica(ctx context.Context, c *client.Client, i api.Instance, r MoveRequest) (route.None, error) {
@@ -87,20 +135,23 @@ func (r TakeoverRequest) plan(ctx context.Context, c *client.Client, i api.Insta
 	return move.PlanTakeover(ctx, c, move.TakeoverRequest{Instance: i, Replica: replicaOf(i, &r.Slot), AcceptLoss: r.AcceptLoss})
 }
 
-// TakeoverPlan has the fields of move.TakeoverPlan that the user confirms.
+// TakeoverPlan is the plan of a takeover in words, with the nodes that the user confirms.
 type TakeoverPlan struct {
-	From      stmt.Key `json:"from"`
-	To        stmt.Key `json:"to"`
-	Loss      string   `json:"loss"`
-	Automatic bool     `json:"automatic"`
+	Plan      planned.Plan `json:"plan"`
+	From      stmt.Key     `json:"from"`
+	To        stmt.Key     `json:"to"`
+	Automatic bool         `json:"automatic"`
 }
 
-func planTakeover(ctx context.Context, c *client.Client, i api.Instance, r TakeoverRequest) (TakeoverPlan, error) {
-	p, err := r.plan(ctx, c, i)
-	if err != nil {
-		return TakeoverPlan{}, err
-	}
-	return TakeoverPlan{p.From, p.To, p.Loss, p.Automatic}, nil
+func planTakeover(ctx context.Context, c *client.Client, i api.Instance, r TakeoverRequest) (shown TakeoverPlan, err error) {
+	shown.Plan, err = planned.Collect(ctx, func(ctx context.Context) error {
+		p, err := r.plan(ctx, c, i)
+		if err == nil {
+			shown.From, shown.To, shown.Automatic = p.From, p.To, p.Automatic
+		}
+		return err
+	})
+	return shown, err
 }
 
 // TakeoverOrder carries out a takeover if its plan still has the nodes that the user has seen.

@@ -53,6 +53,14 @@ func addDomain(ctx context.Context, c *client.Client, i api.Instance, r DomainRe
 	return route.None{}, err
 }
 
+func planDomainRemoval(ctx context.Context, c *client.Client, i api.Instance, r DomainRequest) error {
+	rule, err := r.parse()
+	if err != nil {
+		return err
+	}
+	return sites.PlanRemove(ctx, c, rule.Address(), i.ID)
+}
+
 func removeDomain(ctx context.Context, c *client.Client, i api.Instance, r DomainRequest) (route.None, error) {
 	rule, err := r.parse()
 	if err == nil {

@@ -47,6 +47,10 @@ func runJob(ctx context.Context, c *client.Client, i api.Instance, r JobRequest)
 	return jobs.Start(ctx, c, i, jobs.ResolveName(i, r.Job))
 }
 
+func planJobRemoval(ctx context.Context, _ *client.Client, i api.Instance, r JobRequest) error {
+	return jobs.PlanRemove(ctx, i, jobs.ResolveName(i, r.Job))
+}
+
 func removeJob(ctx context.Context, c *client.Client, i api.Instance, r JobRequest) (route.None, error) {
 	return route.None{}, jobs.Remove(ctx, c, i, jobs.ResolveName(i, r.Job))
 }

@@ -3,6 +3,7 @@ package app
 
 import (
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -34,6 +35,10 @@ func Routes(route.Machine) []route.Route {
 		route.Action("app.restart", route.OnApp(startWith(lifecycle.Restart))),
 		route.Action("app.start", route.OnApp(startWith(lifecycle.Start))),
 		route.Action("app.stop", route.OnApp(stop)),
+		route.Action("app.extend", route.OnApp(extend)),
+		route.Read("app.plan-scale", planned.OnApp(planScale)),
+		route.Read("app.plan-delete", planned.OnApp(planDelete)),
+		route.Read("app.plan-move", planned.OnApp(planMove)),
 		route.Action("app.scale", route.OnApp(scale)),
 		route.Action("app.delete", route.OnApp(deleteApp)),
 		route.Action("app.move", route.OnApp(moveReplica)),
@@ -42,6 +47,7 @@ func Routes(route.Machine) []route.Route {
 
 		route.Read("app.domains", route.OnApp(checkDomains)),
 		route.Action("app.domain-add", route.OnApp(addDomain)),
+		route.Read("app.plan-domain-remove", planned.OnApp(planDomainRemoval)),
 		route.Action("app.domain-remove", route.OnApp(removeDomain)),
 
 		route.Stream("app.logs", followLogs),
@@ -52,6 +58,7 @@ func Routes(route.Machine) []route.Route {
 		route.Read("app.job-output", route.OnApp(readJobOutput)),
 		route.Action("app.job-run", route.OnApp(runJob)),
 		route.Action("app.job-add", route.OnApp(addJob)),
+		route.Read("app.plan-job-remove", planned.OnApp(planJobRemoval)),
 		route.Action("app.job-remove", route.OnApp(removeJob)),
 		route.Action("app.jobs-pause", route.OnApp(pauseJobs)),
 	}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -39,6 +40,11 @@ type Status struct {
 	HasCopies  bool     `json:"has_copies"`
 	Services   []string `json:"services"` // all that share the VM
 	NoURLs     string   `json:"no_urls"`  // why there is no URL, or empty
+	// Down is true if no replica serves since the death of a node. Stranded is true if a replica waits for a dead node.
+	Down     bool `json:"down"`
+	Stranded bool `json:"stranded"`
+	// Fixable is true if the app has failed, and another release may help.
+	Fixable bool `json:"fixable"`
 }
 
 // Remark is a status.Remark.
@@ -52,6 +58,7 @@ func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.
 	out := Status{Instance: i, Remarks: []Remark{}, Services: lists.OrEmpty(appinfo.ListServiceInstances(i)), Undone: appinfo.WhyUndone(i),
 		HasLog: appinfo.HasLog(i) && !c.LacksLog(i), HasVolumes: appinfo.HasVolumes(i), HasCopies: i.HasCopies()}
 	out.Ready, out.Wanted = appinfo.Readiness(i)
+	out.Down, out.Stranded, out.Fixable = appinfo.IsDown(i), appinfo.WaitsForDeadHost(i), isFixable(i)
 	for _, r := range status.Remarks(i, func(k stmt.Key) string { return c.NodeName(ctx, k) }) {
 		out.Remarks = append(out.Remarks, Remark{r.Text, r.Hint.Show()})
 	}
@@ -69,6 +76,13 @@ func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.
 		out.NoURLs = sites.ExplainNoURLs(i)
 	}
 	return out, nil
+}
+
+func isFixable(i api.Instance) bool {
+	if appinfo.WaitsForDeadHost(i) || i.Code == codes.Refused {
+		return false
+	}
+	return i.Status == api.StatusFailure || appinfo.WhyUndone(i) != ""
 }
 
 // serviceStates remembers the states of services that share a VM. Only the guest knows them, and its node

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -73,7 +74,7 @@ func (h *heldDownload) download(ctx context.Context, c *client.Client, i api.Ins
 	return d, err
 }
 
-func (r BackupRestore) plan(ctx context.Context, c *client.Client, i api.Instance, d *backups.Downloaded) (p *restore.Plan, shown RestorePlan, err error) {
+func (r BackupRestore) plan(ctx context.Context, c *client.Client, i api.Instance, d *backups.Downloaded) (p *restore.Plan, shown RestoreTerms, err error) {
 	to := restore.Target{Command: phrase.CommandLine("form", "restore", "--backup", r.ID, "--instance", r.App+"/"+strconv.Itoa(r.Slot))}
 	if to.Scope, err = r.readScope(); err != nil {
 		return nil, shown, err
@@ -87,16 +88,26 @@ func (r BackupRestore) plan(ctx context.Context, c *client.Client, i api.Instanc
 	if p.Instance.ID != i.ID { // the backup names its target
 		return nil, shown, usererr.Errorf(api.ExitFailed, "backup %s was made under the name %s; nothing was changed", r.ID, p.Name).Hint("to restore it here: %s --name %s", to.Command, i.Name)
 	}
-	return p, describeRestore(p.ReplacesDisk, p.ChangesPack, p.LeftOut), nil
+	return p, termsOf(p), nil
 }
 
-func (h *heldDownload) planRestore(ctx context.Context, c *client.Client, i api.Instance, r BackupRestore) (RestorePlan, error) {
+func termsOf(p *restore.Plan) RestoreTerms {
+	return RestoreTerms{p.ReplacesDisk, p.ChangesPack, p.LeftOut.Why, p.Source.Name + " " + p.Source.Made.UTC().Format(time.RFC3339Nano)}
+}
+
+func (h *heldDownload) planRestore(ctx context.Context, c *client.Client, i api.Instance, r BackupRestore) (shown RestorePlan, _ error) {
 	d, err := h.download(ctx, c, i, r)
 	if err != nil {
-		return RestorePlan{}, err
+		return shown, err
 	}
 	defer h.hold(r.downloadName(i), d)
-	_, shown, err := r.plan(ctx, c, i, d)
+	shown.Plan, err = planned.Collect(ctx, func(ctx context.Context) error {
+		p, terms, err := r.plan(ctx, c, i, d)
+		if shown.Terms = terms; err == nil {
+			p.DescribeReplacement(ctx)
+		}
+		return err
+	})
 	return shown, err
 }
 

@@ -5,10 +5,9 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"time"
 
-	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -21,13 +20,21 @@ type BroughtBack struct {
 	Name string `json:"name"`
 }
 
+func planDeleted(ctx context.Context, c *client.Client, r Request) (*restore.Plan, error) {
+	ref, err := client.ParseRef(r.App)
+	if err != nil {
+		return nil, err
+	}
+	return restore.PlanDeleted(ctx, c, ref, restore.Target{Command: phrase.CommandLine("form", "restore", "--deleted", r.App)})
+}
+
 // restoreDeleted is form restore --deleted.
 func restoreDeleted(ctx context.Context, c *client.Client, r Request) (BroughtBack, error) {
-	ref, err := client.ParseRef(r.App)
+	p, err := planDeleted(ctx, c, r)
 	if err != nil {
 		return BroughtBack{}, err
 	}
-	done, err := restore.Deleted(ctx, c, ref, restore.Target{Command: phrase.CommandLine("form", "restore", "--deleted", r.App)})
+	done, err := restore.Apply(ctx, c, p)
 	return BroughtBack{done.Instance.Name}, err
 }
 
@@ -36,42 +43,32 @@ type FileRestore struct {
 	File string `json:"file"` // relative to the console's folder
 	Name string `json:"name"` // NAME or NAME/N; "" means the backup's
 	// Replaces is the ID of the app whose data the user has agreed to replace, or "" to make a new app.
-	Replaces string   `json:"replaces"`
-	Scope    string   `json:"scope"`  // as in RestoreChoice
-	Agreed   FilePlan `json:"agreed"` // with Replaces: the plan that the user has seen
+	Replaces string       `json:"replaces"`
+	Scope    string       `json:"scope"`  // as in RestoreChoice
+	Agreed   RestoreTerms `json:"agreed"` // with Replaces: those of the plan that the user has seen
 }
 
-// FilePlan says whose data a file has, and what its restore replaces.
-type FilePlan struct {
-	RestorePlan
-	Source   string    `json:"source"` // the name of the app that was backed up
-	Made     time.Time `json:"made"`
-	Warnings []string  `json:"warnings"`
-}
-
-func describeFilePlan(p *restore.Plan) FilePlan {
-	return FilePlan{describeRestore(p.ReplacesDisk, p.ChangesPack, p.LeftOut), p.Source.Name, p.Source.Made, []string{}}
-}
-
-func (f folder) planFileRestore(ctx context.Context, c *client.Client, r FileRestore) (shown FilePlan, err error) {
-	var warnings []string
-	ctx = progress.WithObserver(ctx, func(e progress.Event) {
-		if e.Type == progress.TypeWarning {
-			warnings = append(warnings, e.Text)
-		}
+func (f folder) planFileRestore(ctx context.Context, c *client.Client, r FileRestore) (shown RestorePlan, err error) {
+	shown.Plan, err = planned.Collect(ctx, func(ctx context.Context) error {
+		return f.withRestorePlan(ctx, c, r, func(p *restore.Plan) error {
+			shown.Terms = termsOf(p)
+			p.DescribeReplacement(ctx)
+			return nil
+		})
 	})
-	err = f.withRestorePlan(ctx, c, r, func(p *restore.Plan) error {
-		shown = describeFilePlan(p)
+	return shown, err
+}
+
+func (f folder) planNewApp(ctx context.Context, c *client.Client, r FileRestore) error {
+	return f.withRestorePlan(ctx, c, r, func(p *restore.Plan) error {
+		p.Describe(ctx, c)
 		return nil
 	})
-	shown.Warnings = lists.OrEmpty(warnings)
-	return shown, err
 }
 
 func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore) (filled BroughtBack, err error) {
 	err = f.withRestorePlan(ctx, c, r, func(p *restore.Plan) error {
-		now := describeFilePlan(p)
-		if r.Replaces != "" && (now.RestorePlan != r.Agreed.RestorePlan || now.Source != r.Agreed.Source || !now.Made.Equal(r.Agreed.Made)) {
+		if r.Replaces != "" && termsOf(p) != r.Agreed {
 			return usererr.Errorf(api.ExitFailed, "%s or %s has changed since this restore was planned; nothing was changed", p.Name, r.File).
 				Hint("open the restore again, and read its new plan")
 		}

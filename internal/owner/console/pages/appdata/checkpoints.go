@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -46,8 +47,8 @@ type DiskRequest struct {
 	Disk string `json:"disk"`
 }
 
-func checkDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
-	return route.None{}, rollback.CheckDiskRestore(ctx, c, rollback.DiskRestoreRequest{Instance: i, Disk: r.Disk})
+func planDiskRestore(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) error {
+	return rollback.CheckDiskRestore(ctx, c, rollback.DiskRestoreRequest{Instance: i, Disk: r.Disk})
 }
 
 func restoreDisk(ctx context.Context, c *client.Client, i api.Instance, r DiskRequest) (route.None, error) {
@@ -88,23 +89,24 @@ func deleteCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r C
 	return route.None{}, err
 }
 
-// RestorePlan is what a restore replaces besides the volumes.
+// RestorePlan is the plan of a restore in words, with the terms that the page sends back.
 type RestorePlan struct {
+	Plan  planned.Plan `json:"plan"`
+	Terms RestoreTerms `json:"terms"`
+}
+
+// RestoreTerms must not change between a restore's plan and the restore.
+type RestoreTerms struct {
 	ReplacesDisk bool   `json:"replaces_disk"`
 	ChangesPack  bool   `json:"changes_pack"`
 	LeftOut      string `json:"left_out"`
-	Hint         string `json:"hint"`       // how to get what is left out
-	NeedsPack    bool   `json:"needs_pack"` // it would return together with its release
-}
-
-func describeRestore(replacesDisk, changesPack bool, leftOut checkpoints.Omission) RestorePlan {
-	return RestorePlan{replacesDisk, changesPack, leftOut.Why, leftOut.Hint.String(), leftOut.NeedsPack}
+	Backup       string `json:"backup"` // its app and its time; "" for a checkpoint
 }
 
 // RestoreChoice says how much a restore brings back.
 type RestoreChoice struct {
-	Scope  string      `json:"scope"`  // "", or the name of the command's flag
-	Agreed RestorePlan `json:"agreed"` // the plan that the user has seen
+	Scope  string       `json:"scope"`  // "", or the name of the command's flag
+	Agreed RestoreTerms `json:"agreed"` // those of the plan that the user has seen
 }
 
 func (r RestoreChoice) readScope() (checkpoints.Scope, error) {
@@ -115,8 +117,8 @@ func (r RestoreChoice) readScope() (checkpoints.Scope, error) {
 	return scope, nil
 }
 
-func (r RestoreChoice) requireAgreed(i api.Instance, p RestorePlan) error {
-	if p != r.Agreed {
+func (r RestoreChoice) requireAgreed(i api.Instance, terms RestoreTerms) error {
+	if terms != r.Agreed {
 		return usererr.Errorf(api.ExitFailed, "%s has changed since this restore was planned; nothing was changed", i.Name).Hint("open the restore again, and read its new plan")
 	}
 	return nil
@@ -128,7 +130,7 @@ type CheckpointRestore struct {
 	RestoreChoice
 }
 
-func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Instance) (p *checkpoints.RestorePlan, shown RestorePlan, err error) {
+func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Instance) (p *checkpoints.RestorePlan, shown RestoreTerms, err error) {
 	scope, err := r.readScope()
 	if err != nil {
 		return nil, shown, err
@@ -141,11 +143,17 @@ func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Ins
 	if p, err = checkpoints.PlanRestore(ctx, c, i, replicas, r.Name, scope); err != nil {
 		return nil, shown, err
 	}
-	return p, describeRestore(p.ReplacesDisk, p.ChangesPack, p.LeftOut), nil
+	return p, RestoreTerms{ReplacesDisk: p.ReplacesDisk, ChangesPack: p.ChangesPack, LeftOut: p.LeftOut.Why}, nil
 }
 
-func planCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRestore) (RestorePlan, error) {
-	_, shown, err := r.plan(ctx, c, i)
+func planCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRestore) (shown RestorePlan, err error) {
+	shown.Plan, err = planned.Collect(ctx, func(ctx context.Context) error {
+		p, terms, err := r.plan(ctx, c, i)
+		if shown.Terms = terms; err == nil {
+			p.Describe(ctx)
+		}
+		return err
+	})
 	return shown, err
 }
 

@@ -5,6 +5,7 @@ import (
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -33,18 +34,27 @@ type RollbackRequest struct {
 	Volumes bool `json:"volumes"`
 }
 
-// RollbackPlan is a plan with its changes in words.
+// RollbackPlan is the plan of a rollback in words.
 type RollbackPlan struct {
-	rollback.ReleasePlan
-	Lines []string `json:"lines"`
+	Plan          planned.Plan `json:"plan"`
+	Changes       []string     `json:"changes"` // the plan names only the first ones
+	ReplacesDisk  bool         `json:"replaces_disk"`
+	HasCheckpoint bool         `json:"has_checkpoint"` // the volumes could return too
 }
 
-func planRollback(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (RollbackPlan, error) {
-	p, err := rollback.PlanToRelease(ctx, c, rollback.ReleaseRequest{Instance: i, Release: r.Release, Volumes: r.Volumes})
-	if err != nil {
-		return RollbackPlan{}, err
-	}
-	return RollbackPlan{*p, lists.OrEmpty(lists.Map(p.Changes, release.Change.String))}, nil
+func planRollback(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (shown RollbackPlan, err error) {
+	request := rollback.ReleaseRequest{Instance: i, Release: r.Release, Volumes: r.Volumes}
+	shown.Plan, err = planned.Collect(ctx, func(ctx context.Context) error {
+		p, err := rollback.PlanToRelease(ctx, c, request)
+		if err != nil {
+			return err
+		}
+		p.Describe(ctx, request)
+		shown.Changes = lists.OrEmpty(lists.Map(p.Changes, release.Change.String))
+		shown.ReplacesDisk, shown.HasCheckpoint = p.Disks != rollback.DisksStay, p.VolumesAt != nil
+		return nil
+	})
+	return shown, err
 }
 
 func rollBack(ctx context.Context, c *client.Client, i api.Instance, r RollbackRequest) (route.None, error) {

@@ -5,6 +5,7 @@
 package appdata
 
 import (
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/console/route"
 )
 
@@ -19,16 +20,19 @@ func Routes(m route.Machine) []route.Route {
 
 		route.Read("data.disks", route.OnApp(listDisks)),
 		route.Read("data.volumes", route.OnApp(listVolumes)),
-		route.Read("data.check-disk", route.OnApp(checkDisk)),
+		route.Read("data.plan-disk", planned.OnApp(planDiskRestore)),
 		route.Action("data.restore-disk", route.OnApp(restoreDisk)),
+		route.Read("checkpoint.plan-create", planned.OnApp(planNewCheckpoint)),
 		route.Action("checkpoint.create", route.OnApp(createCheckpoint)),
 		route.Read("checkpoint.plan", route.OnApp(planCheckpoint)),
 		route.Action("checkpoint.restore", route.OnApp(restoreCheckpoint)),
+		route.Read("checkpoint.plan-delete", planned.OnApp(planCheckpointDeletion)),
 		route.Action("checkpoint.delete", route.OnApp(deleteCheckpoint)),
 
 		route.Read("backups.status", route.OnApp(readBackupStatus)),
 		route.Read("backups.list", route.OnApp(listBackups)),
 		route.Action("backups.set", route.OnApp(setSchedule)),
+		route.Read("backups.plan-off", planned.OnApp(planScheduleEnd)),
 		route.Action("backups.off", route.OnApp(endSchedule)),
 		route.Action("backups.now", route.OnApp(backUpNow)),
 		route.Action("backups.verify", route.OnApp(verifyBackups)),
@@ -37,12 +41,18 @@ func Routes(m route.Machine) []route.Route {
 		route.Action("backups.to-file", route.OnApp(folder(m.Folder).writeBackup)),
 		route.Action("restore.plan-file", folder(m.Folder).planFileRestore), // it stores the backup's pack
 		route.Action("restore.file", folder(m.Folder).restoreFile),
+		route.Action("restore.plan-new", planned.Show(folder(m.Folder).planNewApp)), // as restore.plan-file
+		route.Action("restore.plan-deleted", planned.ShowFor(planDeleted)),          // it may wait for a VM to shut down
 		route.Action("restore.deleted", restoreDeleted),
 
 		route.Read("secrets.list", route.OnApp(listSecrets)),
+		route.Read("secrets.plan-set", planned.OnApp(planSecret)),
 		route.Action("secrets.set", route.OnApp(setSecret)),
+		route.Read("secrets.plan-remove", planned.OnApp(planSecretRemoval)),
 		route.Action("secrets.remove", route.OnApp(removeSecret)),
 		route.Action("secrets.sync", route.OnApp(syncSecrets)),
+		route.Read("site-password.plan-set", planned.OnApp(planSitePassword)),
+		route.Read("site-password.plan-remove", planned.OnApp(planOpenSite)),
 		route.Action("site-password.set", route.OnApp(setSitePassword)),
 		route.Action("site-password.remove", route.OnApp(removeSitePassword)),
 

@@ -1,6 +1,7 @@
 package nodes
 
 import (
+	"cmp"
 	"context"
 	"slices"
 
@@ -8,6 +9,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/admin"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/console/pages/planned"
 	"github.com/formthefog/formation/internal/owner/console/route"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -69,10 +71,10 @@ func (r AdmitRequest) plan(ctx context.Context, c *client.Client) (key stmt.Key,
 	return key, limits.ApplyTo(quota), err
 }
 
-// EarlierQuota has the limits of a removed owner that only the kit remembers.
+// EarlierQuota has the limits of a removed owner that only the kit remembers, and the plan of its return.
 type EarlierQuota struct {
-	Quota    api.Quota `json:"quota"`
-	Warnings []string  `json:"warnings"`
+	Quota api.Quota    `json:"quota"`
+	Plan  planned.Plan `json:"plan"`
 }
 
 func readEarlierQuota(ctx context.Context, c *client.Client, r AdmitRequest) (e EarlierQuota, _ error) {
@@ -80,11 +82,10 @@ func readEarlierQuota(ctx context.Context, c *client.Client, r AdmitRequest) (e 
 	if err != nil {
 		return e, err
 	}
-	p, err := collectPlan(ctx, func(ctx context.Context) (err error) {
+	e.Plan, err = planned.Collect(ctx, func(ctx context.Context) (err error) {
 		e.Quota, err = admin.ForgottenQuota(ctx, c, key)
-		return err
+		return cmp.Or(err, admin.PlanReadmission(ctx, c, key))
 	})
-	e.Warnings = p.Warnings
 	return e, err
 }
 
@@ -170,6 +171,10 @@ func listKeys(ctx context.Context, c *client.Client, _ route.None) ([]LimitedKey
 		list = append(list, LimitedKey{Key: d.Key, Name: d.Name, May: lists.OrEmpty(d.May.Words()), Mesh: !d.MeshKey.IsZero()})
 	}
 	return list, err
+}
+
+func planKeyRemoval(ctx context.Context, c *client.Client, r KeyRef) error {
+	return admin.PlanDeviceRemoval(ctx, c, r.Key)
 }
 
 func removeKey(ctx context.Context, c *client.Client, r KeyRef) (route.None, error) {

@@ -111,6 +111,10 @@ type DrainRequest struct {
 	Wait bool `json:"wait"`
 }
 
+func planDrain(ctx context.Context, c *client.Client, r Ref) error {
+	return admin.PlanDrain(ctx, c, r.Node)
+}
+
 // drain returns the number of replicas that still run on the node.
 func drain(ctx context.Context, c *client.Client, r DrainRequest) (int, error) {
 	if err := requireSocketOf(ctx, c, r.Node); err != nil {
@@ -133,6 +137,13 @@ type RefuseRequest struct {
 	Target string `json:"target"`
 	Reason string `json:"reason"`
 	Undo   bool   `json:"undo"`
+}
+
+func planRefusal(ctx context.Context, c *client.Client, r RefuseRequest) (api.RefuseRequest, error) {
+	if err := requireSocketOf(ctx, c, r.Node); err != nil {
+		return api.RefuseRequest{}, err
+	}
+	return admin.PlanRefusal(ctx, c, r.Target, r.Undo)
 }
 
 func refuse(ctx context.Context, c *client.Client, r RefuseRequest) (api.Refused, error) {
@@ -162,6 +173,10 @@ func vouch(ctx context.Context, c *client.Client, r VouchRequest) (api.Vouch, er
 		return api.Vouch{}, f.err
 	}
 	return admin.Vouch(ctx, c, v)
+}
+
+func planVouch(ctx context.Context, c *client.Client, r Ref) error {
+	return admin.PlanVouch(ctx, c, r.Node.String())
 }
 
 func planWithdrawal(ctx context.Context, c *client.Client, r Ref) (admin.WithdrawalPlan, error) {

@@ -12,21 +12,33 @@ interface Reads {
   "app.events": { input: Partial<Go.app.EventsRequest>; result: Array<Go.history.PastEvent> };
   "app.usage": { input: Partial<Go.app.UsageRequest>; result: Go.usage.LoadsNodeSeries };
   "app.load": { input: Partial<Go.route.AppRequest>; result: Go.usage.LoadsNodeLoad };
+  "app.plan-scale": { input: Partial<Go.app.ScaleRequest>; result: Go.planned.Plan };
+  "app.plan-delete": { input: Partial<Go.route.AppRequest>; result: Go.planned.Plan };
+  "app.plan-move": { input: Partial<Go.app.MoveRequest>; result: Go.planned.Plan };
   "app.takeover-plan": { input: Partial<Go.app.TakeoverRequest>; result: Go.app.TakeoverPlan };
   "app.domains": { input: Partial<Go.route.AppRequest>; result: Array<Go.sites.Finding> };
+  "app.plan-domain-remove": { input: Partial<Go.app.DomainRequest>; result: Go.planned.Plan };
   "app.earlier-releases": { input: Partial<Go.route.AppRequest>; result: Array<string> };
   "app.jobs": { input: Partial<Go.route.AppRequest>; result: Go.api.JobReport };
   "app.job-output": { input: Partial<Go.app.JobRequest>; result: Go.app.JobOutput };
+  "app.plan-job-remove": { input: Partial<Go.app.JobRequest>; result: Go.planned.Plan };
   "releases.list": { input: Partial<Go.route.AppRequest>; result: Array<Go.rollback.Release> };
   "releases.diff": { input: Partial<Go.appdata.DiffRequest>; result: Go.packer.Diff };
   "releases.plan": { input: Partial<Go.appdata.RollbackRequest>; result: Go.appdata.RollbackPlan };
   "data.disks": { input: Partial<Go.route.AppRequest>; result: Go.appdata.Disks };
   "data.volumes": { input: Partial<Go.route.AppRequest>; result: Array<Go.run.Volume> };
-  "data.check-disk": { input: Partial<Go.appdata.DiskRequest>; result: Go.route.None };
+  "data.plan-disk": { input: Partial<Go.appdata.DiskRequest>; result: Go.planned.Plan };
+  "checkpoint.plan-create": { input: Partial<Go.appdata.CheckpointRequest>; result: Go.planned.Plan };
   "checkpoint.plan": { input: Partial<Go.appdata.CheckpointRestore>; result: Go.appdata.RestorePlan };
+  "checkpoint.plan-delete": { input: Partial<Go.appdata.CheckpointRequest>; result: Go.planned.Plan };
   "backups.status": { input: Partial<Go.route.AppRequest>; result: Go.appdata.BackupStatus };
   "backups.list": { input: Partial<Go.route.AppRequest>; result: Go.appdata.BackupList };
+  "backups.plan-off": { input: Partial<Go.route.AppRequest>; result: Go.planned.Plan };
   "secrets.list": { input: Partial<Go.route.AppRequest>; result: Go.appdata.Secrets };
+  "secrets.plan-set": { input: Partial<Go.appdata.SetSecretRequest>; result: Go.planned.Plan };
+  "secrets.plan-remove": { input: Partial<Go.appdata.SecretRequest>; result: Go.planned.Plan };
+  "site-password.plan-set": { input: Partial<Go.route.AppRequest>; result: Go.planned.Plan };
+  "site-password.plan-remove": { input: Partial<Go.route.AppRequest>; result: Go.planned.Plan };
   "trust.readers": { input: Partial<Go.route.AppRequest>; result: Go.readers.Audience };
   "trust.verify": { input: Partial<Go.route.AppRequest>; result: Go.appdata.Verification };
   "deploy.sources": { input: Partial<Go.route.None>; result: Go.deploying.Sources };
@@ -36,17 +48,21 @@ interface Reads {
   "node.guests": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Guests };
   "node.checks": { input: Partial<Go.nodes.Ref>; result: Array<Go.api.Check> };
   "node.refusals": { input: Partial<Go.nodes.Ref>; result: Array<Go.api.Refusal> };
-  "node.plan-forget": { input: Partial<Go.nodes.ForgetRequest>; result: Go.nodes.Plan };
-  "node.plan-withdrawal": { input: Partial<Go.nodes.Ref>; result: Go.nodes.Plan };
+  "node.plan-forget": { input: Partial<Go.nodes.ForgetRequest>; result: Go.planned.Plan };
+  "node.plan-withdrawal": { input: Partial<Go.nodes.Ref>; result: Go.planned.Plan };
+  "node.plan-drain": { input: Partial<Go.nodes.Ref>; result: Go.planned.Plan };
+  "node.plan-refusal": { input: Partial<Go.nodes.RefuseRequest>; result: Go.planned.Plan };
+  "node.plan-vouch": { input: Partial<Go.nodes.Ref>; result: Go.planned.Plan };
   "members.access": { input: Partial<Go.route.None>; result: Go.nodes.Access };
   "members.list": { input: Partial<Go.route.None>; result: Array<Go.api.Member> };
   "members.earlier-quota": { input: Partial<Go.nodes.AdmitRequest>; result: Go.nodes.EarlierQuota };
   "members.plan-admission": { input: Partial<Go.nodes.AdmitRequest>; result: Go.api.Quota };
-  "members.plan-quota": { input: Partial<Go.nodes.QuotaRequest>; result: Go.nodes.Plan };
-  "members.plan-removal": { input: Partial<Go.nodes.KeyRef>; result: Go.nodes.Plan };
+  "members.plan-quota": { input: Partial<Go.nodes.QuotaRequest>; result: Go.planned.Plan };
+  "members.plan-removal": { input: Partial<Go.nodes.KeyRef>; result: Go.planned.Plan };
   "tickets.list": { input: Partial<Go.route.None>; result: Array<Go.api.InviteInfo> };
-  "tickets.plan-revocation": { input: Partial<Go.nodes.RevokeRequest>; result: Go.nodes.Plan };
+  "tickets.plan-revocation": { input: Partial<Go.nodes.RevokeRequest>; result: Go.planned.Plan };
   "keys.list": { input: Partial<Go.route.None>; result: Array<Go.nodes.LimitedKey> };
+  "keys.plan-removal": { input: Partial<Go.nodes.KeyRef>; result: Go.planned.Plan };
 }
 
 interface Streams {
@@ -58,6 +74,7 @@ interface Actions {
   "app.restart": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
   "app.start": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
   "app.stop": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
+  "app.extend": { input: Partial<Go.app.ExtendRequest>; result: Go.route.None };
   "app.scale": { input: Partial<Go.app.ScaleRequest>; result: Go.route.None };
   "app.delete": { input: Partial<Go.route.AppRequest>; result: Go.route.None };
   "app.move": { input: Partial<Go.app.MoveRequest>; result: Go.route.None };
@@ -80,8 +97,10 @@ interface Actions {
   "backups.plan": { input: Partial<Go.appdata.BackupRestore>; result: Go.appdata.RestorePlan };
   "backups.restore": { input: Partial<Go.appdata.BackupRestore>; result: Go.route.None };
   "backups.to-file": { input: Partial<Go.appdata.FileRequest>; result: Go.appdata.WrittenFile };
-  "restore.plan-file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.FilePlan };
+  "restore.plan-file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.RestorePlan };
   "restore.file": { input: Partial<Go.appdata.FileRestore>; result: Go.appdata.BroughtBack };
+  "restore.plan-new": { input: Partial<Go.appdata.FileRestore>; result: Go.planned.Plan };
+  "restore.plan-deleted": { input: Partial<Go.route.AppRequest>; result: Go.planned.Plan };
   "restore.deleted": { input: Partial<Go.route.AppRequest>; result: Go.appdata.BroughtBack };
   "secrets.set": { input: Partial<Go.appdata.SetSecretRequest>; result: Go.route.None };
   "secrets.remove": { input: Partial<Go.appdata.SecretRequest>; result: Go.route.None };
@@ -132,6 +151,8 @@ declare namespace Go.api {
     lacks: string;
     damaged: number;
     overdue: boolean;
+    same_disk?: boolean;
+    same_disk_accepted?: boolean;
     schedule: string;
     follows?: Go.api.BackupSchedule;
   }
@@ -408,6 +429,8 @@ declare namespace Go.api {
     crash_loop?: boolean;
     disk_bytes?: number;
     live: string;
+    replaces?: string;
+    started_empty?: boolean;
     copies: Array<Go.api.Copy>;
     loss: string;
   }
@@ -467,6 +490,10 @@ declare namespace Go.app {
   interface Exit {
     code: number;
   }
+  interface ExtendRequest {
+    app: string;
+    lifetime: string;
+  }
   interface JobOutput {
     text: string;
     dropped_bytes: number;
@@ -524,6 +551,9 @@ declare namespace Go.app {
     has_copies: boolean;
     services: Array<string>;
     no_urls: string;
+    down: boolean;
+    stranded: boolean;
+    fixable: boolean;
   }
   interface TakeoverOrder {
     app: string;
@@ -533,9 +563,9 @@ declare namespace Go.app {
     to: string;
   }
   interface TakeoverPlan {
+    plan: Go.planned.Plan;
     from: string;
     to: string;
-    loss: string;
     automatic: boolean;
   }
   interface TakeoverRequest {
@@ -572,7 +602,7 @@ declare namespace Go.appdata {
     id: string;
     slot: number;
     scope: string;
-    agreed: Go.appdata.RestorePlan;
+    agreed: Go.appdata.RestoreTerms;
   }
   interface BackupStatus {
     every: string;
@@ -594,7 +624,7 @@ declare namespace Go.appdata {
     slot: number | null;
     volumes_only: boolean;
     scope: string;
-    agreed: Go.appdata.RestorePlan;
+    agreed: Go.appdata.RestoreTerms;
   }
   interface DiffRequest {
     from: string;
@@ -608,16 +638,6 @@ declare namespace Go.appdata {
     disks: Array<Go.client.NodeDisk>;
     silent: Array<string>;
   }
-  interface FilePlan {
-    replaces_disk: boolean;
-    changes_pack: boolean;
-    left_out: string;
-    hint: string;
-    needs_pack: boolean;
-    source: string;
-    made: string;
-    warnings: Array<string>;
-  }
   interface FileRequest {
     app: string;
     file: string;
@@ -629,7 +649,7 @@ declare namespace Go.appdata {
     name: string;
     replaces: string;
     scope: string;
-    agreed: Go.appdata.FilePlan;
+    agreed: Go.appdata.RestoreTerms;
   }
   interface PasswordRequest {
     app: string;
@@ -638,21 +658,20 @@ declare namespace Go.appdata {
     except: string;
   }
   interface RestorePlan {
+    plan: Go.planned.Plan;
+    terms: Go.appdata.RestoreTerms;
+  }
+  interface RestoreTerms {
     replaces_disk: boolean;
     changes_pack: boolean;
     left_out: string;
-    hint: string;
-    needs_pack: boolean;
+    backup: string;
   }
   interface RollbackPlan {
-    release: number;
-    pack: string;
-    disks: string;
-    changes: Array<Go.release.Change>;
-    kept_secrets: Array<string>;
-    left_volumes?: Array<string>;
-    volumes_at?: string;
-    lines: Array<string>;
+    plan: Go.planned.Plan;
+    changes: Array<string>;
+    replaces_disk: boolean;
+    has_checkpoint: boolean;
   }
   interface RollbackRequest {
     app: string;
@@ -943,7 +962,7 @@ declare namespace Go.nodes {
   }
   interface EarlierQuota {
     quota: Go.api.Quota;
-    warnings: Array<string>;
+    plan: Go.planned.Plan;
   }
   interface ForgetRequest {
     node: string;
@@ -979,10 +998,6 @@ declare namespace Go.nodes {
     cpus: string;
     memory: string;
     disk: string;
-  }
-  interface Plan {
-    notes: Array<string>;
-    warnings: Array<string>;
   }
   interface QuotaRequest {
     key: string;
@@ -1029,6 +1044,7 @@ declare namespace Go.overview {
     code: string;
     undone: boolean;
     stopped: boolean;
+    down: boolean;
     wanted: number;
     ready: number;
     urls: Array<string>;
@@ -1049,6 +1065,7 @@ declare namespace Go.overview {
     node?: string;
     name: string;
     text: string;
+    place?: number;
     remedies: Array<Go.overview.Remedy>;
   }
   interface Copy {
@@ -1231,6 +1248,18 @@ declare namespace Go.packer {
   interface FileChanges {
     list: Array<Go.packer.FileChange>;
     more: number;
+  }
+}
+
+declare namespace Go.planned {
+  interface Line {
+    text: string;
+    command?: string;
+    hints: Array<Go.advice.Shown>;
+  }
+  interface Plan {
+    notes: Array<Go.planned.Line>;
+    warnings: Array<Go.planned.Line>;
   }
 }
 

@@ -18,15 +18,16 @@ import { useWhyNot } from "./rights.js";
  * @property {import("./rights.js").Need} [needs] by default the owner's own key
  * @property {"primary" | "danger"} [tone]
  * @property {boolean} [compact] for rows and toolbars: the command shows on hover or focus
- * @property {boolean} [disabled]
+ * @property {string | false} [whyNot] disables the button, and stands beside it; such as "Enter a name"
+ * @property {boolean} [busy] disables it while its task runs
  */
 
 /** @param {ButtonProps & { onClick?: () => void }} props without onClick, it submits its form */
-export function CommandButton({ label, command, needs = "owner", tone, compact, disabled, onClick }) {
-  const whyNot = useWhyNot(needs);
+export function CommandButton({ label, command, needs = "owner", tone, compact, whyNot: lack, busy, onClick }) {
+  const whyNot = useWhyNot(needs) || lack || undefined;
   return html`
     <span class=${compact ? "action joined" : "action"}>
-      <button type=${onClick ? "button" : "submit"} class=${tone} disabled=${disabled || !!whyNot} onClick=${onClick}
+      <button type=${onClick ? "button" : "submit"} class=${tone} disabled=${busy || !!whyNot} onClick=${onClick}
         title=${whyNot}>${label}</button>
       <${Command} text=${command} compact=${compact} />
       ${!compact && whyNot && html`<small>${whyNot}.</small>`}
@@ -74,7 +75,7 @@ export function Dialog({ title, onClose, children }) {
  * @property {string} command
  * @property {"primary" | "danger"} [tone]
  * @property {string} [typeName] the user must type this first; for whatever loses data
- * @property {boolean} [disabled]
+ * @property {string | false} [whyNot] as for a button
  * @property {boolean} [staysOpen] for a step that another one follows: success calls only onDone
  * @property {() => Task} start
  * @property {(result: any) => void} [onDone] is not called once the user has left the dialog or its page
@@ -87,7 +88,7 @@ export function Dialog({ title, onClose, children }) {
  * If the user closes it sooner, the task goes on in the tray. The button that opens it names the needed right.
  * @param {QuestionProps} props
  */
-export function Question({ title, label, command, tone = "primary", typeName, disabled, staysOpen, start, onDone, onClose, children }) {
+export function Question({ title, label, command, tone = "primary", typeName, whyNot, staysOpen, start, onDone, onClose, children }) {
   const [typed, setTyped] = useState("");
   const [task, setTask] = useState(/** @type {Task | undefined} */ (undefined));
   const [running, setRunning] = useState(false);
@@ -104,10 +105,10 @@ export function Question({ title, label, command, tone = "primary", typeName, di
     wasLeft.current = true;
     onClose();
   };
-  const blocked = running || disabled || (typeName !== undefined && typed.trim() !== typeName);
+  const lack = whyNot || (typeName !== undefined && typed.trim() !== typeName && `Type ${typeName} first`);
   const submit = async (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
-    if (blocked || unseen.current) return;
+    if (running || lack || unseen.current) return;
     const [started, page] = [start(), path.value];
     unseen.current = started;
     setTask(started);
@@ -129,7 +130,7 @@ export function Question({ title, label, command, tone = "primary", typeName, di
         ${task && html`<${Progress} task=${task} />`}
         <footer>
           <button type="button" onClick=${leave}>${running ? "Continue in the background" : "Cancel"}</button>
-          <${CommandButton} needs="nothing" label=${label} command=${command} tone=${tone} disabled=${blocked} />
+          <${CommandButton} needs="nothing" label=${label} command=${command} tone=${tone} busy=${running} whyNot=${!running && lack} />
         </footer>
       </form>
     <//>

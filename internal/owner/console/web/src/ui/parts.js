@@ -41,8 +41,9 @@ export function Badge({ tone, children }) {
   return html`<span class="badge ${tone}">${children}</span>`;
 }
 
-/** @param {{ status: string, stopped?: boolean, undone?: boolean }} props status is that of an instance */
-export function AppBadge({ status, stopped, undone }) {
+/** @param {{ status: string, stopped?: boolean, undone: boolean, down: boolean }} props status is that of an instance */
+export function AppBadge({ status, stopped, undone, down }) {
+  if (down) return html`<${Badge} tone="bad">down<//>`;
   if (undone) return html`<${Badge} tone="warn">release undone<//>`;
   if (status === "FAILURE") return html`<${Badge} tone="bad">failed<//>`;
   if (status === "PENDING") return html`<${Badge} tone="warn">pending<//>`;

@@ -8,6 +8,7 @@ import { Ask, CommandButton, Question } from "../../ui/action.js";
 import { Command } from "../../ui/command.js";
 import { Field } from "../../ui/fields.js";
 import { Badge, Card, SiteLink, Time } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { Failure } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 
@@ -20,7 +21,7 @@ function AddQuestion({ app, close }) {
   const flags = [...(port ? ["--port", port] : []), ...(redirect ? ["--redirect", redirect] : [])];
   return html`
     <${Question} title="Add a domain" label="Add" command=${form("domain", "add", app, address || exampleDomain, ...flags)}
-      disabled=${!address} onClose=${close}
+      whyNot=${!address && "Enter a domain first"} onClose=${close}
       start=${() => startTask(`Add ${address}`, "app.domain-add", { app, address, port: Number(port), redirect })}>
       <${Field} label="Domain" placeholder=${exampleDomain} value=${typed} onChange=${setTyped}
         help="It may have a path, as in example.org/api. The page then shows the DNS records to create. No VM restarts." />
@@ -107,10 +108,9 @@ export function DomainsCard({ app, instance, status }) {
       }
       ${
         removing &&
-        html`<${Question} title="Remove ${removing}?" label="Remove" tone="danger" command=${form("domain", "rm", app, removing)}
-          onClose=${() => setRemoving("")} start=${() => startTask(`Remove ${removing}`, "app.domain-remove", { app, address: removing })}>
-          <p>Visitors of ${removing} no longer reach ${instance.name}. Your DNS records stay as they are.</p>
-        <//>`
+        html`<${PlannedQuestion} route="app.plan-domain-remove" input=${{ app, address: removing }}
+      title="Remove ${removing}?" label="Remove" tone="danger" command=${form("domain", "rm", app, removing)}
+          onClose=${() => setRemoving("")} start=${() => startTask(`Remove ${removing}`, "app.domain-remove", { app, address: removing })} />`
       }
     <//>
   `;

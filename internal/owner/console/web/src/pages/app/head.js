@@ -4,35 +4,41 @@ import { count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { to } from "../../core/router.js";
 import { startTask } from "../../core/tasks.js";
-import { Action, Ask, Question } from "../../ui/action.js";
-import { Command } from "../../ui/command.js";
+import { Action, Ask, CommandButton, Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
 import { AppBadge, Badge, PageHead } from "../../ui/parts.js";
-import { Notice } from "../../ui/states.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { waitFlags } from "./words.js";
 
 /** @typedef {{ app: string, status: Go.app.Status, close: () => void }} QuestionProps */
 
 /** @param {QuestionProps} props */
-function ScaleQuestion({ app, status: { instance, has_volumes, services }, close }) {
+function ScaleQuestion({ app, status: { instance }, close }) {
   const now = instance.desired.replicas;
   const [text, setText] = useState(String(now));
   const replicas = Number(text);
   const valid = Number.isInteger(replicas) && replicas >= 1;
-  const fewer = valid && replicas < now;
-  const ending = now - replicas === 1 ? `Replica ${replicas} ends` : `Replicas ${replicas} to ${now - 1} end`;
   return html`
-    <${Question} title="Scale ${instance.name}" label="Scale" command=${form("scale", app, valid ? replicas : now)} disabled=${!valid}
-      typeName=${fewer && has_volumes ? instance.name : undefined} onClose=${close}
+    <${PlannedQuestion} route="app.plan-scale" input=${{ app, replicas }} typeIfWarned=${instance.name} onClose=${close}
+      title="Scale ${instance.name}" label="Scale" command=${form("scale", app, valid ? replicas : now)} whyNot=${!valid && "Enter a whole number from 1"}
       start=${() => startTask(`Scale ${instance.name} to ${replicas}`, "app.scale", { app, replicas })}>
-      <${Field} label="Replicas" type="number" min="1" max="64" value=${text} onChange=${setText}
-        help="Each replica needs its own node${has_volumes ? ", and has its own volumes. A new one starts with empty volumes" : ""}." />
-      ${services.length > 1 && html`<p>This applies to ${services.join(", ")}, which share a VM.</p>`}
-      ${
-        fewer &&
-        html`<${Notice} tone="warn"><p>${ending}, and the files that were written there leave the app.
-          ${has_volumes && " The nodes set their volumes aside, for up to seven days."}</p><//>`
-      }
+      <${Field} label="Replicas" type="number" min="1" max="64" value=${text} onChange=${setText} />
+    <//>
+  `;
+}
+
+/** @type {(instance: Go.api.Instance, lifetime: string) => string} */
+const extendCommand = ({ name, runs_in }, lifetime) => form("update", runs_in ?? name, "--lifetime", lifetime, ...waitFlags);
+
+/** @param {QuestionProps} props */
+function ExtendQuestion({ status: { instance }, close }) {
+  const [typed, setTyped] = useState("1h");
+  const lifetime = typed.trim();
+  return html`
+    <${Question} title="Extend the lifetime of ${instance.name}" label="Extend" command=${extendCommand(instance, lifetime || "1h")}
+      whyNot=${!lifetime && "Enter a lifetime first"} onClose=${close}
+      start=${() => startTask(`Extend the lifetime of ${instance.name}`, "app.extend", { app: instance.id, lifetime })}>
+      <${Field} label="Lifetime from now" value=${typed} onChange=${setTyped} help="Such as 90m or 7d. The word off ends the limit." />
     <//>
   `;
 }
@@ -42,27 +48,17 @@ const deleteCommand = ({ app, status: { services } }) => form("rm", ...(services
 
 /** @param {QuestionProps} props */
 function DeleteQuestion({ app, status, close }) {
-  const [{ id, name, runs_in }] = useState(status.instance); // the name may come to mean another instance while the dialog is open
-  const data = status.has_volumes
-    ? html`<p>The nodes keep its volumes for up to seven days, and then erase them. Until then, this brings the app back with them:</p>
-        <p><${Command} text=${form("restore", "--deleted", runs_in ?? name)} /></p>`
-    : html`<p>It has no volumes, so <strong>every file that it has written is lost</strong>. You can deploy it again, with empty disks.</p>`;
+  const [{ id, name }] = useState(status.instance); // the name may come to mean another instance while the dialog is open
   return html`
-    <${Question} title="Delete ${name}?" label="Delete" tone="danger" command=${deleteCommand({ app, status })} typeName=${name}
-      onClose=${close} start=${() => startTask(`Delete ${name}`, "app.delete", { app: id })}>
-      <p>Its replicas stop, its URLs no longer answer, and its disks and logs are deleted.
-        <strong>So are its variables, secrets, domains, jobs and schedule of backups.</strong> To keep a way back to all data, variables and secrets, first save a
-        backup to a file, on the tab Data.</p>
-      ${status.services.length > 1 && html`<${Notice} tone="warn"><p>This deletes ${status.services.join(", ")}, which share a VM.</p><//>`}
-      ${data}
-    <//>
+    <${PlannedQuestion} route="app.plan-delete" input=${{ app: id }} title="Delete ${name}?" label="Delete" tone="danger" typeName=${name}
+      command=${deleteCommand({ app, status })} onClose=${close} start=${() => startTask(`Delete ${name}`, "app.delete", { app: id })} />
   `;
 }
 
 /** @param {{ status: Go.app.Status }} props */
-function Badges({ status: { instance, undone, ready } }) {
+function Badges({ status: { instance, undone, ready, down } }) {
   return html`
-    <${AppBadge} status=${instance.status} stopped=${instance.desired.phase === "stopped"} undone=${!!undone && ready > 0} />
+    <${AppBadge} status=${instance.status} stopped=${instance.desired.phase === "stopped"} undone=${!!undone && ready > 0} down=${down} />
     ${instance.simulated ? html`<${Badge} tone="bad">UNPROTECTED<//>` : instance.confidential && html`<${Badge} tone="info">confidential<//>`}
     ${instance.locked && html`<${Badge} tone="info">locked<//>`}
   `;
@@ -70,7 +66,8 @@ function Badges({ status: { instance, undone, ready } }) {
 
 /** @param {{ app: string, status: Go.app.Status }} props */
 export function Head({ app, status }) {
-  const { name, desired } = status.instance;
+  const { name, desired, expired } = status.instance;
+  const [isExtending, setExtending] = useState(false); // the dialog outlasts its button
   const stopped = desired.phase === "stopped";
   const others = status.services.filter((service) => service !== name);
   const about = [
@@ -82,9 +79,14 @@ export function Head({ app, status }) {
     : { label: "Stop", command: form("stop", app), start: () => startTask(`Stop ${name}`, "app.stop", { app }) };
   return html`
     <${PageHead} title=${name} badge=${html`<${Badges} status=${status} />`} about=${about.filter(Boolean).join(" · ")}>
-      <${Action} needs="deploy" compact label="Restart" command=${form("restart", app, ...waitFlags)} disabled=${stopped}
+      <${Action} needs="deploy" compact label="Restart" command=${form("restart", app, ...waitFlags)} whyNot=${stopped && "The app is stopped"}
         start=${() => startTask(`Restart ${name}`, "app.restart", { app })} />
-      <${Action} needs="deploy" compact ...${power} />
+      ${
+        expired
+          ? html`<${CommandButton} compact label="Extend…" command=${extendCommand(status.instance, "1h")} onClick=${() => setExtending(true)} />`
+          : html`<${Action} needs="deploy" compact ...${power} />`
+      }
+      ${isExtending && html`<${ExtendQuestion} app=${app} status=${status} close=${() => setExtending(false)} />`}
       <${Ask} needs="deploy" compact label="Scale" command=${form("scale", app, desired.replicas + 1)}
         ask=${(/** @type {() => void} */ close) => html`<${ScaleQuestion} app=${app} status=${status} close=${close} />`} />
       <${Ask} compact label="Delete" tone="danger" command=${deleteCommand({ app, status })}

@@ -7,6 +7,7 @@ import { startTask } from "../../core/tasks.js";
 import { Action, Ask, CommandButton, Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
 import { Card, Time } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { Empty, Notice, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { RunsCard } from "./job-runs.js";
@@ -37,7 +38,8 @@ function AddQuestion({ app, names, close }) {
   });
   return html`
     <${Question} title="Add a job" label=${taken.includes(job.job) ? "Replace" : "Add"} command=${addCommand(app, job)}
-      disabled=${!job.job || !job.cron || !job.command} onClose=${close} start=${() => startTask(`Add the job ${job.job}`, "app.job-add", { app, ...job })}>
+      whyNot=${(!job.job && "Enter a name first") || (!job.command && "Enter a command first") || (!job.cron && "Enter a schedule first")}
+      onClose=${close} start=${() => startTask(`Add the job ${job.job}`, "app.job-add", { app, ...job })}>
       <${Field} label="Name" placeholder=${example.job} ...${bind("job")} help=${taken.includes(job.job) && "This replaces the job of that name."} />
       <${Field} label="Command" placeholder=${example.command} ...${bind("command")}
         help="It runs in one ready replica. Every member of the swarm can read it, so pass passwords as secrets." />
@@ -105,10 +107,9 @@ export function JobsTab({ app, instance }) {
     ${names.length > 0 && reading.data && html`<${RunsCard} app=${app} runs=${reading.data.runs} />`}
     ${
       removing &&
-      html`<${Question} title="Remove the job ${removing}?" label="Remove" tone="danger" command=${form("jobs", "rm", app, removing)} typeName=${removing}
-        onClose=${() => setRemoving("")} start=${() => startTask(`Remove the job ${removing}`, "app.job-remove", { app, job: removing })}>
-        <p>The record of its runs is lost, with their output. A run that has started goes on.</p>
-      <//>`
+      html`<${PlannedQuestion} route="app.plan-job-remove" input=${{ app, job: removing }}
+      title="Remove the job ${removing}?" label="Remove" tone="danger" command=${form("jobs", "rm", app, removing)} typeName=${removing}
+        onClose=${() => setRemoving("")} start=${() => startTask(`Remove the job ${removing}`, "app.job-remove", { app, job: removing })} />`
     }
   `;
 }

@@ -6,7 +6,8 @@ import { nodeName, useRead } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
 import { Question } from "../../ui/action.js";
 import { Check, Field } from "../../ui/fields.js";
-import { Notice, whenRead } from "../../ui/states.js";
+import { PlanLines, PlannedQuestion, whyNoPlan } from "../../ui/plan.js";
+import { whenRead } from "../../ui/states.js";
 import { waitFlags } from "./words.js";
 
 /** @typedef {{ app: string, status: Go.app.Status, slot: number, close: () => void }} Props */
@@ -20,21 +21,16 @@ export const moveCommand = (app, slot, to) => form("move", `${app}/${slot}`, ...
 export const takeoverCommand = (app, slot, acceptLoss) => form("takeover", `${app}/${slot}`, !!acceptLoss && "--accept-loss");
 
 /** @param {Props} props */
-export function MoveQuestion({ app, status: { instance, has_copies, has_volumes }, slot, close }) {
+export function MoveQuestion({ app, status: { instance }, slot, close }) {
   const [to, setTo] = useState("");
   const [taken] = useState(instance.replicas.map((r) => r.node));
   const { data, error } = useRead("app.explain", { app }, once);
   const nodes = data?.eligible?.filter((n) => n.live !== "dead" && !taken.includes(n.node)) ?? [];
   const name = `${instance.name}/${slot}`;
-  const effect = has_copies
-    ? html`<p>The other node first gets the data. The VM then moves with its memory if it can, and otherwise restarts there. No write is lost.</p>`
-    : html`<${Notice} tone="warn">
-        <p>${has_volumes ? "Volumes without copies cannot move." : "The replica starts with an empty disk, without the files that it has written. Its present disk is set aside."}</p>
-      <//>`;
   return html`
-    <${Question} title="Move ${name}" label="Move" command=${moveCommand(app, slot, to)} onClose=${close}
-      typeName=${has_copies || has_volumes ? undefined : instance.name} start=${() => startTask(`Move ${name}`, "app.move", { app, slot, to })}>
-      ${effect}
+    <${PlannedQuestion} route="app.plan-move" input=${{ app, slot, to }}
+      title="Move ${name}" label="Move" command=${moveCommand(app, slot, to)} onClose=${close}
+      typeIfWarned=${instance.name} start=${() => startTask(`Move ${name}`, "app.move", { app, slot, to })}>
       <${Field} label="To" value=${to} onChange=${setTo} help=${error && `The nodes cannot be listed: ${error.message}`}
         options=${[["", "The node that the swarm chooses"], ...nodes.map((n) => [n.node, nodeName(n.node)])]} />
     <//>
@@ -48,16 +44,13 @@ export function TakeoverQuestion({ app, status: { instance }, slot, close }) {
   const plan = reading.error ? undefined : reading.data;
   const name = `${instance.name}/${slot}`;
   const mayLackWrites = accept_loss || instance.protection?.some((p) => p.slot === slot && p.needs_accept_loss) || !!reading.error;
-  const show = (/** @type {Go.app.TakeoverPlan} */ { from, to, loss, automatic }) =>
-    automatic
-      ? html`<p>${nodeName(to)} has taken over by itself.</p>`
-      : html`<p><strong>${nodeName(to)}</strong> takes over from <strong>${nodeName(from)}</strong>.</p>
-          <${Notice} tone="warn"><p>This may lose ${loss}.</p><//>`;
+  const show = (/** @type {Go.app.TakeoverPlan} */ { to, automatic, plan }) =>
+    automatic ? html`<p>${nodeName(to)} has taken over by itself.</p>` : html`<${PlanLines} plan=${plan} />`;
   return html`
     <${Question} title="Take ${name} over?" label="Take over" tone="danger" command=${takeoverCommand(app, slot, accept_loss)}
-      typeName=${instance.name} disabled=${!plan} onClose=${close}
+      typeName=${instance.name} whyNot=${whyNoPlan(reading)} onClose=${close}
       start=${() => startTask(`Take ${name} over`, "app.takeover", { app, slot, accept_loss, from: plan?.from, to: plan?.to })}>
-      <p>Make sure that its node is really down. A node that is only cut off may still run the replica.</p>
+      <p>Make sure that ${plan ? nodeName(plan.from) : "its node"} is really down. A node that is only cut off may still run the replica.</p>
       ${whenRead(reading, "the plan", show)}
       ${mayLackWrites && html`<${Check} label="Also use a copy that may lack confirmed writes" checked=${accept_loss} onChange=${setAcceptLoss} />`}
     <//>

@@ -42,7 +42,7 @@ function Missing({ app, error }) {
     <${PageHead} title=${name} />
     <section class="card">
       <${Empty} icon="apps" title="${name} has been deleted">
-        <p>If it had volumes, the nodes keep them for up to seven days.</p>
+        <p>To see what the nodes still have of it, choose to bring it back. You get a plan first.</p>
         ${links}
       <//>
     </section>

@@ -5,6 +5,7 @@ import { html } from "../../core/html.js";
 import { startTask } from "../../core/tasks.js";
 import { Ask, Question } from "../../ui/action.js";
 import { Check, Field } from "../../ui/fields.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { useWhyNot } from "../../ui/rights.js";
 import { announced, replicaRef, timeStamp } from "./shared.js";
 
@@ -37,7 +38,7 @@ export function Schedule({ app, instance, status, onClose }) {
     "--s3-credentials": sent.access_key && "s3.env",
   }).filter(([, value]) => value);
   return html`
-    <${Question} title="Schedule the backups of ${instance.name}" label="Save" disabled=${!hadSchedule && !typed.to} onClose=${onClose}
+    <${Question} title="Schedule the backups of ${instance.name}" label="Save" whyNot=${!hadSchedule && !typed.to && "Enter a place first"} onClose=${onClose}
       command=${form("backups", "set", app, ...flags.flat())}
       start=${() => announced(startTask(`Schedule the backups of ${instance.name}`, "backups.set", { app, ...sent }))}>
       <${Field} label="Place" ...${field("to")} placeholder=${hadSchedule ? "as before" : "s3://bucket/path"}
@@ -69,10 +70,9 @@ export function Schedule({ app, instance, status, onClose }) {
 export function EndSchedule({ app, instance }) {
   const command = form("backups", "off", app);
   const ask = (/** @type {() => void} */ close) => html`
-    <${Question} title="End the backups of ${instance.name}?" label="End schedule" tone="danger" command=${command} onClose=${close}
-      start=${() => announced(startTask(`End the backups of ${instance.name}`, "backups.off", { app }))}>
-      <p>No more backups are made. The existing ones stay in their place, but this page no longer lists them, and the swarm forgets the place's keys.</p>
-    <//>
+    <${PlannedQuestion} route="backups.plan-off" input=${{ app }}
+      title="End the backups of ${instance.name}?" label="End schedule" tone="danger" command=${command} onClose=${close}
+      start=${() => announced(startTask(`End the backups of ${instance.name}`, "backups.off", { app }))} />
   `;
   return html`<${Ask} label="End schedule" compact command=${command} ask=${ask} />`;
 }
@@ -84,11 +84,10 @@ export function BackupToFile({ app, instance, onClose }) {
   const [withSecrets, setWithSecrets] = useState(!useWhyNot("owner"));
   const slots = Array.from({ length: instance.desired.replicas }, (_, n) => [String(n), `${instance.name}/${n}`]);
   return html`
-    <${Question} title="Save a backup of ${instance.name} to a file" label="Save" disabled=${!file} onClose=${onClose}
+    <${Question} title="Save a backup of ${instance.name} to a file" label="Save" whyNot=${!file && "Enter a file first"} onClose=${onClose}
       command=${form("backups", "create", replicaRef({ app, instance }, Number(slot)), "-o", file, !withSecrets && "--no-secrets")}
       start=${() => announced(startTask(`Save ${file}`, "backups.to-file", { app, file, slot: Number(slot), no_secrets: !withSecrets }))}>
-      <p>The file has the app's data, pack and settings. Only your key can open it, and <code>form restore</code> reads it on any network.</p>
-      <${Field} label="File" value=${file} onChange=${setFile} help="A new file, below the folder in which form ui runs." />
+      <${Field} label="File" value=${file} onChange=${setFile} help="A new file, below the folder in which form ui runs. Only your key can open it." />
       ${slots.length > 1 && html`<${Field} label="Replica" value=${slot} options=${slots} onChange=${setSlot} />`}
       <${Check} needs="owner" label="Include the secrets" checked=${withSecrets} onChange=${setWithSecrets} />
     <//>

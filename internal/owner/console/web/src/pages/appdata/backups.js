@@ -6,11 +6,12 @@ import { useRead } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
 import { Action, Ask, Question } from "../../ui/action.js";
 import { Badge, Card, Facts, NodeLink, Time } from "../../ui/parts.js";
+import { PlanLines } from "../../ui/plan.js";
 import { Empty, Notice, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { BackupToFile, EndSchedule, Schedule } from "./backup-dialogs.js";
 import { ReplaceFromFile } from "./bring-back.js";
-import { RestoreEffects, ScopeField } from "./restore.js";
+import { ScopeField } from "./restore.js";
 import { announced, replicaRef, silentHosts } from "./shared.js";
 
 /** @typedef {import("./shared.js").TabProps} TabProps */
@@ -31,14 +32,11 @@ function Restore({ app, instance, backup, onClose }) {
   const [scope, setScope] = useState("");
   const [plan, setPlan] = useState(/** @type {Go.appdata.RestorePlan | undefined} */ (undefined));
   const request = { app, id: backup.id, slot: backup.slot, scope };
-  const replica = replicaRef({ app, instance }, backup.slot);
   const shared = { title: `Restore backup ${backup.id}?`, command: restoreCommand(app, backup, scope), onClose };
-  const about = html`<p>The data of ${replica} goes back to ${new Date(backup.made).toLocaleString()}.</p>`;
   if (!plan) {
     return html`
       <${Question} key="plan" ...${shared} label="Show the plan" staysOpen onDone=${setPlan}
         start=${() => startTask(`Read backup ${backup.id}`, "backups.plan", request)}>
-        ${about}
         <${ScopeField} scope=${scope} onChange=${setScope} />
         <p class="dim">The console first downloads and checks the backup (${bytes(backup.size_bytes)}). That changes nothing.</p>
       <//>
@@ -46,9 +44,8 @@ function Restore({ app, instance, backup, onClose }) {
   }
   return html`
     <${Question} key="restore" ...${shared} label="Restore" typeName=${instance.name}
-      start=${() => announced(startTask(`Restore backup ${backup.id}`, "backups.restore", { ...request, agreed: plan }))}>
-      ${about}
-      <${RestoreEffects} plan=${plan} source="backup" replica=${replica} />
+      start=${() => announced(startTask(`Restore backup ${backup.id}`, "backups.restore", { ...request, agreed: plan.terms }))}>
+      <${PlanLines} plan=${plan.plan} />
     <//>
   `;
 }
@@ -134,7 +131,7 @@ export function Backups(props) {
   const status = reading.data;
   const tools = html`
     ${schedule && html`<${Action} label="Back up now" compact command=${form("backups", "now", app)} start=${() => startTask(`Back up ${instance.name}`, "backups.now", { app })} />`}
-    <${Ask} label=${schedule ? "Change schedule" : "Set a schedule"} compact disabled=${!status}
+    <${Ask} label=${schedule ? "Change schedule" : "Set a schedule"} compact whyNot=${!status && "The schedule is not known yet"}
       command=${form("backups", "set", app, ...(schedule ? ["--every", status?.every ?? "1d"] : ["--to", instance.name]))}
       ask=${(/** @type {() => void} */ close) => html`<${Schedule} ...${props} status=${status} onClose=${close} />`} />
     ${schedule && html`<${EndSchedule} ...${props} />`}

@@ -6,21 +6,21 @@ import { to } from "../../core/router.js";
 import { startTask } from "../../core/tasks.js";
 import { Ask, Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
-import { Notice } from "../../ui/states.js";
-import { RestoreEffects, ScopeField } from "./restore.js";
+import { PlanLines, TwoStepQuestion } from "../../ui/plan.js";
+import { ScopeField } from "./restore.js";
 import { announced, replicaRef } from "./shared.js";
 
 const fileHelp = "Below the folder in which form ui runs.";
+const noFile = "Enter a file first";
 const openApp = (/** @type {Go.appdata.BroughtBack} */ { name }) => location.assign(to("apps", name));
 
 /** @param {{ name: string, onClose: () => void }} props */
 function DeletedQuestion({ name, onClose }) {
   const [app, setApp] = useState(name);
   return html`
-    <${Question} title="Bring a deleted app back" label="Bring back" disabled=${!app} onClose=${onClose} onDone=${openApp}
+    <${TwoStepQuestion} title="Bring a deleted app back" label="Bring back" whyNot=${!app && "Enter a name first"} onClose=${onClose} onDone=${openApp}
+      startPlan=${() => startTask(`Look for ${app}`, "restore.plan-deleted", { app })}
       command=${form("restore", "--deleted", app || "NAME")} start=${() => announced(startTask(`Bring ${app} back`, "restore.deleted", { app }))}>
-      <p>The nodes keep the volumes of a deleted app for up to seven days. It returns with these, its pack, its hosts,
-        variables, secrets, domains, jobs and schedule of backups.</p>
       <${Field} label="Name of the deleted app" value=${app} onChange=${setApp} />
     <//>
   `;
@@ -30,10 +30,10 @@ function DeletedQuestion({ name, onClose }) {
 function NewFromFile({ onClose }) {
   const [[file, setFile], [name, setName]] = [useState(""), useState("")];
   return html`
-    <${Question} title="Make an app from a backup" label="Restore" disabled=${!file} onClose=${onClose} onDone=${openApp}
+    <${TwoStepQuestion} title="Make an app from a backup" label="Restore" whyNot=${!file && noFile} onClose=${onClose} onDone=${openApp}
+      startPlan=${() => startTask(`Read ${file}`, "restore.plan-new", { file, name })}
       command=${form("restore", file || "FILE", ...(name ? ["--name", name] : []), "--new")}
       start=${() => announced(startTask(`Restore ${file}`, "restore.file", { file, name }))}>
-      <p>The app gets the backup's data, pack, settings and secrets. No present app loses data.</p>
       <${Field} label="File" value=${file} onChange=${setFile} help=${fileHelp} />
       <${Field} label="Name" value=${name} onChange=${setName} placeholder="as in the backup" />
     <//>
@@ -57,7 +57,7 @@ export function BringBack({ name = "" }) {
 export function ReplaceFromFile({ instance, onClose }) {
   const [{ id }] = useState(instance); // the name may come to mean another instance while the dialog is open
   const [[file, setFile], [slot, setSlot], [scope, setScope]] = [useState(""), useState("0"), useState("")];
-  const [plan, setPlan] = useState(/** @type {Go.appdata.FilePlan | undefined} */ (undefined));
+  const [plan, setPlan] = useState(/** @type {Go.appdata.RestorePlan | undefined} */ (undefined));
   const app = instance.runs_in ?? instance.name;
   const name = replicaRef({ app, instance }, Number(slot));
   const slots = Array.from({ length: instance.desired.replicas }, (_, n) => [String(n), `${app}/${n}`]);
@@ -66,7 +66,7 @@ export function ReplaceFromFile({ instance, onClose }) {
   const shared = { title: `Replace the data of ${instance.name}?`, command, onClose };
   if (!plan) {
     return html`
-      <${Question} key="plan" ...${shared} label="Show the plan" disabled=${!file} staysOpen onDone=${setPlan}
+      <${Question} key="plan" ...${shared} label="Show the plan" whyNot=${!file && noFile} staysOpen onDone=${setPlan}
         start=${() => startTask(`Read ${file}`, "restore.plan-file", request)}>
         <${Field} label="File" value=${file} onChange=${setFile} help=${fileHelp} />
         ${slots.length > 1 && html`<${Field} label="Replica" value=${slot} options=${slots} onChange=${setSlot} />`}
@@ -74,13 +74,10 @@ export function ReplaceFromFile({ instance, onClose }) {
       <//>
     `;
   }
-  const warnings = [plan.source !== app && `This is a backup of ${plan.source}, and not of ${app}.`, ...plan.warnings];
   return html`
     <${Question} key="restore" ...${shared} label="Restore" typeName=${instance.name}
-      start=${() => announced(startTask(`Restore ${file}`, "restore.file", { ...request, agreed: plan }))}>
-      <p>${name} gets the data that ${plan.source} had at ${new Date(plan.made).toLocaleString()}.</p>
-      ${warnings.map((text) => text && html`<${Notice} tone="warn"><p class="lines">${text}</p><//>`)}
-      <${RestoreEffects} plan=${plan} source="backup" replica=${name} />
+      start=${() => announced(startTask(`Restore ${file}`, "restore.file", { ...request, agreed: plan.terms }))}>
+      <${PlanLines} plan=${plan.plan} />
     <//>
   `;
 }

@@ -7,9 +7,10 @@ import { startTask } from "../../core/tasks.js";
 import { Ask, Question } from "../../ui/action.js";
 import { Check, Field } from "../../ui/fields.js";
 import { Card, Time } from "../../ui/parts.js";
+import { PlanLines, PlannedQuestion, whyNoPlan } from "../../ui/plan.js";
 import { Empty, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
-import { RestoreEffects, ScopeField } from "./restore.js";
+import { ScopeField } from "./restore.js";
 import { announced, NodeLinks, replicaRef, timeStamp } from "./shared.js";
 
 /** @typedef {import("./shared.js").DialogProps} DialogProps */
@@ -21,9 +22,9 @@ function Create({ app, instance, onClose }) {
   const [volumesOnly, setVolumesOnly] = useState(false);
   const start = () => announced(startTask(`Create checkpoint ${name}`, "checkpoint.create", { app, name, volumes_only: volumesOnly }));
   return html`
-    <${Question} title="Create a checkpoint of ${instance.name}" label="Create" disabled=${!name} start=${start} onClose=${onClose}
+    <${PlannedQuestion} route="checkpoint.plan-create" input=${{ app }}
+      title="Create a checkpoint of ${instance.name}" label="Create" whyNot=${!name && "Enter a name first"} start=${start} onClose=${onClose}
       command=${form("checkpoint", "create", app, name, volumesOnly && "--volumes-only")}>
-      <p>The node saves the data as it is now, and the app keeps running. Any standbys keep the checkpoint too. Only a backup survives the loss of all those nodes.</p>
       <${Field} label="Name" value=${name} onChange=${setName} />
       ${instance.desired.replicas === 1 && html`<${Check} label="Save only the volumes, not the disk" checked=${volumesOnly} onChange=${setVolumesOnly} />`}
     <//>
@@ -31,18 +32,17 @@ function Create({ app, instance, onClose }) {
 }
 
 /** @param {DialogProps & { checkpoint: Checkpoint }} props */
-function Restore({ app, instance, checkpoint: { name, slot, since }, onClose }) {
+function Restore({ app, instance, checkpoint: { name, slot }, onClose }) {
   const [scope, setScope] = useState("");
   const request = { app, name, slot, scope };
   const reading = useRead("checkpoint.plan", request, { live: false, everyMs: Number.POSITIVE_INFINITY, changes: instance.generation });
   const replica = replicaRef({ app, instance }, slot);
-  const start = () => announced(startTask(`Restore checkpoint ${name}`, "checkpoint.restore", { ...request, agreed: reading.data }));
+  const start = () => announced(startTask(`Restore checkpoint ${name}`, "checkpoint.restore", { ...request, agreed: reading.data?.terms }));
   return html`
-    <${Question} title="Restore checkpoint ${name}?" label="Restore" typeName=${instance.name} disabled=${!reading.data} start=${start}
+    <${Question} title="Restore checkpoint ${name}?" label="Restore" typeName=${instance.name} whyNot=${whyNoPlan(reading)} start=${start}
       command=${form("checkpoint", "restore", replica, name, scope ? `--${scope}` : undefined)} onClose=${onClose}>
-      <p>The data of ${replica} goes back to ${since ? new Date(since).toLocaleString() : "the time of the checkpoint"}.</p>
       <${ScopeField} scope=${scope} onChange=${setScope} />
-      ${whenRead(reading, "the plan", (plan) => html`<${RestoreEffects} plan=${plan} source="checkpoint" replica=${replica} />`)}
+      ${whenRead(reading, "the plan", ({ plan }) => html`<${PlanLines} plan=${plan} />`)}
     <//>
   `;
 }
@@ -53,10 +53,9 @@ function RowActions(props) {
   const replica = replicaRef(props, slot);
   const remove = form("checkpoint", "rm", replica, name);
   const askDelete = (/** @type {() => void} */ close) => html`
-    <${Question} title="Delete checkpoint ${name}?" label="Delete" tone="danger" command=${remove} typeName=${name} onClose=${close}
-      start=${() => announced(startTask(`Delete checkpoint ${name}`, "checkpoint.delete", { app: props.app, name, slot }))}>
-      <p>The data that only this checkpoint has is lost for good. The present data of ${replica} and its other checkpoints stay.</p>
-    <//>
+    <${PlannedQuestion} route="checkpoint.plan-delete" input=${{ app: props.app, name, slot }}
+      title="Delete checkpoint ${name}?" label="Delete" tone="danger" command=${remove} typeName=${name} onClose=${close}
+      start=${() => announced(startTask(`Delete checkpoint ${name}`, "checkpoint.delete", { app: props.app, name, slot }))} />
   `;
   return html`
     <${Ask} needs="volumes" label="Restore" compact command=${form("checkpoint", "restore", replica, name)}

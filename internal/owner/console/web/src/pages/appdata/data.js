@@ -3,13 +3,14 @@ import { bytes, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
-import { Ask, Question } from "../../ui/action.js";
+import { Ask } from "../../ui/action.js";
 import { Badge, Card, Meter, NodeLink, Time } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { Backups } from "./backups.js";
 import { Checkpoints } from "./checkpoints.js";
-import { announced, Effects, SharedVM, ShortID, SilentNodes, whenAppChanges } from "./shared.js";
+import { announced, SharedVM, ShortID, SilentNodes, whenAppChanges } from "./shared.js";
 
 /** @typedef {import("./shared.js").TabProps} TabProps */
 /** @typedef {Go.client.NodeDisk} Disk */
@@ -24,10 +25,10 @@ function VolumePaths({ app, instance }) {
   const reading = useRead("data.volumes", { app }, { live: false, everyMs: Number.POSITIVE_INFINITY, changes: instance.pack });
   return whenRead(reading, "the volumes", (volumes) =>
     volumes.length === 0
-      ? html`<p class="dim">This app has no volume, so a release with other files starts on an empty disk. To keep a folder, add a line such as <code>VOLUME /data</code> to its Formfile.</p>`
+      ? html`<p class="dim">This app has no volume. All files that it changes are on its disk.</p>`
       : html`<p class="row">
           ${volumes.map((v) => html`<span class="volume"><code>${v.path}</code><small>${bytes(v.bytes)}</small></span>`)}
-          <span class="dim">Volumes outlive releases. The disk has all other changed files.</span>
+          <span class="dim">The disk has all other changed files.</span>
         </p>`,
   );
 }
@@ -60,23 +61,12 @@ function showDisksInUse(disks, isPartial) {
 }
 
 /** @param {import("./shared.js").DialogProps & { disk: Disk, command: string }} props */
-function RestoreDisk({ app, instance, disk: { name, pack }, command, onClose }) {
+function RestoreDisk({ app, instance, disk: { name }, command, onClose }) {
   const request = { app, disk: name };
-  const check = useRead("data.check-disk", request, { once: true });
   const start = () => announced(startTask(`Restore disk ${name}`, "data.restore-disk", request));
-  const effects = [
-    [
-      "Disks",
-      "Each replica restarts with this disk, or with an empty one if it has none of this name. The present disks are set aside for a week.",
-    ],
-    ["Release", pack && pack !== instance.pack ? html`It returns to <${ShortID} id=${pack} />, which ran on this disk.` : "It stays."],
-    ["Volumes", "They keep their present content."],
-  ];
   return html`
-    <${Question} title="Restore disk ${name}?" label="Restore disk" command=${command} disabled=${!check.data}
-      typeName=${check.data && instance.name} start=${start} onClose=${onClose}>
-      ${whenRead(check, "the plan", () => html`<${Effects} effects=${effects} />`)}
-    <//>
+    <${PlannedQuestion} route="data.plan-disk" input=${request} title="Restore disk ${name}?" label="Restore disk" command=${command}
+      typeName=${instance.name} start=${start} onClose=${onClose} />
   `;
 }
 

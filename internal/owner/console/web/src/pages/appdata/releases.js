@@ -8,21 +8,15 @@ import { startTask } from "../../core/tasks.js";
 import { Ask, Question } from "../../ui/action.js";
 import { Check } from "../../ui/fields.js";
 import { Badge, Card, Time } from "../../ui/parts.js";
+import { PlanLines, whyNoPlan } from "../../ui/plan.js";
 import { whenRead } from "../../ui/states.js";
 import { Differences } from "./differences.js";
-import { announced, Effects, SharedVM, ShortID, SilentNodes, silentHosts, whenAppChanges } from "./shared.js";
+import { announced, SharedVM, ShortID, SilentNodes, silentHosts, whenAppChanges } from "./shared.js";
 
 /** @typedef {import("./shared.js").TabProps} TabProps */
 
 /** @type {Record<string, import("../../ui/parts.js").Tone>} */
 const tones = { current: "good", "on trial": "warn", undone: "bad", kept: "info" };
-
-/** @type {Record<string, string>} */
-const diskEffects = {
-  return: "The disks of that release return. The present disks are set aside for a week.",
-  empty: "The replicas get empty disks, so files that changed outside the volumes are gone. The present disks are set aside for a week.",
-  stay: "The disks stay as they are.",
-};
 
 /**
  * @param {string} app
@@ -36,29 +30,15 @@ function Rollback({ app, instance, release, onClose }) {
   const request = { app, release, volumes };
   const check = useRead("releases.plan", request, { once: true });
   const start = () => announced(startTask(`Roll back ${instance.name}`, "releases.rollback", request));
-  const showEffects = (/** @type {Go.appdata.RollbackPlan} */ plan) => html`
-      <${Effects} effects=${[
-        ["Release", `${instance.name} returns to release ${release}, with its files, variables and secrets.`],
-        ["Changes", plan.lines.join(", ") || "Nothing differs."],
-        ["Disks", diskEffects[plan.disks]],
-        [
-          "Volumes",
-          volumes
-            ? html`They return to the last checkpoint of that release, made <${Time} time=${plan.volumes_at} />. Their present content becomes a checkpoint.`
-            : "They keep their present content.",
-        ],
-        ...(plan.left_volumes ?? []).map((path) => [
-          path,
-          "That release lacks this volume. Its data stays on the node, but the app no longer sees it.",
-        ]),
-        ...plan.kept_secrets.map((name) => [name, "This secret was set or removed since then, and stays as it is."]),
-      ]} />
+  const showPlan = (/** @type {Go.appdata.RollbackPlan} */ { plan, changes }) => html`
+    <${PlanLines} plan=${plan} />
+    ${changes.length > 1 && html`<details><summary>All changes</summary><p class="lines">${changes.join("\n")}</p></details>`}
   `;
   return html`
     <${Question} title="Roll back ${instance.name}?" label="Roll back" command=${rollbackCommand(app, release, volumes)} start=${start}
-      disabled=${!check.data} typeName=${check.data && (check.data.disks !== "stay" || volumes) ? instance.name : undefined} onClose=${onClose}>
-      ${whenRead(check, "the plan", showEffects)}
-      ${(volumes || check.data?.volumes_at) && html`<${Check} needs=${instance.confidential ? "owner" : "volumes"} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
+      whyNot=${whyNoPlan(check)} typeName=${check.data && (check.data.replaces_disk || volumes) ? instance.name : undefined} onClose=${onClose}>
+      ${whenRead(check, "the plan", showPlan)}
+      ${(volumes || check.data?.has_checkpoint) && html`<${Check} needs=${instance.confidential ? "owner" : "volumes"} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
     <//>
   `;
 }
@@ -110,7 +90,7 @@ export function ReleasesTab({ app, instance }) {
     </ol>
     <small>
       ${list.length === 1 && silent.length === 0 && html`Earlier releases appear here after you <a href=${to("deploy", app)}>deploy again</a>. `}
-      The swarm keeps the last ten releases, and a replaced disk for a week.
+      The swarm keeps the last ten releases. The tab Data lists the disks that were set aside.
     </small>
   `;
   return html`

@@ -4,8 +4,8 @@ import { asCallError } from "../../core/calls.js";
 import { count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { startTask } from "../../core/tasks.js";
-import { Question } from "../../ui/action.js";
 import { Check, Field } from "../../ui/fields.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { Failure } from "../../ui/states.js";
 import { announced } from "./shared.js";
 
@@ -47,8 +47,9 @@ export function SetSecret({ app, instance, secrets, replaces, onClose }) {
   const start = () =>
     announced(startTask(`Set ${name}`, "secrets.set", { app, name, env, value: btoa(String.fromCharCode(...(value ?? []))) }));
   return html`
-    <${Question} title=${replaces ? `Replace ${replaces}` : `Set a secret of ${instance.name}`} label="Set" start=${start} onClose=${onClose}
-      disabled=${!name || !value || tooLong || (!file && !text)}
+    <${PlannedQuestion} route="secrets.plan-set" input=${{ app, name, env }}
+      title=${replaces ? `Replace ${replaces}` : `Set a secret of ${instance.name}`} label="Set" start=${start} onClose=${onClose}
+      whyNot=${(!name && "Enter a name first") || (tooLong && "The value is too long") || (!(file ? value : text) && "Enter a value, or choose a file")}
       command=${form("secret", "set", app, name.split("=")[0] || "NAME", ...(file ? ["--from-file", file.name] : []), isVariable ? "--env" : env === false && "--env=false")}>
       ${!replaces && html`<${Field} label="Name" value=${name} onChange=${setName} help="The app reads the secret from /run/secrets/NAME." />`}
       <${Field} label="Value" class="masked" rows=${3} value=${file ? "" : text} disabled=${Boolean(file)} onChange=${setText}
@@ -56,7 +57,6 @@ export function SetSecret({ app, instance, secrets, replaces, onClose }) {
       <${FileField} limit=${secrets.max_bytes} onChange=${setFile} />
       ${file?.error !== undefined && html`<${Failure} error=${asCallError(file.error)} />`}
       <${Check} label="Also pass it as an environment variable" checked=${isVariable} onChange=${setEnv} />
-      ${existing && html`<p class="warn toned">The present value of ${name} is replaced, and cannot be brought back.</p>`}
     <//>
   `;
 }
@@ -68,10 +68,10 @@ export function SetPassword({ app, instance, onClose }) {
   const [except, setExcept] = useState("");
   const hasMorePorts = (instance.spec.expose ?? []).filter((port) => port.includes("public")).length > 1;
   return html`
-    <${Question} title="Set the password of the site" label="Set" disabled=${!password} onClose=${onClose}
+    <${PlannedQuestion} route="site-password.plan-set" input=${{ app }}
+      title="Set the password of the site" label="Set" whyNot=${!password && "Enter a password first"} onClose=${onClose}
       command=${form("site", "password", "set", app, ...(user ? ["--user", user] : []), ...(except ? ["--except-port", except] : []))}
       start=${() => announced(startTask(`Set the password of ${instance.name}`, "site-password.set", { app, user, password, except }))}>
-      <p>Visitors must then sign in, under every name of the site. Nothing restarts, but open connections end.</p>
       <div class="fields">
         <${Field} label="User" value=${user} onChange=${setUser} placeholder="as before, or the default" />
         <${Field} label="Password" type="password" autocomplete="new-password" value=${password} onChange=${setPassword} />

@@ -4,8 +4,9 @@ import { html } from "../../core/html.js";
 import { useRead } from "../../core/live.js";
 import { to } from "../../core/router.js";
 import { startTask } from "../../core/tasks.js";
-import { Action, Ask, Question } from "../../ui/action.js";
+import { Action, Ask } from "../../ui/action.js";
 import { Badge, Card, Time } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { Empty, Notice, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { SetPassword, SetSecret } from "./secret-dialogs.js";
@@ -14,12 +15,13 @@ import { announced, NodeLinks, SharedVM, whenAppChanges } from "./shared.js";
 /** @typedef {import("./shared.js").TabProps & { secrets: Go.appdata.Secrets }} Props */
 
 /** @param {Props & { secret: Go.appdata.Secret }} props */
-function RowActions({ secret: { name, env, about }, ...props }) {
+function RowActions({ secret: { name, about }, ...props }) {
   const command = form("secret", "rm", props.app, name);
   const askRemove = (/** @type {() => void} */ close) => html`
-    <${Question} title="Remove ${name}?" label="Remove" tone="danger" command=${command} typeName=${name} onClose=${close}
+    <${PlannedQuestion} route="secrets.plan-remove" input=${{ app: props.app, name }}
+      title="Remove ${name}?" label="Remove" tone="danger" command=${command} typeName=${name} onClose=${close}
       start=${() => announced(startTask(`Remove ${name}`, "secrets.remove", { app: props.app, name }))}>
-      <p>${about && `It has ${about}. `}Its value is lost for good, and the app loses it at once.${env && " The variable stays until the app restarts."}</p>
+      ${about && html`<p>It has ${about}.</p>`}
     <//>
   `;
   return html`
@@ -92,10 +94,9 @@ function SecretList(props) {
 function SitePassword({ app, instance, secrets: { password } }) {
   const remove = form("site", "password", "rm", app);
   const askRemove = (/** @type {() => void} */ close) => html`
-    <${Question} title="Open the site to everybody?" label="Remove password" tone="danger" command=${remove} typeName=${instance.name} onClose=${close}
-      start=${() => announced(startTask(`Remove the password of ${instance.name}`, "site-password.remove", { app }))}>
-      <p>Anybody who knows an address of ${instance.name} can then visit it.</p>
-    <//>
+    <${PlannedQuestion} route="site-password.plan-remove" input=${{ app }}
+      title="Open the site to everybody?" label="Remove password" tone="danger" command=${remove} typeName=${instance.name} onClose=${close}
+      start=${() => announced(startTask(`Remove the password of ${instance.name}`, "site-password.remove", { app }))} />
   `;
   const tools = html`
     <${Ask} label=${password ? "Change password" : "Set a password"} compact command=${form("site", "password", "set", app)}

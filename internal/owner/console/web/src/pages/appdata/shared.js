@@ -72,11 +72,6 @@ export function SilentNodes({ nodes = [] }) {
   return html`<${Notice} tone="warn"><p>No answer from ${nodes.map(nodeName).join(", ")}. More of this app's data may be there.</p><//>`;
 }
 
-/** @param {{ effects: ([string, import("../../core/html.js").Children] | false)[] }} props pairs of a part of the app and what happens to it */
-export function Effects({ effects }) {
-  return html`<dl class="effects">${effects.map((e) => e && html`<div><dt>${e[0]}</dt><dd>${e[1]}</dd></div>`)}</dl>`;
-}
-
 /** @param {TabProps} props */
 export function SharedVM({ instance }) {
   if (!instance.service) return null;

@@ -121,7 +121,7 @@ function Plan({ deployment, draft, attempt, plan }) {
       <div class="deploy-next">
         <${Back} deployment=${deployment} />
         <${CommandButton} needs="deploy" label="${verbOf(draft) === "down" ? "Take down" : "Deploy"} ${plan.name}" tone=${plan.confirm ? "danger" : "primary"}
-          command=${attempt.command} disabled=${blocked || plan.apps.length === 0} />
+          command=${attempt.command} whyNot=${plan.apps.length === 0 ? "There is nothing to do" : blocked && `Type ${plan.confirm} first`} />
       </div>
     </form>
   `;

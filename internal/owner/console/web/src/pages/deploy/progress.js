@@ -22,7 +22,7 @@ function AppState({ app }) {
   return html`
     <li class="row">
       <a href=${to("apps", app.name)}><strong>${app.name}</strong></a>
-      <${AppBadge} status=${app.status} stopped=${app.stopped} undone=${app.undone} />
+      <${AppBadge} status=${app.status} stopped=${app.stopped} undone=${app.undone} down=${app.down} />
       ${!app.stopped && html`<span class="dim">${app.ready} of ${app.wanted} ready</span>`}
       ${app.urls.map((url) => html`<${SiteLink} url=${url} />`)}
     </li>

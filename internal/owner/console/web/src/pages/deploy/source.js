@@ -22,6 +22,14 @@ const kinds = [
   ["cid", "Pack", "Built before, by its CID"],
 ];
 
+/** @type {Record<import("./options.js").Kind, string>} */
+const missingSources = {
+  image: "Enter an image first",
+  folder: "Choose a Formfile or a Dockerfile first",
+  compose: "Choose a compose file first",
+  cid: "Enter a CID first",
+};
+
 /** @param {Editing} props */
 function Kinds({ draft, change }) {
   return html`
@@ -154,7 +162,7 @@ function SourceForm({ deployment, draft, isUpdate }) {
         <details class="deploy-more" open=${unfolded}><summary>More options</summary><div class="stack"><${Options} ...${editing} isUpdate=${isUpdate} options=${more} /></div></details>
       <//>
       <div class="deploy-next">
-        <${CommandButton} needs="deploy" label="Show the plan" tone="primary" command=${command} disabled=${!source} />
+        <${CommandButton} needs="deploy" label="Show the plan" tone="primary" command=${command} whyNot=${!source && missingSources[draft.kind]} />
       </div>
       ${isFile && !(draft.kind === "compose" && draft.down) && html`<small>To make the plan, this machine builds the source. The command runs in the console's folder.</small>`}
     </form>

@@ -6,8 +6,9 @@ import { useRead, useSwarm } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
 import { Question } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
+import { Plan, PlanLines, PlannedQuestion, whyNoPlan } from "../../ui/plan.js";
 import { Notice, whenRead } from "../../ui/states.js";
-import { flag, keyEnd, Plan } from "../nodes/parts.js";
+import { flag, keyEnd } from "../nodes/parts.js";
 import { LimitFields, limitFlags, limitsOf, makeLimits, noLimits, presentQuotaCommand, quotaText, sizeFlag } from "./limits.js";
 
 /** @type {[string, string][]} */
@@ -26,9 +27,7 @@ function showNewQuota(quota) {
 export function AdmitAgainQuestion({ member, close }) {
   const { data, error } = useRead("members.earlier-quota", { key: member.key }, { once: true });
   if (!data && !error) return null;
-  const problems = whenRead({ data, error }, "its earlier limits", ({ warnings }) =>
-    warnings.map((text) => html`<${Notice} tone="warn"><p>${text}</p><//>`),
-  );
+  const problems = whenRead({ data, error }, "its earlier limits", ({ plan }) => html`<${PlanLines} plan=${plan} />`);
   return html`<${AdmitQuestion} member=${member} earlier=${limitsOf(data?.quota ?? {})} problems=${problems} close=${close} />`;
 }
 
@@ -43,13 +42,12 @@ export function AdmitQuestion({ member, earlier = noLimits, problems, close }) {
   const planned = limitsOf(plan.data ?? {});
   const flags = limitFlags(makeLimits(({ name }) => limits[name].trim() || planned[name]));
   return html`
-    <${Question} title=${member ? `Admit …${keyEnd(key)} again?` : "Admit a key"} label="Admit" disabled=${!plan.data || !!plan.error} onClose=${close}
+    <${Question} title=${member ? `Admit …${keyEnd(key)} again?` : "Admit a key"} label="Admit" whyNot=${key ? whyNoPlan(plan) : "Enter a peer ID first"} onClose=${close}
       command=${form("member", "add", plan.data ? key : "KEY", ...flag("role", role === "owner" ? "" : role), ...flags)}
       start=${() => startTask(`Admit …${keyEnd(key)}`, "members.admit", { key, role, limits })}>
       ${
-        member
-          ? html`<p>The owner gets its apps back. Within seven days of the removal, it also gets their disks back.</p>`
-          : html`<${Field} label="Peer ID" value=${typed} onChange=${setTyped} help="form key show prints it on the owner's machine." />`
+        !member &&
+        html`<${Field} label="Peer ID" value=${typed} onChange=${setTyped} help="form key show prints it on the owner's machine." />`
       }
       <${Field} label="Role" value=${role} onChange=${setRole} options=${roles} />
       <${LimitFields} legend="Quota" limits=${limits} onChange=${setLimits}
@@ -81,9 +79,9 @@ export function QuotaQuestion({ member, access, close }) {
   return html`
     <${Question} title="Quota of …${keyEnd(key)}" label=${stops ? "Lower and stop replicas" : "Save"} tone=${stops ? "danger" : "primary"}
       command=${flags.length > 0 ? form("member", "quota", key, ...flags) : presentQuotaCommand(member)}
-      disabled=${flags.length === 0 || !plan.data} onClose=${close}
+      whyNot=${flags.length === 0 ? "Change a limit first" : whyNoPlan(plan)} onClose=${close}
       start=${() => startTask(`Change the quota of …${keyEnd(key)}`, "members.set-quota", { key, limits, budget, stop_replicas: stops })}>
-      <p>Replicas over a limit do not run. This owner now has ${uses.instances ? quotaText(uses) : "no app"}.</p>
+      <p>This owner now has ${uses.instances ? quotaText(uses) : "no app"}.</p>
       <${LimitFields} legend="Limits" help="An empty field means no limit." limits=${typed} onChange=${setTyped} />
       ${access.public && html`<${Field} label="Budget of state" value=${typedBudget} onChange=${setBudget} help="Such as 256K. Without one, the member counts as invited." />`}
       ${(plan.data || plan.error) && html`<${Plan} reading=${plan} />`}
@@ -93,15 +91,11 @@ export function QuotaQuestion({ member, access, close }) {
 
 /** @param {{ member: Go.api.Member, close: () => void }} props */
 export function RemoveQuestion({ member: { key }, close }) {
-  const plan = useRead("members.plan-removal", { key }, { live: false });
   const who = useSwarm().caller.owner === key ? "yourself" : `…${keyEnd(key)}`;
   return html`
-    <${Question} title="Remove ${who} from the network?" label="Remove" tone="danger" typeName=${keyEnd(key)}
-      command=${form("member", "rm", key)} disabled=${!plan.data || !!plan.error} onClose=${close}
-      start=${() => startTask(`Remove …${keyEnd(key)}`, "members.remove", { key })}>
-      <p>The owner's apps stop on all nodes, and no ticket admits this key again.</p>
-      <p>Nodes keep the disks for seven days, and then delete them. If you admit the owner again before that, its apps and disks come back. The network forgets a quota that you have set.</p>
-      <${Plan} reading=${plan} />
-    <//>
+    <${PlannedQuestion} route="members.plan-removal" input=${{ key }} repeats
+      title="Remove ${who} from the network?" label="Remove" tone="danger" typeName=${keyEnd(key)}
+      command=${form("member", "rm", key)} onClose=${close}
+      start=${() => startTask(`Remove …${keyEnd(key)}`, "members.remove", { key })} />
   `;
 }

@@ -3,8 +3,9 @@ import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead, useSwarm } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
-import { CommandButton, Question } from "../../ui/action.js";
+import { CommandButton } from "../../ui/action.js";
 import { Card } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { Key, keyEnd, Steps, Tags } from "../nodes/parts.js";
@@ -16,10 +17,9 @@ import { Key, keyEnd, Steps, Tags } from "../nodes/parts.js";
 function RemoveKeyQuestion({ limited: { key, name }, close }) {
   const word = name || keyEnd(key);
   return html`
-    <${Question} title="Remove the key ${word}?" label="Remove" tone="danger" typeName=${word} onClose=${close}
-      command=${form("key", "device", "rm", key)} start=${() => startTask(`Remove the key ${word}`, "keys.remove", { key })}>
-      <p>Every node closes this key's connections. Its earlier changes stay. You can never add the same key again.</p>
-    <//>
+    <${PlannedQuestion} route="keys.plan-removal" input=${{ key }}
+      title="Remove the key ${word}?" label="Remove" tone="danger" typeName=${word} onClose=${close}
+      command=${form("key", "device", "rm", key)} start=${() => startTask(`Remove the key ${word}`, "keys.remove", { key })} />
   `;
 }
 

@@ -7,9 +7,10 @@ import { startTask } from "../../core/tasks.js";
 import { CommandButton, Dialog, Question } from "../../ui/action.js";
 import { Check, Field } from "../../ui/fields.js";
 import { Badge, Card, Time } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { Empty, Notice, whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
-import { flag, Key, keyEnd, Plan, Steps, Tags } from "../nodes/parts.js";
+import { flag, Key, keyEnd, Steps, Tags } from "../nodes/parts.js";
 import { LimitFields, limitFlags, noLimits, quotaText } from "./limits.js";
 
 /** @typedef {Go.api.InviteInfo} Ticket */
@@ -82,7 +83,7 @@ function InviteQuestion({ access, open, close }) {
     return task;
   };
   return html`
-    <${Question} title="Invite with a ticket" label="Create ticket" disabled=${access.root && roles.length === 0} onClose=${close}
+    <${Question} title="Invite with a ticket" label="Create ticket" whyNot=${access.root && roles.length === 0 && "Choose whom the ticket admits"} onClose=${close}
       command=${form("member", "invite", ...flag("role", roles.join(",")), ...flag("ttl", ttl), ...limitFlags(limits))}
       start=${start}>
       ${access.root ? fields : html`<p>${withoutRoot}</p>`}
@@ -100,15 +101,12 @@ export function Invite(props) {
 function RevokeQuestion({ ticket, close }) {
   const [members, setMembers] = useState(ticket.revoked);
   const input = { ticket: ticket.invite, members };
-  const plan = useRead("tickets.plan-revocation", input, { live: false });
   return html`
-    <${Question} title="Revoke the ticket …${keyEnd(ticket.invite)}?" label="Revoke" tone="danger" typeName=${members ? keyEnd(ticket.invite) : undefined}
-      command=${form("member", "invite", "rm", ticket.invite, members && "--members")} disabled=${!plan.data || !!plan.error} onClose=${close}
+    <${PlannedQuestion} route="tickets.plan-revocation" input=${input} repeats
+      title="Revoke the ticket …${keyEnd(ticket.invite)}?" label="Revoke" tone="danger" typeName=${members ? keyEnd(ticket.invite) : undefined}
+      command=${form("member", "invite", "rm", ticket.invite, members && "--members")} onClose=${close}
       start=${() => startTask("Revoke the ticket", "tickets.revoke", input)}>
-      <p>Nobody else can join with it.${!members && " Those who have joined stay."}</p>
       <${Check} label="Also remove the members that joined with it" checked=${members} onChange=${setMembers} />
-      ${members && html`<p>Their nodes leave the network for good, with the data that exists only there. Their apps stop, and lose their disks after seven days.</p>`}
-      <${Plan} reading=${plan} />
     <//>
   `;
 }

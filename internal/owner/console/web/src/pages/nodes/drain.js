@@ -4,8 +4,9 @@ import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useSwarm } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
-import { Action, CommandButton, Question } from "../../ui/action.js";
+import { Action, CommandButton } from "../../ui/action.js";
 import { Check } from "../../ui/fields.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { Notice } from "../../ui/states.js";
 
 /** @param {{ node: Go.overview.Node, close: () => void }} props */
@@ -13,10 +14,9 @@ function DrainQuestion({ node, close }) {
   const [wait, setWait] = useState(false);
   const isDraining = useSwarm().nodes.some((n) => n.key === node.key && n.draining);
   return html`
-    <${Question} title="Drain ${node.name}?" label="Drain" command=${form("node", "drain", wait && "--wait")} onClose=${close}
+    <${PlannedQuestion} route="node.plan-drain" input=${{ node: node.key }} repeats
+      title="Drain ${node.name}?" label="Drain" command=${form("node", "drain", wait && "--wait")} onClose=${close}
       start=${() => startTask(`Drain ${node.name}`, "node.drain", { node: node.key, on: true, wait })}>
-      <p>The node moves its replicas to other nodes, one at a time. It accepts no new ones until you undrain it, even after a restart.</p>
-      <p class="dim">A replica keeps running here if it fits nowhere else, or has volumes without copies.</p>
       <${Check} label="Wait until the node is empty" checked=${wait} onChange=${setWait} />
       ${isDraining && html`<${Notice} tone="info"><p>${node.name} is draining now. To end that, close this dialog and press Undrain.</p><//>`}
     <//>

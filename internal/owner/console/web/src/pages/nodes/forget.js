@@ -2,26 +2,25 @@
 import { useState } from "preact/hooks";
 import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
-import { useRead, useSwarm } from "../../core/live.js";
+import { useSwarm } from "../../core/live.js";
 import { to } from "../../core/router.js";
 import { startTask } from "../../core/tasks.js";
-import { CommandButton, Question } from "../../ui/action.js";
+import { CommandButton } from "../../ui/action.js";
 import { Check } from "../../ui/fields.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { Notice } from "../../ui/states.js";
-import { keyEnd, Plan } from "./parts.js";
+import { keyEnd } from "./parts.js";
 
 /** @param {{ node: Go.overview.Node, close: () => void }} props */
 function ForgetQuestion({ node, close }) {
   const [dropBases, setDropBases] = useState(false);
   const input = { node: node.key, drop_bases: dropBases };
-  const plan = useRead("node.plan-forget", input, { live: false });
   const leavePage = () => location.assign(to("nodes"));
   return html`
-    <${Question} title="Forget ${node.name}?" label="Forget" tone="danger" typeName=${node.name.includes("…") ? keyEnd(node.key) : node.name}
-      command=${form("node", "forget", node.key, dropBases && "--drop-bases")} disabled=${!plan.data || !!plan.error}
+    <${PlannedQuestion} route="node.plan-forget" input=${input} repeats
+      title="Forget ${node.name}?" label="Forget" tone="danger" typeName=${node.name.includes("…") ? keyEnd(node.key) : node.name}
+      command=${form("node", "forget", node.key, dropBases && "--drop-bases")}
       start=${() => startTask(`Forget ${node.name}`, "node.forget", input)} onDone=${leavePage} onClose=${close}>
-      <p>This is permanent. All nodes refuse to talk to it, so data that exists only there is lost to the swarm. To join again, the machine needs a new key and a ticket.</p>
-      <${Plan} reading=${plan} />
       <${Check} label="Also withdraw the names of bases that it published" checked=${dropBases} onChange=${setDropBases} />
     <//>
   `;

@@ -3,7 +3,6 @@ import { useState } from "preact/hooks";
 import { html } from "../../core/html.js";
 import { useRead, useSwarm } from "../../core/live.js";
 import { Command } from "../../ui/command.js";
-import { Notice, whenRead } from "../../ui/states.js";
 
 /** @typedef {import("../../core/html.js").Children} Children */
 /** @typedef {(show: (close: () => void) => Children) => void} OpenDialog */
@@ -44,14 +43,6 @@ export function Key({ id }) {
 /** @param {{ words: string[] }} props */
 export function Tags({ words }) {
   return html`<span class="tags">${words.map((word) => html`<span class="tag">${word}</span> `)}</span>`;
-}
-
-/** @param {{ reading: import("../../core/live.js").Reading<Go.nodes.Plan> }} props */
-export function Plan({ reading }) {
-  return whenRead(reading, "what follows", ({ notes, warnings }) => [
-    notes.map((text) => html`<${Notice} tone="info"><p class="lines">${text}</p><//>`),
-    warnings.map((text) => html`<${Notice} tone="warn"><p class="lines">${text}</p><//>`),
-  ]);
 }
 
 /** @param {{ steps: [text: Children, command: string][], elsewhere?: boolean }} props see Command */

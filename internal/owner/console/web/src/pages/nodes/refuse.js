@@ -4,9 +4,10 @@ import { form } from "../../core/format.js";
 import { html } from "../../core/html.js";
 import { useRead } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
-import { Action, CommandButton, Question } from "../../ui/action.js";
+import { Action, CommandButton } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
 import { Card, Time } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { whenRead } from "../../ui/states.js";
 import { table } from "../../ui/table.js";
 import { flag, Key } from "./parts.js";
@@ -19,11 +20,10 @@ function RefuseQuestion({ node, target: given, what = "an owner or an app", clos
   const [reason, setReason] = useState("");
   const target = given ?? typed.trim();
   return html`
-    <${Question} title="Refuse ${what} on ${node.name}?" label="Refuse" tone="danger" disabled=${!target} onClose=${close}
+    <${PlannedQuestion} route="node.plan-refusal" input=${{ node: node.key, target }}
+      title="Refuse ${what} on ${node.name}?" label="Refuse" tone="danger" whyNot=${!target && "Enter an owner or an app first"} onClose=${close}
       command=${form("node", "refuse", target || "OWNER", ...flag("reason", reason))}
       start=${() => startTask(`Refuse ${what}`, "node.refuse", { node: node.key, target, reason })}>
-      <p>The node stops those replicas within three seconds, and takes their sites off its ingress, until you undo the refusal.</p>
-      <p class="dim">Nothing is deleted. Other nodes take the replicas over. One whose data exists only here stays here, stopped.</p>
       ${!given && html`<${Field} label="Owner or app" value=${typed} onChange=${setTyped} help="An owner's peer ID, or an app's name or ID." />`}
       <${Field} label="Reason" value=${reason} onChange=${setReason} help="Every member can read it." />
     <//>

@@ -2,13 +2,14 @@
 import { useState } from "preact/hooks";
 import { bytes, count, form } from "../../core/format.js";
 import { html } from "../../core/html.js";
-import { useRead, useSwarm } from "../../core/live.js";
+import { useSwarm } from "../../core/live.js";
 import { startTask } from "../../core/tasks.js";
-import { CommandButton, Question } from "../../ui/action.js";
+import { CommandButton } from "../../ui/action.js";
 import { Field } from "../../ui/fields.js";
 import { Card } from "../../ui/parts.js";
+import { PlannedQuestion } from "../../ui/plan.js";
 import { table } from "../../ui/table.js";
-import { flag, Key, Plan, Steps } from "./parts.js";
+import { flag, Key, Steps } from "./parts.js";
 
 /** @param {{ node: Go.overview.Node, close: () => void }} props */
 function VouchQuestion({ node, close }) {
@@ -18,10 +19,10 @@ function VouchQuestion({ node, close }) {
     html`<${Field} label=${label} value=${typed[name]} placeholder=${placeholder}
       onChange=${(/** @type {string} */ value) => setTyped((last) => ({ ...last, [name]: value }))} />`;
   return html`
-    <${Question} title="Vouch for ${node.name}?" label="Vouch" onClose=${close}
+    <${PlannedQuestion} route="node.plan-vouch" input=${{ node: node.key }}
+      title="Vouch for ${node.name}?" label="Vouch" onClose=${close}
       command=${form("node", "vouch", node.key, ...Object.entries(typed).flatMap(([name, value]) => flag(name === "domain" ? "failure-domain" : name, value)))}
       start=${() => startTask(`Vouch for ${node.name}`, "node.vouch", { node: node.key, ...typed })}>
-      <p>The node becomes a host of every app that names your key with <code>--on</code>. Its operator can then read those apps' disks and secrets, unless they are confidential.</p>
       <div class="fields pairs">
         ${field("cpus", "Most CPUs that count", "such as 8")}${field("memory", "Most memory that counts", "such as 64G")}
         ${field("region", "Region", "such as eu")}${field("domain", "Failure domain", "such as rack1")}
@@ -33,14 +34,11 @@ function VouchQuestion({ node, close }) {
 
 /** @param {{ node: Go.overview.Node, close: () => void }} props */
 function WithdrawQuestion({ node, close }) {
-  const plan = useRead("node.plan-withdrawal", { node: node.key }, { live: false });
   return html`
-    <${Question} title="Withdraw your vouch for ${node.name}?" label="Withdraw" tone="danger" onClose=${close}
-      command=${form("node", "vouch", node.key, "--undo")} disabled=${!plan.data || !!plan.error}
-      start=${() => startTask(`Withdraw the vouch for ${node.name}`, "node.vouch", { node: node.key, undo: true })}>
-      <p>The node may then no longer host the apps that depend on your vouch.</p>
-      <${Plan} reading=${plan} />
-    <//>
+    <${PlannedQuestion} route="node.plan-withdrawal" input=${{ node: node.key }} repeats
+      title="Withdraw your vouch for ${node.name}?" label="Withdraw" tone="danger" onClose=${close}
+      command=${form("node", "vouch", node.key, "--undo")}
+      start=${() => startTask(`Withdraw the vouch for ${node.name}`, "node.vouch", { node: node.key, undo: true })} />
   `;
 }
 

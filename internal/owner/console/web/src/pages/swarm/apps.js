@@ -28,7 +28,7 @@ function showNodes(app) {
 function showStatus(app) {
   return html`
     <div class="row">
-      <${AppBadge} status=${app.status} stopped=${app.stopped} undone=${app.undone} />
+      <${AppBadge} status=${app.status} stopped=${app.stopped} undone=${app.undone} down=${app.down} />
       ${app.simulated ? html`<${Badge} tone="bad">UNPROTECTED<//>` : app.confidential && html`<${Badge} tone="info">confidential<//>`}
     </div>
     ${app.status !== "SUCCESS" && html`<small class="reason">${app.reason}</small>`}
