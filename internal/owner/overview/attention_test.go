@@ -62,7 +62,13 @@ func TestConcernsAboutAnApp(t *testing.T) {
 		{func(i *api.Instance) { fail(i, api.StatusSuccess, codes.Stopped); i.Desired.Phase = "stopped" }, ""},
 		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.PortUnreachable) }, "critical failed; logs web; explain web"},
 		{func(i *api.Instance) { fail(i, api.StatusFailure, codes.Exited); i.Replicas[0].CrashLoop = true }, "critical crash-loop; logs web; explain web"},
-		{func(i *api.Instance) { i.Status, i.Code = api.StatusFailure, codes.Undone }, "warning release-undone; logs web; disk rollback web; explain web"},
+		{func(i *api.Instance) {
+			i.Status, i.Code, i.Pack, i.Replicas[0].Undone = api.StatusFailure, codes.Undone, "CID", "it exits"
+		}, "warning release-undone; logs web; update web CID --ready-within 30m; disk rollback web; explain web"},
+		{func(i *api.Instance) {
+			fail(i, api.StatusFailure, codes.Undone)
+			i.Pack, i.Replicas[0].Undone = "CID", "it exits"
+		}, "critical release-undone; logs web; update web CID --ready-within 30m; explain web"},
 		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.NoMemory, 3 }, "warning shortage; member invite; scale web 1; explain web"},
 		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.Exited, 2 }, "warning degraded; logs web; explain web"},
 		{func(i *api.Instance) {
