@@ -175,11 +175,13 @@ func (r dataRig) backups(t *testing.T, b consoleTab) {
 	b.reviewTab("data-schedule")
 	b.Fill("Place", "nightly")
 	b.Fill("Every", "6h")
+	b.Press("Accept a folder on the app's own disk")
+	b.See("--same-disk")
 	b.agreeTo("Save", "")
 	if got := r.me.instance("shop").Spec.Backups.EverySeconds; got != 6*3600 {
 		t.Fatalf("it is backed up every %d s", got)
 	}
-	b.See("Verify") // the first backup needs no request
+	b.See("Verify", "would be lost with that disk") // the first backup needs no request
 	r.write("saved")
 	b.Press("Back up now")
 	b.See("Back up shop: done")

@@ -66,10 +66,12 @@ type ScheduleRequest struct {
 	Region    string `json:"region"`
 	AccessKey string `json:"access_key"`
 	SecretKey string `json:"secret_key"`
+	SameDisk  bool   `json:"same_disk"`
 }
 
 func setSchedule(ctx context.Context, c *client.Client, i api.Instance, r ScheduleRequest) (done backups.ScheduleSet, err error) {
-	want := backups.ScheduleRequest{Place: place.Address{To: r.To, Endpoint: r.Endpoint, Region: r.Region, AccessKey: r.AccessKey, SecretKey: r.SecretKey}}
+	to := place.Address{To: r.To, Endpoint: r.Endpoint, Region: r.Region, AccessKey: r.AccessKey, SecretKey: r.SecretKey}
+	want := backups.ScheduleRequest{Place: to, SameDisk: r.SameDisk}
 	if err := backups.CheckNodePlace(r.To); err != nil {
 		return done, err
 	}

@@ -687,6 +687,7 @@ declare namespace Go.appdata {
     region: string;
     access_key: string;
     secret_key: string;
+    same_disk: boolean;
   }
   interface Secret {
     name: string;

@@ -28,6 +28,8 @@ export function Schedule({ app, instance, status, onClose }) {
     onChange: (/** @type {string} */ value) => setTyped((last) => ({ ...last, [name]: value })),
   });
   const isBucket = typed.to.startsWith("s3://");
+  const [acceptsSameDisk, setAcceptsSameDisk] = useState(false);
+  const sameDisk = acceptsSameDisk && !isBucket;
   const sent = isBucket ? typed : { ...typed, endpoint: "", region: "", access_key: "", secret_key: "" };
   const flags = Object.entries({
     "--to": sent.to,
@@ -39,10 +41,15 @@ export function Schedule({ app, instance, status, onClose }) {
   }).filter(([, value]) => value);
   return html`
     <${Question} title="Schedule the backups of ${instance.name}" label="Save" whyNot=${!hadSchedule && !typed.to && "Enter a place first"} onClose=${onClose}
-      command=${form("backups", "set", app, ...flags.flat())}
-      start=${() => announced(startTask(`Schedule the backups of ${instance.name}`, "backups.set", { app, ...sent }))}>
+      command=${form("backups", "set", app, ...flags.flat(), sameDisk && "--same-disk")}
+      start=${() => announced(startTask(`Schedule the backups of ${instance.name}`, "backups.set", { app, ...sent, same_disk: sameDisk }))}>
       <${Field} label="Place" ...${field("to")} placeholder=${hadSchedule ? "as before" : "s3://bucket/path"}
         help="A bucket, or the name of a folder in the node's backup-dir." />
+      ${
+        !isBucket &&
+        html`<${Check} label="Accept a folder on the app's own disk" checked=${acceptsSameDisk} onChange=${setAcceptsSameDisk}
+          help="Such backups undo mistakes, but are lost with that disk." />`
+      }
       ${
         isBucket &&
         html`

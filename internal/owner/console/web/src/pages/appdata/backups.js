@@ -68,6 +68,7 @@ function Problems({ status: s, replica }) {
     s.failure && `The last attempt for ${replica} has failed: ${s.failure}`,
     s.waits && `The backups of ${replica} wait: ${s.waits}`,
     s.lacks && `The last backup of ${replica} lacks ${s.lacks}`,
+    s.same_disk && `The backups of ${replica} are on its own disk, and would be lost with that disk.`,
     s.damaged > 0 && `${replica} has ${count(s.damaged, "damaged backup")}.`,
   ].filter(Boolean);
   return (

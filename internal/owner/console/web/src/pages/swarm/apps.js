@@ -62,7 +62,7 @@ export function AppsCard({ first }) {
   const empty = html`
     <${Empty} title="No app yet" icon="apps">
       <p>Bring a container image, a Dockerfile, a Formfile or a compose file.</p>
-      <div class="row"><a class="button" href=${to("deploy")}>Deploy your first app</a><${Command} text="form ship nginx:1.27 --wait" /></div>
+      <div class="row"><a class="button" href=${to("deploy")}>Deploy your first app</a><${Command} text="form ship nginx:1.27" /></div>
     <//>
   `;
   return html`<${Card} title="Apps" command="form ls">${apps.length ? html`<div class="apps stack">${list}</div>` : empty}<//>`;
