@@ -181,6 +181,7 @@ const (
 	LogWhole         = statesync.LogWhole
 	LogCut           = statesync.LogCut
 	LogAbsent        = statesync.LogAbsent
+	LogRepaired      = statesync.LogRepaired
 	RefusedSize      = statesync.RefusedSize
 	RefusedShape     = statesync.RefusedShape
 	RefusedNetwork   = statesync.RefusedNetwork

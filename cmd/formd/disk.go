@@ -4,6 +4,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/diskwatch"
+	"github.com/formthefog/formation/internal/protocol/attention"
 )
 
 // openDiskWatch makes a node with a sick disk drop out of the copies. With a broken one it also stops answering probes.
@@ -37,6 +38,12 @@ func (d *formd) changingLabels() map[string]string {
 	labels := d.terms.Labels()
 	if trouble := d.diskWatch.Verdict().Trouble; trouble != "" {
 		labels[plan.DiskLabel] = string(trouble)
+	}
+	switch {
+	case d.state.HasLostState():
+		labels[attention.StateLabel] = attention.StateAwaited
+	case d.state.HasGaps():
+		labels[attention.StateLabel] = attention.StateLost
 	}
 	return labels
 }

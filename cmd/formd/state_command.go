@@ -91,6 +91,7 @@ type badFrame struct {
 type damage struct {
 	Offset int64  `json:"offset"`
 	Rest   int64  `json:"rest"` // bytes from Offset to the end
+	Lost   int64  `json:"lost"` // bytes of frames that are missing or beyond repair
 	Error  string `json:"error"`
 }
 
@@ -118,7 +119,7 @@ func verifyState(data string, asJSON bool, stdout io.Writer) error {
 	r.Members, r.Nodes, r.Instances = len(a.View.Members()), len(a.View.Nodes()), len(a.View.Instances())
 	r.Statements = r.Fates[string(crdt.FateHeld)]
 	if a.Damage != nil {
-		r.Damage = &damage{a.Good, a.Size - a.Good, a.Damage.Error()}
+		r.Damage = &damage{a.Good, a.Size - a.Good, a.Unreadable, a.Damage.Error()}
 	}
 	r.OK = r.Damage == nil && r.Fates[string(crdt.FateBad)] == 0
 	if asJSON {
@@ -130,7 +131,7 @@ func verifyState(data string, asJSON bool, stdout io.Writer) error {
 		return err
 	}
 	return api.Problemf(api.ExitFailed, "the state log is damaged").
-		WithHint("start formd: it keeps the intact part and peers restore the rest; the damaged part is saved as state.log.cut")
+		WithHint("start formd: it keeps every statement that it can read, and peers restore the rest")
 }
 
 func (r stateReport) writeText(w io.Writer) error {
@@ -148,7 +149,7 @@ func (r stateReport) writeText(w io.Writer) error {
 		fmt.Fprintf(p, "%s at byte %d: %s\n", b.Fate, b.Offset, b.Error)
 	}
 	if d := r.Damage; d != nil {
-		fmt.Fprintf(p, "damaged at byte %d: %s; the remaining %d bytes are not read\n", d.Offset, d.Error, d.Rest)
+		fmt.Fprintf(p, "damaged at byte %d: %s; %d bytes are beyond repair\n", d.Offset, d.Error, d.Lost)
 	}
 	if r.Resync {
 		fmt.Fprintf(p, "state was lost at an earlier start: the node makes no decisions until a peer has restored it\n")

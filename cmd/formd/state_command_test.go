@@ -78,6 +78,8 @@ func TestStateVerify(t *testing.T) {
 	forged[len(forged)-1] ^= 1
 	flipped := bytes.Clone(whole)
 	flipped[last+10] ^= 0x40
+	overwritten := bytes.Clone(whole)
+	clear(overwritten[len(logOf(raws[:len(raws)-2]...)):][:12])
 	other := stmt.Key{1}
 	backwards := slices.Clone(raws)
 	slices.Reverse(backwards)
@@ -92,13 +94,14 @@ func TestStateVerify(t *testing.T) {
 		{"everything twice", root, logOf(slices.Concat(raws, raws)...), api.ExitOK},
 		{"backwards", root, logOf(backwards...), api.ExitOK},
 		{"a flipped bit in the last frame", root, flipped, api.ExitFailed},
+		{"an overwritten frame", root, overwritten, api.ExitFailed},
 		{"a torn tail", root, whole[:len(whole)-3], api.ExitFailed},
 		{"a tail of zeros", root, append(bytes.Clone(whole), make([]byte, 32)...), api.ExitFailed},
 		{"a forged statement", root, logOf(raws[0], forged, raws[2]), api.ExitFailed},
 		{"no statement", root, logOf(raws[0], []byte("junk")), api.ExitFailed},
 		{"another network", other, whole, api.ExitFailed},
 		{"half a header", root, whole[:7], api.ExitFailed},
-		{"another version", root, []byte("formation/log/9\n..."), api.ExitFailed},
+		{"another version", root, []byte("formation/log/2\n..."), api.ExitFailed},
 		{"no log", root, nil, api.ExitNotFound},
 	} {
 		dir := stateDir(t, tt.root, tt.log)

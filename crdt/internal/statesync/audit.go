@@ -36,16 +36,17 @@ type Found struct {
 
 // Audit summarises a log.
 type Audit struct {
-	Size   int64 // of the file
-	Good   int64 // bytes before the first damaged frame
-	Frames int
-	Damage error       // why reading stopped at Good; nil if it reached the end
-	Resync bool        // state was lost, and no peer has restored it yet
-	View   *state.View // the result of the replay
+	Size       int64 // of the file
+	Good       int64 // bytes before the first damaged frame
+	Frames     int
+	Damage     error       // the first damage, at Good; nil if there is none
+	Unreadable int64       // bytes of frames that are missing or beyond repair
+	Resync     bool        // state was lost, and no peer has restored it yet
+	View       *state.View // the result of the replay
 }
 
-// AuditLog replays the log in dir and checks every signature. It then calls each for every intact
-// frame, in order. It locks dir against a Replica and changes nothing.
+// AuditLog replays the log in dir and checks every signature. It then calls each for every frame that
+// a Replica would keep, in order. It locks dir against a Replica and changes nothing.
 //
 // The error wraps fs.ErrNotExist if there is no log, and ErrInUse if dir is locked. AuditLog also
 // fails on file system errors, on a log of another version, and with the error of each.
@@ -70,7 +71,7 @@ func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine state.Sp
 	}
 	s := state.Local{State: state.NewState(network, root, engine)}
 	errs := map[int]error{} // by frame number
-	a.Good, a.Damage, err = readFrames(f, func(raw []byte) error {
+	scan, err := readFrames(f, func(_ int64, raw []byte) error {
 		st, err := stmt.Verify(raw, network)
 		if err == nil {
 			err = s.Replay(st)
@@ -81,20 +82,25 @@ func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine state.Sp
 		a.Frames++
 		return nil
 	})
-	if err == nil && a.Good == 0 {
-		a.Damage = errors.New("the header is incomplete")
-	}
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)
 	}
 	if err != nil {
 		return a, fmt.Errorf("audit: %w", err)
 	}
+	written, err := peekExtent(dir)
+	if err != nil {
+		return a, fmt.Errorf("audit: %w", err)
+	}
+	a.Good, a.Damage, a.Unreadable = scan.good, judgeLog(scan, written).cause, scan.skipped+max(a.Size, written.Synced)-scan.end
+	if scan.size == 0 {
+		a.Damage = errors.New("the header is incomplete")
+	}
 	a.View = s.View()
 	waits := s.PendingIDs()
 	seen := map[stmt.ID]bool{}
-	n, offset := 0, int64(len(logMagic))
-	_, _, err = readFrames(f, func(raw []byte) error {
+	n := 0
+	_, err = readFrames(f, func(offset int64, raw []byte) error {
 		found := Found{Offset: offset, Raw: raw, Err: errs[n]}
 		found.Statement, _ = stmt.Peek(raw, network) // found.Err has the error
 		found.Fate, found.Err = fateOf(s.State, found.Statement, found.Err, waits)
@@ -104,13 +110,20 @@ func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine state.Sp
 			seen[found.Statement.ID] = true
 		}
 		n++
-		offset += frameHeader + int64(len(raw))
 		return each(found)
 	})
 	if err != nil {
 		return a, fmt.Errorf("audit: %w", err)
 	}
 	return a, nil
+}
+
+// peekExtent is like loadExtent, but creates no file.
+func peekExtent(dir string) (extent, error) {
+	if _, err := os.Stat(filepath.Join(dir, extentName)); errors.Is(err, fs.ErrNotExist) {
+		return extent{}, nil
+	}
+	return loadExtent(osDir(dir))
 }
 
 // fateOf classifies a statement by its error during the replay and by the final state.

@@ -277,50 +277,6 @@ func checkRecovered(t *testing.T, what string, disk *memFS, w *world, acked, tri
 	}
 }
 
-// After any bit flip in a synced log, the statements before it survive and nothing wrong is
-// accepted. A flip in the header reads as another version's log, which is left unchanged.
-func TestBitRot(t *testing.T) {
-	w := newWorld(t)
-	raws := [][]byte{w.admit("n1", stmt.RoleNode), w.admit("n2", stmt.RoleNode), w.admit("n3", stmt.RoleNode)}
-	whole := []byte(logMagic)
-	ends := []int{}
-	for _, raw := range raws {
-		whole = appendFrame(whole, raw)
-		ends = append(ends, len(whole))
-	}
-	for i := range whole {
-		fsys := newMemFS(1)
-		data := append([]byte{}, whole...)
-		data[i] ^= 0x10
-		fsys.dir[logName] = &inode{data: data, synced: len(data)}
-		r, err := openReplica(ReplicaConfig{Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel()}, fsys)
-		if i < len(logMagic) {
-			if !errors.Is(err, errForeignLog) || string(fsys.dir[logName].data) != string(data) {
-				t.Fatalf("byte %d: %v", i, err)
-			}
-			continue
-		}
-		if err != nil {
-			t.Fatalf("byte %d: %v", i, err)
-		}
-		if got := string(fsys.dir[cutName].data); got != string(data[len(data)-len(got):]) || r.Recovered() != LogCut {
-			t.Fatalf("byte %d: the log was not reported as cut, or its removed tail was not saved", i)
-		}
-		want := 0
-		for _, e := range ends {
-			if e <= i && i >= len(logMagic) {
-				want++
-			}
-		}
-		if got := len(r.View().Members()); got != want {
-			t.Fatalf("byte %d: %d members, want the %d stored before the damaged byte", i, got, want)
-		}
-		if err := r.SetNode(context.Background(), state.Node{}); err != nil && !errors.Is(err, state.ErrNotMember) {
-			t.Fatalf("byte %d: writing to the recovered log failed: %v", i, err)
-		}
-	}
-}
-
 // image returns a disk with these files, all synced.
 func image(files map[string][]byte) *memFS {
 	m := newMemFS(1)
@@ -340,10 +296,12 @@ func TestFaultWhileRecovering(t *testing.T) {
 		log = appendFrame(log, raw)
 	}
 	rotten := slices.Clone(log)
-	rotten[len(rotten)-9] ^= 1
+	rotten[len(rotten)-9] ^= 0xff
+	holed := slices.Concat(log[:len(logMagic)], []byte("a hole"), log[len(logMagic):])
 	for name, files := range map[string]map[string][]byte{
 		"torn":    {logName: append(slices.Clone(log), 1, 2, 3), epochName: []byte("3\n")},
 		"rotten":  {logName: rotten, epochName: []byte("3\n")},
+		"holed":   {logName: holed, epochName: []byte("3\n")},
 		"no log":  {epochName: []byte("3\n")},
 		"no head": {logName: log[:4], epochName: []byte("3\n")},
 	} {

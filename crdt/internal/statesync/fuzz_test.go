@@ -16,21 +16,22 @@ func FuzzLog(f *testing.F) {
 	f.Add([]byte(logMagic))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		again := []byte(logMagic)
-		good, cut, err := readFrames(bytes.NewReader(b), func(raw []byte) error {
-			again = appendFrame(again, raw)
+		s, err := readFrames(bytes.NewReader(b), func(offset int64, raw []byte) error {
+			frame := appendFrame(nil, raw)
+			if countFlippedBits(b[offset:], frame) > 1 {
+				t.Fatalf("the frame at byte %d is not in the input", offset)
+			}
+			again = append(again, frame...)
 			return nil
 		})
-		if errors.Is(err, errForeignLog) || good == 0 && len(b) < len(logMagic) {
+		if errors.Is(err, errForeignLog) || len(b) < len(logMagic) {
 			return // refused whole, or not even a header
 		}
-		if err != nil || good > int64(len(b)) {
-			t.Fatalf("good %d of %d, %v", good, len(b), err)
+		if err != nil || s.size != int64(len(b)) || s.end-s.skipped != int64(len(again)) {
+			t.Fatalf("%+v of %d bytes, %v", s, len(b), err)
 		}
-		if good > 0 && !bytes.Equal(again, b[:good]) {
-			t.Fatal("the records read do not re-encode to the input bytes")
-		}
-		if cut == nil && good != int64(len(b)) {
-			t.Fatalf("only %d of %d bytes were read, but no cut was reported", good, len(b))
+		if isWhole := bytes.Equal(again, b); isWhole != (s.damage == nil) || !bytes.Equal(again[:s.good], b[:s.good]) {
+			t.Fatalf("the log is whole: %v, but the scan found %+v", isWhole, s)
 		}
 	})
 }

@@ -2,10 +2,9 @@ package statesync
 
 import (
 	"bufio"
-	"encoding/binary"
+	"cmp"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"runtime"
 	"sync"
@@ -18,37 +17,30 @@ import (
 const (
 	logName   = "state.log"
 	epochName = "epoch"
-	// cutName keeps up to maxCut bytes of the tail that was last cut off the log.
+	// cutName keeps up to maxCut bytes of the log that was last repaired, from its first damage on.
 	cutName = "state.log.cut"
 	maxCut  = 16 << 20
-	// logMagic starts every log. A new log format needs a new value.
-	logMagic    = "formation/log/1\n"
-	frameHeader = 8 // length and CRC-32C, both little endian uint32
 )
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // errLogFailed means that a write or sync failed. Nothing can be acknowledged until the log is
 // reopened.
 var errLogFailed = errors.New("crdt: the state log has failed")
-
-var errForeignLog = errors.New("crdt: the state log is of another version, or its header is damaged; " +
-	"run the version that wrote it, or move the file away so that peers restore the state")
 
 // Recovery is the condition in which a Replica found its log.
 type Recovery int
 
 // With LogCut and LogAbsent, acknowledged statements may have been lost.
 const (
-	LogWhole  Recovery = iota // read to its end
-	LogCut                    // damaged, and cut at the first bad frame
-	LogAbsent                 // missing, or with an incomplete header
+	LogWhole    Recovery = iota // read to its end
+	LogCut                      // damaged; the frames that could not be read were removed
+	LogAbsent                   // missing, or with nothing that can be read
+	LogRepaired                 // damaged, but every frame was recovered
 )
 
-func (r Recovery) String() string { return [...]string{"whole", "cut", "absent"}[r] }
+func (r Recovery) String() string { return [...]string{"whole", "cut", "absent", "repaired"}[r] }
 
-// stateLog is an append-only file of frames: length, CRC-32C, raw statement. Reading stops at the
-// first damaged frame. The rest is cut off, without any attempt to repair it.
+// stateLog is an append-only file of frames: length, CRC-32C, raw statement. Damage costs only the
+// frames that it has hit.
 type stateLog struct {
 	fsys fileSystem
 
@@ -56,109 +48,94 @@ type stateLog struct {
 	f      file
 	size   int64 // bytes of complete frames
 	failed error
+	extent extent // as last written
 
 	syncMu sync.Mutex // one sync at a time; taken before mu
 	synced int64      // guarded by mu
 }
 
-func appendFrame(b, raw []byte) []byte {
-	b = binary.LittleEndian.AppendUint32(b, uint32(len(raw)))
-	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(raw, castagnoli))
-	return append(b, raw...)
+// logDamage describes a log that is not whole.
+type logDamage struct {
+	how      Recovery
+	cause    error
+	isTorn   bool // only a write that was never synced is affected, as after any crash
+	hadPeers bool // the whole log named other nodes
 }
 
-// readFrames calls each for every intact frame of r. good is the size of the magic and those
-// frames, or 0 if the magic is incomplete. cut is the damage at which reading stopped, if any.
-func readFrames(r io.Reader, each func(raw []byte) error) (good int64, cut error, err error) {
-	br := bufio.NewReaderSize(r, 1<<16)
-	magic := make([]byte, len(logMagic))
-	if _, err := io.ReadFull(br, magic); errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return 0, nil, nil
-	} else if err != nil {
-		return 0, nil, err
+// judgeLog compares a log with its recorded extent.
+func judgeLog(s logScan, e extent) logDamage {
+	d := logDamage{cause: s.damage, hadPeers: e.HasPeers}
+	switch {
+	case !s.hasHeader && s.frames == 0:
+		d.how = LogAbsent
+	case s.end < e.Synced:
+		d.how, d.cause = LogCut, cmp.Or(s.damage, fmt.Errorf("the file has %d of the %d bytes that were written", s.size, e.Synced))
+	case s.skipped > 0:
+		d.how = LogCut
+	case s.end < s.size:
+		d.how, d.isTorn = LogCut, true
+	case s.damage != nil:
+		d.how = LogRepaired
 	}
-	if string(magic) != logMagic {
-		return 0, nil, fmt.Errorf("%w (it begins with %q, not %q)", errForeignLog, magic, logMagic)
-	}
-	good = int64(len(logMagic))
-	for {
-		var h [frameHeader]byte
-		switch _, err := io.ReadFull(br, h[:]); {
-		case err == nil:
-		case errors.Is(err, io.EOF):
-			return good, nil, nil
-		case errors.Is(err, io.ErrUnexpectedEOF):
-			return good, fmt.Errorf("frame header: %w", err), nil
-		default: // a read error does not mean that the log is damaged
-			return good, nil, fmt.Errorf("read log: %w", err)
-		}
-		n := binary.LittleEndian.Uint32(h[:4])
-		// A file that was extended just before a crash reads as zeros.
-		if n == 0 || n > stmt.MaxStatement {
-			return good, fmt.Errorf("frame of %d bytes", n), nil
-		}
-		raw := make([]byte, n)
-		switch _, err := io.ReadFull(br, raw); {
-		case err == nil:
-		case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-			return good, fmt.Errorf("frame: %w", err), nil
-		default:
-			return good, nil, fmt.Errorf("read log: %w", err)
-		}
-		if crc32.Checksum(raw, castagnoli) != binary.LittleEndian.Uint32(h[4:]) {
-			return good, errors.New("frame checksum"), nil
-		}
-		if err := each(raw); err != nil {
-			return good, nil, err
-		}
-		good += frameHeader + int64(n)
-	}
+	return d
 }
 
-// openLog reads the log and prepares it for appending. If the log is damaged or missing, openLog
-// calls lost before it changes the file, and fails if lost fails.
-func openLog(fsys fileSystem, each func(raw []byte) error, lost func(Recovery, error) error) (*stateLog, error) {
-	f, err := fsys.Open(logName, false)
-	if err != nil {
+// openLog reads the log, repairs it, and prepares it for appending. If the log is damaged or missing,
+// openLog calls damaged before it changes the file, and fails if damaged fails.
+func openLog(fsys fileSystem, each func(offset int64, raw []byte) error, damaged func(logDamage) error) (_ *stateLog, err error) {
+	l := &stateLog{fsys: fsys}
+	if l.extent, err = loadExtent(fsys); err != nil {
+		return nil, err
+	}
+	if l.f, err = fsys.Open(logName, false); err != nil {
 		return nil, fmt.Errorf("open log: %w", err)
 	}
-	good, cut, err := readFrames(f, each)
-	switch {
-	case err != nil:
-	case good == 0:
-		if err = lost(LogAbsent, nil); err == nil {
-			good = int64(len(logMagic))
-			f, err = createLog(fsys, f)
-		}
-	case cut != nil:
-		if err = lost(LogCut, errors.Join(cut, saveCutTail(fsys, good))); err == nil {
-			err = f.Truncate(good)
-		}
+	scan, err := readFrames(l.f, each)
+	if err == nil {
+		err = l.repair(scan, damaged)
 	}
 	if err == nil {
-		err = errors.Join(f.Sync(), fsys.SyncDir())
+		err = errors.Join(l.f.Sync(), fsys.SyncDir())
 	}
 	if err != nil {
-		return nil, fmt.Errorf("open log: %w", errors.Join(err, f.Close()))
+		return nil, fmt.Errorf("open log: %w", errors.Join(err, l.f.Close()))
 	}
-	return &stateLog{fsys: fsys, f: f, size: good, synced: good}, nil
+	l.synced = l.size
+	return l, nil
 }
 
-// createLog replaces old with an empty log atomically. A partial header after a crash would look
-// like the log of another version.
-func createLog(fsys fileSystem, old file) (file, error) {
-	err := replaceFile(fsys, logName, []byte(logMagic))
-	if err != nil {
-		return old, err
+// repair leaves a log with only the frames that scan has read.
+func (l *stateLog) repair(scan logScan, damaged func(logDamage) error) error {
+	l.size = scan.end
+	d := judgeLog(scan, l.extent)
+	if d.how == LogWhole {
+		return nil
 	}
-	f, err := fsys.Open(logName, false)
-	if err != nil {
-		return old, err
+	if scan.damage != nil {
+		d.cause = errors.Join(d.cause, saveCutTail(l.fsys, scan.good))
 	}
-	return f, old.Close()
+	if err := damaged(d); err != nil {
+		return err
+	}
+	if d.isTorn && scan.good == scan.end { // this works on a full disk too
+		return l.f.Truncate(scan.end)
+	}
+	f, err := l.fsys.Open(logName, false)
+	if err != nil {
+		return err
+	}
+	var raws [][]byte
+	_, err = readFrames(f, func(_ int64, raw []byte) error {
+		raws = append(raws, raw)
+		return nil
+	})
+	if err := errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	return l.rewriteWith(raws)
 }
 
-// saveCutTail copies the tail that is about to be cut off, for later inspection.
+// saveCutTail copies the log from its first damage on, for later inspection.
 func saveCutTail(fsys fileSystem, good int64) error {
 	f, err := fsys.Open(logName, false)
 	if err != nil {
@@ -259,6 +236,9 @@ func (l *stateLog) rewriteWith(raws [][]byte) error {
 	if l.failed != nil {
 		return l.failed
 	}
+	if err := l.resetExtent(); err != nil {
+		return fmt.Errorf("compact log: %w: %w", errNotReplaced, err)
+	}
 	err := writeAtomic(l.fsys, logName, func(w io.Writer) error {
 		bw := bufio.NewWriterSize(w, 1<<16)
 		if _, err := bw.WriteString(logMagic); err != nil {
@@ -292,11 +272,10 @@ func (l *stateLog) rewriteWith(raws [][]byte) error {
 }
 
 func (l *stateLog) close() error {
-	err := l.syncAll()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failed = errors.Join(errLogFailed, errors.New("closed"))
-	return errors.Join(err, l.f.Close())
+	return l.f.Close()
 }
 
 // verifyChunk is how many statements one goroutine verifies at a time.
@@ -320,7 +299,7 @@ type verified struct {
 
 // add queues a statement, which must not change afterwards. It always returns nil; each gets the
 // errors.
-func (v *verifier) add(raw []byte) error {
+func (v *verifier) add(_ int64, raw []byte) error {
 	if v.chunk = append(v.chunk, raw); len(v.chunk) == verifyChunk {
 		v.startChunk()
 		if len(v.busy) > 2*runtime.GOMAXPROCS(0) {

@@ -107,10 +107,10 @@ func TestDiskFull(t *testing.T) {
 	}
 }
 
-// A log of another version, or one with a damaged header, is left alone.
+// A log of another version is left alone.
 func TestForeignLog(t *testing.T) {
 	w := newWorld(t)
-	for _, text := range []string{"formation/log/2\n" + strings.Repeat("x", 4096), strings.Repeat("\x00", len(logMagic))} {
+	for _, text := range []string{"formation/log/2\n" + strings.Repeat("x", 4096), "formation/log/10\n"} {
 		fsys := newMemFS(1)
 		fsys.dir[logName] = &inode{data: []byte(text)}
 		_, err := openReplica(ReplicaConfig{Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel()}, fsys)

@@ -100,7 +100,13 @@ func (r *Replica) flushLog() error {
 	if err := r.log.syncAll(); err != nil {
 		return err
 	}
-	return r.compactIfDue(time.Now())
+	if err := r.compactIfDue(time.Now()); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.saveExtent()
+	return nil
 }
 
 // compactIfDue rewrites the log from the state. A full disk is not an error while the old log is

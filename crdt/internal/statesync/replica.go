@@ -97,6 +97,7 @@ type Replica struct {
 
 	recovery Recovery    // how Open found the log
 	mustSync atomic.Bool // state was lost, and no session has restored it yet
+	hasGaps  bool        // state was lost, and no other node can restore it
 
 	fresh         freshness
 	republish     chan struct{} // wakes the loop that publishes this node's registers again
@@ -109,8 +110,8 @@ type Replica struct {
 	stats         counters
 }
 
-// Open loads the state in cfg.Dir. It cuts a damaged log at the first bad frame, with a warning;
-// peers then restore the rest. It fails on file system errors, on a directory in use, and on a log
+// Open loads the state in cfg.Dir. It drops the frames of the log that it cannot repair, with a warning;
+// peers then restore them. It fails on file system errors, on a directory in use, and on a log
 // of another version, which it leaves untouched.
 func Open(cfg ReplicaConfig) (*Replica, error) {
 	if cfg.Disk != nil {
@@ -183,6 +184,10 @@ func (r *Replica) loadFromDisk() (err error) {
 		return fmt.Errorf("read %s: %w", resyncName, err)
 	}
 	r.mustSync.Store(len(marker) > 0)
+	if marker, err = readSmall(r.fsys, lossName, 64); err != nil {
+		return fmt.Errorf("read %s: %w", lossName, err)
+	}
+	r.hasGaps = len(marker) > 0
 	bad := 0
 	read := &verifier{net: r.cfg.Network, each: func(st *stmt.Statement, read *state.Decoded, err error) {
 		if err == nil {
@@ -192,9 +197,9 @@ func (r *Replica) loadFromDisk() (err error) {
 			bad++
 		}
 	}}
-	r.log, err = openLog(r.fsys, read.add, func(how Recovery, cause error) error {
+	r.log, err = openLog(r.fsys, read.add, func(d logDamage) error {
 		read.deliverAll()
-		return r.handleLostState(how, cause)
+		return r.handleDamage(d)
 	})
 	read.deliverAll()
 	if err != nil {
@@ -214,26 +219,38 @@ func (r *Replica) loadFromDisk() (err error) {
 		r.cfg.Logger.Warn("state was lost: this node makes no decisions until it has synchronised with a peer; "+
 			"if it is the last node of its network, remove the file and restart", "file", filepath.Join(r.cfg.Dir, resyncName))
 	}
+	if r.hasGaps {
+		r.cfg.Logger.Warn("the state log has lost statements, and no other node has them; check your apps, then remove the file and restart",
+			"file", filepath.Join(r.cfg.Dir, lossName))
+	}
 	return nil
 }
 
 // resyncName is a marker file. It is non-empty from a loss of state until a session has succeeded.
 const resyncName = "resync"
 
-// handleLostState is called for a damaged or missing log, before the log is changed.
-func (r *Replica) handleLostState(how Recovery, cause error) error {
-	r.recovery = how
-	if how == LogCut {
-		r.cfg.Logger.Warn("the state log was damaged and has been cut; peers will restore the missing statements", "kept", cutName, "err", cause)
+// lossName is a marker file. It is non-empty from a loss of state that no peer can repair, until the operator removes it.
+const lossName = "loss"
+
+// handleDamage is called for a damaged or missing log, before the log is changed.
+func (r *Replica) handleDamage(d logDamage) error {
+	r.recovery = d.how
+	if d.cause != nil {
+		r.cfg.Logger.Warn("the state log was damaged; every statement that can be read is kept",
+			"file", filepath.Join(r.cfg.Dir, logName), "result", d.how, "err", d.cause)
 	}
-	// A first start has lost nothing. And if the intact part of the log, which has the members
-	// first, shows no other node, there is no peer to wait for. Any power loss can tear the tail,
-	// and that must not stop a network of one node.
-	if how == LogAbsent && !r.cfg.Returning && r.own.StoredEpoch == 0 || how == LogCut && !r.state.KnowsOtherNodes(r.key) {
+	isFirstStart := d.how == LogAbsent && d.cause == nil && !r.cfg.Returning && r.own.StoredEpoch == 0
+	switch {
+	case d.how == LogRepaired, isFirstStart:
+		return nil
+	case d.how == LogAbsent, d.hadPeers, r.state.KnowsOtherNodes(r.key):
+		r.mustSync.Store(true)
+		return replaceFile(r.fsys, resyncName, []byte("state was lost\n"))
+	case d.isTorn: // any power loss can tear the tail, and that must not trouble a network of one node
 		return nil
 	}
-	r.mustSync.Store(true)
-	return replaceFile(r.fsys, resyncName, []byte("state was lost\n"))
+	r.hasGaps = true
+	return replaceFile(r.fsys, lossName, []byte("state was lost\n"))
 }
 
 // markRecovered records that a session has restored the lost state.
@@ -254,6 +271,10 @@ func (r *Replica) Recovered() Recovery { return r.recovery }
 // yet.
 func (r *Replica) HasLostState() bool { return r.mustSync.Load() }
 
+// HasGaps reports whether the log has lost statements that no other node can have, at this start or earlier. The node
+// makes decisions from the rest.
+func (r *Replica) HasGaps() bool { return r.hasGaps }
+
 // SetTransport sets the Gossip and Streams of the configuration. Call it before Run.
 func (r *Replica) SetTransport(g Gossip, s Streams) { r.cfg.Gossip, r.cfg.Streams = g, s }
 
@@ -267,7 +288,9 @@ func (r *Replica) Close() error {
 	r.closed = true
 	r.saveOmissions()
 	r.saveEquivocations()
-	err := r.log.close()
+	err := r.log.syncAll()
+	r.saveExtent()
+	err = errors.Join(err, r.log.close())
 	if r.lock != nil {
 		err = errors.Join(err, r.lock.Close())
 	}

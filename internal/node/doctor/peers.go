@@ -81,8 +81,12 @@ func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration, peers int) 
 		c.Fix = "the node needs one peer that answers: see form peers; with --log-level debug, formd logs why comparisons fail"
 	}
 	if how == crdt.LogCut {
-		c.State, c.Detail = "warn", c.Detail+"; the state log was damaged at startup and was truncated"
-		c.Fix = cmp.Or(c.Fix, "check the disk under --data; peers have restored what was lost")
+		c.State, c.Detail = "warn", c.Detail+"; the state log was damaged at startup, and its unreadable part was removed"
+		c.Fix = cmp.Or(c.Fix, "check the disk under --data; form ls --attention tells if anything is still missing")
+	}
+	if how == crdt.LogRepaired {
+		c.State, c.Detail = "warn", c.Detail+"; the state log was damaged at startup, and was repaired without loss"
+		c.Fix = cmp.Or(c.Fix, "check the disk under --data")
 	}
 	return c
 }

@@ -125,6 +125,8 @@ func (a adviser) adviseOnNode(f attention.Finding) []advice.Text {
 	word := nodeWord(n, a.names)
 	status := advice.Textf("to see its addresses and its latest events: {form node status %s}", word)
 	switch f.Kind {
+	case attention.StateAwaited, attention.StateLost:
+		return adviseOnStateLog(f.Kind)
 	case attention.NodeTwin:
 		return []advice.Text{advice.Plain(api.TwinFix), status}
 	case attention.NodeLacksMemory:

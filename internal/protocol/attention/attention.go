@@ -112,6 +112,7 @@ func ofHealth(n api.Node, names crdt.NodeNames) (found []Finding) {
 		}
 		return []Finding{OfNode(Warning, NodeDead, n.Key, names, words)}
 	}
+	found = ofStateLog(n, names)
 	if n.Twin != "" {
 		found = append(found, OfNode(Warning, NodeTwin, n.Key, names, " has a twin: two hosts run with its key"))
 	}
