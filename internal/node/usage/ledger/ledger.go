@@ -25,6 +25,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/boltfile"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/receipt"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -70,7 +71,7 @@ type Ledger struct {
 	latest         atomic.Pointer[[]replicaNow]
 
 	mu         sync.Mutex
-	db         *bolt.DB // nil until it could be opened
+	db         *boltfile.DB // nil until it could be opened
 	isClosed   bool
 	account    *account  // nil without db
 	freshUntil time.Time // of the last sample
@@ -215,7 +216,7 @@ func putValue(b *bolt.Bucket, key []byte, v any) error {
 func getValue(b *bolt.Bucket, key []byte, v any) error {
 	if data := b.Get(key); data != nil {
 		if err := stmt.Unmarshal(data, v); err != nil {
-			return fmt.Errorf("%w: %w", errDamaged, err)
+			return fmt.Errorf("%w: %w", boltfile.ErrDamaged, err)
 		}
 	}
 	return nil

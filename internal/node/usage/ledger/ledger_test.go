@@ -18,6 +18,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/boltfile"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/receipt"
 )
@@ -150,7 +151,7 @@ func TestAFullDiskDelaysReceiptsAndLosesNone(t *testing.T) {
 		t.Fatalf("with an unsaved receipt the answer is %v, and %d readings are left", err, len(h.runs))
 	}
 	var err error
-	h.ledger.db, err = bolt.Open(h.path, 0o600, nil)
+	h.ledger.db, err = boltfile.Open(h.path, bolt.Options{})
 	must(t, err)
 	h.wantPeriods(alice, "22:30-22:50 20, 22:50-23:00 10, 23:00-23:00 0")
 }
