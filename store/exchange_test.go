@@ -82,7 +82,7 @@ func (p *netPeer) pack(t *testing.T, size int) cid.Cid {
 	}
 	base, err := p.PutBase(t.Context(), store.Base{Name: "debian:12", Kernel: add(1, "kernel", 1000), Rootfs: add(2, "rootfs", 100<<10)}, key)
 	check(t, err)
-	c, err := p.PutPack(t.Context(), store.Root{Name: "hello", Base: base, Layers: []store.Entry{add(3, "layer", size)}}, key)
+	c, err := p.PutPack(t.Context(), store.Root{Name: "hello", Base: base, Layers: []store.Entry{add(byte(3+size), "layer", size)}}, key)
 	check(t, err)
 	return c
 }
@@ -111,6 +111,27 @@ func TestFetchOverLibp2p(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A peer serves eight streams to one node, and each fetch wants two.
+func TestFetchesWaitForABusyPeer(t *testing.T) {
+	origin, node := newNetPeer(t), newNetPeer(t)
+	node.connect(t, origin)
+	var packs []cid.Cid
+	for n := range 24 {
+		packs = append(packs, origin.pack(t, 300<<10+n))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second) // less than it takes the origin to drop an idle stream
+	defer cancel()
+	var all sync.WaitGroup
+	for _, c := range packs {
+		all.Go(func() {
+			if err := node.Fetch(ctx, c, store.FetchOptions{From: []peer.ID{origin.host.ID()}}); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	all.Wait()
 }
 
 // Five nodes asking for one pack at once: the origin sends at most 2.5 copies.

@@ -22,6 +22,7 @@ var (
 	ErrLocked     = errors.New("store is in use by another process")
 	ErrTooLarge   = dagnode.ErrTooLarge // more than Config.MaxPack allows
 	ErrNoPeer     = download.ErrNoPeer
+	ErrBusy       = download.ErrBusy // peers have had no stream to spare for 30 times Config.Stall
 	ErrNoSpace    = errors.New("not enough disk space")
 	ErrInUse      = errors.New("another process uses the store") // returned by GC of a shared store
 )

@@ -29,10 +29,11 @@ type Source interface {
 // serveStream answers the requests of one stream until the peer closes it.
 func (e *Exchange) serveStream(ctx context.Context, s network.Stream) {
 	from := s.Conn().RemotePeer()
-	place := e.streams.acquirePlace(from, func() { _ = s.Reset() })
+	refuse := func() { _ = s.ResetWithError(network.StreamResourceLimitExceeded) } // the peer waits, and tries again
+	place := e.streams.acquirePlace(from, refuse)
 	if place == nil {
 		e.cfg.Full(from, errFull)
-		_ = s.ResetWithError(network.StreamResourceLimitExceeded)
+		refuse()
 		return
 	}
 	defer e.streams.releasePlace(place)

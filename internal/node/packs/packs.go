@@ -139,7 +139,7 @@ func (c *Service) download(ctx context.Context, owner stmt.Key, text string, r a
 // StoreProblem gives an error of the store its exit code and hint.
 func StoreProblem(err error) error {
 	switch {
-	case errors.Is(err, store.ErrNoPeer):
+	case errors.Is(err, store.ErrNoPeer), errors.Is(err, store.ErrBusy):
 		return api.Problemf(api.ExitUnreachable, "%v", err)
 	case errors.Is(err, store.ErrNotFound):
 		return api.Problemf(api.ExitNotFound, "%v", err)

@@ -77,6 +77,8 @@ func Explain(err error) (text string, hints []advice.Text, code int) {
 		return text, hint("the data does not match its hash; get it again from another source"), api.ExitFailed
 	case errors.Is(err, store.ErrNotFound):
 		return text, hint("to list the packs and bases on this machine: {form pack ls}, {form base ls}"), api.ExitNotFound
+	case errors.Is(err, store.ErrBusy):
+		return text, nil, api.ExitUnreachable
 	case errors.Is(err, store.ErrNoPeer):
 		return text, hint("no reachable peer has it; to check the connections: {form net peers}, {form node ls}"), api.ExitNotFound
 	case errors.Is(err, crdt.ErrNotOwner):

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -77,16 +79,20 @@ func (d *Plan) Apply(ctx context.Context) (r Result, err error) {
 	return r, err
 }
 
+// maxShips is how many services are shipped at once. A node fetches each pack over two streams, and gets eight from form.
+const maxShips = 4
+
 // startServices ships every service as soon as its dependencies allow, and waits for all.
 // A failure keeps only the services that depend on the failed one from being shipped.
 func (d *Plan) startServices(ctx context.Context) error {
 	step := progress.Start(ctx, KindService, "starting "+d.request.Project.Name)
 	stopOffer := d.offerNoWait(ctx)
+	ships := semaphore.NewWeighted(maxShips)
 	var all sync.WaitGroup
 	for _, s := range d.services {
 		all.Go(func() {
 			defer close(s.finished)
-			s.err = d.startService(ctx, s)
+			s.err = d.startService(ctx, s, ships)
 		})
 	}
 	all.Wait()
@@ -172,7 +178,8 @@ func (d *Plan) awaitHolders(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-func (d *Plan) startService(ctx context.Context, s *service) error {
+// startService holds a place in ships only while it ships, and never while it waits for a service.
+func (d *Plan) startService(ctx context.Context, s *service, ships *semaphore.Weighted) error {
 	if s.Replicas == 0 {
 		if s.id == "" {
 			return nil
@@ -184,7 +191,12 @@ func (d *Plan) startService(ctx context.Context, s *service) error {
 	if err != nil {
 		return err
 	}
-	if err := d.shipService(ctx, s, restart || d.request.recreates(s)); err != nil {
+	if err := ships.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	err = d.shipService(ctx, s, restart || d.request.recreates(s))
+	ships.Release(1)
+	if err != nil {
 		return err
 	}
 	if err := d.awaitService(ctx, s); err != nil {

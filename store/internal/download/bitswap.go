@@ -41,8 +41,9 @@ func (t *transfer) runBitswap(ctx context.Context) error {
 		if t.job.FetchedBytes.Load() > before {
 			stalls = 0
 		}
-		if stalls++; stalls >= maxStalls {
-			return t.noPeerError()
+		stalls++
+		if err := t.judgeStalls(stalls); err != nil {
+			return err
 		}
 		t.job.Log.Warn("bitswap stalled; starting a new session", "pack", t.job.Root)
 	}

@@ -62,8 +62,22 @@ func (j *Job) randomMembers() []peer.ID {
 
 // Describe returns the first complete and valid description that a peer sends. It asks the peers
 // that callers named, then the providers that the network finds, and last the connected members. A
-// slow peer does not delay the next one by more than hedgeDelay.
+// slow peer does not delay the next one by more than hedgeDelay. While a peer is busy, Describe waits and asks again.
 func (j *Job) Describe(ctx context.Context, newDescription func() Description) (Description, *FirstPeer, error) {
+	began := time.Now()
+	for refusals := 0; ; refusals++ {
+		d, first, err := j.askPeers(ctx, newDescription)
+		if !errors.Is(err, ErrBusy) || time.Since(began) > maxBusyStalls*j.Stall {
+			return d, first, err
+		}
+		if !waitForTurn(ctx, refusals) {
+			return nil, nil, ctx.Err()
+		}
+	}
+}
+
+// askPeers asks each peer once. It returns ErrBusy instead of ErrNoPeer if one of them was busy.
+func (j *Job) askPeers(ctx context.Context, newDescription func() Description) (Description, *FirstPeer, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	found := make(chan []peer.ID, 1)
@@ -119,6 +133,9 @@ func (j *Job) Describe(ctx context.Context, newDescription func() Description) (
 		}
 		if running > 0 || searching || slices.ContainsFunc(queue, func(p peer.ID) bool { return !asked[p] }) {
 			continue
+		}
+		if asking && slices.ContainsFunc(reasons, isBusy) {
+			return nil, nil, ErrBusy
 		}
 		if asking {
 			return nil, nil, errors.Join(ErrNoPeer, errors.Join(reasons...))

@@ -19,12 +19,13 @@ import (
 // maxAttempts is how often a peer is tried, with growing pauses, before it is dropped.
 const maxAttempts = 3
 
-// runPeer downloads leaves from one peer until none is missing, and retries temporary failures.
+// runPeer downloads leaves from one peer until none is missing, and retries temporary failures. It waits
+// for a busy peer as long as the transfer lasts.
 func (t *transfer) runPeer(ctx context.Context, p *remotePeer) {
 	defer t.retirePeer(ctx, p)
 	for n := range maxAttempts {
 		began := t.job.FetchedBytes.Load()
-		err := t.downloadFrom(ctx, p)
+		err := t.downloadInTurn(ctx, p)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
@@ -39,6 +40,22 @@ func (t *transfer) runPeer(ctx context.Context, p *remotePeer) {
 		}
 		if !wakeup.Sleep(ctx, pause) {
 			return
+		}
+	}
+}
+
+// downloadInTurn repeats downloadFrom while the peer is busy.
+func (t *transfer) downloadInTurn(ctx context.Context, p *remotePeer) error {
+	for refusals := 0; ; refusals++ {
+		err := t.downloadFrom(ctx, p)
+		if !isBusy(err) {
+			return err
+		}
+		t.mu.Lock()
+		t.busyAt = time.Now()
+		t.mu.Unlock()
+		if !waitForTurn(ctx, refusals) {
+			return ctx.Err()
 		}
 	}
 }
@@ -130,8 +147,23 @@ func (t *transfer) openStream(ctx context.Context, p *remotePeer) (Stream, error
 	return stream, nil
 }
 
-// keepPolling polls a peer's bitmaps over a separate stream until ctx ends.
+// keepPolling polls a peer's bitmaps until ctx ends. A peer without a stream for that can still send leaves.
 func (t *transfer) keepPolling(ctx context.Context, p *remotePeer) error {
+	for refusals := 0; ; refusals++ {
+		if err := t.pollOnNewStream(ctx, p); !isBusy(err) {
+			return err
+		}
+		t.mu.Lock()
+		p.polls++ // or the scheduler would hold segments back for an answer; see pickSegment
+		t.wakeRequesters()
+		t.mu.Unlock()
+		if !waitForTurn(ctx, refusals) {
+			return nil
+		}
+	}
+}
+
+func (t *transfer) pollOnNewStream(ctx context.Context, p *remotePeer) error {
 	var talk Stream
 	for {
 		t.mu.Lock()

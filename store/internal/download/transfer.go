@@ -51,6 +51,7 @@ type transfer struct {
 	waiting    []peer.ID // known peers beyond maxSources
 	noBulk     bool      // a bulk stream to some peer could not be opened
 	lastSeen   time.Time // when a bulk stream was last being read
+	busyAt     time.Time // when a peer last had no stream to spare
 }
 
 // receivedLeaf is a leaf that waits to be verified and written.
@@ -358,8 +359,16 @@ func (t *transfer) findProviders(ctx context.Context) {
 	}
 }
 
-func (t *transfer) noPeerError() error {
+// judgeStalls returns the error that ends a transfer after so many stalls in a row, or nil.
+func (t *transfer) judgeStalls(stalls int) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	isWaiting := time.Since(t.busyAt) < t.job.Stall+maxBusyPause
+	switch {
+	case stalls < maxStalls, isWaiting && stalls < maxBusyStalls:
+		return nil
+	case isWaiting:
+		return ErrBusy
+	}
 	return fmt.Errorf("%w: %d chunks are missing and %d peers were asked", ErrNoPeer, t.sched.missing, len(t.known))
 }
