@@ -22,7 +22,7 @@ func (s *Store) Pin(_ context.Context, c cid.Cid) error {
 	if err := CheckCID(c); err != nil {
 		return fmt.Errorf("pin: %w", err)
 	}
-	err := s.db.Update(func(tx *bolt.Tx) error { return tx.Bucket(bPins).Put(c.Bytes(), []byte{}) })
+	err := s.updateCatalogue(func(tx *bolt.Tx) error { return tx.Bucket(bPins).Put(c.Bytes(), []byte{}) })
 	if err != nil {
 		return fmt.Errorf("pin %s: %w", c, err)
 	}
@@ -31,7 +31,7 @@ func (s *Store) Pin(_ context.Context, c cid.Cid) error {
 
 // Unpin removes the pin of c. It does nothing if c is not pinned.
 func (s *Store) Unpin(_ context.Context, c cid.Cid) error {
-	err := s.db.Update(func(tx *bolt.Tx) error { return tx.Bucket(bPins).Delete(c.Bytes()) })
+	err := s.updateCatalogue(func(tx *bolt.Tx) error { return tx.Bucket(bPins).Delete(c.Bytes()) })
 	if err != nil {
 		return fmt.Errorf("unpin %s: %w", c, err)
 	}
@@ -123,7 +123,7 @@ func (s *Store) loadInfo(c cid.Cid) (Info, error) {
 // Remove deletes the record, pin and names of a pack or base, or returns ErrNotFound. GC frees its
 // images once nothing else refers to them.
 func (s *Store) Remove(_ context.Context, c cid.Cid) error {
-	err := s.db.Update(func(tx *bolt.Tx) error {
+	err := s.updateCatalogue(func(tx *bolt.Tx) error {
 		if tx.Bucket(bRoots).Get(c.Bytes()) == nil {
 			return ErrNotFound
 		}
@@ -167,7 +167,7 @@ func (s *Store) SetName(name string, c cid.Cid, publisher ed25519.PublicKey) err
 	if err := CheckCID(c); err != nil {
 		return fmt.Errorf("set name %s: %w", name, err)
 	}
-	err := s.db.Update(func(tx *bolt.Tx) error {
+	err := s.updateCatalogue(func(tx *bolt.Tx) error {
 		return putRecord(tx, bNames, []byte(name), nameRecord{CID: c.Bytes(), Publisher: publisher, Set: time.Now().Unix()})
 	})
 	if err != nil {

@@ -1,18 +1,23 @@
 package store
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"path/filepath"
 	"sync"
 	"time"
 
 	bolt "go.etcd.io/bbolt"
 	bolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/formthefog/formation/internal/boltfile"
 )
 
 // These times control how processes take turns with a shared database. A waiting process retries
-// bbolt's flock every 50 ms, so the file must stay closed for longer than that.
+// the file's lock every 50 ms, so the file must stay closed for longer than that.
 const (
 	shareIdle = 100 * time.Millisecond // close the file after this long without a transaction
 	shareHold = time.Second            // close it between transactions after this long
@@ -25,64 +30,110 @@ const (
 type database struct {
 	path        string
 	shared      bool
-	lockTimeout time.Duration // timeout for the file lock, at each open
+	lockTimeout time.Duration   // timeout for the file lock, at each open
+	damaged     context.Context // ends, with the cause, if the file is damaged after open
+	markDamaged context.CancelCauseFunc
 
 	mu       sync.Mutex
-	free     *sync.Cond // signalled when users drops to 0
-	db       *bolt.DB   // nil while the file is closed
-	users    int        // running transactions
+	free     *sync.Cond   // signalled when users drops to 0
+	db       *boltfile.DB // nil while the file is closed
+	file     fs.FileInfo  // the one that open has prepared
+	users    int          // running transactions
 	opened   time.Time
 	reopenAt time.Time // earliest time to open the file again
 	idle     *time.Timer
 	closed   bool
 }
 
-// openDB opens the database and creates missing buckets.
-func openDB(dir string, shared bool, wait time.Duration) (*database, error) {
+func newDatabase(dir string, shared bool, wait time.Duration) *database {
 	d := &database{path: filepath.Join(dir, "store.db"), shared: shared, lockTimeout: wait}
+	d.damaged, d.markDamaged = context.WithCancelCause(context.Background())
 	d.free = sync.NewCond(&d.mu)
 	d.idle = time.AfterFunc(time.Hour, d.closeIfIdle)
 	d.idle.Stop()
-	err := d.Update(func(tx *bolt.Tx) error {
-		for _, b := range [][]byte{bNodes, bRoots, bImages, bByRoot, bLeaves, bPins, bNames, bPackages} {
-			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
+	return d
+}
+
+// open opens the file, and runs prepare as its first transaction. If the error is boltfile.ErrDamaged, which prepare may
+// return too, the file was set aside.
+func (d *database) open(prepare func(*bolt.Tx) error) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	db, err := d.openFile()
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("open store: %w", err), d.Close())
+		return err
 	}
-	if shared {
+	if err = db.Update(prepare); errors.Is(err, boltfile.ErrDamaged) {
+		return db.SetAside(err)
+	}
+	if err == nil {
+		d.file, err = db.Stat()
+	}
+	if err != nil {
+		return errors.Join(err, db.Close())
+	}
+	d.db, d.opened = db, time.Now()
+	if d.shared {
 		// Other processes lock the file only briefly, which must not make a running operation fail.
-		d.lockTimeout = max(wait, shareWait)
+		d.lockTimeout = max(d.lockTimeout, shareWait)
+		d.idle.Reset(shareIdle)
 	}
-	return d, nil
+	return nil
+}
+
+func (d *database) openFile() (*boltfile.DB, error) {
+	db, err := boltfile.Open(d.path, bolt.Options{Timeout: d.lockTimeout, FreelistType: bolt.FreelistMapType, NoFreelistSync: true})
+	if errors.Is(err, boltfile.ErrLocked) {
+		return nil, fmt.Errorf("%w: %s", ErrLocked, filepath.Dir(d.path))
+	}
+	return db, err
+}
+
+// reopenFile refuses another file than the one that open has prepared, because images have other numbers there.
+func (d *database) reopenFile() (*boltfile.DB, error) {
+	db, err := d.openFile()
+	if err != nil {
+		return nil, err
+	}
+	file, err := db.Stat()
+	if err == nil {
+		err = db.View(func(tx *bolt.Tx) error {
+			if !os.SameFile(file, d.file) || tx.Bucket(bImages) == nil {
+				return fmt.Errorf("%w: it was emptied or replaced", boltfile.ErrDamaged)
+			}
+			return nil
+		})
+	}
+	if err != nil {
+		return nil, errors.Join(err, db.Close())
+	}
+	return db, nil
 }
 
 // View runs a read-only transaction.
-func (d *database) View(f func(*bolt.Tx) error) error {
-	db, err := d.acquire()
-	if err != nil {
-		return err
-	}
-	defer d.release()
-	return db.View(f)
-}
+func (d *database) View(f func(*bolt.Tx) error) error { return d.transact((*boltfile.DB).View, f) }
 
 // Update runs a read-write transaction.
-func (d *database) Update(f func(*bolt.Tx) error) error {
-	db, err := d.acquire()
-	if err != nil {
-		return err
+func (d *database) Update(f func(*bolt.Tx) error) error { return d.transact((*boltfile.DB).Update, f) }
+
+func (d *database) transact(run func(*boltfile.DB, func(*bolt.Tx) error) error, f func(*bolt.Tx) error) error {
+	if d.damaged.Err() != nil {
+		return context.Cause(d.damaged)
 	}
-	defer d.release()
-	return db.Update(f)
+	db, err := d.acquire()
+	if err == nil {
+		err = run(db, f)
+		d.release()
+	}
+	if errors.Is(err, boltfile.ErrDamaged) {
+		d.markDamaged(corruptf("%s has changed while it was in use (%v); start this program again, which rebuilds the file", d.path, err))
+		return context.Cause(d.damaged)
+	}
+	return err
 }
 
 // acquire opens the file if necessary. It returns ErrLocked if another process keeps it locked.
-func (d *database) acquire() (*bolt.DB, error) {
+func (d *database) acquire() (*boltfile.DB, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for d.shared && d.db != nil && time.Since(d.opened) > shareHold {
@@ -100,14 +151,9 @@ func (d *database) acquire() (*bolt.DB, error) {
 	}
 	if d.db == nil {
 		time.Sleep(time.Until(d.reopenAt))
-		db, err := bolt.Open(d.path, 0o600, &bolt.Options{
-			Timeout: d.lockTimeout, FreelistType: bolt.FreelistMapType, NoFreelistSync: true,
-		})
-		if errors.Is(err, bolterrors.ErrTimeout) {
-			return nil, fmt.Errorf("%w: %s", ErrLocked, filepath.Dir(d.path))
-		}
+		db, err := d.reopenFile()
 		if err != nil {
-			return nil, fmt.Errorf("open %s: %w", d.path, err)
+			return nil, err
 		}
 		d.db, d.opened = db, time.Now()
 	}
@@ -152,7 +198,7 @@ func (d *database) Close() error {
 	defer d.mu.Unlock()
 	d.closed = true
 	d.idle.Stop()
-	for d.users > 0 {
+	for d.users > 0 && d.damaged.Err() == nil { // after damage, a transaction may never end
 		d.free.Wait()
 	}
 	return d.closeFile()

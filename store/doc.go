@@ -16,13 +16,16 @@
 //     peers, but Path never returns one.
 //   - Chunks that exist in any image of the store are copied, not fetched. Packs that share a base
 //     or a layer store it once.
+//   - A damaged or missing index costs no pack. Open rebuilds it from the images, and from a second
+//     copy of the roots, pins and names.
 //   - All methods are safe for concurrent use. Concurrent fetches of one CID share one download.
 //
 // Limits:
 //   - Only one process can open a store; Open fails with ErrLocked for others. Processes that set
 //     Config.Shared take turns instead: one transaction at a time, and one writer for each image.
 //   - Nothing is deleted until GC is called. Pins and the caller of GC decide what is kept.
-//   - Blocks and Verify detect disk damage in a complete image. QEMU's reads do not.
+//   - Blocks and Verify detect disk damage in a complete image, and Open does if the file's size or
+//     time has changed. QEMU's reads do not.
 //   - A signature proves who made a pack, not that the pack may run here. The signed shared state
 //     decides that.
 package store

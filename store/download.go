@@ -23,7 +23,7 @@ import (
 // only missing data, and keeps partial progress for the next Fetch. Callers that fetch the same CID
 // share one download, which is cancelled when the last of them leaves.
 //
-// Errors include ErrNoPeer, ErrTooLarge, ErrNoSpace (with the needed and free bytes) and
+// Errors include ErrNoPeer, ErrBusy, ErrTooLarge, ErrNoSpace (with the needed and free bytes) and
 // ErrCorrupt. ErrCorrupt means that the pack itself is invalid; a peer that sends bad data is only
 // skipped.
 func (s *Store) Fetch(ctx context.Context, c cid.Cid, opts FetchOptions) error {
@@ -265,7 +265,7 @@ func discardIfDiskFull(err error, parts []*part) error {
 // putDescription stores a pack's nodes for later fetches and for peers. If pin is set, it also pins
 // the root and records it as complete.
 func (s *Store) putDescription(d *description, pin bool) error {
-	err := s.db.Update(func(tx *bolt.Tx) error {
+	err := s.updateCatalogue(func(tx *bolt.Tx) error {
 		for i, r := range d.roots {
 			if err := putSigned(tx, r, pin && i == 0); err != nil {
 				return err
@@ -286,7 +286,7 @@ func (s *Store) putDescription(d *description, pin bool) error {
 
 // markComplete records that all data of a root is present, and pins the root if pin is set.
 func (s *Store) markComplete(root cid.Cid, pin bool) error {
-	err := s.db.Update(func(tx *bolt.Tx) error {
+	err := s.updateCatalogue(func(tx *bolt.Tx) error {
 		var rec rootRecord
 		if err := getRecord(tx, bRoots, root.Bytes(), &rec); err != nil {
 			return err

@@ -64,7 +64,7 @@ func (p *part) Append(leaves []int32, complete bool) error {
 			}
 		}
 		if complete {
-			return putImage(tx, &p.record)
+			return p.s.putCompleteImage(tx, &p.record)
 		}
 		return nil
 	})

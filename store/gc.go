@@ -40,7 +40,7 @@ func (s *Store) GC(_ context.Context, keep func() []cid.Cid) (freed int64, err e
 
 func (s *Store) markAndSweep(keep func() []cid.Cid) (freed int64, err error) {
 	// One write transaction stops images being added, touched or pinned between mark and sweep.
-	err = s.db.Update(func(tx *bolt.Tx) error {
+	err = s.updateCatalogue(func(tx *bolt.Tx) error {
 		var roots []cid.Cid
 		if keep != nil {
 			roots = append(roots, keep()...)

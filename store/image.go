@@ -166,6 +166,9 @@ func (s *Store) touchImage(root cid.Cid) (r imageRecord, err error) {
 // moveIntoStore moves path durably to the image's final name.
 func (s *Store) moveIntoStore(path string, e Entry) error {
 	final := s.imagePath(e.Root)
+	if path == final {
+		return nil
+	}
 	err := os.Rename(path, final+".tmp")
 	if errors.Is(err, unix.EXDEV) {
 		if err = copyFile(path, final+".tmp"); err == nil {
@@ -240,8 +243,10 @@ func (s *Store) indexImage(r *imageRecord, t *chunks.Tree, nodes interiorNodes) 
 					return err
 				}
 			}
-			r.Whole = to == t.NumLeaves()
-			return putImage(tx, r)
+			if to < t.NumLeaves() {
+				return nil
+			}
+			return s.putCompleteImage(tx, r)
 		})
 		if err != nil {
 			return fmt.Errorf("index: %w", err)

@@ -33,6 +33,7 @@ type Store struct {
 	disk       disk
 	db         *database
 	folderLock *os.File
+	repairs    []string        // written only by Open
 	ctx        context.Context // cancelled by Close
 	cancel     context.CancelFunc
 	work       sync.WaitGroup // fetches and announcements
@@ -48,8 +49,8 @@ type Store struct {
 	verifiedAt map[uint32]time.Time // when this process last verified each image
 }
 
-// Open opens or creates the store in cfg.Dir, and cleans up after a crash. It returns ErrLocked if
-// another process has the store open, unless both set Config.Shared.
+// Open opens or creates the store in cfg.Dir, cleans up after a crash, and repairs damage; see
+// Repairs. It returns ErrLocked if another process has the store open, unless both set Config.Shared.
 func Open(cfg Config) (*Store, error) {
 	if cfg.Dir == "" {
 		return nil, errors.New("store: Dir is required")
@@ -66,17 +67,21 @@ func Open(cfg Config) (*Store, error) {
 			return nil, fmt.Errorf("open store: %w", err)
 		}
 	}
-	db, err := openDB(cfg.Dir, cfg.Shared, cfg.LockWait)
-	if err != nil {
-		return nil, err
-	}
+	db := newDatabase(cfg.Dir, cfg.Shared, cfg.LockWait)
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Store{
 		cfg: cfg, log: cfg.Logger, disk: realDisk, db: db, ctx: ctx, cancel: cancel, fetcher: cfg.Fetcher,
 		jobs: map[cid.Cid]*fetchJob{}, entryLocks: map[cid.Cid]chan struct{}{}, parts: map[cid.Cid]*part{},
 		verifiedAt: map[uint32]time.Time{},
 	}
-	if s.folderLock, err = openFolderLock(cfg.Dir, s.recoverFromCrash); err != nil {
+	err := s.openIndex()
+	if err == nil {
+		s.folderLock, err = openFolderLock(cfg.Dir, s.recoverFromCrash)
+	}
+	if err == nil {
+		err = s.adoptImages()
+	}
+	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open store: %w", err), s.Close())
 	}
 	return s, nil
@@ -97,6 +102,17 @@ func (s *Store) Close() error {
 		return fmt.Errorf("close store: %w", err)
 	}
 	return nil
+}
+
+// WaitForDamage returns ErrCorrupt once the index is damaged while the store is open, or nil when ctx ends. The store is
+// then useless until it is opened again.
+func (s *Store) WaitForDamage(ctx context.Context) error {
+	select {
+	case <-s.db.damaged.Done():
+		return context.Cause(s.db.damaged)
+	case <-ctx.Done():
+		return nil
+	}
 }
 
 // SetFetcher sets the network for fetches that start from now on.
@@ -129,7 +145,8 @@ func (s *Store) partPath(root cid.Cid) string {
 }
 
 // recoverFromCrash makes files and records agree. An image that was renamed but not recorded as
-// complete becomes a part again. It deletes files without a record, and records without a file.
+// complete becomes a part again. It deletes unfinished files without a record, and the records of
+// files that are gone or changed.
 func (s *Store) recoverFromCrash() error {
 	var records []imageRecord
 	err := s.db.View(func(tx *bolt.Tx) error {
@@ -156,11 +173,10 @@ func (s *Store) recoverFromCrash() error {
 			}
 			continue
 		}
-		known[img] = true
-		if st, err := os.Stat(img); err != nil || st.Size() != r.Size {
-			s.log.Warn("image file is gone or changed; forgetting it", "entry", e.Root, "err", err)
+		if isIntact, err := s.checkImageFile(r, e); err != nil {
+			return err
+		} else if !isIntact {
 			lost[r.id] = true
-			delete(known, img)
 		}
 	}
 	if err := s.deleteImageRecords(lost); err != nil {
@@ -178,7 +194,7 @@ func (s *Store) removeUnknownFiles(known map[string]bool) error {
 	for _, f := range files {
 		p := filepath.Join(dir, f.Name())
 		ours := slices.Contains([]string{".img", ".part", ".tmp", ".lock"}, filepath.Ext(p))
-		if ours && !known[p] {
+		if _, isImage := rootOfImageFile(f.Name()); ours && !isImage && !known[p] {
 			if err := os.Remove(p); err != nil {
 				return err
 			}

@@ -21,6 +21,8 @@ var (
 	bNames  = []byte("names")  // name → nameRecord
 
 	bPackages = []byte("packages") // digest of an INSTALL → wireEntry
+
+	allBuckets = [][]byte{bNodes, bRoots, bImages, bByRoot, bLeaves, bPins, bNames, bPackages}
 )
 
 // rootRecord is the metadata of a root node.
@@ -41,6 +43,8 @@ type imageRecord struct {
 	Chunker string `cbor:"chunker"`
 	Whole   bool   `cbor:"whole"`
 	Added   int64  `cbor:"added"` // unix seconds
+	// Modified is the time of a complete file's last write, in unix nanoseconds; 0 if it is not recorded.
+	Modified int64 `cbor:"modified,omitempty"`
 
 	id      uint32
 	existed bool // the record existed before this fetch

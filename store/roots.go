@@ -77,7 +77,7 @@ func (s *Store) putRoot(encode func() ([]byte, cid.Cid, error), kind string, ent
 	if err != nil {
 		return cid.Undef, err
 	}
-	err = s.db.Update(func(tx *bolt.Tx) error {
+	err = s.updateCatalogue(func(tx *bolt.Tx) error {
 		for _, e := range entries {
 			r, err := imageOf(tx, e.Root)
 			if err != nil {

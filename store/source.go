@@ -32,7 +32,7 @@ func PackCID(r Root) (cid.Cid, error) {
 // KeepPackages records that the image e contains the packages of an INSTALL. GC then keeps the
 // image as long as a pack whose Source names that INSTALL.
 func (s *Store) KeepPackages(install Digest, e Entry) error {
-	return s.db.Update(func(tx *bolt.Tx) error { return putRecord(tx, bPackages, install, e.Wire()) })
+	return s.updateCatalogue(func(tx *bolt.Tx) error { return putRecord(tx, bPackages, install, e.Wire()) })
 }
 
 // KeptPackages returns the image with the packages of an INSTALL, or ErrNotFound. The store does

@@ -251,6 +251,9 @@ func (d *formd) openStore() (err error) {
 	if d.store, err = store.Open(store.Config{Dir: d.dataPath("store"), Privacy: d, Logger: d.log.With("part", "store")}); err != nil {
 		return err
 	}
+	for _, text := range d.store.Repairs() {
+		d.warnAtStart(text)
+	}
 	d.guard, err = packguard.Open(d.dataPath("private-packs.json"), d.store, func() *crdt.View { return d.state.View() })
 	return err
 }

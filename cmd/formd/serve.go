@@ -79,6 +79,7 @@ func (d *formd) serve(ctx context.Context) error {
 			return wrapPartError("ingress", d.sites.Run(workCtx, d.state.Watch(workCtx), d.membership.Removed(), d.state.YieldedToTwin()))
 		})
 	}
+	above.Go(func() error { return d.store.WaitForDamage(workCtx) }) // the next start repairs it
 	above.Go(func() error { return d.announceReady(workCtx) })
 	above.Go(func() error { // stop if a lower part ends first
 		select {

@@ -64,6 +64,9 @@ func (s *Store) acquire(ctx context.Context) error {
 		switch {
 		case err == nil:
 			s.open.Store(opened)
+			for _, text := range opened.Repairs() {
+				progress.Warn(ctx, KindStore, "%s", text)
+			}
 		case !errors.Is(err, store.ErrLocked) || waited >= lockWait:
 			return fmt.Errorf("open %s: %w", s.Dir, err)
 		case waited > 0 && ctx.Err() != nil:
