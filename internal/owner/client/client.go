@@ -87,6 +87,7 @@ type Client struct {
 	keyErr error
 
 	streams    atomic.Int32 // of events, for waits
+	logStreams sync.Map     // by node: an *atomic.Int32 with the number of followed logs
 	offers     sync.Map     // by packOffer
 	changedAt  sync.Map     // time.Time by instance ID; see ExpectStop
 	packSentAt sync.Map     // time.Time by CID: when a node last received the pack from this client

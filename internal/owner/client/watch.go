@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -98,7 +100,7 @@ func (c *Client) watch(ctx context.Context, what watched, check func(*Waiting) (
 }
 
 const (
-	// maxStreams leaves room for requests: a node serves only 32 connections of one client.
+	// maxStreams limits the streams of events, and those of logs. That leaves room for requests: a node serves only 32 connections of one client.
 	maxStreams = 12
 	// ReopenPause is the time between two attempts to open a stream of events.
 	ReopenPause = 500 * time.Millisecond
@@ -107,6 +109,18 @@ const (
 	statusSilence = 30 * time.Second
 	eventsSilence = 2 * time.Second
 )
+
+// ReserveLogStream reports whether one more log may be followed on a node. If not, the caller must poll, so that
+// requests still get a connection. Call release in both cases.
+func (c *Client) ReserveLogStream(node stmt.Key) (ok bool, release func()) {
+	value, _ := c.logStreams.LoadOrStore(node, new(atomic.Int32))
+	open := value.(*atomic.Int32)
+	if open.Add(1) > maxStreams {
+		open.Add(-1)
+		return false, func() {}
+	}
+	return true, func() { open.Add(-1) }
+}
 
 // followChanges signals changed whenever the instance may have changed, until ctx ends. Each end of
 // a stream counts as a change. So nothing is missed while no stream is open, a node that gives this

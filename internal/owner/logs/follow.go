@@ -159,7 +159,9 @@ func (f *logFollower) readSource(ctx context.Context, c *client.Client, stop con
 		o = api.LogOptions{Since: cursor.last.Add(time.Nanosecond)}
 	}
 	f.mu.Unlock()
-	o.Slot, o.Follow = s.slot, true
+	mayFollow, release := c.ReserveLogStream(s.node)
+	defer release()
+	o.Slot, o.Follow = s.slot, mayFollow // without a stream, followSource asks again after a pause
 	return c.ReplicaLog(ctx, s.node, f.id, o, func(l api.LogLine) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
