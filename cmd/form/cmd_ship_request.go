@@ -105,7 +105,7 @@ func readSSHKeys(s string) ([]string, error) {
 	if key, err := kit.ParseAuthorizedKey(s); err == nil {
 		return []string{key}, nil
 	}
-	b, err := os.ReadFile(s)
+	b, err := readSmallFile(s)
 	if err != nil {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil, usererr.Errorf(api.ExitUsage, "SSH key %q is neither a public key nor a file", s)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/usage"
 	"github.com/formthefog/formation/internal/owner/usage/report"
@@ -106,15 +106,18 @@ func (o *usageOptions) parse(now time.Time) (err error) {
 	return nil
 }
 
+// maxUsageFile limits the file of --verify, in bytes.
+const maxUsageFile = 256 << 20
+
 func (a *app) verifyUsage(o usageOptions) (err error) {
 	if r := o.request; r.Instance+o.since+o.until+o.month+o.owner != "" || r.Host || len(r.Nodes) > 0 {
 		return usererr.Errorf(api.ExitUsage, "--verify sums what the file selects, so it takes only --by, --csv and --json")
 	}
 	var data []byte
 	if o.file == "-" {
-		data, err = io.ReadAll(a.stdin)
+		data, err = bounded.Read("standard input", a.stdin, maxUsageFile)
 	} else {
-		data, err = os.ReadFile(o.file)
+		data, err = bounded.ReadFile(o.file, maxUsageFile)
 	}
 	if err != nil {
 		return err

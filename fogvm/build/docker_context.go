@@ -27,7 +27,7 @@ func openDockerContext(o ImageOptions) (*buildContext, error) {
 		names, c.ignoreName = nil, o.IgnoredBy
 	}
 	for _, name := range names {
-		raw, err := os.ReadFile(name)
+		raw, err := readIgnoreFile(os.Open, name)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {

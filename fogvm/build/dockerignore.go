@@ -3,7 +3,9 @@ package build
 import (
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
+	"os"
 	"path"
 	"path/filepath"
 	"slices"
@@ -95,16 +97,31 @@ func (c *buildContext) readIgnore() error {
 	c.ignore = ignoreRules(nil)
 	c.ignoreName = ignoreFile
 	for _, name := range []string{ignoreFile, dockerIgnoreFile} {
-		text, err := c.root.ReadFile(name)
+		text, err := readIgnoreFile(c.root.Open, name)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err != nil {
-			return fmt.Errorf("read %s: %w", name, err)
+			return err
 		}
 		return c.useIgnoreFile(name, text, textfile.Read)
 	}
 	return nil
+}
+
+// readIgnoreFile reads no more than the limit allows, even in UTF-16.
+func readIgnoreFile(open func(string) (*os.File, error), name string) ([]byte, error) {
+	f, err := open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	const most = 2*maxIgnoreBytes + 2
+	raw, err := io.ReadAll(io.LimitReader(f, most+1))
+	if len(raw) > most {
+		return nil, &ContextError{name, formfile.Pos{Line: 1, Col: 1}, fmt.Sprintf("larger than %d bytes", maxIgnoreBytes)}
+	}
+	return raw, err
 }
 
 // useIgnoreFile applies the content of an ignore file. Only a .formignore has the syntax of .gitignore.

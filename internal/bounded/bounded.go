@@ -1,4 +1,4 @@
-// Package bounded collects output of unknown length in limited memory.
+// Package bounded collects output and files of unknown length in limited memory.
 package bounded
 
 import (

@@ -1,6 +1,7 @@
 package compose
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -16,11 +17,11 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/cli"
 	"github.com/compose-spec/compose-go/v2/consts"
-	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/types"
 	"github.com/sirupsen/logrus"
 
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/text/textfile"
 	"github.com/formthefog/formation/store/run"
 )
@@ -87,10 +88,12 @@ func loadAndTranslate(ctx context.Context, o Options, translate func(*translator
 		t.details, err = t.readFiles()
 		return err
 	})
-	if err != nil {
+	if e, isLimit := errors.AsType[*limitError](err); isLimit {
+		t.out.Findings = append(t.out.Findings, Finding{Refusal, e.file, e.line, "", e.text})
+	} else if err != nil {
 		return nil, err
 	}
-	if t.out.Findings = append(t.out.Findings, t.sources.checkAnchors()...); t.out.IsRefused() {
+	if t.out.IsRefused() {
 		return t.out, nil
 	}
 	t.raw, t.known = t.sources.readRawServices(), t.details.Environment.Clone()
@@ -162,8 +165,13 @@ func (t *translator) readFiles() (d types.ConfigDetails, err error) {
 		if err != nil {
 			return d, err
 		}
-		t.sources.addFile(name, d.WorkingDir, text)
 		d.ConfigFiles = append(d.ConfigFiles, types.ConfigFile{Filename: name, Content: []byte(text)})
+	}
+	if err := withoutWarnings(func() error { return checkBudget(d) }); err != nil {
+		return d, err
+	}
+	for _, f := range d.ConfigFiles {
+		t.sources.addFile(f.Filename, d.WorkingDir, string(f.Content))
 	}
 	return d, nil
 }
@@ -186,7 +194,7 @@ func (t *translator) parseProject(ctx context.Context, d types.ConfigDetails) (p
 			err = fmt.Errorf("a value has the wrong type (%v); check the indentation", r)
 		}
 	}()
-	return loader.LoadWithContext(ctx, d, func(o *loader.Options) {
+	return loadChecked(ctx, d, func(o *loader.Options) {
 		name := cmp.Or(t.options.Name, d.Environment[consts.ComposeProjectName])
 		o.SetProjectName(cmp.Or(name, loader.NormalizeProjectName(filepath.Base(d.WorkingDir))), name != "")
 		o.Interpolate.Substitute = t.substitute
@@ -199,37 +207,6 @@ func (t *translator) parseProject(ctx context.Context, d types.ConfigDetails) (p
 
 var errorLine = regexp.MustCompile(`(?:line | L)(\d+)`)
 
-// readEnvFile adds a file's variables to values. References see env first.
-func readEnvFile(f types.EnvFile, env, values types.Mapping) error {
-	text, err := readText(f.Path)
-	if err != nil {
-		return err
-	}
-	if f.Format == "raw" {
-		for line := range strings.SplitSeq(text, "\n") {
-			name, value, set := strings.Cut(strings.TrimLeft(line, " \t"), "=")
-			if !set {
-				value, set = env[name]
-			}
-			if set && !strings.HasPrefix(name, "#") {
-				values[name] = value
-			}
-		}
-		return nil
-	}
-	if f.Format != "" {
-		return fmt.Errorf("the format %q is unknown; use raw, or none", f.Format)
-	}
-	if err := dotenv.ParseWithFormat(strings.NewReader(text), "", values, env.Resolve, ""); err != nil {
-		place := showPath(f.Path) // the parser's own message may quote a secret
-		if m := errorLine.FindStringSubmatch(err.Error()); m != nil {
-			place += ":" + m[1]
-		}
-		return fmt.Errorf("%s: expected NAME=value, with closed quotes and every required ${VARIABLE} set", place)
-	}
-	return nil
-}
-
 func readText(name string) (string, error) {
 	f, err := os.Open(showPath(name))
 	if err != nil {
@@ -240,9 +217,12 @@ func readText(name string) (string, error) {
 }
 
 func decodeText(name string, r io.Reader) (string, error) {
-	raw, err := readAtMost(name, r, maxFileBytes)
+	raw, err := io.ReadAll(io.LimitReader(r, maxFileBytes+1))
 	if err != nil {
 		return "", err
+	}
+	if len(raw) > maxFileBytes {
+		return "", limitErrorf(name, 1+bytes.Count(raw, []byte("\n")), "the file is larger than %d KiB", maxFileBytes>>10)
 	}
 	text, err := textfile.Decode(raw)
 	if err != nil {
@@ -252,20 +232,7 @@ func decodeText(name string, r io.Reader) (string, error) {
 }
 
 func readFile(name string, limit int) ([]byte, error) {
-	f, err := os.Open(showPath(name))
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return readAtMost(f.Name(), f, limit)
-}
-
-func readAtMost(name string, r io.Reader, limit int) ([]byte, error) {
-	raw, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
-	if len(raw) > limit {
-		return nil, fmt.Errorf("%s is larger than %d KiB", name, limit>>10)
-	}
-	return raw, err
+	return bounded.ReadFile(showPath(name), limit)
 }
 
 func showPath(name string) string {
@@ -299,4 +266,11 @@ func captureWarnings(f func() error) ([]string, error) {
 	logrus.SetFormatter(&log)
 	err := f()
 	return log, err
+}
+
+// withoutWarnings drops the warnings of f, which runs inside captureWarnings.
+func withoutWarnings(f func() error) error {
+	defer logrus.SetFormatter(logrus.StandardLogger().Formatter)
+	logrus.SetFormatter(&warningLog{})
+	return f()
 }

@@ -60,26 +60,6 @@ func (s *sources) parseText(file, dir, text string) []document {
 	}
 }
 
-// checkAnchors refuses an anchor that contains itself. compose-go needs a minute to notice.
-func (s *sources) checkAnchors() (out []Finding) {
-	open := map[*yaml.Node]bool{}
-	var visit func(file string, n *yaml.Node)
-	visit = func(file string, n *yaml.Node) {
-		if open[n.Alias] {
-			out = append(out, Finding{Refusal, showPath(file), n.Line, "", fmt.Sprintf("*%s is inside its own anchor; check the indentation", n.Value)})
-		}
-		open[n] = true
-		for _, child := range n.Content {
-			visit(file, child)
-		}
-		delete(open, n)
-	}
-	for _, d := range s.docs {
-		visit(d.file, d.root)
-	}
-	return out
-}
-
 // addFile adds a file after the files that it includes.
 func (s *sources) addFile(file, dir, text string) {
 	s.first = cmp.Or(s.first, file)

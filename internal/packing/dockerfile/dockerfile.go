@@ -67,36 +67,36 @@ func (e *Error) Unwrap() error { return e.Err }
 
 // Check returns the first mistake that can be found without pulling images, as an *Error.
 func Check(name string, src []byte) error {
-	_, err := readText(name, src)
+	_, _, err := readText(name, src, nil)
 	return err
 }
 
-// readText returns a checked Dockerfile as UTF-8 with LF line ends.
-func readText(name string, src []byte) ([]byte, error) {
+// readText returns a checked Dockerfile as UTF-8 with LF line ends, and parsed.
+func readText(name string, src []byte, args map[string]string) ([]byte, *parser.Result, error) {
 	if len(src) > MaxBytes {
-		return nil, &Error{name, 1, fmt.Errorf("the file is larger than %d bytes", MaxBytes)}
+		return nil, nil, &Error{name, 1, fmt.Errorf("the file is larger than %d bytes", MaxBytes)}
 	}
 	decoded, err := textfile.Decode(src)
 	if at := (*textfile.Error)(nil); errors.As(err, &at) {
-		return nil, &Error{name, at.Line, errors.New(at.Msg)}
+		return nil, nil, &Error{name, at.Line, errors.New(at.Msg)}
 	}
 	text := []byte(decoded)
 	parsed, err := parser.Parse(bytes.NewReader(text))
 	if err != nil {
-		return nil, &Error{name, errorLine(err), err}
+		return nil, nil, &Error{name, errorLine(err), err}
 	}
 	if all := parsed.AST.Children; len(all) > maxInstructions {
-		return nil, &Error{name, all[maxInstructions].StartLine, fmt.Errorf("more than %d instructions", maxInstructions)}
+		return nil, nil, &Error{name, all[maxInstructions].StartLine, fmt.Errorf("more than %d instructions", maxInstructions)}
 	}
 	stages, _, err := instructions.Parse(parsed.AST, linter.New(&linter.Config{SkipAll: true}))
 	if err != nil {
 		line := errorLine(err)
-		return nil, &Error{name, line, errors.New(strings.TrimPrefix(err.Error(), fmt.Sprintf("dockerfile parse error on line %d: ", line)))}
+		return nil, nil, &Error{name, line, errors.New(strings.TrimPrefix(err.Error(), fmt.Sprintf("dockerfile parse error on line %d: ", line)))}
 	}
 	if len(stages) == 0 {
-		return nil, &Error{name, 1, errors.New("there is no FROM")}
+		return nil, nil, &Error{name, 1, errors.New("there is no FROM")}
 	}
-	return text, nil
+	return text, parsed, checkBudget(name, parsed, args, nil)
 }
 
 func errorLine(err error) int {
@@ -113,12 +113,13 @@ func errorLine(err error) int {
 // Compile reads a Dockerfile, and pulls the images that its target needs. Name is used in
 // messages. The error is an *Error.
 func Compile(ctx context.Context, name string, src []byte, o Options) (*Compiled, error) {
-	text, err := readText(name, src)
+	text, parsed, err := readText(name, src, o.Args)
 	if err != nil {
 		return nil, err
 	}
 	platform := ocispec.Platform{OS: "linux", Architecture: o.Arch}
-	t := &translator{file: name, images: &resolver{options: o, pulled: map[string]*image.Image{}}, nodes: map[string]*buildplan.Node{}, names: map[*buildplan.Node]string{}}
+	images := &resolver{options: o, pulled: map[string]*image.Image{}, check: func(img *image.Image) error { return checkBudget(name, parsed, o.Args, img) }}
+	t := &translator{file: name, images: images, nodes: map[string]*buildplan.Node{}, names: map[*buildplan.Node]string{}}
 	if syntax, _, _, ok := parser.DetectSyntax(text); ok && !strings.Contains(syntax, "docker/dockerfile") {
 		t.addWarning(1, "the front end %s is not fetched: the file is read as a standard Dockerfile", syntax)
 	}
@@ -135,6 +136,8 @@ func Compile(ctx context.Context, name string, src []byte, o Options) (*Compiled
 	})
 	if failed := (pullError{}); errors.As(err, &failed) {
 		return nil, &Error{name, errorLine(err), failed.error}
+	} else if beyond, ok := errors.AsType[*Error](err); ok {
+		return nil, beyond
 	} else if err != nil {
 		return nil, &Error{name, errorLine(err), err}
 	}

@@ -17,6 +17,7 @@ import (
 // A resolver serves the front end's concurrent requests for image configurations.
 type resolver struct {
 	options Options
+	check   func(*image.Image) error // the file's budget, with the variables of an image
 
 	mu     sync.Mutex
 	pulled map[string]*image.Image // by full reference
@@ -37,6 +38,9 @@ func (r *resolver) ResolveImageConfig(ctx context.Context, ref string, opt sourc
 		var err error
 		if img, err = r.options.Pull(ctx, strings.TrimPrefix(ref, "docker.io/library/")); err != nil {
 			return "", "", nil, pullError{err}
+		}
+		if err := r.check(img); err != nil {
+			return "", "", nil, err
 		}
 		r.pulled[ref] = img
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/name"
 
+	"github.com/formthefog/formation/internal/bounded"
 	"github.com/formthefog/formation/internal/text/textfile"
 )
 
@@ -68,8 +69,11 @@ func findLogins(ctx context.Context, repo name.Repository) (logins, error) {
 	}
 }
 
+// maxSettingsFile limits a file of Docker or Podman with logins or settings, in bytes.
+const maxSettingsFile = 1 << 20
+
 func readLogin(file string, repo name.Repository) (none authn.AuthConfig, err error) {
-	data, err := os.ReadFile(file)
+	data, err := bounded.ReadFile(file, maxSettingsFile)
 	if err != nil {
 		return none, ignoreMissing(err)
 	}

@@ -14,6 +14,8 @@ import (
 
 	"github.com/pelletier/go-toml/v2"
 	"go.podman.io/image/v5/pkg/tlsclientconfig"
+
+	"github.com/formthefog/formation/internal/bounded"
 )
 
 // InsecureError is a refusal to contact a host that Importer.Insecure would allow.
@@ -132,7 +134,7 @@ func readInsecureOfEngines() (list HostList, problem error) {
 					Insecure         bool
 				} `json:"-" toml:"registry"`
 			}
-			data, err := os.ReadFile(file)
+			data, err := bounded.ReadFile(file, maxSettingsFile)
 			if err == nil && filepath.Ext(file) == ".json" {
 				err = json.Unmarshal(data, &settings)
 			} else if err == nil {
