@@ -91,7 +91,7 @@ func TestAShipKeepsTheSSHKeysOfOtherKits(t *testing.T) {
 		if key != "" {
 			key = fmt.Sprintf("ssh-keys = [%q]", key)
 		}
-		writeProjectFile(t, h.dir+"/"+kit+"/config.toml", key)
+		writeProjectFile(t, h.dir+"/"+kit+"/config.toml", key+"\n")
 		if h.expect("up -d", 0, "web "+done); !slices.Equal(h.service("web").SSHKeys[1:], want) {
 			t.Errorf("the further keys are %q, want %q", h.service("web").SSHKeys[1:], want)
 		}

@@ -16,6 +16,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/pelletier/go-toml/v2"
 
@@ -146,6 +147,9 @@ func (e *ConfigError) Error() string { return e.Text }
 // Parse decodes a configuration. name is the file name for messages. Errors are *ConfigError.
 func Parse(name string, b []byte) (Config, error) {
 	var c Config
+	if strings.HasPrefix(configHeader, string(b)) { // or new instances would silently lose the hosts of "on"
+		return c, &ConfigError{name + ":1:1: the file is empty or cut short, so its settings are lost"}
+	}
 	if err := settings.Decode(name, b, &c); err != nil {
 		return Config{}, &ConfigError{err.Error()}
 	}

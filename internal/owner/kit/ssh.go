@@ -29,7 +29,7 @@ func WriteSSHKey(path string, owner ed25519.PrivateKey) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("SSH key: %w", err)
 	}
-	if _, err := os.Stat(path); err == nil && bytes.Equal(have, pub) {
+	if bytes.Equal(have, pub) && hasSSHKey(path, key) {
 		return nil
 	}
 	block, err := ssh.MarshalPrivateKey(key, "form-kit")
@@ -40,6 +40,18 @@ func WriteSSHKey(path string, owner ed25519.PrivateKey) error {
 		return err
 	}
 	return WriteFile(path+".pub", pub)
+}
+
+// hasSSHKey reports whether the file at path is readable, and has this private key or one that the user has encrypted.
+func hasSSHKey(path string, key ed25519.PrivateKey) bool {
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return false
+	}
+	parsed, err := ssh.ParseRawPrivateKey(text)
+	_, isEncrypted := errors.AsType[*ssh.PassphraseMissingError](err)
+	have, ok := parsed.(*ed25519.PrivateKey)
+	return isEncrypted || ok && key.Equal(*have)
 }
 
 // ParseAuthorizedKey checks one authorized_keys line and returns it trimmed and without options.
