@@ -508,11 +508,20 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 			return fmt.Errorf("start VM: %w", err)
 		}
 	}
+	system, volumes := filepath.Join(w.dir, diskFile), filepath.Join(disks.VolumeDir(w.dir), diskFile)
+	if w.loan.rule == nil { // the log of copies checks its disks itself
+		if err := cmp.Or(disks.CheckSize(system), disks.CheckSize(volumes)); err != nil {
+			return err
+		}
+	}
 	inst, err := w.m.hyp.start(ctx, w.dir, want, w.loan.rule)
 	if err != nil {
 		w.unsure = true // the start may have partly succeeded
 		w.setMayRun(true)
 		return fmt.Errorf("start VM: %w", err)
+	}
+	if err := errors.Join(disks.RecordSize(system), disks.RecordSize(volumes)); err != nil {
+		w.m.log.Warn("a later start cannot tell whether a disk was cut", "instance", w.id, "err", err)
 	}
 	w.setDefinition(&vmspec.Spec{VM: want, Rule: w.loan.rule})
 	w.setCurrentVM(inst)
