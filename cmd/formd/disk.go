@@ -4,6 +4,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/node/diskwatch"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/attention"
 )
 
@@ -41,9 +42,9 @@ func (d *formd) changingLabels() map[string]string {
 	}
 	switch {
 	case d.state.HasLostState():
-		labels[attention.StateLabel] = attention.StateAwaited
+		labels[api.StateLabel] = attention.StateAwaited
 	case d.state.HasGaps():
-		labels[attention.StateLabel] = attention.StateLost
+		labels[api.StateLabel] = attention.StateLost
 	}
 	return labels
 }

@@ -167,9 +167,12 @@ func (s *server) listEntryNodes(v *crdt.View, self stmt.Key, owner string) []Nod
 	})
 }
 
+// StateLabel is the label of a node whose state log has lost statements. Package attention has its values.
+const StateLabel = "formd.state"
+
 // withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report trouble or a witness.
 func withoutDetails(n crdt.Node) crdt.Node {
-	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) && !plan.IsShortOfMemory(n.Labels) && !plan.IsWitness(n.Labels) {
+	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) && !plan.IsShortOfMemory(n.Labels) && !plan.IsWitness(n.Labels) && n.Labels[StateLabel] == "" {
 		n.Labels = nil
 	}
 	return n
