@@ -74,6 +74,11 @@ func PlanRestore(ctx context.Context, c *client.Client, i api.Instance, replicas
 		if at < 0 {
 			continue // the node's refusal explains that
 		}
+		if list[at].Damaged && scope != ScopeVolumes { // a part that is lost would look like one that it never had
+			return nil, usererr.Errorf(api.ExitFailed, "checkpoint %s is damaged on %s; nothing was changed", name, c.NodeName(ctx, r.Node)).
+				Hint("to choose another one: {form checkpoint ls %s}", i.Name).
+				Hint("if its volumes are intact, they can return alone: {form checkpoint restore %s %s --volumes-only}", i.Name, name)
+		}
 		saved := SavedDisk{What: "checkpoint " + name, Pack: list[at].Pack, Bytes: list[at].DiskBytes, HasVolumes: list[at].Bytes > 0 || list[at].DiskBytes == 0}
 		d, err := PlanDiskReturn(ctx, c, i, r, saved, scope)
 		if err == nil && d.Change != nil {
