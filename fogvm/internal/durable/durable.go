@@ -74,7 +74,7 @@ func ReadJSON(path string, v any) error {
 		return err
 	}
 	if err := json.Unmarshal(data, v); err != nil {
-		return fmt.Errorf("read %s: %w", filepath.Base(path), err)
+		return fmt.Errorf("%s is damaged: %w", filepath.Base(path), err)
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package copies
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -244,7 +245,11 @@ func (p *part) sealCopies(ctx context.Context, t *rules.Takeover, promised []stm
 	if !t.Override.AcceptLoss { // another copy is of no use, and may have to be saved later
 		promised = slices.DeleteFunc(promised, func(k stmt.Key) bool { return !slices.Contains(nodesOf(t.Record.Copies()), k) })
 	}
+	var ownTrouble string
 	for node, a := range p.askAll(ctx, promised, q) {
+		if node == p.s.cfg.Self && !a.Sealed.Whole {
+			ownTrouble = cmp.Or(a.Refusal, "its files are damaged or incomplete")
+		}
 		if a.Refusal != "" {
 			p.log.Warn("a copy cannot be sealed", "peer", node, "reason", a.Refusal)
 			continue
@@ -255,7 +260,11 @@ func (p *part) sealCopies(ctx context.Context, t *rules.Takeover, promised []stm
 	}
 	source, missing, ok := t.Source()
 	if !ok {
-		return q, source, nil, errNewestCopy(distinctNodes(slices.DeleteFunc(nodesOf(missing), func(k stmt.Key) bool { return slices.Contains(promised, k) })))
+		silent := distinctNodes(slices.DeleteFunc(nodesOf(missing), func(k stmt.Key) bool { return slices.Contains(promised, k) }))
+		if len(silent) == 0 && ownTrouble != "" {
+			return q, source, nil, &waitReason{text: "its copy of the data cannot be used (" + ownTrouble + "), so another copy or a backup must replace it", needsOwner: true}
+		}
+		return q, source, nil, errNewestCopy(silent)
 	}
 	if err := p.checkpoints.lock(ctx); err != nil { // ends what the former holder still sends
 		return q, source, nil, err
