@@ -122,6 +122,12 @@ func (f *fleet) startIn(ns *wgtest.Namespace, args ...string) *member {
 
 // run starts a node's formd, for the first time or again.
 func (m *member) run() {
+	m.f.t.Helper()
+	must(m.f.t, m.launch())
+}
+
+// launch is run, but returns an error if formd ends before it is ready.
+func (m *member) launch() error {
 	t := m.f.t
 	t.Helper()
 	args := []string{"run", "--data", filepath.Join(m.dir, "data"), "--api", "unix://" + m.socket(), "--web", "off",
@@ -186,10 +192,11 @@ func (m *member) run() {
 			}
 		}
 	case <-m.gone:
-		t.Fatalf("formd of %s ended before it was ready:\n%s", m.dir, m.tail())
+		return fmt.Errorf("formd of %s ended before it was ready:\n%s", m.dir, m.tail())
 	case <-time.After(2 * time.Minute):
 		t.Fatalf("formd of %s was not ready within 2 minutes:\n%s", m.dir, m.tail())
 	}
+	return nil
 }
 
 var portsTried atomic.Int32
