@@ -164,7 +164,8 @@ func (n *serviceNetwork) configOf(s *guestwire.Service) guestwire.Config {
 			}
 		}
 		for _, name := range names {
-			if !slices.ContainsFunc(s.Config.Hosts, func(h run.Host) bool { return h.Name == name }) {
+			// The host's own name gets a line of its own, which has its full name first.
+			if !strings.EqualFold(name, cfg.OwnHostname) && !slices.ContainsFunc(s.Config.Hosts, func(h run.Host) bool { return h.Name == name }) {
 				cfg.Hosts = append(cfg.Hosts, run.Host{Name: name, Address: at})
 			}
 		}
