@@ -139,35 +139,25 @@ func (i projectInstance) listAdditions() (names []string) {
 	return names
 }
 
-// Apply signs all changes before it submits one. It signs nothing if an instance that the plan
-// deletes has got data since; the error then wraps edit.ErrStalePlan.
+// Apply stops each service before those that it depends on, and waits for each level but the last. It deletes nothing if an
+// instance that the plan deletes has got data since; the error then wraps edit.ErrStalePlan.
 func (p *DownPlan) Apply(ctx context.Context) error {
-	ids := lists.Map(p.instances, func(i projectInstance) string { return i.ID })
-	au, err := p.client.LoadAuthorFor(ctx, ids...)
-	if err != nil {
-		return err
-	}
-	var all [][]byte
 	for _, i := range p.instances {
-		var raws [][]byte
-		switch now, _ := client.FindSpec(au, i.ID); {
-		case p.keeps(i):
-			p.client.ExpectStop(i.ID)
-			raws, err = p.signStop(ctx, au, i)
-		case p.keeps(projectInstance{Spec: now, passedPassword: i.passedPassword, passedBackups: i.passedBackups}):
-			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, edit.ErrStalePlan).Hint("it has data now; run the command again to stop it")
-		default:
-			err = edit.DeleteWith(ctx, p.client, au, i.ID)
-		}
-		if err != nil {
-			return client.ExplainSignError("take down "+i.Name, i.Name, err)
-		}
-		all = append(all, raws...)
-	}
-	if len(all) > 0 {
-		if _, err := p.client.API().Submit(ctx, all); err != nil {
+		if err := checkTakeDown(ctx, p.client, i, p.keeps(i)); err != nil {
 			return err
 		}
+	}
+	for _, level := range listStopLevels(p.instances) { // also those to delete: a deleted instance is off the mesh at once
+		if err := p.submitChanges(ctx, level, nil); err != nil {
+			return err
+		}
+		if err := p.awaitStops(ctx, level); err != nil {
+			return err
+		}
+	}
+	deleted := lists.Filter(p.instances, func(i projectInstance) bool { return !p.keeps(i) })
+	if err := p.submitChanges(ctx, lists.Filter(p.instances, p.keeps), deleted); err != nil {
+		return err
 	}
 	for _, i := range p.instances {
 		kept := i.listAdditions()
@@ -190,6 +180,38 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 	return nil
 }
 
+// submitChanges signs all stops before it changes anything.
+func (p *DownPlan) submitChanges(ctx context.Context, stopped, deleted []projectInstance) error {
+	au, err := p.client.LoadAuthorFor(ctx, lists.Map(p.instances, func(i projectInstance) string { return i.ID })...)
+	if err != nil {
+		return err
+	}
+	for _, i := range p.instances {
+		now, _ := client.FindSpec(au, i.ID)
+		if !p.keeps(i) && p.keeps(projectInstance{Spec: now, passedPassword: i.passedPassword, passedBackups: i.passedBackups}) {
+			return usererr.Errorf(api.ExitFailed, "%s was not taken down: %w", i.Name, edit.ErrStalePlan).Hint("it has data now; run the command again to stop it")
+		}
+	}
+	var all [][]byte
+	for _, i := range stopped {
+		p.client.ExpectStop(i.ID)
+		raws, err := p.signStop(ctx, au, i)
+		if err != nil {
+			return client.ExplainSignError("take down "+i.Name, i.Name, err)
+		}
+		all = append(all, raws...)
+	}
+	for _, i := range deleted {
+		if err := edit.DeleteWith(ctx, p.client, au, i.ID); err != nil {
+			return client.ExplainSignError("take down "+i.Name, i.Name, err)
+		}
+	}
+	if len(all) > 0 {
+		_, err = p.client.API().Submit(ctx, all)
+	}
+	return err
+}
+
 // signStop also notes that a carry-over has ended, which a stopped instance no longer shows.
 func (p *DownPlan) signStop(ctx context.Context, au *crdt.Author, i projectInstance) ([][]byte, error) {
 	var edits client.Edits
@@ -207,12 +229,13 @@ func (p *DownPlan) signStop(ctx context.Context, au *crdt.Author, i projectInsta
 
 // Wait follows Apply, and returns once the VMs of the stopped instances have ended.
 func (p *DownPlan) Wait(ctx context.Context) error {
+	return p.awaitStops(ctx, lists.Filter(p.instances, p.keeps))
+}
+
+func (p *DownPlan) awaitStops(ctx context.Context, stopped []projectInstance) error {
 	step := progress.Start(ctx, KindService, "stopping")
 	defer step.Done()
-	for _, i := range p.instances {
-		if !p.keeps(i) {
-			continue
-		}
+	for _, i := range stopped {
 		last, err := await.Until(ctx, p.client, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
 			return i.Status != api.StatusPending || i.Desired.Phase != string(crdt.PhaseStopped), nil
 		})

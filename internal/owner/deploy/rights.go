@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/ship"
 )
 
@@ -30,20 +31,23 @@ func (d *Plan) checkRights(ctx context.Context) error {
 		leaving = append(leaving, s.former...)
 	}
 	for _, i := range leaving {
-		var err error
-		if i.hasData() {
-			err = d.checkChange(ctx, "take down", i, stopSpec)
-		} else {
-			err = ship.CheckRights(ctx, d.client, "take down "+i.Name, i.Name, func(au *crdt.Author) error {
-				_, err := au.Delete(i.ID)
-				return err
-			})
-		}
-		if err != nil {
+		if err := checkTakeDown(ctx, d.client, i, i.hasData()); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// checkTakeDown fails if the caller's key may not stop an instance that is kept, or delete one that is not.
+func checkTakeDown(ctx context.Context, c *client.Client, i projectInstance, isKept bool) error {
+	return ship.CheckRights(ctx, c, "take down "+i.Name, i.Name, func(au *crdt.Author) (err error) {
+		if isKept {
+			_, err = au.Set(i.ID, stopSpec)
+		} else {
+			_, err = au.Delete(i.ID)
+		}
+		return err
+	})
 }
 
 func (d *Plan) checkChange(ctx context.Context, verb string, i projectInstance, mutate func(*crdt.Spec)) error {
