@@ -476,8 +476,8 @@ func TestUpGivesTheRemedyForTheQuota(t *testing.T) {
 // Without the kit, the command could act on another owner's instance of that name.
 func TestFindingsAndFixesNameTheKit(t *testing.T) {
 	h := newComposeHome(t)
-	h.setServices("web: {image: app:1, tty: true}")
-	h.expect("--config "+h.dir+" up -d", 0, "web created", "use form --config "+h.dir+" ssh for a terminal")
+	h.setServices("web: {image: app:1, pull_refresh_after: 1h}")
+	h.expect("--config "+h.dir+" up -d", 0, "web created", "use form --config "+h.dir+" up --pull always")
 	empty := t.TempDir()
 	t.Setenv("FORM_KEY_FILE", filepath.Join(empty, "missing.key"))
 	if _, out, _ := h.form("--config", empty, "doctor"); !strings.Contains(out, "fix: form --config "+empty+" kit init") {

@@ -74,7 +74,8 @@ func (p *Project) CompareWith(other string, packs map[string]*store.Root, domain
 		return []Finding{t.sources.newFinding(level, key{"services"},
 			"the project %s is new and starts without data, and your project %s %s; to update that one, add -p %[2]s, and for a second one, add -p %[1]s", p.DockerName, other, why)}, nil
 	}
-	isNamedByFolder := p.DockerName == loader.NormalizeProjectName(filepath.Base(p.Folder))
+	isNamedByFile := slices.ContainsFunc(t.details.ConfigFiles, func(f types.ConfigFile) bool { return findProjectName(t.sources.parsed[f.Filename]) != "" })
+	isNamedByFolder := !isNamedByFile && p.DockerName == loader.NormalizeProjectName(filepath.Base(p.Folder))
 	alike, lostName := 0, false
 	for _, s := range p.Services {
 		old, ok := stored[label+strings.TrimPrefix(s.Instance, p.Name)]

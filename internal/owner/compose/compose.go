@@ -103,6 +103,8 @@ type Service struct {
 	Pull    image.PullPolicy  `json:"-"`
 	Attach  bool              `json:"-"` // form up shows its output
 	Secrets map[string][]byte `json:"-"` // files, by the name of the secret
+	// HasCompleted is set by a plan if the service stays in its shared VM without running again.
+	HasCompleted bool `json:"-"`
 
 	project   string
 	config    types.ServiceConfig
@@ -110,6 +112,7 @@ type Service struct {
 	siblings  types.Services
 	sources   *sources
 	variables map[string]string
+	isAsked   bool                // it is behind a profile, and the command names it, its profile or a dependent
 	copies    map[string]fileCopy // by Mount.Path
 
 	stored      storedService
@@ -119,7 +122,7 @@ type Service struct {
 	isUndecided bool                 // neither says whether it is public
 
 	udpPorts  []Port
-	publicTCP []int // 0 stands for the first port
+	publicTCP []Port // a Target of 0 stands for the first port
 
 	sourceMounts   []sourceMount
 	homes          []*home

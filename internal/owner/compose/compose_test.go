@@ -92,7 +92,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"ipc: host":                            "4: error: services.web.ipc",
 		"network_mode: host":                   "4: error: services.web.network_mode",
 		"privileged: true":                     "4: note: services.web.privileged: ignored",
-		"group_add: [adm]":                     "4: warning: services.web.group_add: ignored",
+		"dns: [1.1.1.1]":                       "4: warning: services.web.dns: ignored",
 		"platform: linux/arm64":                "4: error: …only linux/amd64",
 		"user: a b":                            "4: error: services.web.user",
 		"stop_signal: SIGX":                    "4: error: services.web.stop_signal",

@@ -200,7 +200,7 @@ func (t *translator) listMount(s *Service, f seedFiles, m sourceMount) error {
 }
 
 func (s *Service) collectData() run.Data {
-	d := run.Data{Views: s.Views, Hidden: s.hidden}
+	d := run.Data{Views: s.Views, Hidden: s.hidden, NoCopy: s.settings.Data.NoCopy}
 	for _, f := range s.seeds {
 		f.Carry = slices.Clone(f.Carry)
 		d.Seeds = append(d.Seeds, f.Seed)

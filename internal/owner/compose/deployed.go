@@ -28,6 +28,8 @@ type Deployed struct {
 	FetchLayers func(instance string) ([]string, error)
 	// Abandoned has the files of the layers of each pack that an instance has gone back from.
 	Abandoned map[string][][]string
+	// Domains are the addresses that the project's files have given its instances, also to the Deleted.
+	Domains []string
 	// Checkout is the project's folder. Without it, no mounted files are compared.
 	Checkout *checkout.Checkout
 }

@@ -1,8 +1,13 @@
 package compose
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/loader"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/domain/typed"
@@ -20,11 +25,15 @@ func (t *translator) translateDomains(s *Service, value any) {
 		text, isText := item.(string)
 		r, err := typed.ParseRule(text)
 		hasIt := func(o *Service) bool { return domain.Index(o.Domains, r.Address()) >= 0 }
+		owner := t.findDomainOwner(at, text)
 		switch other := slices.IndexFunc(t.out.Services, hasIt); {
 		case !isText:
 			t.addFinding(Refusal, at, "write each domain as text: %s", typed.Usage)
 		case err != nil:
 			t.addFinding(Refusal, at, "%v", err)
+		case owner != "" && !slices.Contains(t.deployed.Domains, r.Address()):
+			t.addFinding(Note, at, "%s belongs to the project %s, which this file names; %s does not take it, and keeps the domains that it has",
+				r.Address(), owner, t.project.Name)
 		case hasIt(s):
 			t.addFinding(Refusal, at, "%s is given twice", r.Address())
 		case other >= 0:
@@ -36,6 +45,36 @@ func (t *translator) translateDomains(s *Service, value any) {
 			s.Domains = append(s.Domains, r)
 		}
 	}
+}
+
+// findDomainOwner returns the other project to which a domain belongs, or "". A domain that is written out in a
+// file with a name belongs to the project of that name. at is the key that has the rule.
+func (t *translator) findDomainOwner(at key, rule string) (owner string) {
+	address, _, _ := strings.Cut(rule, " ")
+	for _, f := range t.details.ConfigFiles {
+		docs := t.sources.parsed[f.Filename]
+		found := t.sources.findIn(docs, at, map[*yaml.Node]bool{})
+		hasIt := func(n *yaml.Node) bool { return n.Value == address || strings.HasPrefix(n.Value, address+" ") }
+		if found.depth < len(at) || !slices.ContainsFunc(listScalars(found.value), hasIt) {
+			continue
+		}
+		owner = findProjectName(docs)
+		if owner == "" || owner == t.project.Name {
+			return ""
+		}
+	}
+	return owner
+}
+
+// findProjectName returns the name that a file gives its project, or "" if it has none or takes it from a variable.
+func findProjectName(docs []document) (name string) {
+	for _, d := range docs {
+		name = cmp.Or(textOf(findPath(d.root, "name")), name)
+	}
+	if strings.Contains(name, "$") {
+		return ""
+	}
+	return loader.NormalizeProjectName(name)
 }
 
 // addDomains leads the domains that name no port to the service's first public TCP port, or else to first.

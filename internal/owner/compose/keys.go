@@ -35,27 +35,28 @@ var keyRules = func() map[string]keyRule {
 	carry(s, `profiles extends image pull_policy platform command entrypoint user working_dir stop_signal
 		environment env_file restart scale attach container_name hostname links networks.aliases network_mode
 		volumes_from ipc cpus cpu_count mem_limit mem_reservation shm_size tmpfs expose`)
-	carry(s, "stop_grace_period extra_hosts sysctls")
+	carry(s, "stop_grace_period extra_hosts sysctls ulimits umask group_add domainname stdin_open tty storage_opt dns dns_search")
+	carry(s+".pre_stop", "command user working_dir environment")
 	carry(s+".depends_on", "condition restart required")
 	carry(s+".healthcheck", "test timeout interval retries start_period disable")
 	carry(s+".ports", "target published protocol host_ip mode")
-	carry(s+".volumes", "type source target read_only bind.create_host_path volume.subpath tmpfs.size tmpfs.mode")
+	carry(s+".volumes", "type source target read_only bind.create_host_path volume.subpath volume.nocopy tmpfs.size tmpfs.mode")
 	carry(s+".secrets "+s+".configs", "source target uid gid mode")
 	carry(s+".build", "context dockerfile dockerfile_inline args target no_cache pull tags secrets.source secrets.target")
 	carry(s+".deploy", "mode replicas restart_policy.condition")
 	carry(s+".deploy.resources.limits "+s+".deploy.resources.reservations", "cpus memory")
 	carry("networks", "internal")
+	carry("volumes", "driver")
 	carry("secrets configs", "file environment content")
 
-	note(s, "cap_add privileged", "root has all privileges in its own VM")
+	note(s, "cap_add privileged pre_stop.privileged", "root has all privileges in its own VM")
 	note(s, "cap_drop security_opt userns_mode cgroup cgroup_parent isolation runtime uts device_cgroup_rules",
 		"a VM isolates the service")
 	note(s, `blkio_config cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpuset cpu_shares memswap_limit
-		mem_swappiness oom_kill_disable oom_score_adj pids_limit ulimits storage_opt deploy.resources.limits.pids
+		mem_swappiness oom_kill_disable oom_score_adj pids_limit deploy.resources.limits.pids
 		deploy.resources.reservations.pids`, "the size of the VM limits the service; set cpus and mem_limit")
 	note(s, "logging log_driver log_opt", "form logs shows the output")
 	note(s, "init", "every VM has an init process")
-	note(s, "stdin_open tty", "use form ssh for a terminal")
 	note(s, "develop", "run form up again after a change")
 	note(s, "pull_refresh_after", "use form up --pull always")
 	note(s, "healthcheck.start_interval", "the check runs every second until it first passes")
@@ -65,7 +66,6 @@ var keyRules = func() map[string]keyRule {
 	note(s+".deploy", "update_config rollback_config endpoint_mode", "the swarm rolls out and names replicas by its own rules")
 	note(s+".deploy.restart_policy", "delay max_attempts window", "restarts continue without a limit, with growing delays")
 	note(s+".volumes", "consistency bind.selinux bind.propagation bind.recursive", "no folder of a host is mounted")
-	note(s+".volumes", "volume.nocopy", "a new volume begins with the image's files")
 	note(s+".build", "cache_from cache_to provenance sbom isolation network shm_size ulimits platforms",
 		"form builds for the architecture of the swarm's nodes, with its own sandbox and cache")
 	note(s+".build.secrets", "uid gid mode", "set it in RUN --mount")
@@ -73,21 +73,19 @@ var keyRules = func() map[string]keyRule {
 	note(s+".networks", "driver_opts gw_priority interface_name priority use_service_name_alias", oneNetwork)
 	note("networks", "driver driver_opts ipam attachable enable_ipv4 enable_ipv6", oneNetwork)
 	note("networks", "external", oneNetwork+"; a service of another project has the name PROJECT-SERVICE")
-	note("volumes", "driver", "the volume is on the node that runs the service")
 
 	warn(s, "mac_address networks.ipv4_address networks.ipv6_address networks.link_local_ips networks.mac_address",
 		"the swarm assigns addresses; use the service's name")
-	warn(s, "dns dns_opt dns_search domainname external_links build.extra_hosts", "only the names of your instances and public names resolve")
-	warn(s, "umask group_add", "set it in the image or in its entrypoint")
+	warn(s, "dns_opt build.extra_hosts", knownNames)
 	warn(s, "deploy.placement", "choose nodes with form update --label")
 	warn(s, "build.no_cache_filter", "use form up --no-cache")
-	warn(s, "pre_stop", "the program only gets its stop signal")
 
 	refuse(s, "devices gpus", "a service cannot use a host's devices; remove the key")
 	refuse(s+".deploy.resources.limits "+s+".deploy.resources.reservations", "devices generic_resources", "a service cannot use a host's devices; remove the key")
 	refuse(s, "pid net", "a service cannot see the processes of a host or of another service; remove the key")
 	refuse(s, "use_api_socket provider models credential_spec volume_driver", "needs Docker itself; remove the key")
-	refuse(s, "pre_start post_start", "hooks are not supported; move the command into the entrypoint or into a service of its own")
+	refuse(s, "pre_start post_start", "only the hook pre_stop is supported; move the command into the entrypoint or into a service of its own")
+	refuse(s, "external_links", "no container of Docker can be reached; remove the key, and use PROJECT-SERVICE for a service of another project")
 	refuse(s, "dockerfile", "move it below build")
 	refuse(s, "volumes.image", "images cannot be mounted; use COPY --from in a Dockerfile")
 	refuse(s+".build", "entitlements privileged", "builds have no privileges; remove the key")

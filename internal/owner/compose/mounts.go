@@ -78,6 +78,9 @@ func (t *translator) translateVolume(s *Service, v types.ServiceVolumeConfig) {
 		size := t.readExtension(declared, t.project.Volumes[v.Source].Extensions, "size")["size"]
 		if v.Volume != nil {
 			v.Source = path.Join(v.Source, v.Volume.Subpath)
+			if v.Volume.NoCopy {
+				s.settings.Data.NoCopy = append(s.settings.Data.NoCopy, v.Target)
+			}
 		}
 		t.addVolume(s, at, v, t.readDiskSize(declared.with(extension, "size"), size, formfile.DefaultVolumeBytes))
 	case types.VolumeTypeBind:
@@ -107,7 +110,9 @@ func (t *translator) addVolume(s *Service, at key, v types.ServiceVolumeConfig, 
 
 func (t *translator) addMemoryFolder(s *Service, at key, target string) {
 	t.addFinding(Warning, at, "%s is in memory, and empty after each start", target)
-	t.addTmpfs(s, at, run.Mount{Path: target})
+	if target != "/var/run" {
+		t.addTmpfs(s, at, run.Mount{Path: target})
+	}
 }
 
 func (s *Service) hasMount(target string) bool {
@@ -139,13 +144,30 @@ func (t *translator) addMount(s *Service, at key, m run.Mount) bool {
 	return ok
 }
 
+// addTmpfs leaves a Mode of 0 for /run and /var/run, because the guest has usually made that folder already.
 func (t *translator) addTmpfs(s *Service, at key, m run.Mount) {
-	if m.Path == "/run" || m.Path == "/var/run" {
-		t.addFinding(Note, at, "ignored: %s is in memory already", m.Path)
-		return
+	isPlain := m == run.Mount{Path: m.Path}
+	switch m.Kind = run.MountTmpfs; {
+	case m.Path != "/run" && m.Path != "/var/run":
+		m.Mode = cmp.Or(m.Mode, 0o1777)
+		t.addMount(s, at, m)
+	case isPlain && (m.Path == "/run" || s.hasMount("/run")):
+	case m.ReadOnly:
+		t.addFinding(Refusal, at, "the VM writes to %s itself; remove the option that makes it read-only", m.Path)
+	case s.hasMount(m.Path) || slices.ContainsFunc(s.Views, func(v run.View) bool { return v.Path == "/run" }):
+		t.addFinding(Refusal, at, "%s is mounted twice; remove one mount", m.Path)
+	case t.checkSettings(at, run.Settings{Mounts: []run.Mount{m}}):
+		s.Mounts = append(s.Mounts, m)
 	}
-	m.Kind, m.Mode = run.MountTmpfs, cmp.Or(m.Mode, 0o1777)
-	t.addMount(s, at, m)
+}
+
+// checkVolumeDrivers refuses a driver that keeps the data elsewhere, because the service would start without that data.
+func (t *translator) checkVolumeDrivers() {
+	for _, name := range sortedKeys(t.project.Volumes) {
+		if driver := t.project.Volumes[name].Driver; driver != "" && driver != "local" {
+			t.addFinding(Refusal, key{"volumes", name, "driver"}, "the data of %.80q cannot be mounted; remove the key to use a volume on the service's node", driver)
+		}
+	}
 }
 
 func (t *translator) readNumber(at key, text string, base int) int {
@@ -160,8 +182,12 @@ func (t *translator) translateTmpfs(s *Service, entry string) {
 	target, options, _ := strings.Cut(entry, ":")
 	m := run.Mount{Path: path.Clean(target)}
 	at := s.key("tmpfs").item(m.Path)
+	var flags []string
 	for option := range strings.SplitSeq(options, ",") {
-		var size types.UnitBytes
+		opposite, isNegated := strings.CutPrefix(option, "no")
+		if !isNegated {
+			opposite = "no" + option
+		}
 		switch name, value, _ := strings.Cut(option, "="); {
 		case name == "uid":
 			m.UID = t.readNumber(at, value, 10)
@@ -169,13 +195,36 @@ func (t *translator) translateTmpfs(s *Service, entry string) {
 			m.GID = t.readNumber(at, value, 10)
 		case name == "mode":
 			m.Mode = uint32(t.readNumber(at, value, 8))
-		case name == "size" && size.DecodeMapstructure(value) == nil && size > 0:
-			m.Bytes = uint64(size)
-		case !slices.Contains([]string{"", "rw", "exec", "nosuid", "nodev"}, option):
-			t.addFinding(Note, at, "the option %s is ignored", option)
+		case name == "size":
+			m.Bytes = t.readTmpfsSize(s, at, value)
+		case option == "ro" || option == "rw":
+			m.ReadOnly = option == "ro"
+		case run.IsMountFlag(option):
+			flags = append(flags, option)
+		case run.IsMountFlag(opposite):
+			flags = slices.DeleteFunc(flags, func(flag string) bool { return flag == opposite })
+		case !slices.Contains(tmpfsHints, name):
+			t.addFinding(Refusal, at, "the option %.80q is not supported; use size, mode, uid, gid, ro, noexec, suid or dev", option)
 		}
 	}
+	m.Flags = strings.Join(lists.Unique(flags), " ")
 	t.addTmpfs(s, at, m)
+}
+
+// tmpfsHints are the options that only tune a tmpfs, or concern a host.
+var tmpfsHints = append(strings.Fields(`defaults sync async dirsync atime noatime diratime nodiratime relatime norelatime strictatime nostrictatime
+	private rprivate nr_inodes mpol noswap z Z`), "")
+
+// readTmpfsSize reads bytes, or a share of the service's memory. To Linux, 0 means no limit.
+func (t *translator) readTmpfsSize(s *Service, at key, text string) uint64 {
+	var size types.UnitBytes
+	if percent, ok := strings.CutSuffix(text, "%"); ok {
+		size = types.UnitBytes(s.MemoryBytes / 100 * uint64(min(t.readNumber(at, percent, 10), 100)))
+	} else if size.DecodeMapstructure(text) != nil || size < 0 {
+		t.addFinding(Refusal, at, "%.80q is not a size; use one such as 64m or 50%%", text)
+		return 0
+	}
+	return cmp.Or(uint64(size), s.MemoryBytes)
 }
 
 // readReference returns the path, owner and mode of a secret or a config.

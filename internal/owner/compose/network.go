@@ -1,12 +1,18 @@
 package compose
 
 import (
+	"cmp"
 	"maps"
 	"net"
+	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/run"
 )
@@ -68,6 +74,57 @@ func (t *translator) translateNames(s *Service, aliases map[string]string) {
 		s.Aliases = append(s.Aliases, run.Alias{Name: name, Instance: aliases[name]})
 	}
 	t.checkSettings(s.key("links"), run.Settings{Aliases: s.Aliases})
+	t.checkResolver(s)
+}
+
+const knownNames = "only the names of your instances and public names resolve"
+
+// checkResolver refuses dns and dns_search if the service would lack names without them.
+func (t *translator) checkResolver(s *Service) {
+	isPrivate := func(server string) bool {
+		address, err := netip.ParseAddr(server)
+		return err != nil || address.IsPrivate() || address.IsLinkLocalUnicast() || carrierNetwork.Contains(address)
+	}
+	if server, ok := lists.Find(s.config.DNS, isPrivate); ok {
+		t.addFinding(Refusal, s.key("dns"), "%.80q cannot be the name server, and %s; remove the key, and list other names under extra_hosts", server, knownNames)
+	} else if len(s.config.DNS) > 0 {
+		t.addFinding(Warning, s.key("dns"), "ignored: %s", knownNames)
+	}
+	if suffix, ok := lists.Find(s.config.DNSSearch, func(suffix string) bool { return suffix != "." && suffix != "" }); ok {
+		t.addFinding(Refusal, s.key("dns_search"), "short names are not looked up in %.80q; remove the key, and write those names in full", suffix)
+	}
+}
+
+// carrierNetwork is not private by RFC 1918, but VPNs have their name servers there.
+var carrierNetwork = netip.MustParsePrefix("100.64.0.0/10")
+
+// checkFixedAddresses refuses an address that services rely on. The swarm assigns addresses, so nothing would answer there.
+func (t *translator) checkFixedAddresses() {
+	for _, service := range t.project.ServiceNames() {
+		c := t.project.Services[service]
+		for _, network := range sortedKeys(c.Networks) {
+			n := cmp.Or(c.Networks[network], &types.ServiceNetworkConfig{})
+			for name, address := range map[string]string{"ipv4_address": n.Ipv4Address, "ipv6_address": n.Ipv6Address} { // any order: findings get sorted
+				if user := t.findUserOf(address); user != "" {
+					t.addFinding(Refusal, key{"services", service, "networks", network, name},
+						"the settings of %s have %s, but the swarm assigns other addresses; write the name %s there", user, address, service)
+				}
+			}
+		}
+	}
+}
+
+// findUserOf returns a service whose variables, command or extra_hosts have an IP address, or "".
+func (t *translator) findUserOf(address string) string {
+	if address == "" {
+		return ""
+	}
+	whole := regexp.MustCompile(`(^|[^\w.])` + regexp.QuoteMeta(address) + `($|[^\w.])`)
+	user, _ := lists.Find(t.project.ServiceNames(), func(name string) bool {
+		c := t.project.Services[name]
+		return slices.ContainsFunc(slices.Concat(c.Environment.ToMapping().Values(), c.Command, c.Entrypoint, c.ExtraHosts.AsList("=")), whole.MatchString)
+	})
+	return user
 }
 
 // parsePort returns 0 if text is not a port.

@@ -98,7 +98,7 @@ func (s *Service) addPublic(text string) bool {
 			addUDP(s.udpPorts[0])
 		}
 		if len(s.PublicUDP) == 0 || len(s.Ports) > 0 {
-			s.publicTCP = append(s.publicTCP, 0)
+			s.publicTCP = append(s.publicTCP, Port{})
 		}
 		return true
 	}
@@ -113,9 +113,29 @@ func (s *Service) addPublic(text string) bool {
 	case proto == "udp":
 		addUDP(Port{Target: n})
 	default:
-		s.publicTCP = append(s.publicTCP, n)
+		s.publicTCP = append(s.publicTCP, s.findTCPPort(n))
 	}
 	return true
+}
+
+// findTCPPort returns the entry under ports that has a number: as the service's own, or else as the published one.
+func (s *Service) findTCPPort(number int) Port {
+	if p, ok := lists.Find(s.Ports, func(p Port) bool { return p.Target == number }); ok {
+		return p
+	}
+	if p, ok := lists.Find(s.Ports, func(p Port) bool { return p.Local == number }); ok {
+		return p
+	}
+	return Port{Target: number}
+}
+
+// asPublic returns the port for a pack. Ingress nodes serve it under its published number.
+func (p Port) asPublic(proto string) store.Port {
+	port := store.Port{Port: p.Target, Proto: proto, Public: true}
+	if p.Local != p.Target {
+		port.ServedAs = p.Local
+	}
+	return port
 }
 
 // findFirstPort returns the first port in ports, expose or the image's EXPOSE; TCP before UDP.
@@ -140,24 +160,28 @@ func (r *Release) findFirstPort() (store.Port, bool) {
 func (r *Release) exposePorts() error {
 	s := r.service
 	var ports []store.Port
-	for _, number := range s.publicTCP {
-		p, ok := store.Port{Port: number, Proto: "tcp"}, true
-		if number == 0 {
-			if p, ok = r.findFirstPort(); !ok && s.staysPublic {
+	for _, p := range s.publicTCP {
+		proto := "tcp"
+		if p.Target == 0 {
+			first, ok := r.findFirstPort()
+			if !ok && s.staysPublic {
 				continue
 			} else if !ok {
 				return ErrNoPublicPort
 			}
+			p, proto = Port{Target: first.Port}, first.Proto
+			if len(s.Ports) > 0 {
+				p = s.Ports[0]
+			}
 		}
-		p.Public = true
-		ports = append(ports, p)
-	}
-	for _, p := range s.PublicUDP {
-		port := store.Port{Port: p.Target, Proto: "udp", Public: true}
-		if p.Local != p.Target {
-			port.ServedAs = p.Local
+		port := p.asPublic(proto)
+		if slices.ContainsFunc(ports, func(o store.Port) bool { return o.Port == port.Port && o.ServedAs != port.ServedAs }) {
+			return fmt.Errorf("its port %d can be public under one number only; name one in x-formation.public", port.Port)
 		}
 		ports = append(ports, port)
+	}
+	for _, p := range s.PublicUDP {
+		ports = append(ports, p.asPublic("udp"))
 	}
 	if s.staysPublic && len(ports) > 0 {
 		r.Findings = append(r.Findings, s.Finding(Note, "ports", "the service stays public; to end that, add --private "+s.Name))
@@ -170,10 +194,20 @@ func (r *Release) exposePorts() error {
 	compare := func(a, b store.Port) int { return cmp.Or(a.Port-b.Port, cmp.Compare(a.Proto, b.Proto)) }
 	slices.SortStableFunc(ports, compare)
 	r.Run.Expose = slices.CompactFunc(ports, func(a, b store.Port) bool { return compare(a, b) == 0 })
+	r.Run.Expose = placeSSHLast(r.Run.Expose)
 	if len(r.Run.Expose) > formfile.MaxExpose {
 		return fmt.Errorf("it has %d ports; list at most %d", len(r.Run.Expose), formfile.MaxExpose)
 	}
 	return nil
+}
+
+// placeSSHLast keeps a public port 22 from becoming the site, which is the first public TCP port.
+func placeSSHLast(ports []store.Port) []store.Port {
+	at := slices.IndexFunc(ports, func(p store.Port) bool { return p.Port == 22 && p.Proto == "tcp" && p.Public })
+	if at < 0 {
+		return ports
+	}
+	return slices.Concat(ports[:at], ports[at+1:], ports[at:at+1])
 }
 
 // noteImagePorts lets a service without any check wait for the ports of its image or of expose. A service whose

@@ -55,6 +55,11 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	cfg.Restart, cfg.Project, cfg.Aliases = s.Restart, s.project, s.Aliases
 	cfg.StopTimeout, cfg.Hosts, cfg.Sysctls = s.settings.StopTimeout, s.settings.Hosts, s.settings.Sysctls
 	cfg.Replicate, cfg.Jobs, cfg.Fence, cfg.Sleep = s.settings.Replicate, s.settings.Jobs, s.settings.Fence, s.settings.Sleep
+	cfg.OwnHostname, cfg.DomainName, cfg.RunOnce = s.settings.OwnHostname, s.settings.DomainName, s.settings.RunOnce
+	cfg.Ulimits, cfg.Umask, cfg.Groups, cfg.StopHooks = s.settings.Ulimits, s.settings.Umask, s.settings.Groups, slices.Clone(s.settings.StopHooks)
+	if len(cfg.Entrypoint) > 0 {
+		cfg.Input = s.settings.Input
+	}
 	r := &Release{Run: cfg, Variables: maps.Clone(s.variables), service: s}
 	for _, text := range notes {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))
@@ -165,13 +170,13 @@ var mayHoldSecret = regexp.MustCompile(`(?i)\$|pass|secret|token|key|auth|://\S*
 // gets them only if an argument looks sensitive.
 func (r *Release) hideArguments() {
 	s, count := r.service, 0
-	keys := []key{s.key("command"), s.key("entrypoint"), s.key("healthcheck", "test")}
+	keys := []key{s.key("command"), s.key("entrypoint"), s.key("healthcheck", "test"), s.key("pre_stop")}
 	if len(s.variables)+len(s.Secrets) == 0 && !slices.ContainsFunc(keys, func(k key) bool { return s.sources.anyScalar(k, mayHoldSecret.MatchString) }) {
 		return
 	}
-	hide := func(argv []string) []string {
+	hide := func(argv []string, first int) []string {
 		argv = slices.Clone(argv)
-		for i := 1; i < len(argv); i++ {
+		for i := first; i < len(argv); i++ {
 			word, variable := run.HideArgument(count)
 			r.Variables[variable], argv[i] = argv[i], word
 			count++
@@ -179,9 +184,12 @@ func (r *Release) hideArguments() {
 		return argv
 	}
 	if s.config.Command != nil || s.config.Entrypoint != nil {
-		r.Run.Entrypoint = hide(r.Run.Entrypoint)
+		r.Run.Entrypoint = hide(r.Run.Entrypoint, 1)
 	}
 	if h := s.config.HealthCheck; h != nil && len(h.Test) > 0 && r.Run.Health != nil {
-		r.Run.Health.Command = hide(r.Run.Health.Command)
+		r.Run.Health.Command = hide(r.Run.Health.Command, 1)
+	}
+	for n, h := range r.Run.StopHooks {
+		r.Run.StopHooks[n].Command, r.Run.StopHooks[n].Env = hide(h.Command, 1), hide(h.Env, 0)
 	}
 }

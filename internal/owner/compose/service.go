@@ -40,6 +40,7 @@ type translator struct {
 	all     types.Services // including unselected services
 	secrets types.Secrets  // of all services
 	out     *Project
+	asked   []string // the services that the command names, or else those of its profiles; with their dependencies
 
 	private  []fs.FileInfo              // files that never enter a pack
 	builds   map[string]*Build          // by service
@@ -100,6 +101,8 @@ func (t *translator) translateProject() error {
 	if len(t.project.Networks) > 1 {
 		t.addFinding(Note, key{"networks"}, "networks do not separate services: all your instances reach each other")
 	}
+	t.checkVolumeDrivers()
+	t.checkFixedAddresses()
 	aliases := t.collectAliases()
 	for _, name := range t.project.ServiceNames() {
 		s := &Service{
@@ -118,6 +121,7 @@ func (t *translator) translateProject() error {
 		t.translateDependencies(s)
 		t.translateRestart(s)
 		t.translateSize(s)
+		t.translateRun(s)
 		t.translatePorts(s)
 		t.translateExtension(s)
 		t.translateMounts(s)
@@ -134,17 +138,8 @@ func (t *translator) selectServices() (err error) {
 			return fmt.Errorf("the project has no service %q; it has %s", name, strings.Join(sortedKeys(t.all), ", "))
 		}
 	}
-	profiles := t.project.Profiles
-	for _, name := range t.options.Services {
-		profiles = slices.Concat(profiles, t.all[name].Profiles)
-	}
-	if t.project, err = t.project.WithProfiles(profiles); err != nil {
+	if err := t.activateProfiles(); err != nil {
 		return err
-	}
-	if len(t.options.Profiles) == 0 { // as a service with its own VM does, these keep running without their profile
-		for _, name := range t.listRunningMembers() {
-			t.enableService(name)
-		}
 	}
 	active := t.project
 	if t.project, err = active.WithSelectedServices(t.options.Services); err != nil {
@@ -157,21 +152,6 @@ func (t *translator) selectServices() (err error) {
 	return nil
 }
 
-// enableService activates a service and those that it requires, without the rest of their profiles.
-func (t *translator) enableService(name string) {
-	c, isDisabled := t.project.DisabledServices[name]
-	if !isDisabled {
-		return
-	}
-	t.project.Services[name] = c
-	delete(t.project.DisabledServices, name)
-	for other, d := range c.DependsOn {
-		if d.Required {
-			t.enableService(other)
-		}
-	}
-}
-
 func (t *translator) translateProcess(s *Service) {
 	c := s.config
 	s.Attach = c.Attach == nil || *c.Attach
@@ -179,6 +159,9 @@ func (t *translator) translateProcess(s *Service) {
 	t.checkSettings(s.key("user"), run.Settings{User: s.config.User})
 	t.checkSettings(s.key("stop_signal"), run.Settings{StopSignal: c.StopSignal})
 	t.translateSystem(s)
+	t.translateLimits(s)
+	t.translateStopHooks(s)
+	t.translateHostname(s)
 	if h := c.HealthCheck; h != nil && h.StartPeriod != nil {
 		t.checkSettings(s.key("healthcheck", "start_period"), run.Settings{StartPeriod: int(time.Duration(*h.StartPeriod).Seconds())})
 	}
@@ -351,7 +334,15 @@ func (t *translator) translateExtension(s *Service) {
 			t.addFinding(Refusal, s.key(extension, "sleep"), "%v", err)
 		}
 	}
-	s.DiskBytes = t.readDiskSize(s.key(extension, "disk"), values["disk"], formfile.DefaultDiskBytes)
+	s.DiskBytes = formfile.DefaultDiskBytes
+	for _, name := range sortedKeys(s.config.StorageOpt) {
+		if at := s.key("storage_opt", name); name == "size" {
+			s.DiskBytes = max(s.DiskBytes, t.readDiskSize(at, s.config.StorageOpt[name], 0)) // a disk cannot shrink
+		} else {
+			t.addFinding(Note, at, "ignored: the disk of a VM has only a size")
+		}
+	}
+	s.DiskBytes = t.readDiskSize(s.key(extension, "disk"), values["disk"], s.DiskBytes)
 	t.translatePublic(s, values["public"])
 	t.translateDomains(s, values["domain"])
 	t.translateJobs(s, values["jobs"])

@@ -125,14 +125,11 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 				r.Variables[variable] = value
 			}
 		}
-		// Dependents stop first, and get half of the time.
-		r.Run.StopTimeout = min(max(r.Run.StopTimeout, 2*p.Run.StopTimeout), run.MaxStopTimeout)
 		r.Findings, r.needsInputs = append(r.Findings, p.Findings...), r.needsInputs || p.needsInputs
 		r.Run.Labels = append(r.Run.Labels, lists.Filter(p.Run.Labels, isLaterLabel)...)
 	}
-	if r.Run.StopTimeout > 0 {
-		r.Run.StopTimeout = max(r.Run.StopTimeout, 2*defaultStopSeconds)
-	}
+	r.Run.Expose = placeSSHLast(r.Run.Expose)
+	r.divideStopTime()
 	shown := strings.Join(names, ", ")
 	if len(img.Layers) > maxSharedLayers {
 		return nil, nil, fmt.Errorf("%s need one VM, and their images have %d layers; a VM has at most %d, so build one image with fewer", shown, len(img.Layers), maxSharedLayers)
@@ -145,8 +142,35 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 	return r, img, r.Run.Settings.Check()
 }
 
-// defaultStopSeconds is Docker's time for a service without stop_grace_period.
-const defaultStopSeconds = 10
+const (
+	// defaultStopSeconds is Docker's time for a service without stop_grace_period.
+	defaultStopSeconds = 10
+	// sharedStopSeconds is the time that such a service has in a VM without any stop_grace_period.
+	sharedStopSeconds = 30
+)
+
+// divideStopTime gives a shared VM the time to stop its services level by level, dependents first. By itself, a guest has time for two levels.
+func (r *Release) divideStopTime() {
+	levels, longest := 2, 0
+	levelOf := map[string]int{}
+	for _, s := range r.Run.Services {
+		levelOf[s.Name] = 1
+		for _, d := range s.DependsOn {
+			levelOf[s.Name] = max(levelOf[s.Name], levelOf[d.Service]+1)
+		}
+		levels, longest = max(levels, levelOf[s.Name]), max(longest, s.Run.StopTimeout)
+	}
+	if levels > 2 {
+		for n := range r.Run.Services {
+			own := &r.Run.Services[n].Run.StopTimeout
+			*own = cmp.Or(*own, sharedStopSeconds)
+			longest = max(longest, *own)
+		}
+	}
+	if longest > 0 {
+		r.Run.StopTimeout = min(levels*max(longest, defaultStopSeconds), run.MaxStopTimeout)
+	}
+}
 
 // describeService returns a member's entry in the pack, without its layers.
 func (vm *SharedVM) describeService(p Part, parts []Part) store.Service {

@@ -88,7 +88,7 @@ func (d *Plan) completeProject(ctx context.Context, au *crdt.Author) (p *compose
 		return nil, err
 	}
 	p, err = d.request.Project.Inherit(ctx, compose.Deployed{
-		Packs: d.listServingPacks(), Deleted: deleted, Secrets: secrets, Checkout: d.checkout, Abandoned: abandoned,
+		Packs: d.listServingPacks(), Deleted: deleted, Secrets: secrets, Checkout: d.checkout, Abandoned: abandoned, Domains: d.listFileDomains(deleted),
 		FetchLayers: func(instance string) ([]string, error) {
 			if layers, ok := deletedLayers[instance]; ok {
 				return layers, nil

@@ -355,6 +355,9 @@ func (d *Plan) makeRelease(ctx context.Context, s *service) (*compose.Release, *
 }
 
 func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Finding, error) {
+	if err := d.renewRuns(ctx, s); err != nil {
+		return nil, err
+	}
 	makeRelease := d.makeRelease
 	if s.SharedVM() != nil {
 		makeRelease = d.combineMembers

@@ -61,7 +61,7 @@ func (s *service) splitChange(c Change) (all []Change) {
 		case s.SharedVM() == nil || c.Done == Skipped:
 		case m.Replicas == 0 && (existed || moved):
 			one.Done = Stopped
-		case m.Replicas == 0:
+		case m.Replicas == 0, m.HasCompleted:
 			one.Done = Skipped
 		case moved:
 			one.Done = Updated

@@ -92,6 +92,9 @@ func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt
 	kept := *root
 	kept.Layers, kept.Parent, kept.Message, kept.Source = present.Layers, present.Parent, present.Message, nil
 	kept.Run.OwnHostname, kept.Run.PrivateFiles, kept.Run.Hosts = present.Run.OwnHostname, present.Run.PrivateFiles, present.Run.Hosts
+	if released.Run.OwnHostname != root.Run.OwnHostname { // the file has changed it
+		kept.Run.OwnHostname = root.Run.OwnHostname
+	}
 	id := cid.MustParse(old.Pack) // present was read by this name
 	if !slices.Equal(released.Run.Hosts, root.Run.Hosts) {
 		byHand := slices.DeleteFunc(slices.Clone(present.Run.Hosts), func(h storerun.Host) bool {

@@ -191,6 +191,7 @@ func inheritProject(ctx context.Context, c *client.Client, s *store.Store, r *ta
 	next, service := *r.root, present.Run
 	next.Run.Project, next.Run.Aliases, next.Run.MemoryBytes = service.Project, service.Aliases, service.MemoryBytes
 	next.Run.Hosts, next.Run.Sysctls, next.Run.BorrowedBytes = service.Hosts, service.Sysctls, service.BorrowedBytes
+	next.Run.Ulimits, next.Run.Umask, next.Run.Groups = service.Ulimits, service.Umask, service.Groups
 	next.Run.User, next.Run.Workdir = cmp.Or(service.User, next.Run.User), cmp.Or(service.Workdir, next.Run.Workdir)
 	r.root = &next
 	r.pack, err = NewPacker(c, s).Sign(ctx, next)

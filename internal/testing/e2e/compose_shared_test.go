@@ -31,6 +31,18 @@ services:
     volumes: [./media:/media, sockets:/var/run/album, static:/www/static:ro]
     mem_limit: 96m
     x-formation: {jobs: {who: {schedule: "@yearly", command: echo $$TOKEN $$(id -un)}}}
+    hostname: gallery
+    domainname: example.test
+    group_add: ["4711"]
+    umask: 0o027
+    ulimits: {memlock: -1, nofile: {soft: 2000, hard: 2000000}}
+    tmpfs: ["/run:uid=1234,gid=4711,mode=775,size=8m", "/cache:uid=1234,noexec"]
+  restore:
+    image: worker
+    command: sh -c 'echo restored >>/share/restores'
+    profiles: [restore]
+    volumes: [./media:/share]
+    mem_limit: 32m
   setup:
     image: worker
     command: sh -c 'echo set up >/share/setup'
@@ -48,7 +60,10 @@ services:
     image: web
     command: httpd -f -p 81 -h /etc
     network_mode: service:worker
-    volumes: [run:/run]
+    volumes: [run:/run, {type: volume, source: bare, target: /home, volume: {nocopy: true}}]
+    tty: true
+    pre_stop: [{command: "sh -c 'sleep 3; echo $$WHO $$(wget -qO- localhost/name) >/run/last'", environment: [WHO=sidecar]}]
+    stop_grace_period: 2m
     healthcheck: {test: wget -qO- localhost/name, timeout: 60s}
     mem_limit: 32m
   proxy:
@@ -57,11 +72,12 @@ services:
     profiles: [outside]
     depends_on: [web, worker]
     mem_limit: 128m
-volumes: {sockets: &small {x-formation: {size: 1G}}, static: *small, run: *small}
+volumes: {sockets: &small {x-formation: {size: 1G}}, static: *small, run: *small, bare: *small}
 secrets: {key: {file: key}}
 `
 
 // TestE2ESharedVM: services of two images share a file, a lock and a unix socket, and nothing else.
+// It also shows the keys that only a guest applies.
 func TestE2ESharedVM(t *testing.T) {
 	t.Parallel()
 	if !hasRealVMs(t) {
@@ -97,13 +113,17 @@ func TestE2ESharedVM(t *testing.T) {
 		expect(want, "manage", "exec", "album-"+service, "--", "sh", "-ec", script)
 	}
 
-	expect("album-setup: created album-sidecar: created album-web: created album-worker: created", "up", "-d")
-	inside("web", "album-web web-token app set up bold locked clean", `echo photo >/media/upload
+	expect("album-restore: created album-setup: created album-sidecar: created album-web: created album-worker: created", "up", "-d", "--profile", "restore")
+	inside("web", "gallery web-token app set up bold locked clean", `echo photo >/media/upload
 		echo $(hostname) $TOKEN $(id -un); cat /media/setup /www/static/style; flock -n /media/lock true || echo locked
 		cat /proc/[0-9]*/environ 2>/dev/null | grep -q 'worker-toke[n]' || grep -rqs 'worker-ke[y]' /run/secrets || echo clean`)
 	inside("worker", "default picture photo worker-token worker-key I am web I am worker root:x", `cat /share/default /share/upload; echo $TOKEN; cat /run/secrets/key
 		wget -qO- web/name worker/name localhost:81/passwd; nslookup -type=a album-web 127.0.0.11; echo 7 >/run/pid`)
 	expect("web-token app", "jobs", "run", "album-web", "web-who")
+	inside("web", "gallery.example.test 0027 unlimited unlimited 2000 2000000 4711 1234 4711 775 8192 1234 noexec", `hostname -f; p=/proc/$(pidof httpd | cut -d' ' -f1)
+		awk '/^Umask/ {print $2}' $p/status; awk '/locked memory/ {m = $4 " " $5} /open files/ {f = $4 " " $5} END {print m, f}' $p/limits; grep ^Groups $p/status | grep -o 4711
+		mkdir /run/own; stat -c '%u %g %a' /run; df -k /run | awk 'END {print $2}'; stat -c %u /cache; grep ' /cache ' /proc/mounts | grep -o noexec`)
+	inside("sidecar", "album-sidecar [] /dev/pts/", "hostname; echo \"[$(ls /home)]\"; readlink /proc/$(pidof httpd | cut -d' ' -f1)/fd/0")
 	inside("sidecar", "7 no secret", "cat /run/pid; grep -rqs worker-key /run/secrets || echo no secret")
 	expect("", "manage", "exec", "-u", "root", "album-web", "--", "sh", "-ec", "ln -s /var/run/album/log /dev/log; logger through the socket")
 	f.eventually(2*time.Minute, "the message in the worker's log", func() error {
@@ -125,11 +145,20 @@ func TestE2ESharedVM(t *testing.T) {
 		must(t, forward.Process.Signal(os.Interrupt))
 		must(t, forward.Wait())
 	}
+
+	// The sidecar stops while the worker still answers, and the next boot does not repeat the restore.
+	u.must("down")
+	expect("album-web: started", "up", "-d")
+	inside("worker", "[restored] sidecar I am worker", `echo "[$(cat /share/restores)]"; cat /run/last`)
+	expect("album-restore: skipped", "up", "-d")
 	if !testtier.All() {
 		return
 	}
 
-	expect("album-proxy: created album-setup: unchanged", "up", "-d", "--profile", "outside")
+	u.must("up", "-d", "--profile", "restore")
+	inside("worker", "[restored restored]", `echo "[$(cat /share/restores)]"`)
+
+	expect("album-proxy: created album-restore: skipped album-setup: unchanged", "up", "-d", "--profile", "outside")
 	inside("proxy", "I am web I am worker", "wget -qO- web/name worker/name")
 	inside("worker", "reached", "ping -c 1 -W 60 proxy && echo reached")
 	expect("I am worker", "ssh", "album-worker", "--", "cat", "/www/name")
@@ -162,7 +191,7 @@ func TestE2ESharedVM(t *testing.T) {
 	u.must("wait", "copy-worker")
 	expect("long @yearly UTC the jobs are paused", "jobs", "copy")
 	expect("photo worker-token I am web", "manage", "exec", "copy-worker", "--", "sh", "-ec", "cat /share/upload; echo $TOKEN; wget -qO- web/name")
-	u.must("rm", "--yes", "copy", "copy-worker", "copy-setup", "copy-sidecar")
+	u.must("rm", "--yes", "copy", "copy-worker", "copy-setup", "copy-restore", "copy-sidecar")
 
 	// The other services leave. The data stays with web.
 	write("compose.yaml", "name: album\nservices:\n  web: {image: web, user: app, command: sleep 1d, volumes: [./media:/pictures], mem_limit: 128m}\n")
