@@ -71,6 +71,17 @@ func TestOnlyATickedBoxIsConsent(t *testing.T) {
 	}
 }
 
+func TestAnAnswerFindsACallWithAnOptionalArgument(t *testing.T) {
+	session := connect(t, "", &mcp.ClientOptions{
+		ElicitationHandler: func(context.Context, *mcp.ElicitRequest) (*mcp.ElicitResult, error) { return ticked, nil },
+	}, func(s *Server) {
+		newTool(s, "release", destroys, nil, "", func(context.Context, rollbackInput) (outcome, error) {
+			return outcome{proposal: &proposal{question: "Really?", command: "form rollback web"}}, nil
+		}).add()
+	})
+	expectText(t, session, mcp.CallToolParams{Name: "release", Arguments: map[string]any{"instance": "web", "wait": true}}, agreed)
+}
+
 func TestAnAnswerWorksOnceAndForItsOwnCall(t *testing.T) {
 	session := connect(t, "", &mcp.ClientOptions{
 		MultiRoundTrip:     &mcp.MultiRoundTripOptions{Disabled: true},

@@ -3,6 +3,7 @@ package mcpserver
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -81,8 +82,12 @@ func newTool[In any, P input[In]](s *Server, name string, e effect, needs func(c
 			return s.cfg.Agent.encodeResult(outcome{}, nil, err), nil
 		}
 		timeout, patience := P(&in).takeLimits()
+		arguments, err := json.Marshal(in)
+		if err != nil {
+			return nil, err
+		}
 		fresh := &call{
-			key: fmt.Sprintf("%s %#v", name, in), changes: e != reads, began: time.Now(),
+			key: name + " " + string(arguments), changes: e != reads, began: time.Now(),
 			report: &report{agent: s.cfg.Agent, news: make(chan string, 16)}, done: make(chan struct{}),
 		}
 		if in, ships := any(in).(shipInput); ships && in.Image == "" {
