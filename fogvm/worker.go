@@ -3,6 +3,7 @@ package fogvm
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -364,6 +365,9 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		if w.currentVM() != nil {
 			return false, w.backOff(), err // a running VM reports its own status
 		}
+		if _, isDamaged := errors.AsType[*json.SyntaxError](err); isDamaged && !w.showDamage(want) {
+			return false, 0, nil
+		}
 		return false, w.recordFailure(codes.Of(err), err.Error()), err
 	}
 	w.owner = cmp.Or(want.OwnerKey, w.owner)
@@ -443,6 +447,21 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		return false, w.m.cfg.Backoff, err
 	}
 	return false, 0, nil
+}
+
+// showDamage makes the status speak for want, because a damaged definition names no release, and nobody would see its
+// failure. It reports the disks' data too, which keeps the replica on this node. hasFailed is false if the VM is off as wanted.
+func (w *worker) showDamage(want VM) (hasFailed bool) {
+	data, volumes := diskHasData(w.dir), disks.HasData(disks.VolumeDir(w.dir))
+	w.mu.Lock()
+	w.hasData, w.hasVolumes, hasFailed = data, volumes, want.Run || w.mayRun
+	w.mu.Unlock()
+	if hasFailed {
+		w.updateStatus(func(st *Status) { st.Incarnation, st.Restart = want.Incarnation, want.Restart })
+	} else {
+		w.resetStatus(want, Stopped, "", "")
+	}
+	return hasFailed
 }
 
 // makeWayForRelease stops the VM, and sets its disk aside.

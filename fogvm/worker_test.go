@@ -107,7 +107,7 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			m.end(t)
 			definition, disk := filepath.Join(r.cfg.Dir, "web-0", specFile), filepath.Join(r.cfg.Dir, "web-0", diskFile)
 			saved, err := os.ReadFile(definition)
-			must(t, errors.Join(err, spoil(definition), os.WriteFile(disk, []byte("precious"), 0o600)))
+			must(t, errors.Join(err, spoil(definition), os.WriteFile(disk, []byte("precious"), 0o600), os.Truncate(disk, MinDisk)))
 			m = r.manage(t)
 			m.sync(t, r.vm)
 			if s, _ := m.status("web-0"); !ready(s) {
@@ -115,8 +115,8 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			}
 			r.cfg.Fake.Kill("web-0", "crash")
 			m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, specFile) })
-			if data, err := os.ReadFile(disk); string(data) != "precious" {
-				t.Fatalf("disk: %q, %v", data, err)
+			if data, err := os.ReadFile(disk); !strings.HasPrefix(string(data), "precious") {
+				t.Fatalf("disk: %.20q, %v", data, err)
 			}
 			must(t, errors.Join(os.RemoveAll(definition), os.WriteFile(definition, saved, 0o600)))
 			m.await(t, r, "web-0", "ready", ready)

@@ -262,7 +262,7 @@ func (p *part) sealCopies(ctx context.Context, t *rules.Takeover, promised []stm
 	if !ok {
 		silent := distinctNodes(slices.DeleteFunc(nodesOf(missing), func(k stmt.Key) bool { return slices.Contains(promised, k) }))
 		if len(silent) == 0 && ownTrouble != "" {
-			return q, source, nil, &waitReason{text: "its copy of the data cannot be used (" + ownTrouble + "), so another copy or a backup must replace it", needsOwner: true}
+			return q, source, nil, &waitReason{text: "another copy or a backup must replace its data: " + ownTrouble, needsOwner: true}
 		}
 		return q, source, nil, errNewestCopy(silent)
 	}
