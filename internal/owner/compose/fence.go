@@ -24,9 +24,11 @@ func (t *translator) translateFence(s *Service, values map[string]any) {
 	}
 	owner := s.config
 	for range t.all { // network_mode may lead in a circle
-		if other, shares := t.all[t.findContainer(owner.NetworkMode)]; shares {
-			owner = other
+		other, shares := t.all[t.findContainer(owner.NetworkMode)]
+		if !shares {
+			break
 		}
+		owner = other
 	}
 	s.isInternal = len(owner.Networks) > 0 && !slices.ContainsFunc(sortedKeys(owner.Networks), func(name string) bool { return !t.project.Networks[name].Internal })
 }

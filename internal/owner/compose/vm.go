@@ -49,8 +49,13 @@ func anonymousName(service, target string) string {
 // findContainer returns the service that a value such as "service:db" or "container:db-1" names, or "".
 func (t *translator) findContainer(ref string) string {
 	kind, name, _ := strings.Cut(ref, ":")
+	if _, exists := t.all[name]; kind == "service" && exists {
+		return name
+	} else if kind != "container" || name == "" {
+		return ""
+	}
 	for _, service := range sortedKeys(t.all) {
-		if kind == "service" && service == name || kind == "container" && name != "" && (t.all[service].ContainerName == name || t.project.Name+"-"+service+"-1" == name) {
+		if t.all[service].ContainerName == name || t.project.Name+"-"+service+"-1" == name {
 			return service
 		}
 	}
