@@ -24,7 +24,7 @@ func TestE2EReleasedAddressFollowsItsReplica(t *testing.T) {
 	}
 	f := emptyFleet(t)
 	today := f.bin
-	f.bin = releasedPrograms(t)
+	f.bin = programsOf(t, lastRelease)
 	first := f.start("--accept", "any")
 	f.ticket = strings.TrimSpace(f.as(first).must("net", "invite"))
 	u := f.via(first)
@@ -47,7 +47,7 @@ func TestE2EReleasedAddressFollowsItsReplica(t *testing.T) {
 			return nil
 		})
 	}
-	const pinned = "VOLUME /data 1G" // a drain leaves the replica where it is
+	const pinned = "VOLUME /data 1G\nREPLICATE off" // a drain leaves the replica where it is
 	ship("old-client", "1", pinned)
 	ship("server", "1", "")
 	awaitServer(first)
@@ -81,7 +81,7 @@ func TestE2EReleasedAddressFollowsItsReplica(t *testing.T) {
 	first.kill() // SIGTERM would stop the VMs of a test's node
 	f.bin, u.form = today, filepath.Join(today, "form")
 	first.run()
-	ship("client", "1", pinned+"\nREPLICATE off")
+	ship("client", "1", pinned)
 	check("the upgrade", first)
 
 	// An image's program looks its own address up before the node's claim has reached the guest.

@@ -37,7 +37,7 @@ func TestE2EComposeData(t *testing.T) {
 	u, dir := f.as(f.nodes[0]), t.TempDir()
 	u.extra = append(u.extra, packer.MirrorsVariable+"=*="+serveShopImages(t), "COMPOSE_FILE="+filepath.Join(dir, "compose.yaml"))
 	old := u
-	old.form = filepath.Join(releasedPrograms(t), "form")
+	old.form = filepath.Join(programsOf(t, "acb620b3"), "form")
 	old.must("kit", "init", "--yes", "--no-password")
 	old.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	write := func(name, text string) { writeProjectFile(t, filepath.Join(dir, name), text) }

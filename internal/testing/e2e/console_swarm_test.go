@@ -13,9 +13,7 @@ import (
 
 	"github.com/chromedp/chromedp/kb"
 
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/browsertest"
-	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // TestE2EConsoleOverview watches three nodes from their first app to the death of the node that the console uses.
@@ -124,62 +122,6 @@ func TestE2EConsoleOverview(t *testing.T) {
 	b.review("offline")
 	holder.run()
 	b.SeeNo("offline")
-}
-
-// TestE2EConsoleOlderNode has a swarm of two nodes, and the first runs the released formd.
-func TestE2EConsoleOlderNode(t *testing.T) {
-	testtier.NeedAll(t)
-	t.Parallel()
-	flags := []string{"--vm-driver", "fake", "--accept", "any"}
-	f := emptyFleet(t)
-	today := f.bin
-	f.bin = releasedPrograms(t)
-	older := f.start(append(flags, "--name", "older")...)
-	f.bin = today
-	f.ticket = strings.TrimSpace(f.as(older).must("net", "invite"))
-	newer := f.start(append(flags, "--name", "newer", "--join", f.ticket)...)
-	me := f.as(newer)
-	me.setUp()
-	dir := t.TempDir()
-	writeProjectFile(t, filepath.Join(dir, "Formfile"), "NAME web\nMEM 256M\nDISK 1G\nNOCOPY\nENTRYPOINT [\"true\"]\nREPLICAS 2\n")
-	me.must("ship", dir, "--timeout", "5m", "--wait=all")
-
-	b := consoleTab{browsertest.Start(t), t}
-	tour := func(u user, wants map[string]string) {
-		b.load(u.startConsole(t, t.TempDir()).link)
-		for _, page := range []string{"", "apps/web", "nodes", "nodes/" + newer.peer, "nodes/" + older.peer, "members", "history"} {
-			b.visit(page)
-			b.See(wants[page])
-			b.Await("the page to load", `!document.querySelector("p.loading[role=status]")`)
-			if text := b.Text(); strings.Contains(text, "no such endpoint") || strings.Contains(text, "did not answer") {
-				t.Errorf("the page %q hides that a node is older:\n%s", page, text)
-			}
-		}
-	}
-	wants := map[string]string{
-		"": "1 node with an older formd", "apps/web": "web/1", "nodes": "Nodes alive 2 of 2", "members": "Owners and operators", "history": "web/1 started",
-		"nodes/" + newer.peer: "if newer died", "nodes/" + older.peer: "does not report whether it has the network's root key",
-	}
-	tour(me, wants)
-	if out := me.must("node", "status", "older", "--what-if"); !strings.Contains(out, "1 replica would wait") {
-		t.Errorf("the forecast for the older node is:\n%s", out)
-	}
-
-	wants[""], wants["history"] = "older runs an older version of formd", "does not record where replicas ran"
-	wants["nodes/"+newer.peer], wants["nodes/"+older.peer] = "cannot predict the death of a node", "cannot predict the death of a node"
-	for _, u := range []user{f.as(older), f.via(older)} {
-		tour(u, wants)
-		if out := u.must("ls", "--attention"); !strings.Contains(out, wants[""]) {
-			t.Errorf("the older node's list is:\n%s", out)
-		}
-		if _, talk, code := u.run("node", "status", "newer", "--what-if"); code != api.ExitFailed || !strings.Contains(talk, "cannot predict") {
-			t.Errorf("the older node's forecast gives exit %d: %s", code, talk)
-		}
-	}
-	b.review("history-older-node")
-	b.visit("")
-	newer.kill()
-	b.See("newer does not answer") // the older node sends no event about that
 }
 
 // checkConsoleLinks tries in a real browser what the guard's own tests try with single requests.

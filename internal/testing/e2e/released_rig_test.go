@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -16,20 +17,43 @@ import (
 	"testing"
 	"time"
 
+	"github.com/ipfs/go-cid"
+
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
+	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// releasedSwarm is three nodes with fake VMs, whose data the programs of 0381f0be have written.
+// releasedSwarm is three nodes with fake VMs, whose data released programs have written.
 type releasedSwarm struct {
 	*fleet
 	today string            // the folder with today's programs
 	packs map[string]string // CIDs by name
+	flags []string          // of every node
+	ns    *wgtest.Namespace // of the nodes and owners; nil means the test's namespace
 }
 
 const releasedPatience = 3 * time.Minute
+
+// lastRelease is the version from which a rolling upgrade starts.
+const lastRelease = "bac285a6"
+
+// programsOf returns a folder with the programs of a released commit.
+func programsOf(t *testing.T, commit string) string {
+	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
+		t.Skipf("this checkout lacks the commit %s; its target runs this test after git fetch --unshallow", commit)
+	}
+	var talk strings.Builder
+	build := exec.Command(repoRoot+"/scripts/released.sh", commit)
+	build.Stderr = &talk
+	out, err := build.Output()
+	if err != nil {
+		t.Fatalf("build %s: %v\n%s", commit, err, &talk)
+	}
+	return strings.TrimSpace(string(out))
+}
 
 func emptyReleasedSwarm(t *testing.T) *releasedSwarm {
 	f := emptyFleet(t)
@@ -44,9 +68,9 @@ func (s *releasedSwarm) file(name string) string { return filepath.Join(s.dir, n
 // startNode uses a loopback address that no other test has, because the nodes of a fixture dial their former ports.
 func (s *releasedSwarm) startNode(flags ...string) *member {
 	name := "n" + strconv.Itoa(len(s.nodes)+1)
-	m := &member{f: s.fleet, dir: s.file(name), at: []string{"/ip4/127.3.81.1/tcp/" + lastingPort(s.t)}}
+	m := &member{f: s.fleet, dir: s.file(name), ns: s.ns, at: []string{"/ip4/127.3.81.1/tcp/" + lastingPort(s.t)}}
 	m.args = append([]string{"--name", name, "--vm-driver", "fake", "--tee", "simulated", "--gateway", "off", "--accept", "any",
-		"--memory", "16G", "--disk", "50G", "--cpus", "16", "--backup-dir", s.file("scheduled")}, flags...)
+		"--memory", "16G", "--disk", "50G", "--cpus", "16", "--backup-dir", s.file("scheduled")}, slices.Concat(s.flags, flags)...)
 	s.nodes = append(s.nodes, m)
 	must(s.t, os.MkdirAll(m.dir, 0o700))
 	m.run()
@@ -57,14 +81,17 @@ func (s *releasedSwarm) startNode(flags ...string) *member {
 func (s *releasedSwarm) owner(bin string, node int) user {
 	u := s.via(s.nodes[node])
 	u.form, u.extra = filepath.Join(bin, "form"), append(u.extra, "FORM_KEY_FILE="+s.file("owner.key"))
+	if s.ns != nil {
+		u.drop = s.ns.Command(s.t.Context()).Args
+	}
 	return u
 }
 
-// startReleasedSwarm runs the programs of 0381f0be, and uses each format that they added. Its instances
-// are db, whose last release changed a variable and a secret and was undone, and the confidential vault.
-func startReleasedSwarm(t *testing.T) *releasedSwarm {
-	released := programsOf(t, "0381f0be")
-	s := emptyReleasedSwarm(t)
+// useLastRelease runs the programs of lastRelease, and uses each of their formats. Its instances are db, whose last
+// release changed a variable and a secret and was undone, the confidential vault, and those of useLaterFormats.
+func (s *releasedSwarm) useLastRelease() {
+	t := s.t
+	released := programsOf(t, lastRelease)
 	s.bin = released
 	s.startNode()
 	s.ticket = strings.TrimSpace(s.as(s.nodes[0]).must("net", "invite"))
@@ -100,12 +127,14 @@ func startReleasedSwarm(t *testing.T) *releasedSwarm {
 	u.with("orchid").must("ship", s.packs["confidential"], "--name", "vault", "--on", strings.Join(hosts, ","), "--allow-simulated", "--secret", "TOKEN", "--wait")
 	u.awaitStandbys("vault")
 	u.writeRow("vault", "hidden")
+	s.useLaterFormats(u)
 	must(t, os.WriteFile(s.file("usage.json"), []byte(u.must("usage", "--json")), 0o600))
 	s.checkInstances(u, "latest")
-	return s
+	s.checkLaterFormats(u)
 }
 
 // exportPack writes a pack of a few kilobytes with a volume, and returns the file. The app of "broken" fails.
+// The base of "first" also goes to base.car.
 func (s *releasedSwarm) exportPack(name string) string {
 	t, ctx, key := s.t, s.t.Context(), custodytest.PrivateKey("author")
 	packs, err := store.Open(store.Config{Dir: t.TempDir()})
@@ -139,10 +168,16 @@ func (s *releasedSwarm) exportPack(name string) string {
 	id, err := packs.PutPack(ctx, root, key)
 	must(t, err)
 	s.packs[name] = id.String()
-	file, err := os.Create(s.file(name + ".car"))
-	must(t, err)
-	must(t, errors.Join(packs.Export(ctx, id, file), file.Close()))
-	return file.Name()
+	export := func(id cid.Cid, name string) string {
+		file, err := os.Create(s.file(name))
+		must(t, err)
+		must(t, errors.Join(packs.Export(ctx, id, file), file.Close()))
+		return file.Name()
+	}
+	if name == "first" {
+		export(root.Base, "base.car")
+	}
+	return export(id, name+".car")
 }
 
 // shipBroken ships a release with another variable and secret, which the nodes undo.
@@ -155,7 +190,7 @@ func (s *releasedSwarm) shipBroken(u user, name string) {
 	u.awaitStandbys(name)
 }
 
-// checkInstances fails unless the instances have all that startReleasedSwarm gave them.
+// checkInstances fails unless the instances have all that useLastRelease gave them.
 func (s *releasedSwarm) checkInstances(u user, row string) {
 	s.t.Helper()
 	u.awaitStandbys("db")
@@ -171,7 +206,7 @@ func (s *releasedSwarm) checkInstances(u user, row string) {
 	u.wantGuest("vault", "hidden", "orchid")
 }
 
-// checkWaysBack restores each checkpoint and backup that startReleasedSwarm made.
+// checkWaysBack restores each checkpoint and backup that useLastRelease made.
 func (s *releasedSwarm) checkWaysBack(u user) {
 	s.t.Helper()
 	u.must("manage", "backups", "verify", s.file("scheduled"))
@@ -238,6 +273,13 @@ func (u user) wantGuest(name, row, token string) {
 	u.wantRow(name, "root", row)
 	u.wantRow(name, "volumes", row)
 	u.wantToken(name, token)
+}
+
+func (u user) wantFirstRelease(name string) {
+	u.f.t.Helper()
+	u.wantRow(name, "volumes", "saved")
+	u.wantToken(name, "tulip")
+	u.wantColour(name, "red")
 }
 
 func (u user) wantToken(name, token string) {

@@ -19,14 +19,16 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/internal/replication/disklog"
+	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// releasedFixture has the files of startReleasedSwarm. It was made with:
+// releasedFixture returns the archive with the files of useLastRelease, as a release has written them. That of
+// 0381f0be lacks what useLaterFormats adds. That of lastRelease was made with:
 //
 //	go test -tags e2e ./internal/testing/e2e -run TestE2EReleasedData -args -record-release
-const releasedFixture = "testdata/released/0381f0be.tar.gz"
+func releasedFixture(commit string) string { return "testdata/released/" + commit + ".tar.gz" }
 
-var recordRelease = flag.Bool("record-release", false, "let the programs of 0381f0be write "+releasedFixture)
+var recordRelease = flag.Bool("record-release", false, "let the programs of "+lastRelease+" write "+releasedFixture(lastRelease))
 
 func runTar(t *testing.T, args ...string) {
 	if out, err := exec.Command("tar", args...).CombinedOutput(); err != nil {
@@ -69,21 +71,42 @@ func restampCopies(t *testing.T, data string) {
 	}
 }
 
-// Today's programs open all that 0381f0be wrote: copies and their records, checkpoints, both kinds of
-// backups, the headers and marks of confidential disks, jobs' records, a chain and receipts.
+// Today's programs open all that the releases wrote: copies and their records, checkpoints, both kinds of backups, the
+// headers and marks of confidential disks, jobs' records, a chain and receipts. bac285a6 adds the records of releases, a
+// project's backups, fences, sleep, a webhook, a cutoff and the guards of a spec.
 func TestE2EReleasedData(t *testing.T) {
 	t.Parallel()
 	if *recordRelease {
-		s := startReleasedSwarm(t)
-		for _, m := range s.nodes {
-			m.terminate()
-		}
-		runTar(t, "--owner=0", "--group=0", "--sparse", "-czf", releasedFixture, "-C", s.dir,
-			"n1/data", "n2/data", "n3/data", "home", "owner.key", "db.backup", "scheduled", "db.chain", "usage.json")
+		recordReleasedData(t)
 	}
+	for _, commit := range []string{"0381f0be", lastRelease} {
+		t.Run(commit, func(t *testing.T) { openReleasedData(t, commit) })
+	}
+}
+
+// webhookHost is not on loopback, because nodes call no such webhook. The nodes that know it therefore run in an empty
+// network namespace.
+const webhookHost = "10.94.0.1"
+
+func recordReleasedData(t *testing.T) {
 	s := emptyReleasedSwarm(t)
-	runTar(t, "--touch", "-xzf", releasedFixture, "-C", s.dir) // nodes delete some files by their age
-	var peers []string                                         // the nodes have new ports
+	s.ns, s.flags = wgtest.NewNamespace(t, "recorded"), []string{"--allow-egress", webhookHost + "/32"}
+	s.useLastRelease()
+	s.owner(s.bin, 0).must("notify", "add", "http://"+webhookHost+"/topic")
+	for _, m := range s.nodes {
+		m.terminate()
+	}
+	runTar(t, "--owner=0", "--group=0", "--sparse", "-czf", releasedFixture(lastRelease), "-C", s.dir, "n1/data", "n2/data", "n3/data", "home",
+		"owner.key", "busy.key", "db.backup", "scheduled", "db.chain", "usage.json", "answers.json")
+}
+
+func openReleasedData(t *testing.T, commit string) {
+	s := emptyReleasedSwarm(t)
+	if commit == lastRelease {
+		s.ns = wgtest.NewNamespace(t, "released")
+	}
+	runTar(t, "--touch", "-xzf", releasedFixture(commit), "-C", s.dir) // nodes delete some files by their age
+	var peers []string                                                 // the nodes have new ports
 	for _, name := range []string{"n1", "n2", "n3"} {
 		restampCopies(t, s.file(name+"/data"))
 		peers = append(peers, "--bootstrap", s.startNode(peers...).addr)
@@ -95,6 +118,11 @@ func TestE2EReleasedData(t *testing.T) {
 	u.awaitStandbys("db")
 	u.must("secret", "sync", "vault") // no guest has its key any more
 	s.checkInstances(u, "latest")
+	if commit == lastRelease {
+		u.wantOutput("notify ls", webhookHost)
+		s.checkLaterFormats(u)
+		s.checkLaterWaysBack(u)
+	}
 
 	holder := u.instance("db").Replicas[0].Node.String()
 	standby := s.nodes[slices.IndexFunc(s.nodes, func(m *member) bool { return m.peer != holder })]

@@ -3,152 +3,141 @@
 package e2e
 
 import (
-	"encoding/json"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
-// A swarm of 0381f0be is upgraded node by node, and loses nothing. Both versions of form work at each stage.
+// A swarm of bac285a6 is upgraded node by node. It loses nothing, and no protection ends. Until the last node has its
+// upgrade, everything works but a new release.
 func TestE2ERollingUpgrade(t *testing.T) {
 	testtier.NeedAll(t)
 	t.Parallel()
-	s := startReleasedSwarm(t)
+	s := emptyReleasedSwarm(t)
+	s.useLastRelease()
 	released, row := s.bin, "latest"
-	oldForm, newForm := s.owner(released, 0), s.owner(s.today, 0)
+	oldForm, newForm, last := s.owner(released, 0), s.owner(s.today, 0), s.nodes[2]
+	oldForm.with("tulip").must("ship", s.packs["first"], "--name", "app", "--env", "COLOUR=red", "--secret-env", "TOKEN", "--wait")
 	upgrade := func(node int) {
 		s.nodes[node].terminate()
 		s.bin = s.today
 		s.nodes[node].run()
-		s.checkInstances(s.owner(s.today, node), row)
-		s.checkInstances(s.owner(released, node), row)
+		for _, bin := range []string{s.today, released} {
+			s.checkInstances(s.owner(bin, node), row)
+			s.checkLaterFormats(s.owner(bin, node))
+		}
 		row += "+"
 		newForm.writeRow("db", row)
 	}
-	s.step("the released form deletes an instance, and fails another release", func(*testing.T) {
-		s.shipFirst(oldForm, "undone", s.nodes[2])
-		s.shipBroken(oldForm, "undone")
-		oldForm.must("ship", s.packs["first"], "--name", "gone", "--wait")
-		oldForm.writeRow("gone", "kept")
-		oldForm.must("rm", "--yes", "gone")
-	})
 	s.step("new form, released nodes", func(*testing.T) {
 		s.checkInstances(newForm, row)
-		s.tryVerbs(newForm, "a", s.nodes[0])
-		s.tryRecords(newForm, "early", s.nodes[0])
+		s.checkLaterFormats(newForm)
+		s.tryVerbsWithoutRelease(newForm, "one")
+		s.wantReleasesRefused(newForm, "n1", "n2", "n3")
 	})
 	s.step("upgrade the first node", func(*testing.T) { upgrade(0) })
-	s.step("new form, through a new node to a released one", func(*testing.T) {
-		s.tryVerbs(newForm, "b", s.nodes[1])
-		s.tryRecords(newForm, "mixed", s.nodes[1])
+	s.step("new form, through a new node", func(*testing.T) {
+		s.tryVerbsWithoutRelease(newForm, "two")
+		s.wantReleasesRefused(newForm, "n2", "n3")
 	})
 	s.step("upgrade the second node", func(*testing.T) { upgrade(1) })
-	s.step("new form, through a released node to a new one", func(*testing.T) {
-		s.tryVerbs(s.owner(s.today, 2), "c", s.nodes[1])
-		s.tryRecords(s.owner(s.today, 2), "late", s.nodes[1])
+	s.step("new form, through the released node", func(*testing.T) {
+		s.tryVerbsWithoutRelease(s.owner(s.today, 2), "three")
+		s.wantReleasesRefused(s.owner(s.today, 2), "n3")
+	})
+	s.step("the released node holds up nothing while it is dead, and then claims no new release", func(*testing.T) {
+		last.terminate()
+		s.eventually(releasedPatience, "a release beside the dead node", func() error {
+			return newForm.try("ship", s.packs["first"], "--name", "new", "--replicate", "off", "--on", "any", "--wait")
+		})
+		s.bin = released
+		last.run()
+		newForm.must("update", "new", "--on", s.nodes[0].peer+","+s.nodes[1].peer+","+last.peer)
+		s.eventually(releasedPatience, "the released node to rule itself out", func() error {
+			if why, _, _ := s.owner(released, 2).run("explain", "new"); !strings.Contains(why, "label "+place.ProtocolLabel) {
+				return fmt.Errorf("form explain: %s", why)
+			}
+			return nil
+		})
 	})
 	s.step("upgrade the third node", func(*testing.T) { upgrade(2) })
-	s.step("released form, new nodes", func(*testing.T) { s.tryVerbs(oldForm, "d", s.nodes[2]) })
-	s.step("the releases from before and during the upgrade return", func(*testing.T) {
-		otherLaptop := s.owner(s.today, 2)
-		otherLaptop.extra = append(otherLaptop.extra, "HOME="+s.t.TempDir())
-		otherLaptop.awaitReleases("mixed", 2) // that node was not upgraded when they were signed
-		if _, talk, code := otherLaptop.run("rollback", "undone"); code == 0 || !strings.Contains(talk, "machine that shipped") {
-			s.t.Errorf("a rollback without the secret that the released form kept on its laptop: exit %d\n%s", code, talk)
+	s.step("a new release keeps the data, and the released one returns", func(t *testing.T) {
+		newForm.awaitStandbys("app")
+		newForm.writeRow("app", "saved")
+		newForm.with("daisy").must("ship", s.packs["second"], "--name", "app", "--env", "COLOUR=blue", "--secret-env", "TOKEN", "--wait")
+		newForm.wantRow("app", "volumes", "saved")
+		if needs := place.ProtocolIn(newForm.instance("app").Spec.Labels); needs != plan.Protocol {
+			t.Errorf("the release needs protocol %d", needs)
 		}
-		for name, u := range map[string]user{"undone": newForm, "early": newForm, "late": newForm, "mixed": otherLaptop} {
-			u.awaitStandbys(name)
-			u.must("rollback", name, "--wait")
-			u.wantFirstRelease(name)
-			otherLaptop.wantOutput("secret get "+name+" TOKEN", "tulip")
-		}
-		oldForm.must("manage", "update", "mixed", "--env", "COLOUR=typo", "--wait")
-		otherLaptop.must("rollback", "mixed", "--wait")
-		otherLaptop.wantFirstRelease("mixed")
+		newForm.must("rollback", "app", "--wait")
+		newForm.wantFirstRelease("app")
 	})
 	s.step("the data of the release returns", func(*testing.T) {
+		newForm.must("restore", "--deleted", "gone", "--name", "back")
+		newForm.wantFirstRelease("back")
+		s.checkLaterWaysBack(newForm)
 		s.checkWaysBack(newForm)
-		s.checkInstances(oldForm, "two")
-		newForm.must("manage", "backups", "now", "db")
-		oldForm.must("manage", "backups", "verify", "db")
-		newForm.must("restore", "--deleted", "gone")
-		newForm.wantRow("gone", "volumes", "kept")
 	})
 }
 
-// shipFirst creates an instance on the node holder.
-func (s *releasedSwarm) shipFirst(u user, name string, holder *member) {
-	u.with("tulip").must("ship", s.packs["first"], "--name", name, "--env", "COLOUR=red", "--secret-env", "TOKEN", "--wait")
-	u.awaitStandbys(name)
-	if u.instance(name).Replicas[0].Node.String() != holder.peer {
-		u.must("manage", "move", name, "--to", holder.peer, "--wait")
+// tryVerbsWithoutRelease takes the instance app through the commands that work during an upgrade.
+func (s *releasedSwarm) tryVerbsWithoutRelease(u user, row string) {
+	u.awaitStandbys("app")
+	u.writeRow("app", row)
+	u.must("ship", s.packs["first"], "--name", "app", "--wait") // it changes nothing
+	u.must("checkpoint", "create", "app", row)
+	u.must("backups", "create", "app", "-o", s.file(row+".backup"))
+	u.must("backups", "now", "blog-db")
+	for _, command := range []string{"checkpoint restore app " + row + " --yes", "restore " + s.file(row+".backup") + " --yes"} {
+		u.writeRow("app", "damaged")
+		u.must(strings.Fields(command)...)
+		u.wantGuest("app", row, "tulip")
 	}
-	u.writeRow(name, "saved")
-}
-
-func (u user) wantFirstRelease(name string) {
-	u.f.t.Helper()
-	u.wantRow(name, "volumes", "saved")
-	u.wantToken(name, "tulip")
-	u.wantColour(name, "red")
-}
-
-// tryVerbs takes a new instance through the commands that both versions of form have.
-func (s *releasedSwarm) tryVerbs(u user, name string, holder *member) {
-	s.shipFirst(u, name, holder)
-	u.must("checkpoint", "create", name, "saved")
-	u.with("rose").must("secret", "set", name, "TOKEN", "--env", "--wait")
-	u.writeRow(name, "first")
-
-	u.must("ship", s.packs["second"], "--name", name, "--wait")
-	u.wantRow(name, "volumes", "first")
-	u.writeRow(name, "second")
-	u.must("manage", "rollback", name, "--volumes", "--wait")
-	u.wantGuest(name, "first", "rose")
-
-	s.shipBroken(u, name)
-	u.must("checkpoint", "restore", name, "saved", "--yes")
-	u.wantGuest(name, "saved", "rose")
-	u.wantColour(name, "red")
-
-	u.must("rm", "--yes", name)
-	u.with("rose").must("restore", "--deleted", name, "--secret-env", "TOKEN")
-	u.wantRow(name, "volumes", "saved")
-	u.must("rm", "--yes", name)
-}
-
-// tryRecords takes a new instance through the commands that need records. It leaves a second release running.
-func (s *releasedSwarm) tryRecords(u user, name string, holder *member) {
-	shipSecond := func() {
-		u.with("daisy").must("ship", s.packs["second"], "--name", name, "--env", "COLOUR=blue", "--secret-env", "TOKEN", "--wait")
-		u.wantToken(name, "daisy")
-		u.awaitReleases(name, 2)
+	for _, command := range []string{"stop app --wait", "start app --wait", "restart app --wait"} {
+		u.must(strings.Fields(command)...)
 	}
-	s.shipFirst(u, name, holder)
-	shipSecond()
-	u.writeRow(name, "second")
-	u.must("rollback", name, "--volumes", "--wait")
-	u.wantFirstRelease(name)
-	u.wantRow(name, "root", "saved")
-
-	u.must("rm", "--yes", name)
-	u.must("restore", "--deleted", name)
-	u.wantFirstRelease(name)
-	shipSecond()
-	u.awaitStandbys(name)
-}
-
-func (u user) awaitReleases(name string, want int) {
-	u.f.t.Helper()
-	u.f.eventually(releasedPatience, "the releases of "+name, func() error {
-		var list []edit.ReleaseRecord
-		must(u.f.t, json.Unmarshal([]byte(u.must("releases", name, "--json")), &list))
-		if len(list) != want {
-			return fmt.Errorf("want %d, got %+v", want, list)
+	u.awaitStandbys("app")
+	holder := s.memberOf(u.instance("app").Replicas[0].Node.String())
+	operator := s.as(holder)
+	operator.form = u.form
+	operator.must("node", "drain")
+	s.eventually(releasedPatience, "app to leave the drained node", func() error {
+		if ready := readyReplicas(u.instance("app"), holder); len(ready) != 1 {
+			return fmt.Errorf("%+v", ready)
 		}
 		return nil
 	})
+	operator.must("node", "undrain")
+	u.awaitStandbys("app")
+	u.wantGuest("app", row, "tulip")
+	if labels := u.instance("app").Spec.Labels; place.ProtocolIn(labels) != 0 {
+		s.t.Errorf("the released nodes can no longer run app: %v", labels)
+	}
+}
+
+// wantReleasesRefused also wants the refusals and form doctor to name exactly these nodes.
+func (s *releasedSwarm) wantReleasesRefused(u user, older ...string) {
+	wantNames := func(command, said string) {
+		for _, name := range []string{"n1", "n2", "n3"} {
+			if strings.Contains(said, name+" (version bac285a6)") != slices.Contains(older, name) || !strings.Contains(said, "form node upgrade") {
+				s.t.Errorf("form %s should name %v, and their upgrade:\n%s", command, older, said)
+			}
+		}
+	}
+	before := u.instance("app").Generation
+	for _, command := range []string{"ship " + s.packs["second"] + " --name app", "ship " + s.packs["second"] + " --name other", "update app --env A=1"} {
+		_, talk, code := u.run(strings.Fields(command)...)
+		if code != api.ExitFailed || !strings.Contains(talk, "nothing was changed") || u.instance("app").Generation != before {
+			s.t.Errorf("form %s: exit %d\n%s", command, code, talk)
+		}
+		wantNames(command, talk)
+	}
+	out, _, _ := u.run("doctor")
+	wantNames("doctor", out)
 }

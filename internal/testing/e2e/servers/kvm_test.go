@@ -27,7 +27,7 @@ func TestServersWithKVM(t *testing.T) {
 				{"the four steps lead to a site", f.shipSite},
 				{"the VM is confined with the node", f.checkConfinement},
 				{"a guest that fills its memory and writes is not killed", f.fillMemory},
-				{"an upgrade from 0381f0be keeps a VM running", f.upgradeOldNode},
+				{"an upgrade from bac285a6 keeps a VM running", f.upgradeOldNode},
 				{"the guest moves live", f.moveLive},
 				{"a standby takes over with every row", f.cutHoldersPower},
 				{"the app returns with KVM after three reboots", f.rebootThrice},
@@ -124,14 +124,16 @@ func (f *fleet) fillMemory() {
 }
 
 func (f *fleet) upgradeOldNode() {
-	build := exec.Command("bash", "-ec", `. scripts/env.sh; bin=$(scripts/released.sh 0381f0be); mkdir "$0"; git archive 0381f0be | tar -C "$0" -x
-		FORMATION_CACHE=$CACHE SOURCE_DATE_EPOCH=1 "$0/scripts/package/build.sh" "$bin" "$0" 0`, f.path("old"))
+	build := exec.Command("bash", "-ec", `. scripts/env.sh; bin=$(scripts/released.sh bac285a6); mkdir "$0"; git archive bac285a6 | tar -C "$0" -x
+		FORMATION_CACHE=$CACHE SOURCE_DATE_EPOCH=1 "$0/scripts/package/build.sh" "$bin" "$0" 0; cp "$bin/form" "$0/form"`, f.path("old"))
 	build.Dir = "../../../.."
 	if out, err := build.CombinedOutput(); err != nil {
 		f.t.Fatalf("%v: %s", err, out)
 	}
 	f.add(f.two, "--package", f.path("old/formation_0_amd64.deb"))
-	f.must("ship", f.path("shop.tar"), "--name", "old", "--memory", "256M", "--on", "two", "--replicas", "1", "--wait")
+	released := f.user // today's form signs no release for that node
+	released.form = f.path("old/form")
+	released.must("ship", f.path("shop.tar"), "--name", "old", "--memory", "256M", "--on", "two", "--replicas", "1", "--wait")
 	before := f.two.requireKVM()
 	f.expect(0, []string{"node", "upgrade"}, "two: upgrade formation from 0")
 	if f.must("exec", "old", "--", "true"); f.two.requireKVM() != before {
