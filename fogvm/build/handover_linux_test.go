@@ -30,6 +30,7 @@ HEALTHCHECK --host=shop --start-period=1m HTTP 443/up
 RESTART never
 SCHEDULE --zone=Europe/Berlin --timeout=1h "30 2 * * *" ./report
 STOPSIGNAL SIGINT
+EPHEMERAL /srv/cache
 REPLICAS 3
 EGRESS pypi.org
 ISOLATED

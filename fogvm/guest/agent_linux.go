@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/guest/applog"
 	"github.com/formthefog/formation/internal/guest/diagnose"
 	"github.com/formthefog/formation/internal/guest/freemem"
@@ -27,6 +28,7 @@ import (
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/process"
 	"github.com/formthefog/formation/internal/guest/secretstore"
+	"github.com/formthefog/formation/internal/guest/written"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
@@ -34,27 +36,30 @@ import (
 
 // agent serves the host. It runs as process 1 of a guest, or as a process beside systemd.
 type agent struct {
-	log      *slog.Logger
-	procs    *process.Reaper
-	output   *applog.Buffer // entrypoint output for the host
-	statuses chan guestwire.Status
-	power    chan guestwire.Power
-	headroom chan int64
-	ready    chan struct{}  // wakes syncOften
-	workers  sync.WaitGroup // supervisors and joiners; they end with appCtx
-	keys     *login.Keyring
-	secrets  *secretstore.Store
-	private  privateFiles
-	mesh     Mesh // nil: no mesh
-	jobs     jobtable.Table
-	detached sync.Map // of *detachedCommand, by PID
-	volumes  volumes
-	memory   *diagnose.MemoryWatch // nil: the kernel log is unreadable
-	sshd     atomic.Pointer[supervisor]
-	task     atomic.Pointer[awaitedTask]  // nil: no task waits for its command
-	address  atomic.Pointer[hostAddress]  // nil unless the guest runs an image on the mesh
-	services atomic.Pointer[serviceGroup] // nil without Config.Services
-	systemd  *systemd                     // nil: the agent itself is process 1
+	log        *slog.Logger
+	procs      *process.Reaper
+	output     *applog.Buffer // entrypoint output for the host
+	statuses   chan guestwire.Status
+	power      chan guestwire.Power
+	headroom   chan int64
+	ready      chan struct{}  // wakes syncOften
+	firstReady chan time.Time // gets the moment at which the app is first ready
+	workers    sync.WaitGroup // supervisors and joiners; they end with appCtx
+	keys       *login.Keyring
+	secrets    *secretstore.Store
+	private    privateFiles
+	mesh       Mesh // nil: no mesh
+	jobs       jobtable.Table
+	detached   sync.Map // of *detachedCommand, by PID
+	volumes    volumes
+	memory     *diagnose.MemoryWatch // nil: the kernel log is unreadable
+	sshd       atomic.Pointer[supervisor]
+	task       atomic.Pointer[awaitedTask]  // nil: no task waits for its command
+	address    atomic.Pointer[hostAddress]  // nil unless the guest runs an image on the mesh
+	services   atomic.Pointer[serviceGroup] // nil without Config.Services
+	written    atomic.Pointer[written.Disk] // nil: the agent does not follow what the programs write
+	looking    sync.Mutex                   // held by lookAtDisk, so that no older result overtakes a newer one
+	systemd    *systemd                     // nil: the agent itself is process 1
 	// mayStart is nil unless this is the agent of a Service; see awaitTurn.
 	mayStart chan struct{}
 	// isSuccessor is set if an earlier agent set the VM up and then died.
@@ -88,7 +93,7 @@ func newAgent(log *slog.Logger, mesh Mesh) *agent {
 	a := &agent{
 		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: process.NewReaper(), output: applog.NewBuffer(guestwire.LogBufferBytes),
 		statuses: make(chan guestwire.Status, 1), power: make(chan guestwire.Power, 1), headroom: make(chan int64, 1), grace: 10 * time.Second,
-		ready:   make(chan struct{}, 1),
+		ready: make(chan struct{}, 1), firstReady: make(chan time.Time, 1),
 		keys:    &login.Keyring{Write: applyKeys},
 		secrets: &secretstore.Store{Dir: guestwire.SecretsDir}, private: privateFiles{root: "/", disk: guestwire.DiskHome},
 	}
@@ -249,7 +254,14 @@ func (a *agent) configure(cfg guestwire.Config) {
 	a.cond.image, a.cond.startPeriod = cfg.Image != "", time.Duration(cfg.StartPeriod)*time.Second
 	a.cond.hasApp, a.cond.hold = len(cfg.Entrypoint) > 0 || a.systemd != nil, cfg.Hold
 	a.mu.Unlock()
-	if err := panics.Contained(panics.Guest, func() error { return a.applyConfig(cfg) })(); err != nil {
+	if err := panics.Contained(panics.Guest, func() error { return a.applyConfig(cfg) })(); errors.Is(err, written.ErrFitAgain) {
+		a.log.Info("rebooting", "reason", err)
+		a.requestPower(guestwire.Power{Reboot: true})
+		return
+	} else if conflicts, ok := errors.AsType[written.ConflictError](err); ok {
+		a.updateCondition(func(c *condition) { c.configErr, c.written = conflicts, codes.WrittenData })
+		return
+	} else if err != nil {
 		a.log.Error("configure", "err", err)
 		a.updateCondition(func(c *condition) { c.configErr = fmt.Errorf("guest could not be configured: %w", err) })
 		return
@@ -282,6 +294,9 @@ func (a *agent) applyConfig(cfg guestwire.Config) error {
 	}
 	if len(cfg.Services) > 0 {
 		return a.startServiceGroup(cfg)
+	}
+	if err := a.beginWriting(cfg); err != nil {
+		return err
 	}
 	if err := a.private.expect(cfg.PrivateFiles); err != nil {
 		return err
@@ -386,6 +401,9 @@ func (a *agent) publishStatus() {
 	defer a.mu.Unlock()
 	s, recheck := a.cond.computeStatus(time.Now())
 	if s.Phase == guestwire.PhaseReady {
+		if !a.cond.wasReady {
+			wakeup.TryPut(a.firstReady, time.Now())
+		}
 		a.cond.wasReady = true
 		wakeup.Send(a.ready)
 	}
@@ -393,6 +411,7 @@ func (a *agent) publishStatus() {
 	s.Prepared, s.Started = a.cond.prepared, a.cond.prepared && a.cond.app != appEvent{}
 	s.Reason = guestwire.ClipReason(s.Reason)
 	s.Disk, s.Volumes = measureDiskUse(guestwire.DiskHome), measureDiskUse(volumesHome)
+	s.Written, s.HasWrittenAll = a.cond.written, a.cond.hasWrittenAll
 	s.UnsyncedSeconds = int(a.unsyncedSeconds.Load())
 	if a.recheck != nil {
 		a.recheck.Stop()
@@ -424,6 +443,7 @@ func (a *agent) stopPrograms(p guestwire.Power) {
 	default:
 		endAllProcesses(2 * time.Second)
 	}
+	a.endWriting()
 	unix.Sync()
 	if a.mayStart == nil { // else the VM's agent does
 		a.trimBeforeShutdown()

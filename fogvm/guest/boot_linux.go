@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/written"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -182,7 +183,7 @@ func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error
 			log.Warn("cannot use the disk's reserve; a full disk may not boot", "err", err)
 		}
 	}
-	upper, work := filepath.Join(diskMount, "upper"), filepath.Join(diskMount, "work")
+	upper, work := filepath.Join(diskMount, written.UpperFolder), filepath.Join(diskMount, "work")
 	for _, d := range []string{upper, work} {
 		if err := os.MkdirAll(d, 0o755); err != nil {
 			return err
@@ -191,8 +192,8 @@ func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error
 	if err := emptyTmp(upper); err != nil {
 		log.Warn("cannot empty /tmp", "err", err)
 	}
-	if err := adaptToNewLayers(diskMount, lowers, strings.Join(layerSerials(found), "\n")); err != nil {
-		log.Warn("cannot remove compiled files of earlier layers", "err", err)
+	if err := fitDisk(diskMount, lowers, strings.Join(layerSerials(found), "\n"), nil); err != nil {
+		log.Warn("cannot fit the disk to the pack's files", "err", err)
 	}
 	return mountOverlay(lowers, upper, work, newRoot)
 }

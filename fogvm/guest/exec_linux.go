@@ -65,6 +65,14 @@ func (a *agent) ServeExec(ctx context.Context, req guestwire.ExecRequest, stream
 	if a.services.Load().ServeExec(req, stream) || !behindGate && a.jobs.Serve(ctx, req, stream, a.startJob) {
 		return
 	}
+	if req.Argv[0] == guestwire.FindConflictsName {
+		_ = a.serveConflicts(stream, out) // the client may be gone
+		return
+	}
+	if req.Argv[0] == guestwire.WrittenName {
+		_ = a.serveWritten(out) // the client may be gone
+		return
+	}
 	if req.Argv[0] == sandboxwire.Program && !behindGate {
 		a.serveSandbox(ctx, stream)
 		return

@@ -31,23 +31,25 @@ import (
 // serviceGroup runs the services that share a VM. It is the host of one agent for each of them, so
 // a service has the same supervisor, checks, sessions and SSH server as an image that runs alone.
 type serviceGroup struct {
-	vm      *agent
-	members []*member // dependencies first
-	network *serviceNetwork
-	release string // identifies the configuration, for provenMark
-	runs    endedRuns
+	vm         *agent
+	members    []*member // dependencies first
+	network    *serviceNetwork
+	release    string // identifies the configuration, for provenMark
+	runs       endedRuns
+	guardsData bool // as in the VM's configuration
 
 	prepared chan struct{} // closed once the mounts of all services and the network are ready
 	sending  sync.Mutex    // orders the secrets and keys that go to the agents
 
 	mu      sync.Mutex
-	changed chan struct{} // closed and replaced whenever a status changes
-	proven  bool          // see combineStatuses
+	changed chan struct{}            // closed and replaced whenever a status changes
+	proven  bool                     // see combineStatuses
+	written map[string]codes.Written // by folder in serviceDisks
 	// bootEnds limits how long a proven release waits for its backends after a boot. Their visitors would get errors.
 	bootEnds time.Time
 }
 
-// member is a service while the VM runs. serviceGroup.mu guards serviceState and the last three fields.
+// member is a service while the VM runs. serviceGroup.mu guards serviceState and the last four fields.
 type member struct {
 	serviceState
 	log        *applog.LinePrefixer
@@ -57,6 +59,7 @@ type member struct {
 	conn       *guestwire.Conn // nil while it has no agent
 	pid        int             // of that agent
 	hasStarted bool            // so a restart does not wait for its dependencies
+	isWriting  bool            // its agent has reported on the disk, but not for the last time
 }
 
 // provenMark names the release whose services have all been ready on this disk.
@@ -68,7 +71,7 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 	if err != nil {
 		return err
 	}
-	g := &serviceGroup{vm: a, prepared: make(chan struct{}), changed: make(chan struct{}), release: fmt.Sprintf("%x", sha256.Sum256(text))}
+	g := &serviceGroup{vm: a, guardsData: cfg.GuardsData, prepared: make(chan struct{}), changed: make(chan struct{}), release: fmt.Sprintf("%x", sha256.Sum256(text))}
 	if variables, err := guestwire.BundledVariables(a.secrets.ListAll()); err == nil {
 		sum := sha256.Sum256(fmt.Append(nil, variables))
 		g.release += fmt.Sprintf(" %x", sum[:2]) // too short to confirm a guessed password
@@ -98,6 +101,9 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 	}
 	if err := errors.Join(applyHostname(cfg), a.keys.ApplyConfig(cfg), a.mountServices(cfg)); err != nil {
 		return err
+	}
+	if g.written, err = readServicesWritten(serviceDisks); !a.warnOfDisk(err) {
+		g.written[""] = codes.WrittenData
 	}
 	g.runs = endedRunsOf(cfg)
 	if err := g.loadOutcomes(); err != nil {
@@ -176,7 +182,8 @@ func (g *serviceGroup) setStatus(m *member, s guestwire.Status) {
 			g.vm.log.Warn("cannot record that the release is ready", "err", err)
 		}
 	}
-	g.vm.updateCondition(func(c *condition) { c.services, c.overdue = &combined, c.overdue || s.Overdue })
+	level := g.noteWritten(m, s)
+	g.vm.updateCondition(func(c *condition) { c.services, c.overdue, c.written = &combined, c.overdue || s.Overdue, level })
 }
 
 // routePorts sends each port of the VM to the service that listens on it.
@@ -335,7 +342,9 @@ func (g *serviceGroup) configureAgent(m *member, conn *guestwire.Conn, pid int) 
 	if err := g.sendAccess(m, conn); err != nil {
 		return err
 	}
-	if err := conn.Configure(g.network.configOf(m.Service)); err != nil {
+	cfg := g.network.configOf(m.Service)
+	cfg.GuardsData = g.guardsData
+	if err := conn.Configure(cfg); err != nil {
 		return err
 	}
 	g.mu.Lock()

@@ -12,6 +12,7 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/guest/written"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
@@ -68,12 +69,12 @@ func (a *agent) mountServices(cfg guestwire.Config) error {
 }
 
 func (a *agent) mountServiceRoot(s guestwire.Service, lowers []string, release string) error {
-	disk, home := filepath.Join(guestwire.DiskHome, "services", s.Name), filepath.Join(servicesHome, s.Name)
-	upper, work := filepath.Join(disk, "upper"), filepath.Join(disk, "work")
+	disk, home := filepath.Join(serviceDisks, s.Name), filepath.Join(servicesHome, s.Name)
+	upper, work := filepath.Join(disk, written.UpperFolder), filepath.Join(disk, "work")
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755), os.Chmod(disk, 0o700)); err != nil {
 		return err
 	}
-	if err := errors.Join(emptyTmp(upper), adaptToNewLayers(disk, lowers, release)); err != nil {
+	if err := errors.Join(emptyTmp(upper), fitDisk(disk, lowers, release, &s.Config.Settings)); err != nil {
 		a.log.Warn("cannot clean up after the previous boot", "service", s.Name, "err", err)
 	}
 	return errors.Join(mountOverlay(lowers, upper, work, home+"/root"), bindAt(disk, home+"/disk"))

@@ -53,6 +53,10 @@ type condition struct {
 	note        string    // a warning to show while the guest is ready
 	noteCode    codes.Code
 
+	written       codes.Written // see Status.Written
+	hasWrittenAll bool
+	hiding        string // a warning: data hides files of the release
+
 	image       bool          // the application is a container image's
 	startPeriod time.Duration // see run.Settings
 	passed      bool          // the check has succeeded in this run of the application
@@ -190,6 +194,9 @@ func (c condition) computeStatus(now time.Time) (s guestwire.Status, recheck tim
 func (c condition) addWarnings(s *guestwire.Status) {
 	if s.Reason == "" && s.Phase == guestwire.PhaseReady && c.note != "" {
 		s.Why.Code, s.Reason = c.noteCode, c.note
+	}
+	if s.Reason == "" && s.Phase == guestwire.PhaseReady && c.hiding != "" {
+		s.Why.Code, s.Reason = codes.Ready, c.hiding
 	}
 	switch {
 	case c.diskProblem == "":

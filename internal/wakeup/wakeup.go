@@ -45,6 +45,16 @@ func Wait[T any](ctx context.Context, c <-chan T) bool {
 	}
 }
 
+// Receive is Wait for a value. ok is false if ctx has ended first.
+func Receive[T any](ctx context.Context, c <-chan T) (value T, ok bool) {
+	select {
+	case value = <-c:
+		return value, true
+	case <-ctx.Done():
+		return value, false
+	}
+}
+
 // WaitEither is Wait for the first of two channels.
 func WaitEither[A, B any](ctx context.Context, a <-chan A, b <-chan B) bool {
 	select {

@@ -43,6 +43,7 @@ func init() {
 		"MEM":          {(*parser).parseMem, once, "MEM 512M"},
 		"DISK":         {(*parser).parseDisk, once, "DISK 5G"},
 		"VOLUME":       {(*parser).parseVolume, repeatable | usesVariables, "VOLUME /var/lib/postgresql 10G"},
+		"EPHEMERAL":    {(*parser).parseEphemeral, repeatable | usesVariables | optionalArgument, "EPHEMERAL /app/cache"},
 		"GPU":          {(*parser).parseGPU, repeatable, "GPU H100:1"},
 		"USER":         {(*parser).parseUser, repeatable | usesVariables, `USER username:alice sudo:true ssh_authorized_keys:"ssh-ed25519 AAAA…"`},
 		"COPY":         {(*parser).parseCopy, repeatable | usesVariables, "COPY ./src /app/"},

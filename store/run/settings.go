@@ -26,6 +26,8 @@ type Settings struct {
 	User string `json:"user,omitempty" cbor:"user,omitempty"`
 	// Volumes are the folders on the volume disk, in Formfile order.
 	Volumes []Volume `json:"volumes,omitempty" cbor:"volumes,omitempty"`
+	// Ephemeral are the sorted paths whose written files the owner gives up at each new pack; see WholeDisk.
+	Ephemeral []string `json:"ephemeral,omitempty" cbor:"ephemeral,omitempty"`
 	// StopSignal asks the entrypoint to exit, in the form of SignalName. Empty: SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty" cbor:"stop_signal,omitempty"`
 	// StopTimeout is the time from the stop signal to SIGKILL, in seconds. 0: the node's default.
@@ -116,7 +118,7 @@ func (s Settings) Check() error {
 	if s.PrivateFiles != "" && !privateID.MatchString(s.PrivateFiles) {
 		return fmt.Errorf("%.80q is not the ID of private files", s.PrivateFiles)
 	}
-	if err := cmp.Or(checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s), s.checkProcess(), s.Fence.Check()); err != nil {
+	if err := cmp.Or(checkEphemeral(s.Ephemeral), checkHosts(s.Hosts), checkSysctls(s.Sysctls), checkJobs(s), s.checkProcess(), s.Fence.Check()); err != nil {
 		return err
 	}
 	if !s.Sleep.IsValid() {

@@ -26,6 +26,11 @@ func Of(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	root, task := reduceForTask(s, root)
 	g := guestConfig(s, root, slot)
 	g.Task = task
+	// The owner has asked for the data of a restore, whatever it hides.
+	g.GuardsData = s.HasFallback() && !s.Fallback.AllowsConflicts && s.Restores[slot].ID == ""
+	if s.Labels[crdt.TasksLabel] != "" { // tasks and sandboxes end with their disks
+		g.Ephemeral = []string{run.WholeDisk}
+	}
 	return g
 }
 

@@ -39,6 +39,8 @@ type Config struct {
 	// SyncsOften is true if the disks have copies, or the host may kill the VM for its borrowed memory. The agent then
 	// syncs them every second.
 	SyncsOften bool `json:"syncs_often,omitempty"`
+	// GuardsData keeps the app from starting if its data would hide a file that a new pack has changed.
+	GuardsData bool `json:"guards_data,omitempty"`
 	// Restart is RestartAlways (also when empty), RestartOnFailure or RestartNever.
 	Restart string `json:"restart,omitempty"`
 	// Init selects process 1: InitAgent (also when empty) or InitSystemd. If the root file system
@@ -185,6 +187,9 @@ type Status struct {
 	// Disk and Volumes are the usage of the two writable disks; zero means unknown.
 	Disk    DiskUse `json:"disk,omitzero"`
 	Volumes DiskUse `json:"volumes,omitzero"`
+	// Written is what the programs have left on the disk so far. HasWrittenAll means that they have ended.
+	Written       codes.Written `json:"written,omitempty"`
+	HasWrittenAll bool          `json:"has_written_all,omitempty"`
 	// UnsyncedSeconds is one of UnsyncedSteps: every older write has reached the disks. 0: the agent does not sync them.
 	UnsyncedSeconds int `json:"unsynced_s,omitempty"`
 	// MeshKey is the guest's WireGuard public key; empty until it has joined the mesh.

@@ -27,7 +27,7 @@ func (s Status) sanitized() (Status, error) {
 	if proof, err := base64.RawStdEncoding.Strict().DecodeString(s.MeshKeyProof); err != nil || len(proof) != ed25519.SignatureSize {
 		s.MeshKeyProof = ""
 	}
-	s.Disk = s.Disk.sanitized()
+	s.Disk, s.Written = s.Disk.sanitized(), s.Written.OrUnknown()
 	s.Reason, s.MeshProblem = ClipReason(s.Reason), ClipReason(s.MeshProblem)
 	s.Why = s.Why.Or(s.Reason)
 	return s, errors.Join(err1, err2)

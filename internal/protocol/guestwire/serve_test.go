@@ -37,7 +37,7 @@ func (e *echoGuest) ServeExec(_ context.Context, req ExecRequest, stream net.Con
 		}
 		switch kind {
 		case FrameStdin:
-			err = errors.Join(WriteFrame(stream, FrameStdout, payload), WriteFrame(stream, FrameTaken, encodeTaken(stdinCost(len(payload)))))
+			err = errors.Join(WriteFrame(stream, FrameStdout, payload), WriteFrame(stream, FrameTaken, encodeTaken(StdinCost(len(payload)))))
 		case FrameResize:
 			err = WriteFrame(stream, FrameStderr, fmt.Appendf(nil, "%v", DecodeSize(payload)))
 		case FrameEOF:

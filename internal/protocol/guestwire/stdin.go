@@ -13,7 +13,7 @@ import (
 // the command reads no input.
 const StdinWindow = 128 << 10
 
-func stdinCost(n int) int { return frameHeader + n }
+func StdinCost(n int) int { return frameHeader + n }
 
 func encodeTaken(n int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(n)) }
 
@@ -41,8 +41,8 @@ func (c *stdinCredit) addCredit(n uint32) {
 func (c *stdinCredit) reserveFrame(done <-chan struct{}) (size int) {
 	for {
 		c.mu.Lock()
-		if c.left >= stdinCost(MaxFrame) {
-			c.left -= stdinCost(MaxFrame)
+		if c.left >= StdinCost(MaxFrame) {
+			c.left -= StdinCost(MaxFrame)
 			c.mu.Unlock()
 			return MaxFrame
 		}
@@ -71,10 +71,10 @@ func NewStdinQueue() *StdinQueue { return &StdinQueue{more: make(chan struct{}, 
 func (b *StdinQueue) Enqueue(p []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.usedWindow+stdinCost(len(p)) > StdinWindow {
+	if b.usedWindow+StdinCost(len(p)) > StdinWindow {
 		return false
 	}
-	b.chunks, b.usedWindow = append(b.chunks, p), b.usedWindow+stdinCost(len(p))
+	b.chunks, b.usedWindow = append(b.chunks, p), b.usedWindow+StdinCost(len(p))
 	wakeup.Send(b.more)
 	return true
 }
@@ -122,6 +122,6 @@ func (b *StdinQueue) nextChunk() (chunk []byte, ended bool) {
 func (b *StdinQueue) ReleaseChunk(chunk []byte) (cost int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.usedWindow -= stdinCost(len(chunk))
-	return stdinCost(len(chunk))
+	b.usedWindow -= StdinCost(len(chunk))
+	return StdinCost(len(chunk))
 }

@@ -58,13 +58,13 @@ func TestFramesOfInputGrowAgain(t *testing.T) {
 			window.mu.Lock()
 			left := window.left
 			window.mu.Unlock()
-			if left >= stdinCost(MaxFrame) {
+			if left >= StdinCost(MaxFrame) {
 				break
 			}
 			if len(sent) == 0 {
 				t.Fatal("the window lacks credit for a full frame although no data is in flight")
 			}
-			window.addCredit(uint32(stdinCost(sent[0])))
+			window.addCredit(uint32(StdinCost(sent[0])))
 			sent = sent[1:]
 		}
 		size := window.reserveFrame(done)

@@ -30,36 +30,6 @@ func filesIn(t *testing.T, dir string) (out []string) {
 }
 
 // New layers remove the compiled files of their sources, once. Other folders are not even searched.
-func TestCompiledFilesOfOtherLayers(t *testing.T) {
-	disk, base, layer := t.TempDir(), t.TempDir(), t.TempDir()
-	upper := filepath.Join(disk, "upper")
-	makeFiles(t, filepath.Join(base, "usr/lib/python3/os.py"), filepath.Join(layer, "app/lib/main.py"))
-	stale := []string{"app/lib/__pycache__/main.cpython-311.pyc", "usr/lib/python3/__pycache__/os.cpython-311.pyc"}
-	kept := []string{"app/data/db", "app/lib/new.py", "srv/own/__pycache__/own.cpython-311.pyc"}
-	put := func() {
-		for _, f := range append(slices.Clone(kept), stale...) {
-			makeFiles(t, filepath.Join(upper, f))
-		}
-	}
-	boot := func(layers string) []string {
-		t.Helper()
-		check(t, adaptToNewLayers(disk, []string{layer, base}, layers))
-		return filesIn(t, upper)
-	}
-	put()
-	if got := boot("one"); !slices.Equal(got, kept) {
-		t.Errorf("after booting a disk of an older version, the files are %v, want %v", got, kept)
-	}
-	put()
-	if got := boot("one"); len(got) != len(kept)+len(stale) {
-		t.Errorf("after a boot with the same layers, the files are %v, want all kept", got)
-	}
-	if got := boot("two"); !slices.Equal(got, kept) {
-		t.Errorf("after a boot with other layers, the files are %v, want %v", got, kept)
-	}
-}
-
-// /tmp is emptied at each boot; /var/tmp is not.
 func TestTmpIsEmptied(t *testing.T) {
 	upper := t.TempDir()
 	if err := emptyTmp(upper); err != nil {

@@ -1,0 +1,15 @@
+// Package written sorts the files that programs have written to a guest's disk, and fits them to each new pack.
+//
+// The disk has the upper folder of an overlay, whose files hide those of the pack. Each file is one of:
+//
+//   - noise: a log, a cache, or a file that the owner has called ephemeral;
+//   - a copy of the pack's file, which a change of its owner or mode has brought there;
+//   - a start-up file: written before the app was ready, and not since;
+//   - data: anything else.
+//
+// Guarantees: data is never removed or changed. If a new pack changes a path, a file of any other class makes way
+// for the pack's. A file counts as data whenever its class is unknown, for example after a power cut.
+//
+// Not guaranteed: that a program renews what it has derived from the previous pack. Start-up files become older than
+// the pack's files, so programs that compare times do.
+package written
