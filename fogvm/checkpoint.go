@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -30,10 +31,11 @@ func (h diskHost) FindReplica(id string) (r disks.Replica, err error) {
 		return r, err
 	}
 	s := w.currentStatus()
-	r = disks.Replica{ID: id, Pack: s.Pack, DiskBytes: s.Size.DiskBytes, VolumeBytes: s.Size.VolumeBytes,
+	r = disks.Replica{ID: id, Name: s.Hostname, Pack: s.Pack, DiskBytes: s.Size.DiskBytes, VolumeBytes: s.Size.VolumeBytes,
 		HasVolumes: s.HasVolumes, Running: s.Phase == Running, StartedAt: s.StartedAt, Launches: s.Launches}
 	want, _, _ := h.m.desiredVM(id)
-	if r.Owner = want.OwnerKey; want.Run {
+	r.Written, r.DesiredDisk = s.Written, disks.DiskTarget{Incarnation: want.Incarnation, Pack: want.Pack}
+	if r.Owner = cmp.Or(want.OwnerKey, s.OwnerKey); want.Run {
 		r.DesiredPack = want.Pack
 	}
 	if inst := w.currentVM(); inst != nil {

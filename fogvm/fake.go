@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/disks"
@@ -159,6 +160,9 @@ func (f *Fake) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule)
 	if err != nil {
 		return nil, err
 	}
+	if err := v.reportWritten(false); err != nil {
+		return nil, err
+	}
 	f.register(dir, v)
 	v.playScript()
 	return v, nil
@@ -176,6 +180,7 @@ func (f *Fake) newVM(dir string, vm VM, run FakeRun) (*fakeVM, error) {
 		status: Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Launching, Accel: "fake",
 			PID: os.Getpid(), ShimPID: os.Getpid(), StartedAt: time.Now(), AgentAt: time.Now(), SSHHostKey: key, MeshKey: meshKey, StartedBeside: beside}}
 	v.running, v.end = context.WithCancel(context.Background())
+	v.isNext.Store(beside)
 	if vm.Confidential != nil {
 		v.addGate()
 	}
@@ -224,6 +229,7 @@ func (f *Fake) adopt(_ context.Context, dir string) (runningVM, error) {
 		if _, err := os.Lstat(NextID(dir)); err != nil { // its directory has been renamed
 			delete(f.vms, NextID(dir))
 			f.vms[dir] = v
+			v.isNext.Store(false)
 		}
 	}
 	if v := f.vms[dir]; v != nil && v.running.Err() == nil {
@@ -244,6 +250,9 @@ type fakeVM struct {
 	jobs  jobtable.Table
 	sleep sleep.Gate
 	gate  *fakeGate // nil unless it is confidential
+
+	isNext    atomic.Bool // its folder is not dir yet
+	reporting sync.Mutex  // held by reportWritten
 
 	running context.Context // ends with the VM
 	end     context.CancelFunc
@@ -321,6 +330,9 @@ func (v *fakeVM) terminate(reason string) (ended bool) {
 				reason = cmp.Or(reason, err.Error())
 			}
 		}
+		if err := v.reportWritten(reason == ""); err != nil {
+			reason = cmp.Or(reason, err.Error())
+		}
 		if err := v.meter.End(usageDirOf(v.dir)); err != nil {
 			reason = cmp.Or(reason, err.Error())
 		}
@@ -381,6 +393,9 @@ func (v *fakeVM) call(ctx context.Context, req shimwire.Request) error {
 	}
 	if req.Op == shimwire.OpGrow {
 		return v.growDisks(req.Grow)
+	}
+	if req.Op == shimwire.OpBeginLog {
+		return v.openLog(req.Rule)
 	}
 	if req.Op == shimwire.OpStop {
 		return v.stop(ctx, req.Force)

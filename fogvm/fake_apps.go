@@ -25,6 +25,10 @@ func (v *fakeVM) runCommand(req guestwire.ExecRequest, c net.Conn) {
 	case len(req.Argv) == 2 && req.Argv[0] == FakeSecretCommand:
 		value, err := v.secretValue(req.Argv[1])
 		sendFakeOutput(c, value, err)
+	case slices.Equal(req.Argv, []string{guestwire.WrittenName}):
+		sendFakeOutput(c, []byte(v.currentWritten()), nil)
+	case slices.Equal(req.Argv, []string{guestwire.FindConflictsName}): // a fake disk has no paths
+		sendFakeOutput(c, nil, nil)
 	case len(req.Argv) > 0 && req.Argv[0] == FakeDiskCommand:
 		output, err := v.runDiskCommand(req.Argv[1:])
 		sendFakeOutput(c, output, err)

@@ -4,12 +4,15 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
 	"strconv"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
+	"github.com/formthefog/formation/fogvm/internal/durable"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
@@ -81,6 +84,34 @@ func (v *fakeVM) useDisk(name string, offset int64, data []byte, write bool) err
 	err := v.accessDisk(name, offset, data, write)
 	if err == nil && write && v.gate != nil {
 		err = v.gate.noteWrite(name)
+	}
+	if err == nil && write && name == "root" {
+		err = v.reportWritten(false)
+	}
+	return err
+}
+
+func (v *fakeVM) currentWritten() codes.Written {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.status.Written
+}
+
+// reportWritten tells the host what the root disk has, as a guest and its shim would. Any content counts as data.
+func (v *fakeVM) reportWritten(isLast bool) error {
+	v.reporting.Lock()
+	defer v.reporting.Unlock()
+	dir, level := v.dir, codes.WrittenNothing
+	if v.isNext.Load() {
+		dir = NextID(dir)
+	}
+	if disks.IsWritten(filepath.Join(dir, diskFile)) && !v.vm.Guest.IsEphemeral() {
+		level = codes.WrittenData
+	}
+	err := durable.WriteJSON(filepath.Join(dir, stateFile), Status{Written: level, HasWrittenAll: isLast})
+	v.updateStatus(func(s *Status) { s.Written, s.HasWrittenAll, v.held.Written = level, isLast, level })
+	if errors.Is(err, fs.ErrNotExist) { // a live move has taken its folder
+		return nil
 	}
 	return err
 }

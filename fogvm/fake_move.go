@@ -101,7 +101,7 @@ func (v *fakeVM) adoptRunDir(rule copyrules.Rule) error {
 		return err
 	}
 	v.f.register(v.dir, v)
-	return errors.Join(writeFakeLog(v.dir, v.vm, ""), durable.WriteJSON(filepath.Join(v.dir, specFile), vmspec.Spec{VM: v.vm, Rule: &rule}))
+	return errors.Join(v.reportWritten(false), writeFakeLog(v.dir, v.vm, ""), durable.WriteJSON(filepath.Join(v.dir, specFile), vmspec.Spec{VM: v.vm, Rule: &rule}))
 }
 
 func (v *fakeVM) resume(guest json.RawMessage) (err error) {

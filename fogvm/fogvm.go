@@ -129,6 +129,10 @@ type Status struct {
 	Size Size `json:"size,omitzero"`
 	// HasData is true once a guest has run long enough to leave data on the disk.
 	HasData bool `json:"has_data,omitempty"`
+	// Written is what programs have left on the disk. A disk with HasData counts as having data unless its guest
+	// has said otherwise. HasWrittenAll means that this run's programs have ended, so that Written is exact.
+	Written       codes.Written `json:"written,omitempty"`
+	HasWrittenAll bool          `json:"has_written_all,omitempty"`
 	// Pack is the VM.Pack that its disk was last started with.
 	Pack string `json:"pack,omitempty"`
 	// Settings is the VM.Settings that it was last started with.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -18,7 +19,7 @@ func onlyGrows(have, want VM) bool {
 	}
 	rest := func(vm VM) ([]byte, error) { // compare as JSON, because have may have been read from JSON
 		vm.Pack, vm.Restart, vm.DiskBytes, vm.VolumeBytes, vm.AwaitSecrets = "", 0, 0, 0, false
-		vm.Fence, vm.Sleep = want.Fence, want.Sleep // they need no restart
+		vm.Fence, vm.Sleep, vm.Guest.GuardsData = want.Fence, want.Sleep, false // they need no restart
 		vm.Guest.Volumes = slices.Clone(vm.Guest.Volumes)
 		for i := range vm.Guest.Volumes {
 			vm.Guest.Volumes[i].Bytes = 0
@@ -57,7 +58,7 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 			return err
 		}
 	}
-	if err := w.updateDefinition(func(vm *VM) { *vm = want }); err != nil {
+	if err := w.updateDefinition(func(s *vmspec.Spec) { s.VM = want }); err != nil {
 		return err
 	}
 	w.m.log.Info("disks grew while the VM ran", "instance", w.id, "disk", want.DiskBytes, "volumes", want.VolumeBytes)

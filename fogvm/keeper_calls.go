@@ -34,6 +34,7 @@ const (
 	askOpenLog        keeperOp = "open-log"       // Name, Rotate; gives the file
 	askOpenHostFile   keeperOp = "open-host-file" // Name, see guestnet.OpenHostFile; gives the file
 	askUseLogFiles    keeperOp = "use-log-files"  // Log; gives Log
+	askOpenDisk       keeperOp = "open-disk"      // gives the file, to a VM that awaits its log
 	askGrowDisk       keeperOp = "grow-disk"      // Disk, Bytes; gives Sizes[Disk]
 	askCreateCopies   keeperOp = "create-copies"  // Copies, and the room in Bytes; gives Sizes and the files
 	askRemoveCopies   keeperOp = "remove-copies"  // Copies
@@ -139,8 +140,12 @@ func (k *keeper) answer(r keeperRequest) (reply keeperReply, files []*os.File, e
 	case askOpenHostFile:
 		giveFile(guestnet.OpenHostFile(r.Name))
 	case askUseLogFiles:
-		if err = errRefused(r); k.spec.HasLog() && k.ownsDisks() {
+		if err = errRefused(r); k.spec.HasLog() && k.ownsDisks() && k.isInRunDir() {
 			reply.Log, files, err = k.logFiles(r.Log)
+		}
+	case askOpenDisk:
+		if err = errRefused(r); k.spec.AwaitsLog() && !k.isInRunDir() {
+			giveFile(os.OpenFile(k.pathOf(diskFile), os.O_RDWR, 0))
 		}
 	case askGrowDisk:
 		reply.Sizes, err = k.growDisk(r)
@@ -195,6 +200,13 @@ func (k *keeper) ownsDisks() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return !k.arrives
+}
+
+// isInRunDir reports whether the VM's folder is the replica's run directory by now.
+func (k *keeper) isInRunDir() bool {
+	own, ownErr := os.Stat(k.ownDir())
+	run, runErr := os.Stat(k.dir)
+	return k.pinnedDir == "" || ownErr == nil && runErr == nil && os.SameFile(own, run)
 }
 
 // diskPath returns "" unless the VM may use a disk with that number.

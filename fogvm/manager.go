@@ -216,9 +216,6 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 	want := make(map[string]VM, len(desired))
 	invalid := map[string]Status{}
 	for _, vm := range desired {
-		if vm.Copied {
-			vm.Next = nil
-		}
 		if err := validateDesired(vm); err != nil {
 			invalid[vm.ID] = Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Failed, Reason: err.Error()}
 			continue
@@ -374,12 +371,18 @@ func (m *Manager) openStream(ctx context.Context, id string, req shimwire.Reques
 	if err != nil {
 		return nil, err
 	}
+	followsHeir := !isNext && req.Op != shimwire.OpMesh && req.Op != shimwire.OpMeshNews
+	if followsHeir {
+		if err := m.awaitSwitch(ctx, id); err != nil {
+			return nil, err
+		}
+	}
 	w.moving.RLock()
 	m.mu.Lock()
 	to := w
 	if isNext {
 		to = m.nextWorkers[id]
-	} else if req.Op != shimwire.OpMesh && req.Op != shimwire.OpMeshNews {
+	} else if followsHeir {
 		to = cmp.Or(m.heirLocked(id), w)
 	}
 	m.mu.Unlock()

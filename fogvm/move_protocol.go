@@ -85,7 +85,7 @@ func (s *moveServer) serve(ctx context.Context, step string, conn io.ReadWriteCl
 	c := livemove.NewStream(conn, 0)
 	defer context.AfterFunc(ctx, c.Close)()
 	var err error
-	switch isFrozen := s.disks.Log() == nil; {
+	switch isFrozen := s.disks.IsDetached(); {
 	case step == moveState:
 		err = c.Send(isFrozen)
 	case s.isGone:
@@ -93,7 +93,7 @@ func (s *moveServer) serve(ctx context.Context, step string, conn io.ReadWriteCl
 	case step == moveSend && !isFrozen:
 		err = s.send(ctx, c)
 	case step == moveReceive && s.arrives:
-		if err = s.receive(ctx, c); err != nil && s.disks.Log() == nil {
+		if err = s.receive(ctx, c); err != nil && s.disks.IsDetached() {
 			s.abandon("the VM did not arrive: " + err.Error())
 		}
 	case step == moveThaw && isFrozen && !s.arrives:
@@ -126,7 +126,7 @@ func (s *moveServer) end() (runs bool) {
 	s.turn <- struct{}{}
 	defer func() { <-s.turn }()
 	s.isGone = true
-	return s.disks.Log() != nil
+	return !s.disks.IsDetached()
 }
 
 func (s *moveServer) sendMachine(ctx context.Context, c *livemove.Stream) error {

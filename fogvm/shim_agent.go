@@ -232,6 +232,7 @@ func (s *shim) applyGuestStatus(g guestwire.Status) {
 		st.SSHHostKey, st.MeshKey, st.MeshProblem, st.Restarts = g.SSHHostKey, g.MeshKey, g.MeshProblem, g.Restarts
 		st.Disk, st.Volumes, st.MeshFollows, st.MeshKeyProof, s.lastReport = g.Disk, g.Volumes, g.MeshFollows, g.MeshKeyProof, g
 		st.UnsyncedSeconds, st.MeshTakesLarge = g.UnsyncedSeconds, g.MeshKey != ""
+		st.Written, st.HasWrittenAll = g.Written, g.HasWrittenAll
 		if st.Phase == Stopping {
 			return
 		}

@@ -10,7 +10,9 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/launch"
+	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -51,6 +53,22 @@ func (s *shim) isStalled() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.stalled
+}
+
+// openUnloggedDisk gives a VM that starts beside another its disk.
+func (s *shim) openUnloggedDisk() (*logged.Disks, error) {
+	file, err := s.keeper.open(keeperRequest{Op: askOpenDisk})
+	if err != nil {
+		return nil, err
+	}
+	return logged.Unlogged(s.keeper.useLogFiles, file)
+}
+
+func (s *shim) beginLog(rule *copyrules.Rule) error {
+	if s.disks == nil || rule == nil {
+		return errors.New("the VM's disks can have no log")
+	}
+	return s.disks.BeginLog(*rule)
 }
 
 func (s *shim) closeDisks() error {

@@ -70,12 +70,14 @@ func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
 		m.mu.Unlock()
 		m.disks.RefuseWaits(qemuEnds, true)
 		err := m.qmp.Execute(ctx, "stop")
-		if err == nil && !m.tracksChangesSince(guestwire.VolumesSerial, last.ask.Since) {
+		lacksVolumes := last.ask.Name != "" && !m.tracksChangesSince(guestwire.VolumesSerial, last.ask.Since)
+		if err == nil && (lacksVolumes || last.ask.DiskName != "" && !m.tracksChangesSince(guestwire.DiskSerial, last.ask.DiskSince)) {
 			err = errors.New("QEMU has no record of the changes since the previous copy")
 		}
 		var reply shimwire.Reply
 		if err == nil {
 			reply, err = s.writeCopy(ctx, m, last.ask)
+			reply.Disk = last.ask.DiskName != ""
 		}
 		if err != nil {
 			err = fmt.Errorf("the last copy of the volumes: %w", err)

@@ -110,6 +110,8 @@ func (s *shim) handleRequest(ctx context.Context, c *shimwire.Conn) {
 		s.sendReply(c, s.growDisks(ctx, req.Grow))
 	case shimwire.OpLog:
 		s.serveLog(ctx, c)
+	case shimwire.OpBeginLog:
+		s.sendReply(c, s.beginLog(req.Rule))
 	case shimwire.OpMove:
 		s.serveMove(ctx, c, req.Move)
 	case shimwire.OpUsage:

@@ -152,6 +152,8 @@ func (s *shim) prepare() (err error) {
 		s.disks = logged.Detached(s.keeper.useLogFiles, s.spec.Arrival.Machine.Disks)
 	case s.spec.Rule != nil:
 		s.disks, err = logged.Open(s.keeper.useLogFiles, *s.spec.Rule)
+	case s.spec.AwaitsLog():
+		s.disks, err = s.openUnloggedDisk()
 	}
 	if s.disks != nil {
 		s.moves = newMoveServer(&movingShim{shim: s}, s.disks)

@@ -60,11 +60,13 @@ type worker struct {
 	inst         runningVM  // nil: not running
 	conns        *openConns // of inst
 	incarnation  string     // of have
-	status       Status     // except Size, HasData, HasVolumes, KeptVolumeBytes, Restored, Pack and Settings
+	status       Status     // except Size, HasData, Written, HasVolumes, KeptVolumeBytes, Restored, Pack and Settings
 	size         Size       // of have
 	pack         string     // of have
 	settings     uint64     // of have
 	hasData      bool
+	written      codes.Written // see worker_written.go
+	isEphemeral  bool          // of have
 	hasVolumes   bool
 	volumeBytes  uint64
 	restored     string
@@ -122,7 +124,7 @@ func (w *worker) loadStatus() {
 	}
 	w.status.Phase = Launching
 	if s, ok := <-w.inst.watch(ctx); ok {
-		w.status = s
+		w.status, w.written = s, s.Written
 	}
 	w.m.log.Info("adopted a running VM", "instance", w.id, "pid", w.status.PID)
 }
@@ -143,7 +145,9 @@ func (w *worker) inspectRunDir(ctx context.Context) error {
 		readErr = nil
 	}
 	err := errors.Join(readErr, w.adoptVM(ctx))
-	w.unsure = err != nil
+	if w.unsure = err != nil; w.currentVM() == nil {
+		w.recallWritten()
+	}
 	return err
 }
 
@@ -181,6 +185,7 @@ func (w *worker) currentStatus() Status {
 	defer w.mu.Unlock()
 	s := w.status
 	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.hasData, w.hasVolumes, w.pack, w.settings
+	s.Written = w.writtenLocked()
 	s.KeptVolumeBytes, s.Restored, s.OwnerKey, s.Hostname = w.volumeBytes, w.restored, w.identity.owner, w.identity.hostname
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
 		s.setReason(codes.VMRestarting, guestwire.ClipReason("it starts again after a failure: "+w.cause))
@@ -213,6 +218,9 @@ func (w *worker) setDefinition(spec *vmspec.Spec) {
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
 	w.restored, w.incarnation, w.hasLog = restored, incarnation, spec == nil || spec.Rule != nil
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
+	if w.isEphemeral = spec != nil && spec.VM.Guest.IsEphemeral(); spec == nil {
+		w.written = ""
+	}
 	if w.confidential = nil; spec != nil {
 		if w.identity = (identity{w.owner, spec.VM.Guest.Hostname}); spec.VM.Confidential != nil {
 			w.confidential = new(spec.VM)
@@ -304,14 +312,14 @@ func (w *worker) notePack(pack string) error {
 	if pack == "" || w.have.VM.Pack != "" {
 		return nil
 	}
-	return w.updateDefinition(func(vm *VM) { vm.Pack = pack })
+	return w.updateDefinition(func(s *vmspec.Spec) { s.VM.Pack = pack })
 }
 
-func (w *worker) updateDefinition(change func(*VM)) error {
+func (w *worker) updateDefinition(change func(*vmspec.Spec)) error {
 	file, spec := filepath.Join(w.dir, specFile), new(vmspec.Spec)
 	err := durable.ReadJSON(file, spec)
 	if err == nil {
-		change(&spec.VM)
+		change(spec)
 		err = durable.SaveJSON(file, spec)
 	}
 	if err != nil {
@@ -413,6 +421,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		}
 		w.resetBackoff()
 	}
+	isSaved := false
 	if w.currentVM() != nil && w.have != nil {
 		if !w.growOnline(ctx, want) {
 			return false, w.m.cfg.Backoff, nil
@@ -427,6 +436,10 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 			}
 			return false, 0, nil
 		}
+		if w.changesFiles(want) {
+			w.checkpointBeforeRelease(ctx, want)
+			isSaved = true
+		}
 		if err := w.stopVM(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
 		}
@@ -437,6 +450,9 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 	}
 	if err := w.borrowDisks(ctx, want); err != nil {
 		return false, 0, err
+	}
+	if !isSaved && w.changesFiles(want) {
+		w.checkpointBeforeRelease(ctx, want)
 	}
 	if err := w.startVM(ctx, want); err != nil {
 		delay := w.recordFailure(codes.Of(err), err.Error())
@@ -476,8 +492,8 @@ func (w *worker) makeWayForRelease(ctx context.Context, want VM) error {
 			return err
 		}
 	}
-	if w.have.VM.VolumeBytes > 0 && w.have.VM.Pack != want.Pack {
-		w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout)
+	if w.have.VM.Pack != want.Pack {
+		w.checkpointBeforeRelease(ctx, want)
 	}
 	if err := w.stopAndBorrow(ctx, want); err != nil {
 		return err
@@ -571,6 +587,7 @@ func (w *worker) findDisk(ctx context.Context, want VM) error {
 		return err
 	}
 	w.setDefinition(back)
+	w.recallWritten()
 	if !since.IsZero() {
 		w.m.emitEvent(Event{ID: w.id, Kind: DiskRestored, Reason: since.UTC().Format(time.RFC3339)})
 	}
@@ -587,6 +604,7 @@ func (w *worker) stopVM(ctx context.Context) error {
 		return fmt.Errorf("stop VM: %w", err)
 	}
 	w.setCurrentVM(nil)
+	w.recallWritten()
 	w.m.emitIfKilled(w.id, w.dir)
 	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Cause: CauseAsked})
 	w.m.log.Info("VM stopped", "instance", w.id)
@@ -603,26 +621,35 @@ func (w *worker) findAndStopVM(ctx context.Context) error {
 	return w.stopVM(ctx)
 }
 
-// clearRunDir stops the VM and removes its run directory, even without a definition. It sets a disk
-// with data aside, unless the owner has deleted the instance.
-func (w *worker) clearRunDir(ctx context.Context, why string) error {
+// clearRunDir stops the VM and removes its run directory, even without a definition. It keeps a disk that may be needed.
+func (w *worker) clearRunDir(ctx context.Context, why string) (err error) {
 	if err := w.findAndStopVM(ctx); err != nil {
 		return err
 	}
 	durable.CrashPoint("stopped")
 	w.m.keepLogs(w.id, w.dir)
-	if diskHasData(w.dir) && !w.m.isDiscarded(w.id, w.owner) {
-		incarnation := ""
-		if w.have != nil {
-			incarnation = w.have.VM.Incarnation
+	incarnation := ""
+	if w.have != nil {
+		incarnation = w.have.VM.Incarnation
+	}
+	isBlank := w.currentStatus().Written == codes.WrittenNothing
+	isDeleted, isShared := w.m.isDiscarded(w.id, w.owner), w.m.hasTwoDisksNamed(w.id, incarnation)
+	if w.m.isUndone(w.id, incarnation) {
+		why = WhyUndone
+	}
+	switch {
+	case isDeleted && !isBlank && !w.isNext() && diskHasData(w.dir):
+		if err = w.m.disks.KeepDiskOfDeleted(w.id, w.owner); err == nil {
+			err = w.m.disks.RemoveDir(w.dir)
 		}
-		if w.m.isUndone(w.id, incarnation) {
-			why = WhyUndone
-		}
-		if err := w.m.disks.SetAside(w.name, incarnation, w.owner, why); err != nil {
-			return err
-		}
-	} else if err := w.m.disks.RemoveDir(w.dir); err != nil {
+	case isDeleted, !diskHasData(w.dir), isShared && isBlank:
+		err = w.m.disks.RemoveDir(w.dir)
+	case isShared:
+		err = w.m.disks.SetAsideUnderNewName(w.name, w.owner, why)
+	default:
+		err = w.m.disks.SetAside(w.name, incarnation, w.owner, why)
+	}
+	if err != nil {
 		return fmt.Errorf("delete VM: %w", err)
 	}
 	w.setDefinition(nil)

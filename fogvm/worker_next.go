@@ -12,6 +12,9 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/disks"
 	"github.com/formthefog/formation/fogvm/internal/durable"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/internal/vmspec"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -19,6 +22,10 @@ import (
 // as the VM itself, it is the heir, and gets all new connections. The replica's own worker then
 // stops the old VM, renames the heir's directory to its own, and adopts the running VM. After a
 // crash at any point, the next Sync leads to the same steps.
+//
+// The two disks may have the same name, if the old VM has written nothing. It can still do so until it has stopped, so
+// new connections wait. If it has, the heir is dropped, and the replica restarts on its own disk. The heir of a
+// copied replica has no log, and begins one before the first connection reaches it.
 
 // NextID returns the ID by which Mesh and MeshNews reach the VM of a Status.Next.
 func NextID(id string) string { return id + disks.NextSuffix }
@@ -53,15 +60,58 @@ func (m *Manager) desiredNext(w *worker) (vm VM, listed, known bool) {
 // now. The caller holds m.mu.
 func (m *Manager) heirLocked(id string) *worker {
 	want, next, own := m.desired[id], m.nextWorkers[id], m.workers[id]
-	if !want.Run || want.Copied || m.draining || next == nil || own == nil || next.currentStatus().Incarnation != want.Incarnation {
+	if !want.Run || m.draining || next == nil || own == nil {
 		return nil
 	}
+	s := next.currentStatus()
 	own.mu.Lock()
 	defer own.mu.Unlock()
-	if own.incarnation == want.Incarnation {
+	switch {
+	case s.Incarnation != want.Incarnation:
+		return nil
+	case own.incarnation != want.Incarnation:
+		return next
+	case s.Restart == want.Restart && own.status.Restart != want.Restart && own.writtenLocked() == codes.WrittenNothing:
+		return next
+	}
+	return nil
+}
+
+// hasTwoDisksNamed reports whether a replica's own VM and its next one both have a disk of this name.
+func (m *Manager) hasTwoDisksNamed(id, incarnation string) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return incarnation != "" && m.workers[id].hasDiskNamed(incarnation) && m.nextWorkers[id].hasDiskNamed(incarnation)
+}
+
+// hasDiskNamed is false for a nil worker.
+func (w *worker) hasDiskNamed(incarnation string) bool {
+	if w == nil {
+		return false
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.incarnation == incarnation
+}
+
+// switchPatience limits how long a connection waits for a switch.
+const switchPatience = 2 * time.Minute
+
+// awaitSwitch waits while a replica has an heir that must not get connections yet.
+func (m *Manager) awaitSwitch(ctx context.Context, id string) error {
+	m.mu.Lock()
+	heir, want := m.heirLocked(id), m.desired[id]
+	waits := heir != nil && (want.Copied || m.workers[id].hasDiskNamed(want.Incarnation))
+	m.mu.Unlock()
+	if !waits {
 		return nil
 	}
-	return next
+	ctx, cancel := context.WithTimeout(ctx, switchPatience)
+	defer cancel()
+	if !wakeup.Wait(ctx, heir.done) {
+		return fmt.Errorf("%s is switching to its next VM: %w", id, ErrNotRunning)
+	}
+	return nil
 }
 
 func (m *Manager) heirOf(id string) *worker {
@@ -89,11 +139,13 @@ func (m *Manager) nextStatusLocked(id string) *Status {
 
 // inherit replaces the worker's VM by its heir.
 func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
-	w.drainTime = drainWithHeir
-	if err := w.stopAndBorrow(ctx, want); err != nil {
+	if w.drainTime = drainWithHeir; want.Copied || w.hasDiskNamed(want.Incarnation) {
+		w.drainTime = drainAlone
+	}
+	if err := w.stopAndBorrow(ctx, want); err != nil || w.m.heirOf(w.id) != heir {
 		return err
 	}
-	if w.loan.rule != nil { // the heir has no log
+	if w.loan.rule != nil && !want.Copied { // the heir cannot begin a log
 		return diskRefusal{codes.AwaitsCopy.Wrap(errors.New("waits until the copying of its data has ended"))}
 	}
 	if err := w.clearRunDir(ctx, replacedByUpdate); err != nil {
@@ -111,15 +163,20 @@ func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
 	}
 	durable.CrashPoint("about to inherit")
 	err := os.Rename(heir.dir, w.dir)
-	if err == nil {
+	if rule := w.loan.rule; err == nil {
 		w.unsure = true
 		durable.CrashPoint("inherited")
 		err = errors.Join(durable.SyncFolder(filepath.Dir(w.dir)), w.inspectRunDir(ctx))
-		w.resetBackoff()
+		if w.resetBackoff(); err == nil && rule != nil {
+			err = w.beginLog(ctx, *rule)
+		}
 	} else if errors.Is(err, fs.ErrNotExist) { // it never got a directory
 		err = nil
 	}
 	m, last := w.m, heir.currentStatus()
+	if w.currentVM() != nil {
+		w.setWritten(last.Written)
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.nextWorkers, w.id)
@@ -134,6 +191,24 @@ func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
 	}
 	if err != nil {
 		return fmt.Errorf("switch to the next VM: %w", err)
+	}
+	return nil
+}
+
+// beginLog gives the VM that was the heir its log. If that fails, the VM stops, and then starts with one.
+func (w *worker) beginLog(ctx context.Context, rule copyrules.Rule) error {
+	inst := w.currentVM()
+	if inst == nil {
+		return nil
+	}
+	w.loan.rule = &rule
+	err := inst.call(ctx, shimwire.Request{Op: shimwire.OpBeginLog, Rule: &rule})
+	if err == nil {
+		err = w.updateDefinition(func(s *vmspec.Spec) { s.Rule = &rule })
+	}
+	if err != nil {
+		w.m.log.Warn("the VM restarts, because it cannot begin the log of its disk", "instance", w.id, "err", err)
+		return w.stopVM(ctx)
 	}
 	return nil
 }
@@ -154,5 +229,5 @@ func (m *Manager) isUndone(id, incarnation string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	vm := m.desired[id]
-	return vm.IsFallback && vm.Incarnation != incarnation
+	return vm.IsFallback && (vm.Incarnation != incarnation || m.workers[id].hasDiskNamed(incarnation))
 }

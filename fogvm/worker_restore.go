@@ -47,6 +47,7 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	w.resetBackoff()
 	w.resetStatus(want, Launching, "", "")
 	w.setDefinition(w.have) // reads what the volumes have now
+	w.recallWritten()
 	w.m.emitEvent(Event{ID: w.id, Kind: VolumesRestored})
 	return false, nil
 }
@@ -68,6 +69,7 @@ func (w *worker) restoreCheckpoint(ctx context.Context, want VM) error {
 		return err
 	}
 	w.setDefinition(w.have) // reads what the volumes have now
+	w.recallWritten()
 	return nil
 }
 

@@ -42,7 +42,10 @@ func (x *statusWatch) stop() {
 }
 
 func (w *worker) applyStatus(s Status) {
-	if s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && !s.isLockedOut() && time.Since(s.AgentAt) >= steadyRun || w.hasMarkedDisk() {
+	if s.Written != "" {
+		w.setWritten(s.Written)
+	}
+	if s.Ready || s.Written == codes.WrittenData || !s.AgentAt.IsZero() && s.Phase != Failed && !s.isLockedOut() && time.Since(s.AgentAt) >= steadyRun || w.hasMarkedDisk() {
 		w.markHasData()
 	}
 	w.emitNetworkEvents(s)
@@ -123,6 +126,7 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	if w.currentVM() != nil {
 		return // only the connection was lost
 	}
+	w.recallWritten()
 	if deposed {
 		w.showAwaitsCopy(deposedReason)
 		w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: deposedReason, Cause: CauseAsked})

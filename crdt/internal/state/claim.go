@@ -63,6 +63,8 @@ type Claim struct {
 	// Asleep means that the VM has ended, and that its memory is saved. WokenBy tells people what ended its last sleep.
 	Asleep  bool
 	WokenBy string
+	// Written is what the replica has on its disk, outside its volumes.
+	Written codes.Written
 }
 
 // Why returns the code of the claim's reason, from a node of any version. It is zero without a reason.
@@ -134,6 +136,7 @@ type claimBody struct {
 	Disk           claimDisk  `cbor:"disk,omitempty"`
 	Asleep         claimFlag  `cbor:"asleep,omitempty"`
 	WokenBy        claimText  `cbor:"woken,omitempty"`
+	Written        claimText  `cbor:"wrote,omitempty"`
 
 	Release claimRelease `cbor:"release,omitzero"`
 	Copy    *claimCopy   `cbor:"copy,omitempty"`
@@ -195,7 +198,7 @@ func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt, Release: c.Release.encode(),
 			Home: claimHome{c.Home.Node, textOrEmpty(c.Home.Address), textOrEmpty(c.Home.Address6)}, Follows: claimFlag(c.Follows),
 			Move: c.Move.encode(), MeshKeyProof: claimText(textOrEmpty(c.MeshKeyProof)), Disk: claimDisk(c.Disk),
-			Asleep: claimFlag(c.Asleep), WokenBy: claimText(cutText(c.WokenBy, 2*shortText)),
+			Asleep: claimFlag(c.Asleep), WokenBy: claimText(cutText(c.WokenBy, 2*shortText)), Written: claimText(c.Written.OrUnknown()),
 		}
 	}
 	if !gone || c.CopyOnly {
@@ -264,6 +267,7 @@ func (b *claimBody) toClaim(r rec) Claim {
 		Home: Home{b.Home.Node, string(b.Home.Address), string(b.Home.Address6)}, Follows: bool(b.Follows),
 		Epoch: r.epoch, Seq: r.seq, Release: ReleaseState(b.Release), Copy: b.Copy.toCopy(r.author), Move: MoveResult(b.Move),
 		MeshKeyProof: string(b.MeshKeyProof), Disk: uint64(b.Disk), Asleep: bool(b.Asleep), WokenBy: string(b.WokenBy),
+		Written: codes.Written(b.Written).OrUnknown(),
 	}
 	if b.Code.Code != "" {
 		c.SetReason(codes.Why(b.Code).Or(c.Reason), c.Reason)

@@ -23,6 +23,8 @@ type Fallback struct {
 	For uint64 `cbor:"for"`
 	// Seconds is how long a VM of the release may take to become ready.
 	Seconds uint64 `cbor:"seconds"`
+	// AllowsConflicts lets the release start although the app's data hides files that its pack has changed.
+	AllowsConflicts bool `cbor:"conflicts,omitempty"`
 
 	// The values of the previous release. Env and NewEnv are its difference from the spec.
 	Pack        string            `cbor:"pack"`

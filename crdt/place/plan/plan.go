@@ -154,6 +154,8 @@ type VMStatus struct {
 	DiskBytes, VolumeBytes uint64
 	// HasData is true if a guest has written to the VM's disk. No other node has that data.
 	HasData bool
+	// Written tells what of that is worth keeping.
+	Written codes.Written
 	// HasVolumes is true if a guest has written to the VM's volumes, which fit any incarnation.
 	HasVolumes bool
 	// DiskUsed is the number of bytes in use on the disk, as the guest reports it. Zero means

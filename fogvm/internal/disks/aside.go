@@ -114,6 +114,17 @@ func (s *Store) SetAside(name, incarnation, owner, why string) error {
 	return nil
 }
 
+// SetAsideUnderNewName is SetAside for a disk whose name another disk of the VM goes on with.
+func (s *Store) SetAsideUnderNewName(name, owner, why string) error {
+	incarnation := newOutdatedName()
+	if err := changeDefinition(filepath.Join(s.dir, name), "incarnation", incarnation); err != nil {
+		return fmt.Errorf("set disk aside: %w", err)
+	}
+	return s.SetAside(name, incarnation, owner, why)
+}
+
+func newOutdatedName() string { return "old-" + strings.ToLower(rand.Text()[:6]) }
+
 // BringBack renames the VM's set-aside run directory back to name, which must be free. It
 // returns when the disk was set aside, or zero if that is unknown. After an error the directory may
 // be in either place.
@@ -205,7 +216,7 @@ func (s *Store) RenameOutdated(isOutdated func(AsideDisk) bool) (err error) {
 			if !isOutdated(d) {
 				continue
 			}
-			d.note.Name, d.note.Since, d.note.Outdated = "old-"+strings.ToLower(rand.Text()[:6]), d.Since, s.Now()
+			d.note.Name, d.note.Since, d.note.Outdated = newOutdatedName(), d.Since, s.Now()
 			d.note.Why = "another node has run its replica since"
 			if saveErr := durable.SaveJSON(filepath.Join(d.dir, asideFile), d.note); saveErr != nil {
 				err = errors.Join(err, saveErr)

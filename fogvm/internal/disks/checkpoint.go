@@ -71,14 +71,22 @@ func (s *Store) TakeCheckpointWithDisk(ctx context.Context, id, name, why string
 	return s.takeRequested(ctx, id, name, why, copyWithDisk)
 }
 
-// copyMode says what a checkpoint copies.
+// copyMode says what a checkpoint copies, as a set of bits.
 type copyMode int
 
 const (
-	copyVolumes   copyMode = iota
-	copyWithDisk           // the disk too
-	copyAfterStop          // stop the VM, and copy the final content of its volumes
+	copyVolumes   copyMode = 0
+	copyWithDisk  copyMode = 1 // the disk too
+	copyAfterStop copyMode = 2 // stop the VM, and copy the final content
 )
+
+// modeOf returns the mode of a checkpoint of a VM that goes on running.
+func modeOf(withDisk bool) copyMode {
+	if withDisk {
+		return copyWithDisk
+	}
+	return copyVolumes
+}
 
 func (s *Store) takeRequested(ctx context.Context, id, name, why string, mode copyMode) error {
 	if !checkpointName.MatchString(name) {
@@ -123,9 +131,9 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 	if c.Auto == "" && asked >= MaxCheckpoints {
 		return false, fmt.Errorf("the limit of %d checkpoints is reached: delete one", asked)
 	}
-	job := copyJob{replica: replica, dir: filepath.Join(dir, checkpointsDir, newCheckpoint), ask: CopyRequest{Mark: rand.Text(), Stop: mode == copyAfterStop, Background: c.Auto == AutoPeriodic}}
+	job := copyJob{replica: replica, dir: filepath.Join(dir, checkpointsDir, newCheckpoint), ask: CopyRequest{Mark: rand.Text(), Stop: mode&copyAfterStop != 0, Background: c.Auto == AutoPeriodic}}
 	job.replica.ID = c.VM
-	withDisk := mode == copyWithDisk && replica.DiskBytes > 0
+	withDisk := mode&copyWithDisk != 0 && replica.DiskBytes > 0
 	if !withDisk || replica.VolumeBytes > 0 {
 		if err := job.planCopy(volumesPart, s.pathOf(c.VM, volumesPart), have); err != nil {
 			return false, fmt.Errorf("the VM has no volumes on this node: %w", err)
@@ -154,16 +162,14 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 		return false, fmt.Errorf("copy the volumes: %w", err)
 	}
 	durable.CrashPoint("volumes copied")
-	if chain := job.parts[0].chain; len(chain) > 0 && !chain[0].Damaged && chain[0].canStandInFor(next.Checkpoint) {
-		_, changed, err := blocks.Stat(filepath.Join(part, changesFile))
-		if err != nil {
-			return false, err
+	if newest, found, err := job.findStandIn(next.Checkpoint); err != nil {
+		return false, err
+	} else if found { // it is current, and becomes the base of the next copy
+		note := newest.checkpointNote
+		if note.Mark = next.Mark; withDisk {
+			note.DiskMark = next.Mark
 		}
-		if !changed { // the newest checkpoint is current, and becomes the base of the next copy
-			newest := chain[0].checkpointNote
-			newest.Mark = next.Mark
-			return false, durable.SaveJSON(filepath.Join(chain[0].dir, checkpointFile), newest)
-		}
+		return false, durable.SaveJSON(filepath.Join(newest.dir, checkpointFile), note)
 	}
 	err = saveNewNote(part, next)
 	if err == nil {
@@ -177,6 +183,23 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 		s.log.Info("checkpoint", "instance", c.VM, "checkpoint", c.Name, "why", c.Why, "whole", copied.Whole)
 	}
 	return err == nil, err
+}
+
+// findStandIn returns the newest checkpoint, if it has all that the job has copied and makes next needless.
+func (j copyJob) findStandIn(next Checkpoint) (newest savedCheckpoint, found bool, err error) {
+	for n, p := range j.parts {
+		if len(p.chain) == 0 || p.chain[0].Damaged || !p.chain[0].canStandInFor(next) || n > 0 && p.chain[0].Name != newest.Name {
+			return newest, false, nil
+		}
+		newest = p.chain[0]
+		_, changed, err := blocks.Stat(filepath.Join(j.dir, changesFiles[p.part]))
+		if errors.Is(err, fs.ErrNotExist) { // its shim cannot copy that part
+			return newest, false, nil
+		} else if err != nil || changed {
+			return newest, false, err
+		}
+	}
+	return newest, true, nil
 }
 
 // canStandInFor reports whether c makes a later checkpoint with the same content needless. A rollback finds the end of

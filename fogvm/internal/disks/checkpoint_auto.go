@@ -3,15 +3,15 @@ package disks
 import (
 	"context"
 	"maps"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// The host makes automatic checkpoints of each VM with volumes: one per Options.CheckpointEvery, and
+// The host makes automatic checkpoints of each VM with volumes, or with data on its disk: one per Options.CheckpointEvery, and
 // one before each release of another pack. It keeps all periodic ones for a day, and each day's
 // last for autoDays. It keeps the newest autoReleases release checkpoints. Together they may use
 // 1/autoShare of the space that would be free without them; the oldest are deleted first.
@@ -45,7 +45,7 @@ func (s *Store) runAutoCheckpoints(ctx context.Context) {
 func (s *Store) TakeDueCheckpoints(ctx context.Context) {
 	var copies sync.WaitGroup
 	for _, r := range s.host.Replicas() {
-		if !r.HasVolumes || !r.Running {
+		if !r.HasVolumes && r.Written != codes.WrittenData || !r.Running {
 			continue
 		}
 		copies.Go(func() {
@@ -76,7 +76,10 @@ func (s *Store) TakePeriodicCheckpoint(ctx context.Context, id string) error {
 		return nil
 	}
 	defer unlock()
-	_, err := s.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+s.checkpointEvery.String(), copyVolumes)
+	r, err := s.host.FindReplica(id)
+	if err == nil {
+		_, err = s.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+s.checkpointEvery.String(), modeOf(r.Written == codes.WrittenData))
+	}
 	return err
 }
 
@@ -109,12 +112,20 @@ func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, mode c
 	if err != nil {
 		return "", err
 	}
-	if len(chainOf(have, volumesPart, 0)) == 0 { // the first checkpoint contains the whole disk
-		used, err := allocatedBytes(filepath.Join(s.VolumesOf(id), DiskFile))
+	var whole []string // the first checkpoint of a part contains all of it
+	for _, p := range s.partsToCopy(id, mode) {
+		if size, _ := diskSizes(s.pathOf(id, p)); len(chainOf(have, p, size)) == 0 {
+			whole = append(whole, s.pathOf(id, p))
+		}
+	}
+	if len(whole) > 0 {
+		used, err := allocatedBytes(whole...)
 		if err != nil {
 			return "", err
 		}
-		if ok, err := s.admitFirstAuto(id, used); !ok {
+		if ok, err := s.admitFirstAuto(id, used); !ok && err == nil && mode&copyWithDisk != 0 && len(s.partsToCopy(id, mode)) > 1 {
+			return s.autoCheckpoint(ctx, id, auto, why, mode&^copyWithDisk) // the volumes alone may fit
+		} else if !ok {
 			return "", err
 		}
 		defer s.firstAuto.Add(-int64(used))
@@ -133,6 +144,17 @@ func (s *Store) autoCheckpoint(ctx context.Context, id, auto, why string, mode c
 	return name, nil
 }
 
+// partsToCopy returns the parts that a checkpoint would have.
+func (s *Store) partsToCopy(id string, mode copyMode) []part {
+	switch r, _ := s.host.FindReplica(id); { // the checkpoint reports a VM that is gone
+	case mode&copyWithDisk == 0:
+		return []part{volumesPart}
+	case r.VolumeBytes == 0:
+		return []part{diskPart}
+	}
+	return []part{volumesPart, diskPart}
+}
+
 // admitFirstAuto adds bytes to firstAuto, if they fit into the share of automatic checkpoints.
 func (s *Store) admitFirstAuto(id string, bytes uint64) (ok bool, err error) {
 	s.admitting.Lock()
@@ -147,7 +169,7 @@ func (s *Store) admitFirstAuto(id string, bytes uint64) (ok bool, err error) {
 		return false, err
 	}
 	if sum+others+bytes > (free+sum)/autoShare {
-		s.log.Info("the volumes are too large for automatic checkpoints on this host", "instance", id, "needs", bytes, "free", free)
+		s.log.Info("the data is too large for automatic checkpoints on this host", "instance", id, "needs", bytes, "free", free)
 		return false, nil
 	}
 	s.firstAuto.Add(int64(bytes))

@@ -4,8 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"time"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
 // A release checkpoint contains everything that the old program wrote before it ended. Most data is
@@ -22,23 +23,23 @@ const (
 	maxOfflineCopy = 2 << 30
 )
 
-// CheckpointBeforeRelease saves a VM's volumes before it changes to another pack, and stops the VM
+// CheckpointBeforeRelease saves a VM's volumes, and if asked its disk, before it changes to another pack. It stops the VM
 // to do so. A failure does not prevent the release. Only the one who starts and stops the VM may
 // call it.
-func (s *Store) CheckpointBeforeRelease(ctx context.Context, id string, stopTimeout time.Duration) {
-	if s.checkpointEvery <= 0 || !s.isInUse(id) && !HasData(s.VolumesOf(id)) {
+func (s *Store) CheckpointBeforeRelease(ctx context.Context, id string, stopTimeout time.Duration, withDisk bool) {
+	if s.checkpointEvery <= 0 || !withDisk && !s.isInUse(id) && !HasData(s.VolumesOf(id)) {
 		return
 	}
-	if err := s.checkpointRelease(ctx, id, stopTimeout); err != nil && ctx.Err() == nil {
+	if err := s.checkpointRelease(ctx, id, stopTimeout, modeOf(withDisk)); err != nil && ctx.Err() == nil {
 		s.log.Warn("the checkpoint before the release is incomplete", "instance", id, "err", err)
 	}
 }
 
-func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout time.Duration) error {
+func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout time.Duration, parts copyMode) error {
 	take := func(limit time.Duration, mode copyMode) (string, error) {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
-		return s.autoCheckpoint(ctx, id, AutoRelease, "saved before the release of another pack", mode)
+		return s.autoCheckpoint(ctx, id, AutoRelease, "saved before the release of another pack", parts|mode)
 	}
 	waiting, cancel := context.WithTimeout(ctx, releaseCopyTimeout)
 	defer cancel()
@@ -48,11 +49,11 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 	}
 	// Keep the lock while the guest stops: the final copy builds on the first.
 	defer unlock()
-	if err := s.leaveRoomForRestore(id); err != nil {
+	if err := s.leaveRoomForRestore(id, parts); err != nil {
 		return err
 	}
 	if !s.isInUse(id) {
-		_, err := s.checkpointAtRest(id, take)
+		_, err := s.checkpointAtRest(id, parts, take)
 		return err
 	}
 	first, err := take(releaseCopyTimeout, copyVolumes)
@@ -62,7 +63,7 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 	last, err := take(stopTimeout+releaseCopyTimeout, copyAfterStop)
 	if err != nil && !s.isInUse(id) && ctx.Err() == nil {
 		s.log.Info("cannot make the final copy of the volumes", "instance", id, "err", err)
-		last, err = s.checkpointAtRest(id, take)
+		last, err = s.checkpointAtRest(id, parts, take)
 	}
 	if err != nil || first == "" || last == "" {
 		return err
@@ -72,14 +73,14 @@ func (s *Store) checkpointRelease(ctx context.Context, id string, stopTimeout ti
 
 // leaveRoomForRestore fails if a checkpoint could take the room that a pending restore needs. That restore saves the
 // present content too, but not as the end of a release.
-func (s *Store) leaveRoomForRestore(id string) error {
+func (s *Store) leaveRoomForRestore(id string, parts copyMode) error {
 	pending, err := s.pendingBindings(id)
 	if err != nil || len(pending) == 0 {
 		return err
 	}
 	volumes, b := s.VolumesOf(id), pending[len(pending)-1]
 	need, needErr := bytesToRestore(volumes, b.Checkpoint, b.withDisk())
-	used, usedErr := allocatedBytes(filepath.Join(volumes, DiskFile))
+	used, usedErr := s.bytesToCopy(id, parts)
 	spare, err := s.spareBytes()
 	if err := errors.Join(needErr, usedErr, err); err != nil || need+used <= spare {
 		return err
@@ -88,19 +89,23 @@ func (s *Store) leaveRoomForRestore(id string) error {
 }
 
 // checkpointAtRest makes a checkpoint of a stopped VM's volumes, if that is quick enough.
-func (s *Store) checkpointAtRest(id string, take func(time.Duration, copyMode) (string, error)) (string, error) {
-	used, err := allocatedBytes(filepath.Join(s.VolumesOf(id), DiskFile))
+func (s *Store) checkpointAtRest(id string, parts copyMode, take func(time.Duration, copyMode) (string, error)) (string, error) {
+	used, err := s.bytesToCopy(id, parts)
 	if err != nil {
 		return "", err
 	}
 	if used > maxOfflineCopy {
-		return "", fmt.Errorf("the volumes contain %d MiB: too much to read while the VM is down", used>>20)
+		return "", fmt.Errorf("the data has %d MiB: too much to read while the VM is down", used>>20)
 	}
 	name, err := take(FinalCopyTimeout, copyVolumes)
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("reading the volumes took more than %s: %w", FinalCopyTimeout, err)
+		err = fmt.Errorf("reading the data took more than %s: %w", FinalCopyTimeout, err)
 	}
 	return name, err
+}
+
+func (s *Store) bytesToCopy(id string, mode copyMode) (uint64, error) {
+	return allocatedBytes(lists.Map(s.partsToCopy(id, mode), func(p part) string { return s.pathOf(id, p) })...)
 }
 
 func (s *Store) isInUse(id string) bool {

@@ -335,7 +335,7 @@ func (s *Store) EndCopy(id string, isHolder bool) error {
 	case err != nil || !s.HasCopy(id):
 		return err
 	case s.host.IsDeleted(id, note.Owner) && note.Parked:
-		err = s.noteDeletedStandby(id)
+		err = s.keepParkedData(id, note)
 	case standby && !isHolder:
 		err = ErrStandby
 	case note.Parked:

@@ -30,8 +30,13 @@ type label struct {
 		DiskBytes   uint64 `json:"disk_bytes"`
 		VolumeBytes uint64 `json:"volume_bytes,omitempty"`
 		Restart     uint64 `json:"restart,omitempty"` // only with SwitchedOff
+		Guest       struct {
+			Hostname string `json:"hostname"`
+		} `json:"guest,omitzero"`
 	} `json:"vm,omitzero"`
 	HasData bool `json:"has_data,omitempty"`
+	// IsBlank means that the guest has last reported codes.WrittenNothing.
+	IsBlank bool `json:"blank,omitempty"`
 	// SwitchedOff keeps a VM off on its next node, if its guest has powered it off.
 	SwitchedOff ending `json:"switched_off,omitzero"`
 
@@ -65,10 +70,15 @@ func LabelOf(run string) ([]byte, error) {
 		}
 		l.HasData = HasData(run)
 		// The state is not synced. If a power cut has damaged it, the VM starts on this node too.
-		if err := durable.ReadJSON(filepath.Join(run, StateFile), &l.SwitchedOff); err != nil || l.SwitchedOff.Why.Code != codes.SwitchedOff {
+		var state struct {
+			ending
+			Written codes.Written `json:"written"`
+		}
+		err := durable.ReadJSON(filepath.Join(run, StateFile), &state)
+		if l.SwitchedOff = state.ending; err != nil || state.Why.Code != codes.SwitchedOff {
 			l.SwitchedOff, l.VM.Restart = ending{}, 0
 		}
-		var err error
+		l.IsBlank = err == nil && state.Written == codes.WrittenNothing
 		if l.Aside, err = namesSetAside(run); err != nil {
 			return nil, err
 		}
@@ -187,14 +197,19 @@ func (s *Store) noteLabel(id string, l label) error {
 	})
 }
 
-// noteDeletedStandby keeps what the label says about a standby's volumes, which outlive their copy's
-// folder. It deletes volumes that never arrived completely.
-func (s *Store) noteDeletedStandby(id string) error {
+// keepParkedData keeps a deleted instance's disk and what the label says about its volumes, which outlive their copy's
+// folder. It deletes a standby's volumes that never arrived completely.
+func (s *Store) keepParkedData(id string, note copyNote) error {
 	if !isStandby(s.VolumesOf(id)) {
-		return nil
+		l, err := decodeLabel(note.Label)
+		if err != nil { // the run directory was lost
+			l, _ = storedLabel(s.runDir(id))
+			l.HasData, l.IsBlank, l.VM.Owner = true, false, note.Owner
+		}
+		return s.keepParkedDisk(id, l)
 	}
 	files := logFiles(s.runDir(id))
-	files.MayChange[0] = true     // only the volumes matter
+	files.MayChange[0] = true     // the volumes must not depend on the disk
 	c, err := disklog.Open(files) // applies the last commit, if a crash has interrupted that
 	if errors.Is(err, disklog.ErrNoCopy) {
 		return s.MarkVolumesLeft(id)
@@ -212,7 +227,7 @@ func (s *Store) noteDeletedStandby(id string) error {
 	if !state.Whole || err != nil {
 		return errors.Join(removeFile(s.pathOf(id, volumesPart)), s.noteLabel(id, label{}), s.MarkVolumesLeft(id))
 	}
-	return errors.Join(s.noteLabel(id, l), s.MarkVolumesLeft(id))
+	return errors.Join(s.noteLabel(id, l), s.keepParkedDisk(id, l), s.MarkVolumesLeft(id))
 }
 
 // GiveUpStandby makes way for a restore on a node that is left with a standby's copy. A whole copy becomes ordinary

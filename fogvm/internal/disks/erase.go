@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/durable"
@@ -21,8 +23,36 @@ func (s *Store) DeletedVolumes(owner string) ([]UnusedVolumes, error) {
 }
 
 func (s *Store) deletedVolumes(owner string) ([]UnusedVolumes, error) {
+	ending := s.listEndingVMs() // first, because each may leave a disk at any moment
 	all, err := s.listVolumes(true)
+	for _, v := range ending {
+		if at := slices.IndexFunc(all, func(o UnusedVolumes) bool { return o.VM == v.VM }); at < 0 {
+			all = append(all, v)
+		} else if all[at].IsStopping = true; all[at].OnlyCheckpoints {
+			all[at] = v
+		}
+	}
 	return lists.Filter(all, func(v UnusedVolumes) bool { return v.Gone && v.Owner == owner && owner != "" }), err
+}
+
+// listEndingVMs returns the VMs of deleted instances that are still here, or whose disk is still a part of a copy.
+func (s *Store) listEndingVMs() (out []UnusedVolumes) {
+	for _, r := range s.host.Replicas() {
+		if s.host.IsDeleted(r.ID, r.Owner) {
+			out = append(out, UnusedVolumes{VM: r.ID, Owner: r.Owner, Name: r.Name, Pack: r.Pack, Gone: true, IsStopping: true})
+		}
+	}
+	copies, err := s.ListCopies()
+	if err != nil {
+		s.log.Warn("cannot list all copies", "err", err)
+	}
+	for _, id := range slices.Sorted(maps.Keys(copies)) {
+		l, _ := storedLabel(s.runDir(id)) // without a label, no disk is kept
+		if copies[id] && l.VM.Owner != "" && !slices.ContainsFunc(out, func(v UnusedVolumes) bool { return v.VM == id }) {
+			out = append(out, UnusedVolumes{VM: id, Owner: l.VM.Owner, Name: l.VM.Guest.Hostname, Pack: l.VM.Pack, Gone: true, IsStopping: true})
+		}
+	}
+	return out
 }
 
 // eraseInterval is how often EraseVolumes looks whether a VM has ended.
@@ -31,8 +61,11 @@ const eraseInterval = 100 * time.Millisecond
 // EraseVolumes deletes one of the DeletedVolumes with its checkpoints, as soon as its VM has ended.
 // For any other id, the error is ErrNoVolumes.
 func (s *Store) EraseVolumes(ctx context.Context, id, owner string) error {
-	for {
-		if erased, err := s.eraseIfIdle(id, owner); erased || err != nil {
+	for hasWaited := false; ; hasWaited = true {
+		erased, err := s.eraseIfIdle(id, owner)
+		if hasWaited && errors.Is(err, ErrNoVolumes) { // its VM has left nothing
+			return nil
+		} else if erased || err != nil {
 			return err
 		}
 		if !wakeup.Sleep(ctx, eraseInterval) {
@@ -49,7 +82,7 @@ func (s *Store) eraseIfIdle(id, owner string) (erased bool, err error) {
 		if v.VM != id {
 			continue
 		}
-		if _, err := s.host.FindReplica(id); err == nil {
+		if _, err := s.host.FindReplica(id); err == nil || v.IsStopping {
 			return false, nil
 		}
 		unlock, ok := s.TryLock(id)

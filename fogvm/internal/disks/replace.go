@@ -51,8 +51,8 @@ func (s *Store) replaceParts(id string, next partPaths, run, pack string, saved 
 		return err
 	}
 	durable.CrashPoint("saved the current volumes as a checkpoint")
-	if hasDefinition {
-		if err := changeDefinition(run, "pack", pack); err != nil {
+	if hasDefinition { // the state describes the previous disk
+		if err := errors.Join(changeDefinition(run, "pack", pack), removeFile(filepath.Join(run, StateFile))); err != nil {
 			return err
 		}
 	}

@@ -55,7 +55,7 @@ func MeasureStorage(dir string) ([]Storage, error) {
 		default:
 			s.Retained += m.sumNew(filepath.Join(volumes, DiskFile))
 		}
-		s.Retained += m.sumTree(filepath.Join(volumes, checkpointsDir))
+		s.Retained += m.sumNew(filepath.Join(volumes, rootFile)) + m.sumTree(filepath.Join(volumes, checkpointsDir))
 	}
 	for _, copied := range m.listDir(filepath.Join(dir, copiesDir)) { // a former holder's parked disk
 		note, err := loadCopyNote(filepath.Join(dir, filepath.Base(copied)))

@@ -6,7 +6,7 @@
 //   - A checkpoint that includes a VM's disk has disk and volumes of one moment.
 //   - After a crash at any step, the volumes have their old or their new content, and every
 //     checkpoint that was complete is intact.
-//   - Volumes are deleted only after their instance was deleted. A restore saves the content that
+//   - Volumes, and a disk in use that has data, are kept for a while after their instance was deleted. A restore saves the content that
 //     it replaces as a checkpoint.
 //   - A copy of one VM's volumes delays that of another only if both do not fit on the host's disk.
 //   - The names of files and folders never change, because older shims use them too.
@@ -24,6 +24,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // Files that the Store shares with the Manager and the shim.
@@ -60,12 +62,14 @@ type Host interface {
 // Replica is the state of one VM at one moment.
 type Replica struct {
 	ID                     string
-	Owner                  string // as VM.OwnerKey; empty: unknown
-	Pack                   string // of its last start
-	DesiredPack            string // empty unless it is to run
-	DiskBytes, VolumeBytes uint64 // of its last start; 0: none
-	HasVolumes             bool   // a guest has left data in its volumes
-	Running                bool   // it has booted, and is not failing
+	Owner                  string        // as VM.OwnerKey; empty: unknown
+	Name, Pack             string        // of its last start
+	DesiredDisk            DiskTarget    // zero: unknown
+	Written                codes.Written // on its disk
+	DesiredPack            string        // empty unless it is to run
+	DiskBytes, VolumeBytes uint64        // of its last start; 0: none
+	HasVolumes             bool          // a guest has left data in its volumes
+	Running                bool          // it has booted, and is not failing
 	StartedAt              time.Time
 	Launches               int       // grows before each start
 	VM                     RunningVM // nil: no process uses its disks

@@ -64,7 +64,11 @@ type UnusedVolumes struct {
 	Here  bool // the VM is here, and its pack has no volumes
 	// Secrets names the secrets that the app needed, separated by spaces.
 	Secrets string
-	// OnlyCheckpoints means that the VM had no volumes, but checkpoints of its disk.
+	// DiskBytes is the size of the VM's disk, if that is kept with them; see KeepDiskOfDeleted. It counts in Used.
+	DiskBytes uint64
+	// IsStopping means that the VM is still here, so that it is not known yet whether its disk will be kept.
+	IsStopping bool
+	// OnlyCheckpoints means that the VM has left neither volumes nor a disk, but perhaps checkpoints of its disk.
 	OnlyCheckpoints bool
 	// Standby means that they are a standby's or a former holder's copy, which may lack the last writes. A copy that
 	// still follows its holder is not listed.
@@ -270,7 +274,9 @@ func (s *Store) listVolumes(inUse bool) ([]UnusedVolumes, error) {
 		v.Standby = v.Standby || !note.Left.IsZero() && note.Superseded.Equal(note.Left)
 		v.LastWrite = cmp.Or(findLastWrite(s.runDir(v.VM)), note.LastWrite)
 		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, DiskFile))
-		v.OnlyCheckpoints = note.NoVolumes && v.Bytes == 0
+		size, used := diskSizes(s.keptDisk(v.VM))
+		v.DiskBytes, v.Used = size, v.Used+used
+		v.OnlyCheckpoints = note.NoVolumes && v.Bytes+v.DiskBytes == 0
 		out = append(out, v)
 	}
 	return out, errors.Join(errs...)
@@ -284,6 +290,9 @@ func (s *Store) tidyVolumes() error {
 	var sum uint64
 	var gone []UnusedVolumes
 	for _, v := range all {
+		if v.OnlyCheckpoints && exists(copyDir(s.runDir(v.VM))) { // the end of the copying may add a disk
+			continue
+		}
 		if !v.Gone { // the note counts too, because the state may forget a deletion within the week
 			continue
 		}

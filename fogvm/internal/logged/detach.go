@@ -27,6 +27,9 @@ func Detached(source Source, sizes Sizes) *Disks {
 // Log returns the open Log, or nil while the disks are detached.
 func (d *Disks) Log() *disklog.Log { return d.log.Load() }
 
+// IsDetached reports whether the VM must not use its disks.
+func (d *Disks) IsDetached() bool { return !d.first.isOpen() && d.Log() == nil }
+
 // Sizes returns the sizes that the VM sees.
 func (d *Disks) Sizes() Sizes {
 	if log := d.Log(); log != nil {

@@ -30,6 +30,7 @@ const (
 type Disks struct {
 	log    atomic.Pointer[disklog.Log] // nil: detached; changes under mu
 	source Source
+	first  *plainDisk // nil unless the Disks come from Unlogged
 
 	labelling sync.Mutex
 
@@ -80,7 +81,7 @@ func (d *Disks) Close() error {
 	if log := d.Log(); log != nil {
 		return log.Close()
 	}
-	return nil
+	return d.first.close()
 }
 
 // Repairs changes whenever the disks may have changed without a write of the VM.
@@ -185,4 +186,9 @@ func (d *Disks) ServeNBD(conn io.ReadWriteCloser, number int) error {
 }
 
 // Disk returns Root or Volumes.
-func (d *Disks) Disk(number int) nbd.Disk { return disk{d, number} }
+func (d *Disks) Disk(number int) nbd.Disk {
+	if d.first != nil && number == Root {
+		return switchingDisk{d.first, disk{d, number}}
+	}
+	return disk{d, number}
+}

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/sleep"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // Socket is the name of the shim's socket in a run directory.
@@ -110,6 +111,8 @@ type Request struct {
 	Grow Growth `json:"grow,omitzero"`
 	// Move is a step of a live move, such as moveSend.
 	Move string `json:"move,omitempty"`
+	// Rule is for OpBeginLog.
+	Rule *copyrules.Rule `json:"rule,omitempty"`
 	// Headroom is as in guestwire.Control.
 	Headroom int64 `json:"headroom,omitempty"`
 }
@@ -135,6 +138,7 @@ const (
 	OpLimits    = "limits"    // the stream between a limits.Sharer and the shim's Guard; shims of released versions refuse it
 	OpGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	OpLog       = "log"       // one call of a logged.Remote
+	OpBeginLog  = "begin-log" // begins the log of a VM that has started beside another
 	OpMove      = "move"      // one step of a live move; see fogvm/move_protocol.go
 	OpUsage     = "usage"     // a line of JSON VMUsage; shims of released versions refuse it
 	OpHeadroom  = "headroom"  // passes Headroom to the guest; shims of released versions refuse it

@@ -59,7 +59,10 @@ type Spec struct {
 }
 
 // HasLog reports whether the shim serves the writable disks to QEMU.
-func (s Spec) HasLog() bool { return s.Rule != nil || s.Arrival != nil }
+func (s Spec) HasLog() bool { return s.Rule != nil || s.Arrival != nil || s.AwaitsLog() }
+
+// AwaitsLog reports whether the VM begins the log of its disk only when it takes the place of another.
+func (s Spec) AwaitsLog() bool { return s.Rule == nil && s.Beside != "" && s.VM.Copied }
 
 // HasBalloon reports whether the guest can return its free memory. QEMU would try to free the memory of a VM from
 // a template in the template's own file, which other VMs share.

@@ -101,7 +101,7 @@ type VM struct {
 	RestoreIsRequired bool `json:"restore_is_required,omitempty"`
 
 	// Copied says that other nodes keep copies of the VM's disks. The VM starts only with a rule from
-	// Config.Copies, and never beside another: Next is ignored. A VM that runs restarts when this becomes true.
+	// Config.Copies, unless it is a Next. A VM that runs restarts when this becomes true.
 	Copied bool `json:"copied,omitempty"`
 
 	// IsFallback says that the VM runs because a later release has failed. That release's disk is set aside with WhyUndone.
@@ -120,9 +120,9 @@ type VM struct {
 	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
 	Fenced bool `json:"fenced,omitempty"`
 
-	// Next, if not nil, is a second VM with the same ID, another Incarnation and no volumes. It runs
-	// beside this one, and gets no connections. If a later Sync lists it in place of this one, it
-	// gets them at once, and keeps running while this one stops.
+	// Next, if not nil, is a second VM with the same ID, an empty disk and no volumes. It runs beside this one, and gets
+	// no connections. If a later Sync lists it in place of this one, it gets them, and keeps running while this one
+	// stops. With the same Incarnation, that happens only if this VM ends without having written anything.
 	Next *VM `json:"-"`
 
 	Guest guestwire.Config `json:"guest"`
@@ -184,8 +184,8 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("INIT %s is not supported on this host; use INIT systemd or agent", v.Guest.Init)
 	case v.Next == nil:
 		return nil
-	case v.Next.ID != v.ID || v.Next.Incarnation == v.Incarnation || v.Next.VolumeBytes > 0 || v.Next.Fenced || v.Next.Next != nil:
-		return errors.New("the next VM needs the same ID and another disk, and can have no volumes and no lease")
+	case v.Next.ID != v.ID || v.Next.Incarnation == v.Incarnation && v.Next.Restart == v.Restart || v.Next.VolumeBytes > 0 || v.Next.Fenced || v.Next.Next != nil:
+		return errors.New("the next VM needs the same ID and another start, and can have no volumes and no lease")
 	}
 	return v.Next.Validate()
 }
