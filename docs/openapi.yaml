@@ -540,6 +540,7 @@ components:
         accel: {type: [string, "null"]}
         kernel: {type: string, description: "the version of Debian's package with the guest's kernel"}
         asleep: {type: boolean, description: "its memory is saved, and a request wakes it unless the instance is paused"}
+        written: {type: string, enum: [nothing, start-up, data], description: "what its programs have left on its disk, besides logs and caches; omitted while unknown"}
         woken_by: {type: string, description: "what ended its last sleep, for people"}
         started_at: {type: [string, "null"], format: date-time}
         ready_at: {type: [string, "null"], format: date-time}

@@ -9,8 +9,8 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 )
 
-// The only replica that serves gets no outage from a release with a new disk: the node starts the
-// next VM beside the old one, and switches when the next VM is ready.
+// The only replica that serves gets no outage from a release that needs nothing of its disk: the node starts
+// the next VM beside the old one, on an empty disk, and switches when the next VM is ready.
 
 // DefaultBesideLimit is how long the next VM may take if the spec has no fallback that says so. The
 // VM then replaces the old one, ready or not.
@@ -21,7 +21,7 @@ const DefaultBesideLimit = 3 * time.Minute
 func (p *planner) planBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
 	want := wantedVM(s, c)
 	begun := vm.Next != nil && vm.Next.runs(s)
-	if s.IsConfidential() || !begun && !p.tryBeside(s, claims, c, vm) {
+	if s.IsConfidential() || needsItsDisk(s, c, vm) && !(begun && vm.Next.Serves) || !begun && !p.tryBeside(s, claims, c, vm) {
 		return false
 	}
 	next := VMStatus{}
@@ -49,14 +49,22 @@ func (p *planner) planBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm
 	return true
 }
 
+// needsItsDisk reports whether the release of s must run on the disk of vm. That disk also stays if only its size or
+// the settings change.
+func needsItsDisk(s *crdt.Spec, c crdt.Claim, vm VMStatus) bool {
+	return vm.Incarnation == Incarnation(s, s.Pack) && (vm.Written != codes.WrittenNothing || c.Pack == s.Pack || vm.Size.Disk != place.Need(*s).Disk)
+}
+
 // tryBeside reserves room for a second VM, if the replica may have one and needs one.
 func (p *planner) tryBeside(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, vm VMStatus) bool {
 	switch {
 	case !p.MayStartBeside || p.self == nil || !vm.Ready || vm.Why.Code == codes.Completed:
 		return false
-	case hasVolumes(s) || vm.HasVolumes || vm.Incarnation == Incarnation(s, s.Pack): // they would share a disk
+	case hasVolumes(s) || vm.HasVolumes: // they would share a disk
 		return false
-	case s.HasCopies() || p.isCopied(s, c.Slot): // they would share a log
+	case s.HasCopies() != p.isCopied(s, c.Slot) || s.HasCopies() && vm.Incarnation != Incarnation(s, s.Pack): // see release_copies.go
+		return false
+	case s.Restores[c.Slot].ID != "":
 		return false
 	case s.Partition == crdt.PartitionFence || vm.Fenced || len(s.HeldFor) > 0 || s.AwaitsRestore(&c):
 		return false

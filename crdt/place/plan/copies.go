@@ -82,6 +82,9 @@ const (
 	timerUncopied  = "uncopied"  // since when checkpoints fail to reach that target
 	timerGaveUp    = "gave-up"   // when a move to that node failed
 
+	timerLackedData = "lacked-data-" // and an era; runs while the standby may believe that the replica has no data
+	timerHasData    = "has-data"     // since when it has
+
 	timerScaledAway = "scaled-away" // since when the spec lacks the slot
 
 	timerSwitching  = "switching"   // since when the VM is paused for the target of a live move

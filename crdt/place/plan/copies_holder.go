@@ -33,7 +33,7 @@ func (p *planner) planHolder(r *slotRole, kept bool) bool {
 	case c.Phase == crdt.ClaimDraining: // it was released on an earlier view
 		c.Phase = crdt.ClaimLaunching
 	}
-	r.want.Hold, r.want.Override = true, p.orderFor(r)
+	r.want.Hold, r.want.Override = true, p.orderOfHolder(r, c)
 	_, hasVM := p.VMs[VMID(c.Instance, c.Slot)]
 	r.part.Parked = (!hasVM || r.before.Parked) && !kept && !p.runsOtherSlot(r) && place.OutOfBounds(*s) == "" && !over.change && p.tryReserve(s, c) != ""
 	h := p.planHandover(r, &c)

@@ -358,13 +358,15 @@ func (w World) MoveOf(s *crdt.Spec, slot int) (state MoveState, failure string) 
 	return MoveDone, ""
 }
 
-// MoveRefusal explains why no replica of s can be moved on its owner's order. It is empty if one can.
-func MoveRefusal(s *crdt.Spec) string {
+// MoveRefusal explains why a replica of s cannot be moved on its owner's order. It is empty if it can.
+func MoveRefusal(s *crdt.Spec, hasWrittenData bool) string {
 	switch {
 	case s.HasCopies():
 		return ""
 	case hasVolumes(s):
 		return "its volumes have no copies"
+	case hasWrittenData:
+		return "the data on its disk has no copies"
 	case IsSandbox(s.Labels, s.Env):
 		return "it is a sandbox, and its files have no copies"
 	case s.Phase == crdt.PhaseStopped:

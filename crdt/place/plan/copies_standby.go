@@ -44,7 +44,7 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 		}
 		turns, canRun := p.World.successors(s, r.data, p.usedBy)
 		r.want.Hold = p.isTakeoverDue(r, turns, mayRun || mayHold && (!canRun || r.data.holder == p.Self || p.orderFor(r).Era != 0))
-		r.want.Override = p.orderFor(r)
+		r.want.Override = p.orderOfStandby(r)
 	}
 	if r.want.Hold {
 		p.reserveRoom(r)

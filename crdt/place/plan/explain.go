@@ -159,7 +159,7 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 	case stranded && !p.World.MayRun(s, node):
 		e.addLine("it %s", p.World.awaitedVolumesText(s, node).text)
 	case stranded:
-		e.addLine("it waits for %s, which has its volumes; form restore gives a backup to another node; to start with empty volumes on another node, remove that node from the network: form node forget %s", p.World.nodeName(node), p.World.nodeName(node))
+		e.addLine("it waits for %s, which has its data; form restore gives a backup to another node; to start empty on another node, remove that node from the network: form node forget %s", p.World.nodeName(node), p.World.nodeName(node))
 	case len(turns) == 0:
 		e.addLine("no node can run it: every eligible node already has a replica, has failed to run one, or has no room")
 	default:

@@ -100,7 +100,7 @@ func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from
 //
 //   - Every slot serves the current spec on one node that may keep it, and there is no other claim.
 //   - The partition contract is "keep". The other contracts forbid two replicas of one slot.
-//   - The instance has several replicas and no volumes. Otherwise its data exists nowhere else.
+//   - The instance has several replicas, no volumes and no data on its disks. Otherwise its data exists nowhere else.
 //   - The instance has no copies, and its owner has placed no replica by a move.
 func (w World) steadyHolders(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
 	if s.Replicas < 2 || hasVolumes(s) || s.Partition != "" && s.Partition != "keep" || s.HasCopies() || len(w.Copies[s.ID]) > 0 || len(s.Moves) > 0 {
@@ -111,7 +111,7 @@ func (w World) steadyHolders(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]cr
 	for _, c := range claims {
 		switch {
 		case w.isDead(c.Node):
-		case !w.holdsSlot(s, c) || !c.Ready || c.SpecGeneration < s.Generation || c.Slot >= s.Replicas || slots[c.Slot]:
+		case !w.holdsSlot(s, c) || !c.Ready || c.SpecGeneration < s.Generation || c.Slot >= s.Replicas || slots[c.Slot] || hasWrittenData(c):
 			return nil, false
 		default:
 			out[c.Node], slots[c.Slot] = c, true

@@ -50,7 +50,8 @@ func (p *planner) moveOfNewClaim(s *crdt.Spec, claims []crdt.Claim, slot int) cr
 // moveTarget returns the node that should claim a slot without copies for a move, or why there is none.
 func (p *planner) moveTarget(s *crdt.Spec, slot int, move crdt.Move) (target stmt.Key, failure string) {
 	d := copiedSlot{slot: slot}
-	if why := MoveRefusal(s); why != "" {
+	hasData := slices.ContainsFunc(p.World.slotHolders(s, p.World.Claims[s.ID], slot), hasWrittenData)
+	if why := MoveRefusal(s, hasData); why != "" {
 		return target, why
 	}
 	if !move.To.IsZero() {

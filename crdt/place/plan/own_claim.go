@@ -77,7 +77,9 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 	p.settleWhenDue(s, claims, &p.out.Claims[len(p.out.Claims)-1])
 	if o := &p.out.Claims[len(p.out.Claims)-1]; p.self != nil && p.self.Draining && o.Ready && o.Reason == "" {
 		setReason(o, codes.NodeDraining, reasonDraining)
-		if p.World.isPinnedByVolumes(s, *o) {
+		if !hasVolumes(s) && hasWrittenData(*o) {
+			setReason(o, codes.NodeDraining, reasonDrainingData)
+		} else if p.World.isPinnedByVolumes(s, *o) {
 			setReason(o, codes.NodeDraining, reasonDrainingVolumes)
 		}
 	}

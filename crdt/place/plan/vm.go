@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/binary"
@@ -172,7 +173,7 @@ func (p *planner) planRelease(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) b
 // connections. No name resolves to it any more.
 func clearVMState(c *crdt.Claim, vm VMStatus) {
 	c.Ready, c.StartedAt, c.ReadyAt, c.SSHHostKey, c.Release.CrashLoop = false, 0, 0, "", false
-	c.Asleep, c.WokenBy = false, ""
+	c.Asleep, c.WokenBy, c.Written = false, "", cmp.Or(vm.Written, c.Written)
 	if vm.Phase == VMStopped || vm.Phase == VMFailed {
 		vm = VMStatus{}
 	}
@@ -265,8 +266,8 @@ func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists b
 		c.Pack = s.Pack
 	}
 	c.Phase, c.SpecGeneration = crdt.ClaimClaimed, s.Generation
-	if vm.HasVolumes {
-		c.Phase = crdt.ClaimLaunching // keeps the replica with its volumes
+	if vm.HasVolumes || vm.Written == codes.WrittenData {
+		c.Phase = crdt.ClaimLaunching // keeps the replica with its data
 	}
 	setReason(&c, codes.AwaitsSecrets, p.Secrets[s.ID])
 	clearVMState(&c, vm)
@@ -278,7 +279,7 @@ func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 	c.Ready, c.ReadyAt, c.Phase, c.Asleep, c.WokenBy = false, 0, crdt.ClaimStopped, false, ""
 	setReason(&c, "", "")
 	if exists {
-		c.SpecGeneration = s.Generation
+		c.SpecGeneration, c.Written = s.Generation, cmp.Or(vm.Written, c.Written)
 		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 		if vm.Phase != VMStopped {
 			c.Phase = crdt.ClaimRunning
@@ -297,6 +298,7 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	c.SetReason(vm.Why, vm.Reason)
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
 	c.SSHHostKey, c.Asleep, c.WokenBy = vm.SSHHostKey, vm.Asleep, vm.WokenBy
+	c.Written = vm.Written
 	observeMesh(c, vm)
 	if vm.Phase == VMLaunching && vm.StartedAt != 0 && !vm.Booted {
 		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}

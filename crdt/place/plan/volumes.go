@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -15,9 +16,9 @@ const VolumesLabel = "formd.volumes"
 // VolumesKept is the value of VolumesLabel.
 const VolumesKept = "kept"
 
-// A replica whose volumes have no copies stays on its node. It moves neither to a better node nor in
-// a drain. While its node does not answer, the replica waits, and no node starts it with empty
-// volumes. That happens only once the node is removed from the network. A replica that should have
+// A replica whose volumes, or whose data on its disk, have no copies stays on its node. It moves neither to a better node
+// nor in a drain. While its node does not answer, the replica waits, and no node starts it
+// empty. That happens only once the node is removed from the network. A replica that should have
 // copies waits in the same way until its node has begun the copying, and also after that node's removal.
 
 func hasVolumes(s *crdt.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
@@ -35,9 +36,11 @@ func KeepsData(labels, env map[string]string) bool {
 	return labels[VolumesLabel] == VolumesKept || IsSandbox(labels, env)
 }
 
-// isPinnedByVolumes reports whether the node of c has the volumes of the slot.
+func hasWrittenData(c crdt.Claim) bool { return c.Written == codes.WrittenData }
+
+// isPinnedByVolumes reports whether the node of c has the volumes of the slot, or other data that no node could renew.
 func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
-	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() || !hasStarted(c) {
+	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() && !hasWrittenData(c) || !hasStarted(c) {
 		return false
 	}
 	n := w.nodeRecord(c.Node)
@@ -52,7 +55,7 @@ func hasStarted(c crdt.Claim) bool {
 // deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer or has
 // lost its vouch. With copies, the node may also have been removed.
 func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
-	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() || w.copiedSlot(s, slot).exists() {
+	if !KeepsData(s.Labels, s.Env) && !s.HasCopies() && !slices.ContainsFunc(claims, hasWrittenData) || w.copiedSlot(s, slot).exists() {
 		return node, false
 	}
 	if c, stranded := w.strandedClaim(s, claims, slot); stranded {

@@ -29,6 +29,7 @@ const (
 	reasonUndone          = reasonChangeRefused + "it did not become ready, so the previous release runs"
 	reasonDraining        = "this node drains: waits for another node to take it"
 	reasonDrainingVolumes = "this node is draining, but the replica stays: its volumes are here"
+	reasonDrainingData    = "this node is draining, but the replica stays: its data is here, and has no copies"
 	reasonBootTimeout     = "the guest did not come up within %v"
 	reasonMoves           = "it moves to %s"
 	reasonMovesLater      = "it moves to %s once that node is ready for it"

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -151,13 +152,14 @@ func (c placementChange) describe(key plan.Slot, was slotPlacement, now *slotPla
 	return e
 }
 
-// startsEmpty reports whether the volumes of a replica have gone with a node that was removed.
+// startsEmpty reports whether the data of a replica has gone with a node that was removed.
 func (c placementChange) startsEmpty(spec *crdt.Spec, former, arrived crdt.Claim) bool {
 	_, isMember := c.now.Node(former.Node)
 	_, restores := spec.Restores[arrived.Slot]
 	hadCopy := slices.ContainsFunc(c.before.Copies(spec.ID), func(o crdt.Claim) bool { return o.Slot == arrived.Slot && o.Node != former.Node && o.Copy.HasCopy })
 	continues := former.Copy != nil && arrived.Copy != nil && former.Copy.Origin == arrived.Copy.Origin
-	return spec.Labels[plan.VolumesLabel] == plan.VolumesKept && !former.Node.IsZero() && !isMember && !restores && !hadCopy && !continues
+	hadData := spec.Labels[plan.VolumesLabel] == plan.VolumesKept || former.Written == codes.WrittenData
+	return hadData && !former.Node.IsZero() && !isMember && !restores && !hadCopy && !continues
 }
 
 func (c placementChange) noteFormer(spec *crdt.Spec, former crdt.Claim, s *slotPlacement) {

@@ -199,7 +199,7 @@ func leftVolumes(owner stmt.Key, all []fogvm.UnusedVolumes) (out []api.LeftVolum
 		}
 		out = append(out, api.LeftVolumes{
 			ID: v.VM, Name: cmp.Or(v.Name, instance), Slot: slot, Pack: v.Pack, Bytes: v.Bytes, Used: v.Used, Since: &since, Until: &until, Secrets: strings.Fields(v.Secrets),
-			Standby: v.Standby, Origin: v.LastWrite.Origin, Epoch: v.LastWrite.Epoch, Write: v.LastWrite.Seq,
+			DiskBytes: v.DiskBytes, Stopping: v.IsStopping, Standby: v.Standby, Origin: v.LastWrite.Origin, Epoch: v.LastWrite.Epoch, Write: v.LastWrite.Seq,
 		})
 	}
 	return out

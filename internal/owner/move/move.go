@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -114,8 +115,11 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 	if err != nil {
 		return from, to, err
 	}
-	if why := plan.MoveRefusal(&spec); why != "" {
-		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s", i.Name, why).Hint("first give it copies: {form update %s --replicate sync}", i.Name)
+	hasData := func(r api.Replica) bool {
+		return r.Slot == slot && !spec.HasCopies() && guests.AskWritten(ctx, c, i, r) == codes.WrittenData
+	}
+	if why := plan.MoveRefusal(&spec, slices.ContainsFunc(i.Replicas, hasData)); why != "" {
+		return from, to, usererr.Errorf(api.ExitFailed, "%s cannot move, because %s; nothing was changed", i.Name, why).Hint("first give it copies: {form update %s --replicate sync}", i.Name)
 	}
 	r, err := c.VolumeReplica(ctx, i, slot)
 	copies, _ := i.ProtectionOf(slot)

@@ -27,6 +27,5 @@ func describeMove(ctx context.Context, c *client.Client, i api.Instance, slot in
 		progress.Note(ctx, client.KindCopies, "%s/%d leaves %s with all its data, and keeps its memory if it can", i.Name, slot, c.NodeName(ctx, from))
 		return
 	}
-	progress.Warn(ctx, client.KindCopies, "%s has no copies, so the replica starts with an empty disk; its present disk is set aside\n"+
-		"hint: to let later moves keep the disk: {form update %[1]s --replicate sync}", i.Name)
+	progress.Note(ctx, client.KindCopies, "%s/%d has no data and no copies, so it starts afresh; its present disk is set aside", i.Name, slot)
 }

@@ -72,6 +72,10 @@ type LeftVolumes struct {
 	Used  uint64     `json:"used_bytes"`
 	Since *time.Time `json:"since"` // when the replica left the node
 	Until *time.Time `json:"until"` // when the node deletes them at the latest
+	// DiskBytes is the size of the replica's disk, if the node has kept that too. Bytes is 0 if it had no volumes.
+	DiskBytes uint64 `json:"disk_bytes,omitempty"`
+	// Stopping means that its VM has not left yet. Only then is it known whether the node keeps the disk.
+	Stopping bool `json:"stopping,omitempty"`
 	// Secrets names the secrets that the instance had. Older nodes do not record them.
 	Secrets []string `json:"secrets,omitempty"`
 	// Standby is true for a standby's copy, which may lack the last writes.

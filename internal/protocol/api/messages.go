@@ -184,6 +184,8 @@ type Replica struct {
 	CrashLoop bool `json:"crash_loop,omitempty"`
 	// DiskBytes is the size of its disk and volumes, if its owner has a quota of disk.
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
+	// Written is what its programs have left on its disk, outside its volumes. It is omitted while that is unknown.
+	Written codes.Written `json:"written,omitempty"`
 	// Live is the state of the replica's node according to the answering node's probes: alive,
 	// suspect, dead or unknown. It is only a hint.
 	Live string `json:"live"`

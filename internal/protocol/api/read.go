@@ -166,7 +166,7 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel), Kernel: c.Kernel,
 			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
-			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy,
+			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy, Written: c.Written,
 		}
 		rep.Replaces, rep.StartedEmpty = plan.Replaced(&spec, claims, c, isDead)
 		why := c.Why()

@@ -8,8 +8,10 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-// MayHaveData reports whether the app may have written to a replica's own disk.
-func MayHaveData(r api.Replica) bool { return r.StartedAt != nil }
+// MayHaveData reports whether the app may have written data to a replica's own disk.
+func MayHaveData(r api.Replica) bool {
+	return HasWrittenData(r) || r.Written == "" && r.StartedAt != nil
+}
 
 // DisplacedReplicas returns one replica for each slot that does not serve since its node's death. That replica is still
 // on the dead node, or starts on the next one.

@@ -19,8 +19,10 @@ func HasDeadHost(i api.Instance) bool {
 	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live == "dead" })
 }
 
-// LacksCopies reports whether an instance has volumes, and no copies of them.
-func LacksCopies(i api.Instance) bool { return HasVolumes(i) && !i.HasCopies() }
+// LacksCopies reports whether an instance has volumes or other data, and no copies.
+func LacksCopies(i api.Instance) bool {
+	return (HasVolumes(i) || slices.ContainsFunc(i.Replicas, HasWrittenData)) && !i.HasCopies()
+}
 
 // WantsVisitors reports whether an instance has a public port or a domain.
 func WantsVisitors(i api.Instance) bool {

@@ -86,7 +86,7 @@ func ofStatus(i api.Instance, queue takeoverQueue, names crdt.NodeNames) []Findi
 // ofCopies reports data that is protected less than it should be. A replica without a holder has a status for that.
 func ofCopies(i api.Instance, nodes int, names crdt.NodeNames) (found []Finding) {
 	if appinfo.LacksCopies(i) && i.Spec.Replicate != crdt.ReplicateOff {
-		found = append(found, OfApp(Notice, NoCopies, i, "the volumes of "+i.Name+" exist on one node only"))
+		found = append(found, OfApp(Notice, NoCopies, i, "the data of "+i.Name+" exists on one node only"))
 	}
 	ready, _ := appinfo.Readiness(i)
 	for _, p := range i.Protection {
@@ -97,7 +97,7 @@ func ofCopies(i api.Instance, nodes int, names crdt.NodeNames) (found []Finding)
 			found = append(found, f)
 		}
 		switch {
-		case p.HolderAbsent, p.Waiting, p.Epoch == 0:
+		case p.HolderAbsent, p.Waiting, p.Epoch == 0, appinfo.HasNoData(i, p.Slot):
 		case p.LacksRoom && p.InStep > 0 && ready > 0:
 			add(Warning, NoTakeover, name+" would stay down if its node died: "+p.Text)
 		case p.InStep > 0 && p.InStep >= min(p.Wanted, nodes-1) && !p.Automatic:

@@ -1,0 +1,72 @@
+package plan
+
+import (
+	"cmp"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/replication/copyrules"
+)
+
+// Of two nodes, neither can tell the other's death from a partition. So a replica with data waits for its owner's order.
+// One without data has nothing to split, and its standby gives itself that order.
+//
+// The holder may be alive, and get its first data meanwhile. It then gives itself an order that outranks the standby's.
+// When the two meet again, the holder goes on, and the standby keeps its own disk as a checkpoint.
+
+// newsTime is ample time for a claim to reach a node that answers.
+const newsTime = 2 * time.Minute
+
+// isPairWithoutVolumes reports whether a slot has two members, and nothing but its disk to lose.
+func isPairWithoutVolumes(r *slotRole) bool {
+	s := r.spec
+	return len(r.data.parts) == 2 && s.HasCopies() && s.Replicate != crdt.ReplicateStrict && !KeepsData(s.Labels, s.Env) &&
+		!countsVoters(s) && !s.IsConfidential() && s.Restores[r.Slot.Slot].ID == ""
+}
+
+func isKnownToLackData(c crdt.Claim) bool {
+	return c.Written == codes.WrittenNothing || c.Written == codes.WrittenAtStartUp
+}
+
+// ownOrder returns an order for this node that is some eras ahead.
+func (p *planner) ownOrder(r *slotRole, eras uint16) crdt.Takeover {
+	era := max(copyrules.Epoch(r.data.epoch).Era(), r.spec.Takeovers[r.Slot.Slot].Era)
+	return crdt.Takeover{Node: p.Self, Era: era + eras, After: r.data.epoch}
+}
+
+// orderOfStandby returns the order for a takeover that is due.
+func (p *planner) orderOfStandby(r *slotRole) crdt.Takeover {
+	holder, hasClaim := r.data.holderClaim()
+	if order := p.orderFor(r); order.Era != 0 || !r.want.Hold || !hasClaim || holder.Node == p.Self {
+		return order
+	}
+	if isPairWithoutVolumes(r) && isKnownToLackData(holder) && p.World.isDead(holder.Node) && r.spec.Phase != crdt.PhaseStopped {
+		return p.ownOrder(r, 1)
+	}
+	return crdt.Takeover{}
+}
+
+// orderOfHolder returns the order with which the holder of c keeps its slot.
+func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) crdt.Takeover {
+	order := p.orderFor(r)
+	if !isPairWithoutVolumes(r) {
+		return order
+	}
+	// A new era ends this timer, and so the order.
+	lacked := CopyTimer{Slot: r.Slot, Kind: timerLackedData + strconv.Itoa(int(copyrules.Epoch(r.data.epoch).Era()))}
+	_, hasLacked := p.Timers.Copies[lacked]
+	switch {
+	case isKnownToLackData(c):
+		p.copyTimer(lacked)
+	case !hasLacked:
+	case slices.ContainsFunc(r.data.parts, func(o crdt.Claim) bool { return o.Node != p.Self && p.World.isDead(o.Node) }):
+		p.copyTimer(lacked)
+		return cmp.Or(order, p.ownOrder(r, 2))
+	case !p.hasLasted(CopyTimer{Slot: r.Slot, Kind: timerHasData}, newsTime):
+		p.copyTimer(lacked)
+	}
+	return order
+}
