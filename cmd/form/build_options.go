@@ -37,6 +37,7 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 		"expose":       "`PORT`[/udp] that other instances may reach (repeatable)",
 		"public":       "`PORT`[/udp] that anyone may reach through ingress nodes (repeatable)",
 		"volume":       "`PATH`[:SIZE]: a folder that outlives releases (default 5G); PATH:off gives one up, and keeps its data aside (repeatable)",
+		"ephemeral":    "give up the files that the app writes, at each update or move; --ephemeral=`PATH` gives up only those, at each update (repeatable)",
 		"command":      "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
 		"entrypoint":   "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
 		"confidential": "hide the guest from its host; the `MODE` locked, as in --confidential=locked, shuts its owner out too",
@@ -44,6 +45,7 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 		f.Func(flag, usage, func(value string) error { return o.Overrides.Add(flag, value) })
 	}
 	f.Lookup("confidential").NoOptDefVal = storerun.ConfidentialOn
+	f.Lookup("ephemeral").NoOptDefVal = storerun.WholeDisk
 }
 
 func addPlatformFlag(f *pflag.FlagSet, platform *string) {

@@ -17,9 +17,9 @@ func newDownCommand(a *app) *cobra.Command {
 	var r deploy.DownRequest
 	c := &cobra.Command{
 		Use: "down", Short: "stop the services of a compose file, and keep their data",
-		Long: `Takes down the services that form up started, in all profiles. An instance that has volumes
-or writable copies of your files is stopped, and form up starts it again with its data.
-Other instances are deleted.
+		Long: `Takes down the services that form up started, in all profiles. An instance that has volumes,
+or has written files, is stopped, and form up starts it again with its data. Other instances
+are deleted.
 
 With -p and without -f, form reads no file and takes down all instances of the project.`,
 		Example: "  form down\n  form down -p shop --volumes",

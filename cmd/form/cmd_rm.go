@@ -17,9 +17,9 @@ import (
 func newRmCommand(a *app) *cobra.Command {
 	var yes bool
 	c := &cobra.Command{
-		Use: "rm INSTANCE...", Short: "delete instances and their disks",
-		Long: `Deletes instances and their disks. Nodes keep the volumes for seven days, and
-form restore --deleted brings them back. form disk erase erases them at once.`,
+		Use: "rm INSTANCE...", Short: "delete instances",
+		Long: `Deletes instances. Nodes keep their volumes and the files that they have written for seven
+days, and form restore --deleted brings them back. form disk erase erases them at once.`,
 		Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, yes) },
 	}

@@ -60,14 +60,18 @@ func newScaleCommand(a *app) *cobra.Command {
 			}
 			return a.changeInstances(cmd.Context(), args[:1], fmt.Sprintf("scaling to %d", n), wait, false,
 				func(ctx context.Context, c *client.Client, i api.Instance) error {
-					if err := lifecycle.PlanScale(ctx, c, i, n); err != nil {
+					separates, err := update.Flags().GetBool("separate-data")
+					if err == nil {
+						err = lifecycle.PlanScale(ctx, c, i, n, separates)
+					}
+					if err != nil {
 						return err
 					}
-					return lifecycle.Scale(ctx, c, i, n)
+					return lifecycle.ScaleWithSeparateData(ctx, c, i, n) // the plan has checked that
 				})
 		},
 	}
-	for _, name := range []string{"memory", "cpus"} {
+	for _, name := range []string{"memory", "cpus", "separate-data"} {
 		c.Flags().AddFlag(update.Flag(name))
 	}
 	wait.addFlag(c.Flags())

@@ -53,9 +53,10 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 		f.BoolVar(&r.LeaveNow, "leave-now", false, "with --on: drop the former hosts at once, and give up the data that only they have")
 	}
 	(*hostsFlag)(&r.On).addFlag(f, " (default: as before, or the kit's)")
-	f.IntVar(&r.Replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
-	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync with a VOLUME)")
-	f.BoolVar(&r.KeepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
+	f.IntVar(&r.Replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 1, or 2 with --ephemeral)")
+	addSeparateDataFlag(f, &r.SeparateData)
+	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync for one replica or with a VOLUME)")
+	f.BoolVar(&r.KeepDisk, "keep-disk", false, "if the pack changes a file in which the app has stored data, keep the app's version instead of refusing")
 	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --target and similar flags of earlier ships, which an update otherwise keeps")
 	addGrantFlags(f, &r.Grant)
@@ -71,6 +72,10 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
 	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
+}
+
+func addSeparateDataFlag(f *pflag.FlagSet, separates *bool) {
+	f.BoolVar(separates, "separate-data", false, "add replicas although the only one has data; each new one starts empty, and keeps its own data")
 }
 
 func addSleepFlag(f *pflag.FlagSet, s *ship.Settings) {
@@ -107,18 +112,14 @@ image or the Formfile. Updates keep them, and also -f and --target, until you pa
 They must repeat each --build-arg. A replaced command loses the original ports and health check,
 unless --expose or --public names such a port.
 
-An update keeps the replicas' disks if the pack's files are the same. Settings such as MEM, DISK,
-ENV, EXPOSE, USER and ENTRYPOINT may change. If the files differ, the replicas start with empty
-disks. For a week, form disk restore can bring back the old disks with their pack.
-
---keep-disk runs the new pack on the old disks. Files that the replicas changed stay, and all
-others come from the new pack. That suits an app that created its own data. If the pack contains
-a database's initial data, the database may end up mixed; in that case export the data, ship
-with --new-disk, and import the data again.
+An update keeps the files that the app has written, and runs the new release's files. If the
+release changes a file in which the app has stored data, form refuses: leave the file out of the
+pack, or keep the app's version with --keep-disk, or start with empty disks with --new-disk.
+--ephemeral gives up all written files at each update, and --ephemeral=PATH those below PATH.
 
 An update causes no outage: the old VM serves until the new one is ready, or else the ingress holds
 requests during the swap. If the new release does not become ready, the nodes return to the previous
-one, also after form has exited. Volumes keep their content.
+one, also after form has exited. The data keeps what the failed release has written.
 
 form waits until enough peers have stored the pack; after that, the swarm no longer needs the
 copy that form has, so a laptop can go offline. It then waits until a replica is ready and

@@ -24,7 +24,7 @@ func newUpdateCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "update INSTANCE [CID|DIR|IMAGE]", Short: "change an instance's pack or settings, or recreate it",
 		Long: `With a CID, a folder or a container image, ships that pack in place of the current one, as
-form ship does. If the files are the same, the replicas keep their disks.
+form ship does. The replicas keep the files that they have written.
 
 With only flags, changes those settings and keeps the disks.
 

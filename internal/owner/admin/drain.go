@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -94,7 +95,7 @@ func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool)
 			if r.Node == node && (runs || idle) {
 				named := crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 				p, _ := i.ProtectionOf(r.Slot)
-				out = append(out, remainingReplica{i.Name, plan.KeepsData(i.Spec.Labels, i.Spec.Env) && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})
+				out = append(out, remainingReplica{i.Name, appinfo.KeepsData(i, r) && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})
 			}
 		}
 	}

@@ -199,7 +199,7 @@ func findStranded(ctx context.Context, c *client.Client, by, node stmt.Key) (had
 		if !slices.Contains(i.Spec.Operators, by) || slices.Contains(i.Spec.Operators, node) || !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == node }) {
 			continue
 		}
-		if id, err := crdt.ParseDocID(i.ID); err == nil && (i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env)) {
+		if id, err := crdt.ParseDocID(i.ID); err == nil && (i.HasCopies() || plan.KeepsData(i.Spec.Labels, i.Spec.Env) || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)) {
 			had = append(had, id)
 		}
 	}

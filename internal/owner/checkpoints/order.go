@@ -56,9 +56,9 @@ type checkpointReturn struct {
 	had         []api.Disk // see leaveNote
 }
 
-// ReturnWithData signs a release together with the volumes of a checkpoint for each slot. It waits until the
-// replicas have that data, but not until they are ready. A stopped instance gets the data at its next start.
-func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, checkpoints map[int]client.NodeDisk, sign signOrder) error {
+// ReturnWithData signs a release together with the data of a checkpoint for each slot. disk is that of the release. It
+// waits until the replicas have that data, but not until they are ready. A stopped instance gets the data at its next start.
+func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, checkpoints map[int]client.NodeDisk, disk api.DiskTarget, sign signOrder) error {
 	if err := CheckVolumeRollback(i, checkpoints); err != nil {
 		return err
 	}
@@ -68,8 +68,12 @@ func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, check
 			continue
 		}
 		to := checkpoints[r.Slot]
-		o.returns = append(o.returns, checkpointReturn{replica: r, checkpoint: to.Name})
-		progress.Note(ctx, client.KindDisk, "the volumes of %s/%d go back to checkpoint %s, from %s", i.Name, r.Slot, to.Name, phrase.Time(to.Since))
+		q := checkpointReturn{replica: r, checkpoint: to.Name}
+		if to.DiskBytes > 0 {
+			q.disk = disk
+		}
+		o.returns = append(o.returns, q)
+		progress.Note(ctx, client.KindDisk, "the data of %s/%d goes back to checkpoint %s, from %s", i.Name, r.Slot, to.Name, phrase.Time(to.Since))
 	}
 	if err := o.bindAndSign(ctx, sign); err != nil {
 		return err

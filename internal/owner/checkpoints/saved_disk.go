@@ -15,21 +15,22 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 )
 
-// The checkpoint or backup of a single replica includes its disk. That disk fits only the files of
-// the pack that it ran with. This file decides whether a copy has the disk, and whether a restore
+// The checkpoint or backup of a single replica includes its disk. A guest fits that disk to the pack that it
+// runs. This file decides whether a copy has the disk, and whether a restore
 // brings it back.
 
 // Scope says how much a restore brings back.
 type Scope int
 
 const (
-	// ScopeUsual restores the disk unless a release has changed the pack's files. It undoes commits,
+	// ScopeUsual restores the disk, and keeps the release. It undoes commits,
 	// because they only moved changes from the disk into the pack.
 	ScopeUsual    Scope = iota
 	ScopeVolumes        // leaves disk and pack as they are
@@ -151,14 +152,14 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 	if err != nil {
 		return d, err
 	}
-	// After a failed release, the disk to replace is that of the release that serves. The spec must
-	// then return to it too.
+	// After a failed release, the disk to replace is that of the release that serves. If that is another disk, the
+	// spec must return to it too.
 	serving, err := edit.LoadServing(ctx, c, au, i)
 	if err != nil {
 		return d, err
 	}
 	standsIn := plan.Incarnation(&serving.Spec, serving.Spec.Pack) != plan.Incarnation(&spec, spec.Pack)
-	if standsIn {
+	if standsIn || appinfo.WhyUndone(i) != "" {
 		spec = serving.Spec
 	}
 	to := &api.DiskTarget{Name: plan.Incarnation(&spec, spec.Pack), Pack: spec.Pack}
@@ -168,14 +169,19 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 	}
 	err = c.WithStore(ctx, func(s *store.Store) (err error) {
 		root := c.FindRoot(ctx, s, saved.Pack)
+		isOtherRelease := func() bool {
+			return !packs.HaveSameFiles(ctx, c, s, originOf(ctx, c, s, spec.Pack), originOf(ctx, c, s, saved.Pack))
+		}
 		switch {
+		case scope != ScopeWithPack && !standsIn && (root == nil || spec.Replicas > 1 || isOtherRelease()):
+			d.To = to
 		case root == nil:
 			d, err = leaveOut("no reachable node has the pack that they were made on", advice.Plain("if a node is down, start it, and run the command again"))
 		case !standsIn && packs.HaveSameFiles(ctx, c, s, spec.Pack, saved.Pack):
 			d.To = to
 		case spec.Replicas > 1:
 			d, err = leaveOut("they were made on another pack, and the other replicas need the current one", advice.Textf("to get them, first run: {form scale %s 1}", i.Name))
-		case scope != ScopeWithPack && !packs.HaveSameFiles(ctx, c, s, originOf(ctx, c, s, spec.Pack), originOf(ctx, c, s, saved.Pack)):
+		case scope != ScopeWithPack && isOtherRelease():
 			d, err = leaveOut("they were made on another release", advice.Plain("to return to that release with its disk, run the command again with --with-pack"))
 		case spec.Phase == crdt.PhaseStopped:
 			err = usererr.Errorf(api.ExitFailed, "%s is stopped, and can return to the pack of %s only while it runs; nothing was changed", i.Name, saved.What).

@@ -60,6 +60,7 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	if len(cfg.Entrypoint) > 0 {
 		cfg.Input = s.settings.Input
 	}
+	cfg.Ephemeral = s.settings.Ephemeral
 	r := &Release{Run: cfg, Variables: maps.Clone(s.variables), service: s}
 	for _, text := range notes {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))

@@ -289,7 +289,7 @@ func roundToMiB(n uint64) uint64 { return (n + 1<<20 - 1) >> 20 << 20 }
 
 // readExtension returns the x-formation below at, and refuses keys that are not allowed.
 func (t *translator) readExtension(at key, all types.Extensions, allowed ...string) map[string]any {
-	const known = "a project takes confidential; a service takes public, domain, jobs, disk, replicate, sleep, egress, isolated and lifetime; a volume takes size"
+	const known = "a project takes confidential; a service takes public, domain, jobs, disk, ephemeral, replicate, sleep, egress, isolated and lifetime; a volume takes size"
 	values, ok := all[extension].(map[string]any)
 	if !ok && all[extension] != nil {
 		t.addFinding(Refusal, at.with(extension), "must be a mapping: %s", known)
@@ -327,7 +327,7 @@ func (t *translator) translateProjectExtension() {
 }
 
 func (t *translator) translateExtension(s *Service) {
-	values := t.readExtension(s.key(), s.config.Extensions, "public", "domain", "disk", "jobs", "replicate", "sleep", "egress", "isolated", "lifetime")
+	values := t.readExtension(s.key(), s.config.Extensions, "public", "domain", "disk", "ephemeral", "jobs", "replicate", "sleep", "egress", "isolated", "lifetime")
 	t.translateFence(s, values)
 	if value, isGiven := values["sleep"]; isGiven {
 		if err := s.settings.Sleep.Set(fmt.Sprint(value)); err != nil {
@@ -346,6 +346,7 @@ func (t *translator) translateExtension(s *Service) {
 	t.translatePublic(s, values["public"])
 	t.translateDomains(s, values["domain"])
 	t.translateJobs(s, values["jobs"])
+	t.translateEphemeral(s, values["ephemeral"])
 	if value := values["replicate"]; value != nil {
 		var err error
 		if s.settings.Replicate, err = run.ParseReplication(fmt.Sprint(value)); err != nil {

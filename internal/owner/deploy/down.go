@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -30,11 +31,12 @@ type DownRequest struct {
 
 // DownPlan lists the instances to stop or delete.
 type DownPlan struct {
-	Changes []Change // never nil
+	Changes []Change // never nil; Apply keeps an instance after all if it writes something while it stops
 
 	client     *client.Client
 	instances  []projectInstance
 	deleteData bool
+	isReplaced bool // the services of its instances run elsewhere by now
 }
 
 // LoadNames finds the project to take down. whole is true if no file limits its services.
@@ -84,6 +86,9 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 	if err != nil {
 		return nil, err
 	}
+	if err := readWritten(ctx, c, list); err != nil {
+		return nil, err
+	}
 	if len(list) == 0 {
 		progress.Warn(ctx, KindService, "no service of project %s has an instance\nhint: to list your instances: {form ls}", r.Project.Name)
 	}
@@ -92,8 +97,24 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 
 // planTakeDown stops the instances that have data or additions, unless deleteData is set, and deletes the others.
 func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *DownPlan {
-	p := &DownPlan{Changes: []Change{}, client: c, instances: list, deleteData: deleteData}
-	for _, i := range list {
+	p := &DownPlan{client: c, instances: slices.Clone(list), deleteData: deleteData}
+	p.listChanges()
+	return p
+}
+
+// removeReplaced takes down instances whose services have moved to others. refuseLeavingFiles has checked their disks.
+func removeReplaced(ctx context.Context, c *client.Client, list []projectInstance) error {
+	p := planTakeDown(c, list, false)
+	for n := range p.instances {
+		p.instances[n].written = codes.WrittenNothing
+	}
+	p.isReplaced = true
+	return p.Apply(ctx)
+}
+
+func (p *DownPlan) listChanges() {
+	p.Changes = []Change{}
+	for _, i := range p.instances {
 		done := Deleted
 		if p.keeps(i) {
 			done = Stopped
@@ -103,12 +124,13 @@ func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *Do
 		}
 	}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return strings.Compare(a.Name, b.Name) })
-	return p
 }
 
 func (p *DownPlan) keeps(i projectInstance) bool { return i.isWorthKeeping() && !p.deleteData }
 
-func (i projectInstance) isWorthKeeping() bool { return i.hasData() || len(i.listAdditions()) > 0 }
+func (i projectInstance) isWorthKeeping() bool {
+	return i.hasData() || i.written.IsSomething() || len(i.listAdditions()) > 0
+}
 
 // hadVolumes does not rely on the present label, which a rollback or a delegate can remove while a node has the volumes.
 func hadVolumes(past []crdt.Record) bool {
@@ -155,14 +177,16 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 			return err
 		}
 	}
-	deleted := lists.Filter(p.instances, func(i projectInstance) bool { return !p.keeps(i) })
-	if err := p.submitChanges(ctx, lists.Filter(p.instances, p.keeps), deleted); err != nil {
+	if err := p.awaitLastWrites(ctx); err != nil {
+		return err
+	}
+	if err := p.submitChanges(ctx, lists.Filter(p.instances, p.keeps), p.listDeleted()); err != nil {
 		return err
 	}
 	for _, i := range p.instances {
 		kept := i.listAdditions()
 		if p.keeps(i) {
-			if i.hasData() {
+			if i.hasData() || i.written.IsSomething() {
 				kept = []string{"its data"}
 			}
 			progress.Note(ctx, client.KindDisk, "%s keeps %s; to delete it: {form rm %s}", i.Name, strings.Join(kept, ", "), i.listNames())
@@ -173,11 +197,32 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 			progress.Warn(ctx, KindService, "the next {form up} starts %s without %s\n"+
 				"hint: to set such things again, use {form domain add}, {form jobs add} and {form backups set}", i.Name, strings.Join(kept, ", "))
 		}
-		if i.hasVolumes() {
-			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: {form restore --deleted %s --name %[1]s}", i.Name, i.ID)
+		if i.hasVolumes() || i.written.IsSomething() {
+			progress.Note(ctx, client.KindDisk, "nodes keep the data of %s for seven days: {form restore --deleted %s --name %[1]s}", i.Name, i.ID)
 		}
 	}
 	return nil
+}
+
+func (p *DownPlan) listDeleted() []projectInstance {
+	return lists.Filter(p.instances, func(i projectInstance) bool { return !p.keeps(i) })
+}
+
+// awaitLastWrites stops the instances that seem to have no data, and then decides about them. Redis, for one, writes
+// its first file when it ends.
+func (p *DownPlan) awaitLastWrites(ctx context.Context) error {
+	undecided := p.listDeleted()
+	if p.deleteData || p.isReplaced || len(undecided) == 0 {
+		return nil
+	}
+	if err := p.submitChanges(ctx, p.instances, nil); err != nil {
+		return err
+	}
+	if err := p.awaitStops(ctx, undecided); err != nil {
+		return err
+	}
+	defer p.listChanges()
+	return readWritten(ctx, p.client, p.instances)
 }
 
 // submitChanges signs all stops before it changes anything.

@@ -44,7 +44,9 @@ type UpRequest struct {
 	RemoveOrphans bool          // take down the services that are no longer in the file
 	NoRollback    bool          // keep an update that does not become ready
 	ReadyWithin   time.Duration // as in ship.Request
-	// Replicate is for the services that have volumes or copies.
+	// KeepDisk and SeparateData are as in ship.Request, for all services.
+	KeepDisk, SeparateData bool
+	// Replicate is for all services, except those that store nothing.
 	Replicate run.Replication
 	On        client.Hosts // of all services; nil keeps those of existing ones
 	// Confidential is run.Settings.Confidential for all services; "" keeps that of the project.
@@ -279,6 +281,9 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	}
 	mine := d.applyNewNames(au.Instances())
 	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
+	if err := readWritten(ctx, d.client, d.present); err != nil {
+		return err
+	}
 	if err := d.readPast(ctx); err != nil {
 		return err
 	}
@@ -372,6 +377,9 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if err := d.checkNodes(ctx, s, r); err != nil {
 		return nil, err
 	}
+	if err := d.refuseLeavingFiles(s); err != nil {
+		return nil, err
+	}
 	if err := d.checkHandovers(ctx, s); err != nil {
 		return nil, err
 	}
@@ -396,7 +404,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 		return nil, err
 	}
 	s.want.Needs = d.listNeeds(s, pack.String())
-	if s.want.Pack, s.want.KeepDisk = pack, keepDisk; keepDisk {
+	if s.want.Pack, s.want.KeepDisk = pack, keepDisk || d.request.KeepDisk; keepDisk {
 		s.want.Env.Set[keepDiskVariable] = carriesOver
 	}
 	renamed := d.renamed
@@ -452,10 +460,10 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 // makeShipRequest collects the settings of an instance that are not in its pack.
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, err error) {
 	w = ship.Request{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
-	w.Replicas, w.On = s.Replicas, d.request.On
+	w.Replicas, w.SeparateData, w.On, w.Starts = s.Replicas, d.request.SeparateData, d.request.On, true
 	w.BuildsOn, w.Renames = &s.old.Spec, d.newNames[s.old.ID] != ""
 	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
-	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" {
+	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" || !r.Run.IsEphemeral() {
 		w.Replicate = d.request.Replicate
 	}
 	w.Env = client.Edits{Set: map[string]string{appinfo.ProjectVariable: d.request.Project.DockerName, appinfo.ServiceVariable: s.Name}, Drop: []string{keepDiskVariable, guestwire.StoppedVariable}}

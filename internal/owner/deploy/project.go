@@ -137,11 +137,15 @@ type projectInstance struct {
 	service string
 	// Each of its services has these in its new instance.
 	passedPassword, passedBackups bool
-	hadVolumes                    bool // in an earlier release
+	hadVolumes                    bool          // in an earlier release
+	written                       codes.Written // on the disks of all its replicas; see readWritten
 }
 
 func (i projectInstance) hasVolumes() bool { return i.Labels[plan.VolumesLabel] == plan.VolumesKept }
-func (i projectInstance) hasData() bool    { return i.hasVolumes() || i.Env[keepDiskVariable] != "" }
+
+func (i projectInstance) hasData() bool {
+	return i.hasVolumes() || i.written == codes.WrittenData || i.Env[keepDiskVariable] != ""
+}
 
 // findProject selects a project's instances from the owner's, sorted by name. A clone or a task has
 // the variables of its original, but a different name.
@@ -153,7 +157,7 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 		case !ok:
 		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{Spec: spec, service: service})
-		case marked == "" && spec.Labels[plan.VolumesLabel] == plan.VolumesKept:
+		case marked == "" && (spec.Labels[plan.VolumesLabel] == plan.VolumesKept || spec.HasCopies()):
 			// An instance from form restore has the pack, but not the variables.
 			if root, err := readPackOf(ctx, c, s, spec); err != nil {
 				progress.Warn(ctx, KindService, "skipping %s, because its pack cannot be read: %v", spec.Name, err)

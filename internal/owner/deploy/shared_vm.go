@@ -188,5 +188,5 @@ func (d *Plan) deleteFormerInstances(ctx context.Context, s *service) error {
 	if err := d.runTransfers(ctx, s, true); err != nil {
 		return err
 	}
-	return planTakeDown(d.client, s.former, false).Apply(ctx)
+	return removeReplaced(ctx, d.client, s.former)
 }

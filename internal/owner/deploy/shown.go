@@ -50,9 +50,9 @@ func (p *DownPlan) ApplyShown(ctx context.Context, c *client.Client) error {
 	return p.Apply(ctx)
 }
 
-// DeletesVolumes reports whether the plan deletes this instance, and the instance has volumes.
-func (p *DownPlan) DeletesVolumes(id string) bool {
-	return slices.ContainsFunc(p.instances, func(i projectInstance) bool { return i.ID == id && i.hasVolumes() && !p.keeps(i) })
+// DeletesData reports whether the plan deletes this instance, and the instance has data.
+func (p *DownPlan) DeletesData(id string) bool {
+	return slices.ContainsFunc(p.instances, func(i projectInstance) bool { return i.ID == id && i.hasData() && !p.keeps(i) })
 }
 
 func checkUnchanged(ctx context.Context, c *client.Client, planned []projectInstance) error {

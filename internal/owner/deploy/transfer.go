@@ -292,5 +292,5 @@ func (d *Plan) finishTransfers(ctx context.Context) error {
 	if len(d.dissolved) == 0 {
 		return nil
 	}
-	return planTakeDown(d.client, d.dissolved, false).Apply(ctx)
+	return removeReplaced(ctx, d.client, d.dissolved)
 }

@@ -76,8 +76,16 @@ func RestartVMs(ctx context.Context, c *client.Client, i api.Instance) error {
 	}))
 }
 
-// Scale sets the number of replicas. A stopped instance stays stopped.
+// Scale sets the number of replicas, unless that would split the instance's data. A stopped instance stays stopped.
 func Scale(ctx context.Context, c *client.Client, i api.Instance, replicas int) error {
+	if err := cmp.Or(c.RequireOwner(i), RefuseSplit(ctx, c, i, replicas, i.Spec.Partition)); err != nil {
+		return err
+	}
+	return ScaleWithSeparateData(ctx, c, i, replicas)
+}
+
+// ScaleWithSeparateData is Scale for an owner who accepts that each replica has its own data.
+func ScaleWithSeparateData(ctx context.Context, c *client.Client, i api.Instance, replicas int) error {
 	client.NoteWholeVM(ctx, i)
 	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Replicas = replicas })
 }
@@ -93,7 +101,7 @@ func CheckResize(i api.Instance) error {
 		Hint("to try the undone release with another size, use --memory or --cpus with {form update %s}", i.Name)
 }
 
-// Delete deletes instances and their disks, in order. It returns how many it has deleted, also with
+// Delete deletes instances, in order. Their nodes keep the data for a week. It returns how many it has deleted, also with
 // an error.
 func Delete(ctx context.Context, c *client.Client, list ...api.Instance) (deleted int, err error) {
 	au, err := c.LoadAuthorFor(ctx)
@@ -108,6 +116,8 @@ func Delete(ctx context.Context, c *client.Client, list ...api.Instance) (delete
 			progress.Note(ctx, client.KindDisk, "no node ran %s at the end; if one did earlier, it keeps the volumes for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))
 		} else if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
 			progress.Note(ctx, client.KindDisk, "nodes keep the volumes of %s for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))
+		} else if appinfo.MayHaveWritten(i) {
+			progress.Note(ctx, client.KindDisk, "nodes keep the files that %s has written for seven days: {form restore --deleted %[1]s}", cmp.Or(i.RunsIn, i.Name))
 		}
 	}
 	return len(list), nil

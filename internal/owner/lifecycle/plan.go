@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -36,10 +37,15 @@ func PlanDelete(ctx context.Context, c *client.Client, i api.Instance) error {
 }
 
 // PlanScale tells which replicas Scale would add or end, and what becomes of their data. It changes nothing.
-func PlanScale(ctx context.Context, c *client.Client, i api.Instance, replicas int) error {
+func PlanScale(ctx context.Context, c *client.Client, i api.Instance, replicas int, separatesData bool) error {
 	name, now := cmp.Or(i.RunsIn, i.Name), i.Desired.Replicas
 	switch {
 	case replicas > now:
+		if !separatesData {
+			if err := cmp.Or(c.RequireOwner(i), RefuseSplit(ctx, c, i, replicas, i.Spec.Partition)); err != nil {
+				return err
+			}
+		}
 		progress.Note(ctx, client.KindHosts, "%s gets %s; each needs a node of its own, and starts without the data of the others",
 			name, phrase.Count(replicas-now, "more replica"))
 	case replicas < now:
@@ -83,7 +89,7 @@ func describeData(survey client.DiskSurvey, r api.Replica, isLocked bool) string
 		case d.Node != r.Node || d.Slot != r.Slot || !d.HasData:
 		case d.State == api.DiskVolumes:
 			parts = append(parts, "the volumes"+describeUse(d))
-		case d.State == api.DiskInUse && !isLocked:
+		case d.State == api.DiskInUse && !isLocked && r.Written != codes.WrittenNothing:
 			parts = append(parts, "the disk"+describeUse(d))
 		}
 	}

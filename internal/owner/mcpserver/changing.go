@@ -91,8 +91,9 @@ func restart(ctx context.Context, c *client.Client, in restartInput) (outcome, e
 }
 
 type scaleInput struct {
-	Instance string `json:"instance" jsonschema:"name or ID"`
-	Replicas int    `json:"replicas" jsonschema:"each replica has its own disk and volumes"`
+	Instance     string `json:"instance" jsonschema:"name or ID"`
+	Replicas     int    `json:"replicas" jsonschema:"each replica has its own disk and volumes"`
+	SeparateData bool   `json:"separate_data,omitempty" jsonschema:"add replicas although the only one has data; each new one starts empty"`
 	waiting
 	timeLimit
 }
@@ -107,7 +108,11 @@ func (s *Server) scale(ctx context.Context, c *client.Client, in scaleInput) (ou
 		action:  fmt.Sprintf("Scale %s to %s", wholeName(i), phrase.Count(in.Replicas, "replica")),
 		command: s.command("scale", wholeName(i), strconv.Itoa(in.Replicas)),
 	}, func(ctx context.Context, c *client.Client) (outcome, error) {
-		if err := lifecycle.Scale(ctx, c, i, in.Replicas); err != nil {
+		scale := lifecycle.Scale
+		if in.SeparateData {
+			scale = lifecycle.ScaleWithSeparateData
+		}
+		if err := scale(ctx, c, i, in.Replicas); err != nil {
 			return outcome{}, err
 		}
 		return finishChange(ctx, c, i, fmt.Sprintf("scaling to %d", in.Replicas), await.Finish{Wait: in.Wait})

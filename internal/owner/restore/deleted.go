@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/owner/backups"
+	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -30,10 +31,13 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
+// keptFor is how long nodes keep the data of a deleted instance.
+const keptFor = 7 * 24 * time.Hour
+
 // onFlag joins the hosts to the command of a restore, so that a resumed one knows that the owner has named some.
 const onFlag = " --on "
 
-// Deleted creates a deleted instance again from its last record, and gives it the volumes that a node has kept.
+// Deleted creates a deleted instance again from its last record, and gives it the data that a node has kept.
 func Deleted(ctx context.Context, c *client.Client, h client.Ref, to Target) (Result, error) {
 	p, err := PlanDeleted(ctx, c, h, to)
 	if err != nil {
@@ -56,7 +60,7 @@ func PlanDeleted(ctx context.Context, c *client.Client, h client.Ref, to Target)
 		return nil, err
 	}
 	if len(records) > 0 && !appinfo.SpecHasVolumes(records[0].Spec) {
-		if has, err := hasLeftVolumes(ctx, c, h, records[0]); err != nil {
+		if has, err := hasLeftData(ctx, c, h, records[0], to.AcceptLoss); err != nil {
 			return nil, err
 		} else if !has {
 			return planRecord(ctx, c, records[0], to)
@@ -125,26 +129,43 @@ func findDeletedRecords(ctx context.Context, c *client.Client, h client.Ref) (cl
 	return h, slices.DeleteFunc(all, func(r crdt.Record) bool { return r.Spec.Name != h.Name && r.Spec.ID != h.Name }), err
 }
 
-// hasLeftVolumes reports whether an older form has deleted an instance with volumes after that of a record, or
-// whether h names a replica whose volumes the record's release no longer used. It offers all other volumes.
-func hasLeftVolumes(ctx context.Context, c *client.Client, h client.Ref, r crdt.Record) (bool, error) {
+// hasLeftData reports whether a node has kept a disk of an instance without volumes, or whether h names a replica whose
+// volumes the record's release no longer used. It is also true if an older form has deleted an instance with volumes
+// later. It offers all other volumes.
+func hasLeftData(ctx context.Context, c *client.Client, h client.Ref, r crdt.Record, acceptLoss bool) (bool, error) {
 	if !wakeup.Sleep(ctx, min(time.Until(r.Time.Add(deletionGrace)), deletionGrace)) {
 		return false, ctx.Err()
 	}
-	left, _, err := surveyVolumes(ctx, c, (*api.Client).DeletedVolumes)
+	var left []deletedVolumes
+	var silent []string
+	err := c.Watch(ctx, "", func(w *client.Waiting) (_ bool, err error) {
+		left, silent, err = surveyVolumes(ctx, c, (*api.Client).DeletedVolumes)
+		w.CheckAgainAt(time.Now().Add(checkpoints.ConfirmPause))
+		stops := slices.ContainsFunc(left, func(v deletedVolumes) bool { return v.Stopping && v.instanceID() == r.Spec.ID })
+		return !stops || w.Passed(w.Begun, shutdownWait), err
+	})
 	last, _, historyErr := lastEventOfDeleted(ctx, c, h.Name)
 	if err := cmp.Or(err, historyErr); err != nil {
 		return false, err
 	}
+	if slices.ContainsFunc(left, func(v deletedVolumes) bool {
+		return v.belongTo(h) && v.instanceID() == r.Spec.ID && (v.DiskBytes > 0 || v.Stopping)
+	}) {
+		return true, nil
+	}
+	if len(silent) > 0 && !acceptLoss && time.Since(r.Time) < keptFor {
+		return false, usererr.Errorf(api.ExitUnreachable, "files that %s has written may be on a node that does not answer: %s; nothing was changed", h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
+			Hint("start that node, and try again").Hint("to start with only the files of its pack: {form restore --deleted %s --accept-loss}", cmp.Or(h.Text, h.Name))
+	}
 	for _, v := range keepBestCopies(left) {
 		switch id := v.instanceID(); {
-		case !v.belongTo(h):
+		case !v.belongTo(h) || v.Stopping && v.Bytes == 0:
 		case id == r.Spec.ID && h.Slot < 0:
 			progress.Warn(ctx, client.KindRestore, "an earlier release of %s left volumes, which expire at %s\nhint: %s", h.Name, phrase.Time(v.Until), v.offer())
 		case id == r.Spec.ID, id == last.Instance && last.Time.After(r.Time):
 			return true, nil
 		default:
-			progress.Warn(ctx, client.KindRestore, "an earlier %s left volumes\nhint: %s", h.Name, v.offer())
+			progress.Warn(ctx, client.KindRestore, "an earlier %s left data\nhint: %s", h.Name, v.offer())
 		}
 	}
 	return false, nil
@@ -172,7 +193,7 @@ func useRecord(c *client.Client, p *Plan, r crdt.Record) error {
 	return p.Source.AddSecrets(values, true)
 }
 
-// planRecord is PlanDeleted for an instance without volumes.
+// planRecord is PlanDeleted for an instance that has left no data.
 func planRecord(ctx context.Context, c *client.Client, r crdt.Record, to Target) (*Plan, error) {
 	p := &Plan{target: to}
 	if err := useRecord(c, p, r); err != nil {
@@ -194,7 +215,7 @@ func planRecord(ctx context.Context, c *client.Client, r crdt.Record, to Target)
 	if err != nil {
 		return nil, err
 	}
-	progress.Note(ctx, client.KindRestore, "%s had no volumes, so it starts with the files of its pack", r.Spec.Name)
+	progress.Note(ctx, client.KindRestore, "no node has data of %s, so it starts with the files of its pack", r.Spec.Name)
 	p.Describe(ctx, c)
 	return p, nil
 }
@@ -204,8 +225,13 @@ func completeDeletedPlan(ctx context.Context, c *client.Client, p *Plan, h clien
 	left := p.deleted
 	p.Source = backup.Manifest{Pack: left.Pack, Settings: &backup.Settings{SecretNames: left.Secrets}}
 	at := slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.ID == left.instanceID() })
-	if at >= 0 {
+	if at >= 0 && !appinfo.SpecHasVolumes(records[at].Spec) && (left.Bytes == 0 || left.DiskBytes > 0 && h.Slot < 0) {
+		err = useRecord(c, p, records[at]) // a disk fits any pack
+		p.Source.NoVolumes, p.Source.DiskBytes = true, cmp.Or(left.DiskBytes, records[at].Spec.DiskBytes)
+	} else if at >= 0 {
 		err = useRecord(c, p, matchRelease(records[at], left.Pack))
+	} else if left.Bytes == 0 && left.DiskBytes > 0 {
+		p.Source.NoVolumes, p.Source.DiskBytes = true, left.DiskBytes
 	}
 	if err != nil {
 		return err

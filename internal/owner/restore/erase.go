@@ -104,6 +104,7 @@ func Erase(ctx context.Context, c *client.Client, p *ErasePlan) (erased []NodeVo
 		switch {
 		case err == nil:
 			erased = append(erased, v)
+		case v.Stopping && client.ExitCode(err) == api.ExitNotFound: // its VM has left nothing
 		case errors.Is(err, client.ErrOutdated):
 			errs = append(errs, usererr.Errorf(api.ExitFailed, "the volumes of %s/%d remain on node %s, which runs an older version of formd", v.Name, v.Slot, c.NodeName(ctx, v.Node)).
 				Hint("upgrade formd on that node, and run the command again"))

@@ -86,7 +86,8 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 		}
 		slices.SortStableFunc(named, func(x, y deletedVolumes) int { return x.rank(id) - y.rank(id) })
 		named = keepBestCopies(named)
-		wanted = len(named) > 0 && named[0].Slot == max(h.Slot, 0) && named[0].instanceID() == id
+		// Of an instance without volumes, only the replicas that have written something leave anything.
+		wanted = len(named) > 0 && (named[0].Slot == max(h.Slot, 0) || named[0].Bytes == 0 && named[0].DiskBytes > 0) && named[0].instanceID() == id
 		if last.Instance == "" && id != h.Name && len(silent) > 0 {
 			wanted = false // without a history, only the silent nodes know whether there was a later instance
 		}

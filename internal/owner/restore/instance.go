@@ -149,7 +149,9 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) 
 		}
 		if mark(r.Spec); len(r.Spec.Restores) > 0 {
 			j.pinReplicas(r.Spec)
-			holdOtherReplicas(r.Spec)
+			if p.deleted == nil || !p.Source.NoVolumes { // otherwise the others have written nothing
+				holdOtherReplicas(r.Spec)
+			}
 		}
 		shipped, err := ship.Run(ctx, j.Client, r)
 		if errors.Is(err, edit.ErrNameTaken) {

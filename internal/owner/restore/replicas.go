@@ -99,13 +99,16 @@ func (p *Plan) listDeleted() []deletedVolumes {
 	return append([]deletedVolumes{*p.deleted}, p.further...)
 }
 
-// pinReplicas keeps each replica of a deleted instance on the node with its volumes. One without volumes waits for a backup.
+// pinReplicas keeps each replica of a deleted instance on the node with its data. One without volumes waits for a backup,
+// unless the instance had none: that replica has written nothing.
 func (j *restoreJob) pinReplicas(s *crdt.Spec) {
 	if j.plan.deleted == nil || s.Replicas == 1 || s.Partition == crdt.PartitionFence {
 		return
 	}
 	for slot := range s.Replicas {
-		s.Restores[slot] = appinfo.NotBegun
+		if s.Restores[slot] = appinfo.NotBegun; j.plan.Source.NoVolumes {
+			delete(s.Restores, slot)
+		}
 	}
 	for _, v := range j.plan.listDeleted() {
 		s.Restores[v.Slot] = crdt.Restore{ID: v.ID, Command: j.entry.Command, On: v.node}

@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
-	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -197,9 +196,6 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 		}
 		volumes = root.Run.VolumeBytes()
 	}
-	if err := warnOtherPack(ctx, c, s, i, back, pack, o.KeepPack); err != nil {
-		return "", "", err
-	}
 	describeDiskRestore(ctx, c, i, disks, disk, pack)
 	err = edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRestore, GivesUp: o.leavesLatestRelease(pack), Change: func(s *crdt.Spec) {
 		change(s)
@@ -290,26 +286,6 @@ func listLeftVolumes(ctx context.Context, c *client.Client, s *store.Store, i ap
 
 func warnLeftVolumes(ctx context.Context, name string, left []string) {
 	progress.Warn(ctx, client.KindSettings, "that release has no VOLUME %s; the data stays on its node, but %s cannot see it until a release has that volume again", strings.Join(left, ", "), name)
-}
-
-// warnOtherPack warns if a disk is restored under different files than it ran with, or under files
-// that cannot be compared.
-func warnOtherPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, back []client.NodeDisk, pack string, asked bool) error {
-	for _, d := range back {
-		if packs.HaveSameFiles(ctx, c, s, d.Pack, pack) {
-			continue
-		}
-		hint := advice.Textf("the replicas ran different packs; to see which: {form disk ls %s}", i.Name)
-		switch {
-		case asked && d.Pack == "":
-			hint = advice.Textf("the disk's pack is unknown; to be safe, first ship that pack to %s", i.Name)
-		case asked:
-			hint = advice.Textf("to be safe, restore the disk's own pack too: omit --keep-pack")
-		}
-		ship.WarnMixed(ctx, i.Name, "the current pack", hint)
-		break
-	}
-	return ctx.Err()
 }
 
 // pickDisks returns the set-aside disks with the given name, or with the latest one's name if name

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -30,7 +31,7 @@ import (
 // PackRequest says how far an instance goes back.
 type PackRequest struct {
 	Instance api.Instance
-	Back     int    // the number of releases that replaced the disks; 0 means 1
+	Back     int    // the number of releases with other files; 0 means 1
 	Volumes  bool   // the volumes return to their content at the end of that release
 	Pack     string // if set, the rollback fails unless Back leads to this pack
 	// Wait waits until a replica is ready, or with All until every replica is.
@@ -136,7 +137,7 @@ func explainMissingRelease(ctx context.Context, c *client.Client, i api.Instance
 		return err
 	}
 	c.NoteSilentNodes(ctx, disks)
-	return usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
+	return usererr.Errorf(api.ExitNotFound, "%s cannot go back %s: it counts only releases with other files, and found %d",
 		i.Name, phrase.Count(back, "release"), found).
 		Hint("to return to any release, also one that changed only settings: {form rollback %s}", i.Name).
 		Hint("to list the releases: {form releases %s}", i.Name)
@@ -158,7 +159,7 @@ func checkEarlierRelease(ctx context.Context, c *client.Client, i api.Instance, 
 	return checkpoints.CheckLatestDisks(ctx, c, i, chosen, disks, true)
 }
 
-// ToPack returns an instance to an earlier pack, and to the disks that ran with it. Undoing a
+// ToPack returns an instance to an earlier pack, and to the disks that ran with it if it has had others since. Undoing a
 // commit gives empty disks, because the earlier ones contain the committed changes.
 func ToPack(ctx context.Context, c *client.Client, r PackRequest) (done Reverted, err error) {
 	p, err := planRollback(ctx, c, r)
@@ -170,7 +171,7 @@ func ToPack(ctx context.Context, c *client.Client, r PackRequest) (done Reverted
 		return err
 	}
 	if r.Volumes {
-		err = checkpoints.ReturnWithData(ctx, c, r.Instance, p.checkpoints, sign)
+		err = checkpoints.ReturnWithData(ctx, c, r.Instance, p.checkpoints, p.diskAfterwards(), sign)
 	} else {
 		err = sign(nil)
 	}
@@ -178,6 +179,17 @@ func ToPack(ctx context.Context, c *client.Client, r PackRequest) (done Reverted
 		err = await.FinishRelease(ctx, c, r.Instance.ID, await.Release{Pack: done.Pack, All: r.All}, r.Wait)
 	}
 	return done, err
+}
+
+// diskAfterwards is zero if the replicas get empty disks.
+func (p rollbackPlan) diskAfterwards() api.DiskTarget {
+	switch previous, _ := p.spec.Previous(); {
+	case p.step.IsFallback:
+		return api.DiskTarget{Name: release.DiskOf(previous), Pack: p.step.Pack}
+	case p.step.Disks == DisksEmpty:
+		return api.DiskTarget{}
+	}
+	return api.DiskTarget{Name: p.step.disk.Name, Pack: p.step.Pack}
 }
 
 // signRollback signs the release of a plan. order is nil if the volumes stay.
@@ -200,10 +212,10 @@ func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollb
 		progress.Note(ctx, client.KindDisk, "going back to pack %s, which ran until %s; rollback skips releases that changed only settings", phrase.ShortCID(to.Pack), phrase.Time(to.Since))
 		return restoreDisk(ctx, c, DiskRestoreRequest{Instance: i, Disk: to.Name, order: order, isRollback: true}, p.disks)
 	}
-	if to.Name != "" { // this disk contains the changes to undo
+	if p.step.Disks == DisksEmpty && to.Name != "" { // this disk contains the changes to undo
 		progress.Note(ctx, client.KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: {form disk restore %s %s}", i.Name, to.Name)
 	}
-	return shipOnEmptyDisks(ctx, c, i, to.Pack, order)
+	return shipEarlierPack(ctx, c, i, p.step, order)
 }
 
 // checkFallbackDisks fails if a replica with copies has ended its trial, and has left the disk of the
@@ -224,22 +236,23 @@ func checkFallbackDisks(ctx context.Context, c *client.Client, i api.Instance, s
 // checkpointsBefore returns, by slot, the checkpoint from the end of the release that a spec falls
 // back to. That release has run again since, so it may have later checkpoints.
 func checkpointsBefore(all []client.NodeDisk, spec crdt.Spec) map[int]client.NodeDisk {
-	if spec.Fallback.Pack == spec.Pack || spec.Fallback.Disk == spec.Disk {
+	if spec.Fallback.Pack == spec.Pack {
 		return nil // such a release makes no checkpoint
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(d client.NodeDisk) bool { return !d.BeforeRelease })
 	return latestCheckpoints(all, spec.Fallback.Pack)
 }
 
-func shipOnEmptyDisks(ctx context.Context, c *client.Client, i api.Instance, pack string, order func(*crdt.Spec)) (Reverted, error) {
-	id, err := cid.Decode(pack)
+// shipEarlierPack carries out a step whose disks stay, or are empty.
+func shipEarlierPack(ctx context.Context, c *client.Client, i api.Instance, step Step, order func(*crdt.Spec)) (Reverted, error) {
+	id, err := cid.Decode(step.Pack)
 	if err != nil {
-		return Reverted{}, fmt.Errorf("pack %s: %w", pack, err)
+		return Reverted{}, fmt.Errorf("pack %s: %w", step.Pack, err)
 	}
 	if err := edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRollback, GivesUp: true}); err != nil {
 		return Reverted{}, err
 	}
-	shipped, err := ship.Run(ctx, c, ship.Request{Pack: id, Instance: i.ID, NewDisk: true, IsRollback: true, Order: order})
+	shipped, err := ship.Run(ctx, c, ship.Request{Pack: id, Instance: i.ID, NewDisk: step.Disks == DisksEmpty, KeepDisk: step.Disks == DisksStay, IsRollback: true, Order: order})
 	if shipped.ID == "" {
 		return Reverted{}, err
 	}
@@ -278,7 +291,7 @@ func latestCheckpoints(all []client.NodeDisk, pack string) map[int]client.NodeDi
 			continue
 		}
 		last, found := out[d.Slot]
-		if d.State == api.DiskCheckpoint && (d.Bytes > 0 || d.DiskBytes == 0) && d.Pack == pack && pack != "" && (!found || appinfo.CompareTimes(d.Since, last.Since) > 0) {
+		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || appinfo.CompareTimes(d.Since, last.Since) > 0) {
 			out[d.Slot] = d
 		}
 	}

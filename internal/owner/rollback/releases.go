@@ -10,8 +10,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -49,23 +51,34 @@ func listRollbackSteps(ctx context.Context, c *client.Client, i api.Instance, sp
 		s.HasVolumes = s.VolumesAt != nil
 		steps = append(steps, s)
 	}
-	present := i.Pack
+	present, inUse := i.Pack, spec
 	if serving := edit.FindServingRelease(i, spec); serving.IsFallback { // the first step back is to the release that serves
 		step := Step{Pack: serving.Spec.Pack, Disks: DisksReturn, IsFallback: true}
 		if serving.HasDiskInUse(spec) {
 			step.Disks = DisksStay
 		}
 		add(step, checkpointsBefore(disks, spec))
-		present, disks = step.Pack, withoutAsideDisks(disks, spec.Pack)
+		present, inUse, disks = step.Pack, serving.Spec, withoutAsideDisks(disks, spec.Pack)
+	}
+	history, err := readOwnHistory(ctx, c, i)
+	if err != nil {
+		return nil, err
 	}
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		parents, former := commitAncestors(ctx, s, present), formerReleases(ctx, s, disks, present)
+		kept := listReleasesOnDisk(ctx, c, s, history, inUse)
+		former = append(slices.DeleteFunc(former, func(d client.NodeDisk) bool {
+			return slices.ContainsFunc(kept, func(k client.NodeDisk) bool { return k.Pack == d.Pack })
+		}), kept...)
+		slices.SortStableFunc(former, func(x, y client.NodeDisk) int { return -appinfo.CompareTimes(x.Since, y.Since) })
 		for _, pack := range parents[min(len(former), len(parents)):] {
 			former = append(former, client.NodeDisk{Disk: api.Disk{Pack: pack}})
 		}
 		for _, d := range former {
 			step := Step{Pack: d.Pack, Disks: DisksEmpty, RanUntil: d.Since, disk: d}
-			if d.Name != "" && !slices.Contains(parents, d.Pack) { // a parent's disk has the changes to undo
+			if d.State == api.DiskInUse {
+				step.Disks = DisksStay
+			} else if d.Name != "" && !slices.Contains(parents, d.Pack) { // a parent's disk has the changes to undo
 				step.Disks = DisksReturn
 			}
 			add(step, latestCheckpoints(disks, d.Pack))
@@ -73,6 +86,36 @@ func listRollbackSteps(ctx context.Context, c *client.Client, i api.Instance, sp
 		return ctx.Err()
 	})
 	return steps, err
+}
+
+// readOwnHistory returns no records to a key that may not read them.
+func readOwnHistory(ctx context.Context, c *client.Client, i api.Instance) (release.History, error) {
+	if c.RequireOwner(i) != nil {
+		return nil, nil
+	}
+	st, err := edit.LoadState(ctx, c, i)
+	if err == nil {
+		err = edit.LoadHistory(ctx, c, st)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return st.History, nil
+}
+
+// listReleasesOnDisk describes the disk in use once for each earlier pack with other files that has served on it, newest
+// first.
+func listReleasesOnDisk(ctx context.Context, c *client.Client, s *store.Store, h release.History, inUse crdt.Spec) (out []client.NodeDisk) {
+	later, name := inUse.Pack, release.DiskOf(inUse)
+	for at := len(h) - 2; at >= h.First(); at-- {
+		pack := h[at].Spec.Pack
+		isListed := pack == inUse.Pack || slices.ContainsFunc(out, func(d client.NodeDisk) bool { return d.Pack == pack })
+		if isListed || h.HasFailed(at) || release.DiskOf(h[at].Spec) != name || packs.HaveSameFiles(ctx, c, s, later, pack) {
+			continue
+		}
+		later, out = pack, append(out, client.NodeDisk{Disk: api.Disk{Name: name, State: api.DiskInUse, Pack: pack, Since: &h[at+1].Time}})
+	}
+	return out
 }
 
 func withoutAsideDisks(all []client.NodeDisk, pack string) []client.NodeDisk {

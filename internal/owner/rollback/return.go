@@ -61,6 +61,7 @@ type ReleasePlan struct {
 	edit        edit.Edit
 	checkpoints map[int]client.NodeDisk
 	sendsPack   bool
+	diskName    string // afterwards
 }
 
 // ToRelease brings back a whole release: its files and disk, its variables and secrets, and the jobs and domains of its
@@ -84,7 +85,7 @@ func ToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (signed 
 			return err
 		}
 		if r.Volumes {
-			err = checkpoints.ReturnWithData(ctx, c, i, p.checkpoints, func(order func(*crdt.Spec)) error { return sign(p.edit.WithOrder(order)) })
+			err = checkpoints.ReturnWithData(ctx, c, i, p.checkpoints, api.DiskTarget{Name: p.diskName, Pack: p.Pack}, func(order func(*crdt.Spec)) error { return sign(p.edit.WithOrder(order)) })
 		} else {
 			err = sign(p.edit)
 		}
@@ -179,7 +180,7 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 
 // planReturnToFallback keeps the release that the latest one has not replaced yet. Its VMs go on running.
 func planReturnToFallback(ctx context.Context, c *client.Client, p *ReleasePlan, st *edit.State, disks client.DiskSurvey) error {
-	p.edit, p.Pack = edit.ConfirmFallback(st.Spec), st.Serving.Spec.Pack
+	p.edit, p.Pack, p.diskName = edit.ConfirmFallback(st.Spec), st.Serving.Spec.Pack, release.DiskOf(st.Serving.Spec)
 	if p.Pack != st.Spec.Pack {
 		p.checkpoints = checkpointsBefore(disks.Disks, st.Spec)
 	}
@@ -324,10 +325,12 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 	isAtHand := slices.ContainsFunc(disks.Disks, func(d client.NodeDisk) bool {
 		return d.Name == name && (d.State == api.DiskAside || d.State == api.DiskInUse) && d.IsUsable(i) && (d.HasData || !hasSameFiles)
 	})
+	undoesCommit := slices.Contains(commitAncestors(ctx, s, present.Pack), p.Pack) // its disk has the changes to undo
+	needsPresent := hasSameFiles || !root.Run.IsEphemeral() && slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)
 	switch {
-	case name == release.DiskOf(present), hasSameFiles && !isAtHand && client.IsLocked(root) == c.RunsLocked(present, nil):
+	case name == release.DiskOf(present), needsPresent && (!isAtHand || undoesCommit) && client.IsLocked(root) == c.RunsLocked(present, nil):
 		name = release.DiskOf(present)
-	case slices.Contains(commitAncestors(ctx, s, present.Pack), p.Pack): // its disk has the changes to undo
+	case undoesCommit:
 		p.Disks, name = DisksEmpty, ship.NewDiskName()
 	case isAtHand:
 		if p.Disks = DisksReturn; next.HasCopies() { // only then does a guest know its last disk
@@ -349,6 +352,7 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 			next.DiskBytes = max(next.DiskBytes, d.Bytes+root.Run.VolumeBytes()) // a disk cannot shrink
 		}
 	}
+	p.diskName = name
 	ship.DiskChoice{Name: name}.Apply(next)
 	return nil
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -215,6 +216,10 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "the volumes of %s exist only on this node", s)
 	case i.Spec.Labels[plan.VolumesLabel] != "" && !i.HasCopies():
 		w.lose(copies, "the volumes of %s exist only on this node", s)
+	case appinfo.HasWrittenData(r) && w.isDead:
+		w.lose(advice.Textf("start the node again: {form node add USER@HOST}"), "the data of %s exists only on this node", s)
+	case appinfo.HasWrittenData(r) && !i.HasCopies():
+		w.lose(copies, "the data of %s exists only on this node", s)
 	case plan.IsSandbox(i.Spec.Labels, i.Spec.Env) && (w.isDead || !i.HasCopies()):
 		w.lose(advice.Textf("wait for its end, or delete it: {form rm %s}", i.Name), "the files of the sandbox %s exist only on this node", i.Name)
 	case w.isDead:
@@ -222,7 +227,7 @@ func (w *weigher) addUncopied(s slotOf, r api.Replica, eligible []api.Node) {
 		if !isIdle(r) {
 			w.moving = append(w.moving, s.String())
 		}
-		w.warn("%s has no volumes and no copies, so it starts afresh from its pack on another node\nhint: to take its disk along, %s", s, copies)
+		w.warn("%s has no data and no copies, so it starts afresh from its pack on another node\nhint: to take its disk along, %s", s, copies)
 	case runsElsewhere:
 		w.warn("no other node can run %s, so %s goes on with fewer replicas", s, i.Name)
 	default:

@@ -22,13 +22,22 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// defaultCopies returns the setting of a new instance for which nobody has chosen one. A
-// form new server has volumes too.
-func defaultCopies(root *store.Root) storerun.Replication {
-	if len(root.Run.Volumes) == 0 {
+// defaultCopies returns the setting of an instance for which nobody has chosen one. Several replicas without volumes
+// are a sign that none has data, and a sandbox ends with its node.
+func defaultCopies(root *store.Root, s crdt.Spec) storerun.Replication {
+	if len(root.Run.Volumes) == 0 && (storesNothing(root) || s.Replicas > 1 || s.Labels[plan.TasksLabel] != "") {
 		return storerun.Replication{}
 	}
 	return storerun.Replication{Mode: storerun.ReplicateSync}
+}
+
+// beginsToStore reports whether a release adds the first volume, or ends EPHEMERAL.
+func beginsToStore(ctx context.Context, c *client.Client, s *store.Store, p *Plan) bool {
+	if len(p.Root.Run.Volumes) > 0 {
+		return !appinfo.SpecHasVolumes(p.Before)
+	}
+	present := c.FindRoot(ctx, s, p.Before.Pack)
+	return present != nil && storesNothing(present) && !storesNothing(p.Root)
 }
 
 func copiesOf(s crdt.Spec) storerun.Replication {
@@ -65,9 +74,9 @@ func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, 
 	case r.Replicate.Mode != "":
 		wanted = withCountOf(r.Replicate, cmp.Or(copiesOf(next), written))
 	case r.Spec != nil: // a backup must also return to a swarm without copies
-		wanted, isAsked = cmp.Or(copiesOf(*r.Spec), written, defaultCopies(p.Root)), false
-	case p.IsNew() && written.Mode == "":
-		wanted, isAsked = defaultCopies(p.Root), false
+		wanted, isAsked = cmp.Or(copiesOf(*r.Spec), written, defaultCopies(p.Root, next)), false
+	case written.Mode == "" && has.Mode == "" && (p.IsNew() || r.Swap == nil && !r.IsRollback && beginsToStore(ctx, c, s, p)):
+		wanted, isAsked = defaultCopies(p.Root, next), false
 	case r.Swap != nil || r.IsRollback || written.Mode == "" || written == has:
 		return has, nil
 	case has.Mode != "" && !changesInstruction(ctx, c, s, p):

@@ -27,12 +27,12 @@ import (
 
 // DiskChoice is the disk that an instance's replicas use after a ship.
 type DiskChoice struct {
-	pack       cid.Cid     // the current pack, if the new one differs only in its compression
-	Name       string      // of the disk
-	note       advice.Text // printed before anything is signed; may be nil
-	replaces   bool        // a disk with data is set aside
-	mixesFiles bool        // a disk with data is kept under different files; see WarnMixed
-	dropsEmpty bool        // a disk is set aside that has no data so far
+	pack        cid.Cid     // the current pack, if the new one differs only in its compression
+	Name        string      // of the disk
+	note        advice.Text // printed before anything is signed; may be nil
+	replaces    bool        // a disk with data is set aside
+	hasNewFiles bool        // a disk is kept under different files
+	dropsEmpty  bool        // a disk is set aside that has no data so far
 	// The folders that stop being volumes, and those that become volumes over a disk that is kept.
 	leftVolumes, newVolumes []string
 	// size is that of the disk and the volumes afterwards, which never shrink; 0: as the pack asks.
@@ -50,8 +50,8 @@ func (d DiskChoice) Apply(s *crdt.Spec) {
 // NewDiskName returns a random name for a disk.
 func NewDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
-// chooseDisk compares the new pack with the running one. If the files are the same, the replicas
-// keep their disks; otherwise they get empty ones. --keep-disk and --new-disk override this.
+// chooseDisk lets the replicas keep their disks, unless the owner has given those up: by --new-disk, or by EPHEMERAL
+// if the files differ.
 func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, id cid.Cid, root *store.Root, o Request) (choice DiskChoice, err error) {
 	choice = DiskChoice{pack: id, Name: NewDiskName()}
 	if old.ID == "" {
@@ -92,8 +92,8 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 			}
 		}
 	}
-	keep := !o.NewDisk && (o.KeepDisk || files != packs.OtherFiles)
-	if !keep {
+	keep := !o.NewDisk && (o.KeepDisk || files != packs.OtherFiles || !root.Run.IsEphemeral() && !client.IsLocked(root))
+	if choice.hasNewFiles = keep && files == packs.OtherFiles; !keep {
 		choice.newVolumes = nil
 	}
 	if files == packs.SamePack {
@@ -116,7 +116,7 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 	}
 	if !disks.HasData() {
 		// An app may write before it is ready, and a restore may be about to fill the disk.
-		if o.KeepDisk && old.DiskBytes <= root.Run.HostDisk() || keep && len(old.Restores) > 0 {
+		if keep && (root.Run.DiskBytes >= old.DiskBytes-min(old.DiskBytes, oldVolumes) || len(old.Restores) > 0) {
 			choice.Name = present
 		}
 		choice.newVolumes = nil
@@ -140,10 +140,7 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 		}
 		return choice, nil
 	}
-	choice.Name, choice.mixesFiles = present, files == packs.OtherFiles || files == packs.UnknownFiles
-	if files == packs.UnknownFiles && !o.KeepDisk {
-		choice.note = advice.Textf("the current pack of %s cannot be found, so the files cannot be compared and the disk is kept; use --new-disk for an empty one", old.Name)
-	}
+	choice.Name = present
 	return choice, refuseSmallerDisk(old, oldVolumes, root.Run.DiskBytes, disks)
 }
 
@@ -169,14 +166,14 @@ func Recreate(ctx context.Context, c *client.Client, i api.Instance) error {
 // replacedDiskNote announces that a disk is replaced. files means that the cause is a pack with
 // different files, and otherPack that the pack changes too.
 func replacedDiskNote(name string, files, otherPack bool) advice.Text {
-	what, back, keep := "the disk of "+name+" is", "get it back", ""
+	what, back := "the disk of "+name+" is", "get it back"
 	if files {
-		what, keep = name+" has different files, so its disk is", "; to keep it next time: --keep-disk"
+		what = name + " is ephemeral and has different files, so its disk is"
 	}
 	if otherPack {
 		back = "undo this release and get the old disk back"
 	}
-	return advice.Textf("%s replaced by an empty one; to %s: {form disk restore %s}%s", what, back, name, keep)
+	return advice.Textf("%s replaced by an empty one; to %s: {form disk restore %s}", what, back, name)
 }
 
 // ErrDiskShrinks means that a ship would keep a disk that is larger than the pack allows.
@@ -206,9 +203,4 @@ func FormfileSize(n uint64) string {
 		return fmt.Sprintf("%dG", n>>30)
 	}
 	return fmt.Sprintf("%dM", (n+1<<20-1)>>20)
-}
-
-// WarnMixed explains what happens to a disk under a pack with different files.
-func WarnMixed(ctx context.Context, name, whose string, hint advice.Text) {
-	progress.Warn(ctx, client.KindDisk, "files that %s has changed stay on its disk, and all others come from %s; if the pack contains a database's initial data, the database may end up mixed\nhint: %s", name, whose, hint)
 }

@@ -81,7 +81,8 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 		name := c.NodeName(ctx, k)
 		runs := slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == k })
 		isOlder := known && n.Labels[plan.HostsLabel] != plan.HostsNamed
-		hasData := runs && (plan.KeepsData(s.Labels, s.Env) || withCopies)
+		hasWritten := slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == k && appinfo.HasWrittenData(r) })
+		hasData := runs && (plan.KeepsData(s.Labels, s.Env) || withCopies || hasWritten)
 		switch {
 		case leaveNow && !l.Allows(n):
 			if hasData {
@@ -92,12 +93,9 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 				Hint("upgrade formd on that node, or: {form backups create %s}, then {form restore FILE --name NEW --on NODE}", s.Name)
 		case l.Allows(n):
 		case hasData && !withCopies:
-			return nil, usererr.Errorf(api.ExitFailed, "the volumes of %s exist only on %s, which would no longer be a host; nothing was changed", s.Name, name).
-				Hint("to let them move, add --replicate sync")
+			return nil, usererr.Errorf(api.ExitFailed, "the data of %s exists only on %s, which would no longer be a host; nothing was changed", s.Name, name).
+				Hint("to let it move, add --replicate sync")
 		case wasHost(k):
-			if runs && !withCopies && s.Replicas == 1 {
-				progress.Warn(ctx, client.KindCopies, "%s has no copies, so it starts with an empty disk; %s sets the present one aside\nhint: to take the disk along, add --replicate sync", s.Name, name)
-			}
 			leaving = append(leaving, k)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -20,7 +21,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
-	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -63,7 +63,7 @@ type planner struct {
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
 		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.checkLeftVolumes, pl.planDisk, pl.planPlacement,
-		pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.reviewPlan,
+		pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.refuseSplit, pl.reviewPlan, pl.refuseConflicts,
 	} {
 		if err := step(ctx); err != nil {
 			return err
@@ -171,9 +171,6 @@ func (pl *planner) noteDisk(ctx context.Context) error {
 		progress.Warn(ctx, client.KindSettings, "%s gets a volume at %s, which starts as a copy of that folder; if the folder was a volume before, it shows the data of that time instead\n"+
 			"hint: the present files stay on the disk; to see them again, ship without that volume", pl.name, covered)
 	}
-	if pl.disk.mixesFiles {
-		WarnMixed(ctx, pl.name, "the new pack", advice.Textf("to be safe, export the data, ship with --new-disk, and import the data again"))
-	}
 	return nil
 }
 
@@ -233,6 +230,13 @@ func (pl *planner) completeSpec(ctx context.Context) (err error) {
 			return err
 		}
 		p.setGrant(&p.After, pl.grant)
+	}
+	return nil
+}
+
+func (pl *planner) refuseSplit(ctx context.Context) error {
+	if p := pl.plan; !p.IsNew() && !pl.request.SeparateData && !storesNothing(p.Root) {
+		return lifecycle.RefuseSplit(ctx, pl.c, pl.now, p.After.Replicas, p.After.Partition)
 	}
 	return nil
 }
@@ -303,6 +307,9 @@ func (pl *planner) changeSpec(s *crdt.Spec) {
 	s.Leaving, s.Domains = pl.leaving, pl.domains
 	if setCopies(s, pl.copies); !p.IsNew() {
 		pl.unguarded = p.guardRelease(s, pl.serving, cmp.Or(r.ReadyWithin, readyLimitOf(pl.now, p.Root)))
+		if s.HasFallback() && s.ReleaseID() != p.Before.ReleaseID() {
+			s.Fallback.AllowsConflicts = r.KeepDisk
+		}
 		edit.KeepFormerDomains(pl.c, &p.Before, s)
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/keyholder"
+	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/secrets"
@@ -31,15 +32,28 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// defaultReplicas applies when neither the request nor the pack sets the number.
-const defaultReplicas = 2
+// defaultReplicas applies when neither the request nor the pack sets the number. Two replicas that store anything would
+// have two separate sets of data.
+func defaultReplicas(root *store.Root) int {
+	if storesNothing(root) {
+		return 2
+	}
+	return 1
+}
+
+// storesNothing reports whether the owner gives up all that a pack's programs write.
+func storesNothing(root *store.Root) bool {
+	return len(root.Run.Volumes) == 0 && (root.Run.IsEphemeral() || client.IsLocked(root))
+}
 
 // Settings are what an owner sets outside the pack. Zero values change nothing, except for SSHKeys.
 type Settings struct {
-	Replicas    int
-	Env, Labels client.Edits
-	Region      *string
-	Voters      hosting.Voters
+	Replicas int
+	// SeparateData accepts further replicas although the only one has data.
+	SeparateData bool
+	Env, Labels  client.Edits
+	Region       *string
+	Voters       hosting.Voters
 	// On names the hosts. Former hosts first hand over, unless LeaveNow gives up the data on them.
 	On       client.Hosts
 	LeaveNow bool
@@ -131,17 +145,11 @@ func (r Request) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool
 	jobspec.Replace(s, r.chooseJobs(s, root))
 	s.Pack = id.String() // so the jobs stay
 	edit.SetSpecPack(s, id, root)
-	if !update || !r.InPlace {
+	if !update || r.Starts {
 		s.Phase = crdt.PhaseRunning
-		switch {
-		case root.Run.Replicas > 0:
-			s.Replicas = root.Run.Replicas
-		case update && s.Replicas > 0:
-		case len(root.Run.Volumes) > 0:
-			s.Replicas = 1 // two replicas would be two separate databases
-		default:
-			s.Replicas = defaultReplicas
-		}
+	}
+	if !update || !r.InPlace {
+		s.Replicas = cmp.Or(root.Run.Replicas, s.Replicas, defaultReplicas(root))
 	}
 	r.Settings.Change(s)
 }
@@ -194,6 +202,11 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	hosts.Apply(&after)
 	if err := checkSleep(ctx, c, before, after); err != nil {
 		return err
+	}
+	if !w.SeparateData {
+		if err := lifecycle.RefuseSplit(ctx, c, i, after.Replicas, after.Partition); err != nil {
+			return err
+		}
 	}
 	now, hasFence := time.Now().Unix(), w.Fence != fence.Change{}
 	after.SetFence(w.Fence.Apply(before.Fence, now))

@@ -73,13 +73,15 @@ type Request struct {
 	// note names the instance's other variables.
 	AllVariables bool
 	Nodes        []stmt.Key // if set, only these nodes may run a new instance
-	// An update keeps the disks if the pack's files are the same. These two override that.
+	// An update keeps the disks, and fails if the pack changes a file that has data. With KeepDisk the data hides that
+	// file, and with NewDisk the replicas get empty disks.
 	KeepDisk, NewDisk bool
+	Starts            bool // an update starts a stopped instance
 	// The nodes undo an update that does not become ready within ReadyWithin, unless NoRollback is
 	// set. 0 means DefaultReadyWithin, or more if the app's last start or its health check needs it.
 	NoRollback  bool
 	ReadyWithin time.Duration
-	InPlace     bool           // an update keeps the instance's phase and number of replicas
+	InPlace     bool           // an update keeps the instance's number of replicas
 	Hold        *time.Duration // for Run; nil means await.DefaultHold
 
 	Order      func(*crdt.Spec) // see checkpoints.signOrder; nil: the volumes stay
@@ -309,9 +311,6 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
 		return Result{}, p.staleError()
 	} else if err != nil {
 		return Result{}, err
-	}
-	if chosen := r.Swap != nil || r.Spec != nil || r.Replicas > 0 || p.Root.Run.Replicas > 0; !chosen && p.After.Replicas > 1 {
-		progress.Note(ctx, client.KindDisk, "%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", p.After.Replicas)
 	}
 	if !isSigned || !p.ChangesSpec() && len(p.Secrets) == 0 {
 		progress.Note(ctx, client.KindShip, "%s is already up to date", name)

@@ -64,7 +64,7 @@ type override struct {
 type Overrides []override
 
 // Add validates and adds one override. flag is memory, cpus, disk, expose, public, volume, command,
-// entrypoint or confidential.
+// entrypoint, ephemeral or confidential.
 func (o *Overrides) Add(flag, value string) (err error) {
 	v := override{flag: flag, value: value, setting: flag}
 	switch flag {
@@ -79,6 +79,9 @@ func (o *Overrides) Add(flag, value string) (err error) {
 		}
 	case "volume":
 		err = v.parseVolume()
+	case "ephemeral":
+		v.value = path.Clean(value)
+		v.setting, err = "ephemeral "+v.value, storerun.Settings{Ephemeral: []string{v.value}}.Check()
 	case "memory", "disk":
 		v.value = phrase.InFormfileSyntax(value) // older versions read the value from the pack
 		err = v.parseAsInstruction(flag, v.value)
@@ -215,6 +218,10 @@ func (o Overrides) String() string {
 			words = append(words, strings.TrimSuffix("--confidential="+value, "="+storerun.ConfidentialOn))
 			continue
 		}
+		if v.flag == "ephemeral" { // likewise
+			words = append(words, strings.TrimSuffix("--ephemeral="+value, "="+storerun.WholeDisk))
+			continue
+		}
 		words = append(words, "--"+v.flag, value)
 	}
 	return strings.Join(words, " ")
@@ -226,6 +233,8 @@ func RecordedOverrides(cfg store.RunConfig) (o Overrides, err error) {
 	for err == nil && len(words) > 0 {
 		if flag, value, _ := strings.Cut(words[0], "="); flag == "--confidential" {
 			err, words = o.Add("confidential", cmp.Or(value, storerun.ConfidentialOn)), words[1:]
+		} else if flag == "--ephemeral" {
+			err, words = o.Add("ephemeral", cmp.Or(value, storerun.WholeDisk)), words[1:]
 		} else if len(words) >= 2 {
 			err, words = o.Add(strings.TrimPrefix(words[0], "--"), words[1]), words[2:]
 		} else {
@@ -284,6 +293,8 @@ func (v override) applyTo(cfg *store.RunConfig) {
 		cfg.MemoryBytes, cfg.BorrowedBytes = v.number, 0
 	case "confidential":
 		cfg.Confidential = v.value
+	case "ephemeral":
+		cfg.Ephemeral = storerun.WithEphemeral(cfg.Ephemeral, v.value)
 	case "cpus":
 		cfg.VCPU = int(v.number)
 	case "disk":

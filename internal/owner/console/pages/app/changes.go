@@ -61,7 +61,7 @@ func planScale(ctx context.Context, c *client.Client, i api.Instance, r ScaleReq
 		return err
 	}
 	client.NoteWholeVM(ctx, i)
-	return lifecycle.PlanScale(ctx, c, i, r.Replicas)
+	return lifecycle.PlanScale(ctx, c, i, r.Replicas, false)
 }
 
 func scale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest) (route.None, error) {

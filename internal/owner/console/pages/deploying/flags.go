@@ -88,7 +88,8 @@ func readShipFlags(flags []Flag, secrets []Secret) (build packer.Request, r ship
 		"name": text(&r.Name), "replicas": parsed(&r.Replicas, parseReplicas), "env": list(&env), "label": list(&labels), "domain": list(&domains),
 		"on": parsed(&r.On, client.ParseHosts), "replicate": parsed(&r.Replicate, run.ParseReplication),
 		"region":    parsed(&r.Region, func(value string) (*string, error) { return &value, nil }),
-		"keep-disk": toggle(&r.KeepDisk), "new-disk": toggle(&r.NewDisk), "reset": toggle(&r.Reset),
+		"keep-disk": toggle(&r.KeepDisk), "new-disk": toggle(&r.NewDisk), "reset": toggle(&r.Reset), "separate-data": toggle(&r.SeparateData),
+		"ephemeral":   func(value string) error { return r.Overrides.Add("ephemeral", cmp.Or(value, run.WholeDisk)) },
 		"no-rollback": toggle(&r.NoRollback), "ready-within": parsed(&r.ReadyWithin, time.ParseDuration),
 		"no-cache": toggle(&build.NoCache), "target": text(&build.Target), "build-arg": list(&build.BuildArgs),
 	}

@@ -101,7 +101,7 @@ func (s *server) planDown(ctx context.Context, c *client.Client, in ProjectReque
 	}
 	apps := []App{}
 	for _, change := range p.Changes {
-		apps = append(apps, describeChange(change, p.DeletesVolumes(change.ID)))
+		apps = append(apps, describeChange(change, p.DeletesData(change.ID)))
 	}
 	return s.hold(r.Project.Name, apps, func(ctx context.Context, c *client.Client) error {
 		if err := p.ApplyShown(ctx, c); err != nil {

@@ -1,0 +1,41 @@
+package lifecycle
+
+import (
+	"context"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// RefuseSplit fails if an instance has one replica with data, and would get further ones with data of their own.
+// partition is its contract afterwards.
+func RefuseSplit(ctx context.Context, c *client.Client, i api.Instance, replicas int, partition string) error {
+	if i.Desired.Replicas != 1 || replicas <= 1 || partition == crdt.PartitionFence { // under fence, only one replica runs
+		return nil
+	}
+	hasData := func(r api.Replica) bool {
+		if !appinfo.HasRun(r) {
+			return false
+		}
+		isUnknown := r.Written == "" && (r.Ready || r.Phase == string(crdt.ClaimStopped))
+		return appinfo.HasVolumes(i) || isUnknown || guests.AskWritten(ctx, c, i, r) == codes.WrittenData
+	}
+	if !slices.ContainsFunc(i.Replicas, hasData) {
+		return ctx.Err()
+	}
+	e := usererr.Errorf(api.ExitFailed, "%s has data, and each further replica would start without it and keep its own; nothing was changed", i.Name).
+		Hint("if each replica may have its own data, add --separate-data")
+	if !i.HasCopies() {
+		e.Hint("to make one replica outlive its node, give it copies: {form update %s --replicate sync}", i.Name)
+	}
+	if !appinfo.HasVolumes(i) {
+		e.Hint("if it needs none of the files that it has written: {form update %s --ephemeral --replicas %d}", i.Name, replicas)
+	}
+	return e
+}

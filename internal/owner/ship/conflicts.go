@@ -1,0 +1,136 @@
+package ship
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"io/fs"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/guests"
+	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// A conflict is a file that has the app's data, and that a release changes too. The new guest looks for conflicts before
+// it starts the app, and its release then fails. Asking the old guest first spares the app that outage.
+
+// conflictsTimeout bounds the question to one guest.
+const conflictsTimeout = time.Minute
+
+// refuseConflicts fails if a guest knows of a conflict. One that cannot be asked leaves the check to its successor.
+func (pl *planner) refuseConflicts(ctx context.Context) error {
+	replicas := lists.Filter(pl.now.Replicas, func(r api.Replica) bool { return r.Written != "" && guests.MayBeAsked(r) })
+	if !pl.disk.hasNewFiles || pl.request.KeepDisk || len(replicas) == 0 {
+		return nil
+	}
+	replicas = lists.Filter(replicas, func(r api.Replica) bool { return guests.AskWritten(ctx, pl.c, pl.now, r) == codes.WrittenData })
+	present := pl.c.FindRoot(ctx, pl.store, pl.inUse.Pack)
+	if present == nil || len(replicas) == 0 {
+		return ctx.Err()
+	}
+	root := pl.plan.Root
+	if len(root.Run.Services) == 0 {
+		return pl.askForConflicts(ctx, pl.now, replicas, root, present)
+	}
+	for n, s := range root.Run.Services {
+		if service := appinfo.AsService(pl.now, s.Name); service.Service != "" {
+			if err := pl.askForConflicts(ctx, service, replicas, root.ServiceAlone(&root.Run.Services[n]), present); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (pl *planner) askForConflicts(ctx context.Context, i api.Instance, replicas []api.Replica, next, present *store.Root) error {
+	files, err := listNewFiles(pl.store, next, present)
+	if err != nil || len(files) == 0 {
+		pl.c.Logger().Debug("no new files are compared with the app's data", "instance", i.Name, "err", err)
+		return nil
+	}
+	for _, r := range replicas {
+		ask, cancel := context.WithTimeout(ctx, conflictsTimeout)
+		paths, err := guests.FindConflicts(ask, pl.c, i, r, files)
+		cancel()
+		if err != nil {
+			pl.c.Logger().Debug("cannot ask a guest for conflicts", "instance", i.Name, "err", err)
+		} else if len(paths) > 0 {
+			return conflictError(i.Name, paths, next.Run.Project != "")
+		}
+	}
+	return ctx.Err()
+}
+
+func conflictError(name string, paths []string, isCompose bool) error {
+	slices.Sort(paths)
+	e := usererr.Errorf(api.ExitFailed, "%s: %s; nothing was changed", name, guestwire.DescribeConflicts(paths)).
+		Hint("to keep the app's data, leave that out of the pack, as with a line in .dockerignore or .formignore")
+	if isCompose {
+		return e.Hint("or mount a volume at its folder, or keep the app's version this time: --keep-disk").
+			Hint("to use the release's version, list %s below ephemeral in x-formation", paths[0])
+	}
+	return e.Hint("or make its folder a VOLUME, or keep the app's version this time: --keep-disk").
+		Hint("to use the release's version, now and later: --ephemeral=%s", paths[0]).
+		Hint("to start with an empty disk, and keep the present one for a week: --new-disk")
+}
+
+// listNewFiles returns the lines of guestwire.WritePackFile for the files in those layers of next that present lacks.
+// It omits the paths that next gives up or mounts over.
+func listNewFiles(s *store.Store, next, present *store.Root) ([]byte, error) {
+	isNew := func(layer store.Entry) bool { return !slices.ContainsFunc(present.Layers, layer.SameFiles) }
+	layers := next.Layers
+	for len(layers) > 0 && !isNew(layers[len(layers)-1]) {
+		layers = layers[:len(layers)-1]
+	}
+	var lines bytes.Buffer
+	skipped, seen := slices.Concat(next.Run.Ephemeral, next.Run.MountedPaths()), map[string]bool{}
+	for _, layer := range layers { // the topmost first
+		image, err := s.Path(layer)
+		if err != nil {
+			return nil, err
+		}
+		describes := isNew(layer)
+		err = squashfs.Walk(image, func(f *squashfs.File) error {
+			name := path.Join(storerun.WholeDisk, f.Name)
+			switch {
+			case seen[name] || slices.Contains(skipped, name):
+				return fs.SkipDir
+			case f.Typeflag == tar.TypeDir:
+				return nil
+			}
+			if seen[name] = true; !describes {
+				return nil
+			}
+			return writePackFile(&lines, name, f)
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return lines.Bytes(), nil
+}
+
+func writePackFile(lines *bytes.Buffer, name string, f *squashfs.File) (err error) {
+	file := guestwire.PackFile{Path: name, Size: f.Size}
+	switch f.Typeflag {
+	case tar.TypeSymlink:
+		file.Digest = guestwire.DigestOfLink(f.Linkname)
+	case tar.TypeReg:
+		if file.Digest, err = guestwire.DigestOfContent(f.WriteTo); err != nil {
+			return err
+		}
+	default:
+		return nil
+	}
+	return guestwire.WritePackFile(lines, file)
+}
