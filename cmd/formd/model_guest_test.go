@@ -27,13 +27,20 @@ type fakeGuest struct {
 	node *node
 }
 
-// volume is stored as JSON at the start of the disk for volumes.
+// volume is stored as JSON at the start of the dataDisk.
 type volume struct {
 	Rows  numbers
 	Files map[string][]byte // by path
 }
 
 const volumeBytes = 16 << 10
+
+func (g fakeGuest) dataDisk() string {
+	if g.VolumeBytes == 0 {
+		return "root"
+	}
+	return "volumes"
+}
 
 // listGuests returns the guests by the IDs of their instances.
 func (s *swarm) listGuests() map[string][]fakeGuest {
@@ -60,7 +67,7 @@ func (s *swarm) writeRow(row int) error {
 		v.Rows |= 1 << row
 		text, err := json.Marshal(v)
 		if err == nil {
-			err = g.node.vms.WriteDisk(g.ID, "volumes", 0, append(text, 0))
+			err = g.node.vms.WriteDisk(g.ID, g.dataDisk(), 0, append(text, 0))
 		}
 		if err != nil {
 			return fmt.Errorf("%s cannot write: %w", g.Guest.Hostname, err)
@@ -158,7 +165,7 @@ func (g fakeGuest) extractFiles() (string, error) {
 
 // readVolume returns the volume after the agent's own code has merged the checkout's files into it.
 func (g fakeGuest) readVolume() (v volume, err error) {
-	raw, err := g.node.vms.ReadDisk(g.ID, "volumes", 0, volumeBytes)
+	raw, err := g.node.vms.ReadDisk(g.ID, g.dataDisk(), 0, volumeBytes)
 	if text, _, _ := bytes.Cut(raw, []byte{0}); err == nil && len(text) > 0 {
 		err = json.Unmarshal(text, &v)
 	}

@@ -37,7 +37,7 @@ const (
 var crossings = map[string]string{
 	"a fresh clone keeps uploads, variables and the public site": "laptop up shop-app 1; desktop up-fresh shop-app 2",
 	"a rollback returns variables and secrets on any machine":    "laptop ship web 1; laptop ship web 2; laptop wipe web 3; desktop rollback web 4; ci update web 5; ci rollback web 6",
-	"another machine gives an undone release up":                 "laptop ship web 1; laptop backup web 2; laptop ship-broken web 3; desktop restore web 4",
+	"a restore reaches the release that serves":                  "laptop ship web 1; laptop backup web 2; laptop ship-broken web 3; desktop restore web 4",
 	"a release that merges with a restart is undone":             "laptop ship web 1; laptop ship-broken web 2 & ci restart web 3 cut",
 	"commands through two nodes apply in turn":                   "laptop ship web 1; laptop password web 2 & desktop domain web 3 apart; laptop job web 4 & desktop ship web 5 apart",
 	"a rotation outlasts a merge":                                "laptop ship web 1; ci move web 2; laptop domain web 3; desktop ship-broken web 4; laptop update web 5 & desktop secret web 6 cut",
@@ -58,6 +58,12 @@ var crossings = map[string]string{
 	"an older backup gets a later fence": "laptop ship web 1; laptop backup web 2; laptop fence web 3; laptop delete web 4; laptop ship web 5; laptop unfence web 6; desktop restore web 7",
 	"a sleeper is released, moved and restored": "laptop ship web 1; laptop sleep web 2; ci ship-files web 3; laptop backup web 4; laptop move web 5; " +
 		"laptop pause-resume web 6; laptop rollback web 7; laptop delete web 8; desktop restore web 9",
+	"files on the disk outlast releases, moves and deaths": "laptop ship blog 1; ci ship-files blog 2; laptop refused-scale blog 3; laptop ship-broken blog 4; " +
+		"laptop node-dies blog 5; desktop ship blog 6; laptop drain blog 7; laptop rollback blog 8; laptop delete blog 9; desktop undelete blog 10; laptop stop-ship-start blog 11",
+	"files on the disk return from copies of earlier releases": "laptop ship blog 1; laptop checkpoint blog 2; laptop backup blog 3; laptop ship blog 4; " +
+		"laptop checkpoint-restore blog 5; laptop ship blog 6; laptop rollback-volumes blog 7; laptop ship blog 8; laptop manage-rollback blog 9; desktop restore blog 10",
+	"files without copies stay with their node": "laptop ship blog 1; laptop copies blog 3; laptop refused-move blog 4; laptop drain blog 5; " +
+		"laptop node-dies blog 7; laptop delete blog 8; laptop undelete blog 9",
 	"an undone release can be paused": "laptop ship web 1; laptop ship-broken web 2; laptop pause-resume web 3",
 	"a fence follows a service":       "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +

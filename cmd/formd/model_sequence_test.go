@@ -103,7 +103,7 @@ func number(text string) int {
 
 const sequenceLength = 10
 
-// generate returns the sequence of a seed. It stays with web and its clone, or with one project, so that verbs cross.
+// generate returns the sequence of a seed. It stays with web and its clone, with the blog, or with one project, so that verbs cross.
 func generate(seed uint64) (all sequence) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	apps := []string{web, web, twin}
@@ -111,6 +111,8 @@ func generate(seed uint64) (all sequence) {
 		apps = []string{proxy}
 	} else if share < 0.35 {
 		apps = []string{shop}
+	} else if share < 0.65 {
+		apps = []string{blog}
 	}
 	var weighted []string
 	for _, name := range slices.Sorted(maps.Keys(verbs)) {

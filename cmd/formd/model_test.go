@@ -10,11 +10,12 @@ import (
 // This file is the model: what each verb must do to an app. It knows no node, spec or kit, so no result can
 // depend on the machine that ran a command. Every value is the number of the command that set it; 0 means none.
 
-// The apps. form ship makes web, form clone makes twin, and form up makes shop and proxy. The proxy is a
-// service without data of its own, whose instance changes with its compose file.
-const web, twin, shop, proxy = "web", "twin", "shop-app", "notes-proxy"
+// The apps. form ship makes web and blog, form clone makes twin, and form up makes shop and proxy. The blog declares
+// nothing, and writes its rows to its disk. The proxy is a service without data of its own, whose instance changes with
+// its compose file.
+const web, blog, twin, shop, proxy = "web", "blog", "twin", "shop-app", "notes-proxy"
 
-var appNames = []string{web, twin, shop, proxy}
+var appNames = []string{web, blog, twin, shop, proxy}
 
 // release is what a way back returns.
 type release struct {
@@ -39,7 +40,7 @@ func (p *policy) narrow(o policy) {
 	p.egress, p.isIsolated = cmp.Or(p.egress&o.egress, p.egress, o.egress), p.isIsolated || o.isIsolated
 }
 
-// data is the content of the volume.
+// data is the content of the volume, or of the blog's disk.
 type data struct {
 	rows    numbers // the app writes one after each step
 	uploads numbers
@@ -68,7 +69,7 @@ type app struct {
 	data
 	earlier    []release // those that have served, oldest first
 	checkpoint *app
-	// replaced is the app before its last ship, while its node has the disk of that release.
+	// replaced is the app before its last ship, while its node has the checkpoint of that release.
 	replaced   *app
 	jobsPaused bool
 	// hasJoined means that the proxy has shared a VM. That VM keeps the password, so a second join may be refused.
@@ -145,13 +146,6 @@ func (a app) revived() app {
 	return app{birth: a.birth, serves: a.serves, policy: a.policy, data: a.data, jobsPaused: a.jobsPaused}
 }
 
-// restoreData gives an undone release up, if the data comes with a disk of the release that serves.
-func (a *app) restoreData(saved app) {
-	if a.data = saved.data; saved.serves.files == a.serves.files {
-		a.failed = release{}
-	}
-}
-
 // verb is one kind of command.
 type verb struct {
 	weight int // how often sequences have it
@@ -176,12 +170,12 @@ const (
 
 func (v verb) is(t trait) bool { return v.traits&t != 0 }
 
-func isWeb(_ world, _ app, name string) bool     { return name == web }
-func isShop(_ world, _ app, name string) bool    { return name == shop }
-func isProxy(_ world, _ app, name string) bool   { return name == proxy }
-func isShipped(_ world, a app, name string) bool { return name != shop && a.exists() }
-func isUp(_ world, a app, name string) bool      { return name == shop && a.exists() }
-func hasCopies(_ world, a app, _ string) bool    { return a.exists() && copiesMode(a.copies) != "off" }
+func isFormfile(_ world, _ app, name string) bool { return name == web || name == blog }
+func isShop(_ world, _ app, name string) bool     { return name == shop }
+func isProxy(_ world, _ app, name string) bool    { return name == proxy }
+func isShipped(_ world, a app, name string) bool  { return name != shop && a.exists() }
+func isUp(_ world, a app, name string) bool       { return name == shop && a.exists() }
+func hasCopies(_ world, a app, _ string) bool     { return a.exists() && copiesMode(a.copies) != "off" }
 
 func keepProxy(_ world, a *app, _ command) { a.serves.files = 1 }
 
@@ -191,8 +185,17 @@ func releaseFresh(_ world, a *app, c command) {
 	})
 }
 
+// forgetReplaced is the effect of an event after which any app may be on another node.
+func forgetReplaced(w world, a *app, _ command) {
+	for name, other := range w.apps {
+		other.replaced = nil
+		w.apps[name] = other
+	}
+	a.replaced = nil
+}
+
 var verbs = map[string]verb{
-	"ship": {weight: 4, traits: concurrent | releases, fits: isWeb, run: (*form).ship, effect: func(_ world, a *app, c command) {
+	"ship": {weight: 4, traits: concurrent | releases, fits: isFormfile, run: (*form).ship, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) {
 			*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
 		})
@@ -210,8 +213,13 @@ var verbs = map[string]verb{
 		a.failed = release{}
 		a.release(func(r *release) { r.kernel = c.n })
 	}},
-	"restart":    {weight: 1, traits: concurrent | delegable, run: (*form).restart},
-	"stop-start": {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
+	"stop-ship-start": {weight: 1, traits: releases | repeated, fits: isShipped, run: (*form).shipWhileStopped, effect: func(_ world, a *app, c command) {
+		a.release(func(r *release) { r.files, r.job, r.isBroken = c.n, c.n, false })
+		a.replaced = nil // a repeated command has shipped twice
+	}},
+	"refused-scale": {weight: 1, traits: delegable, fits: isShipped, run: (*form).tryToSplit},
+	"restart":       {weight: 1, traits: concurrent | delegable, run: (*form).restart},
+	"stop-start":    {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
 
 	"up": {weight: 3, traits: releases, fits: isShop, run: (*form).up, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) {
@@ -314,7 +322,7 @@ var verbs = map[string]verb{
 		effect: func(_ world, a *app, _ command) { a.checkpoint = new(a.revived()) }},
 	"checkpoint-restore": {weight: 4, run: (*form).restoreCheckpoint,
 		fits:   func(_ world, a app, _ string) bool { return a.checkpoint != nil },
-		effect: func(_ world, a *app, _ command) { a.restoreData(*a.checkpoint) }},
+		effect: func(_ world, a *app, _ command) { a.data = a.checkpoint.data }},
 	"backup": {weight: 3, traits: repeated, run: (*form).backUp, effect: func(w world, a *app, c command) { w.backups[c.app] = a.revived() }},
 	// The node makes this backup. For shop, the commands are those for a project.
 	"backup-on-node": {weight: 2, traits: repeated, run: (*form).backUpOnNode, effect: func(w world, a *app, c command) {
@@ -338,7 +346,7 @@ var verbs = map[string]verb{
 				a.job, a.schedule = cmp.Or(a.job, saved.job), cmp.Or(a.schedule, saved.schedule)
 				a.narrow(saved.policy)
 			}
-			a.restoreData(saved)
+			a.data = saved.data
 		}},
 	"clone": {weight: 1, traits: repeated, run: (*form).clone,
 		fits: func(w world, a app, name string) bool { return name == twin && !a.exists() && w.apps[web].exists() },
@@ -365,14 +373,12 @@ var verbs = map[string]verb{
 		}},
 
 	"move": {weight: 2, traits: delegable, fits: hasCopies, run: (*form).move, effect: func(_ world, a *app, _ command) { a.replaced = nil }},
+	"refused-move": {weight: 1, traits: delegable, run: (*form).tryToMove,
+		fits: func(w world, a app, name string) bool { return a.exists() && !hasCopies(w, a, name) }},
+	// The app's node is drained, and takes replicas again afterwards. An app without copies stays there.
+	"drain": {weight: 2, traits: event, run: (*form).drainNode, effect: forgetReplaced},
 	// The app's node dies. It returns after a standby has taken over, or at once if none can.
-	"node-dies": {weight: 2, traits: event, run: (*form).killNode, effect: func(w world, a *app, _ command) {
-		for name, other := range w.apps {
-			other.replaced = nil
-			w.apps[name] = other
-		}
-		a.replaced = nil
-	}},
+	"node-dies": {weight: 2, traits: event, run: (*form).killNode, effect: forgetReplaced},
 	// The kit loses everything but its key and the ticket.
 	"wipe": {weight: 2, traits: forProxy | event, run: (*form).wipeKit, fits: func(world, app, string) bool { return true }},
 }

@@ -71,6 +71,10 @@ func (f *form) shipBroken() error {
 
 func (f *form) shipProgram(program string, r ship.Request) error {
 	var done ship.Result
+	volumes := []run.Volume{{Path: "/data", Bytes: cmp.Or(f.volume, 1<<30)}}
+	if f.app == blog {
+		volumes = nil
+	}
 	err := f.client.WithStore(f.ctx, func(s *store.Store) error {
 		base, err := s.Resolve(formfile.DefaultFrom)
 		if err != nil {
@@ -82,7 +86,7 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 		}
 		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
 			VCPU: 1, MemoryBytes: cmp.Or(f.memory, 256<<20), BorrowedBytes: f.borrowed, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: !f.isPrivate}},
-			Settings: run.Settings{Volumes: []run.Volume{{Path: "/data", Bytes: cmp.Or(f.volume, 1<<30)}}, Jobs: []run.Job{f.job("file")}},
+			Settings: run.Settings{Volumes: volumes, Jobs: []run.Job{f.job("file")}},
 		}}
 		done, err = ship.Run(f.ctx, f.client, r)
 		return err
@@ -90,8 +94,34 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 	if err != nil {
 		return err
 	}
-	return await.Ready(f.ctx, f.client, done.ID, await.Release{Pack: done.Plan.Pack.String(), Shipped: done.Plan.Shipped()})
+	return done.Finish(f.ctx, f.client, true, false)
 }
+
+func (f *form) shipWhileStopped() error {
+	return f.whileStopped(func() error {
+		err := f.shipFiles()
+		if f.swarm.awaitRest(); err == nil && len(f.swarm.listGuests()[f.instance.ID]) > 0 {
+			return errors.New("a ship has started a stopped app")
+		}
+		return err
+	})
+}
+
+// requireRefusal turns a refusal that has changed nothing into success.
+func requireRefusal(err error) error {
+	if err == nil {
+		return errors.New("it was not refused")
+	} else if strings.Contains(err.Error(), "nothing was changed") {
+		return nil
+	}
+	return err
+}
+
+func (f *form) tryToSplit() error {
+	return cmp.Or(requireRefusal(lifecycle.Scale(f.ctx, f.client, f.instance, 2)), requireRefusal(f.updateSettings(ship.Settings{Replicas: 2})))
+}
+
+func (f *form) tryToMove() error { return requireRefusal(f.move()) }
 
 func (f *form) updateSettings(s ship.Settings) error {
 	s.KeepSSHKeys = true
@@ -172,15 +202,23 @@ func (f *form) restart() error {
 	return err
 }
 
-func (f *form) stopAndStart() error {
+func (f *form) stopAndStart() error { return f.whileStopped(func() error { return nil }) }
+
+func (f *form) whileStopped(do func() error) (err error) {
 	if err := lifecycle.Stop(f.ctx, f.client, f.instance); err != nil {
 		return err
 	}
 	f.swarm.awaitRest()
+	if err := do(); err != nil {
+		return err
+	}
+	if f.instance, err = f.client.API().Instance(f.ctx, f.instance.ID); err != nil {
+		return err
+	}
 	if err := lifecycle.Start(f.ctx, f.client, f.instance); err != nil {
 		return err
 	}
-	_, err := await.FinishChange(f.ctx, f.client, f.instance, await.Finish{Wait: true, Starts: true})
+	_, err = await.FinishChange(f.ctx, f.client, f.instance, await.Finish{Wait: true, Starts: true})
 	return err
 }
 
@@ -391,6 +429,30 @@ func (f *form) move() error {
 }
 
 func (f *form) wipeKit() error { return f.swarm.resetKit(f.kit) }
+
+func (f *form) drainNode() error {
+	s := f.swarm
+	i, err := s.owner.FindWhole(f.ctx, refOf(f.app))
+	if err != nil {
+		return err
+	}
+	holder := s.listGuests()[i.ID][0].node
+	if err := holder.api.Drain(f.ctx, true); err != nil {
+		return err
+	}
+	if i.HasCopies() {
+		err = retry(func() error {
+			if !slices.ContainsFunc(s.listGuests()[i.ID], func(g fakeGuest) bool { return g.node != holder }) {
+				return errors.New("the app has not left its node")
+			}
+			return nil
+		})
+	} else {
+		time.Sleep(10 * time.Second) // virtual; a replica without data would have left by now
+	}
+
+	return errors.Join(err, holder.api.Drain(f.ctx, false))
+}
 
 func (f *form) killNode() error {
 	s := f.swarm
