@@ -120,7 +120,7 @@ func TestSandboxStaysWithItsFiles(t *testing.T) {
 	expect("after the node's return", home)
 	c.node(home).reg.Draining = true
 	expect("during a drain", home)
-	if spec := c.specs["box"]; MoveRefusal(&spec) == "" {
+	if spec := c.specs["box"]; MoveRefusal(&spec, false) == "" {
 		t.Error("its owner can move it away from its files")
 	}
 }

@@ -111,7 +111,7 @@ func TestEachReleaseEndsWithOneCheckpointOfItsOwn(t *testing.T) {
 	endRelease := func(pack string, want ...string) {
 		t.Helper()
 		c.host.change("web-0", func(r *Replica) { r.Pack = pack })
-		c.s.CheckpointBeforeRelease(t.Context(), "web-0", time.Second)
+		c.s.CheckpointBeforeRelease(t.Context(), "web-0", time.Second, false)
 		list, err := c.s.Checkpoints("web-0")
 		must(t, err)
 		var got []string

@@ -11,7 +11,7 @@ import (
 )
 
 func FuzzSchedule(f *testing.F) {
-	valid, err := json.Marshal(Schedule{"db", 60, series.Keep{Last: 1}, place.Address{To: "s3://bucket/a", Endpoint: "https://s3.test", AccessKey: "a", SecretKey: "b"}, make([]byte, 32), map[string]string{"blog-db": "id"}, time.Unix(1, 0)})
+	valid, err := json.Marshal(Schedule{"db", 60, series.Keep{Last: 1}, place.Address{To: "s3://bucket/a", Endpoint: "https://s3.test", AccessKey: "a", SecretKey: "b"}, make([]byte, 32), map[string]string{"blog-db": "id"}, false, time.Unix(1, 0)})
 	if _, parseErr := ParseSchedule(valid, "db"); err != nil || parseErr != nil {
 		f.Fatal(err, parseErr)
 	}

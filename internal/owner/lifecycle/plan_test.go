@@ -47,7 +47,7 @@ func TestAPlanWarnsOfTheDataOfReplicasThatEnd(t *testing.T) {
 	const silent = "b does not tell which data web/2 has there"
 	for replicas, want := range map[int]string{4: "", 2: silent, 1: "a sets the disk of web/1 aside for seven days, and then erases that data\n" + silent} {
 		ctx, heard := clienttest.Listen(t)
-		err := lifecycle.PlanScale(ctx, c, n.Instance(c, id), replicas)
+		err := lifecycle.PlanScale(ctx, c, n.Instance(c, id), replicas, false)
 		if got := strings.Join(heard.Texts(progress.TypeWarning), "\n"); err != nil || got != want {
 			t.Errorf("to %d: got %q, %v; want %q", replicas, got, err, want)
 		}
