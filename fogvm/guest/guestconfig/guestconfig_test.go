@@ -73,7 +73,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Hosts: []run.Host{{Name: "old", Address: "10.1.2.3"}}, Jobs: []run.Job{{Name: "a", Cron: "@daily", Zone: "UTC", Command: []string{"a"}, Timeout: 1}},
 		Sysctls: []run.Sysctl{{Name: "vm.swappiness", Value: "1"}},
 		Mounts:  []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3, Parts: 2, Flags: "noexec"}},
-		Ulimits: []run.Ulimit{{Name: "nofile", Soft: 1, Hard: 2}}, Groups: []string{"adm"},
+		Ulimits: []run.Ulimit{{Name: "nofile", Soft: 1, Hard: 2}}, Groups: []string{"adm"}, Ephemeral: []string{"/cache"},
 		StopHooks: []run.Hook{{Command: []string{"save"}, Env: []string{"A=b"}, User: "root", Workdir: "/w"}},
 		Data: run.Data{
 			Seeds: []run.Seed{{
@@ -103,9 +103,30 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Member":         "the VM's agent adds it",
 		"Hold":           "it comes from the owner's spec",
 		"Task":           "Of adds it from the owner's spec",
+		"GuardsData":     "Of adds it from the owner's spec",
 		"SSHHostKeySeed": "sync adds it: it is the slot's, and in no pack",
 		"Mesh":           "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))
+}
+
+func TestGuestGuardsDataOnlyIfItsReleaseCanBeUndone(t *testing.T) {
+	for name, c := range map[string]struct {
+		change func(*crdt.Spec)
+		guards bool
+	}{
+		"with a fallback":         {func(*crdt.Spec) {}, true},
+		"without one":             {func(s *crdt.Spec) { s.Fallback = crdt.Fallback{} }, false},
+		"the data may win":        {func(s *crdt.Spec) { s.Fallback.AllowsConflicts = true }, false},
+		"the slot is restored":    {func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r"}} }, false},
+		"another one is restored": {func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{1: {ID: "r"}} }, true},
+	} {
+		spec := &crdt.Spec{Generation: 2}
+		spec.Fallback = crdt.Fallback{From: 2, For: spec.ReleaseID()}
+		c.change(spec)
+		if got := Of(spec, &rootnode.Root{}, 0).GuardsData; got != c.guards {
+			t.Errorf("%s: GuardsData is %v", name, got)
+		}
+	}
 }
 
 func TestLongRestoreCommandLeavesTheReasonWhole(t *testing.T) {
