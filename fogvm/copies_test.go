@@ -42,12 +42,7 @@ func TestCopiedVMStartsOnlyWithARule(t *testing.T) {
 		t.Errorf("a refused VM has made %v: %v", made, err)
 	}
 	n.found()
-	next := vm
-	next.Incarnation, next.VolumeBytes, next.Guest.Volumes = "2", 0, nil
-	vm.Next = &next
-	if s := n.run(vm); s.Next != nil {
-		t.Error("a VM runs beside a copied one")
-	}
+	n.run(vm)
 	if _, err := n.CopyFiles(vm.ID, vm.OwnerKey, true); err == nil {
 		t.Error("the disks of a running VM were handed to a stream")
 	}

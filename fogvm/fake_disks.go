@@ -108,8 +108,11 @@ func (v *fakeVM) reportWritten(isLast bool) error {
 	if disks.IsWritten(filepath.Join(dir, diskFile)) && !v.vm.Guest.IsEphemeral() {
 		level = codes.WrittenData
 	}
-	err := durable.WriteJSON(filepath.Join(dir, stateFile), Status{Written: level, HasWrittenAll: isLast})
-	v.updateStatus(func(s *Status) { s.Written, s.HasWrittenAll, v.held.Written = level, isLast, level })
+	var err error
+	v.updateStatus(func(s *Status) {
+		s.Written, s.HasWrittenAll, v.held.Written = level, isLast, level
+		err = durable.WriteJSON(filepath.Join(dir, stateFile), Status{Written: level, HasWrittenAll: isLast, Why: s.Why, Reason: s.Reason})
+	})
 	if errors.Is(err, fs.ErrNotExist) { // a live move has taken its folder
 		return nil
 	}

@@ -1,12 +1,20 @@
 package fogvm
 
 import (
-	"path/filepath"
 	"testing"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/internal/durable"
 )
+
+// switchOff ends a fake VM as its guest's shutdown would, and returns what the Manager should show.
+func switchOff(t *testing.T, r rig) (last Status) {
+	last.setReason(codes.SwitchedOff, "off")
+	v, err := r.cfg.Fake.findRunning(r.vm.ID)
+	must(t, err)
+	v.updateStatus(func(s *Status) { s.Why, s.Reason = last.Why, last.Reason })
+	v.terminate(last.Reason)
+	return last
+}
 
 func TestSwitchedOffVMStaysOffUntilItsOwnerActs(t *testing.T) {
 	r := fakeRig(t)
@@ -24,9 +32,7 @@ func TestSwitchedOffVMStaysOffUntilItsOwnerActs(t *testing.T) {
 	} {
 		launches++
 		m.await(t, r, "web-0", "ready", ready)
-		last := Status{Phase: Stopped, Why: codes.Why{Code: codes.SwitchedOff}, Reason: "off"} // as a shim leaves it
-		must(t, durable.WriteJSON(filepath.Join(r.cfg.Dir, "web-0", stateFile), last))
-		r.cfg.Fake.Kill("web-0", "ended")
+		last := switchOff(t, r)
 		m.await(t, r, "web-0", "switched off, and not launched again", func(s Status) bool {
 			return s.Phase == Stopped && s.Why == last.Why && s.Launches == launches
 		})
@@ -40,10 +46,8 @@ func TestSwitchedOffVMStaysOffOnItsNextNode(t *testing.T) {
 	a, b, vm := copiedPair(t)
 	vm.Restart = 3
 	a.run(vm)
-	last := Status{Phase: Stopped, Why: codes.Why{Code: codes.SwitchedOff}, Reason: "off"}
+	last := switchOff(t, a.r)
 	isOff := func(s Status) bool { return s.Phase == Stopped && s.Why == last.Why && s.Reason == last.Reason }
-	must(t, durable.WriteJSON(filepath.Join(a.r.cfg.Dir, vm.ID, stateFile), last))
-	a.r.cfg.Fake.Kill(vm.ID, "ended")
 	a.await(t, a.r, vm.ID, "switched off", isOff)
 	a.hold(2, b)
 	b.followAtRest(a)
