@@ -1058,6 +1058,8 @@ components:
         slot: {type: integer}
         pack: {type: string, description: "CID of the pack that ran last; empty if unknown"}
         size_bytes: {type: integer}
+        disk_bytes: {type: integer, description: "the size of the replica's disk, if the node has kept that too"}
+        stopping: {type: boolean, description: "its VM has not left yet, so it is not known whether the node keeps the disk"}
         used_bytes: {type: integer}
         since: {type: [string, "null"], format: date-time, description: when the replica left the node}
         until: {type: [string, "null"], format: date-time, description: when the node deletes them at the latest}
