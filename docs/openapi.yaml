@@ -1057,7 +1057,7 @@ components:
         name: {type: string, description: of the instance}
         slot: {type: integer}
         pack: {type: string, description: "CID of the pack that ran last; empty if unknown"}
-        size_bytes: {type: integer}
+        size_bytes: {type: integer, description: "of the volumes; 0 if the replica had none"}
         disk_bytes: {type: integer, description: "the size of the replica's disk, if the node has kept that too"}
         stopping: {type: boolean, description: "its VM has not left yet, so it is not known whether the node keeps the disk"}
         used_bytes: {type: integer}
