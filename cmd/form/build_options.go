@@ -36,7 +36,7 @@ func addBuildFlags(f *pflag.FlagSet, o *packer.Request) {
 		"disk":         "disk `SIZE` (default: the Formfile's, else 5G)",
 		"expose":       "`PORT`[/udp] that other instances may reach (repeatable)",
 		"public":       "`PORT`[/udp] that anyone may reach through ingress nodes (repeatable)",
-		"volume":       "`PATH`[:SIZE]: a folder that outlives releases (default 5G); PATH:off gives one up, and keeps its data aside (repeatable)",
+		"volume":       "`PATH`[:SIZE]: a folder that no release touches (default 5G); PATH:off gives one up, and keeps its data aside (repeatable)",
 		"ephemeral":    "give up the files that the app writes, at each update or move; --ephemeral=`PATH` gives up only those, at each update (repeatable)",
 		"command":      "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
 		"entrypoint":   "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",

@@ -94,8 +94,7 @@ func newCheckpointRestoreCommand(a *app) *cobra.Command {
 		Long: `Restarts every replica that has the checkpoint, or replica N, with the saved volumes and
 disk. Their current content becomes a checkpoint too, so nothing is lost. A stopped instance starts.
 
-A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
-release with other files, only the volumes return, unless you add --with-pack.`,
+Restoring a disk undoes later commits. Later releases stay, unless you add --with-pack.`,
 		Args: argsBetween(2, 2, "an INSTANCE and a CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			scope, err := flags.read()

@@ -26,8 +26,8 @@ If DST is a folder, SRC goes into it; SRC/. copies only the content of a folder.
 copy is named DST. A local - stands for a tar archive on standard input or output. Nothing is
 replaced until all files have arrived.
 
-Files in the instance belong to root, or to USER with USER@INSTANCE:PATH. Outside volumes, they
-last until the next release with other files.`,
+Files in the instance belong to root, or to USER with USER@INSTANCE:PATH. They count as files
+that the app has written, and so stay through releases.`,
 		Example: "  form cp dump.sql postgres@db:/tmp/\n  form cp web/1:/var/log/app ./logs\n  form cp site/. web/0:/www",
 		Args:    argsBetween(2, 2, "a source and a destination"),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -59,9 +59,8 @@ func newDiskRestoreCommand(a *app) *cobra.Command {
 latest. The instance also returns to the pack that ran on that disk, and to the pack's
 settings. The current disk is set aside in turn, so nothing is lost.
 
---keep-pack restores only the disk, under the current pack. Files that the replicas changed
-then come from the disk, and all others from the pack. If the pack contains a database's
-initial data, the database may end up with a mix of both.`,
+--keep-pack restores only the disk, under the current pack. The app's data then comes from
+the disk, and all other files from the pack.`,
 		Example: `  form disk restore web
   form disk restore web k2x7qm4dpa --wait`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one DISK"),
@@ -98,17 +97,17 @@ func newDiskRollbackCommand(a *app) *cobra.Command {
 	var r rollback.PackRequest
 	var wait waitFlag
 	c := &cobra.Command{
-		Use: "rollback INSTANCE [N]", Short: "return to the previous disk and the pack that ran on it",
-		Long: `Undoes the last release that replaced the disks, or the last N such releases. The replicas get
-their earlier disks back, with the last pack that ran on them. The current disks are set aside
-for a week, so a second rollback undoes the first. Rolling back a commit uses empty disks,
-because the old disks contain the committed changes.
+		Use: "rollback INSTANCE [N]", Short: "return to the previous pack with other files",
+		Long: `Undoes the last release that changed the files or replaced the disks, or the last N such releases.
+A second rollback undoes the first. The replicas keep their disks, unless the release had replaced
+them: then the earlier disks return, and the current ones are set aside for a week. Rolling back
+a commit uses empty disks, because the old disks contain the committed changes.
 
 form pack history shows where each N leads. Variables and secrets go back only from a release
 that is undone or not yet ready. To return to a whole release, use form rollback.
 
-Volumes do not change, unless you add --volumes. They then return to their content at the end
-of that release, if the node still has it. Their current content becomes a checkpoint.`,
+With --volumes, the volumes and the disk return to their content at the end of that release, if
+the node still has it. Their current content becomes a checkpoint.`,
 		Example: `  form disk rollback web
   form disk rollback web 2
   form disk rollback db --volumes`,
@@ -133,16 +132,16 @@ of that release, if the node still has it. Their current content becomes a check
 		},
 	}
 	wait.addDefaultFlags(c.Flags())
-	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the volumes too")
+	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the data too, in the volumes and on the disk")
 	return c
 }
 
 func newDiskEraseCommand(a *app) *cobra.Command {
 	var yes bool
 	c := &cobra.Command{
-		Use: "erase INSTANCE[/N]", Short: "erase the volumes of a deleted instance now",
-		Long: `Erases the volumes that deleted instances of this name or ID have left, with their checkpoints,
-on all nodes. Afterwards form restore --deleted cannot bring them back. An instance that
+		Use: "erase INSTANCE[/N]", Short: "erase the data of a deleted instance now",
+		Long: `Erases the disks and volumes that deleted instances of this name or ID have left, with their
+checkpoints, on all nodes. Afterwards form restore --deleted cannot bring them back. An instance that
 exists is never touched, even if it has the same name.
 
 The nodes delete the files, and do not overwrite them.`,

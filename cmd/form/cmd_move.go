@@ -21,7 +21,7 @@ func newMoveCommand(a *app) *cobra.Command {
 then moves with its memory, and pauses only for a moment. If that is impossible, as between different
 processors, the VM stops, and starts there with every write; --wait tells why.
 
-Volumes without copies cannot move. A replica with neither starts with an empty disk, as in a drain.`,
+Without copies, a replica that has data or volumes cannot move. Any other starts afresh, as in a drain.`,
 		Example: "  form move db --to node2 --wait",
 		Args:    argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {

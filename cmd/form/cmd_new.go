@@ -36,8 +36,8 @@ func newNewCommand(a *app) *cobra.Command {
 		Long: `Starts a server without a Formfile: Debian with systemd and SSH, as one replica. The command
 returns when the server is ready. NAME defaults to server, then server-2, and so on.
 
-Log in with form ssh and set the server up by hand. /home and /root are volumes: they outlive
-releases. form commit turns your changes elsewhere into a pack. form backups create, form checkpoint
+Log in with form ssh and set the server up by hand. /home and /root are volumes, which no release
+touches. form commit turns your changes elsewhere into a pack. form backups create, form checkpoint
 and form clone cover the whole server. After poweroff, the server stays off until form start.
 
 The server installs Debian's security updates daily. A new kernel comes with form upgrade.`,

@@ -144,7 +144,7 @@ node from the network permanently, and uninstalls the package. If the node is de
 replicas over, and the server may be unreachable.
 
 The command refuses if an app could not run elsewhere, if no other ingress serves a site, or if data has
-no other copy. The volumes of your deleted instances count as data. --accept-loss overrides these
+no other copy. The data of your deleted instances counts too. --accept-loss overrides these
 refusals. Even then the command deletes nothing: the node's data folder stays on the server.
 
 NODE is a name, a peer ID, the end of one, or the HOST of form node add. Repeat the command after an

@@ -30,7 +30,7 @@ form node undrain, even after a restart.
 The default is the node on this machine. For another NODE, the command logs in to its server by ssh.
 
 --wait returns when no replica runs there any more; stopped replicas do not count. Replicas
-with volumes move only if they have copies. If only others are left, --wait names them and fails.`,
+with data or volumes move only if they have copies. If only others are left, --wait names them and fails.`,
 		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, args []string) error {
 			left, err := a.drainNode(ctx, c, args, o)
 			if err != nil {

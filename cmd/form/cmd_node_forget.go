@@ -24,7 +24,7 @@ it. To join again, the machine needs a new key (an empty --data folder) and a ti
 
 You need not forget a node just because it is dead: its replicas run elsewhere, and after a
 week the other nodes stop counting it. Only a replica that needs its data waits for longer.
-If it has no copies, this command starts it with empty volumes, so run form restore first.
+If it has no copies, this command starts it empty, so run form restore first.
 
 NODE is a name, a peer ID or the end of one. Use the kit that has founded the network, or the
 local socket of a node that has the root key. The command also works from anywhere with the key of the node's operator,

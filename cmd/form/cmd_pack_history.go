@@ -24,7 +24,7 @@ Other commits on these packs appear as "kept" above their parent. They are liste
 were made on this machine, or if a replica ran them within the last week.
 
 Below the table, the command names the packs that form disk rollback can return to: those
-whose disks a later release replaced. form releases lists all releases.`,
+whose files or disks a later release changed. form releases lists all releases.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: a.onInstance(func(ctx context.Context, c *client.Client, i api.Instance, _ []string) error {
 			h, err := rollback.ReadHistory(ctx, c, i)

@@ -40,7 +40,7 @@ type scopeFlags struct{ volumesOnly, withPack bool }
 
 func (o *scopeFlags) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&o.volumesOnly, "volumes-only", false, "restore only the volumes; disk and pack stay as they are")
-	f.BoolVar(&o.withPack, "with-pack", false, "if a release has changed the files since, return to the earlier pack, so that the disk returns too")
+	f.BoolVar(&o.withPack, "with-pack", false, "if a release has changed the files since, also return to the earlier pack")
 }
 
 func (o scopeFlags) read() (checkpoints.Scope, error) {
@@ -114,16 +114,15 @@ refuses such an instance. If the command is interrupted, run it again.
 The backup of another instance brings its site's password along, and needs --on if the target has
 other hosts. Under its own name, it also adds its domains, jobs and schedule of backups.
 
-A disk fits only the pack that it was made on, so restoring it undoes later commits. After a
-release with other files, only the volumes return, unless you add --with-pack.
+Restoring a disk undoes later commits. Later releases stay, unless you add --with-pack.
 
 A PLACE, which is s3://BUCKET/PATH or a folder, has the backups of form backups set. The
 command restores the newest one, unless you name another with --backup. --instance without a PLACE
 uses the place in that instance's schedule. --project restores all services of a compose project
 from a PLACE, in the order of their dependencies.
 
---deleted needs no file, because nodes keep the volumes of a deleted instance for a week. The
-instance returns with its pack, replicas, volumes, settings and secrets, also one that had no volumes.
+--deleted needs no file, because nodes keep the data of a deleted instance for a week. The
+instance returns with its pack, replicas, disks, volumes, settings and secrets.
 For an instance that still exists, --deleted with --name takes the volumes that a lost node
 has kept.`,
 		Example: `  form restore db.backup
@@ -160,14 +159,14 @@ has kept.`,
 		},
 	}
 	c.Flags().StringVar(&o.deleted, "deleted", "", "restore this INSTANCE or INSTANCE/N, deleted within the last week")
-	c.Flags().BoolVar(&o.acceptLoss, "accept-loss", false, "with --deleted: take a standby's copy, which may be older, if the holder's volumes cannot be found")
+	c.Flags().BoolVar(&o.acceptLoss, "accept-loss", false, "with --deleted: if the holder's data cannot be found, take a standby's copy, which may be older; an app without volumes may also start empty")
 	o.addFlags(c.Flags())
 	o.scope.addFlags(c.Flags())
 	o.scheduled.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.check, "check", false, "only check that FILE is complete and undamaged")
 	c.Flags().StringVar(&o.name, "name", "", "name of the instance, or NAME/N for another replica (default: as in the backup)")
 	c.Flags().BoolVar(&o.isNew, "new", false, "only create an instance; fail instead of replacing the data of one that has the name")
-	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before replacing volumes; without a terminal, form never asks")
+	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask before replacing data; without a terminal, form never asks")
 	return o.project.addTo(c)
 }
 

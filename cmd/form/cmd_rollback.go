@@ -23,8 +23,8 @@ undone the latest release, the command keeps the one that serves.
 These stay as they are: a secret that you have changed with form secret since then, the site's
 password, hosts, copies, backups, and the jobs and domains that you added by command.
 
-Volumes do not change, unless you add --volumes. They then return to their last checkpoint
-of that release, and their present content becomes a checkpoint.`,
+The data does not change, unless you add --volumes. Volumes and disk then return to their last
+checkpoint of that release, and their present content becomes a checkpoint.`,
 		Example: `  form rollback web
   form rollback web --release 3
   form rollback db --volumes`,
@@ -49,6 +49,6 @@ of that release, and their present content becomes a checkpoint.`,
 	}
 	wait.addDefaultFlags(c.Flags())
 	c.Flags().IntVar(&r.Release, "release", 0, "the release's number in form releases (default: the previous one)")
-	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the volumes too")
+	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the data too, in the volumes and on the disk")
 	return c
 }
