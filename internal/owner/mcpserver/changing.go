@@ -23,10 +23,10 @@ func (s *Server) changingTools() []tool {
 	mayDeploy := func(r client.Rights) bool { return r.Deploy }
 	return []tool{
 		newTool(s, "ship", destroys, mayDeploy, "Build a folder, or take an image, and run it. An instance of that name is updated; only an owner's key creates one. "+
-			"Different files replace the replicas' disks, so the person is asked first, as for added or removed volumes and for fewer copies. Volumes stay. It takes no compose file. Nodes undo a release that does not become ready.", connected(s, s.ship)),
+			"The files that the app has written stay. The person is asked before an ephemeral app's disk is replaced, and for added or removed volumes and fewer copies. It takes no compose file. Nodes undo a release that does not become ready.", connected(s, s.ship)),
 		newTool(s, "scale", destroys, mayDeploy, "Change the number of replicas. The person is asked before replicas with data are removed.", connected(s, s.scale)),
 		newTool(s, "restart", changes, mayDeploy, "Reboot an instance's VMs, or start a stopped instance. Disks and volumes stay.", connected(s, restart)),
-		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release, with the disk that it had. The person is asked before a disk is replaced. Volumes stay. "+
+		newTool(s, "rollback", destroys, mayDeploy, "Return to an earlier release. Disks and volumes stay, unless a later release had replaced the disk; the person is then asked first. "+
 			"Variables stay too, unless release is given, which also undoes a change of settings alone.", connected(s, s.rollback)),
 		newTool(s, "checkpoint", destroys, func(r client.Rights) bool { return r.Volumes }, "Save an instance's data on its nodes, or restart it with saved data. "+
 			"The person is asked before a restore. The tool history lists checkpoints. Only the person deletes one, with form checkpoint rm.", connected(s, s.checkpoint)),
@@ -128,7 +128,7 @@ type checkpointInput struct {
 	Instance string `json:"instance" jsonschema:"name or ID; NAME/0 for one replica"`
 	Action   string `json:"action"`
 	Name     string `json:"name,omitempty" jsonschema:"of the checkpoint: lower-case letters, digits, dots and hyphens; default for create is the time"`
-	WithPack bool   `json:"with_pack,omitempty" jsonschema:"for restore: also return to the checkpoint's release, with its disk; otherwise only volumes return after a release"`
+	WithPack bool   `json:"with_pack,omitempty" jsonschema:"for restore: also return to the checkpoint's release; otherwise only its data returns"`
 	timeLimit
 }
 

@@ -32,14 +32,14 @@ type shipInput struct {
 	Path       string            `json:"path,omitempty" jsonschema:"a folder with a Formfile or a Dockerfile, or an image file, within the server's folder; default ."`
 	Image      string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
 	Name       string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
-	Replicas   int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 2, or 1 with a volume"`
+	Replicas   int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 1; replicas share no files"`
 	Env        map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
 	Memory     string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
 	CPUs       int               `json:"cpus,omitempty"`
 	Disk       string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`
 	Expose     []string          `json:"expose,omitempty" jsonschema:"ports that other instances may reach, such as 5432 or 53/udp"`
 	Public     []string          `json:"public,omitempty" jsonschema:"ports that anybody on the internet may reach"`
-	Volumes    []string          `json:"volumes,omitempty" jsonschema:"folders that outlive releases, such as /data or /data:10G"`
+	Volumes    []string          `json:"volumes,omitempty" jsonschema:"folders that no release touches, such as /data or /data:10G"`
 	Command    string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
 	Entrypoint string            `json:"entrypoint,omitempty" jsonschema:"replaces the image's ENTRYPOINT; [] removes it"`
 	Egress     string            `json:"egress,omitempty" jsonschema:"all that the guest may connect to, such as pypi.org,*.github.com,203.0.113.0/24, or none; an update can only narrow it"`
