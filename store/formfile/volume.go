@@ -95,7 +95,7 @@ func (p *parser) checkVolumes() {
 		if p.image != nil || !slices.ContainsFunc(p.file.Volumes, func(v run.Volume) bool { return v.Path == c.image }) || !p.installsPackage(c.software) || p.mentionsPath(c.image) {
 			continue
 		}
-		p.warnf(pos, "the container image of %s keeps its data in %s, but the Debian package uses %s: write VOLUME %s, or the next release starts without the data", c.software, c.image, c.debian, c.debian)
+		p.warnf(pos, "the container image of %s keeps its data in %s, but the Debian package uses %s: write VOLUME %s, or the data is outside the volume", c.software, c.image, c.debian, c.debian)
 	}
 	if p.file.Replicas > 1 {
 		p.warnf(pos, "each of the %d replicas has its own volumes, and nothing copies data between them; use REPLICAS 1 for a single database", p.file.Replicas)
