@@ -10,13 +10,14 @@ import (
 )
 
 // benchTakeoverWithData kills a node that runs the same app twice: with a volume, to which it commits, and
-// with neither a volume nor copies. So both takeovers begin with the same death.
+// as an ephemeral app, which has no copies. So both takeovers begin with the same death.
 func benchTakeoverWithData(ctx context.Context, e *env) (map[string]float64, error) {
 	out := map[string]float64{}
 	return out, withSwarm(ctx, e, []string{"--vm-templates", "on"}, func(ctx context.Context, s *swarm) (err error) {
 		var packs, ids [2]string
+		formfiles := [2]string{sqliteApp(0) + "EPHEMERAL\n", sqliteApp(1)}
 		for i, name := range []string{"disposable", "copied"} {
-			if packs[i], err = s.buildApp(ctx, sqliteApp(i)); err != nil {
+			if packs[i], err = s.buildApp(ctx, formfiles[i]); err != nil {
 				return err
 			}
 			if ids[i], err = s.ship(ctx, packs[i], name); err != nil {

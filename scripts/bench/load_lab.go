@@ -81,9 +81,9 @@ func withLab(ctx context.Context, outer *env, commit string, f func(context.Cont
 
 // startVM ships an idle app to a node, and waits until it is ready. With a volume, the other nodes keep copies.
 func (l *lab) startVM(ctx context.Context, name string, node int, withVolume bool) (*tappedVM, error) {
-	formfile := idleApp
+	formfile := idleApp + "REPLICATE off\n"
 	if withVolume {
-		formfile += "VOLUME /data 4G\n"
+		formfile = idleApp + "VOLUME /data 4G\n"
 	}
 	pack, err := l.buildApp(ctx, formfile)
 	if err != nil {

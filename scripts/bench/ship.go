@@ -55,7 +55,7 @@ func benchShip(ctx context.Context, e *env) (map[string]float64, error) {
 	return map[string]float64{"ship-ratio": median(ratios)}, nil
 }
 
-// benchTakeover boots the example on a node with untunedQEMU, and kills that node. It compares the
+// benchTakeover boots the example without copies on a node with untunedQEMU, and kills that node. It compares the
 // boot with the time from the end of the takeover delay until the other node's replica is ready.
 func benchTakeover(ctx context.Context, e *env) (map[string]float64, error) {
 	untuned, err := untunedQEMU(e)
@@ -72,7 +72,7 @@ func benchTakeover(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	id, err := o.lastLine(ctx, "ship", source, "--replicas", "1", "--wait")
+	id, err := o.lastLine(ctx, "ship", source, "--replicate", "off", "--wait")
 	if err != nil {
 		return nil, err
 	}
