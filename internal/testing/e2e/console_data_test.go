@@ -142,7 +142,7 @@ func (r dataRig) checkpoints(t *testing.T, b consoleTab) {
 	b.PressBeside("Restore…", "before-sale")
 	b.Choose("Bring back", "Only the volumes")
 	b.See("the disk of shop stays as it is", "form checkpoint restore shop before-sale --volumes-only")
-	b.Choose("Bring back", "The volumes, and the disk if it fits the release")
+	b.Choose("Bring back", "The volumes and the disk")
 	b.See("the disk of shop gets the content of checkpoint before-sale", "the present content becomes a new checkpoint")
 	b.reviewTab("data-restore")
 	b.agreeTo("Restore", "shop")

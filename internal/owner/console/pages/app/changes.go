@@ -45,7 +45,8 @@ func stop(ctx context.Context, c *client.Client, i api.Instance, _ Request) (rou
 // ScaleRequest sets the number of replicas.
 type ScaleRequest struct {
 	Request
-	Replicas int `json:"replicas"`
+	Replicas     int  `json:"replicas"`
+	SeparateData bool `json:"separate_data"`
 }
 
 func (r ScaleRequest) check(i api.Instance) error {
@@ -61,12 +62,15 @@ func planScale(ctx context.Context, c *client.Client, i api.Instance, r ScaleReq
 		return err
 	}
 	client.NoteWholeVM(ctx, i)
-	return lifecycle.PlanScale(ctx, c, i, r.Replicas, false)
+	return lifecycle.PlanScale(ctx, c, i, r.Replicas, r.SeparateData)
 }
 
 func scale(ctx context.Context, c *client.Client, i api.Instance, r ScaleRequest) (route.None, error) {
 	if err := r.check(i); err != nil {
 		return route.None{}, err
+	}
+	if r.SeparateData {
+		return finish(ctx, c, i, await.Finish{}, lifecycle.ScaleWithSeparateData(ctx, c, i, r.Replicas))
 	}
 	return finish(ctx, c, i, await.Finish{}, lifecycle.Scale(ctx, c, i, r.Replicas))
 }

@@ -131,6 +131,7 @@ func readUpFlags(flags []Flag) (o compose.Options, r deploy.UpRequest, err error
 		"project-name": text(&o.Name), "profile": list(&o.Profiles), "public": list(&o.Public), "private": list(&o.Private),
 		"on": parsed(&r.On, client.ParseHosts), "replicate": parsed(&r.Replicate, run.ParseReplication),
 		"no-cache": toggle(&r.NoCache), "force-recreate": toggle(&r.Recreate), "remove-orphans": toggle(&r.RemoveOrphans),
+		"keep-disk": toggle(&r.KeepDisk), "separate-data": toggle(&r.SeparateData),
 		"no-rollback": toggle(&r.NoRollback), "ready-within": parsed(&r.ReadyWithin, time.ParseDuration),
 	}.read(flags)
 	return o, r, err

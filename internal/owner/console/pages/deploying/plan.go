@@ -49,12 +49,12 @@ func (s *server) hold(name string, apps []App, apply applier) Plan {
 }
 
 // describeChange describes a service without its settings.
-func describeChange(c deploy.Change, losesVolumes bool) App {
+func describeChange(c deploy.Change, losesData bool) App {
 	app := App{Name: c.Name, Action: c.Done}
-	if losesVolumes {
-		app.Losses = []string{c.Name + " is deleted with its volumes, its disk and its secrets. Nodes keep the volumes for seven days."}
+	if losesData {
+		app.Losses = []string{c.Name + " is deleted with its data and its secrets. Nodes keep the data for seven days."}
 	} else if c.Done == deploy.Deleted {
-		app.Losses = []string{c.Name + " is deleted with its secrets, and with the files that it wrote to its disk."}
+		app.Losses = []string{c.Name + " is deleted with its secrets."}
 	}
 	return app
 }

@@ -428,6 +428,7 @@ declare namespace Go.api {
     undone?: string;
     crash_loop?: boolean;
     disk_bytes?: number;
+    written?: string;
     live: string;
     replaces?: string;
     started_empty?: boolean;
@@ -537,6 +538,7 @@ declare namespace Go.app {
   interface ScaleRequest {
     app: string;
     replicas: number;
+    separate_data: boolean;
   }
   interface Status {
     instance: Go.api.Instance;

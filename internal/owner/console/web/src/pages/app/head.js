@@ -5,7 +5,7 @@ import { html } from "../../core/html.js";
 import { to } from "../../core/router.js";
 import { startTask } from "../../core/tasks.js";
 import { Action, Ask, CommandButton, Question } from "../../ui/action.js";
-import { Field } from "../../ui/fields.js";
+import { Check, Field } from "../../ui/fields.js";
 import { AppBadge, Badge, PageHead } from "../../ui/parts.js";
 import { PlannedQuestion } from "../../ui/plan.js";
 import { waitFlags } from "./words.js";
@@ -18,11 +18,16 @@ function ScaleQuestion({ app, status: { instance }, close }) {
   const [text, setText] = useState(String(now));
   const replicas = Number(text);
   const valid = Number.isInteger(replicas) && replicas >= 1;
+  const [acceptsSplit, setAcceptsSplit] = useState(false);
+  const maySplit = now === 1 && replicas > 1;
+  const input = { app, replicas, separate_data: maySplit && acceptsSplit };
+  const command = form("scale", app, valid ? replicas : now, input.separate_data && "--separate-data");
   return html`
-    <${PlannedQuestion} route="app.plan-scale" input=${{ app, replicas }} typeIfWarned=${instance.name} onClose=${close}
-      title="Scale ${instance.name}" label="Scale" command=${form("scale", app, valid ? replicas : now)} whyNot=${!valid && "Enter a whole number from 1"}
-      start=${() => startTask(`Scale ${instance.name} to ${replicas}`, "app.scale", { app, replicas })}>
+    <${PlannedQuestion} route="app.plan-scale" input=${input} typeIfWarned=${instance.name} onClose=${close}
+      title="Scale ${instance.name}" label="Scale" command=${command} whyNot=${!valid && "Enter a whole number from 1"}
+      start=${() => startTask(`Scale ${instance.name} to ${replicas}`, "app.scale", input)}>
       <${Field} label="Replicas" type="number" min="1" max="64" value=${text} onChange=${setText} />
+      ${maySplit && html`<${Check} label="Let each replica have its own data" checked=${acceptsSplit} onChange=${setAcceptsSplit} />`}
     <//>
   `;
 }

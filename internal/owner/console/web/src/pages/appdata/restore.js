@@ -5,7 +5,7 @@ import { Field } from "../../ui/fields.js";
 /** @param {{ scope: string, onChange: (scope: string) => void }} props a scope is the name of a flag */
 export function ScopeField({ scope, onChange }) {
   const options = [
-    ["", "The volumes, and the disk if it fits the release"],
+    ["", "The volumes and the disk"],
     ["volumes-only", "Only the volumes"],
     ["with-pack", "The volumes, the disk and its release"],
   ];

@@ -46,6 +46,11 @@ const undoing = [
   { flag: "ready-within", label: "Undo unless ready within", help: "Default: 3m or more", more: true },
   { flag: "no-rollback", label: "Keep a release that fails", kind: "switch", more: true },
 ];
+/** @type {Option[]} */
+const dataChoices = [
+  { flag: "keep-disk", label: "Keep the app's data where the release changes the same file", kind: "switch", more: true },
+  { flag: "separate-data", label: "Let each replica have its own data", kind: "switch", more: true },
+];
 /** @type {Option} */
 const noCache = { flag: "no-cache", label: "Build without the cache", kind: "switch", more: true };
 /** @type {Option} */
@@ -57,11 +62,11 @@ const orphans = { flag: "remove-orphans", label: "Take down services that left t
 const optionsByVerb = {
   ship: [
     { flag: "name", label: "Name", help: "Default: the source's" },
-    { flag: "replicas", label: "Replicas", help: "Default: 2, or 1 with a volume" },
+    { flag: "replicas", label: "Replicas", help: "Default: 1. Replicas share no files" },
     { flag: "memory", label: "Memory", help: "Such as 1G. Default: 512M" },
     { flag: "public", label: "Public ports", kind: "words", help: "Open to anybody, such as 80" },
     { flag: "domain", label: "Domain", help: "Your own, such as example.org" },
-    { flag: "volume", label: "Volumes", kind: "words", help: "Outlive releases, such as /data:10G" },
+    { flag: "volume", label: "Volumes", kind: "words", help: "No release touches them. Such as /data:10G" },
     {
       flag: "env",
       label: "Variables",
@@ -81,7 +86,8 @@ const optionsByVerb = {
     { flag: "target", label: "Dockerfile stage", more: true, builds: true },
     { flag: "build-arg", label: "Build arguments", kind: "lines", example: "NAME=value", more: true, builds: true },
     ...undoing,
-    { flag: "keep-disk", label: "Keep the disk, even if the files differ", kind: "switch", more: true },
+    ...dataChoices,
+    { flag: "ephemeral", label: "Give up the files that the app writes", kind: "switch", more: true },
     { flag: "new-disk", label: "Start with an empty disk", kind: "switch", more: true },
     { flag: "reset", label: "Drop the options of earlier releases", kind: "switch", more: true },
     { ...noCache, builds: true },
@@ -94,6 +100,7 @@ const optionsByVerb = {
     hosts,
     copies,
     ...undoing,
+    ...dataChoices,
     { flag: "force-recreate", label: "Restart unchanged services", kind: "switch", more: true },
     orphans,
     noCache,
