@@ -64,9 +64,9 @@ func TestE2EMCPData(t *testing.T) {
 		data = "v1 two two"
 		a.goBack(restored)
 		expectData(data)
-		shipped := a.callAndAnswer(true, "ship", mcpArgs{"path": "v2.tar", "wait": true}, "")
-		expectData("v2 two")
-		a.goBack(shipped)
+		a.call("ship", mcpArgs{"path": "v2.tar", "wait": true}, "")
+		expectData("v2 two two")
+		a.call("rollback", mcpArgs{"instance": "app"}, "")
 		expectData(data)
 	}
 
@@ -109,7 +109,7 @@ func (a *mcpAgent) cancelCommand(f *fleet, shell func(string, ...string) mcpAnsw
 // failCheckpoints makes changes to an instance that has no room for another checkpoint.
 func (a *mcpAgent) failCheckpoints(v1 string, awaitData func()) {
 	me := a.person
-	me.must("ship", v1, "--name", "full", "--memory", "256M", "--disk", "1G", "--volume", "/data:1G", "--replicate", "off", "--wait")
+	me.must("ship", v1, "--name", "full", "--memory", "256M", "--disk", "1G", "--volume", "/data:1G", "--replicate", "off", "--ephemeral", "--wait")
 	awaitData()
 	for n := range 16 {
 		a.call("checkpoint", mcpArgs{"instance": "full", "action": "create", "name": fmt.Sprint("c", n)}, "")
@@ -123,7 +123,7 @@ func (a *mcpAgent) failCheckpoints(v1 string, awaitData func()) {
 	me.must("checkpoint", "rm", "full", "c0")
 	a.callAndAnswer(true, "ship", update, "", "checkpoint agent-")
 	restore := mcpArgs{"instance": "full", "action": "restore", "name": "c1"}
-	a.expectAsked(a.callAndAnswer(false, "checkpoint", restore, codes.NotAllowed), "Only its volumes go back")
+	a.expectAsked(a.callAndAnswer(false, "checkpoint", restore, codes.NotAllowed), "Its disk and volumes lose")
 	restore["with_pack"] = true
 	if a.expectAsked(a.callAndAnswer(true, "checkpoint", restore, ""), "returns to the release"); me.instance("full").Pack != before {
 		a.t.Error("with_pack has not brought the release back")

@@ -17,6 +17,7 @@ import (
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -44,7 +45,7 @@ func TestE2EMCP(t *testing.T) {
 	project := writeMCPProject(f)
 	v1, v2 := filepath.Join(project, "v1.tar"), filepath.Join(project, "v2.tar")
 	for _, name := range []string{"web", "db"} {
-		me.must("ship", v1, "--name", name, "--replicas", "1", "--memory", "256M", "--disk", "1G", "--env", "PASSWORD=tulip-42", "--wait")
+		me.must("ship", v1, "--name", name, "--replicas", "1", "--memory", "256M", "--disk", "1G", "--env", "PASSWORD=tulip-42", "--ephemeral", "--wait")
 	}
 	f.start("--vm-driver", "fake", "--join", f.ticket, "--accept", "owner:"+me.instance("web").Owner.String())
 	web := mcpArgs{"instance": "web"}
@@ -210,7 +211,17 @@ func TestE2EMCP(t *testing.T) {
 			a.call("events", mcpArgs{"instance": "pair"}, "", "restored the volumes of pair/1")
 		}
 
-		me.must("ship", v1, "--name", "single", "--replicas", "1", "--memory", "256M", "--disk", "1G", "--wait")
+		me.must("ship", v1, "--name", "plain", "--memory", "256M", "--disk", "1G", "--wait")
+		me.must("exec", "plain", "--", fogvm.FakeDiskCommand, "write", "root", "0", "precious")
+		a.call("ship", mcpArgs{"path": v2, "name": "plain"}, "", "SUCCESS")
+		a.call("rollback", mcpArgs{"instance": "plain"}, "", "keeps its disks")
+		a.call("scale", mcpArgs{"instance": "plain", "replicas": 2}, codes.Failed, "plain has data")
+		a.expectQuestions(0)
+		if got := me.must("exec", "plain", "--", fogvm.FakeDiskCommand, "read", "root", "0", "8"); got != "precious" {
+			t.Errorf("after a ship and a rollback, the disk has %q", got)
+		}
+
+		me.must("ship", v1, "--name", "single", "--replicas", "1", "--memory", "256M", "--disk", "1G", "--ephemeral", "--wait")
 		for n := range 4 {
 			awaitData(me, "single", 1)
 			a.callAndAnswer(true, "ship", mcpArgs{"path": []string{v2, v1}[n%2], "name": "single", "wait": true}, "")
@@ -273,7 +284,7 @@ func TestE2EMCP(t *testing.T) {
 		a.changeVolumes(project, config, func() { awaitData(me, "keeper", 1, "--config", a.kit) })
 
 		must(t, os.Mkdir(filepath.Join(project, "toy"), 0o700))
-		must(t, os.WriteFile(filepath.Join(project, "toy/Formfile"), []byte("NAME toy\nMEM 256M\nDISK 1G\nRUN echo built | tee /built\nENTRYPOINT sleep 1000\n"), 0o600))
+		must(t, os.WriteFile(filepath.Join(project, "toy/Formfile"), []byte("NAME toy\nREPLICAS 2\nMEM 256M\nDISK 1G\nRUN echo built | tee /built\nENTRYPOINT sleep 1000\n"), 0o600))
 		a.call("ship", mcpArgs{"path": "toy", "wait": true}, "", "SUCCESS")
 		awaitData(me, "toy", 2, "--config", a.kit)
 		me.must("mcp", "init", "--sandbox", "--egress", "*.a.test")
