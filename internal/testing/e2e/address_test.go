@@ -94,11 +94,12 @@ COPY busybox /bin/
 EXPOSE 8000
 CMD ["/bin/busybox", "sh", "-c", "busybox hostname -i >/at; exec busybox httpd -f -p $(busybox cat /at):8000"]
 `), 0o644))
-	u.must("ship", image, "--name", "image", "--replicas", "1", "--wait", "--timeout", bootTime.String())
+	u.must("ship", image, "--name", "image", "--replicas", "1", "--ephemeral", "--wait", "--timeout", bootTime.String())
 	imageAddress := strings.TrimSpace(u.must("manage", "exec", "image", "--", "/bin/busybox", "cat", "/at"))
 
-	// This release needs the mesh in order to become ready, also while another VM has its address.
-	ship("server", "2", `HEALTHCHECK --interval=2s --timeout=30s CMD bash -c ": </dev/tcp/client/22"`+"\n"+`ENTRYPOINT ["sleep", "infinity"]`)
+	// This release needs the mesh in order to become ready, also while another VM has its address. Ephemeral apps
+	// start beside their old VMs, and boot on each new node.
+	ship("server", "2", `HEALTHCHECK --interval=2s --timeout=30s CMD bash -c ": </dev/tcp/client/22"`+"\n"+`ENTRYPOINT ["sleep", "infinity"]`+"\nEPHEMERAL")
 	check("a release", first)
 
 	second := f.start("--accept", "any", "--join", f.ticket)

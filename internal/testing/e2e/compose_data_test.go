@@ -80,7 +80,7 @@ func TestE2EComposeData(t *testing.T) {
 	up("unchanged", 0)
 	inWeb("more", "echo more >>/srv/new.db; echo more >/logs/more; touch /uploads/b; rm /app/both.from-local; cat /app/logs/more")
 
-	write("app/edited", "3\n") // this release has a new disk
+	write("app/edited", "3\n") // this release has other files
 	up("updated", 0)
 	inWeb("row more 3 app made more", "cat /srv/app.db /srv/new.db /app/edited /app/both /logs/new /logs/more")
 	expect("3 1", "run", "files-web", "--", "cat", "/app/edited", "/logs/old")

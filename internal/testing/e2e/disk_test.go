@@ -23,7 +23,8 @@ ENTRYPOINT ["sh", "/app/app.sh"]
 `
 
 // TestE2EDiskIsKept: a guest's data survives every change to the Formfile that keeps the pack's
-// files. After a file changes, one command restores the disk with its pack.
+// files. After a file of an ephemeral app changes, one command restores the disk with its pack.
+// TestE2EWrittenFiles changes the files of other apps.
 func TestE2EDiskIsKept(t *testing.T) {
 	t.Parallel()
 	if !hasRealVMs(t) {
@@ -108,7 +109,8 @@ func TestE2EDiskIsKept(t *testing.T) {
 			t.Errorf("exit %d, %s", code, talk)
 		}
 	})
-	t.Run("another file", func(t *testing.T) {
+	t.Run("another file of an ephemeral app", func(t *testing.T) {
+		formfile += "EPHEMERAL\n"
 		write("app.sh", "touch /run/up; exec sleep infinity # release 2\n")
 		talk := ship(t)
 		if n := strings.Count(talk, "form disk restore keeps"); n != 1 {
@@ -140,10 +142,7 @@ func TestE2EDiskIsKept(t *testing.T) {
 		}
 		// Restore only the disk, under release 2.
 		ship(t)
-		_, talk, code := me.run("manage", "disk", "restore", "keeps", "--keep-pack", "--wait", "--timeout", "6m")
-		if code != 0 || !strings.Contains(talk, "may end up mixed") {
-			t.Fatalf("disk restore --keep-pack: exit %d; want 0 and a warning about mixed data:\n%s", code, talk)
-		}
+		me.must("manage", "disk", "restore", "keeps", "--keep-pack", "--wait", "--timeout", "6m")
 		runs("2")
 	})
 }
