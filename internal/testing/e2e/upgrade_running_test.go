@@ -10,9 +10,10 @@ import (
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
-// Three nodes of bac285a6 are upgraded one by one under two VMs: one writes to a volume, and the other is isolated
-// and has a file on its disk. Neither restarts, and the second stays isolated. The volume then survives its host, whose
-// shim is still the released one. TestE2ERollingUpgrade tries more verbs on fake VMs.
+// Three nodes of bac285a6 are upgraded one by one under three VMs: counter writes to a volume, box is isolated, and
+// shop declares nothing and has a file beside its code. None restarts, and box stays isolated. The file then survives a
+// release and a deletion, and the volume survives its host, whose shim is still the released one.
+// TestE2ERollingUpgrade tries more verbs on fake VMs.
 func TestE2EUpgradeUnderARunningVM(t *testing.T) {
 	t.Parallel()
 	if !hasRealVMs(t) {
@@ -64,6 +65,23 @@ func TestE2EUpgradeUnderARunningVM(t *testing.T) {
 		inBox(oldForm, "echo kept >/etc/note; sync")
 		boxBoot = checkBox(oldForm)
 	})
+	shopDir := t.TempDir()
+	var shopBoot string
+	// checkShop returns the boot ID of shop.
+	checkShop := func(u user, version string) string {
+		f.eventually(bootTime, "shop to answer", func() error { return u.try("exec", "shop", "--", "true") })
+		if got := u.must("exec", "shop", "--", "cat", "/app/shop.db", "/app/version"); got != "order\n"+version {
+			f.t.Fatalf("shop has the data and version %q, want its order and version %s", got, version)
+		}
+		return u.must("exec", "shop", "--", "cat", "/proc/sys/kernel/random/boot_id")
+	}
+	f.step("and an app that writes beside its code", func(t *testing.T) {
+		writeProjectFile(t, filepath.Join(shopDir, "Formfile"), "NAME shop\nMEM 256M\nCOPY version /app/\nHEALTHCHECK CMD true\nENTRYPOINT [\"sleep\", \"infinity\"]\n")
+		writeProjectFile(t, filepath.Join(shopDir, "version"), "1")
+		oldForm.must("ship", shopDir, "--replicas", "1", "--wait", "--timeout", bootTime.String())
+		oldForm.must("exec", "-u", "root", "shop", "--", "sh", "-ec", "echo order >/app/shop.db; sync")
+		shopBoot = checkShop(oldForm, "1")
+	})
 	f.bin = today
 	for _, m := range f.nodes {
 		f.step("upgrade "+filepath.Base(m.dir), func(t *testing.T) {
@@ -79,12 +97,24 @@ func TestE2EUpgradeUnderARunningVM(t *testing.T) {
 				}
 			}
 			f.checkKept(f.as(m), app, confirmed)
-			if checkBox(f.as(m)) != boxBoot {
-				t.Fatal("box has restarted")
+			if checkBox(f.as(m)) != boxBoot || checkShop(f.as(m), "1") != shopBoot {
+				t.Fatal("box or shop has restarted")
 			}
 		})
 	}
-	f.step("the app without a volume restarts with its file and its fence", func(t *testing.T) {
+	f.step("the file beside the code survives a release with other files", func(t *testing.T) {
+		writeProjectFile(t, filepath.Join(shopDir, "version"), "2")
+		f.as(holder).must("ship", shopDir, "--timeout", bootTime.String())
+		checkShop(f.as(holder), "2")
+	})
+	f.step("and the deletion of its app", func(t *testing.T) {
+		u := f.as(holder)
+		u.must("rm", "--yes", "shop")
+		u.must("restore", "--deleted", "shop", "--timeout", bootTime.String())
+		checkShop(u, "2")
+		u.must("rm", "--yes", "shop")
+	})
+	f.step("the isolated app restarts with its file and its fence", func(t *testing.T) {
 		u := f.as(holder)
 		u.must("restart", "box", "--wait", "--timeout", bootTime.String())
 		if checkBox(u) == boxBoot {
