@@ -280,7 +280,7 @@ func (a *app) answerRestored(done restore.Result, err error) error {
 	case done.Made.IsZero() && done.Node.IsZero():
 		return errors.Join(a.answerChange(done.Instance, "restored"), err)
 	case done.Made.IsZero():
-		return errors.Join(a.answerChange(done.Instance, "restored, with its volumes on "+a.nodeName(done.Node)), err)
+		return errors.Join(a.answerChange(done.Instance, "restored, with its data on "+a.nodeName(done.Node)), err)
 	}
 	return errors.Join(a.answerChange(done.Instance, "restored from "+done.Made.Local().Format(time.DateTime)), err)
 }
