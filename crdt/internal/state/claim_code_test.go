@@ -103,3 +103,29 @@ func TestAnImpossibleDiskInAClaimIsUnknown(t *testing.T) {
 		}
 	}
 }
+
+func TestClaimTellsWhatItsReplicaHasWritten(t *testing.T) {
+	decode := func(body []byte) codes.Written {
+		b, err := decodeClaim(&stmt.Statement{Body: body})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return b.toClaim(rec{}).Written
+	}
+	for written, want := range map[codes.Written]string{codes.WrittenNothing: "\x67nothing", codes.WrittenAtStartUp: "\x68start-up", codes.WrittenData: "\x64data"} {
+		c := claimWith(codes.Why{}, "")
+		c.Written = written
+		if body := encoded(t, c); !bytes.Contains(body, []byte("\x65wrote"+want)) || decode(body) != written {
+			t.Errorf("%s travels as %q, and arrives as %q", written, body, decode(body))
+		}
+	}
+	if body := encoded(t, claimWith(codes.Why{}, "")); bytes.Contains(body, []byte("wrote")) {
+		t.Errorf("a claim that does not know is %q", body)
+	}
+	for _, other := range []any{7, "much", []string{"data"}, strings.Repeat("x", 500)} {
+		body, err := stmt.Marshal(map[string]any{"inst": DocID{1}, "slot": 0, "owner": pub("olga"), "wrote": other})
+		if err != nil || decode(body) != "" {
+			t.Errorf("%.20v arrives as %q: %v", other, decode(body), err)
+		}
+	}
+}

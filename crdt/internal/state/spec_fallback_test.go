@@ -9,6 +9,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -23,6 +24,7 @@ func TestSignedFallbackGivesThePreviousReleaseBack(t *testing.T) {
 		})
 		before, after := release.Draw(t, "before"), release.Draw(t, "after")
 		err := after.SetFallback(&before, []FormerSecret{{Name: "NEW"}, {Name: "OLD", Env: true, Sum: make([]byte, 32)}}, time.Minute)
+		after.Fallback.AllowsConflicts = rapid.Bool().Draw(t, "conflicts")
 		ops, opsErr := after.opsFrom(&Spec{})
 		if err != nil || opsErr != nil {
 			t.Fatal(err, opsErr)
@@ -40,6 +42,14 @@ func TestSignedFallbackGivesThePreviousReleaseBack(t *testing.T) {
 			t.Fatal("the fallback guards another release")
 		}
 	})
+}
+
+func TestFallbackHasTheKeyConflictsOnlyIfItAllowsThem(t *testing.T) {
+	for _, allows := range []bool{false, true} {
+		if raw, err := stmt.Marshal(Fallback{AllowsConflicts: allows}); err != nil || strings.Contains(string(raw), "\x69conflicts\xf5") != allows {
+			t.Errorf("with AllowsConflicts %v, the fallback is %q: %v", allows, raw, err)
+		}
+	}
 }
 
 func TestFallbackOverTheLimitsIsRefused(t *testing.T) {
@@ -62,7 +72,7 @@ func TestClaimWithAnUndoneReleaseFits(t *testing.T) {
 	c := Claim{Instance: strings.Repeat("a", 32), Owner: stmt.Key{1}, Generation: MaxGeneration, SpecGeneration: MaxGeneration, Phase: ClaimLaunching, Reason: long,
 		Pack: fallbackPack, Address: "10.128.100.100", Address6: long[:39], MeshKey: long[:44], SSHHostKey: long[:80], Endpoint: long[:47], Accel: "kvm",
 		StartedAt: 1 << 40, ReadyAt: 1 << 40, Release: ReleaseState{Trial: MaxGeneration, Undone: long, Left: MaxGeneration, Restored: MaxGeneration, CrashLoop: true, NextKey: long[:44], StartedBeside: true},
-		Home: Home{Node: stmt.Key{2}, Address: "10.128.100.100", Address6: long[:39]}, Follows: true}
+		Home: Home{Node: stmt.Key{2}, Address: "10.128.100.100", Address6: long[:39]}, Follows: true, Written: codes.WrittenAtStartUp}
 	body, err := EncodeClaim(c, false)
 	if err != nil {
 		t.Fatal(err)
