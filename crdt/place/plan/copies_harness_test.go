@@ -34,6 +34,8 @@ type copyHost struct {
 	vms     map[string]VMStatus
 	packs   map[string]PackStatus
 	secrets map[string]string
+	written codes.Written // of each VM
+	crashes bool          // its VMs fail
 	out     Output
 }
 
@@ -210,6 +212,9 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 			}
 		} else if want.Run {
 			vm.Phase = VMLaunching
+		}
+		if vm.Written = h.written; h.crashes {
+			vm.Phase, vm.Ready = VMFailed, false
 		}
 		if c.quota.Disk > 0 {
 			c.sizeDisks(&vm, in.VMs[want.ID], want, h.packs[want.Pack])

@@ -15,7 +15,8 @@ import (
 // One without data has nothing to split, and its standby gives itself that order.
 //
 // The holder may be alive, and get its first data meanwhile. It then gives itself an order that outranks the standby's.
-// When the two meet again, the holder goes on, and the standby keeps its own disk as a checkpoint.
+// The standby does the same once it holds the slot, so a side with data always outranks one without. If both have data,
+// the former standby goes on when they meet again. The other node keeps its disk as a checkpoint.
 
 // newsTime is ample time for a claim to reach a node that answers.
 const newsTime = 2 * time.Minute
@@ -58,10 +59,12 @@ func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) crdt.Takeover {
 	// A new era ends this timer, and so the order.
 	lacked := CopyTimer{Slot: r.Slot, Kind: timerLackedData + strconv.Itoa(int(copyrules.Epoch(r.data.epoch).Era()))}
 	_, hasLacked := p.Timers.Copies[lacked]
-	switch {
+	switch phase := p.VMs[VMID(c.Instance, c.Slot)].Phase; {
 	case isKnownToLackData(c):
 		p.copyTimer(lacked)
 	case !hasLacked:
+	case phase == VMFailed, phase == VMLaunching: // after a crash, any disk counts as data until its guest has looked
+		p.copyTimer(lacked)
 	case slices.ContainsFunc(r.data.parts, func(o crdt.Claim) bool { return o.Node != p.Self && p.World.isDead(o.Node) }):
 		p.copyTimer(lacked)
 		return cmp.Or(order, p.ownOrder(r, 2))
