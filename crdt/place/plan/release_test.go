@@ -85,7 +85,7 @@ func (h *releaseHost) follow(vm VMStatus, want VM) VMStatus {
 			Size: crdt.Resources{CPUs: 1, Memory: 1 << 30, Disk: 5 << 30}, HasVolumes: hasVolumes(h.spec())}
 	}
 	switch {
-	case isRun(vm.Next, want):
+	case isRun(vm.Next, want) && (vm.Incarnation != want.Incarnation || vm.Written == codes.WrittenNothing):
 		vm.Next.Serves = true
 	case !isRun(&vm, want):
 		return boot(want)

@@ -1,0 +1,170 @@
+package plan
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+)
+
+// withWritten runs db without volumes or copies. Its present VMs have written this much.
+func withWritten(nodes, replicas int, written codes.Written) *cluster {
+	c := newCluster(nodes)
+	c.tick, c.hysteresis = time.Second, 20*time.Second
+	for _, n := range c.nodes {
+		n.reg.Labels = map[string]string{DisksLabel: DisksKept, VolumesLabel: VolumesKept, CopiesLabel: CopiesKept}
+	}
+	c.ship("db", replicas, "p")
+	c.run(time.Minute)
+	for _, n := range c.nodes {
+		for _, vm := range n.vms {
+			vm.report = func(s *VMStatus) { s.Written = written }
+		}
+	}
+	c.run(2 * time.Second)
+	return c
+}
+
+func TestOnlyDataKeepsAReplicaWithoutCopiesOnItsNode(t *testing.T) {
+	for name, k := range map[string]struct {
+		replicas int
+		happen   func(c *cluster, home *simNode)
+		says     func(c *cluster, home *simNode) string // if it stays
+		want     string
+	}{
+		"death": {1, func(c *cluster, home *simNode) { c.kill(home.id, true) }, func(c *cluster, home *simNode) string {
+			return c.explain(3-home.id, "db")
+		}, "which has its data"},
+		"drain": {1, func(_ *cluster, home *simNode) { home.reg.Draining = true }, func(_ *cluster, home *simNode) string {
+			return home.claims[db0].Reason
+		}, reasonDrainingData},
+		"ordered move": {1, func(c *cluster, _ *simNode) {
+			c.change("db", "is moved", func(s *crdt.Spec) { s.Moves = map[int]crdt.Move{0: {ID: "m"}} })
+		}, func(_ *cluster, home *simNode) string {
+			return home.claims[db0].Move.Failed
+		}, "the data on its disk has no copies"},
+		"rebalancing": {replicas: 2, happen: func(c *cluster, home *simNode) {
+			for id := 3; id <= 8; id++ {
+				c.add(id).reg.Labels = home.reg.Labels
+			}
+		}},
+	} {
+		for _, written := range []codes.Written{codes.WrittenNothing, codes.WrittenAtStartUp, codes.WrittenData} {
+			t.Run(name+" with "+string(written), func(t *testing.T) {
+				c := withWritten(2, k.replicas, written)
+				before := c.serving("db")
+				home := c.node(before[0])
+				k.happen(c, home)
+				c.run(5 * time.Minute)
+				if written == codes.WrittenData && k.says != nil && !strings.Contains(k.says(c, home), k.want) {
+					t.Errorf("the owner reads %q, want %q", k.says(c, home), k.want)
+				}
+				if written == codes.WrittenData && !home.up {
+					if got := c.serving("db"); got[0] != 0 || !c.world(c.node(3 - home.id)).AwaitedNodes()[home.key] {
+						t.Errorf("the replica does not wait for its node: %v", got)
+					}
+					c.start(home.id)
+					c.run(time.Minute)
+				}
+				if got := c.serving("db"); slices.Contains(got, 0) || slices.Equal(got, before) != (written == codes.WrittenData) || len(c.bad) > 0 {
+					t.Errorf("it was on %v, and is on %v: %v\n%s", before, got, c.bad, c.log.String())
+				}
+			})
+		}
+	}
+}
+
+func TestClaimKeepsItsDataWhileNoVMRuns(t *testing.T) {
+	for name, change := range map[string]func(*crdt.Spec){
+		"stopped":   func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped },
+		"restarted": func(s *crdt.Spec) { s.Restart++ },
+	} {
+		c := withWritten(2, 1, codes.WrittenData)
+		home := c.node(c.holder("db", 0))
+		c.change("db", "is "+name, change)
+		c.run(time.Second)
+		c.kill(home.id, true)
+		c.run(5 * time.Minute)
+		if other := c.node(3 - home.id); len(other.claims) > 0 {
+			t.Errorf("%s: another node has taken the replica over: %+v", name, other.claims)
+		}
+	}
+}
+
+func (h *releaseHost) oldVMWrites(written codes.Written) {
+	vm := h.in.VMs["web-0"]
+	vm.Written = written
+	h.in.VMs["web-0"] = vm
+	h.pass(0)
+}
+
+func keepsDisk(s *crdt.Spec) { s.Disk = "one" }
+
+func TestReleaseOnTheSameDiskRunsBesideOnlyAVMThatHasWrittenNothing(t *testing.T) {
+	for name, k := range map[string]struct {
+		written codes.Written
+		change  func(*crdt.Spec)
+		beside  bool
+	}{
+		"nothing":                {written: codes.WrittenNothing, beside: true},
+		"start-up":               {written: codes.WrittenAtStartUp},
+		"data":                   {written: codes.WrittenData},
+		"unknown":                {},
+		"only a setting changes": {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Pack, s.Env = firstPack, map[string]string{"A": "b"} }},
+		"the disk grows":         {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.DiskBytes *= 2 }},
+		"it comes with data":     {written: codes.WrittenNothing, change: func(s *crdt.Spec) { s.Restores = map[int]crdt.Restore{0: {ID: "r"}} }},
+		"data, and a new disk":   {written: codes.WrittenData, change: func(s *crdt.Spec) { s.Disk = "two" }, beside: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newReleaseHost(t, false)
+			h.oldVMWrites(k.written)
+			h.release(true, func(s *crdt.Spec) {
+				if keepsDisk(s); k.change != nil {
+					k.change(s)
+				}
+			})
+			if vm := h.in.VMs["web-0"]; (vm.Next != nil) != k.beside || (vm.Restart == RestartToken(h.spec())) == k.beside {
+				t.Errorf("the VM is %+v", vm)
+			}
+		})
+	}
+}
+
+func TestFirstDataEndsAnUpdateBeside(t *testing.T) {
+	h := newReleaseHost(t, false)
+	h.oldVMWrites(codes.WrittenNothing)
+	h.release(true, keepsDisk)
+	h.want(Pending, codes.StartsBeside, "one one")
+	h.oldVMWrites(codes.WrittenData)
+	h.want(Pending, codes.Starting, "one")
+	h.newest(becomesReady)
+	h.want(Success, codes.Ready, "one")
+}
+
+func TestReplicaStaysReadyWhileItSwitchesOnTheSameDisk(t *testing.T) {
+	h := newReleaseHost(t, false)
+	h.oldVMWrites(codes.WrittenNothing)
+	h.release(true, keepsDisk)
+	h.newest(becomesReady)
+	if h.want(Pending, codes.Switching, "one one"); !h.claim().Ready || h.claim().Pack != secondPack {
+		t.Fatalf("want the next VM to serve: %+v", h.claim())
+	}
+	h.oldVMStops()
+	if h.want(Success, codes.Ready, "one"); h.boots != 2 {
+		t.Errorf("%d boots", h.boots)
+	}
+}
+
+func TestFailedReleaseBesideABlankVMLeavesThatRunning(t *testing.T) {
+	h := newReleaseHost(t, false)
+	h.oldVMWrites(codes.WrittenNothing)
+	h.release(true, keepsDisk)
+	h.newest(crashes(10))
+	h.pass(2 * time.Minute)
+	if vm := h.in.VMs["web-0"]; vm.Next != nil || !vm.Ready || h.boots != 2 || h.claim().Release.Undone == "" {
+		t.Errorf("after %d boots, the VM is %+v and the claim %+v", h.boots, vm, h.claim())
+	}
+}
