@@ -104,7 +104,7 @@ func (s *Store) CopyFiles(ctx context.Context, id, owner string) (disklog.Files,
 	files := logFiles(run)
 	note, err := s.settleCopy(ctx, id, owner)
 	if files.Label, files.MayChange[0] = note.Label, note.RootLent; err == nil && !note.Parked {
-		files.Label, err = LabelOf(run)
+		files.Label, err = labelOf(run, true)
 		files.MayChange[0] = note.RootLent || hasAnotherRoot(run, files.Label)
 	}
 	return files, err
@@ -263,7 +263,7 @@ func (s *Store) Park(ctx context.Context, id, owner string) error {
 	run := s.runDir(id)
 	note, err := s.settleCopy(ctx, id, owner)
 	if err == nil && !note.Parked {
-		if note.Label, err = LabelOf(run); err == nil {
+		if note.Label, err = labelOf(run, true); err == nil {
 			note.Parked = true
 			err = saveCopyNote(run, note)
 		}

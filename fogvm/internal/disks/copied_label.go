@@ -62,7 +62,10 @@ type ending struct {
 
 // LabelOf returns the label for the disks of the VM whose run directory is run. It changes only when
 // the facts in it do.
-func LabelOf(run string) ([]byte, error) {
+func LabelOf(run string) ([]byte, error) { return labelOf(run, false) }
+
+// labelOf believes a VM that has ended only if its guest has had the last word.
+func labelOf(run string, hasEnded bool) ([]byte, error) {
 	var l label
 	if exists(filepath.Join(run, DiskFile)) {
 		if err := durable.ReadJSONIfExists(filepath.Join(run, DefinitionFile), &l); err != nil {
@@ -72,13 +75,14 @@ func LabelOf(run string) ([]byte, error) {
 		// The state is not synced. If a power cut has damaged it, the VM starts on this node too.
 		var state struct {
 			ending
-			Written codes.Written `json:"written"`
+			Written       codes.Written `json:"written"`
+			HasWrittenAll bool          `json:"has_written_all"`
 		}
 		err := durable.ReadJSON(filepath.Join(run, StateFile), &state)
 		if l.SwitchedOff = state.ending; err != nil || state.Why.Code != codes.SwitchedOff {
 			l.SwitchedOff, l.VM.Restart = ending{}, 0
 		}
-		l.IsBlank = err == nil && state.Written == codes.WrittenNothing
+		l.IsBlank = err == nil && state.Written == codes.WrittenNothing && (state.HasWrittenAll || !hasEnded)
 		if l.Aside, err = namesSetAside(run); err != nil {
 			return nil, err
 		}
