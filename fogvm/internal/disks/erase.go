@@ -28,7 +28,7 @@ func (s *Store) deletedVolumes(owner string) ([]UnusedVolumes, error) {
 	for _, v := range ending {
 		if at := slices.IndexFunc(all, func(o UnusedVolumes) bool { return o.VM == v.VM }); at < 0 {
 			all = append(all, v)
-		} else if all[at].IsStopping = true; all[at].OnlyCheckpoints {
+		} else if all[at].IsStopping = true; all[at].OnlyCheckpoints || all[at].Owner == "" { // a crash may have left no note
 			all[at] = v
 		}
 	}
@@ -47,10 +47,12 @@ func (s *Store) listEndingVMs() (out []UnusedVolumes) {
 		s.log.Warn("cannot list all copies", "err", err)
 	}
 	for _, id := range slices.Sorted(maps.Keys(copies)) {
-		l, _ := storedLabel(s.runDir(id)) // without a label, no disk is kept
-		if copies[id] && l.VM.Owner != "" && !slices.ContainsFunc(out, func(v UnusedVolumes) bool { return v.VM == id }) {
-			out = append(out, UnusedVolumes{VM: id, Owner: l.VM.Owner, Name: l.VM.Guest.Hostname, Pack: l.VM.Pack, Gone: true, IsStopping: true})
+		if !copies[id] || slices.ContainsFunc(out, func(v UnusedVolumes) bool { return v.VM == id }) {
+			continue
 		}
+		note, _ := loadCopyNote(s.runDir(id)) // ListCopies has just read it
+		l, _ := storedLabel(s.runDir(id))     // the first label may still be in the journal, and only names the VM
+		out = append(out, UnusedVolumes{VM: id, Owner: note.Owner, Name: l.VM.Guest.Hostname, Pack: l.VM.Pack, Gone: true, IsStopping: true})
 	}
 	return out
 }

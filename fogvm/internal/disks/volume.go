@@ -267,6 +267,9 @@ func (s *Store) listVolumes(inUse bool) ([]UnusedVolumes, error) {
 		if v.Standby = isStandby(v.dir); v.Standby && !v.Gone && note.Left.IsZero() {
 			continue
 		}
+		if v.Gone && !v.Standby && !inUse && exists(rootLink(s.runDir(v.VM))) {
+			continue // the end of the copying may add the holder's disk
+		}
 		if v.Standby && v.Pack == "" {
 			l, _ := storedLabel(s.runDir(v.VM)) // the volumes can be listed and erased without it
 			v.Name, v.Pack, v.Secrets = l.Name, l.Pack, l.Secrets
