@@ -47,10 +47,10 @@ func (s *Store) keepDisk(id, owner, disk string, l label) error {
 
 func (s *Store) keptDisk(id string) string { return filepath.Join(s.VolumesOf(id), rootFile) }
 
-// moveKeptDiskIn gives a VM the disk that came with the volumes of a deleted instance, if there is one.
+// moveKeptDiskIn gives a VM the disk that came with the volumes of a deleted instance, if it restores that instance.
 func (s *Store) moveKeptDiskIn(id, restore string) error {
-	if !exists(s.keptDisk(id)) {
-		return nil
+	if inherits, err := s.inheritsFrom(id, restore); err != nil || !inherits || !exists(s.keptDisk(id)) {
+		return err
 	}
 	r, err := s.host.FindReplica(id)
 	if err != nil || r.DesiredDisk.Incarnation == "" {

@@ -269,7 +269,7 @@ func (s *Store) finishRestore(ctx context.Context, id string) error {
 	}
 	defer unlock()
 	// An earlier request for a checkpoint must not undo this restore.
-	if err := errors.Join(s.moveUploadIn(id, note.ID), s.moveKeptDiskIn(id, note.ID), s.RequestRestore(id, "")); err != nil {
+	if err := errors.Join(s.moveUploadIn(id, note.ID), s.moveKeptDiskIn(id, note.ID), s.endTransfer(id), s.RequestRestore(id, "")); err != nil {
 		return err
 	}
 	if exists(filepath.Join(dir, DiskFile)) {

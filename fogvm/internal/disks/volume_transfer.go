@@ -82,6 +82,15 @@ func (s *Store) takeOverVolumes(ctx context.Context, id string) error {
 	return durable.SyncFolder(filepath.Dir(dir))
 }
 
+// endTransfer makes the folder that a VM has taken over its own, so that the former instance's week no longer counts.
+func (s *Store) endTransfer(id string) error {
+	return s.changeVolumesNote(id, func(n *volumesNote) {
+		if n.For == id {
+			*n = volumesNote{VM: id, From: n.VM, Owner: n.Owner, Name: n.Name, Pack: n.Pack, NoVolumes: n.NoVolumes, Secrets: n.Secrets, Birth: n.Birth}
+		}
+	})
+}
+
 // findPendingTransfer returns the folder of the volumes that a VM is to take over, or "".
 func (s *Store) findPendingTransfer(id string) (dir string, note volumesNote, err error) {
 	root := filepath.Join(s.dir, volumesDir)
