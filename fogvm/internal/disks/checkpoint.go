@@ -161,6 +161,9 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 	if err != nil {
 		return false, fmt.Errorf("copy the volumes: %w", err)
 	}
+	if withDisk && job.ask.Stop && replica.VM != nil && !copied.Disk {
+		return false, errors.New("the VM's shim has left the disk out of its last copy")
+	}
 	durable.CrashPoint("volumes copied")
 	if newest, found, err := job.findStandIn(next.Checkpoint); err != nil {
 		return false, err
