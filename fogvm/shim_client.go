@@ -124,6 +124,10 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 		spec.Template, spec.TemplateID, spec.TemplateOf = true, from.ID, from.Of
 		q.log.Info("VM starts from a template", "instance", vm.ID, "of", from.Of)
 	}
+	// The state is never synced. After a power cut, that of the previous run must not say what the disk has.
+	if err := os.RemoveAll(filepath.Join(dir, stateFile)); err != nil {
+		return nil, err
+	}
 	if err := durable.SaveJSON(filepath.Join(dir, specFile), spec); err != nil {
 		return nil, err
 	}

@@ -42,10 +42,11 @@ func (x *statusWatch) stop() {
 }
 
 func (w *worker) applyStatus(s Status) {
-	if s.Written != "" {
+	hasRun := s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && !s.isLockedOut() && time.Since(s.AgentAt) >= steadyRun
+	if s.Written != "" || hasRun { // a guest that can tell does so before its app runs
 		w.setWritten(s.Written)
 	}
-	if s.Ready || s.Written == codes.WrittenData || !s.AgentAt.IsZero() && s.Phase != Failed && !s.isLockedOut() && time.Since(s.AgentAt) >= steadyRun || w.hasMarkedDisk() {
+	if hasRun || s.Written == codes.WrittenData || w.hasMarkedDisk() {
 		w.markHasData()
 	}
 	w.emitNetworkEvents(s)
