@@ -91,6 +91,13 @@ func (v *fakeVM) useDisk(name string, offset int64, data []byte, write bool) err
 	return err
 }
 
+func (v *fakeVM) ownDir() string {
+	if v.isNext.Load() {
+		return NextID(v.dir)
+	}
+	return v.dir
+}
+
 func (v *fakeVM) currentWritten() codes.Written {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -101,11 +108,8 @@ func (v *fakeVM) currentWritten() codes.Written {
 func (v *fakeVM) reportWritten(isLast bool) error {
 	v.reporting.Lock()
 	defer v.reporting.Unlock()
-	dir, level := v.dir, codes.WrittenNothing
-	if v.isNext.Load() {
-		dir = NextID(dir)
-	}
-	if disks.IsWritten(filepath.Join(dir, diskFile)) && !v.vm.Guest.IsEphemeral() {
+	dir, level := v.ownDir(), codes.WrittenNothing
+	if disks.IsWritten(filepath.Join(dir, diskFile)) && !v.vm.Guest.IsEphemeral() && !v.vm.Guest.IsLocked() {
 		level = codes.WrittenData
 	}
 	var err error
@@ -127,7 +131,7 @@ func (v *fakeVM) accessDisk(name string, offset int64, data []byte, write bool) 
 	if _, err := v.runningMemory(); err != nil {
 		return err
 	}
-	file, err := os.OpenFile(disks.DiskPaths(v.dir)[number], os.O_RDWR, 0)
+	file, err := os.OpenFile(disks.DiskPaths(v.ownDir())[number], os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}

@@ -194,6 +194,9 @@ func (m *Manager) retireWorker(w *worker) {
 	}
 	if m.nextWorkers[w.id] == w {
 		delete(m.nextWorkers, w.id)
+		if own := m.workers[w.id]; own != nil { // see leaveNode
+			wakeup.Send(own.wake)
+		}
 	}
 	if vm, again := m.desired[w.id]; again && !m.draining {
 		m.addWorkers(vm)
@@ -371,21 +374,18 @@ func (m *Manager) openStream(ctx context.Context, id string, req shimwire.Reques
 	if err != nil {
 		return nil, err
 	}
-	followsHeir := !isNext && req.Op != shimwire.OpMesh && req.Op != shimwire.OpMeshNews
-	if followsHeir {
-		if err := m.awaitSwitch(ctx, id); err != nil {
+	to := w
+	switch {
+	case isNext:
+		w.moving.RLock()
+		to = m.nextWorker(id)
+	case req.Op == shimwire.OpMesh, req.Op == shimwire.OpMeshNews:
+		w.moving.RLock()
+	default:
+		if to, err = m.findServing(ctx, w); err != nil {
 			return nil, err
 		}
 	}
-	w.moving.RLock()
-	m.mu.Lock()
-	to := w
-	if isNext {
-		to = m.nextWorkers[id]
-	} else if followsHeir {
-		to = cmp.Or(m.heirLocked(id), w)
-	}
-	m.mu.Unlock()
 	if to == w { // only a next VM's directory moves
 		w.moving.RUnlock()
 	} else {

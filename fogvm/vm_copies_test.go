@@ -2,6 +2,7 @@ package fogvm
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -75,6 +76,53 @@ func TestGuestUsesCopiedDisks(t *testing.T) {
 	b.run(vm)
 	if got := strings.Fields(b.shell(t, "cat /etc/kept; wc -l </data/rows")); strings.Join(got, " ") != "system 2000" {
 		t.Errorf("the standby's guest has %q", got)
+	}
+}
+
+// A guest starts beside a blank one and begins its log. Its data then survives a release, and reaches the standby.
+func TestGuestBeginsItsLogAfterAnUpdateBeside(t *testing.T) {
+	t.Parallel()
+	r := copiedRig(t)
+	r.cfg.CheckpointEvery, r.vm.VolumeBytes, r.vm.Guest.Volumes = time.Hour, 0, nil
+	a, b := newCopyNode(t, r, 1), newCopyNode(t, fakeRig(t), 2)
+	hasWritten := func(level codes.Written) func(Status) bool { return func(s Status) bool { return s.Written == level } }
+	a.found()
+	a.run(r.vm)
+	a.await(t, r, r.vm.ID, "known to be blank", hasWritten(codes.WrittenNothing))
+	b.follow(a.runningLog())()
+
+	both, next := r.vm, r.vm
+	next.Pack, next.Restart, both.Next = "second", 1, &next
+	a.sync(t, both)
+	before := a.await(t, r, next.ID, "two ready VMs", func(s Status) bool { return s.Next != nil && ready(*s.Next) })
+	if s := a.runAlone(next); s.PID != before.Next.PID {
+		t.Fatalf("want the next VM, without a restart: %+v", s)
+	}
+	end := b.follow(a.runningLog())
+	a.shell(t, "echo order >/shop.db; sync")
+	a.await(t, r, next.ID, "known to have data", hasWritten(codes.WrittenData))
+	a.stop(next)
+	end()
+	b.followAtRest(a)
+	holders, standbys := filepath.Join(r.cfg.Dir, next.ID, diskFile), filepath.Join(b.r.cfg.Dir, ".copies", next.ID, "root.raw")
+	if out, err := exec.Command("cmp", holders, standbys).CombinedOutput(); err != nil {
+		t.Errorf("the standby has another disk: %v: %s", err, out)
+	}
+
+	a.run(next)
+	a.shell(t, "echo last >>/shop.db")
+	next.Pack, next.Restart, next.Lowers = "third", 2, next.Lowers[1:]
+	a.run(next)
+	list, err := a.Checkpoints(next.ID)
+	if err != nil || len(list) != 1 || list[0].Pack != "second" {
+		t.Fatalf("checkpoints: %+v, %v", list, err)
+	}
+	a.shell(t, "echo later >>/shop.db")
+	must(t, a.RequestRestoreWithDisk(next.ID, list[0].Name, DiskTarget{Incarnation: next.Incarnation, Pack: next.Pack}))
+	next.Restart++
+	a.run(next)
+	if got := a.shell(t, "cat /shop.db"); got != "order\nlast" {
+		t.Errorf("the checkpoint of the release has %q", got)
 	}
 }
 

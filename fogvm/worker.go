@@ -54,12 +54,14 @@ type worker struct {
 	retryAt   time.Time           // back-off
 	drainTime time.Duration       // for the next beginStop
 	loan      loan
-	label     []byte // the last that the running VM's log got; nil: unknown
+	saved     savedParts // by the last checkpointBeforeRelease, since the definition was set
+	label     []byte     // the last that the running VM's log got; nil: unknown
 
 	mu           sync.Mutex
 	inst         runningVM  // nil: not running
 	conns        *openConns // of inst
 	incarnation  string     // of have
+	restart      uint64     // of have
 	status       Status     // except Size, HasData, Written, HasVolumes, KeptVolumeBytes, Restored, Pack and Settings
 	size         Size       // of have
 	pack         string     // of have
@@ -203,11 +205,12 @@ func sizeOf(vm VM) Size {
 
 // setDefinition records the definition that dir is prepared for; nil: none.
 func (w *worker) setDefinition(spec *vmspec.Spec) {
-	w.have = spec
+	w.have, w.saved = spec, savedParts{}
 	var size Size
-	pack, incarnation, settings := "", "", uint64(0)
+	var restart, settings uint64
+	pack, incarnation := "", ""
 	if spec != nil {
-		incarnation, settings = spec.VM.Incarnation, spec.VM.Settings
+		incarnation, restart, settings = spec.VM.Incarnation, spec.VM.Restart, spec.VM.Settings
 		size, pack, w.owner = sizeOf(spec.VM), spec.VM.Pack, cmp.Or(spec.VM.OwnerKey, w.owner)
 	}
 	data := spec != nil && diskHasData(w.dir)
@@ -216,9 +219,9 @@ func (w *worker) setDefinition(spec *vmspec.Spec) {
 	w.mu.Lock()
 	w.volumeBytes = max(volumeBytes, size.VolumeBytes)
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
-	w.restored, w.incarnation, w.hasLog = restored, incarnation, spec == nil || spec.Rule != nil
+	w.restored, w.incarnation, w.restart, w.hasLog = restored, incarnation, restart, spec == nil || spec.Rule != nil
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
-	if w.isEphemeral = spec != nil && spec.VM.Guest.IsEphemeral(); spec == nil {
+	if w.isEphemeral = spec != nil && (spec.VM.Guest.IsEphemeral() || spec.VM.Guest.IsLocked()); spec == nil {
 		w.written = ""
 	}
 	if w.confidential = nil; spec != nil {
@@ -361,10 +364,8 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		if w.have != nil && !w.have.VM.Fenced && !w.m.isDiscarded(w.id, w.owner) { // other replicas take its place
 			w.drainTime = drainWithHeir
 		}
-		if err := w.leaveNode(ctx); err != nil {
-			return false, w.m.cfg.Backoff, err
-		}
-		return true, 0, nil
+		hasLeft, err := w.leaveNode(ctx)
+		return hasLeft, w.m.cfg.Backoff, err
 	}
 	if wait := time.Until(w.retryAt); want.Run && w.unsure && wait > 0 {
 		return false, wait, nil
@@ -421,7 +422,6 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		}
 		w.resetBackoff()
 	}
-	isSaved := false
 	if w.currentVM() != nil && w.have != nil {
 		if !w.growOnline(ctx, want) {
 			return false, w.m.cfg.Backoff, nil
@@ -438,7 +438,6 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 		}
 		if w.changesFiles(want) {
 			w.checkpointBeforeRelease(ctx, want)
-			isSaved = true
 		}
 		if err := w.stopVM(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
@@ -451,7 +450,7 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 	if err := w.borrowDisks(ctx, want); err != nil {
 		return false, 0, err
 	}
-	if !isSaved && w.changesFiles(want) {
+	if w.changesFiles(want) {
 		w.checkpointBeforeRelease(ctx, want)
 	}
 	if err := w.startVM(ctx, want); err != nil {
@@ -543,6 +542,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 			return fmt.Errorf("start VM: %w", err)
 		}
 	}
+	w.recallWritten() // a restore may have replaced the disk
 	system, volumes := filepath.Join(w.dir, diskFile), filepath.Join(disks.VolumeDir(w.dir), diskFile)
 	if w.loan.rule == nil { // the log of copies checks its disks itself
 		if err := cmp.Or(disks.CheckSize(system), disks.CheckSize(volumes)); err != nil {
@@ -633,7 +633,7 @@ func (w *worker) clearRunDir(ctx context.Context, why string) (err error) {
 		incarnation = w.have.VM.Incarnation
 	}
 	isBlank := w.currentStatus().Written == codes.WrittenNothing
-	isDeleted, isShared := w.m.isDiscarded(w.id, w.owner), w.m.hasTwoDisksNamed(w.id, incarnation)
+	isDeleted, isShared := w.m.isDiscarded(w.id, w.owner), w.yieldsName(incarnation)
 	if w.m.isUndone(w.id, incarnation) {
 		why = WhyUndone
 	}

@@ -174,15 +174,15 @@ func (w *worker) returnDisks(ctx context.Context) {
 
 // leaveNode removes a VM that Sync no longer lists. The root disk stays with a copy that this node
 // keeps, so that a stream has to send only the differences.
-func (w *worker) leaveNode(ctx context.Context) error {
-	if err := w.findAndStopVM(ctx); err != nil {
-		return err
+func (w *worker) leaveNode(ctx context.Context) (hasLeft bool, err error) {
+	// A next VM goes first. Otherwise its disk could pass for the replica's, whose name it may have.
+	if err := w.findAndStopVM(ctx); err != nil || w.m.nextWorker(w.id) != nil {
+		return false, err
 	}
-	err := w.putDisksAway(ctx)
-	if err != nil { // the VM stays listed, as on a full disk
+	if err = w.putDisksAway(ctx); err != nil { // the VM stays listed, as on a full disk
 		w.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopped, false })
 	}
-	return err
+	return err == nil, err
 }
 
 func (w *worker) putDisksAway(ctx context.Context) error {

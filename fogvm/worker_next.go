@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,19 +70,24 @@ func (m *Manager) heirLocked(id string) *worker {
 	switch {
 	case s.Incarnation != want.Incarnation:
 		return nil
-	case own.incarnation != want.Incarnation:
+	case own.incarnation != want.Incarnation, next.dismissed.Err() != nil: // or inherit is under way
 		return next
-	case s.Restart == want.Restart && own.status.Restart != want.Restart && own.writtenLocked() == codes.WrittenNothing:
+	case s.Restart == want.Restart && own.restart != want.Restart && own.writtenLocked() == codes.WrittenNothing:
 		return next
 	}
 	return nil
 }
 
-// hasTwoDisksNamed reports whether a replica's own VM and its next one both have a disk of this name.
-func (m *Manager) hasTwoDisksNamed(id, incarnation string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return incarnation != "" && m.workers[id].hasDiskNamed(incarnation) && m.nextWorkers[id].hasDiskNamed(incarnation)
+// yieldsName reports whether another disk goes on with the name of the worker's. A replica's own disk yields only to
+// that of its heir.
+func (w *worker) yieldsName(incarnation string) bool {
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	other := w.m.heirLocked(w.id)
+	if w.isNext() {
+		other = w.m.workers[w.id]
+	}
+	return incarnation != "" && other.hasDiskNamed(incarnation)
 }
 
 // hasDiskNamed is false for a nil worker.
@@ -97,21 +103,25 @@ func (w *worker) hasDiskNamed(incarnation string) bool {
 // switchPatience limits how long a connection waits for a switch.
 const switchPatience = 2 * time.Minute
 
-// awaitSwitch waits while a replica has an heir that must not get connections yet.
-func (m *Manager) awaitSwitch(ctx context.Context, id string) error {
-	m.mu.Lock()
-	heir, want := m.heirLocked(id), m.desired[id]
-	waits := heir != nil && (want.Copied || m.workers[id].hasDiskNamed(want.Incarnation))
-	m.mu.Unlock()
-	if !waits {
-		return nil
+// findServing returns the worker that gets the new connections of w's replica. It waits while that is an heir which
+// must not get any yet. Unless it fails, it returns with w.moving locked for reading.
+func (m *Manager) findServing(ctx context.Context, w *worker) (*worker, error) {
+	for {
+		w.moving.RLock()
+		m.mu.Lock()
+		heir, want := m.heirLocked(w.id), m.desired[w.id]
+		m.mu.Unlock()
+		if heir == nil || !want.Copied && !w.hasDiskNamed(want.Incarnation) {
+			return cmp.Or(heir, w), nil
+		}
+		isWorking := !wakeup.IsClosed(heir.done) // false once the Manager has ended
+		w.moving.RUnlock()
+		waiting, cancel := context.WithTimeout(ctx, switchPatience)
+		isOver := isWorking && wakeup.Wait(waiting, heir.done)
+		if cancel(); !isOver {
+			return nil, fmt.Errorf("%s is switching to its next VM: %w", w.id, ErrNotRunning)
+		}
 	}
-	ctx, cancel := context.WithTimeout(ctx, switchPatience)
-	defer cancel()
-	if !wakeup.Wait(ctx, heir.done) {
-		return fmt.Errorf("%s is switching to its next VM: %w", id, ErrNotRunning)
-	}
-	return nil
 }
 
 func (m *Manager) heirOf(id string) *worker {

@@ -52,9 +52,16 @@ func (w *worker) changesFiles(want VM) bool {
 	return w.have != nil && w.have.VM.Pack != "" && w.have.VM.Pack != want.Pack && !slices.Equal(w.have.VM.Lowers, want.Lowers)
 }
 
-// checkpointBeforeRelease saves the data that the previous pack has left, and stops its VM to do so.
+// savedParts tells what a checkpoint includes.
+type savedParts struct{ volumes, disk bool }
+
+// checkpointBeforeRelease saves the data that the previous pack has left, and stops its VM to do so. Once that VM has
+// ended, another call saves only if an app has written its first data while it stopped.
 func (w *worker) checkpointBeforeRelease(ctx context.Context, want VM) {
-	if withDisk := w.have.VM.Incarnation == want.Incarnation && w.currentStatus().Written.IsSomething(); withDisk || w.have.VM.VolumeBytes > 0 {
-		w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout, withDisk)
+	parts := savedParts{w.have.VM.VolumeBytes > 0, w.have.VM.Incarnation == want.Incarnation && w.currentStatus().Written.IsSomething()}
+	if parts == (savedParts{}) || parts == w.saved && w.currentVM() == nil {
+		return
 	}
+	w.m.disks.CheckpointBeforeRelease(ctx, w.id, w.have.VM.StopTimeout, parts.disk)
+	w.saved = parts
 }
