@@ -50,7 +50,7 @@ func (a *agent) mountServices(cfg guestwire.Config) error {
 			}
 			lowers = append(lowers, layers[i])
 		}
-		if err := a.mountServiceRoot(s, append(lowers, skeleton), strings.Join(serials, "\n")); err != nil {
+		if err := a.mountServiceRoot(s, append(lowers, skeleton), serials); err != nil {
 			return fmt.Errorf("%s: %w", s.Name, err)
 		}
 	}
@@ -68,13 +68,13 @@ func (a *agent) mountServices(cfg guestwire.Config) error {
 	return nil
 }
 
-func (a *agent) mountServiceRoot(s guestwire.Service, lowers []string, release string) error {
+func (a *agent) mountServiceRoot(s guestwire.Service, lowers, serials []string) error {
 	disk, home := filepath.Join(serviceDisks, s.Name), filepath.Join(servicesHome, s.Name)
 	upper, work := filepath.Join(disk, written.UpperFolder), filepath.Join(disk, "work")
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755), os.Chmod(disk, 0o700)); err != nil {
 		return err
 	}
-	if err := errors.Join(emptyTmp(upper), fitDisk(disk, lowers, release, &s.Config.Settings)); err != nil {
+	if err := errors.Join(emptyTmp(upper), fitDisk(disk, describePack(lowers, serials), &s.Config.Settings)); err != nil {
 		a.log.Warn("cannot clean up after the previous boot", "service", s.Name, "err", err)
 	}
 	return errors.Join(mountOverlay(lowers, upper, work, home+"/root"), bindAt(disk, home+"/disk"))

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
@@ -29,9 +30,26 @@ const (
 	restFactor                   = 100
 )
 
-// fitDisk prepares a disk for its pack, before the overlay is mounted. layers identifies the lowers. settings is nil
-// unless the release is known already.
-func fitDisk(disk string, lowers []string, layers string, settings *run.Settings) error {
+// describePack describes the lowers of one root file system. serials are those of all the VM's layers. The folder of
+// each such layer is named after its index.
+func describePack(lowers, serials []string) written.Pack {
+	pack := written.Pack{Name: strings.Join(serials, "\n")}
+	for _, lower := range lowers {
+		var hash string
+		if i, err := strconv.Atoi(strings.TrimPrefix(filepath.Base(lower), ".")); err == nil && i < len(serials) {
+			_, hash, _ = strings.Cut(serials[i], ".") // see guestwire.LayerSerialOf
+		}
+		pack.Layers = append(pack.Layers, written.Layer{ID: hash, Folder: lower})
+	}
+	return pack
+}
+
+// fitDisk prepares a disk for its pack, before the overlay is mounted. settings is nil unless the release is known already.
+func fitDisk(disk string, pack written.Pack, settings *run.Settings) error {
+	var lowers []string
+	for _, layer := range pack.Layers {
+		lowers = append(lowers, layer.Folder)
+	}
 	if err := mountReadOnly(lowers, filepath.Join(disk, written.PackFolder)); err != nil {
 		return err
 	}
@@ -40,8 +58,8 @@ func fitDisk(disk string, lowers []string, layers string, settings *run.Settings
 			return err
 		}
 	}
-	isNewPack, err := written.Fit(disk, layers)
-	if !isNewPack {
+	isOtherPack, err := written.Fit(disk, pack)
+	if !isOtherPack {
 		return err
 	}
 	return errors.Join(err, forgetUsers(disk))

@@ -4,6 +4,16 @@ import (
 	"errors"
 	"io/fs"
 	"path/filepath"
+	"slices"
+)
+
+// class is that of a file that is no noise, by how much there is to lose.
+type class int
+
+const (
+	copied class = iota
+	startUp
+	data
 )
 
 // files are the two halves of a root file system.
@@ -11,104 +21,158 @@ type files struct {
 	*record
 	home        string
 	upper, pack tree
+	// hasOtherPack means that pack is not the one that the programs have run with.
+	hasOtherPack bool
 }
 
 func openFiles(home string) (files, error) {
 	r, err := loadRecord(home)
-	return files{r, home, tree(filepath.Join(home, UpperFolder)), tree(filepath.Join(home, PackFolder))}, err
+	return files{record: r, home: home, upper: tree(filepath.Join(home, UpperFolder)), pack: tree(filepath.Join(home, PackFolder))}, err
 }
 
-// eachWritten visits the disk's files below a folder, except noise, copies, and those that a mount hides.
-func (f files) eachWritten(folder string, visit func(*entry) error) error {
+// classify judges a file together with its journals.
+func (f files) classify(e *entry) (class, error) {
+	c, err := f.classifyAlone(e)
+	journals, listErr := e.listJournals()
+	for _, journal := range journals {
+		if journal.Size() > 0 {
+			other, otherErr := f.classifyAlone(journal)
+			c, err = max(c, other), errors.Join(err, otherErr)
+		}
+	}
+	return c, errors.Join(err, listErr)
+}
+
+// hasDataAt reports whether removing a file or folder would lose data. A deletion is none, and neither is the empty
+// file that a mount has needed.
+func (f files) hasDataAt(e *entry) (has bool, err error) {
+	isLoss := func(e *entry, c class) bool {
+		return c == data && !e.isWhiteout() && (e.Size() > 0 || !slices.Contains(f.Mounted, e.name))
+	}
+	if !e.IsDir() {
+		c, err := f.classify(e)
+		return isLoss(e, c) && !e.isEmptyJournal(), err
+	}
+	err = f.eachWritten(e.name, nil, func(e *entry, c class) error {
+		if has = isLoss(e, c); has {
+			return fs.SkipAll
+		}
+		return nil
+	})
+	return has, ignore(err, fs.SkipAll)
+}
+
+// classifyAlone judges a file without its journals.
+func (f files) classifyAlone(e *entry) (class, error) {
+	if is, err := f.isStartUp(e); is || err != nil {
+		return startUp, err
+	}
+	if is, err := f.isCopy(e); is || err != nil {
+		return copied, err
+	}
+	return data, nil
+}
+
+func (f files) isStartUp(e *entry) (bool, error) {
+	listed, now := f.StartUp[e.name], e.stamp()
+	switch {
+	case listed == stamp{} || listed.Size != now.Size:
+		return false, nil
+	case listed.Inode == now.Inode && (listed.Modified == now.Modified || e.ModTime().Equal(startUpTime)):
+		return true, nil
+	case listed.Digest == "":
+		return false, nil
+	}
+	digest, err := e.digest()
+	return digest == listed.Digest, ignore(err, fs.ErrNotExist)
+}
+
+func (f files) isCopy(e *entry) (bool, error) {
+	if was, isKnown := f.Covered[e.name]; isKnown {
+		return e.isCopyOf(was), nil
+	}
+	if f.hasOtherPack {
+		return !f.IsComplete && e.seemsCopied(), nil
+	}
+	theirs, err := f.pack.findDirectly(e.name)
+	return theirs != nil && e.isCopyOf(theirs.original()), err
+}
+
+// counts reports whether an entry is no noise, and lies outside the given folders.
+func (f files) counts(e *entry, except []string) bool {
+	return !isNoise(e.name, e.Mode()) && !e.isEmptyJournal() && !isWithin(e.name, f.Ephemeral) && !isWithin(e.name, except)
+}
+
+// eachWritten visits the start-up files and the data below a folder, outside the folders in except. It judges each
+// file without its journals.
+func (f files) eachWritten(folder string, except []string, visit func(*entry, class) error) error {
 	return f.upper.eachIn(folder, func(name string) error {
 		e, err := f.upper.find(name)
-		if e == nil || f.isNoise(name, e.Mode()) || isWithin(name, f.Mounted) {
+		if e == nil || !f.counts(e, except) {
 			return err
 		}
 		if e.IsDir() {
-			return f.eachWritten(name, visit)
+			return f.eachWritten(name, except, visit)
 		}
-		if f.isStartUp(e) {
-			return visit(e)
-		}
-		// A link in the pack leads elsewhere, at worst to a file that this one is a true copy of.
-		if theirs, _ := f.pack.find(name); theirs != nil && e.isCopyOf(theirs.original()) {
-			return nil
-		}
-		return visit(e)
-	})
-}
-
-// isStartUp judges the file alone, without its journal.
-func (f files) isStartUp(e *entry) bool {
-	listed := f.StartUp[e.name]
-	listed.IsGiven = false
-	return listed == e.stamp()
-}
-
-// hasDataBelow reports whether a folder contains data.
-func (f files) hasDataBelow(folder string) (bool, error) {
-	err := f.eachWritten(folder, func(e *entry) error {
-		if f.isStartUp(e) {
-			return nil
-		}
-		return fs.SkipAll
-	})
-	if errors.Is(err, fs.SkipAll) {
-		return true, nil
-	}
-	return false, err
-}
-
-// isData judges an entry that is no noise. isCopy tells whether it is a copy of the pack's.
-func (f files) isData(e *entry, isCopy bool) (bool, error) {
-	if e.IsDir() {
-		return f.hasDataBelow(e.name)
-	}
-	if e.hasJournal() {
-		journal, err := f.upper.find(e.name + journalSuffix)
-		if err != nil || journal != nil && !f.isStartUp(journal) {
-			return true, err
-		}
-	}
-	return !isCopy && !f.isStartUp(e), nil
-}
-
-// eachCover visits the pairs of entries that the disk and the pack have at one path. It visits two folders that merge
-// before their content. It reads the pack's folders only, so a folder with many uploads costs nothing.
-func (f files) eachCover(folder string, visit func(own, theirs *entry) error) error {
-	return f.pack.eachIn(folder, func(name string) error {
-		own, err := f.upper.find(name)
-		if own == nil {
+		c, err := f.classifyAlone(e)
+		if c == copied || err != nil {
 			return err
+		}
+		return visit(e, c)
+	})
+}
+
+// updateCovered adds the pack's entries that the disk hides by now to record.Covered. It visits each file that hides one.
+// It reads the pack's folders only, so a folder with many uploads costs nothing.
+func (f files) updateCovered(visit func(*entry, class)) (isChanged bool, err error) {
+	describe := func(name string, needsDigest bool) error {
+		o, isKnown := f.Covered[name]
+		if isKnown && (!needsDigest || o.Digest != "" || o.Access.Mode.IsDir()) {
+			return nil
 		}
 		theirs, err := f.pack.find(name)
 		if theirs == nil {
 			return err
 		}
-		merges := own.mergesWith(theirs)
-		if err := visit(own, theirs); errors.Is(err, fs.SkipDir) {
-			return nil
-		} else if err != nil || !merges {
+		if o = theirs.original(); needsDigest && !theirs.IsDir() {
+			if o.Digest, err = theirs.digest(); err != nil {
+				return err
+			}
+		}
+		f.Covered[name], isChanged = o, true
+		return nil
+	}
+	var update func(name string) error
+	update = func(name string) error {
+		own, err := f.upper.find(name)
+		if own == nil || isNoise(name, own.Mode()) {
 			return err
 		}
-		return f.eachCover(name, visit)
-	})
+		if err := describe(name, false); err != nil {
+			return err
+		}
+		hidesFolder := f.Covered[name].Access.Mode.IsDir()
+		if hidesFolder && own.isTransparent() {
+			return f.pack.eachIn(name, update)
+		}
+		if !own.IsDir() {
+			c, err := f.classify(own)
+			if visit(own, c); c == copied || err != nil {
+				return err
+			}
+		}
+		if hidesFolder {
+			return f.pack.eachBelow(name, func(theirs *entry) error { return describe(theirs.name, true) })
+		}
+		return describe(name, true)
+	}
+	err = f.pack.eachIn("/", update)
+	return isChanged, err
 }
 
-// listCovered returns the present value for record.Covered.
-func (f files) listCovered() (map[string]original, error) {
-	covered := map[string]original{}
-	return covered, f.eachCover("/", func(own, theirs *entry) (err error) {
-		if f.isNoise(own.name, own.Mode()) {
-			return fs.SkipDir
-		}
-		o := theirs.original()
-		o.Digest = f.Covered[own.name].Digest
-		if o.Digest == "" && !own.mergesWith(theirs) && (!own.isCopyOf(o) || own.hasJournal()) {
-			o.Digest, err = theirs.digest()
-		}
-		covered[own.name] = o
-		return err
-	})
+func ignore(err, expected error) error {
+	if errors.Is(err, expected) {
+		return nil
+	}
+	return err
 }

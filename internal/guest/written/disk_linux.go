@@ -4,15 +4,22 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
+	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
+
+// maxDigested limits the size of a start-up file that has a stamp.Digest.
+const maxDigested = 1 << 20
 
 // Setup is what a release says about the files of a disk. Its paths are absolute.
 type Setup struct {
@@ -34,11 +41,12 @@ func (e ConflictError) Error() string { return guestwire.DescribeConflicts(e) }
 type Disk struct {
 	mu sync.Mutex
 	files
-	hadData bool // at Begin
-	// coveredBefore is record.Covered at Begin.
-	coveredBefore map[string]original
-	isStarting    bool
-	level         codes.Written
+	began   time.Time // by the clock of the file system
+	hadData bool      // at Begin
+	// hiders has the files that hid one of the pack at Begin, if the disk had data: the inode of a copy, or else 0.
+	hiders     map[string]uint64
+	isStarting bool
+	hasData    bool
 }
 
 // Begin accepts the pack that Fit has prepared the disk for. Call it before the agent writes to the root file system.
@@ -48,23 +56,23 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	fitsAgain := f.Next != nil && f.Layers != "" && !slices.Equal(f.Ephemeral, s.Ephemeral)
-	f.Ephemeral, f.Mounted = s.Ephemeral, s.Mounted
-	if fitsAgain {
-		if err := f.save(home); err != nil {
-			return nil, nil, err
-		}
-		return nil, nil, ErrFitAgain
-	}
+	f.Ephemeral = s.Ephemeral
 	if next := f.Next; next != nil {
+		if !slices.Equal(next.Ephemeral, s.Ephemeral) {
+			if err := f.save(home); err != nil {
+				return nil, nil, err
+			}
+			return nil, nil, ErrFitAgain
+		}
 		isMounted := func(name string) bool { return isWithin(name, s.Mounted) }
-		conflicts := slices.Sorted(slices.Values(slices.DeleteFunc(next.Conflicts, isMounted)))
+		conflicts := slices.DeleteFunc(next.Conflicts, isMounted)
 		if s.GuardsData && len(conflicts) > 0 {
 			return nil, nil, ConflictError(conflicts)
 		}
 		hidden = append(conflicts, slices.DeleteFunc(next.Doubts, isMounted)...)
-		f.Layers, f.Covered, f.Next = next.Layers, nil, nil
+		f.accept(next)
 	}
+	f.Mounted, f.IsComplete = s.Mounted, false
 	d := &Disk{files: f, isStarting: true}
 	if err := d.takeStock(); err != nil {
 		return nil, nil, err
@@ -72,21 +80,77 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 	return d, hidden, nil
 }
 
+// accept makes the record describe the pack of a fitting.
+func (r *record) accept(next *fitting) {
+	r.Pack, r.Layers, r.Next = next.Pack, next.Layers, nil
+	for name, o := range next.Covered { // any order: the entries are independent
+		if r.Covered[name] = o; o == (original{}) {
+			delete(r.Covered, name)
+		}
+	}
+	if gone := listSetAside(next.Steps); len(gone) > 0 {
+		for name := range r.StartUp { // any order: the entries are independent
+			if gone.covers(name) {
+				r.StartUp[name] = stamp{}
+			}
+		}
+	}
+}
+
 // takeStock forgets the start-up files that have become data, before a program can change others.
-func (d *Disk) takeStock() (err error) {
-	maps.DeleteFunc(d.StartUp, func(name string, listed stamp) bool {
-		e, findErr := d.upper.find(name)
-		err = errors.Join(err, findErr)
-		return e == nil && listed != stamp{} || e != nil && !d.isStartUp(e)
+func (d *Disk) takeStock() error {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &now); err != nil {
+		return os.NewSyscallError("clock_gettime", err)
+	}
+	d.began = time.Unix(now.Unix())
+	for name, listed := range d.StartUp { // any order: a file that is forgotten was data before
+		e, err := d.upper.find(name)
+		c := data
+		if e != nil && !e.IsDir() {
+			c, err = d.classify(e)
+		}
+		if err != nil {
+			return err
+		}
+		if c == data && (e != nil || listed != stamp{}) {
+			delete(d.StartUp, name)
+		}
+	}
+	level, err := d.findLevel()
+	if d.hadData = level == codes.WrittenData; !d.hadData || err != nil {
+		return err
+	}
+	d.hiders = map[string]uint64{}
+	_, err = d.updateCovered(func(e *entry, c class) {
+		if d.hiders[e.name] = 0; c == copied {
+			d.hiders[e.name] = e.stat().Ino
+		}
 	})
-	if err == nil {
-		d.hadData, err = d.hasDataBelow("/")
-	}
-	if err == nil {
-		d.Covered, err = d.listCovered()
-	}
-	d.coveredBefore, d.IsComplete = d.Covered, false
 	return err
+}
+
+// findLevel counts each file that the record does not list as data. It stops at the first.
+func (d *Disk) findLevel() (codes.Written, error) {
+	if d.Witness != "" {
+		if e, err := d.upper.findDirectly(d.Witness); err == nil && e != nil && !e.IsDir() && d.counts(e, d.Mounted) {
+			if c, err := d.classifyAlone(e); c == data && err == nil {
+				return codes.WrittenData, nil
+			}
+		}
+	}
+	level := codes.WrittenNothing
+	err := d.eachWritten("/", d.Mounted, func(e *entry, c class) error {
+		if c == data {
+			level, d.Witness = codes.WrittenData, e.name
+			return fs.SkipAll
+		}
+		if !d.StartUp[e.name].IsGiven {
+			level = codes.WrittenAtStartUp
+		}
+		return nil
+	})
+	return level, ignore(err, fs.SkipAll)
 }
 
 // StartPrograms records the files that the agent has made since Begin. They are start-up files, but give no reason to
@@ -94,7 +158,11 @@ func (d *Disk) takeStock() (err error) {
 func (d *Disk) StartPrograms() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return errors.Join(d.listStartUp(time.Now(), true), d.save(d.home))
+	listErr := d.listStartUp(time.Now(), true)
+	if err := d.save(d.home); err != nil {
+		return errors.Join(listErr, err)
+	}
+	return errors.Join(listErr, os.RemoveAll(filepath.Join(d.home, asideFolder)))
 }
 
 // EndStartUp records the start-up files. Whatever is written after the given time is data. Only the first call counts.
@@ -108,58 +176,91 @@ func (d *Disk) EndStartUp(at time.Time) error {
 	return errors.Join(d.listStartUp(at, false), d.save(d.home))
 }
 
-// listStartUp adds the files that were last changed before a time. On a disk that had data, a new file may be data
-// under a new name. There it adds only the known paths, and files that have just begun to hide the pack's.
-func (d *Disk) listStartUp(before time.Time, isGiven bool) (err error) {
-	add := func(e *entry) error {
-		if e != nil && !e.IsDir() && !d.isStartUp(e) && !time.Unix(e.stat().Ctim.Unix()).After(before) {
-			listed := e.stamp()
-			listed.IsGiven = isGiven
-			d.StartUp[e.name] = listed
-		}
-		return nil
+// listStartUp adds the files that were last changed before a time.
+func (d *Disk) listStartUp(before time.Time, isGiven bool) error {
+	isMapped := func(string) bool { return false }
+	if !isGiven {
+		mapped := sync.OnceValue(listMapped)
+		isMapped = func(name string) bool { return mapped()[name] }
 	}
-	if d.Covered, err = d.listCovered(); err != nil {
+	add := func(e *entry, c class) error {
+		if c != data || time.Unix(e.stat().Ctim.Unix()).After(before) || isMapped(e.name) {
+			return nil
+		}
+		return d.addStartUp(e, isGiven)
+	}
+	switch {
+	case d.hadData:
+		return d.eachRewritten(add)
+	case !isGiven:
+		if _, err := d.updateCovered(func(*entry, class) {}); err != nil {
+			return err
+		}
+	}
+	return d.eachWritten("/", d.Mounted, add)
+}
+
+// eachRewritten visits the files that may be start-up files on a disk that had data. There, a new file may be data under
+// a new name. So it visits only the paths of earlier start-up files, and the files that have just begun to differ from
+// the pack's. It omits an older file that a program has moved to such a path.
+func (d *Disk) eachRewritten(visit func(*entry, class) error) error {
+	names := slices.Collect(maps.Keys(d.StartUp))
+	_, err := d.updateCovered(func(e *entry, c class) {
+		if inode, didHide := d.hiders[e.name]; c == data && (!didHide || inode != 0) {
+			names = append(names, e.name)
+		}
+	})
+	if err != nil {
 		return err
 	}
-	if !d.hadData {
-		return d.eachWritten("/", add)
-	}
-	names := slices.Collect(maps.Keys(d.StartUp))
-	for name, o := range d.Covered { // any order: the files are independent
-		if _, was := d.coveredBefore[name]; !was && o.Digest != "" {
-			names = append(names, name)
+	for _, name := range names {
+		e, err := d.upper.find(name)
+		if err != nil {
+			return err
+		} else if e == nil || e.IsDir() {
+			continue
+		}
+		c, err := d.classifyAlone(e)
+		if inode := e.stat().Ino; err == nil && c == data && (inode == d.StartUp[name].Inode || inode == d.hiders[name] || e.isBornSince(d.began)) {
+			err = visit(e, c)
+		}
+		if err != nil {
+			return err
 		}
 	}
-	for _, name := range names {
-		e, findErr := d.upper.find(name)
-		err = errors.Join(err, findErr, add(e))
+	return nil
+}
+
+func (d *Disk) addStartUp(e *entry, isGiven bool) (err error) {
+	listed := e.stamp()
+	if _, hides := d.Covered[e.name]; hides && e.Size() <= maxDigested {
+		if listed.Digest, err = e.digest(); err != nil {
+			return ignore(err, fs.ErrNotExist)
+		}
+		if now, err := d.upper.find(e.name); now == nil || now.stamp() != e.stamp() { // the digest may be that of data
+			return err
+		}
 	}
-	return err
+	listed.IsGiven = isGiven
+	d.StartUp[e.name] = listed
+	return nil
 }
 
 // Level reads the disk, until it has found data once.
 func (d *Disk) Level() (codes.Written, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.hadData || d.level == codes.WrittenData {
+	if d.hadData || d.hasData {
 		return codes.WrittenData, nil
 	}
-	level := codes.WrittenNothing
-	err := d.eachWritten("/", func(e *entry) error {
-		switch isListed := d.isStartUp(e); {
-		case !isListed && !d.isStarting:
-			level = codes.WrittenData
-			return fs.SkipAll
-		case !isListed || !d.StartUp[e.name].IsGiven:
-			level = codes.WrittenAtStartUp
-		}
-		return nil
-	})
-	if err != nil && !errors.Is(err, fs.SkipAll) {
+	level, err := d.findLevel()
+	if err != nil {
 		return "", err
 	}
-	d.level = level
+	if level == codes.WrittenData && d.isStarting {
+		return codes.WrittenAtStartUp, nil
+	}
+	d.hasData = level == codes.WrittenData
 	return level, nil
 }
 
@@ -168,15 +269,16 @@ func (d *Disk) Level() (codes.Written, error) {
 func (d *Disk) Record(isLast bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	covered, err := d.listCovered()
-	if err != nil || !isLast && maps.Equal(covered, d.Covered) {
+	isChanged, err := d.updateCovered(func(*entry, class) {})
+	if !isLast && !isChanged {
 		return err
 	}
-	d.Covered, d.IsComplete = covered, isLast
-	return d.save(d.home)
+	d.IsComplete = isLast && err == nil
+	return errors.Join(err, d.save(d.home))
 }
 
-// FindConflict returns the path of the data that would hide a file of a later pack, or "".
+// FindConflict returns the path of the data that would hide a file of a later pack, or "". The caller omits the paths
+// that the later release gives up or mounts over.
 func (d *Disk) FindConflict(next guestwire.PackFile) (string, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -184,11 +286,14 @@ func (d *Disk) FindConflict(next guestwire.PackFile) (string, error) {
 	if own == nil || own.isWhiteout() {
 		return "", err
 	}
-	present, err := d.pack.findDirectly(next.Path)
-	if err != nil {
+	if follows, err := d.followsDatabase(own.name); follows || err != nil {
 		return "", err
 	}
-	if isData, err := d.isData(own, present != nil && own.isCopyOf(present.original())); !isData || err != nil {
+	if hasData, err := d.hasDataAt(own); !hasData || err != nil {
+		return "", err
+	}
+	present, err := d.pack.findDirectly(next.Path)
+	if err != nil {
 		return "", err
 	}
 	for _, e := range []*entry{present, own} {
@@ -196,7 +301,7 @@ func (d *Disk) FindConflict(next guestwire.PackFile) (string, error) {
 			continue
 		}
 		if digest, err := e.digest(); digest == next.Digest || err != nil {
-			return "", err
+			return "", ignore(err, fs.ErrNotExist)
 		}
 	}
 	return own.name, nil
@@ -208,10 +313,10 @@ func (d *Disk) findHider(name string) (*entry, error) {
 	for part := range strings.SplitSeq(strings.TrimPrefix(name, "/"), "/") {
 		at = path.Join(at, part)
 		own, err := d.upper.find(at)
-		if own == nil || d.isNoise(at, own.Mode()) {
+		if own == nil || isNoise(at, own.Mode()) {
 			return nil, err
 		}
-		if at == name || !own.mergesWith(own) {
+		if at == name || !own.isTransparent() {
 			return own, nil
 		}
 	}

@@ -1,19 +1,22 @@
 package written
 
 import (
-	"crypto/sha256"
 	"errors"
-	"fmt"
 	"io"
 	"io/fs"
 	"os"
 	"path"
+	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
+
+// packTime is the time of a pack's files, unless they come from a package or an image.
+var packTime = time.Date(2025, time.January, 1, 0, 0, 0, 0, time.UTC)
 
 // tree is a folder whose entries are named by absolute paths.
 type tree string
@@ -41,19 +44,44 @@ func (t tree) find(name string) (*entry, error) {
 	return &entry{info, t, name}, nil
 }
 
+// findDirectly is find for a path whose folders may be links. It follows none.
+func (t tree) findDirectly(name string) (*entry, error) {
+	if folder := path.Dir(name); folder != "/" {
+		if parent, err := t.findDirectly(folder); parent == nil || !parent.IsDir() {
+			return nil, err
+		}
+	}
+	return t.find(name)
+}
+
+// eachBelow visits the entries below a folder, each folder before its content.
+func (t tree) eachBelow(folder string, visit func(*entry) error) error {
+	return t.eachIn(folder, func(name string) error {
+		e, err := t.find(name)
+		if e == nil {
+			return err
+		}
+		if err := visit(e); err != nil || !e.IsDir() {
+			return err
+		}
+		return t.eachBelow(name, visit)
+	})
+}
+
 // eachIn visits the entries of a folder in any order. It reads no further than its visits get.
 func (t tree) eachIn(folder string, visit func(name string) error) error {
-	f, err := os.Open(string(t) + folder)
+	f, err := os.OpenFile(string(t)+folder, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
 	if isAbsent(err) {
 		return nil
 	} else if err != nil {
 		return err
 	}
 	defer f.Close()
+	prefix := strings.TrimSuffix(folder, "/") + "/"
 	for {
 		names, err := f.Readdirnames(256)
 		for _, name := range names {
-			if err := visit(path.Join(folder, name)); err != nil {
+			if err := visit(prefix + name); err != nil {
 				return err
 			}
 		}
@@ -75,7 +103,14 @@ func (e *entry) stamp() stamp {
 }
 
 func (e *entry) original() original {
-	return original{Size: e.Size(), Modified: e.ModTime().UnixNano(), Access: e.access()}
+	return original{Inode: uint32(e.stat().Ino), Size: e.Size(), Modified: e.ModTime().UnixNano(), Access: e.access()}
+}
+
+// isBornSince reports whether the file was created at a time or later. A rename creates none.
+func (e *entry) isBornSince(t time.Time) bool {
+	var st unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, e.file(), unix.AT_SYMLINK_NOFOLLOW, unix.STATX_BTIME, &st)
+	return err == nil && st.Mask&unix.STATX_BTIME != 0 && !time.Unix(st.Btime.Sec, int64(st.Btime.Nsec)).Before(t)
 }
 
 // isWhiteout reports whether the entry stands for a deleted one of the pack.
@@ -86,27 +121,21 @@ func (e *entry) hasAttribute(name string) bool {
 	return err == nil
 }
 
-// mergesWith reports whether the overlay shows the content of both folders. A folder that a program has deleted and
-// made again is opaque.
-func (e *entry) mergesWith(pack *entry) bool {
-	return e.IsDir() && pack != nil && pack.IsDir() && !e.hasAttribute("trusted.overlay.opaque")
-}
+// isTransparent reports whether the entry is a folder through which a folder of the pack would show. A folder that a
+// program has renamed, or deleted and made again, is opaque.
+func (e *entry) isTransparent() bool { return e.IsDir() && !e.hasAttribute("trusted.overlay.opaque") }
 
 // isCopyOf reports whether the entry has the content of the pack's. Any write would have given it the present time.
 func (e *entry) isCopyOf(o original) bool {
 	return !e.IsDir() && e.Mode().Type() == o.Access.Mode.Type() && e.Size() == o.Size && e.ModTime().UnixNano() == o.Modified
 }
 
-// hasJournal reports whether SQLite keeps a part of the entry's content beside it. The entry is then no mere copy,
-// whatever its time.
-func (e *entry) hasJournal() bool {
-	info, err := os.Lstat(e.file() + journalSuffix)
-	return err == nil && info.Size() > 0
+// seemsCopied stands in for isCopyOf if the record does not describe the pack's file.
+func (e *entry) seemsCopied() bool {
+	return e.Mode().IsRegular() && e.ModTime().Equal(packTime) && e.hasAttribute("trusted.overlay.origin")
 }
 
-const journalSuffix = "-wal"
-
-// digest is that of a guestwire.PackFile. For a folder it covers all that the folder contains.
+// digest is that of a guestwire.PackFile.
 func (e *entry) digest() (string, error) {
 	switch {
 	case e.Mode().IsRegular():
@@ -119,26 +148,8 @@ func (e *entry) digest() (string, error) {
 	case e.Mode()&fs.ModeSymlink != 0:
 		target, err := os.Readlink(e.file())
 		return guestwire.DigestOfLink(target), err
-	case !e.IsDir():
-		return e.Mode().Type().String(), nil
 	}
-	children, err := os.ReadDir(e.file())
-	if err != nil {
-		return "", err
-	}
-	sum := sha256.New()
-	for _, child := range children {
-		info, err := child.Info()
-		if err != nil {
-			return "", err
-		}
-		digest, err := (&entry{info, e.tree, path.Join(e.name, child.Name())}).digest()
-		if err != nil {
-			return "", err
-		}
-		fmt.Fprintf(sum, "%q %s\n", child.Name(), digest)
-	}
-	return fmt.Sprintf("%x", sum.Sum(nil)), nil
+	return e.Mode().Type().String(), nil
 }
 
 // hasContentOf reports whether two entries that are no folders have equal content.

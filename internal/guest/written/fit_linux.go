@@ -3,37 +3,76 @@ package written
 import (
 	"errors"
 	"io/fs"
-	"maps"
 	"os"
-	"path"
 	"path/filepath"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/store/run"
 )
 
-// packTime is the latest time that a file of a pack has, unless its build has chosen another.
-var packTime = time.Date(2025, time.January, 1, 0, 0, 0, 0, time.UTC)
+// startUpTime is the time that a new pack gives to the start-up files.
+var startUpTime = packTime.Add(-time.Hour)
 
-// Fit removes from a disk what would hide the files of a new pack, except data. It does nothing if the disk has last
-// run with these layers. home is the disk's folder, whose overlay must not be mounted yet. Fit can rerun after a crash.
-func Fit(home, layers string) (isNewPack bool, err error) {
+// Pack describes the files in a disk's PackFolder.
+type Pack struct {
+	Name   string // differs whenever the files do
+	Layers []Layer
+}
+
+// Layer is one of the folders that make up a Pack.
+type Layer struct {
+	ID     string // equal for layers with equal files; "" if unknown
+	Folder string
+}
+
+func (p Pack) layerIDs() (ids []string) {
+	for _, l := range p.Layers {
+		ids = append(ids, l.ID)
+	}
+	return ids
+}
+
+// Fit takes from a disk what would hide the files of a new pack, except data. It does nothing if the disk has last run
+// with this pack. home is the disk's folder, whose overlay must not be mounted yet. Fit can rerun after a crash.
+// isOtherPack is false if the previous boot had this pack too.
+func Fit(home string, pack Pack) (isOtherPack bool, err error) {
 	f, err := openFiles(home)
-	if err != nil || f.Layers == layers && f.Next == nil {
+	switch {
+	case err != nil, f.Pack == pack.Name && f.Next == nil:
 		return false, err
-	}
-	isNewPack, f.Next = f.Layers != layers, &fitting{Layers: layers}
-	if !isNewPack { // another pack was tried, and no program has run with it
+	case f.Next == nil:
+	case f.Next.Pack == pack.Name && slices.Equal(f.Next.Ephemeral, f.Ephemeral):
+		return true, f.takeSteps(f.Next.Steps)
+	default: // no program has run with that pack
+		if err := f.undoSteps(f.Next.Steps); err != nil {
+			return true, err
+		}
 		f.Next = nil
-		return false, f.save(home)
+		if err := f.save(home); err != nil || f.Pack == pack.Name {
+			return true, err
+		}
 	}
-	if err := errors.Join(f.dropNoise(), f.fitCovers()); err != nil {
+	if err := os.RemoveAll(filepath.Join(home, asideFolder)); err != nil {
 		return true, err
 	}
-	return true, errors.Join(f.dropLeftovers(), f.backdateStartUp(), f.save(home))
+	if slices.Contains(f.Ephemeral, run.WholeDisk) {
+		if err := f.upper.eachIn("/", func(name string) error { return os.RemoveAll(string(f.upper) + name) }); err != nil {
+			return true, err
+		}
+	}
+	if err := f.upper.eachIn("/", func(string) error { return fs.SkipAll }); err == nil { // empty: it fits any release
+		empty := record{Pack: pack.Name, Layers: pack.layerIDs(), Ephemeral: f.Ephemeral}
+		return true, empty.save(home)
+	}
+	f.hasOtherPack = true
+	noiseErr := f.dropNoise()
+	next, planErr := plan(f, pack)
+	f.Next = next
+	// A full disk that has no room for the record still runs the new files.
+	return true, errors.Join(noiseErr, planErr, f.backdateStartUp(), f.save(home), f.takeSteps(next.Steps))
 }
 
 // SetEphemeral tells the next Fit the ephemeral paths of its release, so that Begin need not return ErrFitAgain.
@@ -46,24 +85,10 @@ func SetEphemeral(home string, paths []string) error {
 	return r.save(home)
 }
 
-// dropNoise removes the ephemeral paths, and the files of the noisy folders. It leaves the folders, which a program may
-// have made only at its first start.
+// dropNoise removes the files of the noisy folders. It leaves the folders, which a program may have made only at its
+// first start.
 func (f files) dropNoise() error {
-	upper, err := os.OpenRoot(string(f.upper))
-	if err != nil {
-		return err
-	}
-	defer upper.Close()
 	var errs []error
-	for _, name := range f.Ephemeral {
-		if name == "/" {
-			errs = append(errs, f.upper.eachIn(name, func(name string) error { return upper.RemoveAll(name[1:]) }))
-		} else if e, err := f.upper.findDirectly(name); e != nil {
-			errs = append(errs, upper.RemoveAll(name[1:]))
-		} else {
-			errs = append(errs, err)
-		}
-	}
 	for _, folder := range noisyFolders {
 		e, err := f.upper.findDirectly(folder)
 		if e != nil && e.IsDir() {
@@ -76,143 +101,33 @@ func (f files) dropNoise() error {
 		}
 		errs = append(errs, err)
 	}
-	return errors.Join(append(errs, f.dropCaches("/"))...)
-}
-
-// findDirectly is find for a path whose folders may be links. It follows none.
-func (t tree) findDirectly(name string) (*entry, error) {
-	if name != "/" {
-		if parent, err := t.findDirectly(path.Dir(name)); parent == nil || !parent.IsDir() {
-			return nil, err
-		}
-	}
-	return t.find(name)
-}
-
-// dropCaches removes the caches in one folder. Python trusts a compiled file while the size and time of its source are
-// unchanged, and all files of a pack have the same time.
-func (f files) dropCaches(folder string) (err error) {
-	for _, name := range cacheNames {
-		cache, findErr := f.upper.find(path.Join(folder, name))
-		if err = errors.Join(err, findErr); cache != nil && cache.IsDir() {
-			err = errors.Join(err, os.RemoveAll(cache.file()))
-		}
-	}
-	return err
-}
-
-func (f files) fitCovers() error {
-	return f.eachCover("/", func(own, theirs *entry) error {
-		if own.mergesWith(theirs) {
-			return errors.Join(f.dropCaches(own.name), f.followAccess(own, theirs))
-		}
-		return f.fitCover(own, theirs)
-	})
-}
-
-// followAccess gives a folder the owner and mode that the new pack has, unless a program has chosen others.
-func (f files) followAccess(own, theirs *entry) error {
-	was, known := f.Covered[own.name]
-	if now := theirs.access(); known && own.access() == was.Access && now != was.Access {
-		return errors.Join(os.Lchown(own.file(), int(now.UID), int(now.GID)), os.Chmod(own.file(), now.Mode))
-	}
-	return nil
-}
-
-// fitCover decides about an entry of the disk that hides one of the new pack.
-func (f files) fitCover(own, theirs *entry) error {
-	was, known := f.Covered[own.name]
-	isCopy := own.isCopyOf(was) || !known && !f.IsComplete && own.seemsCopied()
-	switch {
-	case guestwire.IsWrittenByAgent(own.name):
-		return nil
-	case f.isNoise(own.name, own.Mode()):
-		return os.RemoveAll(own.file())
-	case isCopy && known && was.Access != theirs.access() && !own.hasJournal():
-		return os.Remove(own.file())
-	}
-	if isSame, err := own.hasContentOf(theirs); isSame || err != nil {
-		return err
-	}
-	if was.Digest != "" {
-		if now, err := theirs.digest(); now == was.Digest || err != nil {
-			return err
-		}
-	}
-	isData, err := f.isData(own, isCopy)
-	isChanged := was.Digest != "" || isCopy || f.IsComplete
-	switch {
-	case err != nil:
-		return err
-	case !isData, own.isWhiteout() && isChanged:
-		return f.makeWay(own)
-	case isChanged:
-		f.Next.Conflicts = append(f.Next.Conflicts, own.name)
-	default:
-		f.Next.Doubts = append(f.Next.Doubts, own.name)
-	}
-	return nil
-}
-
-// seemsCopied stands in for isCopyOf if the record does not describe the previous pack's file.
-func (e *entry) seemsCopied() bool {
-	return e.Mode().IsRegular() && !e.ModTime().After(packTime) && e.hasAttribute("trusted.overlay.origin")
-}
-
-// makeWay removes an entry that is no data, with the journal that fits only that entry.
-func (f files) makeWay(own *entry) error {
-	if _, isListed := f.StartUp[own.name]; isListed {
-		f.StartUp[own.name] = stamp{}
-	}
-	if own.hasJournal() {
-		if err := os.Remove(own.file() + journalSuffix); err != nil {
-			return err
-		}
-	}
-	return os.RemoveAll(own.file())
-}
-
-// dropLeftovers removes the copies of files that the new pack lacks, and then their empty folders.
-func (f files) dropLeftovers() (err error) {
-	for _, name := range slices.Backward(slices.Sorted(maps.Keys(f.Covered))) {
-		if theirs, _ := f.pack.find(name); theirs != nil { // after an error, only copies go
-			continue
-		}
-		own, findErr := f.upper.findDirectly(name)
-		switch err = errors.Join(err, findErr); {
-		case own == nil:
-		case own.IsDir():
-			err = errors.Join(err, f.dropCaches(name), removeIfEmpty(own.file()))
-		case own.isWhiteout(), own.isCopyOf(f.Covered[name]) && !own.hasJournal():
-			err = errors.Join(err, os.Remove(own.file()))
-		}
-	}
-	return err
-}
-
-func removeIfEmpty(folder string) error {
-	if err := os.Remove(folder); !errors.Is(err, unix.ENOTEMPTY) {
-		return err
-	}
-	return nil
+	return errors.Join(errs...)
 }
 
 // backdateStartUp makes the start-up files older than those of the pack, which is what they are. Otherwise make, or
 // Django's collectstatic, would never renew them.
 func (f files) backdateStartUp() error {
-	before := unix.NsecToTimespec(packTime.Add(-time.Hour).UnixNano())
+	before := unix.NsecToTimespec(startUpTime.UnixNano())
 	for name, listed := range f.StartUp { // any order: the files are independent
+		if listed.IsGiven || listed.Modified <= before.Nano() {
+			continue
+		}
 		own, err := f.upper.find(name)
 		if err != nil {
 			return err
 		}
-		if own == nil || listed != own.stamp() || listed.Modified <= before.Nano() {
+		if own == nil || own.IsDir() || own.stat().Nlink > 1 { // another name of the file may be data
+			continue
+		}
+		if c, err := f.classify(own); err != nil {
+			return err
+		} else if c != startUp {
 			continue
 		}
 		if err := unix.UtimesNanoAt(unix.AT_FDCWD, own.file(), []unix.Timespec{before, before}, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 			return &fs.PathError{Op: "set the time of", Path: name, Err: err}
 		}
-		listed.Modified = before.Nano()
+		listed.Inode, listed.Modified = own.stat().Ino, before.Nano()
 		f.StartUp[name] = listed
 	}
 	return nil

@@ -21,21 +21,28 @@ var cacheNames = []string{".cache", "__pycache__"}
 // isWithin reports whether name is one of the folders, or lies below one.
 func isWithin(name string, folders []string) bool {
 	return slices.ContainsFunc(folders, func(folder string) bool {
-		return name == folder || strings.HasPrefix(name, strings.TrimSuffix(folder, "/")+"/")
+		rest, has := strings.CutPrefix(name, folder)
+		return has && (rest == "" || rest[0] == '/' || folder == "/")
 	})
 }
 
-// isNoise judges one entry. The caller has judged the folders above it.
-func (r *record) isNoise(name string, mode fs.FileMode) bool {
+// isNoise judges one entry by the rules that hold for every app. The caller has judged the folders above it.
+func isNoise(name string, mode fs.FileMode) bool {
 	base := path.Base(name)
 	switch {
-	case isWithin(name, noisyFolders), isWithin(name, r.Ephemeral), guestwire.IsWrittenByAgent(name):
+	case isWithin(name, noisyFolders), guestwire.IsWrittenByAgent(name):
 		return true
 	case mode.IsDir():
 		return slices.Contains(cacheNames, base)
 	case mode&(fs.ModeSocket|fs.ModeNamedPipe) != 0, path.Ext(base) == ".pid", base == ".bash_history":
 		return true
+	case strings.HasSuffix(base, "-shm"): // SQLite rebuilds this index from its journal
+		return true
+	}
+	stem, isLog := strings.CutSuffix(base, ".log")
+	if !isLog || strings.Trim(stem, "0123456789") == "" { // LevelDB and Kafka number their files
+		return false
 	}
 	folder := path.Base(path.Dir(name))
-	return path.Ext(base) == ".log" && (folder == "log" || folder == "logs" || folder == "_logs")
+	return folder == "log" || folder == "logs" || folder == "_logs"
 }
