@@ -29,7 +29,7 @@ func filesIn(t *testing.T, dir string) (out []string) {
 	return out
 }
 
-// New layers remove the compiled files of their sources, once. Other folders are not even searched.
+// /tmp is emptied at each boot; /var/tmp is not.
 func TestTmpIsEmptied(t *testing.T) {
 	upper := t.TempDir()
 	if err := emptyTmp(upper); err != nil {
