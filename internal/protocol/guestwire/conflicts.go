@@ -59,7 +59,7 @@ func ReadPackFiles(r io.Reader, visit func(PackFile) error) error {
 		var sizeErr, pathErr error
 		f.Size, sizeErr = strconv.ParseInt(size, 10, 64)
 		f.Path, pathErr = strconv.Unquote(quoted)
-		if errors.Join(sizeErr, pathErr) != nil || !path.IsAbs(f.Path) || path.Clean(f.Path) != f.Path {
+		if errors.Join(sizeErr, pathErr) != nil || f.Size < 0 || f.Path == "/" || !path.IsAbs(f.Path) || path.Clean(f.Path) != f.Path {
 			return fmt.Errorf("%.200q describes no file of a pack", lines.Text())
 		}
 		if err := visit(f); err != nil {
