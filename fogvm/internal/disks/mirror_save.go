@@ -37,6 +37,13 @@ func (s *Store) SaveCopy(ctx context.Context, id string, files disklog.Files, wh
 	if err != nil {
 		return err
 	}
+	note, err := loadCopyNote(s.runDir(id))
+	if err == nil && note.Owner != "" && !exists(s.VolumesOf(id)) { // a former holder without volumes has no folder for checkpoints
+		err = s.noteOwner(id, note.Owner)
+	}
+	if err != nil {
+		return err
+	}
 	c := Checkpoint{VM: id, Name: savedCopyPrefix, Why: why, Pack: cmp.Or(l.VM.Pack, l.Pack)}
 	return s.saveParts(ctx, c, partPaths{diskPart: files.Disks[0], volumesPart: files.Disks[1]})
 }
