@@ -87,8 +87,9 @@ func PlanRestore(ctx context.Context, c *client.Client, i api.Instance, replicas
 		if err != nil {
 			return nil, err
 		}
-		if d.To == nil && i.Spec.Labels[plan.VolumesLabel] == "" && appinfo.ServingPack(i) == i.Pack {
-			return nil, usererr.Errorf(api.ExitUsage, "only the volumes of checkpoint %s would return, and the present release of %s has none; nothing was changed", name, i.Name).
+		needsVolumes := d.To == nil || saved.HasVolumes && saved.Pack != i.Pack && d.Change == nil
+		if needsVolumes && i.Spec.Labels[plan.VolumesLabel] == "" && appinfo.ServingPack(i) == i.Pack {
+			return nil, usererr.Errorf(api.ExitUsage, "checkpoint %s has volumes, and the present release of %s has none; nothing was changed", name, i.Name).
 				Hint("ship it with its volumes again; or return to that release with its disk: {form checkpoint restore %s %s --with-pack}", i.Name, name)
 		}
 		if p.disks[r.Slot] = d; p.LeftOut.Why == "" {
