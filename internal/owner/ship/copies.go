@@ -36,6 +36,10 @@ func beginsToStore(ctx context.Context, c *client.Client, s *store.Store, p *Pla
 	if len(p.Root.Run.Volumes) > 0 {
 		return !appinfo.SpecHasVolumes(p.Before)
 	}
+	return endsStoringNothing(ctx, c, s, p)
+}
+
+func endsStoringNothing(ctx context.Context, c *client.Client, s *store.Store, p *Plan) bool {
 	present := c.FindRoot(ctx, s, p.Before.Pack)
 	return present != nil && storesNothing(present) && !storesNothing(p.Root)
 }

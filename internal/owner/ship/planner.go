@@ -235,10 +235,16 @@ func (pl *planner) completeSpec(ctx context.Context) (err error) {
 }
 
 func (pl *planner) refuseSplit(ctx context.Context) error {
-	if p := pl.plan; !p.IsNew() && !pl.request.SeparateData && !storesNothing(p.Root) {
-		return lifecycle.RefuseSplit(ctx, pl.c, pl.now, p.After.Replicas, p.After.Partition)
+	p, r := pl.plan, pl.request
+	if p.IsNew() || r.SeparateData || storesNothing(p.Root) {
+		return nil
 	}
-	return nil
+	isNumberGiven := r.Replicas > 0 || p.Root.Run.Replicas > 0 || p.Root.Run.Project != ""
+	if p.After.Replicas > 1 && p.After.Partition != crdt.PartitionFence && !isNumberGiven && r.Swap == nil && !r.IsRollback && endsStoringNothing(ctx, pl.c, pl.store, p) {
+		return usererr.Errorf(api.ExitFailed, "%s begins to store data, and each of its %d replicas would keep its own; nothing was changed", pl.name, p.After.Replicas).
+			Hint("to keep the data in one version, with copies, add --replicas 1").Hint("if each replica may have its own data, add --separate-data")
+	}
+	return lifecycle.RefuseSplit(ctx, pl.c, pl.now, p.After.Replicas, p.After.Partition)
 }
 
 // reviewPlan checks the whole plan against the quota and the caller's rights, and warns of its effects.
