@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/vmlog"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/guest/jobtable"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/replication/copyrules"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -97,14 +98,17 @@ func (f *Fake) Secrets(id string) []guestwire.Secret {
 	return nil
 }
 
-// Ready returns the VMs that are ready and not paused for a move, with their present secrets.
+// Ready returns the VMs that are ready and not paused for a move. They have the secrets that their programs would see:
+// the present files, and the variables of their start.
 func (f *Fake) Ready() (list []VM) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, v := range f.vms {
 		v.mu.Lock()
 		if vm := v.vm; v.status.Ready && !v.isMoving {
-			vm.Secrets = v.secrets
+			vm.Secrets = slices.Concat(
+				lists.Filter(v.secrets, func(s guestwire.Secret) bool { return !s.Env }),
+				lists.Filter(vm.Secrets, func(s guestwire.Secret) bool { return s.Env }))
 			list = append(list, vm)
 		}
 		v.mu.Unlock()
