@@ -56,6 +56,7 @@ func TestADelegateShipsWithUnchangedSecretsOnly(t *testing.T) {
 	}
 	r.must(lifecycle.Stop(r.ctx, job.c, job.instance("db")))
 	r.waitFor("db", "the stop", func(i api.Instance) bool { return i.Replicas[0].Phase == string(crdt.ClaimStopped) })
+	request.Starts = true
 	apply(request)
 	r.hasRows("db", 5)
 }

@@ -202,7 +202,7 @@ func TestDataFollowsAChangeOfHostsAndRestoresKeepThem(t *testing.T) {
 	r := newDataRig(t)
 	from, to := r.procs[0], r.procs[1]
 	r.shipWithRows(ship.Settings{On: hostsOf(from)}, password)
-	if err := r.changeHosts("db", to, storerun.Replication{}); err == nil || !strings.Contains(err.Error(), "exist only on") {
+	if err := r.changeHosts("db", to, storerun.Replication{}); err == nil || !strings.Contains(err.Error(), "exists only on") {
 		t.Fatalf("a change that would leave the volumes behind: %v", err)
 	}
 	r.must(r.changeHosts("db", to, withCopies))

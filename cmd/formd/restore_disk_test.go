@@ -57,7 +57,13 @@ func (r *dataRig) runs(name string, pack cid.Cid, word string) {
 }
 
 // release ships r.pack with another layer, as a commit if parent is not nil.
-func (r *dataRig) release(salt string, parent *cid.Cid) (id cid.Cid) {
+func (r *dataRig) release(salt string, parent *cid.Cid) cid.Cid {
+	return r.releaseAs(ship.Request{}, salt, parent)
+}
+
+func (r *dataRig) releaseOnNewDisk(salt string) { r.releaseAs(ship.Request{NewDisk: true}, salt, nil) }
+
+func (r *dataRig) releaseAs(request ship.Request, salt string, parent *cid.Cid) (id cid.Cid) {
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
 		root, err := s.Pack(r.ctx, r.pack)
 		r.must(err)
@@ -67,7 +73,8 @@ func (r *dataRig) release(salt string, parent *cid.Cid) (id cid.Cid) {
 		id, err = s.PutPack(r.ctx, *root, r.key)
 		return err
 	}))
-	shipped, err := ship.Run(r.ctx, r.c, ship.Request{Pack: id, Name: "db"})
+	request.Pack, request.Name = id, "db"
+	shipped, err := ship.Run(r.ctx, r.c, request)
 	r.must(err)
 	r.must(await.Ready(r.ctx, r.c, shipped.ID, await.Release{Pack: id.String()}))
 	return id
@@ -130,11 +137,12 @@ func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
 
 	released := r.release("release", nil)
 	r.edit("db", "after the release")
-	if !r.leavesOut(restore(checkpoints.ScopeUsual)) {
-		t.Error("the restore after a release does not say that it leaves the disk out")
+	if r.leavesOut(restore(checkpoints.ScopeUsual)) {
+		t.Error("the restore after a release says that it leaves the disk out")
 	}
-	r.runs("db", released, "after the release")
+	r.runs("db", released, "saved")
 	r.hasRows("db", 5)
+	r.edit("db", "after the release")
 	r.write("db", 9)
 	if r.leavesOut(restore(checkpoints.ScopeWithPack)) {
 		t.Error("the restore with the pack says that it leaves the disk out")
@@ -145,7 +153,7 @@ func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
 	r.runs("db", released, "after the release")
 	r.hasRows("db", 9)
 
-	r.must(lifecycle.Scale(r.ctx, r.c, r.instance("db"), 2))
+	r.must(lifecycle.ScaleWithSeparateData(r.ctx, r.c, r.instance("db"), 2))
 	r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: released.String(), All: true}))
 	if !r.leavesOut(func(ctx context.Context) error { return r.checkpoint(ctx, "two") }) {
 		t.Error("the checkpoint of two replicas does not say that it leaves their disks out")
@@ -212,11 +220,12 @@ func TestCopiesOfAnInstanceWithoutVolumes(t *testing.T) {
 	r.must(err)
 	r.runs("db", r.pack, "saved")
 
-	released := r.release("release", nil)
-	if _, err := r.restore(r.ctx, file, restore.Target{}); err == nil || !strings.Contains(err.Error(), "another release") {
-		t.Errorf("a restore that can bring nothing back: %v", err)
-	}
-	r.runs("db", released, "")
+	released := r.releaseAs(ship.Request{Starts: true}, "release", nil)
+	r.runs("db", released, "saved")
+	r.edit("db", "later")
+	_, err = r.restore(r.ctx, file, restore.Target{})
+	r.must(err)
+	r.runs("db", released, "saved")
 }
 
 func TestAReleaseWithoutTheVolumeIsNoSilentWayBack(t *testing.T) {

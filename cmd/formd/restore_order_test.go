@@ -351,7 +351,7 @@ func TestNoWayBackPublishesAPrivatePort(t *testing.T) {
 	r.must(r.checkpoint(r.ctx, "public"))
 	file := r.backUp(false)
 	setPublic(false)
-	r.release("private", nil)
+	r.releaseOnNewDisk("private")
 	_, restoreErr := r.restore(r.ctx, file, restore.Target{Scope: checkpoints.ScopeWithPack})
 	_, rollbackErr := rollback.PlanToPack(r.ctx, r.c, rollback.PackRequest{Instance: r.instance("db")})
 	_, diskErr := rollback.RestoreDisk(r.ctx, r.c, rollback.DiskRestoreRequest{Instance: r.instance("db")})

@@ -20,9 +20,10 @@ func colour(value string) ship.Settings {
 	return ship.Settings{Env: verbs.Edits{Set: map[string]string{"COLOUR": value}}}
 }
 
-// shipBroken ships other files, another variable and another password, and waits until the previous release serves again.
+// shipBroken ships other files, another variable and another password on a new disk, and waits until the previous release
+// serves again.
 func (r *dataRig) shipBroken() {
-	request := ship.Request{Name: "db", Settings: colour("blue"), Secrets: []edit.Secret{{Name: password.Name, Value: []byte("wrong")}}}
+	request := ship.Request{Name: "db", NewDisk: true, Settings: colour("blue"), Secrets: []edit.Secret{{Name: password.Name, Value: []byte("wrong")}}}
 	r.must(r.cfg.Store.Use(r.ctx, func(s *store.Store) error {
 		root, err := s.Pack(r.ctx, r.pack)
 		r.must(err)
@@ -67,7 +68,7 @@ func TestNoWayBackRevivesTheSettingsOfAnUndoneRelease(t *testing.T) {
 		}},
 	} {
 		if way.afterRelease {
-			r.release(way.name, nil)
+			r.releaseOnNewDisk(way.name)
 		}
 		r.edit("db", "later")
 		r.shipBroken()
