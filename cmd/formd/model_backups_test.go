@@ -17,11 +17,11 @@ const backupPlace = "nightly"
 
 func (f *form) scheduleBackups() error {
 	r := backups.ScheduleRequest{Place: place.Address{To: backupPlace}, Every: time.Duration(f.n) * time.Hour}
-	if f.app != shop {
+	if !isProject(f.app) {
 		_, err := backups.SetSchedule(f.ctx, f.client, f.instance, r)
 		return err
 	}
-	p, err := projectbackup.Load(f.ctx, f.client, shopProject)
+	p, err := projectbackup.Load(f.ctx, f.client, f.project())
 	if err == nil {
 		_, err = p.Set(f.ctx, r)
 	}
@@ -77,8 +77,8 @@ func (f *form) restoreFromPlace(id string) error {
 	}
 	defer list.Close()
 	to := restore.Target{Command: "form restore"}
-	if f.app == shop {
-		p, err := projectbackup.PlanRestore(f.ctx, f.client, projectbackup.RestoreRequest{Project: shopProject, From: list, Backups: []string{id}, Target: to})
+	if isProject(f.app) {
+		p, err := projectbackup.PlanRestore(f.ctx, f.client, projectbackup.RestoreRequest{Project: f.project(), From: list, Backups: []string{id}, Target: to})
 		if err != nil {
 			return err
 		}

@@ -11,6 +11,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/fogvm"
@@ -19,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
+	"github.com/formthefog/formation/store/run"
 )
 
 // fakeGuest plays the agent and the app of a ready VM.
@@ -35,8 +37,9 @@ type volume struct {
 
 const volumeBytes = 16 << 10
 
+// dataDisk returns the disk with the rows. An app does not use the volume that a flag has added.
 func (g fakeGuest) dataDisk() string {
-	if g.VolumeBytes == 0 {
+	if !slices.ContainsFunc(g.Guest.Volumes, func(v run.Volume) bool { return v.Path != addedVolume }) {
 		return "root"
 	}
 	return "volumes"
@@ -56,22 +59,27 @@ func (s *swarm) listGuests() map[string][]fakeGuest {
 // writeRow lets each app write a row.
 func (s *swarm) writeRow(row int) error {
 	for _, list := range s.listGuests() {
-		g := list[0]
-		if g.Guest.Project == proxyProject {
-			continue
+		if g := list[0]; g.Guest.Project != proxyProject {
+			if err := g.writeRow(row); err != nil {
+				return err
+			}
 		}
-		v, err := g.readVolume()
-		if err != nil {
-			return err
-		}
-		v.Rows |= 1 << row
-		text, err := json.Marshal(v)
-		if err == nil {
-			err = g.node.vms.WriteDisk(g.ID, g.dataDisk(), 0, append(text, 0))
-		}
-		if err != nil {
-			return fmt.Errorf("%s cannot write: %w", g.Guest.Hostname, err)
-		}
+	}
+	return nil
+}
+
+func (g fakeGuest) writeRow(row int) error {
+	v, err := g.readVolume()
+	if err != nil {
+		return err
+	}
+	v.Rows |= 1 << row
+	text, err := json.Marshal(v)
+	if err == nil {
+		err = g.node.vms.WriteDisk(g.ID, g.dataDisk(), 0, append(text, 0))
+	}
+	if err != nil {
+		return fmt.Errorf("%s cannot write: %w", g.Guest.Hostname, err)
 	}
 	return nil
 }
@@ -124,6 +132,7 @@ func (g fakeGuest) describe(f facts) error {
 	f.set("guest's kernel", number(string(kernel)))
 	f.set("guest's files", string(version))
 	f.set("guest borrows memory", g.BorrowedBytes > 0)
+	f.set("guest has volumes", g.VolumeBytes > 0)
 	v, err := g.readVolume()
 	var uploads numbers
 	for name := range v.Files {

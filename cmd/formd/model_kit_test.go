@@ -98,9 +98,11 @@ type form struct {
 	client   *client.Client
 	instance api.Instance // zero if the app does not exist
 	// memory and volume are the bytes that a ship asks for; 0 means the usual.
-	memory, volume uint64
-	borrowed       uint64 // of memory
-	isPrivate      bool   // a ship makes no port public
+	memory, volume   uint64
+	borrowed         uint64   // of memory
+	isPrivate        bool     // a ship makes no port public
+	ephemeral        []string // of a ship's pack, which then has no volume
+	noWait, isDryRun bool
 }
 
 var errKilled = errors.New("killed")

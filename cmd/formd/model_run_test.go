@@ -64,6 +64,12 @@ var crossings = map[string]string{
 		"laptop checkpoint-restore blog 5; laptop ship blog 6; laptop rollback-volumes blog 7; laptop ship blog 8; laptop manage-rollback blog 9; desktop restore blog 10",
 	"files without copies stay with their node": "laptop ship blog 1; laptop copies blog 3; laptop refused-move blog 4; laptop drain blog 5; " +
 		"laptop node-dies blog 7; laptop delete blog 8; laptop undelete blog 9",
+	"files on the disk outlast the flags that leave them": "laptop ship blog 1; laptop ephemeral-and-back blog 2; laptop separate-data blog 3; ci ship-keep-disk blog 4; " +
+		"desktop new-disk-and-back blog 5; ci add-volume blog 6; laptop ship-no-wait blog 7; laptop node-dies blog 8; laptop rollback blog 9",
+	"a later volume, or the end of EPHEMERAL, gets copies": "laptop ship-ephemeral-first web 1; laptop ship-ephemeral-first blog 2; laptop node-dies blog 4",
+	"files of a service outlast form down": "laptop up wiki-app 1; desktop down-up-fresh wiki-app 2; laptop up-dry-run wiki-app 3; laptop up-broken wiki-app 4; " +
+		"laptop backup-on-node wiki-app 5; laptop delete wiki-app 6; desktop restore wiki-app 7",
+	"a variable reaches the program":  "laptop ship blog 1; desktop secret blog 2; laptop secret-then-restart blog 3; laptop ship-broken blog 4; laptop secret blog 5",
 	"an undone release can be paused": "laptop ship web 1; laptop ship-broken web 2; laptop pause-resume web 3",
 	"a fence follows a service":       "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +
@@ -182,7 +188,7 @@ func playHere(t *testing.T, dir string) {
 		time.Sleep(time.Until(time.Date(2030, time.June, 1, 12, 0, 0, 0, time.UTC)))
 		boottime.Simulate(time.Now().Add(-time.Hour))
 		swarm, err := startSwarm(dir, os.Getenv(downloadsVariable), story.nodes)
-		s := &situation{swarm: swarm}
+		s := &situation{swarm: swarm, app: web}
 		s.must(err)
 		story.play(s)
 		os.Exit(0)

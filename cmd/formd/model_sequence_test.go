@@ -109,9 +109,11 @@ func generate(seed uint64) (all sequence) {
 	apps := []string{web, web, twin}
 	if share := rng.Float64(); share < 0.08 {
 		apps = []string{proxy}
-	} else if share < 0.35 {
+	} else if share < 0.25 {
 		apps = []string{shop}
-	} else if share < 0.65 {
+	} else if share < 0.4 {
+		apps = []string{wiki}
+	} else if share < 0.7 {
 		apps = []string{blog}
 	}
 	var weighted []string
@@ -135,7 +137,7 @@ func generate(seed uint64) (all sequence) {
 		case v.is(concurrent) && w.apps[c.app].exists() && rng.IntN(5) == 0:
 			s = append(s, draw(func(o command) bool { return verbs[o.verb].is(concurrent) && o.kit != c.kit && o.app == c.app }))
 			s[1].distance = pick(apart, "", cut, apart)
-		case !v.is(event) && n > 1 && rng.IntN(5) == 0:
+		case !v.is(event|checksMidway) && n > 1 && rng.IntN(5) == 0:
 			s[0].killedAfter = int(2 * math.Pow(50, rng.Float64())) // short commands send 10 messages, long ones over 100
 		}
 		for _, c := range s {

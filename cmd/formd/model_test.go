@@ -10,12 +10,17 @@ import (
 // This file is the model: what each verb must do to an app. It knows no node, spec or kit, so no result can
 // depend on the machine that ran a command. Every value is the number of the command that set it; 0 means none.
 
-// The apps. form ship makes web and blog, form clone makes twin, and form up makes shop and proxy. The blog declares
-// nothing, and writes its rows to its disk. The proxy is a service without data of its own, whose instance changes with
-// its compose file.
-const web, blog, twin, shop, proxy = "web", "blog", "twin", "shop-app", "notes-proxy"
+// The apps. form ship makes web and blog, form clone makes twin, and form up makes shop, wiki and proxy. The blog
+// and the wiki declare nothing, and write their rows to their disks. The blog reads its secret as a variable. The proxy
+// is a service without data of its own, whose instance changes with its compose file.
+const web, blog, twin, shop, wiki, proxy = "web", "blog", "twin", "shop-app", "wiki-app", "notes-proxy"
 
-var appNames = []string{web, blog, twin, shop, proxy}
+var appNames = []string{web, blog, twin, shop, wiki, proxy}
+
+// isProject reports whether an app is the only service of its project.
+func isProject(name string) bool { return name == shop || name == wiki }
+
+func declaresNothing(name string) bool { return name == blog || name == wiki }
 
 // release is what a way back returns.
 type release struct {
@@ -24,7 +29,10 @@ type release struct {
 	uploads                 numbers // that its pack brings to the volume
 	kernel                  int
 	isBroken                bool
+	addsVolume              bool // by a flag, which later ships keep
 }
+
+func (r *release) usePackOf(o release) { r.files, r.job, r.addsVolume = o.files, o.job, o.addsVolume }
 
 // policy is what commands add to an app. Going back never changes it.
 type policy struct {
@@ -40,7 +48,7 @@ func (p *policy) narrow(o policy) {
 	p.egress, p.isIsolated = cmp.Or(p.egress&o.egress, p.egress, o.egress), p.isIsolated || o.isIsolated
 }
 
-// data is the content of the volume, or of the blog's disk.
+// data is the content of the volume, or of the disk if the app declares nothing.
 type data struct {
 	rows    numbers // the app writes one after each step
 	uploads numbers
@@ -72,12 +80,17 @@ type app struct {
 	// replaced is the app before its last ship, while its node has the checkpoint of that release.
 	replaced   *app
 	jobsPaused bool
+	// hasLeftDisk means that a release has run on another disk. earlier has only the releases since.
+	hasLeftDisk bool
 	// hasJoined means that the proxy has shared a VM. That VM keeps the password, so a second join may be refused.
 	hasJoined bool
 }
 
 func (a app) exists() bool   { return a.serves.files != 0 }
 func (a app) isUndone() bool { return a.failed.files != 0 }
+
+// mountsAllOf is false if a restore must be refused, because the app would not see a volume that returns.
+func (a app) mountsAllOf(saved app) bool { return a.serves.addsVolume || !saved.serves.addsVolume }
 
 // world has the apps by name. No verb changes a slice or a pointer's target in place.
 type world struct {
@@ -166,18 +179,49 @@ const (
 	releases                       // it fails if the nodes undo the release
 	event                          // it happens without form
 	forProxy                       // it also applies to the proxy
+	checksMidway                   // it checks the app between its commands, so form is never killed
 )
 
 func (v verb) is(t trait) bool { return v.traits&t != 0 }
 
 func isFormfile(_ world, _ app, name string) bool { return name == web || name == blog }
-func isShop(_ world, _ app, name string) bool     { return name == shop }
+func isCompose(_ world, _ app, name string) bool  { return isProject(name) }
 func isProxy(_ world, _ app, name string) bool    { return name == proxy }
-func isShipped(_ world, a app, name string) bool  { return name != shop && a.exists() }
-func isUp(_ world, a app, name string) bool       { return name == shop && a.exists() }
+func isShipped(_ world, a app, name string) bool  { return !isProject(name) && a.exists() }
+func isUp(_ world, a app, name string) bool       { return isProject(name) && a.exists() }
 func hasCopies(_ world, a app, _ string) bool     { return a.exists() && copiesMode(a.copies) != "off" }
 
+func isBlogServing(_ world, a app, name string) bool {
+	return name == blog && a.exists() && !a.isUndone()
+}
+
 func keepProxy(_ world, a *app, _ command) { a.serves.files = 1 }
+
+func releaseAll(_ world, a *app, c command) {
+	a.release(func(r *release) {
+		*r = release{kernel: a.serves.kernel, addsVolume: r.addsVolume, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
+	})
+}
+
+func releaseFiles(_ world, a *app, c command) {
+	a.release(func(r *release) { r.files, r.job, r.isBroken = c.n, c.n, false })
+}
+
+// releaseAndReturn leaves a release on another disk among the earlier ones. The model does not follow a return to it.
+func releaseAndReturn(_ world, a *app, _ command) {
+	a.earlier, a.replaced, a.hasLeftDisk = nil, nil, true
+}
+
+// rotateSecret reaches all releases, because no way back returns a value that form secret set has replaced.
+func rotateSecret(_ world, a *app, c command) {
+	a.serves.secret, a.earlier = c.n, slices.Clone(a.earlier)
+	for i := range a.earlier {
+		a.earlier[i].secret = c.n
+	}
+	if a.isUndone() {
+		a.failed.secret = c.n
+	}
+}
 
 func releaseFresh(_ world, a *app, c command) {
 	a.release(func(r *release) {
@@ -195,14 +239,24 @@ func forgetReplaced(w world, a *app, _ command) {
 }
 
 var verbs = map[string]verb{
-	"ship": {weight: 4, traits: concurrent | releases, fits: isFormfile, run: (*form).ship, effect: func(_ world, a *app, c command) {
-		a.release(func(r *release) {
-			*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
-		})
-	}},
-	"ship-files": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).shipFiles, effect: func(_ world, a *app, c command) {
-		a.release(func(r *release) { r.files, r.job, r.isBroken = c.n, c.n, false })
-	}},
+	"ship":           {weight: 4, traits: concurrent | releases, fits: isFormfile, run: (*form).ship, effect: releaseAll},
+	"ship-files":     {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).shipFiles, effect: releaseFiles},
+	"ship-keep-disk": {weight: 1, traits: releases | delegable, fits: isShipped, run: (*form).shipKeepingDisk, effect: releaseFiles},
+	"ship-no-wait":   {weight: 1, traits: releases | delegable, fits: isShipped, run: (*form).shipWithoutWaiting, effect: releaseFiles},
+	// The first release is ephemeral. The second one stores data, and so gets copies.
+	"ship-ephemeral-first": {weight: 2, traits: releases | checksMidway, run: (*form).shipEphemeralFirst,
+		fits: func(w world, a app, name string) bool { return isFormfile(w, a, name) && !a.exists() },
+		effect: func(w world, a *app, c command) {
+			releaseAll(w, a, c)
+			a.hasLeftDisk = true
+		}},
+	"ephemeral-and-back": {weight: 2, traits: checksMidway, fits: isBlogServing, run: (*form).shipEphemeralAndReturn, effect: releaseAndReturn},
+	"new-disk-and-back":  {weight: 1, traits: checksMidway, fits: isBlogServing, run: (*form).shipNewDiskAndReturn, effect: releaseAndReturn},
+	"add-volume": {weight: 3, traits: releases | delegable, run: (*form).addVolume,
+		fits: func(_ world, a app, name string) bool { return name == blog && a.exists() && !a.serves.addsVolume },
+		effect: func(_ world, a *app, c command) {
+			a.release(func(r *release) { r.files, r.job, r.isBroken, r.addsVolume = c.n, c.n, false, true })
+		}},
 	"ship-broken": {weight: 4, traits: concurrent | releases, fits: isShipped, run: (*form).shipBroken, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { r.files, r.variable, r.secret, r.job, r.isBroken = c.n, c.n, c.n, c.n, true })
 	}},
@@ -213,17 +267,24 @@ var verbs = map[string]verb{
 		a.failed = release{}
 		a.release(func(r *release) { r.kernel = c.n })
 	}},
-	"stop-ship-start": {weight: 1, traits: releases | repeated, fits: isShipped, run: (*form).shipWhileStopped, effect: func(_ world, a *app, c command) {
-		a.release(func(r *release) { r.files, r.job, r.isBroken = c.n, c.n, false })
+	"stop-ship-start": {weight: 1, traits: releases | repeated, fits: isShipped, run: (*form).shipWhileStopped, effect: func(w world, a *app, c command) {
+		releaseFiles(w, a, c)
 		a.replaced = nil // a repeated command has shipped twice
 	}},
 	"refused-scale": {weight: 1, traits: delegable, fits: isShipped, run: (*form).tryToSplit},
-	"restart":       {weight: 1, traits: concurrent | delegable, run: (*form).restart},
-	"stop-start":    {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
+	// A second replica starts empty, and ends again.
+	"separate-data": {weight: 1, traits: checksMidway | delegable, run: (*form).scaleOutAndIn,
+		fits: func(w world, a app, name string) bool { return isShipped(w, a, name) && !a.isUndone() }},
+	"restart":    {weight: 1, traits: concurrent | delegable, run: (*form).restart},
+	"stop-start": {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
 
-	"up": {weight: 3, traits: releases, fits: isShop, run: (*form).up, effect: func(_ world, a *app, c command) {
+	"up-dry-run": {weight: 1, traits: mayNeedOwner, fits: isUp, run: (*form).previewUp},
+	"up": {weight: 3, traits: releases, fits: isCompose, run: (*form).up, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) {
-			*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n, uploads: a.serves.uploads | 1<<c.n}
+			*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
+			if c.app == shop {
+				r.uploads = a.serves.uploads | 1<<c.n
+			}
 		})
 	}},
 	"up-broken": {weight: 2, traits: releases, fits: isUp, run: (*form).upBroken, effect: func(_ world, a *app, c command) {
@@ -231,7 +292,7 @@ var verbs = map[string]verb{
 	}},
 	// A fresh clone has no .env and no uploads, and its user passes no flag.
 	"up-fresh":      {weight: 3, traits: releases, fits: isUp, run: (*form).upFresh, effect: releaseFresh},
-	"down-up-fresh": {weight: 1, traits: releases | repeated, fits: isUp, run: (*form).downAndUpFresh, effect: releaseFresh},
+	"down-up-fresh": {weight: 2, traits: releases | repeated, fits: isUp, run: (*form).downAndUpFresh, effect: releaseFresh},
 	// The proxy gets its own VM, another name, or the volume of another service. Its policy follows.
 	"up-alone":   {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upAlone, effect: keepProxy},
 	"up-renamed": {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upRenamed, effect: keepProxy},
@@ -239,17 +300,9 @@ var verbs = map[string]verb{
 		fits:   func(_ world, a app, name string) bool { return name == proxy && a.exists() && !a.hasJoined },
 		effect: func(_ world, a *app, _ command) { a.hasJoined = true }},
 
-	// No way back returns a value that form secret set has replaced.
-	"secret": {weight: 3, traits: concurrent | repeated, fits: isShipped, run: (*form).setSecret, effect: func(_ world, a *app, c command) {
-		a.serves.secret, a.earlier = c.n, slices.Clone(a.earlier)
-		for i := range a.earlier {
-			a.earlier[i].secret = c.n
-		}
-		if a.isUndone() {
-			a.failed.secret = c.n
-		}
-	}},
-	"password": {weight: 2, traits: forProxy | concurrent | repeated, run: (*form).setPassword, effect: func(_ world, a *app, c command) { a.password = c.n }},
+	"secret":              {weight: 3, traits: concurrent | repeated, fits: isShipped, run: (*form).setSecret, effect: rotateSecret},
+	"secret-then-restart": {weight: 1, traits: checksMidway, fits: isShipped, run: (*form).setSecretAndRestart, effect: rotateSecret},
+	"password":            {weight: 2, traits: forProxy | concurrent | repeated, run: (*form).setPassword, effect: func(_ world, a *app, c command) { a.password = c.n }},
 	"password-rm": {weight: 1, traits: forProxy | repeated, run: (*form).removePassword,
 		fits:   func(_ world, a app, _ string) bool { return a.password != 0 },
 		effect: func(_ world, a *app, _ command) { a.password = 0 }},
@@ -295,25 +348,27 @@ var verbs = map[string]verb{
 			a.replaced = nil
 		}},
 	"rollback-to-first": {weight: 2, run: (*form).rollBackToFirst, traits: mayNeedOwner,
-		fits: func(_ world, a app, _ string) bool { return len(a.earlier) > 0 && a.earlier[0] != a.serves },
+		fits: func(_ world, a app, _ string) bool {
+			return len(a.earlier) > 0 && a.earlier[0] != a.serves && !a.hasLeftDisk
+		},
 		effect: func(_ world, a *app, _ command) {
 			a.release(func(r *release) { *r = a.earlier[0] })
 			a.replaced = nil
 		}},
 	// form manage rollback gives an undone release up. Otherwise it returns only the files and their jobs.
 	"manage-rollback": {weight: 3, run: (*form).rollBackFiles, traits: mayNeedOwner,
-		fits: func(_ world, a app, name string) bool { return name != shop && (a.isUndone() || a.replaced != nil) },
+		fits: func(_ world, a app, name string) bool { return !isProject(name) && (a.isUndone() || a.replaced != nil) },
 		effect: func(_ world, a *app, _ command) {
 			if !a.isUndone() {
-				a.release(func(r *release) { r.files, r.job = a.replaced.serves.files, a.replaced.serves.job })
+				a.release(func(r *release) { r.usePackOf(a.replaced.serves) })
 			}
 			a.failed, a.replaced = release{}, nil
 		}},
 	"manage-rollback-volumes": {weight: 3, run: (*form).rollBackFilesAndVolumes,
-		fits: func(_ world, a app, name string) bool { return name != shop && !a.isUndone() && a.replaced != nil },
+		fits: func(_ world, a app, name string) bool { return !isProject(name) && !a.isUndone() && a.replaced != nil },
 		effect: func(_ world, a *app, _ command) {
 			old := *a.replaced
-			a.release(func(r *release) { r.files, r.job = old.serves.files, old.serves.job })
+			a.release(func(r *release) { r.usePackOf(old.serves) })
 			a.data, a.replaced = old.data, nil
 		}},
 
@@ -321,10 +376,10 @@ var verbs = map[string]verb{
 		fits:   func(_ world, a app, _ string) bool { return a.exists() && a.checkpoint == nil },
 		effect: func(_ world, a *app, _ command) { a.checkpoint = new(a.revived()) }},
 	"checkpoint-restore": {weight: 4, run: (*form).restoreCheckpoint,
-		fits:   func(_ world, a app, _ string) bool { return a.checkpoint != nil },
+		fits:   func(_ world, a app, _ string) bool { return a.checkpoint != nil && a.mountsAllOf(*a.checkpoint) },
 		effect: func(_ world, a *app, _ command) { a.data = a.checkpoint.data }},
 	"backup": {weight: 3, traits: repeated, run: (*form).backUp, effect: func(w world, a *app, c command) { w.backups[c.app] = a.revived() }},
-	// The node makes this backup. For shop, the commands are those for a project.
+	// The node makes this backup. For shop and wiki, the commands are those for a project.
 	"backup-on-node": {weight: 2, traits: repeated, run: (*form).backUpOnNode, effect: func(w world, a *app, c command) {
 		a.schedule = c.n
 		w.backups[c.app] = a.revived()
@@ -334,6 +389,8 @@ var verbs = map[string]verb{
 			saved := w.backups[name] // another instance must not have other hosts
 			if !a.exists() {
 				a = w.deleted[name]
+			} else if !a.mountsAllOf(saved) {
+				return false
 			}
 			return saved.exists() && (a.birth == saved.birth || saved.hosts == 0 || saved.hosts == a.hosts)
 		},
@@ -377,7 +434,7 @@ var verbs = map[string]verb{
 		fits: func(w world, a app, name string) bool { return a.exists() && !hasCopies(w, a, name) }},
 	// The app's node is drained, and takes replicas again afterwards. An app without copies stays there.
 	"drain": {weight: 2, traits: event, run: (*form).drainNode, effect: forgetReplaced},
-	// The app's node dies. It returns after a standby has taken over, or at once if none can.
+	// The app's node dies. It returns after a standby has taken over, or after a while if none can.
 	"node-dies": {weight: 2, traits: event, run: (*form).killNode, effect: forgetReplaced},
 	// The kit loses everything but its key and the ticket.
 	"wipe": {weight: 2, traits: forProxy | event, run: (*form).wipeKit, fits: func(world, app, string) bool { return true }},
@@ -440,7 +497,8 @@ func (w world) facts(name string) facts {
 	}
 	f.set("guest's kernel", a.serves.kernel)
 	f.set("guest's files", a.serves.files)
-	f.set("guest borrows memory", name == shop) // its compose file states no size
+	f.set("guest borrows memory", isProject(name)) // its compose file states no size
+	f.set("guest has volumes", !declaresNothing(name) || a.serves.addsVolume)
 	f.set("guest's variable", a.serves.variable)
 	f.set("guest's secret", a.serves.secret)
 	f.set("form secret get", a.serves.secret)

@@ -51,16 +51,18 @@ func (f *form) variable() ship.Settings {
 }
 
 func (f *form) secrets() []edit.Secret {
-	return []edit.Secret{{Name: "TOKEN", Value: []byte(f.value())}}
+	return []edit.Secret{{Name: "TOKEN", Value: []byte(f.value()), Env: f.app == blog}}
 }
 
 func (f *form) job(name string) run.Job {
 	return run.Job{Name: name, Cron: "@yearly", Command: []string{"echo", "number " + f.value()}}
 }
 
-func (f *form) ship() error {
+func (f *form) ship() error { return f.shipAll(f.variable()) }
+
+func (f *form) shipAll(s ship.Settings) error {
 	file := packer.Draft{HasFormfile: true, Domains: []domain.Rule{{Host: fileDomain(f.n)}}}
-	return f.shipProgram("app", ship.Request{Draft: file, Settings: f.variable(), Secrets: f.secrets()})
+	return f.shipProgram("app", ship.Request{Draft: file, Settings: s, Secrets: f.secrets()})
 }
 
 func (f *form) shipFiles() error { return f.shipProgram("app", ship.Request{}) }
@@ -72,7 +74,7 @@ func (f *form) shipBroken() error {
 func (f *form) shipProgram(program string, r ship.Request) error {
 	var done ship.Result
 	volumes := []run.Volume{{Path: "/data", Bytes: cmp.Or(f.volume, 1<<30)}}
-	if f.app == blog {
+	if declaresNothing(f.app) || f.ephemeral != nil {
 		volumes = nil
 	}
 	err := f.client.WithStore(f.ctx, func(s *store.Store) error {
@@ -86,7 +88,7 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 		}
 		r.Draft.Root = &store.Root{Name: f.app, Base: base, Layers: []store.Entry{layer}, Run: store.RunConfig{
 			VCPU: 1, MemoryBytes: cmp.Or(f.memory, 256<<20), BorrowedBytes: f.borrowed, DiskBytes: 1 << 30, Entrypoint: []string{program}, Expose: []store.Port{{Port: 80, Proto: "tcp", Public: !f.isPrivate}},
-			Settings: run.Settings{Volumes: volumes, Jobs: []run.Job{f.job("file")}},
+			Settings: run.Settings{Volumes: volumes, Ephemeral: f.ephemeral, Jobs: []run.Job{f.job("file")}},
 		}}
 		done, err = ship.Run(f.ctx, f.client, r)
 		return err
@@ -94,34 +96,8 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 	if err != nil {
 		return err
 	}
-	return done.Finish(f.ctx, f.client, true, false)
+	return done.Finish(f.ctx, f.client, !f.noWait, false)
 }
-
-func (f *form) shipWhileStopped() error {
-	return f.whileStopped(func() error {
-		err := f.shipFiles()
-		if f.swarm.awaitRest(); err == nil && len(f.swarm.listGuests()[f.instance.ID]) > 0 {
-			return errors.New("a ship has started a stopped app")
-		}
-		return err
-	})
-}
-
-// requireRefusal turns a refusal that has changed nothing into success.
-func requireRefusal(err error) error {
-	if err == nil {
-		return errors.New("it was not refused")
-	} else if strings.Contains(err.Error(), "nothing was changed") {
-		return nil
-	}
-	return err
-}
-
-func (f *form) tryToSplit() error {
-	return cmp.Or(requireRefusal(lifecycle.Scale(f.ctx, f.client, f.instance, 2)), requireRefusal(f.updateSettings(ship.Settings{Replicas: 2})))
-}
-
-func (f *form) tryToMove() error { return requireRefusal(f.move()) }
 
 func (f *form) updateSettings(s ship.Settings) error {
 	s.KeepSSHKeys = true
@@ -204,6 +180,11 @@ func (f *form) restart() error {
 
 func (f *form) stopAndStart() error { return f.whileStopped(func() error { return nil }) }
 
+func (f *form) readInstance() (err error) {
+	f.instance, err = f.client.FindWhole(f.ctx, refOf(f.app))
+	return err
+}
+
 func (f *form) whileStopped(do func() error) (err error) {
 	if err := lifecycle.Stop(f.ctx, f.client, f.instance); err != nil {
 		return err
@@ -222,9 +203,11 @@ func (f *form) whileStopped(do func() error) (err error) {
 	return err
 }
 
-const shopProject = "shop"
+func (f *form) project() string { return strings.TrimSuffix(f.app, "-app") }
 
-const shopFile = `name: shop
+const uploadsMount = "- {type: bind, source: ./uploads, target: /uploads, x-formation: {size: 1G}}"
+
+const appFile = `name: %[4]s
 services:
   app:
     image: IMAGE
@@ -233,7 +216,7 @@ services:
     environment: {MODE: "%[2]d", TOKEN: "${TOKEN}"}
     volumes:
       - ./code:/code:ro
-      - {type: bind, source: ./uploads, target: /uploads, x-formation: {size: 1G}}
+      %[5]s
     x-formation:
       disk: 1G
       domain: [%[3]s]
@@ -241,20 +224,25 @@ services:
 `
 
 func (f *form) up() error {
-	return f.upShop("app", fileDomain(f.n), map[string]string{".env": "TOKEN=" + f.value(), "uploads/photo" + f.value(): f.value()}, "app")
+	return f.upApp("app", fileDomain(f.n), map[string]string{".env": "TOKEN=" + f.value(), "uploads/photo" + f.value(): f.value()}, "app")
+}
+
+func (f *form) previewUp() error {
+	f.isDryRun = true
+	return f.up()
 }
 
 func (f *form) upBroken() error {
-	return f.upShop("false", "", map[string]string{".env": "TOKEN=" + f.value()}, "app")
+	return f.upApp("false", "", map[string]string{".env": "TOKEN=" + f.value()}, "app")
 }
 
-func (f *form) upFresh() error { return f.upShop("app", fileDomain(f.n), map[string]string{}) }
+func (f *form) upFresh() error { return f.upApp("app", fileDomain(f.n), map[string]string{}) }
 
 func (f *form) downAndUpFresh() error {
 	if f.kit == ci { // it may stop the app, and could not start it with another secret
 		return f.upFresh()
 	}
-	p, err := deploy.PlanDown(f.ctx, f.client, deploy.DownRequest{Project: &compose.Project{Name: shopProject, DockerName: shopProject}, All: true})
+	p, err := deploy.PlanDown(f.ctx, f.client, deploy.DownRequest{Project: &compose.Project{Name: f.project(), DockerName: f.project()}, All: true})
 	if err == nil {
 		err = p.Apply(f.ctx)
 	}
@@ -267,10 +255,14 @@ func (f *form) downAndUpFresh() error {
 	return f.upFresh()
 }
 
-// upShop adds the files of the repository to those that git ignores.
-func (f *form) upShop(program, host string, files map[string]string, public ...string) error {
+// upApp adds the files of the repository to those that git ignores.
+func (f *form) upApp(program, host string, files map[string]string, public ...string) error {
 	files["code/version"], files["uploads/.gitkeep"], files[".gitignore"] = f.value(), "", ".env\nphoto*\n"
-	return f.upProject(fmt.Sprintf(shopFile, program, f.n, host), files, public)
+	mount := uploadsMount
+	if declaresNothing(f.app) {
+		mount = ""
+	}
+	return f.upProject(fmt.Sprintf(appFile, program, f.n, host, f.project(), mount), files, public)
 }
 
 const proxyProject, renamedProxy = "notes", "notes-gate"
@@ -306,14 +298,39 @@ func (f *form) upProject(file string, files map[string]string, public []string) 
 		return err
 	}
 	return f.client.WithStore(f.ctx, func(*store.Store) error {
-		_, _, err := deploy.Up(f.ctx, f.client, deploy.UpRequest{Project: project, Pull: image.PullNever, RemoveOrphans: true})
+		r := deploy.UpRequest{Project: project, Pull: image.PullNever, RemoveOrphans: true}
+		if f.isDryRun {
+			_, err = deploy.Preview(f.ctx, f.client, r)
+		} else {
+			_, _, err = deploy.Up(f.ctx, f.client, r)
+		}
 		return err
 	})
 }
 
 func (f *form) setSecret() error {
-	_, err := secrets.Set(f.ctx, f.client, f.instance, "TOKEN", []byte(f.value()), nil)
+	_, err := secrets.Apply(f.ctx, f.client, f.instance, secrets.Change{Name: "TOKEN", Value: []byte(f.value())})
 	return err
+}
+
+func (f *form) setSecretAndRestart() error {
+	if _, err := secrets.Apply(f.ctx, f.client, f.instance, secrets.Change{Name: "TOKEN", Value: []byte(f.value()), NoRestart: true}); err != nil {
+		return err
+	}
+	f.swarm.awaitRest()
+	seen := facts{}
+	for _, g := range f.swarm.listGuests()[f.instance.ID] {
+		if err := g.describe(seen); err != nil {
+			return err
+		}
+	}
+	if isVariable := f.app == blog; (seen["guest's secret"] == f.value()) == isVariable {
+		return fmt.Errorf("before its restart, the program has the secret %q", seen["guest's secret"])
+	}
+	if err := f.readInstance(); err != nil {
+		return err
+	}
+	return f.restart()
 }
 
 // loginOf has the password's number as its user name, which can be read without the slow hash.
@@ -430,6 +447,9 @@ func (f *form) move() error {
 
 func (f *form) wipeKit() error { return f.swarm.resetKit(f.kit) }
 
+// takeoverTime is ample for a replica without data to leave a node that is drained or dead.
+const takeoverTime = 15 * time.Second
+
 func (f *form) drainNode() error {
 	s := f.swarm
 	i, err := s.owner.FindWhole(f.ctx, refOf(f.app))
@@ -448,9 +468,8 @@ func (f *form) drainNode() error {
 			return nil
 		})
 	} else {
-		time.Sleep(10 * time.Second) // virtual; a replica without data would have left by now
+		time.Sleep(takeoverTime)
 	}
-
 	return errors.Join(err, holder.api.Drain(f.ctx, false))
 }
 
@@ -470,12 +489,19 @@ func (f *form) killNode() error {
 	} else if err := holder.kill(); err != nil {
 		return err
 	}
-	err = retry(func() error {
-		if isAutomatic && !slices.ContainsFunc(s.listGuests()[i.ID], func(g fakeGuest) bool { return g.node != holder }) {
-			return errors.New("no standby has taken over")
-		}
-		return nil
-	})
+	runsElsewhere := func() bool {
+		return slices.ContainsFunc(s.listGuests()[i.ID], func(g fakeGuest) bool { return g.node != holder })
+	}
+	if isAutomatic {
+		err = retry(func() error {
+			if !runsElsewhere() {
+				return errors.New("no standby has taken over")
+			}
+			return nil
+		})
+	} else if time.Sleep(takeoverTime); runsElsewhere() {
+		err = errors.New("another node has started the app, although none may take it over")
+	}
 	if err := errors.Join(err, mend()); err != nil {
 		return err
 	}

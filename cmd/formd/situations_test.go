@@ -86,6 +86,20 @@ var situations = map[string]struct {
 	"a move names the lost pack":                 {1, func(s *situation) { s.moveLacksPack(false) }},
 	"a volume outgrows its standby":              {1, (*situation).volumeOutgrowsStandby},
 
+	"written: one of two nodes dies, without data":       {2, (*situation).pairLosesAppWithoutData},
+	"written: one of two nodes dies, with data":          {2, (*situation).pairLosesAppWithData},
+	"written: one of two nodes dies at the first data":   {2, (*situation).pairLosesAppAtItsFirstData},
+	"written: a holder that is cut off gets data":        {2, (*situation).cutOffHolderGetsData},
+	"written: a standby that is cut off gets data":       {2, (*situation).cutOffStandbyGetsData},
+	"written: the holder gets data alone":                {2, (*situation).holderGetsDataAlone},
+	"written: the standby gets data alone":               {2, (*situation).standbyGetsDataAlone},
+	"written: an app without data updates":               {3, (*situation).appWithoutDataUpdates},
+	"written: first data meets an update":                {3, func(s *situation) { s.firstDataMeetsUpdate(2, ship.Settings{}) }},
+	"written: first data without copies meets an update": {1, func(s *situation) { s.firstDataMeetsUpdate(0, withoutCopies) }},
+	"written: data without copies stays":                 {3, (*situation).dataWithoutCopiesStays},
+	"written: an app without data or copies goes on":     {2, (*situation).appWithoutDataOrCopiesGoesOn},
+	"written: an app without a standby waits":            {1, (*situation).appWithoutStandbyWaits},
+
 	"effect: the first releases fail":          {1, (*situation).firstReleasesFail},
 	"effect: a stopped app gets releases":      {1, (*situation).stoppedAppGetsReleases},
 	"effect: a sleeping app gets releases":     {1, (*situation).sleepingAppGetsReleases},
@@ -148,7 +162,7 @@ func (s *situation) startTwoServers() (first, second *node) {
 
 func (s *situation) takeOver() {
 	s.must(s.run(func(f *form) error {
-		p, err := move.PlanTakeover(f.ctx, f.client, move.TakeoverRequest{Instance: f.instance, Replica: refOf(web)})
+		p, err := move.PlanTakeover(f.ctx, f.client, move.TakeoverRequest{Instance: f.instance, Replica: refOf(s.app)})
 		if err == nil {
 			_, err = move.Takeover(f.ctx, f.client, p)
 		}
@@ -169,7 +183,7 @@ func (s *situation) firstOfTwoFillsUp() {
 
 func (s *situation) firstOfTwoDies() {
 	first, second := s.startTwoServers()
-	s.must(s.run((*form).shipFiles))
+	s.must(s.run((*form).shipOnNewDisk))
 	s.awaitAttention("a takeover needs its owner")
 	s.must(first.kill())
 	s.awaitAttention("web needs a takeover by its owner", "n1 does not answer", "n2 is cut off")
@@ -243,7 +257,7 @@ func (s *situation) waitBeginsAtTheDeath() {
 // The app is stopped meanwhile, so that the holder cannot carry the rollback out.
 func (s *situation) holderDiesBeforeRollback(returns bool) {
 	holder := s.shipAndAwaitStandbys(2)
-	s.must(s.run((*form).shipFiles))
+	s.must(s.run((*form).shipOnNewDisk))
 	s.writeAndCheckRows(holder)
 	s.awaitStandbys(2)
 	setPhase := func(phase crdt.Phase) {
@@ -478,9 +492,10 @@ func (s *situation) serverIsInstalledAnew() {
 	})
 }
 
-// situation is a swarm with the app web. A failed check ends the process.
+// situation is a swarm with one app. A failed check ends the process.
 type situation struct {
 	*swarm
+	app               string
 	commands, written int
 	rows              numbers
 	said              string // by the last command
@@ -521,7 +536,7 @@ func (s *situation) run(verb func(*form) error) (err error) {
 	defer p.kill()
 	ctx, cancel := context.WithTimeout(p.alive, patience)
 	defer cancel()
-	f := &form{command: command{kit: laptop, app: web, n: s.commands}, swarm: s.swarm}
+	f := &form{command: command{kit: laptop, app: s.app, n: s.commands}, swarm: s.swarm}
 	f.ctx = progress.WithObserver(ctx, func(e progress.Event) { s.said += e.Text + "\n" })
 	cfg := s.configOf(laptop, s.nodes[0], p)
 	cfg.Route.KnownDir = filepath.Join(s.dir, laptop, "nodes")
@@ -529,7 +544,7 @@ func (s *situation) run(verb func(*form) error) (err error) {
 		return err
 	}
 	defer f.client.Close()
-	if f.instance, err = f.client.FindWhole(f.ctx, refOf(web)); err != nil && client.ExitCode(err) != api.ExitNotFound {
+	if f.instance, err = f.client.FindWhole(f.ctx, refOf(s.app)); err != nil && client.ExitCode(err) != api.ExitNotFound {
 		return err
 	}
 	return verb(f)
