@@ -57,6 +57,8 @@ type worker struct {
 	saved     savedParts // by the last checkpointBeforeRelease, since the definition was set
 	label     []byte     // the last that the running VM's log got; nil: unknown
 
+	restoredFor string // the pack whose data a restore has put in place since the last start
+
 	mu           sync.Mutex
 	inst         runningVM  // nil: not running
 	conns        *openConns // of inst
@@ -560,7 +562,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	}
 	w.setDefinition(&vmspec.Spec{VM: want, Rule: w.loan.rule})
 	w.setCurrentVM(inst)
-	w.keys = &want.Guest.SSHKeys
+	w.keys, w.restoredFor = &want.Guest.SSHKeys, ""
 	w.fence.Store(&want.Fence)
 	w.sleep.Store(&want.Sleep)
 	w.m.emitEvent(Event{ID: w.id, Kind: Started})

@@ -44,6 +44,7 @@ func (w *worker) restoreVolumes(ctx context.Context, want VM) (waits bool, err e
 	if err != nil {
 		return false, fmt.Errorf("restore the volumes: %w", err)
 	}
+	w.restoredFor = want.Pack
 	w.resetBackoff()
 	w.resetStatus(want, Launching, "", "")
 	w.setDefinition(w.have) // reads what the volumes have now

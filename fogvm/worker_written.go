@@ -58,6 +58,9 @@ type savedParts struct{ volumes, disk bool }
 // checkpointBeforeRelease saves the data that the previous pack has left, and stops its VM to do so. Once that VM has
 // ended, another call saves only if an app has written its first data while it stopped.
 func (w *worker) checkpointBeforeRelease(ctx context.Context, want VM) {
+	if w.restoredFor != "" && w.restoredFor == want.Pack { // the restore has saved that data, and replaced it
+		return
+	}
 	parts := savedParts{w.have.VM.VolumeBytes > 0, w.have.VM.Incarnation == want.Incarnation && w.currentStatus().Written.IsSomething()}
 	if parts == (savedParts{}) || parts == w.saved && w.currentVM() == nil {
 		return
