@@ -15,6 +15,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/await"
@@ -325,6 +326,9 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 	isAtHand := slices.ContainsFunc(disks.Disks, func(d client.NodeDisk) bool {
 		return d.Name == name && (d.State == api.DiskAside || d.State == api.DiskInUse) && d.IsUsable(i) && (d.HasData || !hasSameFiles)
 	})
+	if n := len(st.History); n > 1 && i.HasCode(codes.LacksDisk) { // the node lists the disk that it lacks, and still has the one before
+		isAtHand = isAtHand || name == release.DiskOf(st.History[n-2].Spec)
+	}
 	undoesCommit := slices.Contains(commitAncestors(ctx, s, present.Pack), p.Pack) // its disk has the changes to undo
 	needsPresent := hasSameFiles || !root.Run.IsEphemeral() && slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)
 	switch {
