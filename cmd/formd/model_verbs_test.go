@@ -413,12 +413,14 @@ func (f *form) createCheckpoint() error {
 	return checkpoints.Create(f.ctx, f.client, f.instance, replicas, "saved", false)
 }
 
-func (f *form) restoreCheckpoint() error {
+func (f *form) restoreCheckpoint() error { return f.restoreCheckpointNamed("saved") }
+
+func (f *form) restoreCheckpointNamed(name string) error {
 	replicas, err := checkpoints.RestorableReplicas(f.client, f.instance, refOf(f.app))
 	if err != nil {
 		return err
 	}
-	p, err := checkpoints.PlanRestore(f.ctx, f.client, f.instance, replicas, "saved", checkpoints.ScopeUsual)
+	p, err := checkpoints.PlanRestore(f.ctx, f.client, f.instance, replicas, name, checkpoints.ScopeUsual)
 	if err == nil {
 		_, err = checkpoints.Restore(f.ctx, f.client, p)
 	}
@@ -489,23 +491,31 @@ func (f *form) killNode() error {
 	} else if err := holder.kill(); err != nil {
 		return err
 	}
-	runsElsewhere := func() bool {
-		return slices.ContainsFunc(s.listGuests()[i.ID], func(g fakeGuest) bool { return g.node != holder })
-	}
 	if isAutomatic {
 		err = retry(func() error {
-			if !runsElsewhere() {
+			if !slices.ContainsFunc(s.listGuests()[i.ID], func(g fakeGuest) bool { return g.node != holder }) {
 				return errors.New("no standby has taken over")
 			}
 			return nil
 		})
-	} else if time.Sleep(takeoverTime); runsElsewhere() {
-		err = errors.New("another node has started the app, although none may take it over")
+	} else {
+		err = s.checkNobodyReplaces(holder, i.ID)
 	}
 	if err := errors.Join(err, mend()); err != nil {
 		return err
 	}
 	return s.awaitNodes()
+}
+
+// checkNobodyReplaces looks at claims, because a node that would start the app empty may still lack its pack or secrets.
+func (s *swarm) checkNobodyReplaces(dead *node, id string) error {
+	time.Sleep(takeoverTime)
+	for _, n := range s.nodes {
+		if n != dead && slices.ContainsFunc(n.state.View().Claims(id), func(c crdt.Claim) bool { return c.Node != dead.key }) {
+			return errors.New("another node has claimed the app, although none may take it over")
+		}
+	}
+	return nil
 }
 
 // upgrade first imports a base with other files and a newer kernel. Its provenance keeps new instances from using it.

@@ -92,6 +92,7 @@ var situations = map[string]struct {
 	"written: a holder that is cut off gets data":        {2, (*situation).cutOffHolderGetsData},
 	"written: a standby that is cut off gets data":       {2, (*situation).cutOffStandbyGetsData},
 	"written: the holder gets data alone":                {2, (*situation).holderGetsDataAlone},
+	"written: the holder dies as it gets data alone":     {2, (*situation).holderDiesAtItsFirstDataAlone},
 	"written: the standby gets data alone":               {2, (*situation).standbyGetsDataAlone},
 	"written: an app without data updates":               {3, (*situation).appWithoutDataUpdates},
 	"written: first data meets an update":                {3, func(s *situation) { s.firstDataMeetsUpdate(2, ship.Settings{}) }},
@@ -258,6 +259,7 @@ func (s *situation) waitBeginsAtTheDeath() {
 func (s *situation) holderDiesBeforeRollback(returns bool) {
 	holder := s.shipAndAwaitStandbys(2)
 	s.must(s.run((*form).shipOnNewDisk))
+	copiedDisk := holder.vms.Ready()[0].Incarnation
 	s.writeAndCheckRows(holder)
 	s.awaitStandbys(2)
 	setPhase := func(phase crdt.Phase) {
@@ -280,6 +282,7 @@ func (s *situation) holderDiesBeforeRollback(returns bool) {
 		s.must(s.run((*form).rollBack))
 	}
 	s.require((s.awaitAnotherHolder(nil) == holder) == returns, "a node without the disk runs the app")
+	s.require(returns || s.holder().vms.Ready()[0].Incarnation == copiedDisk, "the standby has given its disk up")
 	s.writeAndCheckRows(s.holder())
 }
 

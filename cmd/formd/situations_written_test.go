@@ -11,8 +11,12 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
 )
@@ -145,10 +149,29 @@ func (s *situation) holderGetsDataAlone() {
 	holder := s.shipBlog(1, ship.Settings{})
 	s.split(func() {
 		s.writeOn(holder)
-		s.awaitRest()
+		time.Sleep(servedWithin) // it notices that it is alone
 	}, func() { s.awaitAnotherHolder(holder) })
 	s.awaitStandbys(1)
 	s.awaitHolder(holder)
+}
+
+// The holder dies before it can outrank its standby. Its data then returns as a checkpoint.
+func (s *situation) holderDiesAtItsFirstDataAlone() {
+	holder := s.shipBlog(1, ship.Settings{})
+	s.split(func() { s.writeOn(holder) }, func() { s.awaitAnotherHolder(holder) })
+	s.awaitStandbys(1)
+	s.await(func(f *form) error {
+		if s.holder() == holder { // it was in time after all
+			return nil
+		}
+		all, err := rollback.Disks(f.ctx, f.client, f.instance)
+		saved, found := lists.Find(all.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskCheckpoint && d.Node == s.holder().key })
+		if !found {
+			return errors.Join(err, fmt.Errorf("the new holder has no checkpoint: %+v", all))
+		}
+		return f.restoreCheckpointNamed(saved.Name)
+	})
+	s.writeAndCheckRows(s.holder())
 }
 
 func (s *situation) standbyGetsDataAlone() {
