@@ -545,7 +545,7 @@ func consoleDataOnRealVM(t *testing.T, f *fleet, me user, b consoleTab, app stri
 	b.agreeTo("Create", "")
 	sh("echo spoilt >/data/console-note; sync")
 	b.PressBeside("Restore…", "console-good")
-	b.See("They get the content of the checkpoint")
+	b.See("the volumes of " + app + " get the content of checkpoint console-good")
 	b.agreeTo("Restore", app)
 	if got := sh("cat /data/console-note"); got != "precious\n" {
 		t.Errorf("after the restore, the volume has %q", got)
