@@ -57,7 +57,7 @@ func TestE2ENodeAddEndsWellAfterEveryInterruption(t *testing.T) {
 			}
 			me.ship("web")
 
-			me.expect(1, []string{"node", "rm", "one", "--sudo-password-file", l.path("password")}, "no other node can run web/0", "--accept-loss")
+			me.expect(1, []string{"node", "rm", "one", "--sudo-password-file", l.path("password")}, "web/0 has its only copy here, and no other node can run it", "--accept-loss")
 			me.repeatUntilDone(s, []string{"node", "rm", "one", "--accept-loss", "--sudo-password-file", l.path("password")})
 			if s.has("/usr/bin/formd") || s.has("/etc/formd/formd.toml") || !s.has("/var/lib/formd/node.key") {
 				t.Errorf("want the package gone and the data kept:\n%s", s.sh("ls -R /etc/formd /var/lib/formd || true"))
