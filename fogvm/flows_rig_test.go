@@ -124,7 +124,13 @@ func (h *tableHost) rows(disk string) (n int) {
 func (h *tableHost) checkpointRows() map[string]int {
 	h.t.Helper()
 	out, disk := map[string]int{}, filepath.Join(h.t.TempDir(), "disk")
-	for _, name := range names(h.t, h.Manager, h.vm.ID) {
+	all, err := h.Checkpoints(h.vm.ID)
+	must(h.t, err)
+	for _, c := range all {
+		name := c.Name
+		if c.Bytes == 0 && c.DiskBytes > 0 { // it has only the disk that a restore has replaced
+			continue
+		}
 		must(h.t, disks.WriteCheckpoint(disk, h.disks.VolumesOf(h.vm.ID), name))
 		out[name] = h.rows(disk)
 		if n, ok := strings.CutPrefix(name, "rows-"); ok && n != strconv.Itoa(out[name]) {

@@ -141,7 +141,12 @@ var flows = []flow{
 			h.vm.Restore = "web-0"
 			return h.converge()
 		},
-		check: func(h *tableHost) { h.wantRestored("web-0", 9) }},
+		check: func(h *tableHost) {
+			h.wantRestored("web-0", 9)
+			if n := h.rows(filepath.Join(h.cfg.Dir, h.vm.ID, diskFile)); n != 2 {
+				h.t.Errorf("the disk has %d rows, want the 2 of the deleted instance", n)
+			}
+		}},
 	{name: "restore --deleted", rows: 9, kept: []int{0, 3, 4, 8},
 		prepare: func(h *tableHost) { h.replace("new-0") },
 		run: func(h *tableHost) error {
