@@ -91,6 +91,7 @@ var situations = map[string]struct {
 	"written: one of two nodes dies at the first data":   {2, (*situation).pairLosesAppAtItsFirstData},
 	"written: a holder that is cut off gets data":        {2, (*situation).cutOffHolderGetsData},
 	"written: a standby that is cut off gets data":       {2, (*situation).cutOffStandbyGetsData},
+	"written: both sides of a split get data":            {2, (*situation).bothSidesGetData},
 	"written: the holder gets data alone":                {2, (*situation).holderGetsDataAlone},
 	"written: the holder dies as it gets data alone":     {2, (*situation).holderDiesAtItsFirstDataAlone},
 	"written: the standby gets data alone":               {2, (*situation).standbyGetsDataAlone},

@@ -160,18 +160,37 @@ func (s *situation) holderDiesAtItsFirstDataAlone() {
 	holder := s.shipBlog(1, ship.Settings{})
 	s.split(func() { s.writeOn(holder) }, func() { s.awaitAnotherHolder(holder) })
 	s.awaitStandbys(1)
+	if s.holder() != holder { // otherwise it was in time after all
+		s.restoreOtherSide()
+	}
+	s.writeAndCheckRows(s.holder())
+}
+
+func (s *situation) bothSidesGetData() {
+	var former numbers
+	_, standby := s.cutPair(func(holder, standby *node) {
+		s.writeOn(holder)
+		former, s.rows = s.rows, 0
+		s.writeOn(standby)
+	})
+	s.awaitHolder(standby)
+	s.restoreOtherSide()
+	s.rows = former
+	s.writeAndCheckRows(standby)
+}
+
+// restoreOtherSide waits until the holder has the checkpoint that the other side of a split has left, and restores it.
+func (s *situation) restoreOtherSide() {
 	s.await(func(f *form) error {
-		if s.holder() == holder { // it was in time after all
-			return nil
-		}
 		all, err := rollback.Disks(f.ctx, f.client, f.instance)
-		saved, found := lists.Find(all.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskCheckpoint && d.Node == s.holder().key })
+		saved, found := lists.Find(all.Disks, func(d client.NodeDisk) bool {
+			return d.State == api.DiskCheckpoint && strings.HasPrefix(d.Name, "before-takeover") && d.Node == s.holder().key
+		})
 		if !found {
 			return errors.Join(err, fmt.Errorf("the new holder has no checkpoint: %+v", all))
 		}
 		return f.restoreCheckpointNamed(saved.Name)
 	})
-	s.writeAndCheckRows(s.holder())
 }
 
 func (s *situation) standbyGetsDataAlone() {
