@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const benchFiles = 100_000
@@ -68,26 +70,44 @@ func BenchmarkBoot(b *testing.B) {
 					if m.becomeReady(); c.serve != nil {
 						c.serve(m)
 					}
-					for i := 1; b.Loop(); i++ {
-						check(b, m.disk.Record(true))
-						m.level()
-						b.StopTimer()
-						m.cutPower()
-						m.mountPack(packs[i%2])
-						b.StartTimer()
-						_, err := Fit(m.home, packs[i%2])
-						check(b, err)
-						m.mountRoot(packs[i%2])
-						m.disk, _, err = Begin(m.home, m.setup)
-						check(b, err)
-						check(b, m.disk.StartPrograms())
-						m.level()
-						b.StopTimer()
-						check(b, m.disk.EndStartUp(time.Now()))
-						b.StartTimer()
-					}
+					measureBoots(b, m, packs)
 				})
 			}
 		})
 	}
+}
+
+// measureBoots boots the packs in turn. It also reports the processor time, which other load does not change.
+func measureBoots(b *testing.B, m *machine, packs [2]Pack) {
+	var used time.Duration
+	measure := func(do func()) {
+		var before, after unix.Timespec
+		b.StartTimer()
+		check(b, unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &before))
+		do()
+		check(b, unix.ClockGettime(unix.CLOCK_PROCESS_CPUTIME_ID, &after))
+		b.StopTimer()
+		used += time.Duration(after.Nano() - before.Nano())
+	}
+	b.ResetTimer()
+	for i := range b.N {
+		pack := packs[(i+1)%2]
+		measure(func() {
+			check(b, m.disk.Record(true))
+			m.level()
+		})
+		m.cutPower()
+		m.mountPack(pack)
+		measure(func() {
+			_, err := Fit(m.home, pack)
+			check(b, err)
+			m.mountRoot(pack)
+			m.disk, _, err = Begin(m.home, m.setup)
+			check(b, err)
+			check(b, m.disk.StartPrograms())
+			m.level()
+		})
+		m.becomeReady()
+	}
+	b.ReportMetric(used.Seconds()*1000/float64(b.N), "cpu-ms/op")
 }
