@@ -404,6 +404,17 @@ func TestLayersThatBothPacksHave(t *testing.T) {
 	}
 }
 
+// An edit that keeps the size also keeps the inode number and the time in the layer that is built from it.
+func TestFileOfANewLayerIsCompared(t *testing.T) {
+	m := newMachine(t, needMounts(t))
+	m.start(m.build("put app/main v1"), "chown -R 1000 app")
+	m.stop()
+	folder := m.pack.Layers[0].Folder
+	m.runIn(folder, "put app/main v2; touch -r app app/main")
+	m.start(packOf(Layer{ID: "rebuilt", Folder: folder}), "")
+	m.wantView(view{"app/main": "v2"})
+}
+
 // Without a record of the previous pack's file, nobody knows whether the new pack changes it.
 func TestUnknownFilesAreDataButNoConflict(t *testing.T) {
 	const pack = "put app/main v1; put app/lib same; put app/shop.db seed; put app/setup x;"
