@@ -13,5 +13,6 @@
 //
 // Not guaranteed: that a program renews what it has derived from the previous pack. Start-up files become older than
 // the pack's files, so programs that compare times do. Only its path makes a file noise, so a database in /var/cache is
-// noise. A file whose program restores its size and time after a write seems unchanged.
+// noise. A file whose program restores its size and time after a write seems unchanged. If a start-up copies data
+// into a new file at the path of a pack's file or of a start-up file, that file is a start-up file until the next write.
 package written

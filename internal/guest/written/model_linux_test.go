@@ -28,8 +28,13 @@ type model struct {
 	data view
 	// touched has the paths that the app has written to or deleted. mayBeData has those that may cause a refusal.
 	touched, mayBeData map[string]bool
-	isStarting         bool
+	// movedIn has the run in which the app has last renamed a file to each path.
+	movedIn    map[string]*Disk
+	isStarting bool
 }
+
+// isOwn reports whether the app has written a text. Those of a pack begin with a small letter.
+func isOwn(text string) bool { return text != "" && text[0] < 'a' }
 
 func areRelated(a, b string) bool { return isWithin(a, []string{b}) || isWithin(b, []string{a}) }
 
@@ -97,24 +102,26 @@ func (m *model) write(t *rapid.T) {
 	m.makeRoom(name)
 	m.writes++
 	text := fmt.Sprintf("%c%d", 'A'+m.writes/10, m.writes%10) // as long as most files of a pack
+	isData := m.data[name] != ""
 	if rapid.Bool().Draw(t, "by rename") {
+		isData = isData && m.movedIn[name] != m.disk // no trace of the move is left; see the package's comment
 		check(t, errors.Join(os.WriteFile(m.file("new"), []byte(text), 0o644), os.Rename(m.file("new"), m.file(name))))
 	} else {
 		check(t, os.WriteFile(m.file(name), []byte(text), 0o644))
 	}
-	m.noteWrite(name, text, m.data[name] != "")
+	m.noteWrite(name, text, isData)
 }
 
 func (m *model) rename(t *rapid.T) {
 	from, to := rapid.SampledFrom(modelPaths).Draw(t, "from"), rapid.SampledFrom(modelPaths).Draw(t, "to")
 	text, isData := m.view()[from], m.data[from] != ""
-	if areRelated(from, to) || text == "" || text[0] > 'Z' {
+	if areRelated(from, to) || !isOwn(text) {
 		t.Skip("the app renames only its own files")
 	}
 	m.makeRoom(to)
 	check(t, os.Rename(m.file(from), m.file(to)))
 	delete(m.data, from)
-	m.touched[from] = true
+	m.touched[from], m.movedIn[to] = true, m.disk
 	m.noteWrite(to, text, isData)
 }
 
@@ -138,13 +145,25 @@ func (m *model) end(t *rapid.T) (isOrderly bool) {
 }
 
 func (m *model) restart(t *rapid.T) {
-	before := m.describe()
+	shown, before := m.view(), m.describe()
 	m.end(t)
-	if rapid.IntRange(0, 7).Draw(t, "record lost") == 7 {
-		check(t, os.Remove(filepath.Join(m.home, recordFile)))
-		maps.Copy(m.mayBeData, m.touched)
+	if rapid.IntRange(0, 7).Draw(t, "record lost") < 7 {
+		m.bootAgain(t, before)
+		return
 	}
-	m.bootAgain(t, before)
+	// Fit cannot tell that the pack is the same, so a folder without files may make way. All files count as data.
+	check(t, os.Remove(filepath.Join(m.home, recordFile)))
+	maps.Copy(m.mayBeData, m.touched)
+	if conflicts := m.boot(m.pack); conflicts != nil {
+		t.Fatalf("the present pack is refused: %v", conflicts)
+	}
+	m.isStarting = true
+	now := m.view()
+	for name, text := range shown {
+		if isOwn(text) && now[name] != text {
+			t.Fatalf("%q has lost %q with the record", name, text)
+		}
+	}
 }
 
 func (m *model) bootAgain(t *rapid.T, before view) {
@@ -202,14 +221,13 @@ func (m *model) ship(t *rapid.T) {
 	m.files = files
 	now := m.view()
 	for _, name := range modelPaths {
-		isOwn := shown[name] != "" && shown[name][0] <= 'Z'
 		switch isNew := changes[name] && files[name] != ""; {
 		case hasRelated(hidden, name):
 		case isNew || !hasRelated(m.touched, name):
 			if now[name] != files[name] {
 				t.Fatalf("%q has %q, but the pack has %q", name, now[name], files[name])
 			}
-		case isOwn && !hasRelated(changes, name) && !(path.Dir(name) == "d" && m.touched["d"]) && now[name] != shown[name]:
+		case isOwn(shown[name]) && !hasRelated(changes, name) && !(path.Dir(name) == "d" && m.touched["d"]) && now[name] != shown[name]:
 			t.Fatalf("%q has lost %q, although the pack has not changed it", name, shown[name])
 		}
 	}
@@ -232,7 +250,7 @@ func TestModel(t *testing.T) {
 	dir := needMounts(t)
 	rapid.Check(t, func(t *rapid.T) {
 		m := &model{machine: newMachine(t, dir), files: drawFiles(t, view{"a": "v1", "d/a": "v1"}), data: view{}, isStarting: true}
-		m.touched, m.mayBeData = map[string]bool{}, map[string]bool{}
+		m.touched, m.mayBeData, m.movedIn = map[string]bool{}, map[string]bool{}, map[string]*Disk{}
 		m.boot(m.buildFrom(m.files))
 		t.Repeat(map[string]func(*rapid.T){
 			"":        m.checkData,
