@@ -174,6 +174,9 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 			"%s are deleted for good, and so is what the app writes after the backup.", what, s.cfg.Backups, s.command("restore", "--new"), lost))
 	case len(removed) > 0:
 		scale := []string{"scale", name, strconv.Itoa(i.Desired.Replicas)}
+		if r.keepsReplicas == 1 { // form refuses to add replicas to a single one with data
+			scale = append(scale, "--separate-data")
+		}
 		p.explains = append(p.explains, "The removed replicas have data. Their nodes keep it for up to seven days, and a replica that returns to its node gets it back.")
 		if hasVolumes && !rights.Volumes {
 			return p, refuse("this key may not back up the volumes of the replicas that would be removed")

@@ -177,7 +177,7 @@ func (p *RestorePlan) prepareService(ctx context.Context, s *service) (err error
 	}
 	for _, b := range s.todo {
 		if s.present.ID != "" && b.Manifest().HasData() && b.Slot >= s.present.Desired.Replicas {
-			return usererr.Errorf(api.ExitUsage, "%s has no replica %d for backup %s; nothing was changed", s.name(), b.Slot, b.ID).Hint("{form scale %s %d}", s.name(), b.Manifest().Replicas)
+			return usererr.Errorf(api.ExitUsage, "%s has no replica %d for backup %s; nothing was changed", s.name(), b.Slot, b.ID).Hint("{form scale %s %d --separate-data}", s.name(), b.Manifest().Replicas)
 		}
 		d, err := p.request.From.Download(ctx, b, p.c.PackStore())
 		if err != nil {

@@ -254,7 +254,7 @@ func completeDeletedPlan(ctx context.Context, c *client.Client, p *Plan, h clien
 		return err
 	}
 	if p.Source.Replicas > 1 && replicas == 1 {
-		progress.Warn(ctx, client.KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: {form scale %[1]s %d}", p.Name, p.Source.Replicas)
+		progress.Warn(ctx, client.KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: {form scale %[1]s %d --separate-data}", p.Name, p.Source.Replicas)
 	}
 	if p.Source.Replicas = replicas; at < 0 {
 		return planWithoutRecord(ctx, c, p)
