@@ -20,6 +20,9 @@ func (d *formd) openDiskWatch() {
 		IsInUse: func() bool { return len(d.vms.List()) > 0 || len(d.copies.Statuses()) > 0 },
 		OnChange: func(v diskwatch.Verdict) {
 			d.copies.SetAbsent(v.Trouble != "")
+			if v.Trouble == "" {
+				d.disk.NoteRecovery()
+			}
 			d.rec.Kick()
 		},
 	})

@@ -69,7 +69,9 @@ var crossings = map[string]string{
 	"a later volume, or the end of EPHEMERAL, gets copies": "laptop ship-ephemeral-first web 1; laptop ship-ephemeral-first blog 2; laptop node-dies blog 4",
 	"files of a service outlast form down": "laptop up wiki-app 1; desktop down-up-fresh wiki-app 2; laptop up-dry-run wiki-app 3; laptop up-broken wiki-app 4; " +
 		"laptop backup-on-node wiki-app 5; laptop delete wiki-app 6; desktop restore wiki-app 7",
-	"a variable reaches the program":  "laptop ship blog 1; desktop secret blog 2; laptop secret-then-restart blog 3; laptop ship-broken blog 4; laptop secret blog 5",
+	"a variable reaches the program": "laptop ship blog 1; desktop secret blog 2; laptop secret-then-restart blog 3; laptop ship-broken blog 4; laptop secret blog 5",
+	"a disk that works again takes a restore": "desktop up shop-app 1; desktop restart shop-app 2 & laptop domain shop-app 3; laptop schedule shop-app 4 & desktop sleep shop-app 5 apart; " +
+		"desktop node-dies shop-app 6; desktop sleep shop-app 7; desktop up-fresh shop-app 8; laptop node-dies shop-app 9; laptop delete shop-app 10; desktop undelete shop-app 11",
 	"an undone release can be paused": "laptop ship web 1; laptop ship-broken web 2; laptop pause-resume web 3",
 	"a fence follows a service":       "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +

@@ -153,6 +153,7 @@ type DiskConfig struct {
 type Disk struct {
 	cfg   DiskConfig
 	bytes atomic.Uint64
+	wake  chan struct{}
 
 	// Only Run uses these; see isDue.
 	measuredAt time.Time
@@ -161,7 +162,7 @@ type Disk struct {
 
 // NewDisk measures nothing yet.
 func NewDisk(c DiskConfig) *Disk {
-	o := &Disk{cfg: c}
+	o := &Disk{cfg: c, wake: make(chan struct{}, 1)}
 	o.bytes.Store(c.First)
 	return o
 }
@@ -171,12 +172,20 @@ func (o *Disk) Bytes() uint64 { return o.bytes.Load() }
 
 // Run measures the disk until ctx ends, and calls changed whenever the offer changes.
 func (o *Disk) Run(ctx context.Context, changed func()) {
-	for ok := true; ok; ok = wakeup.Sleep(ctx, diskOfferInterval) {
+	for ctx.Err() == nil {
 		if o.isDue() && o.updateOffer() {
 			changed()
 		}
+		select {
+		case <-ctx.Done():
+		case <-o.wake:
+		case <-time.After(diskOfferInterval):
+		}
 	}
 }
+
+// NoteRecovery makes Run measure at once, so that a disk that works again does not go on offering nothing.
+func (o *Disk) NoteRecovery() { wakeup.Send(o.wake) }
 
 // isDue lets a node with many replicas and copies walk their files less often, while its free space hardly changes.
 func (o *Disk) isDue() bool {
