@@ -316,7 +316,7 @@ var verbs = map[string]verb{
 		fits:   func(_ world, a app, _ string) bool { return a.domain != 0 },
 		effect: func(w world, _ *app, c command) { w.certificates[c.app] = c.n }},
 	"job":      {weight: 2, traits: forProxy | concurrent | delegable, run: (*form).addJob, effect: func(_ world, a *app, c command) { a.job = c.n }},
-	"copies":   {weight: 1, traits: delegable, run: (*form).setCopies, effect: func(_ world, a *app, c command) { a.copies = c.n }},
+	"copies":   {weight: 2, traits: delegable, run: (*form).setCopies, effect: func(_ world, a *app, c command) { a.copies = c.n }},
 	"schedule": {weight: 1, traits: concurrent | repeated, run: (*form).scheduleBackups, effect: func(_ world, a *app, c command) { a.schedule = c.n }},
 	"fence":    {weight: 2, traits: forProxy | concurrent, run: (*form).setFence, effect: func(_ world, a *app, c command) { a.egress = 1 | 1<<c.n }},
 	"isolate": {weight: 1, run: (*form).isolate,
@@ -430,7 +430,7 @@ var verbs = map[string]verb{
 		}},
 
 	"move": {weight: 2, traits: delegable, fits: hasCopies, run: (*form).move, effect: func(_ world, a *app, _ command) { a.replaced = nil }},
-	"refused-move": {weight: 1, traits: delegable, run: (*form).tryToMove,
+	"refused-move": {weight: 8, traits: delegable, run: (*form).tryToMove,
 		fits: func(w world, a app, name string) bool { return a.exists() && !hasCopies(w, a, name) }},
 	// The app's node is drained, and takes replicas again afterwards. An app without copies stays there.
 	"drain": {weight: 2, traits: event, run: (*form).drainNode, effect: forgetReplaced},
