@@ -43,8 +43,8 @@ keeps the app running; in that case, stop any database by hand first.
 The replicas start with new disks. Anything that they wrote after the commit stays on the
 old disks, which are kept for a week; form disk ls lists them.
 
-A later release discards the commits, and says how to get them back. form up keeps them while
-the service's image and files are unchanged.
+form ship and form up keep the commits while the image and the source are unchanged. Otherwise
+they refuse, until you add --drop-commits.
 
 If two commits run at once, one wins. The other fails but keeps its pack: form pack
 history lists both, and form update switches between them.`,

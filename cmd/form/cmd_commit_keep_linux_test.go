@@ -84,5 +84,6 @@ func TestUpKeepsACommitWhileTheFilesAreTheSame(t *testing.T) {
 		t.Errorf("the new settings do not apply: %+v", resized)
 	}
 	h.setServices("x: {image: app:2, mem_limit: 300m}")
-	h.expect("up -d", api.ExitOK, "x updated", `discards 1 commit of shop-x ("hotfix")`, "form update shop-x "+resized.Pack)
+	h.expect("up -d", api.ExitFailed, "", `would discard 1 commit of shop-x ("hotfix")`, "nothing was changed", "--drop-commits")
+	h.expect("up -d --drop-commits", api.ExitOK, "x updated", `discards 1 commit of shop-x ("hotfix")`, "form update shop-x "+resized.Pack)
 }

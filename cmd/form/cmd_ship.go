@@ -58,6 +58,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync for one replica or with a VOLUME)")
 	f.BoolVar(&r.KeepDisk, "keep-disk", false, "if the pack changes a file in which the app has stored data, keep the app's version instead of refusing")
 	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
+	addDropCommitsFlag(f, &r.DropCommits)
 	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --target and similar flags of earlier ships, which an update otherwise keeps")
 	addGrantFlags(f, &r.Grant)
 	addFenceFlags(f, &r.Fence)
@@ -76,6 +77,10 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 
 func addSeparateDataFlag(f *pflag.FlagSet, separates *bool) {
 	f.BoolVar(separates, "separate-data", false, "add replicas although the only one has data; each new one starts empty, and keeps its own data")
+}
+
+func addDropCommitsFlag(f *pflag.FlagSet, drops *bool) {
+	f.BoolVar(drops, "drop-commits", false, "discard what form commit has added to the pack, instead of keeping it or refusing")
 }
 
 func addSleepFlag(f *pflag.FlagSet, s *ship.Settings) {

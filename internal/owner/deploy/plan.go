@@ -44,8 +44,8 @@ type UpRequest struct {
 	RemoveOrphans bool          // take down the services that are no longer in the file
 	NoRollback    bool          // keep an update that does not become ready
 	ReadyWithin   time.Duration // as in ship.Request
-	// KeepDisk and SeparateData are as in ship.Request, for all services.
-	KeepDisk, SeparateData bool
+	// KeepDisk, DropCommits and SeparateData are as in ship.Request, for all services.
+	KeepDisk, DropCommits, SeparateData bool
 	// Replicate is for all services, except those that store nothing.
 	Replicate run.Replication
 	On        client.Hosts // of all services; nil keeps those of existing ones
@@ -397,7 +397,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if err != nil {
 		return nil, err
 	}
-	if pack, err = ship.KeepCommits(ctx, d.client, d.packer.Store, s.old.Spec, d.packs[s.Instance], pack); err != nil {
+	if pack, err = ship.KeepCommits(ctx, d.client, d.packer.Store, s.old.Spec, d.packs[s.Instance], pack, d.request.DropCommits); err != nil {
 		return nil, err
 	}
 	if s.want, err = d.makeShipRequest(s, r); err != nil {
@@ -461,7 +461,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, err error) {
 	w = ship.Request{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas, w.SeparateData, w.On, w.Starts = s.Replicas, d.request.SeparateData, d.request.On, true
-	w.BuildsOn, w.Renames = &s.old.Spec, d.newNames[s.old.ID] != ""
+	w.BuildsOn, w.Renames, w.DropCommits = &s.old.Spec, d.newNames[s.old.ID] != "", d.request.DropCommits
 	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" || !r.Run.IsEphemeral() {
 		w.Replicate = d.request.Replicate

@@ -14,8 +14,10 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -38,8 +40,38 @@ func parentOf(ctx context.Context, c *client.Client, s *store.Store, commit *sto
 	return nil
 }
 
-// warnDiscardedCommits names the commits of an instance's present pack that the next one lacks.
-func warnDiscardedCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, present, next *store.Root) {
+// checkCommits refuses a release that lacks commits of the one in use, unless the owner gives them up. Only the
+// committed pack has those files, and they may be the app's data.
+func (pl *planner) checkCommits(ctx context.Context) error {
+	p := pl.plan
+	inUse := pl.serving.ReplacedBy(p.Before, p.Pack.String())
+	if p.IsNew() || inUse.Pack == p.Pack.String() || pl.request.Swap != nil {
+		return nil
+	}
+	present := pl.c.FindRoot(ctx, pl.store, inUse.Pack)
+	lost := describeLostCommits(ctx, pl.c, pl.store, inUse.Name, present, p.Root)
+	if lost == "" {
+		return ctx.Err()
+	}
+	if !pl.request.givesUpCommits(present, p.Root) {
+		return usererr.Errorf(api.ExitFailed, "this release would discard %s, because the new pack lacks those changes; nothing was changed", lost).
+			Hint("to see them: {form pack history %s}", inUse.Name).
+			Hint("once the source has all of them that you need, add --drop-commits")
+	}
+	progress.Note(ctx, client.KindCommit, "this release discards %s\nhint: to run the committed pack again: {form update %s %s}", lost, inUse.Name, inUse.Pack)
+	return nil
+}
+
+// givesUpCommits reports whether the owner has asked for a release without the commits of present. One way is to name
+// a pack of the instance's history: another commit, or the pack below them.
+func (r Request) givesUpCommits(present, next *store.Root) bool {
+	isNamed := r.Draft.Root == nil && r.BuildsOn == nil
+	return r.DropCommits || r.NewDisk || r.IsRollback || isNamed && (next.Parent != nil || hasLayersOf(present, next))
+}
+
+// describeLostCommits names the commits of an instance's present pack, which may be nil, that the next one lacks. It
+// returns "" if there are none.
+func describeLostCommits(ctx context.Context, c *client.Client, s *store.Store, name string, present, next *store.Root) string {
 	var messages []string
 	n := 0
 	for at := present; at != nil && at.Parent != nil && !hasLayersOf(next, at); at = parentOf(ctx, c, s, at) {
@@ -48,14 +80,13 @@ func warnDiscardedCommits(ctx context.Context, c *client.Client, s *store.Store,
 		}
 	}
 	if n == 0 {
-		return
+		return ""
 	}
-	named := ""
+	text := phrase.Count(n, "commit") + " of " + name
 	if len(messages) > 0 {
-		named = " (" + strings.Join(messages, ", ") + ")"
+		text += " (" + strings.Join(messages, ", ") + ")"
 	}
-	progress.Warn(ctx, client.KindCommit, "this release discards %s of %s%s: the new pack lacks the changes that were made by hand\n"+
-		"hint: to run the committed pack again: {form update %[2]s %[4]s}", phrase.Count(n, "commit"), old.Name, named, old.Pack)
+	return text
 }
 
 // warnNoPrivateFiles warns if a committed pack goes to an instance that lacks the commit's secrets.
@@ -69,8 +100,8 @@ func warnNoPrivateFiles(ctx context.Context, name string, p *Plan) {
 
 // KeepCommits returns the pack to ship instead of next, so that an instance keeps its commits if
 // they were made on the files of next. That is the present pack, or its files with the settings of
-// next. In all other cases it returns next, with the base of chooseBase.
-func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, present *store.Root, next cid.Cid) (cid.Cid, error) {
+// next. In all other cases, and with drops, it returns next, with the base of chooseBase.
+func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt.Spec, present *store.Root, next cid.Cid, drops bool) (cid.Cid, error) {
 	if present == nil || old.ID == "" {
 		return next, nil
 	}
@@ -79,7 +110,7 @@ func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt
 		return next, err
 	}
 	d, err := keepKernel(ctx, c, s, old.ID, packer.Draft{ID: next, Root: root})
-	if next, root = d.ID, d.Root; err != nil || present.Parent == nil || !hasLayersOf(present, root) {
+	if next, root = d.ID, d.Root; err != nil || drops || present.Parent == nil || !hasLayersOf(present, root) {
 		return next, err
 	}
 	released := present
@@ -110,6 +141,6 @@ func KeepCommits(ctx context.Context, c *client.Client, s *store.Store, old crdt
 			return next, err
 		}
 	}
-	progress.Note(ctx, client.KindCommit, "%s keeps what was committed, because its image and files are unchanged\nhint: to discard that: {form update %[1]s %s}", old.Name, next)
+	progress.Note(ctx, client.KindCommit, "%s keeps what was committed, because its image and files are unchanged\nhint: to discard that, add --drop-commits", old.Name)
 	return id, nil
 }

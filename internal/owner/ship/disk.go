@@ -87,9 +87,6 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 			warnLostSettings(ctx, old.Name, before, root, o)
 			had, gets := PathsOf(before.Run.Volumes), PathsOf(root.Run.Volumes)
 			choice.leftVolumes, choice.newVolumes = appinfo.MissingFrom(had, gets), appinfo.MissingFrom(gets, had)
-			if o.Swap == nil {
-				warnDiscardedCommits(ctx, c, s, old, before, root)
-			}
 		}
 	}
 	keep := !o.NewDisk && (o.KeepDisk || files != packs.OtherFiles || !root.Run.IsEphemeral() && !client.IsLocked(root))

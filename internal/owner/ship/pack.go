@@ -129,6 +129,13 @@ func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) 
 	if p.Pack, err = packs.NewPacker(c, s).Finish(ctx, d, r.Name, earlier.MergedWith(r.Overrides)); err != nil {
 		return nil, "", err
 	}
+	if !p.IsNew() && !exists && !r.DropCommits && !r.NewDisk {
+		if present := c.FindRoot(ctx, s, p.Before.Pack); present != nil && present.Parent != nil {
+			if p.Pack, err = KeepCommits(ctx, c, s, p.Before, present, p.Pack, false); err != nil {
+				return nil, "", err
+			}
+		}
+	}
 	if p.Root, err = s.Pack(ctx, p.Pack); err != nil {
 		return nil, "", fmt.Errorf("pack %s: %w", p.Pack, err)
 	}

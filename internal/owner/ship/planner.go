@@ -62,8 +62,8 @@ type planner struct {
 
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
-		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.checkLeftVolumes, pl.planDisk, pl.planPlacement,
-		pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.refuseSplit, pl.reviewPlan, pl.refuseConflicts,
+		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.checkLeftVolumes, pl.checkCommits,
+		pl.planDisk, pl.planPlacement, pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.refuseSplit, pl.reviewPlan, pl.refuseConflicts,
 	} {
 		if err := step(ctx); err != nil {
 			return err

@@ -76,6 +76,7 @@ type Request struct {
 	// An update keeps the disks, and fails if the pack changes a file that has data. With KeepDisk the data hides that
 	// file, and with NewDisk the replicas get empty disks.
 	KeepDisk, NewDisk bool
+	DropCommits       bool // an update may lack what was committed; otherwise it keeps that, or fails
 	Starts            bool // an update starts a stopped instance
 	// The nodes undo an update that does not become ready within ReadyWithin, unless NoRollback is
 	// set. 0 means DefaultReadyWithin, or more if the app's last start or its health check needs it.

@@ -91,7 +91,7 @@ func readShipFlags(flags []Flag, secrets []Secret) (build packer.Request, r ship
 		"keep-disk": toggle(&r.KeepDisk), "new-disk": toggle(&r.NewDisk), "reset": toggle(&r.Reset), "separate-data": toggle(&r.SeparateData),
 		"ephemeral":   func(value string) error { return r.Overrides.Add("ephemeral", cmp.Or(value, run.WholeDisk)) },
 		"no-rollback": toggle(&r.NoRollback), "ready-within": parsed(&r.ReadyWithin, time.ParseDuration),
-		"no-cache": toggle(&build.NoCache), "target": text(&build.Target), "build-arg": list(&build.BuildArgs),
+		"drop-commits": toggle(&r.DropCommits), "no-cache": toggle(&build.NoCache), "target": text(&build.Target), "build-arg": list(&build.BuildArgs),
 	}
 	for _, name := range []string{"memory", "cpus", "disk", "expose", "public", "volume", "command", "entrypoint"} {
 		table[name] = func(value string) error { return r.Overrides.Add(name, value) }
@@ -131,7 +131,7 @@ func readUpFlags(flags []Flag) (o compose.Options, r deploy.UpRequest, err error
 		"project-name": text(&o.Name), "profile": list(&o.Profiles), "public": list(&o.Public), "private": list(&o.Private),
 		"on": parsed(&r.On, client.ParseHosts), "replicate": parsed(&r.Replicate, run.ParseReplication),
 		"no-cache": toggle(&r.NoCache), "force-recreate": toggle(&r.Recreate), "remove-orphans": toggle(&r.RemoveOrphans),
-		"keep-disk": toggle(&r.KeepDisk), "separate-data": toggle(&r.SeparateData),
+		"keep-disk": toggle(&r.KeepDisk), "separate-data": toggle(&r.SeparateData), "drop-commits": toggle(&r.DropCommits),
 		"no-rollback": toggle(&r.NoRollback), "ready-within": parsed(&r.ReadyWithin, time.ParseDuration),
 	}.read(flags)
 	return o, r, err
