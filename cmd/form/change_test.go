@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-// Without a pack, update applies its flags and keeps the disks. Without flags, it recreates them.
+// Without a pack, update applies its flags and keeps the disks. Only --recreate empties them.
 func TestUpdateWithoutAPack(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2, Env: map[string]string{"A": "1"}})
@@ -27,7 +27,7 @@ func TestUpdateWithoutAPack(t *testing.T) {
 			return s.Replicas == 3 && s.Env["A"] == "1" && s.Env["B"] == "2" && s.Labels["zone"] == "a" && s.Region == "eu"
 		}},
 		{"--region=", 0, "updating", func(s crdt.Spec) bool { return s.Region == "" && s.Labels["zone"] == "a" }},
-		{"", 1, "recreating", func(s crdt.Spec) bool { return s.Replicas == 3 && s.Env["B"] == "2" }},
+		{"--recreate", 1, "recreating", func(s crdt.Spec) bool { return s.Replicas == 3 && s.Env["B"] == "2" }},
 	} {
 		code, out, talk := h.form(append([]string{"manage", "update", "web"}, strings.Fields(tc.flags)...)...)
 		if s := h.spec(id); code != api.ExitOK || out != "web: "+tc.done+"\n" || s.Recreate != tc.recreate || !tc.check(s) {
@@ -115,7 +115,7 @@ func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	before := h.spec(id)
 	for _, verb := range []string{
-		"manage stop", "manage start", "manage restart", "manage update", "manage inspect", "manage explain", "manage history",
+		"manage stop", "manage start", "manage restart", "manage update --recreate", "manage inspect", "manage explain", "manage history",
 		"manage get status", "manage events", "status", "rm",
 	} {
 		for _, arg := range []string{"web/0", "bigdog@web"} {

@@ -38,9 +38,9 @@ type shipOptions struct {
 	voters  string
 	secrets secretFlags
 
-	update      bool              // form update: the instance exists and keeps its name
-	mayRecreate bool              // an update without a change empties the disks
-	given       func(string) bool // whether a flag was given
+	update    bool              // form update: the instance exists and keeps its name
+	recreates bool              // with empty disks
+	given     func(string) bool // whether a flag was given
 }
 
 func (o *shipOptions) addFlags(f *pflag.FlagSet) {

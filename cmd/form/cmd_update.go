@@ -31,8 +31,7 @@ With only flags, changes those settings and keeps the disks.
 With --on, the replicas and their data move to the new hosts, and the command waits for that.
 
 With --recreate, starts the replicas from their current pack with empty disks. For a week,
-form disk restore can bring the old disks back. form manage update does that if it gets neither
-a pack nor flags.
+form disk restore can bring the old disks back.
 
 The instance always keeps its ID. The command waits until the change is rolled out, unless you
 add --no-wait.`,
@@ -46,18 +45,16 @@ add --no-wait.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.given = cmd.Flags().Changed
-			o.mayRecreate = o.mayRecreate || cmd.CommandPath() == "form manage update"
 			return a.runUpdate(cmd.Context(), args[0], args[1:], o)
 		},
 	}
 	o.addFlags(c.Flags())
-	c.Flags().BoolVar(&o.mayRecreate, "recreate", false, "start the replicas anew with empty disks; volumes stay")
+	c.Flags().BoolVar(&o.recreates, "recreate", false, "start the replicas anew with empty disks; volumes stay")
 	c.SetUsageFunc(printShipUsage)
 	return c
 }
 
-// runUpdate ships a pack to an instance, if one is named. Otherwise it applies the flags, and
-// without flags it may recreate the replicas with empty disks.
+// runUpdate ships a pack to an instance, if one is named. Otherwise it applies the flags.
 func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o shipOptions) error {
 	inPlace, inPack := len(pack) == 0, len(o.build.Overrides) > 0 // such settings are stored in the pack
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "drop-commits", "pull", "target", "build-arg", "build-secret", "platform", "reset"} {
@@ -74,7 +71,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 	switch isChange := !inPlace || inPack || inSpec || o.given("domain"); {
 	case isChange && o.given("recreate"):
 		return usererr.Errorf(api.ExitUsage, "--recreate takes no pack and no setting").Hint("to give a new pack empty disks, use --new-disk")
-	case !isChange && !o.mayRecreate:
+	case !isChange && !o.recreates:
 		return usererr.Errorf(api.ExitUsage, "name a pack or a setting for %s; nothing was changed", instance).
 			Hint("to ship the current folder: {form update %s .}", instance).Hint("to start anew with empty disks: {form update %s --recreate}", instance)
 	}

@@ -117,7 +117,7 @@ func TestUpdateEmptiesDisksOnlyWhenAsked(t *testing.T) {
 	h := newHome(t)
 	web := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	for line, recreates := range map[string]bool{
-		"update web": false, "update web --wait": false, "update web --recreate --env A=1": false, "update web --recreate": true, "manage update web": true,
+		"update web": false, "update web --wait": false, "update web --recreate --env A=1": false, "update web --recreate": true, "manage update web": false,
 	} {
 		before := h.spec(web).Generation
 		if code, _, talk := h.form(strings.Fields(line)...); (code == api.ExitOK) != recreates || (h.spec(web).Generation != before) != recreates {
