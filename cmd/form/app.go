@@ -388,5 +388,16 @@ func (a *app) confirm(ctx context.Context, title, do, leave string, yes bool) (b
 	return yes, nil
 }
 
+// confirmLoss is confirm for a change that loses the data of replicas as a side effect, and cannot be undone. Without a
+// terminal, it needs --yes.
+func (a *app) confirmLoss(ctx context.Context, replicas []string, title, do, leave string, yes bool) (bool, error) {
+	if len(replicas) > 0 && !yes && !a.isInteractive() {
+		return false, usererr.Errorf(api.ExitFailed, "%s would start empty, because no other node has the data; nothing was changed", strings.Join(replicas, ", ")).
+			Hint("to keep the data, move the replicas first, or give them a backup with {form restore}").
+			Hint("to give the data up, add --yes")
+	}
+	return a.confirm(ctx, title, do, leave, yes)
+}
+
 // asks reports whether confirm would put its question. yes is the flag --yes.
 func (a *app) asks(yes bool) bool { return !yes && a.isInteractive() }

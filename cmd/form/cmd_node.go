@@ -218,7 +218,7 @@ again, the machine needs an empty --data folder.`,
 			if err != nil {
 				return err
 			}
-			if ok, err := a.confirm(ctx, fmt.Sprintf("Take %s out of the network permanently?", p.Name), "Leave", "Stay", yes); err != nil || !ok {
+			if ok, err := a.confirmLoss(ctx, p.Emptied, fmt.Sprintf("Take %s out of the network permanently?", p.Name), "Leave", "Stay", yes); err != nil || !ok {
 				return err
 			}
 			done, err := admin.Leave(ctx, c, p)

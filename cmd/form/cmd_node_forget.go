@@ -24,7 +24,8 @@ it. To join again, the machine needs a new key (an empty --data folder) and a ti
 
 You need not forget a node just because it is dead: its replicas run elsewhere, and after a
 week the other nodes stop counting it. Only a replica that needs its data waits for longer.
-If it has no copies, this command starts it empty, so run form restore first.
+If it has no copies, run form restore first. Otherwise it starts empty, to which you must agree
+at the question, or with --yes.
 
 NODE is a name, a peer ID or the end of one. Use the kit that has founded the network, or the
 local socket of a node that has the root key. The command also works from anywhere with the key of the node's operator,
@@ -52,7 +53,7 @@ func (a *app) runForget(ctx context.Context, c *client.Client, name string, o fo
 	if len(p.Emptied) > 0 {
 		question += ", and start " + strings.Join(p.Emptied, ", ") + " with empty volumes"
 	}
-	if ok, err := a.confirm(ctx, question+"?", "Forget", "Keep", o.yes); err != nil || !ok {
+	if ok, err := a.confirmLoss(ctx, p.Emptied, question+"?", "Forget", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
 	done, err := admin.Forget(ctx, c, p)

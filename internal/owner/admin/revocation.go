@@ -14,7 +14,8 @@ import (
 
 // RevocationPlan is the revocation of a ticket.
 type RevocationPlan struct {
-	Removes     int // how many members would be removed
+	Removes     int      // how many members would be removed
+	Emptied     []string // as in ForgetPlan
 	invite      api.InviteInfo
 	withMembers bool
 }
@@ -44,7 +45,7 @@ func PlanRevocation(ctx context.Context, c *client.Client, name string, withMemb
 		progress.Note(ctx, client.KindMembers, "%s joined with it and will stay; to remove them too: {form member invite rm --members %s}",
 			phrase.Count(len(inv.Members), "member"), inv.Invite)
 	default:
-		p.Removes, err = describeRemovals(ctx, c, inv)
+		err = p.describeRemovals(ctx, c)
 	}
 	return p, err
 }
@@ -55,10 +56,11 @@ func admitsOwners(inv api.InviteInfo) bool {
 }
 
 // describeRemovals tells what becomes of the members of a ticket, and counts those that go.
-func describeRemovals(ctx context.Context, c *client.Client, inv api.InviteInfo) (int, error) {
+func (p *RevocationPlan) describeRemovals(ctx context.Context, c *client.Client) error {
+	inv := p.invite
 	members, err := c.API().Members(ctx)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	var going, staying, nodes []stmt.Key
 	for _, m := range members {
@@ -85,11 +87,14 @@ func describeRemovals(ctx context.Context, c *client.Client, inv api.InviteInfo)
 	}
 	for _, node := range nodes {
 		progress.Note(ctx, client.KindMembers, "the node %s will leave the network for good", c.NodeName(ctx, node))
-		if _, err := warnLostData(ctx, c, node); err != nil {
-			return 0, err
+		emptied, err := warnLostData(ctx, c, node)
+		if err != nil {
+			return err
 		}
+		p.Emptied = append(p.Emptied, emptied...)
 	}
-	return len(going), warnOwnRemoval(ctx, c, going...)
+	p.Removes = len(going)
+	return warnOwnRemoval(ctx, c, going...)
 }
 
 // outlastsTicket follows crdt.Replica.RevokeInvite: another admission keeps a node, or any member of a public ticket.
