@@ -69,7 +69,11 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 	}
 	var list []projectInstance
 	err = c.WithStore(ctx, func(s *store.Store) error {
-		for _, i := range findProject(ctx, c, s, au.Instances(), r.Project) {
+		present, err := findProject(ctx, c, s, au.Instances(), r.Project)
+		if err != nil {
+			return err
+		}
+		for _, i := range present {
 			if r.All || i.isDeclared(r.Project) {
 				past, err := edit.ReadRecords(ctx, c, au, i.ID)
 				if err != nil {

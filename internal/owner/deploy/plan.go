@@ -280,7 +280,9 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 		return err
 	}
 	mine := d.applyNewNames(au.Instances())
-	d.present = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project)
+	if d.present, err = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project); err != nil {
+		return err
+	}
 	if err := readWritten(ctx, d.client, d.present); err != nil {
 		return err
 	}
@@ -445,6 +447,9 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 			fmt.Sprintf("the service goes from %d replicas to the file's %d; to keep them, set scale: %[1]d", s.old.Replicas, s.Replicas)))
 	}
 	if len(policy.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Public }) {
+		if d.serving[s.old.Name].root == nil && s.MayStayPublic() {
+			return unknownPortsError(s.old.Name, s.Name)
+		}
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "ports",
 			fmt.Sprintf("the service is no longer public; to open it again, use --public %s, or set x-formation: {public: true}", s.Name)))
 	}

@@ -149,7 +149,7 @@ func (i projectInstance) hasData() bool {
 
 // findProject selects a project's instances from the owner's, sorted by name. A clone or a task has
 // the variables of its original, but a different name.
-func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance) {
+func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance, _ error) {
 	project := p.Name
 	for _, spec := range mine {
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
@@ -159,15 +159,19 @@ func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []c
 			out = append(out, projectInstance{Spec: spec, service: service})
 		case marked == "" && (spec.Labels[plan.VolumesLabel] == plan.VolumesKept || spec.HasCopies()):
 			// An instance from form restore has the pack, but not the variables.
-			if root, err := readPackOf(ctx, c, s, spec); err != nil {
+			switch root, err := readPackOf(ctx, c, s, spec); {
+			case err != nil && p.Declares(spec.Name):
+				return nil, usererr.Errorf(api.ExitUnreachable, "the pack of %s tells whether it belongs to the project, and cannot be read; nothing was changed: %v", spec.Name, err).
+					Hint("start the node that runs it, and run the command again: {form status %s}", spec.Name)
+			case err != nil:
 				progress.Warn(ctx, KindService, "skipping %s, because its pack cannot be read: %v", spec.Name, err)
-			} else if root.Run.Project == project && root.Name == spec.Name {
+			case root.Run.Project == project && root.Name == spec.Name:
 				out = append(out, projectInstance{Spec: spec, service: rest})
 			}
 		}
 	}
 	slices.SortFunc(out, func(x, y projectInstance) int { return strings.Compare(x.Name, y.Name) })
-	return out
+	return out, nil
 }
 
 // compareOtherProjects returns the findings about a project without instances that may only have lost its name.

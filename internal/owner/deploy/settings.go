@@ -1,6 +1,7 @@
 package deploy
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -20,6 +21,11 @@ import (
 
 // The settings that flags and form update have given a service follow it to its next instance.
 
+func unknownPortsError(instance, service string) error {
+	return usererr.Errorf(api.ExitUnreachable, "the pack of %s tells which ports are public, and cannot be read; nothing was changed", instance).
+		Hint("to keep the service public: {form up --public %s}", service).Hint("to close it: {form up --private %s}", service)
+}
+
 // keepPublic lets an earlier --public follow. The release of s must then be made again.
 func (d *Plan) keepPublic(ctx context.Context, s *service, o origin) error {
 	ran := o.ran
@@ -31,8 +37,7 @@ func (d *Plan) keepPublic(ctx context.Context, s *service, o origin) error {
 	}
 	pack, err := readPackOf(ctx, d.client, d.packer.Store, ran)
 	if err != nil {
-		progress.Warn(ctx, KindService, "%s is not public, because the pack of %s cannot be read: %v\nhint: to open it: {form up --public %[1]s}", o.member.Name, ran.Name, err)
-		return ctx.Err()
+		return cmp.Or(ctx.Err(), unknownPortsError(ran.Name, o.member.Name))
 	}
 	err = o.member.KeepPublic(ran.Name, pack, o.was)
 	s.isReopened = s.isReopened || o.member.Public

@@ -185,8 +185,8 @@ func earlierOverrides(ctx context.Context, c *client.Client, s *store.Store, spe
 		return nil, usererr.Errorf(api.ExitFailed, "%s has volumes, but the pack that declares them cannot be found", spec.Name).
 			Hint("try again when its node answers, or repeat its --volume and other flags and add --reset")
 	}
-	progress.Warn(ctx, client.KindSettings, "the current pack of %s cannot be found, so flags of earlier ships, such as --memory, are lost", spec.Name)
-	return nil, nil
+	return nil, usererr.Errorf(api.ExitFailed, "the pack of %s has the flags of earlier ships, such as --memory, and cannot be found; nothing was changed", spec.Name).
+		Hint("try again when its node answers, or repeat those flags and add --reset")
 }
 
 // warnLostSettings warns about settings that the next pack drops although the user did not ask for
