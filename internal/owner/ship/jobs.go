@@ -43,6 +43,9 @@ func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, n
 	if err := jobspec.Check(&after); err != nil {
 		return usererr.Errorf(api.ExitUsage, "%s was not changed: %w", after.Name, err)
 	}
+	if err := refuseReplacedJobs(before, after); err != nil {
+		return err
+	}
 	if len(after.Jobs) > 0 {
 		if err := requireJobNodes(ctx, c, after.Name, now); err != nil {
 			return err
@@ -53,14 +56,21 @@ func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, n
 			progress.Note(ctx, KindJobs, "%s %s", after.Name, line)
 		}
 	}
-	for _, name := range slices.Sorted(maps.Keys(before.Jobs)) {
-		if was := before.Jobs[name]; !was.FromPack && after.Jobs[name].FromPack {
-			progress.Warn(ctx, KindJobs, "the file's job %s replaces the one that {form jobs add} gave %s, which ran at %q: %s\n"+
-				"hint: to have both, rename the job in the file, and add yours again", name, after.Name, was.Cron, phrase.CommandLine(was.Command...))
-		}
-	}
 	if after.JobsPaused {
 		progress.Note(ctx, KindJobs, "the scheduled jobs of %s are paused\nhint: to run them: {form jobs resume %[1]s}", after.Name)
+	}
+	return nil
+}
+
+// refuseReplacedJobs fails if a job of the pack would take the place of a different one that the owner has added.
+func refuseReplacedJobs(before, after crdt.Spec) error {
+	for _, name := range slices.Sorted(maps.Keys(before.Jobs)) {
+		was, next := before.Jobs[name], after.Jobs[name]
+		if !was.FromPack && next.FromPack && (was.Cron != next.Cron || !slices.Equal(was.Command, next.Command)) {
+			return usererr.Errorf(api.ExitFailed, "%s has an added job %s, which runs %s at %q, and the file has another of that name; nothing was changed",
+				after.Name, name, phrase.CommandLine(was.Command...), was.Cron).
+				Hint("to have both, rename the job in the file").Hint("to have only the file's, first run: {form jobs rm %s %s}", after.Name, name)
+		}
 	}
 	return nil
 }

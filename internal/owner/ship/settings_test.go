@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -75,7 +74,7 @@ func TestAuthorizedKeys(t *testing.T) {
 	}
 }
 
-func TestAShipSaysWhichAddedJobItReplacesAndARollbackReturnsIt(t *testing.T) {
+func TestAShipReplacesOnlyAnEqualAddedJobAndARollbackReturnsIt(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
@@ -88,11 +87,14 @@ func TestAShipSaysWhichAddedJobItReplacesAndARollbackReturnsIt(t *testing.T) {
 	shipped := before
 	Request{Pack: second}.release(&shipped, second, &built, true)
 	must(t, shipped.SetFallback(&before, nil, time.Minute))
-	ctx, heard := clienttest.Listen(t)
-	must(t, CheckJobs(ctx, c, before, shipped, api.Instance{}))
-	if got := heard.Texts(progress.TypeWarning); len(got) != 1 || !strings.Contains(got[0], `job dump replaces the one that form jobs add gave db, which ran at "@daily": pg_dumpall`) {
-		t.Errorf("the warnings are %q", got)
+	if err := CheckJobs(t.Context(), c, before, shipped, api.Instance{}); err == nil || !strings.Contains(err.Error(), `added job dump, which runs pg_dumpall at "@daily"`) {
+		t.Errorf("the file's job replaces another: %v", err)
 	}
+	built.Run.Jobs[0].Cron, built.Run.Jobs[0].Command = own.Cron, own.Command
+	shipped = before
+	Request{Pack: second}.release(&shipped, second, &built, true)
+	must(t, shipped.SetFallback(&before, nil, time.Minute))
+	must(t, CheckJobs(t.Context(), c, before, shipped, api.Instance{}))
 	delete(shipped.Jobs, "removed")
 	for how, goBack := range map[string]func(*crdt.Spec){
 		"by the nodes":     func(s *crdt.Spec) { *s, _ = s.Previous() },
