@@ -143,12 +143,25 @@ func chooseDisksAndPack(ctx context.Context, c *client.Client, r DiskRestoreRequ
 		err = c.RequireGrantedPack(ctx, i.ID, pack)
 	}
 	if err == nil && !r.isRollback {
-		err = ship.CheckUploadsStay(ctx, c, i, pack)
+		err = cmp.Or(refuseEmptiedReplicas(i, disks, back[0].Name), ship.CheckUploadsStay(ctx, c, i, pack))
 	}
 	if err == nil && r.leavesLatestRelease(pack) {
 		err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true})
 	}
 	return back, pack, err
+}
+
+// refuseEmptiedReplicas fails if a replica with data has no disk of that name. All replicas use the same name, so it
+// would start empty.
+func refuseEmptiedReplicas(i api.Instance, disks client.DiskSurvey, disk string) error {
+	for _, r := range i.Replicas {
+		if appinfo.HasWrittenData(r) && !client.HasDisk(disks.Disks, r, disk) {
+			return usererr.Errorf(api.ExitFailed, "%s/%d has data, and would start empty, because it has no disk %s; nothing was changed", i.Name, r.Slot, disk).
+				Hint("to set the present disks aside for a week, first run: {form update %s --recreate}", i.Name).
+				Hint("then: {form disk restore %s %s}", i.Name, disk)
+		}
+	}
+	return nil
 }
 
 // describeDiskRestore tells which disk and pack each replica gets, and what becomes of its present disk.
