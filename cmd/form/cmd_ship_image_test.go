@@ -115,6 +115,7 @@ func TestShipImageFollowsItsTag(t *testing.T) {
 	u.expect(0, first, "manage update nginx nginx@"+first)
 	u.registry.Close()
 	u.expect(0, "using the copy", "ship nginx:latest")
+	u.expect(api.ExitUnreachable, "hint: check the network", "ship nginx:latest --pull always")
 	u.expect(api.ExitUnreachable, "hint: check the network", "ship redis:7")
 }
 

@@ -93,6 +93,9 @@ func (p *Packer) importImage(ctx context.Context, title string, read func(*image
 	return img, nil
 }
 
+// pullIfReachable is the default for an image that is shipped as it is. Unlike image.PullAlways, it works offline.
+const pullIfReachable image.PullPolicy = "if-reachable"
+
 // PullImage imports an image of a registry. Its error has an exit code and hints.
 func (p *Packer) PullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
 	if pinned, name := p.recordedImage(ref); pinned != "" {
@@ -107,8 +110,11 @@ func (p *Packer) PullImage(ctx context.Context, ref string, policy image.PullPol
 
 func (p *Packer) pullImage(ctx context.Context, ref string, policy image.PullPolicy) (*image.Image, error) {
 	img, err := p.importImage(ctx, "pulling "+ref, func(im *image.Importer) (*image.Image, error) {
-		img, err := im.Pull(ctx, ref, policy)
-		if _, refused := errors.AsType[*image.InsecureError](err); refused || policy != image.PullAlways || !errors.Is(err, image.ErrUnreachable) {
+		if policy != pullIfReachable {
+			return im.Pull(ctx, ref, policy)
+		}
+		img, err := im.Pull(ctx, ref, image.PullAlways)
+		if _, refused := errors.AsType[*image.InsecureError](err); refused || !errors.Is(err, image.ErrUnreachable) {
 			return img, err
 		}
 		known, cacheErr := im.Pull(ctx, ref, image.PullNever)

@@ -81,7 +81,7 @@ func readContext(r Request) (in buildInput, err error) {
 	in.pull = image.PullMissing
 	switch in.source.kind {
 	case sourceRegistry:
-		in.pull = image.PullAlways
+		in.pull = pullIfReachable
 	case sourceFormfile:
 		if err := in.loadFormfile(); err != nil {
 			return in, err
@@ -138,7 +138,10 @@ func (in *buildInput) loadFormfile() (err error) {
 }
 
 func readPullPolicy(flag string, otherwise image.PullPolicy) (image.PullPolicy, error) {
-	policy := cmp.Or(image.PullPolicy(flag), otherwise)
+	if flag == "" {
+		return otherwise, nil
+	}
+	policy := image.PullPolicy(flag)
 	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever}, policy) {
 		return "", usererr.Errorf(api.ExitUsage, "--pull: %q is not always, missing or never", flag).Hint("to look for a newer image: --pull always")
 	}
