@@ -10,6 +10,8 @@ import (
 	"os/exec"
 
 	contfs "github.com/containerd/continuity/fs"
+
+	"github.com/formthefog/formation/internal/packing/squashfs"
 )
 
 func serveInspect(req *request) (reply, error) {
@@ -69,14 +71,33 @@ func readImageFile(root, name string) ([]byte, error) {
 // extractImage unpacks a squashfs image, for hosts that cannot mount it.
 func extractImage(req *request) error {
 	args := []string{"-no-progress", "-quiet", "-force", "-dest", req.Target}
-	if req.Mode == modeExtractLayer && req.Userns {
+	filtersAttributes := req.Mode == modeExtractLayer && req.Userns
+	if filtersAttributes {
 		args = append(args, "-user-xattrs") // a user namespace cannot write trusted.overlay.opaque
 	}
 	out, err := exec.Command("unsquashfs", append(args, req.Stack.Base)...).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%w: unsquashfs: %w: %s", errHost, err, lastLine(out))
 	}
+	if filtersAttributes {
+		return restoreCapabilities(req.Stack.Base, req.Target)
+	}
 	return nil
+}
+
+// restoreCapabilities gives the unpacked files of an image their capabilities.
+func restoreCapabilities(image, dir string) error {
+	values := map[string][]byte{}
+	err := squashfs.Walk(image, func(f *squashfs.File) error {
+		if value := f.PAXRecords[squashfs.XattrPrefix+capabilityAttribute]; value != "" {
+			values[f.Name] = []byte(value)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return setCapabilities(dir, values)
 }
 
 func measureTree(dir string) (reply, error) {
