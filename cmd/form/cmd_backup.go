@@ -38,7 +38,8 @@ the file, also on another network.
 The app keeps running. The file captures one moment: a database looks as it would after
 a power cut, and recovers when it starts. You can also back up a stopped instance.
 
-If the instance has one replica, the file also has its disk: the changes to all other files.`,
+The file also has the disk: the changes to all other files. It omits the disks of several
+replicas of which none has data there.`,
 		Example: `  form backups create db -o db.backup
   form backups create db -o - | ssh nas 'cat >db.backup'`,
 		Args: argsBetween(1, 1, "one INSTANCE"),

@@ -26,8 +26,8 @@ func newCheckpointCreateCommand(a *app) *cobra.Command {
 	var volumesOnly bool
 	c := &cobra.Command{
 		Use: "create INSTANCE[/N] [CHECKPOINT]", Short: "save the current content of the volumes and the disk",
-		Long: `Saves the volumes of every replica, or of replica N, on the node that runs it. If the
-instance has one replica, its disk is saved too. The app keeps running: a database looks
+		Long: `Saves the volumes of every replica, or of replica N, on the node that runs it. Their disks
+are saved too, as by form backups create. The app keeps running: a database looks
 as it would after a power cut, and recovers when the checkpoint is restored. A checkpoint
 needs only the space of the changes since the previous one.
 

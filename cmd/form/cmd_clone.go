@@ -14,7 +14,7 @@ func newCloneCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "clone INSTANCE[/N] NEW", Short: "create another instance with the same pack, settings and data",
 		Long: `Creates the instance NEW with the same pack, settings and secrets, and with a copy of one
-replica's volumes. If the original has one replica, the clone also gets its disk, but not its SSH
+replica's volumes. The clone also gets that replica's disk, as in a backup, but not its SSH
 host key or machine ID. The original keeps running. If the command is interrupted, run it again.
 
 The clone has the same variables and passwords, so it can reach whatever the original can. If a

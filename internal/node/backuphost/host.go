@@ -125,7 +125,7 @@ func (b *Host) listReplicas() (list []backupjobs.Replica, known bool) {
 		r.Restored, r.HasVolumes = vm.Restored != "", vm.Size.VolumeBytes > 0
 		r.BeganHere = !spec.HasCopies() && !r.Restored
 		claim, isClaimed := b.findClaim(v, instance, slot)
-		r.Waits = whyBackupWaits(spec, claim, vm, schedule.Project != nil)
+		r.Waits = whyBackupWaits(spec, claim, vm, hasOnlySettings(v, spec), schedule.Project != nil)
 		if !isClaimed || vm.Why.Code == codes.AwaitsCopy || !b.cfg.Planner.WorldOf(v).Keeps(&spec, stmt.KeyOf(b.cfg.Key)) {
 			r.Waits = "another node may have newer data"
 		}
@@ -135,7 +135,7 @@ func (b *Host) listReplicas() (list []backupjobs.Replica, known bool) {
 }
 
 // whyBackupWaits returns "" if the holder of a replica can back it up now.
-func whyBackupWaits(spec crdt.Spec, claim crdt.Claim, vm fogvm.Status, isProject bool) string {
+func whyBackupWaits(spec crdt.Spec, claim crdt.Claim, vm fogvm.Status, onlySettings, isProject bool) string {
 	// A replica with data of its own may never get that of a restore, so its backups go on.
 	restore, floor := spec.Restores[claim.Slot].ID, spec.RestoreFloor(claim.Slot)
 	hasData := vm.HasVolumes || vm.Size.VolumeBytes == 0 && vm.HasData
@@ -145,16 +145,23 @@ func whyBackupWaits(spec crdt.Spec, claim crdt.Claim, vm fogvm.Status, isProject
 		return "its restore has not finished"
 	case vm.Restored != "" && vm.Phase == fogvm.Launching && vm.Launches <= 1 && vm.AgentAt.IsZero(): // only the start puts a restored disk in place
 		return "its VM is starting"
-	case hasOnlySettings(spec) && isProject:
-	case hasOnlySettings(spec):
-		return "it has no volumes, and the disks of several replicas are not backed up"
+	case onlySettings && isProject:
+	case onlySettings:
+		return "it has no volumes, and none of its replicas reports data on its disk"
 	case !hasData:
 		return "it has no data yet"
 	}
 	return ""
 }
 
-func hasOnlySettings(s crdt.Spec) bool { return s.Labels[plan.VolumesLabel] == "" && s.Replicas > 1 }
+// savesDisks reports whether the backups of an instance have its disks. Replicas that store nothing need none.
+func savesDisks(v *crdt.View, s crdt.Spec) bool {
+	return s.Replicas <= 1 || slices.ContainsFunc(v.Claims(s.ID), func(c crdt.Claim) bool { return c.Written == codes.WrittenData })
+}
+
+func hasOnlySettings(v *crdt.View, s crdt.Spec) bool {
+	return s.Labels[plan.VolumesLabel] == "" && !savesDisks(v, s)
+}
 
 // CheckpointNames implements backupjobs.Host.
 func (b *Host) CheckpointNames(vm string) ([]string, error) {
@@ -167,11 +174,12 @@ func (b *Host) DropCheckpoint(vm, name string) error { return b.cfg.VMs.DropChec
 
 // Capture implements backupjobs.Host.
 func (b *Host) Capture(ctx context.Context, r backupjobs.Replica, checkpoint, since string) (out backupjobs.Capture, err error) {
-	if hasOnlySettings(r.Spec) {
+	v := b.cfg.State.View()
+	if hasOnlySettings(v, r.Spec) {
 		return b.captureSettings(ctx, r, checkpoint)
 	}
 	take := b.cfg.VMs.TakeCheckpointWithDisk
-	if r.Spec.Replicas > 1 {
+	if !savesDisks(v, r.Spec) {
 		take = b.cfg.VMs.TakeCheckpoint
 	}
 	if err := take(ctx, r.VM, checkpoint, "made for the scheduled backups"); err != nil {
@@ -235,7 +243,7 @@ func (b *Host) describeReplica(r backupjobs.Replica, c fogvm.Checkpoint) (m back
 	}
 	if m.Pack = cmp.Or(c.Pack, m.Pack); c.DiskBytes > 0 && c.Pack != "" {
 		m.DiskBytes, m.NoVolumes = c.DiskBytes, c.Bytes == 0
-	} else if spec.Replicas == 1 {
+	} else if savesDisks(v, spec) {
 		gaps = append(gaps, "the changed files outside the volumes, until the VM starts again")
 	}
 	if spec.IsConfidential() { // the statements have the secrets too, encrypted to the owner

@@ -20,7 +20,7 @@ func TestABackupWaitsOnlyForTheFirstStartOfARestoredVM(t *testing.T) {
 		"not restored":      {fogvm.Status{Phase: fogvm.Launching, Launches: 1}, false},
 	} {
 		tt.vm.HasVolumes = true
-		if why := whyBackupWaits(crdt.Spec{Replicas: 1}, crdt.Claim{}, tt.vm, false); (why != "") != tt.waits {
+		if why := whyBackupWaits(crdt.Spec{Replicas: 1}, crdt.Claim{}, tt.vm, false, false); (why != "") != tt.waits {
 			t.Errorf("%s: the reason to wait is %q", name, why)
 		}
 	}

@@ -172,9 +172,6 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 	if err != nil {
 		return from, err
 	}
-	if saved.DiskBytes > 0 && !packs.HaveSameFiles(ctx, c, s, saved.Pack, spec.Pack) {
-		saved.DiskBytes, noDisk = 0, checkpoints.Omission{Why: "a release is about to replace its disk", Hint: advice.Textf("run the command again once that release runs: {form status %s}", i.Name)}
-	}
 	if !hasVolumes && saved.DiskBytes == 0 {
 		return from, nothingToCopy(i, noDisk)
 	}

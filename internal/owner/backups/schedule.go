@@ -118,8 +118,10 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 		return nil, usererr.Errorf(api.ExitUsage, "%s has no schedule yet, so it needs a place", i.Name).Hint("add --to s3://BUCKET/PATH, or --to with a folder of its node")
 	case err != nil:
 		return nil, explainAddress(s.Place, err)
-	case i.Spec.Labels[plan.VolumesLabel] == "" && i.Desired.Replicas > 1 && s.Project == nil:
-		return nil, nothingToCopy(i, checkpoints.Omission{Why: fmt.Sprintf("it has %d replicas", i.Desired.Replicas)})
+	case i.Spec.Labels[plan.VolumesLabel] == "" && s.Project == nil:
+		if why := checkpoints.WhyNoDisks(ctx, c, i); why != "" {
+			return nil, nothingToCopy(i, checkpoints.Omission{Why: why})
+		}
 	}
 	replicas, err := backedUpReplicas(ctx, c, i, -1)
 	if err != nil {

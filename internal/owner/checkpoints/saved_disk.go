@@ -5,14 +5,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -22,9 +25,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// The checkpoint or backup of a single replica includes its disk. A guest fits that disk to the pack that it
-// runs. This file decides whether a copy has the disk, and whether a restore
-// brings it back.
+// The checkpoint or backup of a replica includes its disk. A guest fits that disk to the pack that it runs. This file
+// decides whether a copy has the disk, and whether a restore brings it back.
 
 // Scope says how much a restore brings back.
 type Scope int
@@ -55,10 +57,19 @@ func (o Omission) warn(ctx context.Context, start string) {
 	}
 }
 
+// WhyNoDisks returns why the copies of an instance have no disks, or "". Replicas that store nothing need none.
+func WhyNoDisks(ctx context.Context, c *client.Client, i api.Instance) string {
+	hasData := func(r api.Replica) bool { return guests.AskWritten(ctx, c, i, r) == codes.WrittenData }
+	if i.Desired.Replicas <= 1 || slices.ContainsFunc(i.Replicas, hasData) {
+		return ""
+	}
+	return fmt.Sprintf("it has %d replicas, and none reports data there", i.Desired.Replicas)
+}
+
 // WhyNoDisk returns why a replica's disk cannot be copied, or "".
 func WhyNoDisk(ctx context.Context, c *client.Client, i api.Instance, r api.Replica) (string, error) {
-	if i.Desired.Replicas > 1 {
-		return fmt.Sprintf("it has %d replicas", i.Desired.Replicas), nil
+	if why := WhyNoDisks(ctx, c, i); why != "" {
+		return why, nil
 	}
 	_, err := c.APIWith(ctx, r.Node, plan.FeatureDiskCopies)
 	if errors.Is(err, client.ErrOutdated) {

@@ -74,7 +74,7 @@ func chooseBackups(ctx context.Context, l backups.List, project string, ids []st
 func chooseForInstance(l backups.List, first backups.Listed, isNamed func(backups.Listed) bool) (ch choice, err error) {
 	m := first.Manifest()
 	for slot := range crdt.MaxReplicas {
-		hasOwnData := slot < m.Replicas && !m.NoVolumes && m.Spec().Partition != crdt.PartitionFence
+		hasOwnData := slot < m.Replicas && m.HasData() && m.Spec().Partition != crdt.PartitionFence
 		if !hasOwnData && slot != first.Slot {
 			continue
 		}
