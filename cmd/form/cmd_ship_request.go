@@ -58,7 +58,10 @@ func (a *app) readShipRequest(o shipOptions) (r ship.Request, err error) {
 		return r, err
 	}
 	// Read the secrets last, because this may prompt on the terminal.
-	r.Secrets, err = a.readSecrets(o.secrets)
+	if r.Secrets, err = a.readSecrets(o.secrets); err != nil {
+		return r, err
+	}
+	r.EnvFiles, err = describeEnvFiles(o.secrets.envFiles)
 	return r, err
 }
 

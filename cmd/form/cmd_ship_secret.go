@@ -2,6 +2,8 @@ package main
 
 import (
 	"maps"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -9,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -77,6 +80,30 @@ func (a *app) readSecrets(o secretFlags) ([]edit.Secret, error) {
 		return append(append(out, fromFiles...), secret), err
 	}
 	return append(out, fromFiles...), nil
+}
+
+// describeEnvFiles returns ship.Request.EnvFiles. It skips pipes and standard input, whose names tell nothing about their source.
+func describeEnvFiles(names []string) (files []checkout.EnvFile, err error) {
+	for _, name := range names {
+		if info, err := os.Stat(name); err != nil {
+			return nil, err
+		} else if !info.Mode().IsRegular() || strings.HasPrefix(name, "/dev/") {
+			continue
+		}
+		vars, err := readEnvFile(name)
+		if err != nil {
+			return nil, err
+		}
+		f := checkout.EnvFile{Values: map[string]string{}}
+		for _, v := range vars {
+			f.Values[v.name] = v.value
+		}
+		if f.Name, err = filepath.Abs(name); err != nil {
+			return nil, err
+		}
+		files = append(files, f)
+	}
+	return files, nil
 }
 
 // readEnvFiles reads the variables in files as secrets; a later file wins. It refuses a variable

@@ -87,18 +87,20 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	pack := putPack(t, kit.DefaultDir("", os.Getenv).Store(), h.owner).String()
-	file, id := filepath.Join(h.dir, ".env"), ""
+	id := ""
 	for _, step := range []struct {
+		file               string
 		variables, secrets int
 		restarts           uint64
-	}{{5, 5, 0}, {300, 3, 1}, {300, 3, 1}, {200, 3, 1}} {
+	}{{".env", 5, 5, 0}, {".env", 300, 3, 1}, {".env", 300, 3, 1}, {"other.env", 200, 3, 1}, {".env", 200, 2, 2}} {
+		file := filepath.Join(h.dir, step.file)
 		var text []byte
 		for n := range step.variables {
 			text = fmt.Appendf(text, "V%03d=%030d\n", n, n)
 		}
 		must(t, os.WriteFile(file, text, 0o600))
 		code, out, talk := h.form("ship", pack, "--env-file", file, "--hold", "50ms")
-		if code != 0 || strings.Contains(talk, "keeps variables") != (step.variables == 200) {
+		if code != 0 || strings.Contains(talk, "keeps variables") != (step.file == "other.env") {
 			t.Fatalf("%+v: exit %d: %s", step, code, talk)
 		}
 		id = strings.TrimSpace(out)

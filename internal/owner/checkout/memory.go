@@ -23,7 +23,7 @@ const (
 	maxKeys  = 1 << 20
 )
 
-// key stands for one version of one mounted file.
+// key stands for one version of one mounted file, or of one variable.
 type key [keyBytes]byte
 
 func makeKey(target, rel, content string) key {
@@ -36,10 +36,11 @@ type Checkout struct {
 	// Pruned are absolute paths at and below which every lacking file counts as deleted.
 	Pruned []string
 
-	file   string
-	keys   []byte
-	had    map[key]bool
-	mounts []Mount
+	file      string
+	keys      []byte
+	had       map[key]bool
+	mounts    []Mount
+	variables []key
 }
 
 // Open reads the memory of the folder dir. It is kept in git's own folder, or else below home. A new
@@ -67,13 +68,16 @@ func Open(ctx context.Context, dir, home string) (*Checkout, error) {
 // Add notes a mount for Save.
 func (c *Checkout) Add(m Mount) { c.mounts = append(c.mounts, m) }
 
-// Save remembers the present files of the added mounts.
+// Save remembers the present files of the added mounts, and the added variables.
 func (c *Checkout) Save(ctx context.Context) error {
 	before := len(c.keys)
 	add := func(k key) {
 		if !c.had[k] {
 			c.had[k], c.keys = true, append(c.keys, k[:]...)
 		}
+	}
+	for _, k := range c.variables {
+		add(k)
 	}
 	for _, m := range c.mounts {
 		for rel := range m.Secrets {
@@ -93,7 +97,7 @@ func (c *Checkout) Save(ctx context.Context) error {
 	if err := os.MkdirAll(filepath.Dir(c.file), 0o755); err != nil {
 		return err
 	}
-	return whole.Write(c.file, c.keys[max(0, len(c.keys)-maxKeys*keyBytes):], 0o644)
+	return whole.Write(c.file, c.keys[max(0, len(c.keys)-maxKeys*keyBytes):], 0o600) // a key confirms a guess of a password
 }
 
 func identifyLocal(name string) (string, error) {

@@ -165,7 +165,7 @@ func (p *Project) Inherit(ctx context.Context, d Deployed) (_ *Project, err erro
 			d.Checkout.Pruned = append(d.Checkout.Pruned, followLinks(name))
 		}
 	}
-	_, _ = captureWarnings(func() error { t.recoverVariables(); return nil }) // its trials warn about unset variables
+	_, _ = captureWarnings(func() error { t.completeVariables(); return nil }) // its trials warn about unset variables
 	return t.parseAndTranslate(ctx, (*translator).translateProject)
 }
 

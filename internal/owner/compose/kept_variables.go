@@ -13,6 +13,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/template"
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -63,7 +64,7 @@ func (t *translator) lacksVariables() bool {
 
 func (t *translator) isLacking(name string) bool {
 	_, known := t.known[name]
-	return !known && !slices.Contains(t.options.Unset, name) && !slices.Contains(machineVariables, name)
+	return !known && !t.deleted[name] && !slices.Contains(t.options.Unset, name) && !slices.Contains(machineVariables, name)
 }
 
 // use is a setting that refers to a variable.
@@ -78,6 +79,35 @@ type use struct {
 func (u use) keepsOwnValue() bool {
 	_, isStored := u.stored.variables[u.name]
 	return isStored && u.key == "environment" && reference.FindString(u.text) == u.text && len(u.listVariables()) == 1
+}
+
+// completeVariables recovers the variables that this machine lacks, except those that the owner has deleted from a file.
+func (t *translator) completeVariables() {
+	known, environment := t.known, t.details.Environment
+	t.recoverVariables()
+	t.deleted = map[string]bool{}
+	for _, f := range t.dotEnvs {
+		t.rememberVariables(f)
+		for name, value := range t.kept {
+			if t.isDeleted(f, name, value) {
+				t.deleted[name] = true
+			}
+		}
+	}
+	if len(t.deleted) > 0 {
+		t.known, t.details.Environment = known, environment
+		t.recoverVariables()
+	}
+}
+
+func (t *translator) rememberVariables(f checkout.EnvFile) {
+	if t.deployed.Checkout != nil {
+		t.deployed.Checkout.AddVariables(f)
+	}
+}
+
+func (t *translator) isDeleted(f checkout.EnvFile, name, value string) bool {
+	return t.deployed.Checkout != nil && t.deployed.Checkout.HasDeleted(f, name, value)
 }
 
 // recoverVariables fills t.kept, and names in t.lost the variables whose stored values cannot be told.
@@ -221,6 +251,9 @@ func (t *translator) recordVariables(s *Service) {
 	}
 	for _, name := range sortedKeys(isSecret) {
 		value, isSet := t.known[name]
+		if t.deleted[name] {
+			t.addFinding(Note, s.key(), "the variable %s loses its stored value, because it was deleted from its file", name)
+		}
 		if _, ok := t.kept[name]; ok {
 			t.addFinding(Note, s.key(), "the variable %s is not set here, and keeps its stored value; to drop that, add --unset %[1]s", name)
 			for _, one := range r.settings {
@@ -257,15 +290,17 @@ func (t *translator) recordVariables(s *Service) {
 // readEnvFiles sets the variables of a service's env files, and keeps the stored ones that they lack.
 func (t *translator) readEnvFiles(s *Service, known types.Mapping) {
 	s.inputs.EnvFiles = map[string][]string{}
-	isMissing := map[string]bool{}
+	isMissing, read := map[string]bool{}, map[string]checkout.EnvFile{}
 	for _, f := range s.config.EnvFiles {
 		at, file, values := s.key("env_file").item(filepath.Base(f.Path)), t.nameFile(f.Path), types.Mapping{}
 		err := readEnvFile(f, known.Clone().Merge(s.variables), values)
 		maps.Copy(s.variables, values)
+		read[file] = checkout.EnvFile{Name: file, Values: values}
+		t.rememberVariables(read[file])
 		s.inputs.EnvFiles[file] = append([]string{}, sortedKeys(values)...)
 		if isMissing[file] = errors.Is(err, fs.ErrNotExist); isMissing[file] {
 			t.out.IsIncomplete = true
-			if !t.keepEnvFile(s, f, true) && bool(f.Required) {
+			if !t.keepEnvFile(s, f, read[file], true) && bool(f.Required) {
 				t.addFinding(Refusal, at, "%s does not exist; create it, or set required: false", showPath(f.Path))
 			}
 		} else if err != nil {
@@ -273,15 +308,15 @@ func (t *translator) readEnvFiles(s *Service, known types.Mapping) {
 		}
 	}
 	for _, f := range s.config.EnvFiles {
-		if !isMissing[t.nameFile(f.Path)] {
-			t.keepEnvFile(s, f, false)
+		if file := t.nameFile(f.Path); !isMissing[file] {
+			t.keepEnvFile(s, f, read[file], false)
 		}
 	}
 	maps.DeleteFunc(s.inputs.EnvFiles, func(_ string, names []string) bool { return len(strings.Join(names, `","`)) > maxEnvFileNames })
 }
 
 // keepEnvFile adds the stored variables that came from a file. It reports whether the file's content is known.
-func (t *translator) keepEnvFile(s *Service, f types.EnvFile, isMissing bool) bool {
+func (t *translator) keepEnvFile(s *Service, f types.EnvFile, now checkout.EnvFile, isMissing bool) bool {
 	file, from := t.nameFile(f.Path), s.stored
 	names, isRecorded := from.inputs.EnvFiles[file]
 	for _, instance := range sortedKeys(t.stored) { // a new service may share the file
@@ -303,6 +338,10 @@ func (t *translator) keepEnvFile(s *Service, f types.EnvFile, isMissing bool) bo
 		value, isStored := from.variables[name]
 		_, isOwn := s.config.Environment[name]
 		if _, isSet := s.variables[name]; !isStored || slices.Contains(t.options.Unset, name) || !isMissing && (isSet || isOwn) {
+			continue
+		}
+		if t.isDeleted(now, name, value) {
+			t.addFinding(Note, s.key("env_file").item(filepath.Base(f.Path)), "the variable %s is removed, because it was deleted from %s", name, showPath(f.Path))
 			continue
 		}
 		s.variables[name], kept = value, append(kept, name)

@@ -22,6 +22,7 @@ import (
 	"github.com/sirupsen/logrus"
 
 	"github.com/formthefog/formation/internal/bounded"
+	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/text/textfile"
 	"github.com/formthefog/formation/store/run"
 )
@@ -179,10 +180,14 @@ func (t *translator) readFiles() (d types.ConfigDetails, err error) {
 func (t *translator) readDotEnv(o *cli.ProjectOptions) error {
 	values := types.Mapping{}
 	for _, name := range o.EnvFiles {
+		before := values.Clone()
 		if err := readEnvFile(types.EnvFile{Path: name}, o.Environment, values); err != nil {
 			return err
 		}
 		t.markPrivate(name)
+		own := values.Clone()
+		maps.DeleteFunc(own, func(name, value string) bool { was, had := before[name]; return had && was == value })
+		t.dotEnvs = append(t.dotEnvs, checkout.EnvFile{Name: name, Values: own})
 	}
 	o.Environment.Merge(values)
 	return nil

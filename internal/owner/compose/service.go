@@ -15,6 +15,7 @@ import (
 
 	"github.com/compose-spec/compose-go/v2/types"
 
+	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/run"
@@ -53,6 +54,8 @@ type translator struct {
 	raw      map[string]*rawService // by service
 	known    types.Mapping          // the variables that are set or kept
 	kept     types.Mapping          // see recoverVariables
+	dotEnvs  []checkout.EnvFile     // the files of variables for interpolation
+	deleted  map[string]bool        // from one of those
 	lost     map[string]bool
 	differs  map[string]bool // the services have stored different values
 	deployed Deployed

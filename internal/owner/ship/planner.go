@@ -180,7 +180,7 @@ func (pl *planner) planPrivateData(ctx context.Context) (err error) {
 	if pl.hasPassword, err = planSitePassword(ctx, pl.c, p, pl.author, pl.name, pl.now, pl.grant != nil); err != nil {
 		return err
 	}
-	pl.restarts, err = planSecrets(ctx, pl.c, p, pl.author)
+	pl.restarts, err = planSecrets(ctx, pl.c, pl.store, p, pl.author)
 	if err = cmp.Or(err, p.refuseHiddenVariables(pl.name)); err != nil {
 		return err
 	}

@@ -4,41 +4,47 @@ import (
 	"context"
 	"crypto/ed25519"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
 
 // planSecrets notes the secrets that a ship changes. restart reports whether one is a variable of
 // an existing instance: the app sees the new value only after a restart.
-func planSecrets(ctx context.Context, c *client.Client, p *Plan, au *crdt.Author) (restart bool, err error) {
+func planSecrets(ctx context.Context, c *client.Client, s *store.Store, p *Plan, au *crdt.Author) (restart bool, err error) {
 	key, err := c.Key()
 	if err != nil {
 		return false, err
 	}
-	list := p.request.Secrets
 	p.had = au.Secrets(p.Before.ID)
-	if p.request.AllVariables {
-		noteKeptVariables(ctx, p.Before.Name, p.had, list)
-	}
 	if stmt.KeyOf(key) != au.Owner() { // checkPlanRights refuses a change
 		return false, nil
 	}
 	if p.request.AllVariables {
-		if list, err = keepBundledVariables(ctx, c, p); err != nil {
+		deleted, err := removeDeletedVariables(ctx, c, s, p)
+		if err != nil {
 			return false, err
 		}
-		p.request.Secrets = list
+		noteKeptVariables(ctx, p.Before.Name, p.had, p.request.Secrets)
+		if p.request.Secrets, err = keepBundledVariables(ctx, c, p, deleted); err != nil {
+			return false, err
+		}
 	}
+	list := p.request.Secrets
 	p.Secrets = edit.ObsoleteSecrets(p.had, list)
 	noteRotatedVariables(ctx, p, key)
 	for _, s := range list {
@@ -62,8 +68,47 @@ func noteRotatedVariables(ctx context.Context, p *Plan, key ed25519.PrivateKey) 
 	}
 }
 
-// keepBundledVariables returns a ship's secrets. If those replace a bundle, it adds the variables that they lack.
-func keepBundledVariables(ctx context.Context, c *client.Client, p *Plan) ([]edit.Secret, error) {
+// removeDeletedVariables lets a ship remove the variables that the owner has deleted from its files, and returns their names.
+func removeDeletedVariables(ctx context.Context, c *client.Client, s *store.Store, p *Plan) (deleted []string, err error) {
+	r := &p.request
+	if len(r.EnvFiles) == 0 {
+		return nil, nil
+	}
+	opened, err := edit.OpenSecrets(c, lists.Filter(p.had, func(s crdt.Secret) bool { return s.Env }))
+	if err != nil {
+		return nil, err
+	}
+	lacking := map[string]string{}
+	maps.Copy(lacking, edit.BundledIn(opened))
+	for _, own := range opened {
+		lacking[own.Name] = string(own.Value)
+	}
+	for _, given := range r.Secrets {
+		delete(lacking, given.Name)
+	}
+	for _, f := range r.EnvFiles {
+		folder, err := checkout.Open(ctx, filepath.Dir(f.Name), packs.NewPacker(c, s).CacheDir)
+		if err != nil {
+			return nil, err
+		}
+		for _, name := range slices.Sorted(maps.Keys(lacking)) {
+			if folder.HasDeleted(f, name, lacking[name]) {
+				progress.Note(ctx, client.KindSecrets, "%s loses the variable %s, because it was deleted from %s", p.Before.Name, name, f.Name)
+				r.Secrets, deleted = append(slices.Clip(r.Secrets), edit.Secret{Name: name, Env: true, Remove: true}), append(deleted, name)
+				delete(lacking, name)
+			}
+		}
+		folder.AddVariables(f)
+		if err := folder.Save(ctx); err != nil {
+			progress.Warn(ctx, client.KindSecrets, "this machine cannot remember the variables of %s, so deleting one may need {form secret rm}: %v", f.Name, err)
+		}
+	}
+	return deleted, nil
+}
+
+// keepBundledVariables returns a ship's secrets. If those replace a bundle, it adds the variables that they lack, except
+// the deleted ones.
+func keepBundledVariables(ctx context.Context, c *client.Client, p *Plan, deleted []string) ([]edit.Secret, error) {
 	given := edit.BundledIn(p.request.Secrets)
 	if len(given) == 0 {
 		return p.request.Secrets, nil
@@ -73,6 +118,7 @@ func keepBundledVariables(ctx context.Context, c *client.Client, p *Plan) ([]edi
 	if err != nil {
 		return nil, err
 	}
+	maps.DeleteFunc(all, func(name, _ string) bool { return slices.Contains(deleted, name) })
 	kept := maps.Clone(all)
 	for name, value := range given {
 		all[name] = value
@@ -86,8 +132,8 @@ func keepBundledVariables(ctx context.Context, c *client.Client, p *Plan) ([]edi
 	return append(bundle, others...), err
 }
 
-// noteKeptVariables names the instance's variables that the ship's files lack. The user may have
-// deleted their lines and expect them to go.
+// noteKeptVariables names the instance's variables that the ship's files lack. The user may
+// expect them to go.
 func noteKeptVariables(ctx context.Context, name string, have []crdt.Secret, list []edit.Secret) {
 	var left []string
 	obsolete := edit.ObsoleteSecrets(have, list)

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/await"
+	"github.com/formthefog/formation/internal/owner/checkout"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/owndomain"
@@ -72,7 +73,10 @@ type Request struct {
 	// AllVariables says that Secrets has all variables that the caller knows of, as from a file. A
 	// note names the instance's other variables.
 	AllVariables bool
-	Nodes        []stmt.Key // if set, only these nodes may run a new instance
+	// EnvFiles are the regular files from which Secrets has variables, by their absolute paths. The instance loses the
+	// variables that the owner has deleted from them.
+	EnvFiles []checkout.EnvFile
+	Nodes    []stmt.Key // if set, only these nodes may run a new instance
 	// An update keeps the disks, and fails if the pack changes a file that has data. With KeepDisk the data hides that
 	// file, and with NewDisk the replicas get empty disks.
 	KeepDisk, NewDisk bool
