@@ -49,6 +49,7 @@ const undoing = [
 /** @type {Option[]} */
 const dataChoices = [
   { flag: "keep-disk", label: "Keep the app's data where the release changes the same file", kind: "switch", more: true },
+  { flag: "drop-commits", label: "Discard what was committed", kind: "switch", more: true },
   { flag: "separate-data", label: "Let each replica have its own data", kind: "switch", more: true },
 ];
 /** @type {Option} */
