@@ -58,7 +58,7 @@ func (r *dataRig) runs(name string, pack cid.Cid, word string) {
 
 // release ships r.pack with another layer, as a commit if parent is not nil.
 func (r *dataRig) release(salt string, parent *cid.Cid) cid.Cid {
-	return r.releaseAs(ship.Request{}, salt, parent)
+	return r.releaseAs(ship.Request{DropCommits: true}, salt, parent)
 }
 
 func (r *dataRig) releaseOnNewDisk(salt string) { r.releaseAs(ship.Request{NewDisk: true}, salt, nil) }
@@ -155,8 +155,8 @@ func TestDiskReturnsWithThePackThatItFits(t *testing.T) {
 
 	r.must(lifecycle.ScaleWithSeparateData(r.ctx, r.c, r.instance("db"), 2))
 	r.must(await.Ready(r.ctx, r.c, r.instance("db").ID, await.Release{Pack: released.String(), All: true}))
-	if !r.leavesOut(func(ctx context.Context) error { return r.checkpoint(ctx, "two") }) {
-		t.Error("the checkpoint of two replicas does not say that it leaves their disks out")
+	if r.leavesOut(func(ctx context.Context) error { return r.checkpoint(ctx, "two") }) {
+		t.Error("the checkpoint of two replicas leaves their disks out, although one has data")
 	}
 	r.must(lifecycle.Scale(r.ctx, r.c, r.instance("db"), 3)) // the restore must not wait for a third node
 	r.must(r.returnTo(r.ctx, "two", checkpoints.ScopeUsual))
