@@ -161,6 +161,7 @@ func TestE2EMCP(t *testing.T) {
 			t.Error("the way back has not undone the rollback")
 		}
 
+		me.must("scale", "web", "1", "--wait") // the reset also ends --ephemeral, and two replicas would then split the data
 		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "command": "sleep 7", "env": mcpArgs{"MODE": "x"}, "wait": false}, "")
 		a.call("ship", mcpArgs{"path": "v2.tar", "name": "web", "reset": true, "memory": "256M", "disk": "1G", "unset_env": []string{"MODE"}}, "")
 		if now := me.instance("web"); now.Spec.Env["MODE"] != "" || strings.Contains(me.must("--config", a.kit, "pack", "inspect", now.Pack), "sleep 7") {
