@@ -55,7 +55,11 @@ func TestAttentionAndWhatIf(t *testing.T) {
 		t.Fatalf("the list is %+v", list)
 	}
 	for _, concern := range list {
-		h.wantOutput(strings.TrimPrefix(concern.Remedies[len(concern.Remedies)-1].Command, "form "))
+		command, want := concern.Remedies[len(concern.Remedies)-1].Command, api.ExitOK
+		if strings.Contains(command, "node forget") {
+			want = api.ExitNotAllowed // no node of this swarm has the root key
+		}
+		h.wantMessage(strings.TrimPrefix(command, "form "), want)
 	}
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"crypto/ed25519"
+	"slices"
 	"strings"
 	"testing"
 
@@ -27,10 +28,8 @@ func (h *home) wantOutput(command string, parts ...string) string {
 	h.t.Helper()
 	code, out, talk := h.form(strings.Fields(command)...)
 	all := strings.Join(strings.Fields(out+talk), " ")
-	for _, part := range parts {
-		if code != api.ExitOK || !strings.Contains(all, part) {
-			h.t.Errorf("form %s exits with %d, want %q in:\n%s%s", command, code, part, out, talk)
-		}
+	if code != api.ExitOK || slices.ContainsFunc(parts, func(part string) bool { return !strings.Contains(all, part) }) {
+		h.t.Errorf("form %s exits with %d, want 0 and %q in:\n%s%s", command, code, parts, out, talk)
 	}
 	return all
 }

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/overview"
 	"github.com/formthefog/formation/internal/owner/overview/overviewtest"
@@ -36,6 +37,7 @@ func TestEveryAppOfADeadNodeIsDownAndHasItsPlaceInTheQueue(t *testing.T) {
 	if len(victims) < 46 {
 		t.Fatalf("the node has only %d apps", len(victims))
 	}
+	swarm.ChangeNode(0, func(n *crdt.Node) { n.Total.CPUs, n.Total.Memory = 64, 128<<30 }) // without room, an app joins no queue
 	swarm.KillNode(1)
 	s, down := readConcerns(t, swarm, attention.AwaitsTakeover)
 	if marked := lists.Count(s.Apps, func(a overview.App) bool { return a.Down }); len(down) != len(victims) || marked != len(victims) {

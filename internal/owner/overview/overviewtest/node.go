@@ -46,7 +46,7 @@ func newNode(self stmt.Key) *node {
 
 func (n *node) handler() http.Handler {
 	return api.NewHandler(api.Config{
-		State: n, Statements: n, Placement: n, Host: n, World: n.worlds.Of, Version: "test",
+		State: n, Statements: n, Placement: n, Packs: n, Host: n, Root: n, World: n.worlds.Of, Version: "test",
 		Mesh:         func() api.Mesh { return api.Mesh{} },
 		PublicURLs:   siteurls.Cache(stmt.Settings{}.Full().Zone),
 		FreeCapacity: func(v *crdt.View, record crdt.Node) crdt.Resources { return n.worlds.Of(v).Free(record) },
@@ -172,3 +172,14 @@ func (n *node) Peers() []api.Peer {
 
 func (n *node) Doctor(context.Context) []api.Check { return []api.Check{} }
 func (n *node) Capacity() api.Capacity             { return api.Capacity{} }
+
+func (n *node) List(context.Context) ([]api.Pack, error) { return nil, nil }
+
+func (n *node) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func(api.FetchProgress)) error {
+	return api.Problemf(api.ExitFailed, "this node has no store")
+}
+
+var errNoRoot = api.Problemf(api.ExitNotAllowed, "this node lacks the root key")
+
+func (n *node) Forget(context.Context, stmt.Key, bool) error           { return errNoRoot }
+func (n *node) NameOperator(context.Context, stmt.Key, stmt.Key) error { return errNoRoot }
