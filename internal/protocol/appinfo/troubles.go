@@ -20,9 +20,7 @@ func HasDeadHost(i api.Instance) bool {
 }
 
 // LacksCopies reports whether an instance has volumes or other data, and no copies.
-func LacksCopies(i api.Instance) bool {
-	return (HasVolumes(i) || slices.ContainsFunc(i.Replicas, HasWrittenData)) && !i.HasCopies()
-}
+func LacksCopies(i api.Instance) bool { return HasData(i) && !i.HasCopies() }
 
 // WantsVisitors reports whether an instance has a public port or a domain.
 func WantsVisitors(i api.Instance) bool {

@@ -33,3 +33,21 @@ func HasNoData(i api.Instance, slot int) bool {
 	ofSlot := lists.Filter(i.Replicas, func(r api.Replica) bool { return r.Slot == slot })
 	return len(ofSlot) > 0 && !slices.ContainsFunc(ofSlot, func(r api.Replica) bool { return r.Written == "" || KeepsData(i, r) })
 }
+
+// HasData reports whether an instance has volumes, or is known to have data on a disk.
+func HasData(i api.Instance) bool {
+	return HasVolumes(i) || slices.ContainsFunc(i.Replicas, HasWrittenData)
+}
+
+// HasDataWithoutReplica reports whether nodes keep the disks of a replica that no node has claimed.
+func HasDataWithoutReplica(i api.Instance) bool {
+	return len(i.StrandedOn) > 0 || slices.ContainsFunc(i.Protection, func(p api.Protection) bool {
+		return p.Epoch != 0 && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == p.Slot })
+	})
+}
+
+// RisksNothing reports whether the copies of a replica have nothing to protect so far.
+func RisksNothing(i api.Instance, p api.Protection) bool {
+	isNew := p.Epoch == 0 && len(i.StrandedOn) == 0 && !plan.KeepsData(i.Spec.Labels, i.Spec.Env) && !slices.ContainsFunc(i.Replicas, HasRun)
+	return isNew || HasNoData(i, p.Slot)
+}
