@@ -70,7 +70,15 @@ func (w *packShelf) close() {
 	must(w.t, w.s.Close())
 }
 
-func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
+func withReplicas(n int) func(*store.Root) {
+	return func(r *store.Root) { r.Run.Replicas = n }
+}
+
+func withEphemeral(path string) func(*store.Root) {
+	return func(r *store.Root) { r.Run.Ephemeral = []string{path} }
+}
+
+func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		next  func(w *packShelf) string
@@ -107,11 +115,12 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		{name: "the same files from a recorded source", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Source = &store.SourceRecord{Digest: make(store.Digest, 32)} })
 		}, keeps: true},
-		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
-			says: "web has different files, so its disk is replaced by an empty one; to undo this release and get the old disk back: form disk restore web; to keep it next time: --keep-disk\n"},
-		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true},
-		{name: "other files, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk", keeps: true,
-			says: "warning: files that web has changed stay on its disk, and all others come from the new pack; if the pack contains a database's initial data, the database may end up mixed\nhint: to be safe, export the data, ship with --new-disk, and import the data again\n"},
+		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, keeps: true},
+		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true, keeps: true},
+		{name: "other files of an ephemeral app", next: func(w *packShelf) string { return w.pack("two", "b", withEphemeral("/")) },
+			says: "web is ephemeral and has different files, so its disk is replaced by an empty one; to undo this release and get the old disk back: form disk restore web\n"},
+		{name: "other files with an ephemeral folder", next: func(w *packShelf) string { return w.pack("two", "b", withEphemeral("/cache")) }, keeps: true},
+		{name: "other files of an ephemeral app, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", withEphemeral("/")) }, flags: "--keep-disk", keeps: true},
 		{name: "the same files, disk kept", next: func(w *packShelf) string { return w.pack("two", "a", func(r *store.Root) { r.Description = "hello" }) }, flags: "--keep-disk", keeps: true},
 		{name: "both flags", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk --new-disk", keeps: true, same: true,
 			code: api.ExitUsage, says: "cannot be combined"},
@@ -167,30 +176,7 @@ func (h *home) change(id string, f func(*crdt.Spec)) {
 	h.submit(raws...)
 }
 
-func TestShipNotesThatReplicasShareNoData(t *testing.T) {
-	const line = "2 replicas, each with its own disk; for an app that stores data, set REPLICAS 1\n"
-	h := newHome(t)
-	h.daemon.listen(t)
-	h.daemon.word = api.StatusSuccess
-	w := h.shelf()
-	none := w.pack("one", "a", func(r *store.Root) { r.Run.Replicas = 0 })
-	two := w.pack("one", "a", func(r *store.Root) { r.Run.Replicas = 2 })
-	w.close()
-	for _, tc := range []struct {
-		args string
-		told int
-	}{
-		{none + " --name none", 1}, {two + " --name file", 0}, {none + " --name flag --replicas 2", 0}, {none + " --name one --replicas 1", 0},
-		{none + " --name one", 0}, // already runs with one replica
-	} {
-		if code, _, talk := h.form(append([]string{"ship"}, strings.Fields(tc.args)...)...); code != api.ExitOK || strings.Count(talk, line) != tc.told {
-			t.Errorf("%s: exit %d, stderr:\n%s", tc.args, code, talk)
-		}
-	}
-}
-
-// A disk that was set aside is restored by name, or as the latest. Its pack is restored too,
-// because its files on top of another pack's would mix databases.
+// A disk that was set aside is restored by name, or as the latest. Its pack is restored too.
 func TestDiskRestore(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
@@ -217,28 +203,26 @@ func TestDiskRestore(t *testing.T) {
 		aside("latest", one, 1e9+1), aside("older", two, 1e9), aside("twin", twin, 1e9-1),
 		aside("local", local, 1e9-2), aside("lost", somePack, 1e9-3), aside("unknown", "", 1e9-4),
 	}
-	const mixed = "warning: files that web has changed stay on its disk"
 	for _, tc := range []struct {
 		args string
 		code int
 		disk string // "" if nothing is signed
 		pack string
 		says []string
-		warn bool
 	}{
 		{"", api.ExitOK, "latest", one, []string{
 			"web returns to the pack that disk latest ran with; to run the current pack on this disk later: form update web " + two + " --keep-disk\n",
 			"to go back to it: form disk restore web now\n",
-		}, false},
-		{"latest --keep-pack", api.ExitOK, "latest", two, []string{"omit --keep-pack"}, true},
-		{"older", api.ExitOK, "older", two, nil, false},
-		{"twin --keep-pack", api.ExitOK, "twin", two, nil, false},
-		{"local", api.ExitOK, "local", local, []string{"returns to the pack"}, false},
-		{"lost", api.ExitNotFound, "", "", []string{"disk lost ran with pack " + somePack + ", which no reachable node has", "form disk restore web lost --keep-pack"}, false},
-		{"unknown", api.ExitFailed, "", "", []string{"is unknown", "run form ship in the pack's folder", "form disk restore web unknown --keep-pack"}, false},
-		{"unknown --keep-pack", api.ExitOK, "unknown", two, []string{"first ship that pack to web"}, true},
-		{"now", api.ExitUsage, "", "", []string{"web already uses disk now"}, false},
-		{"none", api.ExitNotFound, "", "", []string{`no disk "none" of web is set aside; these are: latest, older`}, false},
+		}},
+		{"latest --keep-pack", api.ExitOK, "latest", two, nil},
+		{"older", api.ExitOK, "older", two, nil},
+		{"twin --keep-pack", api.ExitOK, "twin", two, nil},
+		{"local", api.ExitOK, "local", local, []string{"returns to the pack"}},
+		{"lost", api.ExitNotFound, "", "", []string{"disk lost ran with pack " + somePack + ", which no reachable node has", "form disk restore web lost --keep-pack"}},
+		{"unknown", api.ExitFailed, "", "", []string{"is unknown", "run form ship in the pack's folder", "form disk restore web unknown --keep-pack"}},
+		{"unknown --keep-pack", api.ExitOK, "unknown", two, nil},
+		{"now", api.ExitUsage, "", "", []string{"web already uses disk now"}},
+		{"none", api.ExitNotFound, "", "", []string{`no disk "none" of web is set aside; these are: latest, older`}},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			h.change(id, func(s *crdt.Spec) {
@@ -249,7 +233,7 @@ func TestDiskRestore(t *testing.T) {
 			before := h.spec(id)
 			code, _, talk := h.form(append([]string{"manage", "disk", "restore", "web"}, strings.Fields(tc.args)...)...)
 			s := h.spec(id)
-			if code != tc.code || strings.Contains(talk, mixed) != tc.warn {
+			if code != tc.code {
 				t.Errorf("exit %d, %s", code, talk)
 			}
 			for _, line := range tc.says {
@@ -329,7 +313,7 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
 	h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, HasData: true}}
 	h.wantMessage("ship "+second, api.ExitOK, "")
-	h.wantMessage("manage rollback web", api.ExitNotFound, "counts only releases that replaced the disk", "form rollback web", "form releases web")
+	h.wantMessage("manage rollback web", api.ExitNotFound, "counts only releases with other files", "form rollback web", "form releases web")
 	h.wantMessage("manage update web "+first, api.ExitOK, "")
 	if now := h.spec(spec.ID); now.Pack != first || now.MemoryBytes != spec.MemoryBytes || plan.Incarnation(&now, first) != plan.Incarnation(&spec, first) {
 		t.Errorf("after the update: %+v; at first: %+v", now, spec)
@@ -339,7 +323,7 @@ func TestRollbackAfterAChangeOfSettings(t *testing.T) {
 	h.wantMessage("manage rollback web", api.ExitOK, "going back to pack "+phrase.ShortCID(zeroth), "skips releases that changed only settings", "web keeps its present secrets")
 }
 
-func TestReleaseWithVolumesSaysThatTheyStay(t *testing.T) {
+func TestANewDiskSaysThatTheVolumesStay(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	h.daemon.word = api.StatusSuccess
@@ -352,5 +336,5 @@ func TestReleaseWithVolumesSaysThatTheyStay(t *testing.T) {
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}))
 	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
 	h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, Used: 2 << 30, HasData: true}}
-	h.wantMessage("ship "+next, api.ExitOK, "web keeps its volumes;", "hint: to undo this release: form rollback web\n")
+	h.wantMessage("ship --new-disk "+next, api.ExitOK, "web keeps its volumes;", "hint: to undo this release: form rollback web\n")
 }

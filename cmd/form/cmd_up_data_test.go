@@ -50,17 +50,17 @@ func (h *composeHome) describeCarry() (carry, disk string) {
 	return carry, plan.Incarnation(&web, web.Pack)
 }
 
-func TestUpKeepsTheDiskUntilItsDataIsInVolumes(t *testing.T) {
+func TestUpCarriesDataOverUntilItIsInVolumes(t *testing.T) {
 	h := newComposeHome(t)
 	writeProjectFile(t, "src/same", "1")
 	writeProjectFile(t, "src/edited", "1")
 	h.shipWritableCopy()
 	old := h.service("web")
 	first := plan.Incarnation(&old, old.Pack)
-	expect := func(wantCarry string, wantKept bool) {
+	expect := func(wantCarry string) {
 		t.Helper()
-		if carry, disk := h.describeCarry(); carry != wantCarry || (disk == first) != wantKept {
-			t.Errorf("the pack carries %s over, and the disk is %s, was %s; want %s and kept = %v", carry, disk, first, wantCarry, wantKept)
+		if carry, disk := h.describeCarry(); carry != wantCarry || disk != first {
+			t.Errorf("the pack carries %s over, and the disk is %s, was %s; want %s and the same disk", carry, disk, first, wantCarry)
 		}
 	}
 	failed := crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 3", StartedAt: 1}
@@ -69,18 +69,18 @@ func TestUpKeepsTheDiskUntilItsDataIsInVolumes(t *testing.T) {
 	h.setServices("web: {image: app:1, restart: 'no', volumes: [./src:/src]}")
 	h.states.Store("shop-web", failed)
 	h.expect("up -d", api.ExitFailed, "web updated")
-	expect("[{/.compose/1 [edited] true}]", true)
+	expect("[{/.compose/1 [edited] true}]")
 
 	// No replica has been ready, so the data may still be on the disk only.
 	h.setServices("web: {image: app:2, restart: 'no', volumes: [./src:/src]}")
 	h.expect("up -d", api.ExitFailed, "web updated")
-	expect("[{/.compose/1 [] false}]", true)
+	expect("[{/.compose/1 [] false}]")
 
 	h.states.Delete("shop-web")
 	h.expect("up -d", 0, "web unchanged")
 	writeProjectFile(t, "src/edited", "3")
 	h.expect("up -d", 0, "web updated")
-	expect("[]", false)
+	expect("[]")
 }
 
 // The first release after the upgrade lacks the mount, and is undone. The next one has it again.

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
@@ -16,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -43,8 +45,8 @@ func (pl *planner) refuseConflicts(ctx context.Context) error {
 		return pl.askForConflicts(ctx, pl.now, replicas, root, present)
 	}
 	for n, s := range root.Run.Services {
-		if service := appinfo.AsService(pl.now, s.Name); service.Service != "" {
-			if err := pl.askForConflicts(ctx, service, replicas, root.ServiceAlone(&root.Run.Services[n]), present); err != nil {
+		if service, had := appinfo.AsService(pl.now, s.Name), present.Run.FindService(s.Name); service.Service != "" && had != nil {
+			if err := pl.askForConflicts(ctx, service, replicas, root.ServiceAlone(&root.Run.Services[n]), present.ServiceAlone(had)); err != nil {
 				return err
 			}
 		}
@@ -71,16 +73,19 @@ func (pl *planner) askForConflicts(ctx context.Context, i api.Instance, replicas
 	return ctx.Err()
 }
 
+// maxHintedPaths keeps a hint readable.
+const maxHintedPaths = 10
+
 func conflictError(name string, paths []string, isCompose bool) error {
 	slices.Sort(paths)
 	e := usererr.Errorf(api.ExitFailed, "%s: %s; nothing was changed", name, guestwire.DescribeConflicts(paths)).
 		Hint("to keep the app's data, leave that out of the pack, as with a line in .dockerignore or .formignore")
+	e.Hint("or keep the app's version this time: --keep-disk")
+	named := paths[:min(len(paths), maxHintedPaths)]
 	if isCompose {
-		return e.Hint("or mount a volume at its folder, or keep the app's version this time: --keep-disk").
-			Hint("to use the release's version, list %s below ephemeral in x-formation", paths[0])
+		return e.Hint("to use the release's version, now and later, list %s below ephemeral in x-formation", lists.Join(named, ", ", strconv.Quote))
 	}
-	return e.Hint("or make its folder a VOLUME, or keep the app's version this time: --keep-disk").
-		Hint("to use the release's version, now and later: --ephemeral=%s", paths[0]).
+	return e.Hint("to use the release's version, now and later: %s", lists.Join(named, " ", func(p string) string { return "--ephemeral=" + phrase.ShellWord(p) })).
 		Hint("to start with an empty disk, and keep the present one for a week: --new-disk")
 }
 

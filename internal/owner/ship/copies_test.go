@@ -69,7 +69,7 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 	expectCopies(t, "a restore", shiptest.Plan(t, c, ship.Request{Pack: other, Spec: &restored}).After, "sync copies=2")
 }
 
-func TestOnlyANewInstanceWithAVolumeGetsCopiesByDefault(t *testing.T) {
+func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	n.Join("a", clienttest.NodeKey, true)
@@ -86,13 +86,15 @@ func TestOnlyANewInstanceWithAVolumeGetsCopiesByDefault(t *testing.T) {
 		r    ship.Request
 		want string
 	}{
-		"a volume":                {ship.Request{Pack: db}, "sync"},
-		"no node fits yet":        {ship.Request{Pack: db, Settings: elsewhere}, "sync"},
-		"only an older node fits": {ship.Request{Pack: db, Nodes: []stmt.Key{stmt.KeyOf(clienttest.NodeKey)}}, ""},
-		"no volume":               {ship.Request{Pack: clienttest.PutPack(t, c, "web")}, ""},
-		"an existing instance":    {ship.Request{Pack: db, Name: "existing"}, ""},
-		"an older backup":         {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored"}}, "sync"},
-		"a backup with off":       {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored", Replicate: "off"}}, "off"},
+		"a volume":                 {ship.Request{Pack: db}, "sync"},
+		"no node fits yet":         {ship.Request{Pack: db, Settings: elsewhere}, "sync"},
+		"only an older node fits":  {ship.Request{Pack: db, Nodes: []stmt.Key{stmt.KeyOf(clienttest.NodeKey)}}, ""},
+		"no volume":                {ship.Request{Pack: clienttest.PutPack(t, c, "web")}, "sync"},
+		"several replicas":         {ship.Request{Pack: clienttest.PutPack(t, c, "web"), Settings: ship.Settings{Replicas: 2}}, ""},
+		"a volume in each replica": {ship.Request{Pack: db, Settings: ship.Settings{Replicas: 2}}, "sync"},
+		"an existing instance":     {ship.Request{Pack: db, Name: "existing"}, ""},
+		"an older backup":          {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored"}}, "sync"},
+		"a backup with off":        {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored", Replicate: "off"}}, "off"},
 	} {
 		expectCopies(t, name, shiptest.Plan(t, c, one.r).After, one.want)
 	}

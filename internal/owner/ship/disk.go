@@ -35,8 +35,11 @@ type DiskChoice struct {
 	dropsEmpty  bool        // a disk is set aside that has no data so far
 	// The folders that stop being volumes, and those that become volumes over a disk that is kept.
 	leftVolumes, newVolumes []string
+	newEphemeral            []string // the paths that become ephemeral
 	// size is that of the disk and the volumes afterwards, which never shrink; 0: as the pack asks.
 	size uint64
+	// grownSize is the size for the spec, if the disk that is kept is larger than the pack asks; otherwise 0.
+	grownSize uint64
 }
 
 // Apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
@@ -45,6 +48,7 @@ func (d DiskChoice) Apply(s *crdt.Spec) {
 	if plan.Incarnation(s, s.Pack) != d.Name {
 		s.NameDisk(d.Name)
 	}
+	s.DiskBytes = max(s.DiskBytes, d.grownSize)
 }
 
 // NewDiskName returns a random name for a disk.
@@ -59,6 +63,7 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 	}
 	present := plan.Incarnation(&old, old.Pack)
 	files, oldVolumes := packs.SameFiles, root.Run.VolumeBytes()
+	isLowered := false // the owner asks for a smaller disk than in the present pack
 	if old.Pack != id.String() {
 		before := c.FindRoot(ctx, s, old.Pack)
 		if files, err = packs.CompareRoots(ctx, c, s, old.Pack, before, id, root); err != nil {
@@ -84,8 +89,12 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 		}
 		if before != nil {
 			oldVolumes = before.Run.VolumeBytes()
+			isLowered = root.Run.DiskBytes < before.Run.DiskBytes && !o.IsRollback && o.Swap == nil
 			warnLostSettings(ctx, old.Name, before, root, o)
 			had, gets := PathsOf(before.Run.Volumes), PathsOf(root.Run.Volumes)
+			if !before.Run.IsEphemeral() {
+				choice.newEphemeral = appinfo.MissingFrom(root.Run.Ephemeral, before.Run.Ephemeral)
+			}
 			choice.leftVolumes, choice.newVolumes = appinfo.MissingFrom(had, gets), appinfo.MissingFrom(gets, had)
 		}
 	}
@@ -108,12 +117,18 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 	if err != nil {
 		return choice, err
 	}
+	size, used := disks.LargestDisk()
+	size = max(size, old.DiskBytes-min(old.DiskBytes, max(oldVolumes, disks.LargestVolumeDisk()))) // a silent node tells no size
+	shrinks := keep && size > root.Run.DiskBytes
+	if shrinks && !isLowered { // as after a rollback, or an undone release with a larger disk
+		shrinks, choice.grownSize = false, size+root.Run.VolumeBytes()
+	}
 	if volumes := root.Run.VolumeBytes(); volumes > 0 {
-		choice.size = root.Run.DiskBytes + max(volumes, disks.LargestVolumeDisk())
+		choice.size = max(root.Run.HostDisk(), choice.grownSize) - volumes + max(volumes, disks.LargestVolumeDisk())
 	}
 	if !disks.HasData() {
 		// An app may write before it is ready, and a restore may be about to fill the disk.
-		if keep && (root.Run.DiskBytes >= old.DiskBytes-min(old.DiskBytes, oldVolumes) || len(old.Restores) > 0) {
+		if keep && (!shrinks || len(old.Restores) > 0) {
 			choice.Name = present
 		}
 		choice.newVolumes = nil
@@ -137,8 +152,10 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 		}
 		return choice, nil
 	}
-	choice.Name = present
-	return choice, refuseSmallerDisk(old, oldVolumes, root.Run.DiskBytes, disks)
+	if choice.Name = present; shrinks {
+		return choice, shrinkError(old.Name, size, used, root.Run.DiskBytes)
+	}
+	return choice, nil
 }
 
 func warnOldNodes(ctx context.Context, c *client.Client, s client.DiskSurvey) {
@@ -173,22 +190,15 @@ func replacedDiskNote(name string, files, otherPack bool) advice.Text {
 	return advice.Textf("%s replaced by an empty one; to %s: {form disk restore %s}", what, back, name)
 }
 
-// ErrDiskShrinks means that a ship would keep a disk that is larger than the pack allows.
+// ErrDiskShrinks means that the owner has lowered the size of a disk that the ship would keep.
 var ErrDiskShrinks = errors.New("cannot shrink")
 
-// refuseSmallerDisk fails if a disk that is kept would have to shrink. oldVolumes is the part of the spec's size that
-// its volumes take, which a silent node does not tell.
-func refuseSmallerDisk(old crdt.Spec, oldVolumes, want uint64, disks client.DiskSurvey) error {
-	size, used := disks.LargestDisk()
-	size = max(size, old.DiskBytes-min(old.DiskBytes, max(oldVolumes, disks.LargestVolumeDisk())))
-	if want >= size {
-		return nil
-	}
+func shrinkError(name string, size, used, want uint64) error {
 	inUse := ""
 	if used > 0 {
 		inUse = fmt.Sprintf(", %s of it in use", phrase.Bytes(used))
 	}
-	return usererr.Errorf(api.ExitUsage, "the disk of %s has %s%s, and %w to %s", old.Name, phrase.Bytes(size), inUse, ErrDiskShrinks, phrase.Bytes(want)).
+	return usererr.Errorf(api.ExitUsage, "the disk of %s has %s%s, and %w to %s", name, phrase.Bytes(size), inUse, ErrDiskShrinks, phrase.Bytes(want)).
 		Hint("keep its size in the Formfile: DISK %s", FormfileSize(size)).
 		Hint("or with a flag: --disk %s", FormfileSize(size)).
 		Hint("or start with an empty disk, and keep the current one for a week: --new-disk")

@@ -13,7 +13,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/keyholder"
-	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -137,6 +136,7 @@ func (pl *planner) planDisk(ctx context.Context) (err error) {
 	}
 	p.Pack, p.ReplacesDisk, p.dropsEmptyDisk = pl.disk.pack, pl.disk.replaces, pl.disk.dropsEmpty
 	p.LeftVolumes, p.CoveredFolders, p.keptSize = pl.disk.leftVolumes, pl.disk.newVolumes, pl.disk.size
+	p.NewEphemeral = pl.disk.newEphemeral
 	return nil
 }
 
@@ -232,19 +232,6 @@ func (pl *planner) completeSpec(ctx context.Context) (err error) {
 		p.setGrant(&p.After, pl.grant)
 	}
 	return nil
-}
-
-func (pl *planner) refuseSplit(ctx context.Context) error {
-	p, r := pl.plan, pl.request
-	if p.IsNew() || r.SeparateData || storesNothing(p.Root) {
-		return nil
-	}
-	isNumberGiven := r.Replicas > 0 || p.Root.Run.Replicas > 0 || p.Root.Run.Project != ""
-	if p.After.Replicas > 1 && p.After.Partition != crdt.PartitionFence && !isNumberGiven && r.Swap == nil && !r.IsRollback && endsStoringNothing(ctx, pl.c, pl.store, p) {
-		return usererr.Errorf(api.ExitFailed, "%s begins to store data, and each of its %d replicas would keep its own; nothing was changed", pl.name, p.After.Replicas).
-			Hint("to keep the data in one version, with copies, add --replicas 1").Hint("if each replica may have its own data, add --separate-data")
-	}
-	return lifecycle.RefuseSplit(ctx, pl.c, pl.now, p.After.Replicas, p.After.Partition)
 }
 
 // reviewPlan checks the whole plan against the quota and the caller's rights, and warns of its effects.

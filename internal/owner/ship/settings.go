@@ -32,20 +32,6 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// defaultReplicas applies when neither the request nor the pack sets the number. Two replicas that store anything would
-// have two separate sets of data.
-func defaultReplicas(root *store.Root) int {
-	if storesNothing(root) {
-		return 2
-	}
-	return 1
-}
-
-// storesNothing reports whether the owner gives up all that a pack's programs write.
-func storesNothing(root *store.Root) bool {
-	return len(root.Run.Volumes) == 0 && (root.Run.IsEphemeral() || client.IsLocked(root))
-}
-
 // Settings are what an owner sets outside the pack. Zero values change nothing, except for SSHKeys.
 type Settings struct {
 	Replicas int

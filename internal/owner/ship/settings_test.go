@@ -19,10 +19,16 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-func TestVolumeDefaultsToOneReplica(t *testing.T) {
+func TestOnlyAnEphemeralAppDefaultsToTwoReplicas(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct{ volumes, formfile, flag, running, want int }{
-		{want: 2},
+	for _, c := range []struct {
+		ephemeral                              []string
+		volumes, formfile, flag, running, want int
+	}{
+		{want: 1},
+		{ephemeral: []string{"/"}, want: 2},
+		{ephemeral: []string{"/cache"}, want: 1},
+		{ephemeral: []string{"/"}, volumes: 1, want: 1},
 		{volumes: 1, want: 1},
 		{volumes: 1, formfile: 3, want: 3},
 		{volumes: 1, flag: 2, want: 2},
@@ -30,6 +36,7 @@ func TestVolumeDefaultsToOneReplica(t *testing.T) {
 	} {
 		var root store.Root
 		root.Run.Replicas, root.Run.Volumes = c.formfile, make([]storerun.Volume, c.volumes)
+		root.Run.Ephemeral = c.ephemeral
 		spec := crdt.Spec{Replicas: c.running}
 		Request{Settings: Settings{Replicas: c.flag}}.release(&spec, cid.MustParse(clienttest.SomePack), &root, c.running > 0)
 		if spec.Replicas != c.want {

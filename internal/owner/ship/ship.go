@@ -145,6 +145,8 @@ type Plan struct {
 	// LeftVolumes are folders that are no longer volumes. CoveredFolders become volumes, over a kept disk that has
 	// data, in an instance that has had volumes. If such a folder was a volume before, its earlier data hides the disk's.
 	LeftVolumes, CoveredFolders []string
+	// NewEphemeral are the paths whose written files the instance has kept so far, and now gives up.
+	NewEphemeral []string
 	// Notices are the notes and warnings that the planning emitted.
 	Notices []progress.Event
 

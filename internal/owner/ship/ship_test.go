@@ -30,6 +30,7 @@ import (
 func TestPlanSaysWhatApplyDoes(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
+	n.Join("a", clienttest.NodeKey, false)
 	c := n.Dial()
 	first, second := clienttest.PutPack(t, c, "one"), clienttest.PutPack(t, c, "two")
 	for _, step := range []struct {
@@ -39,10 +40,10 @@ func TestPlanSaysWhatApplyDoes(t *testing.T) {
 		replicas        int
 		notice          string
 	}{
-		{"a new instance", ship.Request{Pack: first}, true, false, 2, ""},
-		{"a setting", ship.Request{Pack: first, Settings: ship.Settings{Replicas: 3}}, false, false, 3, ""},
-		{"other files", ship.Request{Pack: second}, false, true, 3, "its disk is replaced"},
-		{"other files on the same disk", ship.Request{Pack: first, KeepDisk: true}, false, false, 3, "may end up mixed"},
+		{"a new instance", ship.Request{Pack: first}, true, false, 1, ""},
+		{"a setting", ship.Request{Pack: first, Settings: ship.Settings{Replicas: 3, SeparateData: true}}, false, false, 3, ""},
+		{"other files", ship.Request{Pack: second}, false, false, 3, ""},
+		{"other files on an empty disk", ship.Request{Pack: first, NewDisk: true}, false, true, 3, "is replaced by an empty one"},
 	} {
 		before, downloads, sent := n.Instances(), n.Requests(stmt.KeyOf(clienttest.OwnerKey).String()+"/statements"), n.Requests("/fetch")
 		p := shiptest.Plan(t, c, step.request)
