@@ -141,7 +141,7 @@ func Request(ctx context.Context, c *client.Client, i api.Instance, r api.Replic
 	case r.Live == "dead" && (client.ExitCode(err) == api.ExitTimeout || client.ExitCode(err) == api.ExitUnreachable):
 		return c.ExplainSilentNode(ctx, i, r, err)
 	case codes.Of(err) == codes.VMEnded:
-		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped or started while its volumes were being copied", i.Name, r.Slot).
+		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped or started while its data was being copied", i.Name, r.Slot).
 			Hint("run the command again; to see why: {form events %s}", i.Name)
 	case errors.Is(err, client.ErrOutdated):
 		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")

@@ -35,7 +35,7 @@ func EarlierPackChange(ctx context.Context, c *client.Client, s *store.Store, i 
 // ReplicasWithEarlierPack returns the number of replicas that root asks for. If the present number differs from
 // the present pack's, the owner chose it, and it stays. So does a single replica with data.
 func ReplicasWithEarlierPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, root *store.Root) int {
-	splitsData := i.Desired.Replicas == 1 && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return appinfo.KeepsData(i, r) })
+	splitsData := i.Desired.Replicas == 1 && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return appinfo.KeepsData(i, r) || appinfo.MayHaveData(r) })
 	if now := c.FindRoot(ctx, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == i.Desired.Replicas && !splitsData {
 		return root.Run.Replicas
 	}

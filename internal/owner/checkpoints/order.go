@@ -84,7 +84,7 @@ func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, check
 	case o.id == "":
 		o.warnNotesExpire(ctx)
 	default:
-		progress.Note(ctx, client.KindDisk, "%s is stopped, so its volumes go back when it starts: {form start %[1]s}", i.Name)
+		progress.Note(ctx, client.KindDisk, "%s is stopped, so its data goes back when it starts: {form start %[1]s}", i.Name)
 	}
 	return nil
 }
@@ -273,7 +273,7 @@ const ConfirmPause = 500 * time.Millisecond
 // CheckVolumeRollback fails unless each replica can start with its checkpoint.
 func CheckVolumeRollback(i api.Instance, to map[int]client.NodeDisk, silent ...stmt.Key) error {
 	if i.HasCopies() && i.Desired.Phase == string(crdt.PhaseStopped) { // it may move away from the earlier disk before its next start
-		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its volumes go back only at a restart; nothing was changed", i.Name).
+		return usererr.Errorf(api.ExitFailed, "%s is stopped, and its data goes back only at a restart; nothing was changed", i.Name).
 			Hint("start it, and run the command again: {form start %s}", i.Name)
 	}
 	for _, r := range i.Replicas {
@@ -287,7 +287,7 @@ func CheckVolumeRollback(i api.Instance, to map[int]client.NodeDisk, silent ...s
 		if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
 			return usererr.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
 				Hint("to list the checkpoints: {form checkpoint ls %s}", i.Name).
-				Hint("to roll back without changing the volumes, omit --volumes")
+				Hint("to roll back without changing the data, omit --volumes")
 		}
 	}
 	return nil

@@ -13,11 +13,11 @@ import (
 func (p *ReleasePlan) Describe(ctx context.Context, r ReleaseRequest) {
 	name := r.Instance.Name
 	p.report(ctx, name)
-	if p.Disks == DisksStay {
+	if p.Disks == DisksStay && !r.Volumes {
 		progress.Note(ctx, client.KindDisk, "%s keeps its present disk", name)
 	}
 	if r.Volumes {
-		progress.Note(ctx, client.KindDisk, "the volumes of %s return to their last checkpoint of that release, from %s; their present content becomes a checkpoint",
+		progress.Note(ctx, client.KindDisk, "the data of %s returns to its last checkpoint of that release, from %s; the present data becomes a checkpoint",
 			name, phrase.Time(p.VolumesAt))
 	} else if appinfo.HasVolumes(r.Instance) {
 		progress.Note(ctx, client.KindDisk, "the volumes of %s keep their present content", name)

@@ -63,11 +63,7 @@ func PlanToPack(ctx context.Context, c *client.Client, r PackRequest) (Step, err
 			return ctx.Err()
 		}
 		p.step.LeftVolumes = listLeftVolumes(ctx, c, s, r.Instance, root)
-		if p.step.Disks == DisksReturn {
-			p.step.Replicas = checkpoints.ReplicasWithEarlierPack(ctx, c, s, r.Instance, root)
-		} else {
-			p.step.Replicas = cmp.Or(root.Run.Replicas, p.step.Replicas) // as in a ship
-		}
+		p.step.Replicas = checkpoints.ReplicasWithEarlierPack(ctx, c, s, r.Instance, root)
 		return ctx.Err()
 	})
 	return p.step, err
@@ -85,7 +81,7 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 		err = checkpoints.RefuseDuringMove(i, -1)
 	}
 	if err == nil && r.Volumes {
-		err = c.RequireGrantKey(ctx, i.ID, "a rollback of its volumes")
+		err = c.RequireGrantKey(ctx, i.ID, "a rollback of its data")
 	}
 	if err != nil {
 		return p, err
@@ -252,7 +248,15 @@ func shipEarlierPack(ctx context.Context, c *client.Client, i api.Instance, step
 	if err := edit.SignNext(ctx, c, i, edit.Edit{Verb: edit.VerbRollback, GivesUp: true}); err != nil {
 		return Reverted{}, err
 	}
-	shipped, err := ship.Run(ctx, c, ship.Request{Pack: id, Instance: i.ID, NewDisk: step.Disks == DisksEmpty, KeepDisk: step.Disks == DisksStay, IsRollback: true, Order: order})
+	r := ship.Request{Pack: id, Instance: i.ID, NewDisk: step.Disks == DisksEmpty, KeepDisk: step.Disks == DisksStay, IsRollback: true, Order: order}
+	var shipped ship.Result
+	err = c.WithStore(ctx, func(s *store.Store) (err error) {
+		if root := c.FindRoot(ctx, s, step.Pack); root != nil {
+			r.Replicas = checkpoints.ReplicasWithEarlierPack(ctx, c, s, i, root)
+		}
+		shipped, err = ship.Run(ctx, c, r)
+		return err
+	})
 	if shipped.ID == "" {
 		return Reverted{}, err
 	}

@@ -125,7 +125,7 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	i := r.Instance
 	err := cmp.Or(c.RequireOwner(i), ship.CheckMayDeploy(ctx, c, i), checkpoints.RefuseDuringMove(i, -1))
 	if err == nil && r.Volumes {
-		err = c.RequireGrantKey(ctx, i.ID, "a rollback of its volumes")
+		err = c.RequireGrantKey(ctx, i.ID, "a rollback of its data")
 	}
 	if err != nil {
 		return nil, err
@@ -281,6 +281,8 @@ func checkReturnFits(st *edit.State, r crdt.Record, trusted, next crdt.Spec) err
 		return refuse("that is its latest release, which has not become ready").Hint("to keep the release that serves: {form rollback %s}", next.Name)
 	case next.Partition != trusted.Partition && next.Partition != st.Spec.Partition:
 		return refuse("its pack has a partition contract that the owner did not sign").Hint("if you trust the pack: {form update %s %s}", next.Name, next.Pack)
+	case st.Spec.Partition == crdt.PartitionFence && next.Partition != crdt.PartitionFence && next.Replicas > 1 && appinfo.HasData(st.Instance):
+		return refuse("all its replicas would then run, each with its own data").Hint("first run: {form scale %s 1}", next.Name)
 	case next.Env[names.ServicesVariable] != st.Serving.Spec.Env[names.ServicesVariable]:
 		return refuse("its VM ran other services then").Hint("check out the earlier compose file, and run {form up}, which moves the services")
 	}
@@ -344,7 +346,7 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 		slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent && !p.Successor.IsZero() }):
 		return usererr.Errorf(api.ExitUnreachable, "a node of %s does not answer, and may have the disk of release %d; nothing was changed", i.Name, p.Release).
 			Hint("check its nodes, and run the command again: {form status %s}", i.Name)
-	case next.HasCopies() && !appinfo.SpecHasVolumes(*next): // the disk is where such an instance keeps its data
+	case next.HasCopies() && !appinfo.SpecHasVolumes(*next) && !root.Run.IsEphemeral(): // the disk is where such an instance keeps its data
 		return usererr.Errorf(api.ExitFailed, "the node of %s lacks disk %s, which has the data of release %d; nothing was changed", i.Name, name, p.Release).
 			Hint("find the node with that disk, and move the replica there: {form disk ls %s}", i.Name).
 			Hint("or return to the pack with an empty disk: {form update %s %s --new-disk}", i.Name, p.Pack)
