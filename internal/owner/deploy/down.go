@@ -108,12 +108,14 @@ func planTakeDown(c *client.Client, list []projectInstance, deleteData bool) *Do
 
 // removeReplaced takes down instances whose services have moved to others. refuseLeavingFiles has checked their disks.
 func removeReplaced(ctx context.Context, c *client.Client, list []projectInstance) error {
-	p := planTakeDown(c, list, false)
-	for n := range p.instances {
-		p.instances[n].written = codes.WrittenNothing
-	}
+	p := planTakeDown(c, lists.Map(list, projectInstance.withoutFiles), false)
 	p.isReplaced = true
 	return p.Apply(ctx)
+}
+
+func (i projectInstance) withoutFiles() projectInstance {
+	i.written = codes.WrittenNothing
+	return i
 }
 
 func (p *DownPlan) listChanges() {
@@ -133,7 +135,7 @@ func (p *DownPlan) listChanges() {
 func (p *DownPlan) keeps(i projectInstance) bool { return i.isWorthKeeping() && !p.deleteData }
 
 func (i projectInstance) isWorthKeeping() bool {
-	return i.hasData() || i.written.IsSomething() || len(i.listAdditions()) > 0
+	return i.hasFiles() || len(i.listAdditions()) > 0
 }
 
 // hadVolumes does not rely on the present label, which a rollback or a delegate can remove while a node has the volumes.
@@ -190,7 +192,7 @@ func (p *DownPlan) Apply(ctx context.Context) error {
 	for _, i := range p.instances {
 		kept := i.listAdditions()
 		if p.keeps(i) {
-			if i.hasData() || i.written.IsSomething() {
+			if i.hasFiles() {
 				kept = []string{"its data"}
 			}
 			progress.Note(ctx, client.KindDisk, "%s keeps %s; to delete it: {form rm %s}", i.Name, strings.Join(kept, ", "), i.listNames())

@@ -147,6 +147,9 @@ func (i projectInstance) hasData() bool {
 	return i.hasVolumes() || i.written == codes.WrittenData || i.Env[keepDiskVariable] != ""
 }
 
+// hasFiles also counts start-up files, such as a generated key.
+func (i projectInstance) hasFiles() bool { return i.hasData() || i.written.IsSomething() }
+
 // findProject selects a project's instances from the owner's, sorted by name. A clone or a task has
 // the variables of its original, but a different name.
 func findProject(ctx context.Context, c *client.Client, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance, _ error) {
@@ -245,7 +248,7 @@ func (d *Plan) listRewritten() (ids []string) {
 		}
 	}
 	for _, i := range d.present {
-		if d.request.RemoveOrphans && !i.isDeclared(d.request.Project) && !i.hasData() {
+		if d.request.RemoveOrphans && !i.isDeclared(d.request.Project) && !i.hasFiles() {
 			ids = append(ids, i.ID)
 		}
 	}

@@ -37,7 +37,7 @@ func (d *Plan) findRenamedByVolumes(ctx context.Context, p *compose.Project) (er
 // other named data, the file has given the service's data up.
 func (d *Plan) findRenamedByProgram(ctx context.Context, o origin) error {
 	pack := d.serving[o.from.Name].root
-	if pack == nil || !o.from.hasData() || len(pack.Run.Services) > 0 || compose.HasNamedData(pack.Run) || !o.member.CanTakeInstance() || !d.isNewService(o.member) {
+	if pack == nil || !o.from.hasFiles() || len(pack.Run.Services) > 0 || compose.HasNamedData(pack.Run) || !o.member.CanTakeInstance() || !d.isNewService(o.member) {
 		return nil
 	}
 	return d.addRename(ctx, o.from, o.member)

@@ -2,9 +2,9 @@ package deploy
 
 import (
 	"context"
-	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/ship"
 )
@@ -12,7 +12,7 @@ import (
 // checkRights refuses a plan whose stops, restarts or deletions the caller's key cannot sign, so that no
 // project is left half deployed. PlanShip has checked the ships.
 func (d *Plan) checkRights(ctx context.Context) error {
-	leaving := slices.Clone(d.dissolved)
+	leaving := lists.Map(d.dissolved, projectInstance.withoutFiles)
 	if d.request.RemoveOrphans {
 		leaving = append(leaving, d.orphans...)
 	}
@@ -28,10 +28,10 @@ func (d *Plan) checkRights(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		leaving = append(leaving, s.former...)
+		leaving = append(leaving, lists.Map(s.former, projectInstance.withoutFiles)...)
 	}
 	for _, i := range leaving {
-		if err := checkTakeDown(ctx, d.client, i, i.hasData()); err != nil {
+		if err := checkTakeDown(ctx, d.client, i, i.isWorthKeeping()); err != nil {
 			return err
 		}
 	}

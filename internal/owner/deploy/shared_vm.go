@@ -86,7 +86,7 @@ func (d *Plan) matchFormerInstances(s *service, mine []crdt.Spec) error {
 			case spec.Name != m.Instance || spec.Name == s.Instance:
 			case at < 0:
 				return d.foreignInstanceError(spec.Name)
-			case d.present[at].hasData(): // its pack could not be read, or does not tell
+			case d.present[at].withoutFiles().hasData(): // its pack could not be read, or does not tell
 				return usererr.Errorf(api.ExitFailed, "%s must join the VM of %s, but has data of its own; nothing was changed", spec.Name, s.Instance).
 					Hint("save that data with {form cp}, and then delete the instance: {form rm %s}", d.present[at].listNames())
 			default:

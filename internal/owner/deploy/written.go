@@ -29,6 +29,9 @@ func readWritten(ctx context.Context, c *client.Client, list []projectInstance) 
 
 // writtenBy counts a disk as data if its programs may have run, and its node does not tell or does not answer.
 func writtenBy(i api.Instance) codes.Written {
+	if appinfo.HasDataWithoutReplica(i) {
+		return codes.WrittenData
+	}
 	level := codes.WrittenNothing
 	for _, r := range i.Replicas {
 		if r.Written != "" && r.Live != "dead" {
@@ -47,7 +50,7 @@ func (d *Plan) refuseLeavingFiles(s *service) error {
 		at := slices.IndexFunc(d.present, func(i projectInstance) bool {
 			return slices.ContainsFunc(i.listServices(), func(o names.Service) bool { return o.Instance == m.Instance })
 		})
-		if at < 0 || m.Replicas == 0 || m.IsEphemeral() {
+		if at < 0 || m.IsEphemeral() {
 			continue
 		}
 		from := d.present[at]
