@@ -168,7 +168,7 @@ func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, 
 	describe := func(v restore.NodeVolumes) string {
 		return fmt.Sprintf("%s/%d on %s (%s, ID %s)", v.Name, v.Slot, a.nodeName(v.Node), phrase.Bytes(v.Used), v.ID)
 	}
-	question := "Erase these volumes and their checkpoints for good?"
+	question := "Erase this data and its checkpoints for good?"
 	if len(p.Volumes) == 0 {
 		question = "Erase the settings and secrets of the deleted " + p.Name + " for good?"
 	}
@@ -182,5 +182,5 @@ func (a *app) eraseVolumes(ctx context.Context, c *client.Client, h client.Ref, 
 	if len(erased) == 0 && err != nil {
 		return err
 	}
-	return errors.Join(answerEach(a, lists.OrEmpty(erased), func(v restore.NodeVolumes) string { return "erased the volumes of " + describe(v) }), err)
+	return errors.Join(answerEach(a, lists.OrEmpty(erased), func(v restore.NodeVolumes) string { return "erased the data of " + describe(v) }), err)
 }

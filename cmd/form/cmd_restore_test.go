@@ -32,7 +32,7 @@ func TestRestoreOfADeletedInstanceNamesADeadNode(t *testing.T) {
 	h.daemon.dead = stmt.KeyOf(testKey(2))
 	deleted := time.Now().Add(-time.Hour)
 	h.daemon.left = []api.LeftVolumes{{ID: "earlier-0", Name: "db", Pack: somePack, Since: &deleted}}
-	if _, _, talk := h.form("restore", "--deleted", "db", "--timeout", "2s"); strings.Contains(talk, "using the volumes") {
+	if _, _, talk := h.form("restore", "--deleted", "db", "--timeout", "2s"); strings.Contains(talk, "using the data") {
 		t.Errorf("without a history, form took volumes although a node may have later ones: %s", talk)
 	}
 	for _, id := range []string{"earlier", "last"} {
@@ -46,7 +46,7 @@ func TestRestoreOfADeletedInstanceNamesADeadNode(t *testing.T) {
 	// An instance that was too brief for the history is still the last one.
 	later := deleted.Add(time.Minute)
 	h.daemon.left = []api.LeftVolumes{{ID: "last-0", Name: "db", Pack: somePack, Since: &deleted}, {ID: "brief-0", Name: "db", Pack: somePack, Since: &later}}
-	if _, _, talk := h.form("restore", "--deleted", "db", "--timeout", "30s"); !strings.Contains(talk, "using the volumes of brief-0") {
+	if _, _, talk := h.form("restore", "--deleted", "db", "--timeout", "30s"); !strings.Contains(talk, "using the data of brief-0") {
 		t.Errorf("form did not choose the newest volumes: %s", talk)
 	}
 }
@@ -125,7 +125,7 @@ func TestRestoreTakesAStandbysCopyOnlyWithAcceptLoss(t *testing.T) {
 		t.Errorf("the refused restore created %+v", created)
 	}
 	_, _, talk := h.form("restore", "--deleted", "db", "--accept-loss", "--timeout", "30s")
-	if !strings.Contains(talk, "may lack the last writes") || !strings.Contains(talk, "using the volumes of last-0") {
+	if !strings.Contains(talk, "may lack the last writes") || !strings.Contains(talk, "using the data of last-0") {
 		t.Errorf("with --accept-loss: %s", talk)
 	}
 	// An older form cannot tell a standby's copy, so it sees none.

@@ -82,7 +82,7 @@ func TestAGrantThatShutsOutItsHostIsRefused(t *testing.T) {
 
 	h.expect(0, "manage stop db")
 	h.expect(0, "manage update db --chip "+chip, "would refuse")
-	h.expect(api.ExitFailed, "ship "+h.pack+" --env A=1", "db/0 on", "does not get its key", "--chip")
+	h.expect(api.ExitFailed, "manage start db", "db/0 on", "does not get its key", "--chip")
 	h.omit(0, "status db", "secret sync", "--chip")
 	h.expect(0, "manage update db --chip "+chip+"-", "may go offline")
 }
@@ -181,7 +181,7 @@ func TestAConfidentialRestoreChecksWhatItCan(t *testing.T) {
 	must(t, h.change(damage))
 	h.expect(0, "manage stop db")
 	before := h.spec(id).Generation
-	if h.expect(api.ExitUsage, "restore "+bad, "are unchanged", "their header is damaged"); h.spec(id).Generation != before {
+	if h.expect(api.ExitUsage, "restore "+bad, "is unchanged", "their header is damaged"); h.spec(id).Generation != before {
 		t.Error("the restore of a damaged disk was signed")
 	}
 	h.expect(0, "restore "+good, "no guest has opened the restored disks", "form start db")

@@ -230,7 +230,7 @@ func completeDeletedPlan(ctx context.Context, c *client.Client, p *Plan, h clien
 		p.Source.NoVolumes, p.Source.DiskBytes = true, cmp.Or(left.DiskBytes, records[at].Spec.DiskBytes)
 	} else if at >= 0 {
 		err = useRecord(c, p, matchRelease(records[at], left.Pack))
-	} else if left.Bytes == 0 && left.DiskBytes > 0 {
+	} else if left.isOnlyDisk() {
 		p.Source.NoVolumes, p.Source.DiskBytes = true, left.DiskBytes
 	}
 	if err != nil {
@@ -364,12 +364,12 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 	}
 	for _, v := range p.listDeleted() {
 		if !isHost(v.node) {
-			return hosts, usererr.Errorf(api.ExitFailed, "the node %s offers the volumes, and is not one of the hosts; nothing was restored", v.node).
+			return hosts, usererr.Errorf(api.ExitFailed, "the node %s offers the data, and is not one of the hosts; nothing was restored", v.node).
 				Hint("if you trust that node with the key of %s, add its peer ID to --on", p.Name)
 		}
 		if n, _ := list.Find(v.node); !list.Allows(n) {
 			name := c.NodeName(ctx, n.Key)
-			return hosts, usererr.Errorf(api.ExitFailed, "the volumes are on %s, which is not one of the hosts; nothing was restored", name).
+			return hosts, usererr.Errorf(api.ExitFailed, "the data is on %s, which is not one of the hosts; nothing was restored", name).
 				Hint("add --on %s; afterwards, {form update %s --on NODE} moves the instance", name, p.Name)
 		}
 	}

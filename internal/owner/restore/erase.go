@@ -42,10 +42,10 @@ const deletionSpread = 5 * time.Second
 // PlanErase finds the volumes of all the caller's deleted instances that h names. It never includes
 // those of an instance that exists.
 func PlanErase(ctx context.Context, c *client.Client, h client.Ref) (*ErasePlan, error) {
-	if err := c.RequireOwnersKey("deletion of volumes"); err != nil {
+	if err := c.RequireOwnersKey("deletion of data"); err != nil {
 		return nil, err
 	}
-	step := progress.Start(ctx, KindErase, "looking for the volumes of "+h.Name)
+	step := progress.Start(ctx, KindErase, "looking for the data of "+h.Name)
 	defer step.Done()
 	last, _, err := lastEventOfDeleted(ctx, c, h.Name)
 	if err != nil {
@@ -76,24 +76,24 @@ func PlanErase(ctx context.Context, c *client.Client, h client.Ref) (*ErasePlan,
 	case len(p.silent) > 0:
 		return nil, p.silentError()
 	}
-	e := usererr.Errorf(api.ExitNotFound, "no node has volumes of a deleted instance %s", h.Name)
+	e := usererr.Errorf(api.ExitNotFound, "no node has data of a deleted instance %s", h.Name)
 	if i, _, err := c.Find(ctx, h); err == nil { // an error only loses a hint
-		e.Hint("%s still exists; to erase its volumes, delete it first: {form rm %[1]s}", i.Name)
+		e.Hint("%s still exists; to erase its data, delete it first: {form rm %[1]s}", i.Name)
 	} else if vm, _, err := findDeletedRecords(progress.WithObserver(ctx, nil), c, h); err == nil && vm.Name != h.Name {
-		e.Hint("%s shared its volumes with other services; to erase those of all: {form disk erase %s}", h.Name, vm.Name)
+		e.Hint("%s shared its disks with other services; to erase the data of all: {form disk erase %s}", h.Name, vm.Name)
 	}
 	return nil, e
 }
 
 func (p *ErasePlan) silentError() error {
-	return usererr.Errorf(api.ExitUnreachable, "volumes of %s may remain on a node that does not answer: %s", p.Name, strings.Join(p.silent[:min(len(p.silent), 10)], ", ")).
+	return usererr.Errorf(api.ExitUnreachable, "data of %s may remain on a node that does not answer: %s", p.Name, strings.Join(p.silent[:min(len(p.silent), 10)], ", ")).
 		Hint("start that node, and run the command again")
 }
 
 // Erase deletes the planned volumes and their checkpoints for good. It returns those that are gone,
 // and an error if any node may still have some.
 func Erase(ctx context.Context, c *client.Client, p *ErasePlan) (erased []NodeVolumes, err error) {
-	step := progress.Start(ctx, KindErase, fmt.Sprintf("erasing the volumes of %s, once its VMs have shut down", p.Name))
+	step := progress.Start(ctx, KindErase, fmt.Sprintf("erasing the data of %s, once its VMs have shut down", p.Name))
 	defer step.Done()
 	var errs []error
 	for _, v := range p.Volumes {
@@ -106,10 +106,10 @@ func Erase(ctx context.Context, c *client.Client, p *ErasePlan) (erased []NodeVo
 			erased = append(erased, v)
 		case v.Stopping && client.ExitCode(err) == api.ExitNotFound: // its VM has left nothing
 		case errors.Is(err, client.ErrOutdated):
-			errs = append(errs, usererr.Errorf(api.ExitFailed, "the volumes of %s/%d remain on node %s, which runs an older version of formd", v.Name, v.Slot, c.NodeName(ctx, v.Node)).
+			errs = append(errs, usererr.Errorf(api.ExitFailed, "the data of %s/%d remains on node %s, which runs an older version of formd", v.Name, v.Slot, c.NodeName(ctx, v.Node)).
 				Hint("upgrade formd on that node, and run the command again"))
 		default:
-			errs = append(errs, usererr.Errorf(client.ExitCode(err), "erase the volumes of %s/%d on %s: %w", v.Name, v.Slot, c.NodeName(ctx, v.Node), err).Hint("run the command again"))
+			errs = append(errs, usererr.Errorf(client.ExitCode(err), "erase the data of %s/%d on %s: %w", v.Name, v.Slot, c.NodeName(ctx, v.Node), err).Hint("run the command again"))
 		}
 	}
 	if len(errs) == 0 && len(p.records) > 0 {

@@ -49,12 +49,14 @@ func (v deletedVolumes) belongTo(h client.Ref) bool {
 	return (v.Name == h.Name || v.instanceID() == h.Name) && (h.Slot < 0 || v.Slot == h.Slot)
 }
 
+func (v deletedVolumes) isOnlyDisk() bool { return v.Bytes == 0 && v.DiskBytes > 0 }
+
 // findDeleted finds the volumes of the last deleted instance that h names: those of replica 0,
 // unless h names another. It settles for other volumes of that name only when every node has
 // answered, and no VM can still be shutting down. It takes a copy that may be older than the last
 // holder's volumes only with acceptLoss. The other volumes of that name follow in the result.
 func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []crdt.Record, acceptLoss bool) ([]deletedVolumes, error) {
-	step := progress.Start(ctx, client.KindRestore, "looking for the volumes of "+h.Name)
+	step := progress.Start(ctx, client.KindRestore, "looking for the data of "+h.Name)
 	defer step.Done()
 	last, recorded, err := lastEventOfDeleted(ctx, c, h.Name)
 	if err != nil {
@@ -68,7 +70,7 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 	var silent []string
 	var wanted bool // whether named[0] is what the user means
 	explain := sync.OnceFunc(func() {
-		step.State(fmt.Sprintf("the volumes of %s are not found yet; waiting up to %s, in case its VM is still shutting down", h.Name, shutdownWait))
+		step.State(fmt.Sprintf("the data of %s is not found yet; waiting up to %s, in case its VM is still shutting down", h.Name, shutdownWait))
 	})
 	// Right after the deletion, the VM may still be shutting down. No event tells when it has.
 	err = c.Watch(ctx, "", func(w *client.Waiting) (done bool, err error) {
@@ -87,7 +89,8 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 		slices.SortStableFunc(named, func(x, y deletedVolumes) int { return x.rank(id) - y.rank(id) })
 		named = keepBestCopies(named)
 		// Of an instance without volumes, only the replicas that have written something leave anything.
-		wanted = len(named) > 0 && (named[0].Slot == max(h.Slot, 0) || named[0].Bytes == 0 && named[0].DiskBytes > 0) && named[0].instanceID() == id
+		mayLackFirst := len(named) > 0 && named[0].isOnlyDisk() && (len(silent) == 0 || acceptLoss)
+		wanted = len(named) > 0 && (named[0].Slot == max(h.Slot, 0) || mayLackFirst) && named[0].instanceID() == id
 		if last.Instance == "" && id != h.Name && len(silent) > 0 {
 			wanted = false // without a history, only the silent nodes know whether there was a later instance
 		}
@@ -107,10 +110,13 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 	case err != nil:
 		return nil, err
 	case !wanted && len(silent) > 0:
-		e := usererr.Errorf(api.ExitUnreachable, "the volumes of %s may be on a node that does not answer: %s", h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
+		e := usererr.Errorf(api.ExitUnreachable, "the data of %s may be on a node that does not answer: %s", h.Name, strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again")
 		for _, v := range named {
 			e.Hint("%s", v.offer())
+		}
+		if len(named) > 0 && named[0].isOnlyDisk() && named[0].instanceID() == last.Instance {
+			e.Hint("to restore the other replicas: {form restore --deleted %s --accept-loss}", cmp.Or(h.Text, h.Name))
 		}
 		return nil, e
 	case len(named) == 0:
@@ -124,7 +130,7 @@ func findDeleted(ctx context.Context, c *client.Client, h client.Ref, records []
 		return nil, err
 	}
 	if v.Since != nil {
-		progress.Note(ctx, client.KindRestore, "using the volumes of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
+		progress.Note(ctx, client.KindRestore, "using the data of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
 	}
 	return named, nil
 }
@@ -165,10 +171,10 @@ func acceptOlderCopy(ctx context.Context, c *client.Client, h client.Ref, v dele
 		return nil
 	}
 	text := fmt.Sprintf("only a standby's copy of %s/%d was found, on %s, and it may lack the last writes", v.Name, v.Slot, c.NodeName(ctx, v.node))
-	later := "the holder's volumes"
+	later := "the holder's data"
 	if !v.mayBeOlder {
 		later = "a later copy"
-		text = fmt.Sprintf("the volumes of %s/%d on %s are out of date if another node took the replica over", v.Name, v.Slot, c.NodeName(ctx, v.node))
+		text = fmt.Sprintf("the data of %s/%d on %s is out of date if another node took the replica over", v.Name, v.Slot, c.NodeName(ctx, v.node))
 	}
 	if acceptLoss {
 		progress.Warn(ctx, client.KindRestore, "%s", text)
@@ -197,13 +203,13 @@ func (v deletedVolumes) offer() advice.Text {
 }
 
 func noVolumesError(ctx context.Context, c *client.Client, h client.Ref, all []deletedVolumes) error {
-	e := usererr.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.Name)
+	e := usererr.Errorf(api.ExitNotFound, "no reachable node has data of a deleted instance %s", h.Name)
 	var others []string
 	for _, v := range all[:min(len(all), 10)] {
 		others = append(others, fmt.Sprintf("%s/%d on %s", v.Name, v.Slot, c.NodeName(ctx, v.node)))
 	}
 	if len(others) > 0 {
-		e.Hint("the nodes have volumes of these deleted instances: %s", strings.Join(others, ", "))
+		e.Hint("the nodes have data of these deleted instances: %s", strings.Join(others, ", "))
 	}
 	return e.Hint("if you have a backup, pass its file to {form restore} instead")
 }
@@ -280,7 +286,7 @@ func surveyVolumes(ctx context.Context, c *client.Client, list func(*api.Client,
 		}
 	}
 	if len(silent) > 0 && len(silent) == len(nodes) {
-		return nil, nil, usererr.Errorf(api.ExitUnreachable, "no node lists the volumes of deleted instances: %s", silent[0]).Hint("check the nodes with {form node ls}, and try again")
+		return nil, nil, usererr.Errorf(api.ExitUnreachable, "no node lists the data of deleted instances: %s", silent[0]).Hint("check the nodes with {form node ls}, and try again")
 	}
 	slices.SortFunc(all, func(x, y deletedVolumes) int { return -appinfo.CompareTimes(x.Since, y.Since) })
 	return all, silent, nil

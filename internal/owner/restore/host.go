@@ -50,7 +50,7 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 		case r.Live == "dead" && e != nil && j.plan.Replaces && j.plan.files == nil:
 			return false, e.Hint("or run the command again, to restore it on another node")
 		case r.Live == "dead" && e != nil:
-			return false, e.Hint("if the node is lost for good, give up its volumes and then restore again: {form node forget %s --yes}", r.Node)
+			return false, e.Hint("if the node is lost for good, give up its data and then restore again: {form node forget %s --yes}", r.Node)
 		}
 		return false, err
 	})

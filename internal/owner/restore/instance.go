@@ -158,7 +158,7 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) 
 			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime; nothing was restored", p.Name).Hint("run the same command again")
 		}
 		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil && p.Source.HasData() {
-			progress.Note(ctx, client.KindRestore, "%s starts its app once its volumes are restored; if this command is interrupted, run it again", p.Name)
+			progress.Note(ctx, client.KindRestore, "%s starts its app once its data is restored; if this command is interrupted, run it again", p.Name)
 		}
 		return err
 	})

@@ -145,7 +145,7 @@ func olderHostsError(s crdt.Spec, i api.Instance, slot int) error {
 		Hint("start that node again, or upgrade formd on another")
 	for _, r := range i.Replicas {
 		if r.Slot == slot && r.Live == "dead" {
-			e.Hint("if the node is lost for good, give up its volumes and then restore again: {form node forget %s --yes}", r.Node)
+			e.Hint("if the node is lost for good, give up its data and then restore again: {form node forget %s --yes}", r.Node)
 		}
 	}
 	if s.HasCopies() {

@@ -282,7 +282,7 @@ func findResumable(ctx context.Context, c *client.Client, p *Plan) (crdt.Restore
 	}
 	for slot := range spec.Replicas {
 		if r := pendingRestore(spec, slot); appinfo.AwaitsData(spec, p.Instance, slot) && (r.Command == p.command() || strings.HasPrefix(r.Command, p.command()+onFlag)) {
-			progress.Note(ctx, client.KindRestore, "%s exists without its volumes; resuming the interrupted command", p.Name)
+			progress.Note(ctx, client.KindRestore, "%s exists without its data; resuming the interrupted command", p.Name)
 			p.Replaces, p.Slot = false, slot
 			return r, nil
 		}

@@ -43,7 +43,7 @@ func (p *Plan) findReplicas(ctx context.Context, c *client.Client, h client.Ref,
 	}
 	for _, other := range named[1:] {
 		if !slices.ContainsFunc(p.further, func(v deletedVolumes) bool { return v.ID == other.ID }) {
-			progress.Warn(ctx, client.KindRestore, "%s also left other volumes\nhint: %s", h.Name, other.offer())
+			progress.Warn(ctx, client.KindRestore, "%s also left other data\nhint: %s", h.Name, other.offer())
 		}
 	}
 	return replicas, nil
@@ -51,7 +51,7 @@ func (p *Plan) findReplicas(ctx context.Context, c *client.Client, h client.Ref,
 
 // findFurther finds the volumes of the replicas after p.Slot. A replica may have none, as when no node had room for it.
 func (p *Plan) findFurther(ctx context.Context, c *client.Client, h client.Ref, r crdt.Record) error {
-	step := progress.Start(ctx, client.KindRestore, "looking for the volumes of the other replicas of "+h.Name)
+	step := progress.Start(ctx, client.KindRestore, "looking for the data of the other replicas of "+h.Name)
 	defer step.Done()
 	var silent []string
 	var missing []int
@@ -80,7 +80,7 @@ func (p *Plan) findFurther(ctx context.Context, c *client.Client, h client.Ref, 
 		return err
 	}
 	if len(missing) > 0 && len(silent) > 0 && !p.target.AcceptLoss {
-		return usererr.Errorf(api.ExitUnreachable, "the volumes of %s/%d may be on a node that does not answer: %s", h.Name, missing[0], strings.Join(silent[:min(len(silent), 10)], ", ")).
+		return usererr.Errorf(api.ExitUnreachable, "the data of %s/%d may be on a node that does not answer: %s", h.Name, missing[0], strings.Join(silent[:min(len(silent), 10)], ", ")).
 			Hint("start that node, and try again").Hint("to restore the other replicas: {form restore --deleted %s --accept-loss}", cmp.Or(h.Text, h.Name))
 	}
 	for n, v := range p.further {
@@ -88,7 +88,7 @@ func (p *Plan) findFurther(ctx context.Context, c *client.Client, h client.Ref, 
 			return err
 		}
 		if slices.ContainsFunc(p.listDeleted()[:n+1], func(o deletedVolumes) bool { return o.node == v.node }) {
-			return usererr.Errorf(api.ExitFailed, "%s has the volumes of two replicas of %s, and can run only one; nothing was restored", c.NodeName(ctx, v.node), h.Name).
+			return usererr.Errorf(api.ExitFailed, "%s has the data of two replicas of %s, and can run only one; nothing was restored", c.NodeName(ctx, v.node), h.Name).
 				Hint("restore each as an instance of its own, first: {form restore --deleted %s/%d}", r.Spec.ID, p.Slot).Hint("%s", v.offer())
 		}
 	}

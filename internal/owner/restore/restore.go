@@ -368,7 +368,7 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 			j.held = nil // another command may have ended the hold
 			return true, nil
 		case w.HasFailed(i) && (!isOtherLost || w.Passed(w.Begun, client.RestartGrace)): // a lost replica fails each change until this one has it
-			return false, usererr.Errorf(api.ExitFailed, "the volumes of %s are restored, but it is not ready: %w", i.Name, await.ReleaseFailure(cmp.Or(guests.WithReasons(ctx, j.Client, i).Reason, r.Reason))).
+			return false, usererr.Errorf(api.ExitFailed, "the data of %s is restored, but it is not ready: %w", i.Name, await.ReleaseFailure(cmp.Or(guests.WithReasons(ctx, j.Client, i).Reason, r.Reason))).
 				Hint("%s", status.NotReadyHint(j.Client, i)).Hint("to see why: {form explain %s}", i.Name)
 		}
 		return false, nil

@@ -84,7 +84,7 @@ func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return fmt.Errorf("the restore of %s was not finished: %w", name, ctx.Err())
 	}
-	e := usererr.Errorf(client.ExitCode(err), "the volumes of %s are unchanged: %w", name, err)
+	e := usererr.Errorf(client.ExitCode(err), "the data of %s is unchanged: %w", name, err)
 	switch {
 	case errors.Is(err, backup.ErrDamaged):
 		e.Code = api.ExitUsage
