@@ -31,6 +31,7 @@ type risk struct {
 	keepsReplicas int // the number of replicas afterwards; 0 means as many as before
 	deletes       bool
 	hides         []string // folders whose present content the app would no longer see
+	givesUp       []string // paths that become ephemeral
 	keepsCopies   int      // the number of copies afterwards, with the holder's, if that is fewer; otherwise 0
 	hasPack       bool     // the agent's store has the pack that serves now
 	action        string   // starts the question
@@ -51,7 +52,7 @@ type protection struct {
 // the data could not be brought back.
 func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change func(context.Context, *client.Client) (outcome, error)) (outcome, error) {
 	i := r.instance
-	if !r.deletes && !r.replacesDisks && len(r.hides) == 0 && r.keepsCopies == 0 && r.keepsReplicas >= i.Desired.Replicas {
+	if !r.deletes && !r.replacesDisks && len(r.hides)+len(r.givesUp) == 0 && r.keepsCopies == 0 && r.keepsReplicas >= i.Desired.Replicas {
 		return change(ctx, c)
 	}
 	if !stmt.IsLabel(wholeName(i)) { // the name goes into the question and into the names of files
@@ -161,23 +162,24 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 	case hasHiddenVolumes(i, survey, isRemoved):
 		return p, refuse("its release has no volumes, so a backup would lack those of an earlier one").Hint("or ship it with its volumes again first")
 	case r.deletes && len(removed) == 0:
-		p.explains = append(p.explains, "No replica has data now. Its settings, its secrets and all disks that are set aside are deleted for good.")
+		p.explains = append(p.explains, "No replica has data now. Disks that are set aside are deleted for good.")
 	case r.deletes && !hasVolumes && i.Desired.Replicas > 1:
 		return p, refuse("a backup has the disk only of an instance with one replica").Hint("or scale it to 1 replica first")
 	case r.deletes:
 		p.backups = removed
-		what, lost := "data", "Disks that are set aside"
+		what, omitted := "data", "later writes"
 		if i.Desired.Replicas > 1 {
-			what, lost = "volumes", "Files outside the volumes"
+			what, omitted = "volumes", "later writes, and the files outside its volumes"
 		}
 		p.explains = append(p.explains, fmt.Sprintf("Its %s, pack, settings and secrets are first saved in %s, from where %s brings them back. "+
-			"%s are deleted for good, and so is what the app writes after the backup.", what, s.cfg.Backups, s.command("restore", "--new"), lost))
+			"For seven days, %s also brings back %s. Disks that are set aside are deleted for good.",
+			what, s.cfg.Backups, s.command("restore", "--new"), s.command("restore", "--deleted", name), omitted))
 	case len(removed) > 0:
 		scale := []string{"scale", name, strconv.Itoa(i.Desired.Replicas)}
 		if r.keepsReplicas == 1 { // form refuses to add replicas to a single one with data
 			scale = append(scale, "--separate-data")
 		}
-		p.explains = append(p.explains, "The removed replicas have data. Their nodes keep it for up to seven days, and a replica that returns to its node gets it back.")
+		p.explains = append(p.explains, "Nodes keep the files of the removed replicas for up to seven days, and a replica that returns to its node gets them back.")
 		if hasVolumes && !rights.Volumes {
 			return p, refuse("this key may not back up the volumes of the replicas that would be removed")
 		} else if hasVolumes {
@@ -191,7 +193,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 	}
 	if r.deletes && len(checkpointsOf(survey, func(string) bool { return true })) > 0 {
 		fate := "are deleted for good"
-		if hasVolumes {
+		if appinfo.HasData(i) {
 			fate = "only " + s.command("restore", "--deleted", name) + " brings back, within seven days"
 		}
 		p.explains = append(p.explains, "No backup has its checkpoints, which "+fate+".")
@@ -208,6 +210,11 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		var sentence string
 		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
 		p.explains = append(p.explains, sentence)
+	}
+	if len(r.givesUp) > 0 && !r.replacesDisks && slices.ContainsFunc(i.Replicas, appinfo.MayHaveData) {
+		var sentence string
+		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
+		p.explains = append(p.explains, "This release is the first with EPHEMERAL "+quoteForPerson(r.givesUp...)+", so it gives up what the app has written there.", sentence)
 	}
 	if r.keepsCopies > 0 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return len(p.Copies) >= r.keepsCopies }) {
 		if lacksHolder(i, survey) {

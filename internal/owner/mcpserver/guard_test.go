@@ -49,6 +49,8 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"a ship that turns copies off", 1, "data copies", risk{keepsCopies: 1}, deployer, "ask false [] [form update db --replicate sync,copies=3]"},
 		{"the same while the holder is dead", 1, "silent copies", risk{keepsCopies: 1}, owner, "refuse"},
 		{"a ship that wants only the copies that exist", 1, "data copies", risk{keepsCopies: 2}, deployer, "at once"},
+		{"a ship that makes written files ephemeral", 1, "data written", risk{givesUp: []string{"/"}}, owner, "ask true [] []"},
+		{"the same before anything is written", 1, "data", risk{givesUp: []string{"/"}}, deployer, "at once"},
 		{"a ship that hides an empty one", 1, "", risk{hides: []string{"/data"}}, deployer, "at once"},
 	} {
 		i, node := api.Instance{Name: "db", Pack: "P", Desired: api.Desired{Replicas: c.replicas}}, stmt.Key{1}
@@ -69,6 +71,9 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 			default:
 				survey.Disks = append(survey.Disks, client.NodeDisk{Disk: api.Disk{Slot: slot, Name: "d1", State: api.DiskInUse, HasData: c.has != ""}})
 			}
+		}
+		if strings.Contains(c.has, "written") {
+			i.Replicas[0].Written = codes.WrittenData
 		}
 		if strings.Contains(c.has, "unused") {
 			survey.Disks = append(survey.Disks, client.NodeDisk{Node: node, Disk: api.Disk{Slot: c.replicas - 1, State: api.DiskVolumesLeft, HasData: true}})

@@ -104,7 +104,7 @@ func rollbackRisk(i api.Instance, step rollback.Step) risk {
 	switch {
 	case step.Disks == rollback.DisksEmpty:
 		r.details = slices.Insert(r.details, 0, "It starts with empty disks.")
-	case step.RanUntil != nil:
+	case step.Disks == rollback.DisksReturn && step.RanUntil != nil:
 		r.details = slices.Insert(r.details, 0, "It gets the disks that it had until "+phrase.Time(step.RanUntil)+".")
 	}
 	return r

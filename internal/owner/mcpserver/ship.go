@@ -29,25 +29,27 @@ import (
 )
 
 type shipInput struct {
-	Path       string            `json:"path,omitempty" jsonschema:"a folder with a Formfile or a Dockerfile, or an image file, within the server's folder; default ."`
-	Image      string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
-	Name       string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
-	Replicas   int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 1; replicas share no files"`
-	Env        map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
-	Memory     string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
-	CPUs       int               `json:"cpus,omitempty"`
-	Disk       string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`
-	Expose     []string          `json:"expose,omitempty" jsonschema:"ports that other instances may reach, such as 5432 or 53/udp"`
-	Public     []string          `json:"public,omitempty" jsonschema:"ports that anybody on the internet may reach"`
-	Volumes    []string          `json:"volumes,omitempty" jsonschema:"folders that no release touches, such as /data or /data:10G"`
-	Command    string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
-	Entrypoint string            `json:"entrypoint,omitempty" jsonschema:"replaces the image's ENTRYPOINT; [] removes it"`
-	Egress     string            `json:"egress,omitempty" jsonschema:"all that the guest may connect to, such as pypi.org,*.github.com,203.0.113.0/24, or none; an update can only narrow it"`
-	Isolated   bool              `json:"isolated,omitempty" jsonschema:"keep the guest from all other instances"`
-	Lifetime   string            `json:"lifetime,omitempty" jsonschema:"stop the instance after this time from now, such as 90m; an update can only shorten it"`
-	UnsetEnv   []string          `json:"unset_env,omitempty" jsonschema:"variables to remove; an update keeps all others"`
-	Reset      bool              `json:"reset,omitempty" jsonschema:"drop the memory, cpus, disk, ports, volumes, command and entrypoint of earlier ships, which an update otherwise keeps; repeat those that should stay"`
-	DryRun     bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
+	Path         string            `json:"path,omitempty" jsonschema:"a folder with a Formfile or a Dockerfile, or an image file, within the server's folder; default ."`
+	Image        string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
+	Name         string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
+	Replicas     int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 1; replicas share no files"`
+	Env          map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
+	Memory       string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
+	CPUs         int               `json:"cpus,omitempty"`
+	Disk         string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`
+	Expose       []string          `json:"expose,omitempty" jsonschema:"ports that other instances may reach, such as 5432 or 53/udp"`
+	Public       []string          `json:"public,omitempty" jsonschema:"ports that anybody on the internet may reach"`
+	Volumes      []string          `json:"volumes,omitempty" jsonschema:"folders that no release touches, such as /data or /data:10G"`
+	Command      string            `json:"command,omitempty" jsonschema:"replaces the image's CMD or the Formfile's ENTRYPOINT"`
+	Entrypoint   string            `json:"entrypoint,omitempty" jsonschema:"replaces the image's ENTRYPOINT; [] removes it"`
+	Egress       string            `json:"egress,omitempty" jsonschema:"all that the guest may connect to, such as pypi.org,*.github.com,203.0.113.0/24, or none; an update can only narrow it"`
+	Isolated     bool              `json:"isolated,omitempty" jsonschema:"keep the guest from all other instances"`
+	Lifetime     string            `json:"lifetime,omitempty" jsonschema:"stop the instance after this time from now, such as 90m; an update can only shorten it"`
+	UnsetEnv     []string          `json:"unset_env,omitempty" jsonschema:"variables to remove; an update keeps all others"`
+	Reset        bool              `json:"reset,omitempty" jsonschema:"drop the memory, cpus, disk, ports, volumes, command and entrypoint of earlier ships, which an update otherwise keeps; repeat those that should stay"`
+	KeepDisk     bool              `json:"keep_disk,omitempty" jsonschema:"if the release changes a file with the app's data, keep the app's version"`
+	SeparateData bool              `json:"separate_data,omitempty" jsonschema:"as in scale"`
+	DryRun       bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
 	waitingByDefault
 	timeLimit
 }
@@ -107,6 +109,12 @@ func (in shipInput) request() (r ship.Request, flags []string, err error) {
 	}
 	if in.Reset {
 		flags = append(flags, "--reset")
+	}
+	if r.KeepDisk = in.KeepDisk; in.KeepDisk {
+		flags = append(flags, "--keep-disk")
+	}
+	if r.SeparateData = in.SeparateData; in.SeparateData {
+		flags = append(flags, "--separate-data")
 	}
 	if r.Env, err = ship.ParseEdits("env", env); err != nil {
 		return r, nil, err
@@ -216,7 +224,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		keepsCopies = p.After.WantedCopies()
 	}
 	return s.guard(ctx, c, risk{
-		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, keepsCopies: keepsCopies, hides: hides, hasPack: hasPack, details: details,
+		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, keepsCopies: keepsCopies, hides: hides, givesUp: p.NewEphemeral, hasPack: hasPack, details: details,
 		action: fmt.Sprintf("Ship %s %s to %s, as pack %s with %s", in.sourceKind(source), quoteForPerson(source), i.Name,
 			phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
 		command: s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
