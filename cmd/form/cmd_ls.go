@@ -78,7 +78,7 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 	if o.all {
 		header = append(header, "OWNER")
 	}
-	withCopies := slices.ContainsFunc(list, func(i api.Instance) bool { return len(i.Protection) > 0 })
+	withCopies := slices.ContainsFunc(list, hasCopiedData)
 	if withCopies {
 		header = append(header, copiesHeader...)
 	}

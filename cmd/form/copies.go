@@ -30,7 +30,7 @@ func copiesCells(i api.Instance) []string {
 		return make([]string, len(copiesHeader))
 	}
 	losses := []plan.Loss{plan.LossNothing, plan.LossSeconds, plan.LossSinceTime, plan.LossEverything}
-	counted := slices.DeleteFunc(slices.Clone(i.Protection), func(p api.Protection) bool { return !mayHaveData(i, p) })
+	counted := slices.DeleteFunc(slices.Clone(i.Protection), func(p api.Protection) bool { return !mayHaveData(i, p) || appinfo.HasNoData(i, p.Slot) })
 	if len(counted) == 0 {
 		counted = i.Protection
 	}
@@ -51,12 +51,19 @@ func copiesCells(i api.Instance) []string {
 		}
 	}
 	risk := string(worst.Loss)
-	if worst.Loss == plan.LossSinceTime && worst.LossSince != nil {
+	if !hasCopiedData(i) {
+		takeover, risk = "", string(plan.LossNothing)
+	} else if worst.Loss == plan.LossSinceTime && worst.LossSince != nil {
 		risk = "writes since " + phrase.Time(worst.LossSince)
 	} else if worst.Loss == plan.LossSinceTime {
 		risk = "recent writes"
 	}
 	return []string{fmt.Sprintf("%d/%d", inStep, worst.Wanted+1), takeover, risk}
+}
+
+// hasCopiedData reports whether the copies of an instance have something to protect.
+func hasCopiedData(i api.Instance) bool {
+	return slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return !appinfo.RisksNothing(i, p) })
 }
 
 // mayHaveData is false for a replica that no node has started, which has nothing to lose.
@@ -77,7 +84,11 @@ func (a *app) writeCopies(w io.Writer, i api.Instance) {
 		for _, c := range p.Copies {
 			rows = append(rows, []string{strconv.Itoa(p.Slot), a.nodeName(c.Node), string(c.State), phrase.Bytes(c.BehindBytes), phrase.Time(c.InStepAt), c.Problem})
 		}
-		lines = append(lines, fmt.Sprintf("replica %d: %s", p.Slot, p.Text))
+		text := p.Text
+		if appinfo.HasNoData(i, p.Slot) && !p.HolderAbsent && !p.Waiting {
+			text = fmt.Sprintf("%d of %d standbys in step; it has no data so far", p.InStep, p.Wanted)
+		}
+		lines = append(lines, fmt.Sprintf("replica %d: %s", p.Slot, text))
 	}
 	for _, m := range i.Moves {
 		switch m.State {

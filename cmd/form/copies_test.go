@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -58,21 +59,49 @@ func TestABadReplicateIsInvalidInput(t *testing.T) {
 
 func TestLsShowsTheLeastProtectedReplica(t *testing.T) {
 	node := stmt.Key{1}
-	safe := api.Protection{Holder: node, Successor: node, InStep: 2, Wanted: 2, Automatic: true, Loss: plan.LossNothing}
-	ofTwo := api.Protection{Holder: node, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossNothing}
-	orphan := api.Protection{Holder: node, HolderAbsent: true, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossSinceTime}
+	safe := api.Protection{Epoch: 1, Holder: node, Successor: node, InStep: 2, Wanted: 2, Automatic: true, Loss: plan.LossNothing}
+	ofTwo := api.Protection{Epoch: 1, Holder: node, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossNothing}
+	orphan := api.Protection{Epoch: 1, Holder: node, HolderAbsent: true, Successor: node, InStep: 1, Wanted: 2, Loss: plan.LossSinceTime}
 	neverStarted := api.Protection{Slot: 1, Wanted: 1, Loss: plan.LossEverything}
-	alone := api.Protection{Holder: node, Wanted: 2, Loss: plan.LossEverything}
+	alone := api.Protection{Epoch: 1, Holder: node, Wanted: 2, Loss: plan.LossEverything}
 	for want, all := range map[string][]api.Protection{
 		"3/3|automatic|nothing":    {safe},
 		"2/3|manual|nothing":       {safe, ofTwo},
 		"1/3|manual|recent writes": {orphan, safe},
 		"1/3|none|everything":      {safe, alone, ofTwo},
-		"2/2|manual|nothing":       {{Holder: node, Successor: node, InStep: 1, Wanted: 1, Loss: plan.LossNothing}, neverStarted},
+		"2/2|manual|nothing":       {{Epoch: 1, Holder: node, Successor: node, InStep: 1, Wanted: 1, Loss: plan.LossNothing}, neverStarted},
 		"||":                       nil,
 	} {
 		if got := strings.Join(copiesCells(api.Instance{Protection: all}), "|"); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
+}
+
+func TestAnAppWithoutDataRisksNothing(t *testing.T) {
+	h := newHome(t)
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Replicate: crdt.ReplicateSync, Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}})
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Name: "alpha", Labels: map[string]string{plan.CopiesLabel: plan.CopiesKept}}))
+	h.daemon.word = api.StatusSuccess
+	const epoch = 1 << 16
+	claim := func(written codes.Written) {
+		must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{
+			Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: epoch, Written: written,
+			Copy: &crdt.Copy{Origin: 7, Epoch: epoch, Holder: stmt.KeyOf(testKey(9)), Generation: epoch, Holds: true, HasCopy: true, Whole: true, Listed: true},
+		}}))
+	}
+	claim(codes.WrittenNothing)
+	for _, command := range []string{"status web", "ls", "ls --attention", "inspect web"} {
+		if all := h.wantOutput(command); strings.Contains(all, "lose") || strings.Contains(all, "AT RISK") || strings.Contains(all, "one node only") {
+			t.Errorf("form %s says: %s", command, all)
+		}
+	}
+	claim(codes.WrittenData)
+	h.wantOutput("ls", "1/3 none everything")
+	if all := h.wantOutput("status web", "hint: to give it a standby, add a node: form node add"); strings.Count(all, "all its data") != 1 {
+		t.Errorf("form status says: %s", all)
+	}
+	h.addInstance(crdt.Spec{Name: "other", Replicas: 1, Replicate: crdt.ReplicateSync, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
+	claim(codes.WrittenNothing)
+	h.wantOutput("ls", "1/3 - nothing")
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/guests"
@@ -288,8 +287,8 @@ func ExplainUndo(e *usererr.Error, i api.Instance, shipped *Shipped) *usererr.Er
 	if shipped != nil && shipped.ReplacesDisk && appinfo.IsUndoneEverywhere(i) {
 		e.Text += "\nthe nodes have returned to the previous disks, so no disk needs a restore"
 	}
-	if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
-		e.Text += "\nits volumes were not rolled back, so they have whatever the failed release wrote"
+	if appinfo.HasVolumes(i) || appinfo.HasData(i) && (shipped == nil || !shipped.ReplacesDisk) {
+		e.Text += "\nits data was not rolled back, so it has whatever the failed release wrote"
 	}
 	e.Hints = append(e.Hints, status.UndoRemedies(i)...)
 	return e

@@ -106,11 +106,14 @@ func remarksOnCopies(i api.Instance) (all []Remark) {
 	switch {
 	case slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return p.HolderAbsent }): // the copies stay until a holder ends them
 	case appinfo.LacksCopies(i) && i.Spec.Replicate == crdt.ReplicateOff:
-		return []Remark{{Text: i.Name + ": its copies are off, so its volumes exist on one node only"}}
+		return []Remark{{Text: i.Name + ": its copies are off, so its data exists on one node only"}}
 	case appinfo.LacksCopies(i):
-		all = append(all, Remark{i.Name + ": its volumes exist on one node only", CopiesRemedy(i)})
+		all = append(all, Remark{i.Name + ": its data exists on one node only", CopiesRemedy(i)})
 	}
 	for _, p := range i.Protection {
+		if appinfo.RisksNothing(i, p) && !p.HolderAbsent && !p.Waiting {
+			continue
+		}
 		name, text := i.Name, p.Text
 		if len(i.Protection) > 1 {
 			name += "/" + strconv.Itoa(p.Slot)
@@ -119,10 +122,25 @@ func remarksOnCopies(i api.Instance) (all []Remark) {
 			text += ", and a standby would take over by itself"
 		}
 		if isReason := len(i.Protection) == 1 && i.Status != api.StatusSuccess && (p.Waiting || p.HolderAbsent); !isReason {
-			all = append(all, Remark{Text: name + ": " + text})
+			all = append(all, Remark{name + ": " + text, standbyRemedy(i, p)})
 		}
 	}
 	return all
+}
+
+// standbyRemedy is empty unless a replica runs with no standby in step.
+func standbyRemedy(i api.Instance, p api.Protection) advice.Text {
+	switch {
+	case p.InStep > 0 || p.Epoch == 0 || p.HolderAbsent || p.Waiting:
+		return nil
+	case p.OverQuota:
+		return edit.QuotaRemedy
+	case len(p.Copies) > 0:
+		return advice.Textf("to see how far its standbys are: {form inspect %s}", i.Name)
+	case len(i.Spec.Operators) > 0:
+		return advice.Textf("only its named hosts may keep a copy; to name a further one: {form update %s --on NODE,…}", i.Name)
+	}
+	return advice.Textf("to give it a standby, add a node: {form node add USER@HOST}; or save its data: {form backups create %s}", i.Name)
 }
 
 // FakeReplicas returns the replicas whose nodes start no VMs.

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -21,16 +20,16 @@ func PreviousFails(i api.Instance) bool {
 // UndoRemedies are the ways on after the nodes have undone a release. They offer to keep the previous release only
 // while it serves: it may refuse data that the undone one has migrated.
 func UndoRemedies(i api.Instance) []advice.Text {
-	name, hasVolumes := cmp.Or(i.RunsIn, i.Name), i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
+	name, hasData := cmp.Or(i.RunsIn, i.Name), appinfo.HasData(i)
 	moreTime := advice.Textf("if the new release only needs more time, as for a migration: {form update %s %s --ready-within 30m}", name, i.Pack)
 	if i.Spec.Env[appinfo.ProjectVariable] != "" {
 		moreTime = advice.Textf("if the new release only needs more time, as for a migration: {form up -d --ready-within 30m}")
 	}
 	out := []advice.Text{moreTime}
 	// A node makes a checkpoint only before another pack.
-	if hasVolumes && appinfo.ServingPack(i) != i.Pack {
+	if hasData && appinfo.ServingPack(i) != i.Pack {
 		out = append(out, advice.Textf("to return to the previous release and to the data that it left: {form rollback %s --volumes}", name))
-	} else if hasVolumes {
+	} else if hasData {
 		out = append(out, advice.Textf("to see whether a checkpoint has earlier data: {form checkpoint ls %s}", name))
 	}
 	if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Undone != "" && r.Ready }) && !PreviousFails(i) {

@@ -37,6 +37,7 @@ type Status struct {
 	// HasLog is true if a replica has written a log that the owner may read.
 	HasLog     bool     `json:"has_log"`
 	HasVolumes bool     `json:"has_volumes"`
+	HasData    bool     `json:"has_data"` // in volumes, or on a disk
 	HasCopies  bool     `json:"has_copies"`
 	Services   []string `json:"services"` // all that share the VM
 	NoURLs     string   `json:"no_urls"`  // why there is no URL, or empty
@@ -56,7 +57,7 @@ type Remark struct {
 func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.Instance, _ Request) (Status, error) {
 	i = guests.WithReasons(ctx, c, s.describe(ctx, c, i))
 	out := Status{Instance: i, Remarks: []Remark{}, Services: lists.OrEmpty(appinfo.ListServiceInstances(i)), Undone: appinfo.WhyUndone(i),
-		HasLog: appinfo.HasLog(i) && !c.LacksLog(i), HasVolumes: appinfo.HasVolumes(i), HasCopies: i.HasCopies()}
+		HasLog: appinfo.HasLog(i) && !c.LacksLog(i), HasVolumes: appinfo.HasVolumes(i), HasData: appinfo.HasData(i), HasCopies: i.HasCopies()}
 	out.Ready, out.Wanted = appinfo.Readiness(i)
 	out.Down, out.Stranded, out.Fixable = appinfo.IsDown(i), appinfo.WaitsForDeadHost(i), isFixable(i)
 	for _, r := range status.Remarks(i, func(k stmt.Key) string { return c.NodeName(ctx, k) }) {

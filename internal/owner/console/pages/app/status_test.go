@@ -64,12 +64,17 @@ func TestTheDialogsOfAnAppGetThePlansOfTheirVerbs(t *testing.T) {
 	generation := p.Instances()[0].Generation
 	for _, test := range []struct{ route, input, want string }{
 		{"app.plan-delete", `{"app": "web"}`, "form restore --deleted web"},
-		{"app.plan-scale", `{"app": "web", "replicas": 3}`, "web gets 2 more replicas"},
+		{"app.plan-scale", `{"app": "web", "replicas": 3, "separate_data": true}`, "web gets 2 more replicas"},
 		{"app.plan-move", `{"app": "web"}`, "web/0 leaves a with all its data"},
 	} {
 		got, err := call(t.Context(), p.Client, test.route, test.input)
 		if plan, _ := got.(planned.Plan); err != nil || !strings.Contains(fmt.Sprint(plan.Notes), test.want) {
 			t.Errorf("%s: got %+v, %v; want %q", test.route, got, err, test.want)
+		}
+	}
+	for _, route := range []string{"app.plan-scale", "app.scale"} {
+		if _, err := call(t.Context(), p.Client, route, `{"app": "web", "replicas": 3}`); err == nil || !strings.Contains(err.Error(), "web has data") {
+			t.Errorf("%s would split the data, and returns %v", route, err)
 		}
 	}
 	if now := p.Instances(); len(now) != 1 || now[0].Generation != generation {

@@ -550,6 +550,7 @@ declare namespace Go.app {
     undone: string;
     has_log: boolean;
     has_volumes: boolean;
+    has_data: boolean;
     has_copies: boolean;
     services: Array<string>;
     no_urls: string;

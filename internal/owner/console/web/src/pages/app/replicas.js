@@ -38,11 +38,12 @@ function Copies({ copies }) {
 /** @param {{ replica: Go.api.Replica, status: Go.app.Status }} props */
 function Loss({ replica, status }) {
   const since = status.instance.protection?.find((p) => p.slot === replica.slot)?.loss_since;
-  if (replica.loss === "nothing") return "nothing";
+  const hasData = status.has_volumes || replica.written === "data";
+  if (replica.loss === "nothing" || (!hasData && replica.written)) return "nothing";
   if (replica.loss === "last-seconds") return "the last seconds of writes";
   if (replica.loss === "since")
     return html`<span class="toned warn">${since ? html`writes since <${Time} time=${since} />` : "recent writes"}</span>`;
-  return status.has_volumes ? html`<span class="toned bad">all its data</span>` : "the files on its disk";
+  return hasData ? html`<span class="toned bad">all its data</span>` : "the files on its disk";
 }
 
 /** @param {import("./page.js").TabProps} props */

@@ -60,7 +60,7 @@ export function Trouble({ app, instance, status }) {
         ${instance.reason && !isReasonTold && html`<p class="lines">${sentence(instance.reason)}</p>`}
         ${undone && !instance.reason.includes(undone) && html`<p class="lines">${sentence(undone)}</p>`}
         ${showsLines && html`<${LastLines} key="${instance.generation} ${undone}" app=${app} undone=${!!undone} />`}
-        ${undone && status.has_volumes && html`<p>Its volumes were not rolled back, so they have whatever the failed release wrote.</p>`}
+        ${undone && status.has_data && html`<p>Its data was not rolled back, so it has whatever the failed release wrote.</p>`}
         <ul class="remedies">${hints.map((hint) => html`<${Remedy} ...${hint} />`)}</ul>
         ${
           (failed || status.stranded) &&

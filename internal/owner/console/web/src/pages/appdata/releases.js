@@ -38,7 +38,7 @@ function Rollback({ app, instance, release, onClose }) {
     <${Question} title="Roll back ${instance.name}?" label="Roll back" command=${rollbackCommand(app, release, volumes)} start=${start}
       whyNot=${whyNoPlan(check)} typeName=${check.data && (check.data.replaces_disk || volumes) ? instance.name : undefined} onClose=${onClose}>
       ${whenRead(check, "the plan", showPlan)}
-      ${(volumes || check.data?.has_checkpoint) && html`<${Check} needs=${instance.confidential ? "owner" : "volumes"} label="Roll back the volumes too" checked=${volumes} onChange=${setVolumes} />`}
+      ${(volumes || check.data?.has_checkpoint) && html`<${Check} needs=${instance.confidential ? "owner" : "volumes"} label="Roll back the data too" checked=${volumes} onChange=${setVolumes} />`}
     <//>
   `;
 }

@@ -60,7 +60,7 @@ function KnownNode({ node, open }) {
     ${
       node.draining &&
       html`<${Notice} tone="info"><p>
-        This node accepts no new replicas, and moves its own away: ${count(node.replicas, "replica")} left. Volumes without copies stay here.
+        This node accepts no new replicas, and moves its own away: ${count(node.replicas, "replica")} left. Data without copies stays here.
       </p><//>`
     }
     ${d && html`<${Alarms} details=${d} />`}
