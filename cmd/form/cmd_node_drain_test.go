@@ -57,13 +57,13 @@ func TestDrainLeavesVolumes(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
-	if code, _, talk := h.form("node", "drain", "--wait"); code != api.ExitFailed || !strings.Contains(talk, "with volumes cannot move: db/0") {
+	if code, _, talk := h.form("node", "drain", "--wait"); code != api.ExitFailed || !strings.Contains(talk, "with data cannot move: db/0") {
 		t.Errorf("%d %s", code, talk)
 	}
 	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimStopped, Generation: 1}}); err != nil {
 		t.Fatal(err) // a stopped database loses its volumes too
 	}
-	if _, _, talk := h.form("node", "forget", "--force", stmt.KeyOf(testKey(9)).String()); !strings.Contains(talk, "the volumes of db/0 exist only on ") {
+	if _, _, talk := h.form("node", "forget", "--force", stmt.KeyOf(testKey(9)).String()); !strings.Contains(talk, "the data of db/0 exists only on ") {
 		t.Errorf("forget: %s", talk)
 	}
 }

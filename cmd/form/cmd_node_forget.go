@@ -51,7 +51,7 @@ func (a *app) runForget(ctx context.Context, c *client.Client, name string, o fo
 	}
 	question := fmt.Sprintf("Remove %s (%s) from the network permanently", p.Name, p.Node.Key)
 	if len(p.Emptied) > 0 {
-		question += ", and start " + strings.Join(p.Emptied, ", ") + " with empty volumes"
+		question += ", and start " + strings.Join(p.Emptied, ", ") + " without data"
 	}
 	if ok, err := a.confirmLoss(ctx, p.Emptied, question+"?", "Forget", "Keep", o.yes); err != nil || !ok {
 		return err

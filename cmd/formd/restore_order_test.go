@@ -369,7 +369,7 @@ func TestTheRevocationOfATicketNamesTheVolumesThatAreLost(t *testing.T) {
 	r.must(err)
 	heard := ""
 	_, err = admin.PlanRevocation(progress.WithObserver(r.ctx, func(e progress.Event) { heard += e.Text }), r.c, node.Admissions[0].Invite.String(), true)
-	if r.must(err); !strings.Contains(heard, "the volumes of db/0 exist only on") {
+	if r.must(err); !strings.Contains(heard, "the data of db/0 exists only on") {
 		t.Error(heard)
 	}
 }

@@ -67,7 +67,7 @@ func FollowDrain(ctx context.Context, c *client.Client, node stmt.Key, wait bool
 
 type remainingReplica struct {
 	instance  string // name
-	volumes   bool   // it has volumes without copies, so it cannot move
+	hasData   bool   // it has data without copies, so it cannot move
 	copied    bool
 	lacksRoom bool // on all its standbys
 	replica   api.Replica
@@ -76,7 +76,7 @@ type remainingReplica struct {
 }
 
 // replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
-// whose volumes are on the node too.
+// whose data is on the node too.
 func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool) ([]remainingReplica, error) {
 	list, err := c.API().Instances(ctx, nil)
 	if err != nil {
@@ -102,9 +102,9 @@ func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool)
 	return out, nil
 }
 
-func namesWithVolumes(left []remainingReplica) (names []string) {
+func namesWithData(left []remainingReplica) (names []string) {
 	for _, l := range left {
-		if l.volumes {
+		if l.hasData {
 			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
 		}
 	}
@@ -127,15 +127,15 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 		if l.lacksRoom {
 			why += fmt.Sprintf("; %s/%d waits for a node with room for it", l.instance, l.replica.Slot)
 		}
-		if !l.volumes && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
+		if !l.hasData && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !slices.Contains(l.hosts, n.Key) }) {
 			stuck = append(stuck, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
 		}
 	}
 	if len(stuck) > 0 {
 		why += fmt.Sprintf("; %s cannot move, because every other node already runs that instance: scale it down, or add a node", strings.Join(stuck, ", "))
 	}
-	if names := namesWithVolumes(left); len(names) > 0 {
-		why += fmt.Sprintf("; %s cannot move, because volumes without copies stay on their node", strings.Join(names, ", "))
+	if names := namesWithData(left); len(names) > 0 {
+		why += fmt.Sprintf("; %s cannot move, because data without copies stays on its node", strings.Join(names, ", "))
 	}
 	return why
 }
@@ -143,7 +143,7 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 // namesWithoutOtherHost lists the replicas whose owners name no other host that could take them.
 func namesWithoutOtherHost(ctx context.Context, c *client.Client, left []remainingReplica) (names []string, err error) {
 	for _, l := range left {
-		if l.volumes || len(l.named.Operators) == 0 {
+		if l.hasData || len(l.named.Operators) == 0 {
 			continue
 		}
 		hosts, err := hosting.Load(ctx, c, l.named)
@@ -186,7 +186,7 @@ func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 			printed = line
 			task.State(line)
 		}
-		return len(confined)+len(namesWithVolumes(left)) == len(left), nil
+		return len(confined)+len(namesWithData(left)) == len(left), nil
 	})
 	task.Done()
 	if err == nil && len(confined) > 0 {
@@ -196,7 +196,7 @@ func waitDrained(ctx context.Context, c *client.Client, node stmt.Key) error {
 			Hint("on its host, to leave the network without them: {form node leave --force}; their data stays there")
 	}
 	if err == nil && len(left) > 0 {
-		return usererr.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
+		return usererr.Errorf(api.ExitFailed, "%s with data cannot move: %s", phrase.Count(len(left), "replica"), strings.Join(namesWithData(left), ", ")).
 			Hint("they shut down with their host, and start again with it").
 			Hint("to let one move, its owner can give it copies: {form update %s --replicate sync}", left[0].instance)
 	}

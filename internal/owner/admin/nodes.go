@@ -32,12 +32,12 @@ type ForgetRequest struct {
 type ForgetPlan struct {
 	Node      api.Node
 	Name      string   // as shown to users
-	Emptied   []string // the replicas that will start with empty volumes
+	Emptied   []string // the replicas that will start without their data
 	dropBases bool
 	bases     []stmt.BaseBody // that stay published
 }
 
-// PlanForget checks a request, and warns about the volumes and bases that would be lost.
+// PlanForget checks a request, and warns about the data and the bases that would be lost.
 func PlanForget(ctx context.Context, c *client.Client, r ForgetRequest) (p ForgetPlan, err error) {
 	n, err := c.FindNode(ctx, r.Node)
 	if err != nil {
@@ -72,12 +72,12 @@ func warnOfLastVoters(ctx context.Context, c *client.Client, node stmt.Key) erro
 	return err
 }
 
-// warnLostData tells which data goes with a node, and returns the replicas that would start with empty volumes.
+// warnLostData tells which data goes with a node, and returns the replicas that would start without it.
 func warnLostData(ctx context.Context, c *client.Client, node stmt.Key) (emptied []string, err error) {
 	name := c.NodeName(ctx, node)
 	left, err := replicasOn(ctx, c, node, true)
-	if emptied = namesWithVolumes(left); len(emptied) > 0 {
-		progress.Warn(ctx, client.KindDisk, "the volumes of %s exist only on %s; those replicas will start elsewhere with empty volumes\n"+
+	if emptied = namesWithData(left); len(emptied) > 0 {
+		progress.Warn(ctx, client.KindDisk, "the data of %s exists only on %s; those replicas will start elsewhere without it\n"+
 			"hint: {form restore} gives them the data of a backup; if you run it before this command, they never serve without data", strings.Join(emptied, ", "), name)
 	}
 	for _, l := range left {

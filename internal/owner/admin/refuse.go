@@ -43,8 +43,8 @@ func PlanRefusal(ctx context.Context, c *client.Client, target string, undo bool
 	})
 	name := c.NodeName(ctx, self.Node.Key)
 	progress.Note(ctx, client.KindHosts, "%s stops %s, and serves none of the refused sites, until you undo the refusal", name, phrase.Count(len(all), "replica"))
-	describeDepartures(ctx, name, lists.Filter(all, func(l remainingReplica) bool { return !l.volumes }))
-	if pinned := namesWithVolumes(all); len(pinned) > 0 {
+	describeDepartures(ctx, name, lists.Filter(all, func(l remainingReplica) bool { return !l.hasData }))
+	if pinned := namesWithData(all); len(pinned) > 0 {
 		progress.Warn(ctx, client.KindDisk, "only %s has the data of %s, so no other node takes over; nothing is deleted", name, listNames(pinned))
 	}
 	return r, nil

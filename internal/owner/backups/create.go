@@ -205,7 +205,7 @@ func ReadSnapshot(ctx context.Context, c *client.Client, from Snapshot, use func
 	case err == nil:
 		return nil
 	case ctx.Err() == nil && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)):
-		return usererr.Errorf(api.ExitFailed, "the connection to %s ended before the volumes of %s were read", c.NodeName(ctx, from.Replica.Node), from.Instance.Name).
+		return usererr.Errorf(api.ExitFailed, "the connection to %s ended before the data of %s was read", c.NodeName(ctx, from.Replica.Node), from.Instance.Name).
 			Hint("run the same command again")
 	}
 	return errors.Join(err, ctx.Err())

@@ -55,7 +55,7 @@ func RequireWholeVMs(list []api.Instance) error {
 		all := appinfo.ListServiceInstances(i)
 		for _, name := range all {
 			if !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID && (o.Service == "" || o.Name == name) }) {
-				return usererr.Errorf(api.ExitUsage, "%s shares its VM and its volumes with %s; nothing was deleted", i.Name, name).
+				return usererr.Errorf(api.ExitUsage, "%s shares its VM and its data with %s; nothing was deleted", i.Name, name).
 					Hint("to delete them together: {form rm %s}", all).
 					Hint("or remove the service from the compose file, and run {form up}")
 			}
