@@ -37,6 +37,7 @@ import (
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -47,7 +48,7 @@ type composeHome struct {
 	states sync.Map // a crdt.Claim by instance name; other instances are ready at once
 }
 
-func newComposeHome(t *testing.T) *composeHome {
+func newComposeHome(t *testing.T, protocols ...func(*p2p.Node)) *composeHome {
 	h := &composeHome{home: newHome(t)}
 	h.daemon.log = "last words\n"
 	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
@@ -62,7 +63,7 @@ func newComposeHome(t *testing.T) *composeHome {
 		c := h.daemon.claims(s)[0]
 		return map[crdt.ClaimPhase]string{crdt.ClaimRunning: api.StatusSuccess, crdt.ClaimLaunching: api.StatusPending, crdt.ClaimFailed: api.StatusFailure}[c.Phase], c.Reason
 	}
-	h.daemon.listen(t)
+	h.daemon.listen(t, protocols...)
 	a, _, _ := h.app()
 	pack := putPack(t, a.kitDir().Store(), h.owner)
 	if err := a.withStore(t.Context(), func(s *store.Store) error {

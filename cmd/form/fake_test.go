@@ -138,6 +138,13 @@ func (d *daemon) Disks(instance string) []api.Disk {
 
 func (d *daemon) LeftVolumes(stmt.Key) []api.LeftVolumes { return d.left }
 
+func (d *daemon) DeletedVolumes(stmt.Key) ([]api.LeftVolumes, error) { return d.left, nil }
+
+func (d *daemon) EraseVolumes(_ context.Context, _ stmt.Key, id string) error {
+	d.left = slices.DeleteFunc(slices.Clone(d.left), func(v api.LeftVolumes) bool { return v.ID == id })
+	return nil
+}
+
 func (d *daemon) ShutDown(context.Context, api.ShutdownRequest) (api.Shutdown, error) {
 	return api.Shutdown{}, errors.ErrUnsupported
 }
@@ -309,7 +316,7 @@ func newHome(t *testing.T) *home {
 
 // handlerOf returns a daemon's API, which treats every caller as the local owner.
 func (h *home) handlerOf(d *daemon) http.Handler {
-	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, Keys: &d.keys, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
+	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, Keys: &d.keys, Eraser: d, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
 		World: func(v *crdt.View) plan.World { return plan.WorldOf(v, stmt.Key{}, nil) }, Now: time.Now, SecretSalts: d.secretSalts,
 		FindFlows: func(ctx context.Context, q api.FlowQuery) (api.FlowReport, error) { return abuse.Find(ctx, h.flows, q) }})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
