@@ -39,7 +39,7 @@ var shipFlagGroups = []struct{ title, flags string }{
 	{"Command and access", "command entrypoint expose ssh-key"},
 	{"Secrets", "secret secret-env env-file site-password"},
 	{"Build", "file target build-arg build-secret no-cache pull platform verbose"},
-	{"Data", "disk keep-disk new-disk drop-commits recreate replicate"},
+	{"Data", "disk ephemeral keep-disk new-disk drop-commits recreate replicate separate-data"},
 	{"Placement", "on leave-now region label voters sleep"},
 	{"Fence", "egress isolated lifetime"},
 	{"Rollout", "wait ready-within no-rollback reset hold"},
