@@ -192,7 +192,9 @@ func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error
 	if err := emptyTmp(upper); err != nil {
 		log.Warn("cannot empty /tmp", "err", err)
 	}
-	if err := fitDisk(diskMount, describePack(lowers, layerSerials(found)), nil); err != nil {
+	if err := fitDisk(diskMount, describePack(lowers, layerSerials(found)), nil); errors.Is(err, written.ErrUnfit) {
+		return err
+	} else if err != nil {
 		log.Warn("cannot fit the disk to the pack's files", "err", err)
 	}
 	return mountOverlay(lowers, upper, work, newRoot)

@@ -74,7 +74,9 @@ func (a *agent) mountServiceRoot(s guestwire.Service, lowers, serials []string) 
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755), os.Chmod(disk, 0o700)); err != nil {
 		return err
 	}
-	if err := errors.Join(emptyTmp(upper), fitDisk(disk, describePack(lowers, serials), &s.Config.Settings)); err != nil {
+	if err := errors.Join(emptyTmp(upper), fitDisk(disk, describePack(lowers, serials), &s.Config.Settings)); errors.Is(err, written.ErrUnfit) {
+		return err
+	} else if err != nil {
 		a.log.Warn("cannot clean up after the previous boot", "service", s.Name, "err", err)
 	}
 	return errors.Join(mountOverlay(lowers, upper, work, home+"/root"), bindAt(disk, home+"/disk"))

@@ -2,6 +2,7 @@ package written
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -35,6 +36,9 @@ func (p Pack) layerIDs() (ids []string) {
 	return ids
 }
 
+// ErrUnfit means that files of the disk may still hide those of the new pack, so that no program must start.
+var ErrUnfit = errors.New("the disk cannot make way for the release's files")
+
 // Fit takes from a disk what would hide the files of a new pack, except data. It does nothing if the disk has last run
 // with this pack. home is the disk's folder, whose overlay must not be mounted yet. Fit can rerun after a crash.
 // isOtherPack is false if the previous boot had this pack too.
@@ -45,7 +49,7 @@ func Fit(home string, pack Pack) (isOtherPack bool, err error) {
 		return false, err
 	case f.Next == nil:
 	case f.Next.Pack == pack.Name && slices.Equal(f.Next.Ephemeral, f.Ephemeral):
-		return true, f.takeSteps(f.Next.Steps)
+		return true, markUnfit(f.takeSteps(f.Next.Steps))
 	default: // no program has run with that pack
 		if err := f.undoSteps(f.Next.Steps); err != nil {
 			return true, err
@@ -72,7 +76,14 @@ func Fit(home string, pack Pack) (isOtherPack bool, err error) {
 	next, planErr := plan(f, pack)
 	f.Next = next
 	// A full disk that has no room for the record still runs the new files.
-	return true, errors.Join(noiseErr, planErr, f.backdateStartUp(), f.save(home), f.takeSteps(next.Steps))
+	return true, errors.Join(noiseErr, markUnfit(planErr), f.backdateStartUp(), f.save(home), markUnfit(f.takeSteps(next.Steps)))
+}
+
+func markUnfit(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", ErrUnfit, err)
 }
 
 // SetEphemeral tells the next Fit the ephemeral paths of its release, so that Begin need not return ErrFitAgain.

@@ -1,12 +1,15 @@
 package written
 
 import (
+	"errors"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt/codes"
 )
@@ -252,6 +255,23 @@ func TestRefusedPackChangesNothing(t *testing.T) {
 	m.start(m.pack, "")
 	if got := m.describe(); !maps.Equal(got, before) {
 		t.Errorf("the previous pack finds %q, want %q", got, before)
+	}
+}
+
+func TestFileThatCannotMakeWayFailsThePack(t *testing.T) {
+	m := newMachine(t, needMounts(t))
+	m.start(m.build("put main v1"), "chown 1000 main")
+	m.stop()
+	stuck := filepath.Join(m.home, UpperFolder, "main")
+	check(t, unix.Mount(stuck, stuck, "", unix.MS_BIND, ""))
+	defer func() { check(t, unix.Unmount(stuck, 0)) }()
+	next := m.build("put main v2")
+	m.mountPack(next)
+	defer m.unmountPack()
+	for range 2 {
+		if _, err := Fit(m.home, next); !errors.Is(err, ErrUnfit) {
+			t.Errorf("got %v, although the old file would run", err)
+		}
 	}
 }
 
