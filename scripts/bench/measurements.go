@@ -209,6 +209,11 @@ var measurements = []measurement{
 		Run:     benchShip,
 	},
 	{
+		Figures: []figure{{Name: "update-ratio", Unit: "x", Target: 1.2, AtMost: true}},
+		Timeout: 20 * time.Minute,
+		Run:     benchUpdate,
+	},
+	{
 		Figures: []figure{{Name: "takeover-ratio", Unit: "x", Target: 0.5, AtMost: true}},
 		Rounds:  3,
 		Timeout: 10 * time.Minute,
