@@ -128,7 +128,7 @@ type Service struct {
 	homes          []*home
 	seeds          []seedFiles
 	hidden         []string // see run.Data
-	earlierVolumes []string // paths that have had a volume, and that no home has inherited by its name
+	earlierVolumes []*home  // without a name; no mount has inherited them
 	copiedBytes    int64
 
 	vm            *SharedVM // nil: it has a VM of its own

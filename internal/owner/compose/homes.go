@@ -19,7 +19,8 @@ import (
 const (
 	// poolVolume has a folder for each home that cannot be a volume at its own path, such as a file.
 	poolVolume = copiesDir + "/data"
-	// retiredLabel followed by a path marks a volume without a name that is no longer mounted, but has data.
+	// retiredLabel followed by a path marks a volume without a name that is no longer mounted, but has data. The value
+	// is where it was mounted, if that differs.
 	retiredLabel = "formation.retired:"
 	// maxOwnVolumes leaves room for poolVolume and for the volumes of the image.
 	maxOwnVolumes = run.MaxVolumes - 4
@@ -118,8 +119,8 @@ func listKnownHomes(cfg store.RunConfig) []*home {
 		homes = append(homes, listRecordedHomes(cfg)...)
 	}
 	for _, l := range cfg.Labels {
-		if target, ok := strings.CutPrefix(l.Key, retiredLabel); ok {
-			homes = append(homes, &home{Place: run.Place{Volume: target}, target: target})
+		if volume, ok := strings.CutPrefix(l.Key, retiredLabel); ok {
+			homes = append(homes, &home{Place: run.Place{Volume: volume}, target: cmp.Or(l.Value, volume)})
 		}
 	}
 	return homes
@@ -171,10 +172,10 @@ func (t *translator) chooseHomes(s *Service) {
 	}
 	for _, h := range left {
 		if h.name == "" && h.Sub == "" {
-			s.earlierVolumes = append(s.earlierVolumes, h.Volume)
+			s.earlierVolumes = append(s.earlierVolumes, h)
 		}
 	}
-	slices.Sort(s.earlierVolumes)
+	slices.SortFunc(s.earlierVolumes, func(a, b *home) int { return cmp.Compare(a.Volume, b.Volume) })
 	slices.SortFunc(s.homes, func(a, b *home) int { return cmp.Compare(a.OnDisk(), b.OnDisk()) })
 }
 

@@ -211,7 +211,7 @@ func (t *translator) findStoredSeed(instance string, at run.Place) (storedServic
 		}
 	}
 	cfg := t.previous[instance]
-	return storedService{}, run.Seed{Missing: slices.Contains(cfg.Labels, store.EnvVar{Key: retiredLabel + at.Volume}) ||
+	return storedService{}, run.Seed{Missing: slices.ContainsFunc(cfg.Labels, func(l store.EnvVar) bool { return l.Key == retiredLabel+at.Volume }) ||
 		slices.ContainsFunc(listRecordedHomes(cfg), func(h *home) bool { return h.Place == at })}
 }
 

@@ -157,9 +157,13 @@ func (r *Release) placeMounts() {
 			r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: volumeLabel + target, Value: name})
 		}
 	}
-	for _, target := range s.earlierVolumes {
-		if _, used := volumes[target]; !used {
-			r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: retiredLabel + target})
+	for _, h := range s.earlierVolumes {
+		if _, used := volumes[h.Volume]; !used {
+			label := store.EnvVar{Key: retiredLabel + h.Volume}
+			if h.target != h.Volume {
+				label.Value = h.target
+			}
+			r.Run.Labels = append(r.Run.Labels, label)
 		}
 	}
 }

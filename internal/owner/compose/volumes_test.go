@@ -61,6 +61,13 @@ func TestVolumeIsKnownByItsName(t *testing.T) {
 	})
 }
 
+func TestAnonymousVolumeReturnsInASharedVM(t *testing.T) {
+	const named, anonymous = "a: {volumes: [aa:/image]}", "a: {}"
+	before := releaseAll(t, sharingFile(anonymous), releaseAll(t, sharingFile(named), nil, "a"), "a")
+	after := releaseAll(t, sharingFile(anonymous, "b: {network_mode: 'service:a'}"), releaseAll(t, sharingFile(named), before, "a"), "a")
+	expectEqual(t, "the data at /image", findData(after, "a", "/image"), findData(before, "a", "/image"))
+}
+
 func TestNewVolumeStandsBesideTheEarlierOne(t *testing.T) {
 	first := releaseAll(t, sharingFile("a: {volumes: [aa:/data]}"), nil, "")
 	both := releaseAll(t, sharingFile("a: {volumes: [bb:/data, aa:/old]}"), first, "")
