@@ -2,8 +2,6 @@ package main
 
 import (
 	"encoding/json"
-	"os"
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -14,12 +12,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/store"
 )
-
-func skipUnlessCanCommit(t *testing.T) {
-	if _, err := exec.LookPath("mksquashfs"); err != nil || os.Getuid() != 0 {
-		t.Skip("needs root and squashfs-tools")
-	}
-}
 
 func (h *dataHome) history() (steps []rollback.HistoryEntry) {
 	must(h.t, json.Unmarshal([]byte(h.succeeds("manage", "history", "web", "--json")), &steps))

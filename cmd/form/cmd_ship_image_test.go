@@ -254,3 +254,9 @@ func TestFilesOfImagePacksDoNotDependOnTheBase(t *testing.T) {
 		}
 	}
 }
+
+func skipUnlessCanCommit(t *testing.T) {
+	if _, err := exec.LookPath("mksquashfs"); err != nil || os.Getuid() != 0 {
+		t.Skip("needs root and squashfs-tools")
+	}
+}
