@@ -73,7 +73,7 @@ func TestGuestDisk(t *testing.T) {
 	must(t, errors.Join(err, os.WriteFile(copied, layer, 0o600)))
 	r.vm.Lowers = append([]string{copied}, r.vm.Lowers[1:]...)
 	restart("with other layers")
-	if got := sh(look); got != "precious\n/tmp:  /var/tmp: kept 1777" {
+	if got := sh(look); got != "precious\n/tmp:  /var/tmp: 1777" {
 		t.Errorf("files after a restart with other layers: %q", got)
 	}
 }
