@@ -360,7 +360,7 @@ func (r dataRig) releases(t *testing.T, b consoleTab) {
 	b.Press("Roll back…")
 	b.See("the disk of that release returns", "the volumes of shop keep their present content")
 	b.Press("Roll back the data too")
-	b.See("form rollback shop --release", "--volumes --wait", "return to their last checkpoint")
+	b.See("form rollback shop --release", "--volumes --wait", "returns to its last checkpoint")
 	b.review("releases-rollback")
 	b.agreeTo("Roll back", "shop")
 	if got := r.me.instance("shop").Pack; got != first {
