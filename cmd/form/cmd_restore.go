@@ -139,7 +139,7 @@ has kept.`,
 			}
 			if o.deleted != "" {
 				if o.scope.withPack {
-					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance has no disk left").Hint("{form restore --deleted %s}", o.deleted)
+					return usererr.Errorf(api.ExitUsage, "--with-pack needs a file: a deleted instance returns with its last release").Hint("{form restore --deleted %s}", o.deleted)
 				}
 				if len(args) > 0 {
 					return usererr.Errorf(api.ExitUsage, "--deleted takes no file").Hint("{form restore --deleted %s}", o.deleted)

@@ -35,14 +35,15 @@ const (
 
 // crossings are sequences that every run plays.
 var crossings = map[string]string{
-	"a fresh clone keeps uploads, variables and the public site": "laptop up shop-app 1; desktop up-fresh shop-app 2",
-	"a rollback returns variables and secrets on any machine":    "laptop ship web 1; laptop ship web 2; laptop wipe web 3; desktop rollback web 4; ci update web 5; ci rollback web 6",
-	"a restore reaches the release that serves":                  "laptop ship web 1; laptop backup web 2; laptop ship-broken web 3; desktop restore web 4",
-	"a release that merges with a restart is undone":             "laptop ship web 1; laptop ship-broken web 2 & ci restart web 3 cut",
-	"commands through two nodes apply in turn":                   "laptop ship web 1; laptop password web 2 & desktop domain web 3 apart; laptop job web 4 & desktop ship web 5 apart",
-	"a rotation outlasts a merge":                                "laptop ship web 1; ci move web 2; laptop domain web 3; desktop ship-broken web 4; laptop update web 5 & desktop secret web 6 cut",
-	"a limited key leaves the release that serves its domain":    "desktop up shop-app 1; desktop up-broken shop-app 2; ci restart shop-app 4; ci copies shop-app 3",
-	"later hosts get the secrets of the release that serves":     "laptop ship web 1; laptop hosts web 2; laptop ship-broken web 3; laptop hosts web 5; laptop move web 6; laptop move web 7",
+	"a fresh clone keeps uploads, variables and the public site":   "laptop up shop-app 1; desktop up-fresh shop-app 2",
+	"a rollback returns variables and secrets on any machine":      "laptop ship web 1; laptop ship web 2; laptop wipe web 3; desktop rollback web 4; ci update web 5; ci rollback web 6",
+	"a project's restore brings a disk back under a later release": "laptop up wiki-app 1; laptop backup-on-node wiki-app 2; laptop up wiki-app 3; laptop restore wiki-app 4",
+	"a restore reaches the release that serves":                    "laptop ship web 1; laptop backup web 2; laptop ship-broken web 3; desktop restore web 4",
+	"a release that merges with a restart is undone":               "laptop ship web 1; laptop ship-broken web 2 & ci restart web 3 cut",
+	"commands through two nodes apply in turn":                     "laptop ship web 1; laptop password web 2 & desktop domain web 3 apart; laptop job web 4 & desktop ship web 5 apart",
+	"a rotation outlasts a merge":                                  "laptop ship web 1; ci move web 2; laptop domain web 3; desktop ship-broken web 4; laptop update web 5 & desktop secret web 6 cut",
+	"a limited key leaves the release that serves its domain":      "desktop up shop-app 1; desktop up-broken shop-app 2; ci restart shop-app 4; ci copies shop-app 3",
+	"later hosts get the secrets of the release that serves":       "laptop ship web 1; laptop hosts web 2; laptop ship-broken web 3; laptop hosts web 5; laptop move web 6; laptop move web 7",
 	"protection follows a service": "laptop up-renamed notes-proxy 1; laptop password notes-proxy 2; laptop domain notes-proxy 3; laptop job notes-proxy 4; " +
 		"desktop up-alone notes-proxy 5; desktop up-shared notes-proxy 6",
 	"a backup protects a new instance": "laptop ship web 1; laptop password web 2; laptop domain web 3; laptop backup web 4; laptop password-rm web 5; " +

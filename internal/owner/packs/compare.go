@@ -15,7 +15,7 @@ import (
 // MaxHistory limits the chain of parents that is followed.
 const MaxHistory = 1000
 
-// HaveSameFiles reports whether a disk that was made on one pack is certain to fit the other.
+// HaveSameFiles reports whether two packs are known to have the same files.
 func HaveSameFiles(ctx context.Context, c *client.Client, s *store.Store, one, other string) bool {
 	if one == other {
 		return true

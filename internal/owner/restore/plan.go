@@ -49,7 +49,7 @@ type Target struct {
 	Scope        checkpoints.Scope
 	// New refuses an instance that exists, unless it still waits for this replica's data.
 	New bool
-	// DiskIsOptional restores only the settings from a backup without volumes, if its disk does not fit.
+	// DiskIsOptional restores only the settings from a backup without volumes, if its disk is not wanted.
 	DiskIsOptional bool
 	// AcceptLoss lets Deleted take a standby's copy, if the holder's volumes cannot be found.
 	AcceptLoss bool
@@ -159,8 +159,7 @@ func completeRestorePlan(ctx context.Context, c *client.Client, p *Plan, openPac
 		if err := importBackupPack(ctx, c, s, p.Source.Pack, openPack); err != nil {
 			return err
 		}
-		if to.DiskIsOptional && p.Source.NoVolumes && p.Source.HasData() && (to.Scope == checkpoints.ScopeVolumes ||
-			to.Scope == checkpoints.ScopeUsual && p.Replaces && !packs.HaveSameFiles(ctx, c, s, p.Instance.Pack, p.Source.Pack)) {
+		if to.DiskIsOptional && p.Source.NoVolumes && p.Source.HasData() && p.hasUnwantedDisk(ctx, c, s) {
 			progress.Note(ctx, checkpoints.KindLeftOut, "%s has no volumes, and the files that it had changed are left out; --with-pack restores them", p.Name)
 			p.Source.DiskBytes = 0
 		}
@@ -182,6 +181,15 @@ func completeRestorePlan(ctx context.Context, c *client.Client, p *Plan, openPac
 		err = planNewInstance(ctx, c, p)
 	}
 	return p, err
+}
+
+// hasUnwantedDisk reports whether the owner asks only for volumes, or has given the disk up with its release.
+func (p *Plan) hasUnwantedDisk(ctx context.Context, c *client.Client, s *store.Store) bool {
+	if p.target.Scope != checkpoints.ScopeUsual || !p.Replaces {
+		return p.target.Scope == checkpoints.ScopeVolumes
+	}
+	root := c.FindRoot(ctx, s, p.Source.Pack)
+	return root != nil && root.Run.IsEphemeral() && !packs.HaveSameFiles(ctx, c, s, p.Instance.Pack, p.Source.Pack)
 }
 
 func (p *Plan) savedDisk() checkpoints.SavedDisk {
