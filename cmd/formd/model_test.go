@@ -250,8 +250,8 @@ var verbs = map[string]verb{
 			releaseAll(w, a, c)
 			a.hasLeftDisk = true
 		}},
-	"ephemeral-and-back": {weight: 2, traits: checksMidway, fits: isBlogServing, run: (*form).shipEphemeralAndReturn, effect: releaseAndReturn},
-	"new-disk-and-back":  {weight: 1, traits: checksMidway, fits: isBlogServing, run: (*form).shipNewDiskAndReturn, effect: releaseAndReturn},
+	"ephemeral-and-back": {weight: 2, traits: checksMidway | delegable, fits: isBlogServing, run: (*form).shipEphemeralAndReturn, effect: releaseAndReturn},
+	"new-disk-and-back":  {weight: 1, traits: checksMidway | delegable, fits: isBlogServing, run: (*form).shipNewDiskAndReturn, effect: releaseAndReturn},
 	"add-volume": {weight: 3, traits: releases | delegable, run: (*form).addVolume,
 		fits: func(_ world, a app, name string) bool { return name == blog && a.exists() && !a.serves.addsVolume },
 		effect: func(_ world, a *app, c command) {
