@@ -38,6 +38,7 @@ var crossings = map[string]string{
 	"a fresh clone keeps uploads, variables and the public site":   "laptop up shop-app 1; desktop up-fresh shop-app 2",
 	"a rollback returns variables and secrets on any machine":      "laptop ship web 1; laptop ship web 2; laptop wipe web 3; desktop rollback web 4; ci update web 5; ci rollback web 6",
 	"a project's restore brings a disk back under a later release": "laptop up wiki-app 1; laptop backup-on-node wiki-app 2; laptop up wiki-app 3; laptop restore wiki-app 4",
+	"a service without volumes returns with its mode of copies":    "laptop up wiki-app 1; desktop copies wiki-app 4; desktop delete wiki-app 5; laptop up wiki-app 6",
 	"a restore reaches the release that serves":                    "laptop ship web 1; laptop backup web 2; laptop ship-broken web 3; desktop restore web 4",
 	"a release that merges with a restart is undone":               "laptop ship web 1; laptop ship-broken web 2 & ci restart web 3 cut",
 	"commands through two nodes apply in turn":                     "laptop ship web 1; laptop password web 2 & desktop domain web 3 apart; laptop job web 4 & desktop ship web 5 apart",

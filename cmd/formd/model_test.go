@@ -113,6 +113,9 @@ func (w world) after(c command) world {
 		if former := w.deleted[c.app]; isNew && a.exists() { // a deletion does not end the protection of a name
 			a.birth, a.password, a.hosts = c.n, cmp.Or(a.password, former.password), cmp.Or(a.hosts, former.hosts)
 			a.narrow(former.policy)
+			if c.app == wiki && c.verb == "up" { // a service without volumes gets its settings back
+				a.copies = former.copies
+			}
 		}
 		w.apps[c.app] = a
 	}
