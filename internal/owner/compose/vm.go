@@ -198,12 +198,28 @@ func (t *translator) findDataOf(service string, mounts []sourceMount) (instances
 		if instance == run.ServiceInstance(t.out.Name, service) || ran != nil && slices.ContainsFunc(ran.Run.Data.Views, isStillMounted) ||
 			slices.ContainsFunc(listHomes(old), func(h *home) bool {
 				had := sourceMount{source: t.resolveName(h.name), local: isLocalName(h.name), file: h.file}
-				return strings.HasPrefix(h.name, anonymousName(service, "")) || t.shareData(mounts, []sourceMount{had})
+				return strings.HasPrefix(h.name, anonymousName(service, "")) ||
+					t.shareData(mounts, []sourceMount{had}) && !t.isSuperseded(h, instance, service)
 			}) {
 			instances = append(instances, instance)
 		}
 	}
 	return instances
+}
+
+// isSuperseded reports whether no service of a shared VM mounts one of its homes, and a service has begun anew with that
+// name in another instance.
+func (t *translator) isSuperseded(h *home, instance, service string) bool {
+	for _, s := range t.previous[instance].Services {
+		if slices.ContainsFunc(s.Run.Data.Views, func(v run.View) bool { return v.Volume == h.Volume && strings.HasPrefix(v.Sub, h.Sub) }) {
+			return false
+		}
+	}
+	return slices.ContainsFunc(sortedKeys(t.previous), func(other string) bool {
+		cfg := t.previous[other]
+		runs := other == run.ServiceInstance(t.out.Name, service) || cfg.FindService(service) != nil
+		return other != instance && runs && slices.ContainsFunc(listHomes(cfg), func(o *home) bool { return o.name == h.name })
+	})
 }
 
 // joinCycles unites the sets that would wait for each other, as when a service starts between two

@@ -119,3 +119,13 @@ func TestRenamedMemberKeepsTheVolumeOfItsImage(t *testing.T) {
 		t.Errorf("b had %q, and the packs are %v", was, describePacks(after))
 	}
 }
+
+func TestFolderThatAnotherServiceHasLeftTiesNoServiceToItsVM(t *testing.T) {
+	packs := releaseAll(t, sharingFile("a: {volumes: [./m:/m]}", "b: {}", "c: {}"), nil, "b")
+	packs = releaseAll(t, sharingFile("a: {}", "b: {}", "c: {}"), packs, "b")
+	file := sharingFile("a: {volumes: [aa:/data]}", "b: {volumes: [./m:/m]}", "c: {volumes: [aa:/data]}")
+	packs = releaseAll(t, file, packs, "b")
+	if again := releaseAll(t, file, packs, "b"); again == nil || findData(again, "b", "/m") != findData(packs, "b", "/m") {
+		t.Errorf("a second form up changes %v to %v", describePacks(packs), describePacks(again))
+	}
+}
