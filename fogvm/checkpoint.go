@@ -70,7 +70,8 @@ type volumeCopier struct {
 
 // CopyVolumes must be called by the worker's run loop if r.Stop is true.
 func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (disks.Copy, error) {
-	ask := shimwire.Request{Op: shimwire.OpCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room, DiskName: r.DiskName, DiskSince: r.DiskSince}
+	ask := shimwire.Request{Op: shimwire.OpCopy, Name: r.Name, Since: r.Since, Mark: r.Mark, Room: r.Room,
+		DiskName: r.DiskName, DiskSince: r.DiskSince, OffersDraft: r.OffersDraft}
 	if r.Background {
 		ask.Speed = backgroundSpeed
 	}
@@ -85,7 +86,8 @@ func (c volumeCopier) CopyVolumes(ctx context.Context, r disks.CopyRequest) (dis
 	if r.Name == "" && !reply.Disk && reply.Error != "" {
 		err = errors.New("an older version of formd started the VM, so its disk can be copied only after form restart")
 	}
-	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, Disk: reply.Disk, DiskWhole: reply.DiskWhole, Unchanged: reply.Unchanged}, err
+	return disks.Copy{Whole: reply.Whole, Raw: reply.Raw, Disk: reply.Disk, DiskWhole: reply.DiskWhole,
+		Unchanged: reply.Unchanged, WantsDraft: reply.WantsDraft}, err
 }
 
 // copyVolumes asks a shim for a copy and waits until the copy is complete. Older versions of form

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -19,6 +20,7 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/filecall"
 	"github.com/formthefog/formation/fogvm/internal/launch"
 	"github.com/formthefog/formation/fogvm/internal/qmp"
+	"github.com/formthefog/formation/fogvm/internal/shimwire"
 )
 
 func names(t *testing.T, m *Manager, id string) (out []string) {
@@ -241,6 +243,20 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	step("trimmed", "paced", false, 1<<20)
 	if _, changed, err := blocks.Stat(files[0]); changed || err != nil {
 		t.Errorf("trimming free space counts as a change: %v", err)
+	}
+	guest("write -P 11 50M 100k")
+	reply, err := m.prepareDraft(shimwire.Request{Name: "copy", Since: "unknown", Mark: "draft"})
+	if want := (shimwire.Reply{WantsDraft: true, Whole: true}); err != nil || !reflect.DeepEqual(reply, want) {
+		t.Fatalf("the answer to the offer of a draft is %+v, %v", reply, err)
+	}
+	guest("write -P 12 51M 100k") // while the draft is read
+	files = []string{filepath.Join(dir, "draft")}
+	must(t, blocks.CreateFromDisk(ctx, files[0], disk, nil))
+	guest("write -P 13 50M 1k")
+	guest("discard 51M 64k")
+	step("after-a-draft", "draft", false, 1<<20)
+	if reply, err := m.prepareDraft(shimwire.Request{Name: "copy", Since: "after-a-draft", Mark: "x"}); reply.WantsDraft || err != nil {
+		t.Errorf("QEMU tracks the changes, and yet the answer to the offer of a draft is %+v, %v", reply, err)
 	}
 	if err := m.copyDisks(ctx, []*diskCopy{{disk: "nosuch", size: 64 << 20, to: disk}}, "x"); err == nil {
 		t.Error("copying a nonexistent disk succeeded")

@@ -131,18 +131,36 @@ func (m *qemuProcess) addCopyTarget(c *diskCopy, undo *[]func() error) error {
 // copyActions sets c.whole, and returns the actions that start the copy and the disk's bitmap.
 func (m *qemuProcess) copyActions(c *diskCopy) []map[string]any {
 	m.mu.Lock()
-	mark, hasBitmap := m.bitmapMarks[c.disk]
+	mark := m.bitmapMarks[c.disk]
 	m.mu.Unlock()
 	copying := map[string]any{"job-id": c.job, "device": c.disk, "target": c.job, "sync": "full"}
 	actions := []map[string]any{{"type": "blockdev-backup", "data": copying}}
-	switch c.whole = mark == "" || mark != c.since; {
-	case !c.whole:
-		copying["sync"], copying["bitmap"], copying["bitmap-mode"] = "bitmap", sinceBitmap, "on-success"
-		return actions
-	case hasBitmap:
-		return append(actions, map[string]any{"type": "block-dirty-bitmap-clear", "data": map[string]any{"node": c.disk, "name": sinceBitmap}})
+	if c.whole = mark == "" || mark != c.since; c.whole {
+		return append(actions, m.restartBitmapAction(c.disk))
 	}
-	return append(actions, map[string]any{"type": "block-dirty-bitmap-add", "data": map[string]any{"node": c.disk, "name": sinceBitmap, "granularity": blocks.Size}})
+	copying["sync"], copying["bitmap"], copying["bitmap-mode"] = "bitmap", sinceBitmap, "on-success"
+	return actions
+}
+
+// restartBitmapAction returns the action that leaves a disk with an empty bitmap.
+func (m *qemuProcess) restartBitmapAction(disk string) map[string]any {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if _, hasBitmap := m.bitmapMarks[disk]; hasBitmap {
+		return map[string]any{"type": "block-dirty-bitmap-clear", "data": map[string]any{"node": disk, "name": sinceBitmap}}
+	}
+	return map[string]any{"type": "block-dirty-bitmap-add", "data": map[string]any{"node": disk, "name": sinceBitmap, "granularity": blocks.Size}}
+}
+
+// trackChangesFromNow gives a disk's bitmap a new starting point, without a copy.
+func (m *qemuProcess) trackChangesFromNow(disk, mark string) error {
+	defer m.disks.Unblock()() // the transaction waits for the writes under way
+	m.forgetMarksAfterRepairs()
+	if err := m.copyCommand("transaction", map[string]any{"actions": []any{m.restartBitmapAction(disk)}}, nil); err != nil {
+		return err
+	}
+	m.setBitmapMark(disk, mark)
+	return nil
 }
 
 // forgetMarksAfterRepairs makes the next copies whole. They would otherwise keep a damaged block for ever.
@@ -297,7 +315,26 @@ func (s *shim) copyVolumes(ctx context.Context, r shimwire.Request) (shimwire.Re
 	} else if err := s.syncVolumes(ctx); err != nil {
 		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", err)
 	}
+	if r.OffersDraft {
+		if reply, err := m.prepareDraft(r); reply.WantsDraft || err != nil {
+			return reply, err
+		}
+	}
 	return s.writeCopy(ctx, m, r)
+}
+
+// prepareDraft begins to track the disks of which a copy would be whole.
+func (m *qemuProcess) prepareDraft(r shimwire.Request) (reply shimwire.Reply, err error) {
+	reply.Whole = r.Name != "" && !m.tracksChangesSince(guestwire.VolumesSerial, r.Since)
+	reply.DiskWhole = r.DiskName != "" && !m.tracksChangesSince(guestwire.DiskSerial, r.DiskSince)
+	if reply.Whole {
+		err = m.trackChangesFromNow(guestwire.VolumesSerial, r.Mark)
+	}
+	if reply.DiskWhole && err == nil {
+		err = m.trackChangesFromNow(guestwire.DiskSerial, r.Mark)
+	}
+	reply.WantsDraft = reply.Whole || reply.DiskWhole
+	return reply, err
 }
 
 // writeCopy is copyVolumes without the flush.

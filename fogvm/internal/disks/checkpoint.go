@@ -195,11 +195,14 @@ func (j copyJob) findStandIn(next Checkpoint) (newest savedCheckpoint, found boo
 			return newest, false, nil
 		}
 		newest = p.chain[0]
-		_, changed, err := blocks.Stat(filepath.Join(j.dir, changesFiles[p.part]))
-		if errors.Is(err, fs.ErrNotExist) { // its shim cannot copy that part
-			return newest, false, nil
-		} else if err != nil || changed {
+		files, err := changesIn(j.dir, p.part) // a draft may lie below the copy
+		if err != nil || len(files) == 0 {     // its shim cannot copy that part
 			return newest, false, err
+		}
+		for _, file := range files {
+			if _, changed, err := blocks.Stat(file); err != nil || changed {
+				return newest, false, err
+			}
 		}
 	}
 	return newest, true, nil

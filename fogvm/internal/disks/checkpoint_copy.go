@@ -3,7 +3,6 @@ package disks
 import (
 	"context"
 	"errors"
-	"math"
 	"os"
 	"path/filepath"
 
@@ -89,7 +88,7 @@ func (s *Store) writeChanges(ctx context.Context, j copyJob) (copied Copy, err e
 	if before.VM == nil {
 		copied, err = Copy{Whole: true}, j.copyAtRest(ctx)
 	} else {
-		copied, err = j.copyRunning(ctx, before.VM, s.VolumesOf(id))
+		copied, err = s.copyRunning(ctx, j, before.VM)
 	}
 	switch after, gone := s.host.FindReplica(id); {
 	case gone != nil:
@@ -101,12 +100,16 @@ func (s *Store) writeChanges(ctx context.Context, j copyJob) (copied Copy, err e
 	return copied, err
 }
 
-// copyRunning has the VM write its copies into the folder volumes, and converts them.
-func (j copyJob) copyRunning(ctx context.Context, vm RunningVM, volumes string) (copied Copy, err error) {
+// copyRunning has the VM write its copies into the folder of its volumes, and converts them.
+func (s *Store) copyRunning(ctx context.Context, j copyJob, vm RunningVM) (copied Copy, err error) {
+	volumes := s.VolumesOf(j.replica.ID)
 	if err := removeFiles(volumes, copiedFiles); err != nil {
 		return copied, err
 	}
-	copied, err = vm.CopyVolumes(ctx, j.ask)
+	j.ask.OffersDraft = !j.ask.Stop && !j.ask.Background // only the VM paces its copies
+	if copied, err = vm.CopyVolumes(ctx, j.ask); err == nil && copied.WantsDraft {
+		copied, err = s.copyAfterDraft(ctx, j, vm, copied)
+	}
 	for _, p := range j.parts {
 		if err != nil || p.part == diskPart && !copied.Disk {
 			break
@@ -119,11 +122,13 @@ func (j copyJob) copyRunning(ctx context.Context, vm RunningVM, volumes string) 
 			if copied.Raw {
 				return blocks.CreateFromDisk(ctx, path, from, below)
 			}
-			return blocks.CreateFromImage(ctx, path, from, p.size, [partCount]bool{copied.Whole, copied.DiskWhole}[p.part], below)
+			return blocks.CreateFromImage(ctx, path, from, p.size, copied.isWhole(p.part), below)
 		})
 	}
 	return copied, errors.Join(err, removeFiles(volumes, copiedFiles))
 }
+
+func (c Copy) isWhole(p part) bool { return [partCount]bool{c.Whole, c.DiskWhole}[p] }
 
 func removeFiles(dir string, names [partCount]string) (err error) {
 	for _, name := range names {
@@ -153,15 +158,30 @@ func (j copyJob) copyAtRest(ctx context.Context) error {
 	return nil
 }
 
-// writePart opens source and the part's chain, and has create write the changes file.
+// writePart writes a part's changes file on top of its chain and of its draft, if it has one.
 func (j copyJob) writePart(p partCopy, source string, create func(path string, from *os.File, below blocks.Stack) error) error {
+	if err := j.writeFile(p, changesFiles[p.part], source, create); err != nil {
+		return err
+	}
+	return mergeChanges(j.dir, p.part)
+}
+
+// writeFile opens source and all that the part builds on, and has create write the named file.
+func (j copyJob) writeFile(p partCopy, name, source string, create func(path string, from *os.File, below blocks.Stack) error) error {
+	files, err := changesIn(j.dir, p.part)
+	if err != nil {
+		return err
+	}
+	for _, c := range p.chain {
+		files = append(files, c.parts[p.part].files...)
+	}
 	from, err := os.OpenFile(source, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
-	below, err := openChain(p.chain, p.part, math.MaxInt)
+	below, err := blocks.OpenStack(files)
 	if err == nil {
-		err = create(filepath.Join(j.dir, changesFiles[p.part]), from, below)
+		err = create(filepath.Join(j.dir, name), from, below)
 	}
 	return errors.Join(err, below.Close(), from.Close())
 }

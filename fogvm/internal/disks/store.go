@@ -92,6 +92,8 @@ type CopyRequest struct {
 	Room        uint64 // the VM refuses a whole copy that needs more bytes
 	Stop        bool   // stop the VM, and copy the final content
 	Background  bool   // nobody waits for the copy, so it should spare the host's disk
+	// OffersDraft lets the VM answer with Copy.WantsDraft instead of copying a whole disk.
+	OffersDraft bool
 }
 
 // Copy describes the file that a VM wrote.
@@ -102,6 +104,9 @@ type Copy struct {
 	// DiskWhole is like Whole.
 	Disk, DiskWhole bool
 	Unchanged       bool // there are no files, because nothing has changed since the earlier copy
+	// WantsDraft means that there are no files. For the disks that Whole and DiskWhole name, the VM has begun to track
+	// the changes since Mark. Their files have all that the guest had written until then.
+	WantsDraft bool
 }
 
 // Options configure a Store.

@@ -106,6 +106,8 @@ type Request struct {
 	DiskSince string `json:"disk_since,omitempty"`
 	// Speed limits a copy, in bytes per second. Shims of released versions ignore it.
 	Speed int64 `json:"speed,omitempty"`
+	// OffersDraft and Reply.WantsDraft are described at disks.CopyRequest.
+	OffersDraft bool `json:"offers_draft,omitempty"`
 	// Room is the maximum size of a copy, in bytes.
 	Room uint64 `json:"room,omitempty"`
 	Grow Growth `json:"grow,omitzero"`
@@ -158,7 +160,8 @@ type Reply struct {
 	Disk      bool `json:"disk,omitempty"`
 	DiskWhole bool `json:"disk_whole,omitempty"`
 	// Unchanged means that the shim has made no files, because its VM has slept since the earlier copy.
-	Unchanged bool `json:"unchanged,omitempty"`
+	Unchanged  bool `json:"unchanged,omitempty"`
+	WantsDraft bool `json:"wants_draft,omitempty"`
 }
 
 // SetError puts err, which may be nil, in the reply.
