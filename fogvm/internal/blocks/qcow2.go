@@ -93,14 +93,19 @@ func CreateFromImage(ctx context.Context, path string, from *os.File, size int64
 	})
 }
 
-// CreateFromDisk creates a File of the blocks in which an idle disk differs from below.
+// CreateFromDisk creates a File of the blocks in which a disk differs from below. A block that is written meanwhile
+// may get any content.
 func CreateFromDisk(ctx context.Context, path string, from *os.File, below Stack) error {
 	info, err := from.Stat()
 	if err != nil {
 		return err
 	}
+	var data int64 // a large disk is mostly one hole, which is looked up once
 	place := func(i int64) (int64, bool, error) {
-		if isHole(from, i*Size) {
+		if data < i*Size {
+			data = findData(from, i*Size)
+		}
+		if data >= (i+1)*Size {
 			return zeroBlock, true, nil
 		}
 		return i * Size, true, nil

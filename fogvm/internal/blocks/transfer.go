@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -50,9 +51,17 @@ func (d *Disk) diskSize() int64 { return d.size }
 func (d *Disk) hasBlock(i int64) bool { return !isHole(d.f, i*Size) }
 
 // isHole reports whether the block at an offset is certain to be zeros, without reading it.
-func isHole(f *os.File, at int64) bool {
+func isHole(f *os.File, at int64) bool { return findData(f, at) >= at+Size }
+
+// findData returns the end of the hole at an offset, or that offset if it may have data.
+func findData(f *os.File, at int64) int64 {
 	data, err := unix.Seek(int(f.Fd()), at, unix.SEEK_DATA)
-	return errors.Is(err, unix.ENXIO) || err == nil && data >= at+Size
+	if errors.Is(err, unix.ENXIO) {
+		return math.MaxInt64
+	} else if err != nil {
+		return at // the read reports the error
+	}
+	return data
 }
 
 func (d *Disk) readBlock(i int64, p []byte) error { return readBlock(d.f, i*Size, p) }
