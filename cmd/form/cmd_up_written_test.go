@@ -145,10 +145,13 @@ func TestRenamedServiceKeepsTheFilesOnItsDisk(t *testing.T) {
 			h.expect("up -d", 0, "web created")
 			h.guests.Store("shop-web", fakeGuest{claimed: written})
 			id, disk := h.service("web").ID, h.diskOf("web")
-			h.setServices("site" + settings)
-			h.expect("up -d --remove-orphans", 0, "site updated", "shop-web becomes shop-site")
-			if s := h.service("site"); s.ID != id || h.diskOf("site") != disk || len(s.Domains) != 1 {
-				t.Errorf("the instances are %+v", h.daemon.View().Instances())
+			h.guests.Store("shop-site", fakeGuest{claimed: written})
+			for _, name := range []string{"site", "web"} { // the second rename undoes the first
+				h.setServices(name + settings)
+				h.expect("up -d --remove-orphans", 0, name+" updated", "becomes shop-"+name)
+				if s := h.service(name); s.ID != id || h.diskOf(name) != disk || len(s.Domains) != 1 {
+					t.Errorf("the instances are %+v", h.daemon.View().Instances())
+				}
 			}
 		})
 	}

@@ -132,7 +132,8 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 		return nil
 	}
 	renamed, isRename := d.findRenamed(d.listVanished(m), cfg)
-	if hasLeft && !(isRename && d.isRenamed(left.from.ID, m.Name)) {
+	takesNameBack := left.ran.Name == m.Instance && left.from.ID == renamed.from.ID
+	if hasLeft && !(isRename && (takesNameBack || d.isRenamed(left.from.ID, m.Name))) {
 		err = d.inherit(ctx, s, left)
 	} else if isRename {
 		err = d.beginRename(ctx, s, renamed)
