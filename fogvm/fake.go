@@ -52,6 +52,8 @@ type Fake struct {
 	News func(id string, statements [][]byte)
 	// Processor names the host's processor. A VM moves live only between equal ones.
 	Processor string
+	// DataFiles are the paths at which a VM has data, once it has written to its root disk.
+	DataFiles []string
 
 	// fault, if set, is called with the VM's ID before an operation ("adopt", "watch", "authorize",
 	// "secrets", "last-copy", "last-disk", and the steps of a move in fake_move.go). An error makes the operation fail.

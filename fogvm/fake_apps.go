@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -27,8 +28,9 @@ func (v *fakeVM) runCommand(req guestwire.ExecRequest, c net.Conn) {
 		sendFakeOutput(c, value, err)
 	case slices.Equal(req.Argv, []string{guestwire.WrittenName}):
 		sendFakeOutput(c, []byte(v.currentWritten()), nil)
-	case slices.Equal(req.Argv, []string{guestwire.FindConflictsName}): // a fake disk has no paths
-		sendFakeOutput(c, nil, nil)
+	case slices.Equal(req.Argv, []string{guestwire.FindConflictsName}):
+		paths, err := v.findConflicts(c)
+		sendFakeOutput(c, paths, err)
 	case len(req.Argv) > 0 && req.Argv[0] == FakeDiskCommand:
 		output, err := v.runDiskCommand(req.Argv[1:])
 		sendFakeOutput(c, output, err)
@@ -36,6 +38,28 @@ func (v *fakeVM) runCommand(req guestwire.ExecRequest, c net.Conn) {
 	default:
 		v.serveExec(req, c)
 	}
+}
+
+// findConflicts reads the files of a pack from a command's input, and lists those that are among Fake.DataFiles.
+func (v *fakeVM) findConflicts(c net.Conn) (paths []byte, err error) {
+	if len(v.f.DataFiles) == 0 || v.currentWritten() != codes.WrittenData {
+		return nil, nil
+	}
+	var files bytes.Buffer // they must fit in guestwire.StdinWindow
+	for kind := guestwire.FrameStdin; kind != guestwire.FrameEOF; {
+		var payload []byte
+		if kind, payload, err = guestwire.ReadFrame(c); err != nil {
+			return nil, err
+		}
+		files.Write(payload)
+	}
+	err = guestwire.ReadPackFiles(&files, func(f guestwire.PackFile) error {
+		if slices.Contains(v.f.DataFiles, f.Path) {
+			paths = fmt.Appendf(paths, "%q\n", f.Path)
+		}
+		return nil
+	})
+	return paths, err
 }
 
 // fakeRunOf returns how an entrypoint behaves without a Script. As with jobs, only the program false fails,
