@@ -16,7 +16,17 @@ import (
 const backupPlace = "nightly"
 
 func (f *form) scheduleBackups() error {
-	r := backups.ScheduleRequest{Place: place.Address{To: backupPlace}, Every: time.Duration(f.n) * time.Hour}
+	return f.setSchedule(backups.ScheduleRequest{Place: place.Address{To: backupPlace}, SameDisk: true})
+}
+
+func (f *form) changeSchedule() error { return f.setSchedule(backups.ScheduleRequest{}) }
+
+func (f *form) tryAnotherPlace() error {
+	return requireRefusal(f.setSchedule(backups.ScheduleRequest{Place: place.Address{To: "weekly"}}), "on the same disk")
+}
+
+func (f *form) setSchedule(r backups.ScheduleRequest) error {
+	r.Every = time.Duration(f.n) * time.Hour
 	if !isProject(f.app) {
 		_, err := backups.SetSchedule(f.ctx, f.client, f.instance, r)
 		return err

@@ -205,7 +205,7 @@ func (w world) differences(seen map[string]facts) map[string]string {
 // apps have settled.
 func (s *swarm) observe(at *node) (map[string]facts, error) {
 	ctx := context.Background()
-	if err := cmp.Or(s.checkAgreement(), s.checkConfirmed(ctx)); err != nil {
+	if err := cmp.Or(s.checkAgreement(), s.checkConfirmed(ctx), s.checkToolRuns()); err != nil {
 		return nil, err
 	}
 	instances, err := at.api.Instances(ctx, nil)
@@ -335,6 +335,7 @@ func (s *swarm) describePolicy(ctx context.Context, i api.Instance, f facts) {
 	f.set("copies", i.Spec.Replicate)
 	for _, status := range backups.Statuses(ctx, s.owner, i) {
 		f.set("hours between backups", status.Follows.EverySeconds/3600)
+		f.set("backups may be on its disk", status.SameDiskAccepted)
 	}
 	f.set("jobs are paused", i.Spec.JobsPaused)
 	f.set("release is undone", i.Replicas[0].Undone != "")
@@ -380,7 +381,9 @@ func (s *swarm) watchPrivateSites(worlds []world, all step) (end func() error) {
 			continue
 		}
 		hosts := append([]string{publicName(name)}, s.domains[name]...)
-		if name == proxy {
+		if isProject(name) {
+			hosts = append(hosts, publicName(renameService(name)))
+		} else if name == proxy {
 			hosts = append(hosts, publicName(renamedProxy), publicName(proxyProject+"-db"))
 		}
 		for _, host := range hosts {

@@ -17,7 +17,31 @@ import (
 
 const addedVolume = "/added"
 
-func (f *form) shipKeepingDisk() error { return f.shipProgram("app", ship.Request{KeepDisk: true}) }
+// indexFile is a second file on the disk of an app that has rows there.
+const indexFile = "/index.db"
+
+func (f *form) shipIndex() error {
+	f.hasIndex = true
+	return f.shipFiles()
+}
+
+func (f *form) tryToReplaceIndex() error { return requireRefusal(f.shipIndex(), indexFile) }
+
+func (f *form) giveUpIndex() error {
+	f.hasIndex = true
+	return f.shipWithFlag("ephemeral", indexFile)
+}
+
+func (f *form) shipKeepingDisk() error {
+	f.hasIndex = true
+	if err := f.shipProgram("app", ship.Request{KeepDisk: true}); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(f.swarm.listGuests()[f.instance.ID], func(g fakeGuest) bool { return g.Guest.GuardsData }) {
+		return errors.New("the new guest would refuse the conflict")
+	}
+	return nil
+}
 
 func (f *form) shipOnNewDisk() error { return f.shipProgram("app", ship.Request{NewDisk: true}) }
 
@@ -118,14 +142,14 @@ func (f *form) shipWhileStopped() error {
 	})
 }
 
-// requireRefusal turns a refusal that has changed nothing into success.
-func requireRefusal(err error) error {
+// requireRefusal turns a refusal that has changed nothing, and that has these words, into success.
+func requireRefusal(err error, words ...string) error {
 	if err == nil {
 		return errors.New("it was not refused")
-	} else if strings.Contains(err.Error(), "nothing was changed") {
-		return nil
+	} else if slices.ContainsFunc(append(words, "nothing was changed"), func(w string) bool { return !strings.Contains(err.Error(), w) }) {
+		return err
 	}
-	return err
+	return nil
 }
 
 func (f *form) tryToSplit() error {

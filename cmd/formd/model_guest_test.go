@@ -16,6 +16,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/squashfs"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -31,8 +32,9 @@ type fakeGuest struct {
 
 // volume is stored as JSON at the start of the dataDisk.
 type volume struct {
-	Rows  numbers
-	Files map[string][]byte // by path
+	Rows    numbers            `json:"-"` // those that the app sees
+	Folders map[string]numbers // all rows, by rowsFolder
+	Files   map[string][]byte  // by path
 }
 
 const volumeBytes = 16 << 10
@@ -43,6 +45,14 @@ func (g fakeGuest) dataDisk() string {
 		return "root"
 	}
 	return "volumes"
+}
+
+// rowsFolder returns the folder of the volume disk that the shop sees at rowsPath. Other apps have only one.
+func (g fakeGuest) rowsFolder() string {
+	if view, found := lists.Find(g.Guest.Data.Views, func(v run.View) bool { return v.Path == rowsPath }); found {
+		return view.OnDisk()
+	}
+	return run.Volume{Path: rowsPath}.Folder()
 }
 
 // listGuests returns the guests by the IDs of their instances.
@@ -73,7 +83,7 @@ func (g fakeGuest) writeRow(row int) error {
 	if err != nil {
 		return err
 	}
-	v.Rows |= 1 << row
+	v.Folders[g.rowsFolder()] |= 1 << row
 	text, err := json.Marshal(v)
 	if err == nil {
 		err = g.node.vms.WriteDisk(g.ID, g.dataDisk(), 0, append(text, 0))
@@ -133,6 +143,7 @@ func (g fakeGuest) describe(f facts) error {
 	f.set("guest's files", string(version))
 	f.set("guest borrows memory", g.BorrowedBytes > 0)
 	f.set("guest has volumes", g.VolumeBytes > 0)
+	f.set("guest gives up its index", slices.Contains(g.Guest.Ephemeral, indexFile))
 	v, err := g.readVolume()
 	var uploads numbers
 	for name := range v.Files {
@@ -145,10 +156,10 @@ func (g fakeGuest) describe(f facts) error {
 	return err
 }
 
-// readVersion reads the number in the pack's files. The layer of a shipped app is only that number.
+// readVersion reads the number in the pack's files. See addLayer.
 func (g fakeGuest) readVersion() ([]byte, error) {
-	if g.Guest.Project == "" {
-		return os.ReadFile(g.Lowers[0])
+	if layer, err := os.ReadFile(g.Lowers[0]); err != nil || number(string(layer)) != 0 {
+		return layer, err
 	}
 	root, err := g.extractFiles()
 	if err != nil {
@@ -174,11 +185,12 @@ func (g fakeGuest) extractFiles() (string, error) {
 
 // readVolume returns the volume after the agent's own code has merged the checkout's files into it.
 func (g fakeGuest) readVolume() (v volume, err error) {
+	v.Folders = map[string]numbers{}
 	raw, err := g.node.vms.ReadDisk(g.ID, g.dataDisk(), 0, volumeBytes)
 	if text, _, _ := bytes.Cut(raw, []byte{0}); err == nil && len(text) > 0 {
 		err = json.Unmarshal(text, &v)
 	}
-	if err != nil || len(g.Guest.Data.Seeds) == 0 {
+	if v.Rows = v.Folders[g.rowsFolder()]; err != nil || len(g.Guest.Data.Seeds) == 0 {
 		return v, err
 	}
 	m := seed.Merger{Release: filepath.Base(g.Lowers[0]), UID: os.Getuid(), GID: os.Getgid(), Sync: func() error { return nil }, Log: slog.New(slog.DiscardHandler)}

@@ -103,6 +103,11 @@ type form struct {
 	isPrivate        bool     // a ship makes no port public
 	ephemeral        []string // of a ship's pack, which then has no volume
 	noWait, isDryRun bool
+	hasIndex         bool // a ship's pack has indexFile
+	isNamesake       bool // a ship is from the folder of another app
+	// service and rowsVolume are names in the file of the shop or the wiki; "" means the usual.
+	service, rowsVolume string
+	profiles            []string
 }
 
 var errKilled = errors.New("killed")
@@ -117,6 +122,7 @@ func (s *swarm) runCommand(c command, entry *node) (err error) {
 			fmt.Printf("       %s: %s\n", c.kit, e.Text)
 		}
 	})}
+	s.tool.isOrdered.Store(c.verb == "up-tool")
 	if verbs[c.verb].is(event) {
 		err = verbs[c.verb].run(f)
 	} else {

@@ -74,6 +74,15 @@ var crossings = map[string]string{
 	"a variable reaches the program": "laptop ship blog 1; desktop secret blog 2; laptop secret-then-restart blog 3; laptop ship-broken blog 4; laptop secret blog 5",
 	"a disk that works again takes a restore": "desktop up shop-app 1; desktop restart shop-app 2 & laptop domain shop-app 3; laptop schedule shop-app 4 & desktop sleep shop-app 5 apart; " +
 		"desktop node-dies shop-app 6; desktop sleep shop-app 7; desktop up-fresh shop-app 8; laptop node-dies shop-app 9; laptop delete shop-app 10; desktop undelete shop-app 11",
+	"another app of the same name is refused after every way back": "laptop ship web 1; desktop refused-namesake web 2; laptop backup web 3; laptop namesake-and-back web 4; " +
+		"laptop delete web 5; desktop undelete web 6; laptop refused-namesake web 7; laptop delete web 8; desktop restore web 9; desktop refused-namesake web 10",
+	"--same-disk counts for one place": "laptop ship web 1; laptop refused-schedule web 2; laptop schedule web 3; desktop refused-schedule web 4; laptop backup web 5; " +
+		"laptop delete web 6; desktop restore web 7; laptop move web 8; desktop reschedule web 9",
+	"an order for one run is not repeated": "laptop up-alone notes-proxy 1; laptop up-tool notes-proxy 2; desktop up-shared notes-proxy 3; laptop up-renamed notes-proxy 4",
+	"renamed volumes and services keep their data": "laptop up shop-app 1; laptop up-spare-volume shop-app 2; desktop rollback shop-app 3; desktop up-spare-volume shop-app 4; " +
+		"laptop up-renamed-and-back shop-app 5; desktop up-spare-volume shop-app 6; laptop up wiki-app 7; desktop up-renamed-and-back wiki-app 8",
+	"a conflict needs the owner's word": "laptop ship blog 1; laptop refused-conflict blog 2; laptop ship-keep-disk blog 3; desktop refused-conflict blog 4; " +
+		"laptop give-up-index blog 5; ci replace-index blog 6; laptop rollback blog 7",
 	"an undone release can be paused": "laptop ship web 1; laptop ship-broken web 2; laptop pause-resume web 3",
 	"a fence follows a service":       "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +

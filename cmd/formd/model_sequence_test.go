@@ -46,7 +46,7 @@ func (c command) isForbidden() bool {
 }
 
 func (c command) fits(w world) bool {
-	if c.app == proxy && (c.kit == ci || !verbs[c.verb].is(forProxy)) {
+	if c.app == proxy && (c.kit == ci || !verbs[c.verb].is(forProxy)) || c.kit == ci && verbs[c.verb].is(needsOwner) {
 		return false
 	}
 	if fits := verbs[c.verb].fits; fits != nil {

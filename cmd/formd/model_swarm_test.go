@@ -41,6 +41,7 @@ type swarm struct {
 	domains        map[string][]string // by app; see noteDomains
 	nodeBackups    map[string]string   // by app: the ID of its last backup, if a node has made that
 	webhook        inbox
+	tool           tool
 }
 
 type node struct {
@@ -75,7 +76,7 @@ func keyOf(kit string) ed25519.PrivateKey {
 }
 
 func startSwarm(dir, downloads string, nodes int) (s *swarm, err error) {
-	s = &swarm{dir: dir, downloads: downloads, domains: map[string][]string{}, nodeBackups: map[string]string{}}
+	s = &swarm{dir: dir, downloads: downloads, domains: map[string][]string{}, nodeBackups: map[string]string{}, tool: tool{runs: map[string]bool{}}}
 	s.outside = s.net.newProcess("10.0.2.1")
 	if err := os.Mkdir(filepath.Join(dir, "nas"), 0o700); err != nil {
 		return nil, err
@@ -101,6 +102,10 @@ func (s *swarm) addNode(change func(*config.Config)) (*node, error) {
 	}
 	change(&n.cfg)
 	if err := s.start(n); err != nil {
+		return nil, err
+	}
+	// No operator has set backup-dir. All nodes still see the same backups.
+	if err := os.Symlink(filepath.Join(s.dir, "nas"), filepath.Join(n.cfg.Data, "backups")); err != nil {
 		return nil, err
 	}
 	if s.nodes = append(s.nodes, n); len(s.nodes) > 1 {
@@ -144,7 +149,7 @@ func (s *swarm) checkAgreement() error {
 func (s *swarm) newNode(number int) *node {
 	c, ip := config.Default(config.Env{Getenv: func(string) string { return s.dir }}), fmt.Sprint("10.0.0.", number)
 	c.Name, c.Operator = fmt.Sprint("n", number), []string{stmt.KeyOf(keyOf(laptop)).String()}
-	c.Data, c.BackupDir, c.InviteFile = filepath.Join(s.dir, c.Name), filepath.Join(s.dir, "nas"), filepath.Join(s.dir, "ticket")
+	c.Data, c.InviteFile = filepath.Join(s.dir, c.Name), filepath.Join(s.dir, "ticket")
 	c.Listen, c.NoMDNS, c.NoPortmap = []string{"/ip4/" + ip + "/tcp/4001"}, true, true
 	c.Web, c.Gateway, c.Mesh, c.IngressHTTPS, c.PasswordFile = config.Off, config.Off, config.Off, config.Off, config.Off
 	c.Ingress, c.IngressHTTP, c.IngressDomain = true, ip+":80", []string{"apps.test"}
@@ -159,7 +164,7 @@ type readyLine chan struct{}
 func (r readyLine) Write(b []byte) (int, error) { close(r); return len(b), nil }
 
 func (s *swarm) start(n *node) error {
-	p, vms, log := s.net.newProcess(n.ip), &fogvm.Fake{}, io.Discard
+	p, vms, log := s.net.newProcess(n.ip), &fogvm.Fake{DataFiles: []string{indexFile}}, io.Discard
 	if os.Getenv(logVariable) != "" {
 		log = os.Stdout
 	}

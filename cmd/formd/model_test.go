@@ -29,10 +29,18 @@ type release struct {
 	uploads                 numbers // that its pack brings to the volume
 	kernel                  int
 	isBroken                bool
-	addsVolume              bool // by a flag, which later ships keep
+	lasting
+	// usesSpare means that the shop mounts its spare volume in place of the usual one.
+	usesSpare bool
 }
 
-func (r *release) usePackOf(o release) { r.files, r.job, r.addsVolume = o.files, o.job, o.addsVolume }
+// lasting is what a release passes on to the later ones.
+type lasting struct {
+	addsVolume   bool // by a flag, or the shop's spare one
+	givesUpIndex bool // by --ephemeral=PATH
+}
+
+func (r *release) usePackOf(o release) { r.files, r.job, r.lasting = o.files, o.job, o.lasting }
 
 // policy is what commands add to an app. Going back never changes it.
 type policy struct {
@@ -50,8 +58,8 @@ func (p *policy) narrow(o policy) {
 
 // data is the content of the volume, or of the disk if the app declares nothing.
 type data struct {
-	rows    numbers // the app writes one after each step
-	uploads numbers
+	rows, spareRows numbers // the app writes one after each step
+	uploads         numbers
 }
 
 // numbers is a set with one bit for each number.
@@ -80,14 +88,21 @@ type app struct {
 	// replaced is the app before its last ship, while its node has the checkpoint of that release.
 	replaced   *app
 	jobsPaused bool
-	// hasLeftDisk means that a release has run on another disk. earlier has only the releases since.
-	hasLeftDisk bool
+	// hasDetour means that a release had another disk, name or origin. earlier has only the releases since.
+	hasDetour bool
 	// hasJoined means that the proxy has shared a VM. That VM keeps the password, so a second join may be refused.
 	hasJoined bool
 }
 
 func (a app) exists() bool   { return a.serves.files != 0 }
 func (a app) isUndone() bool { return a.failed.files != 0 }
+
+func (a *app) mountedRows() *numbers {
+	if a.serves.usesSpare {
+		return &a.spareRows
+	}
+	return &a.rows
+}
 
 // mountsAllOf is false if a restore must be refused, because the app would not see a volume that returns.
 func (a app) mountsAllOf(saved app) bool { return a.serves.addsVolume || !saved.serves.addsVolume }
@@ -126,7 +141,7 @@ func (w world) after(c command) world {
 func (w world) withRow(row int) world {
 	for name, a := range w.apps {
 		if a.exists() {
-			w = w.with(name, func(a *app) { a.rows |= 1 << row })
+			w = w.with(name, func(a *app) { *a.mountedRows() |= 1 << row })
 		}
 	}
 	return w
@@ -183,6 +198,7 @@ const (
 	event                          // it happens without form
 	forProxy                       // it also applies to the proxy
 	checksMidway                   // it checks the app between its commands, so form is never killed
+	needsOwner                     // its result with a limited key is open
 )
 
 func (v verb) is(t trait) bool { return v.traits&t != 0 }
@@ -194,6 +210,8 @@ func isShipped(_ world, a app, name string) bool  { return !isProject(name) && a
 func isUp(_ world, a app, name string) bool       { return isProject(name) && a.exists() }
 func hasCopies(_ world, a app, _ string) bool     { return a.exists() && copiesMode(a.copies) != "off" }
 
+func hasOwnFolder(w world, a app, name string) bool { return isFormfile(w, a, name) && a.exists() }
+
 func isBlogServing(_ world, a app, name string) bool {
 	return name == blog && a.exists() && !a.isUndone()
 }
@@ -202,7 +220,7 @@ func keepProxy(_ world, a *app, _ command) { a.serves.files = 1 }
 
 func releaseAll(_ world, a *app, c command) {
 	a.release(func(r *release) {
-		*r = release{kernel: a.serves.kernel, addsVolume: r.addsVolume, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
+		*r = release{kernel: a.serves.kernel, lasting: r.lasting, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
 	})
 }
 
@@ -210,9 +228,9 @@ func releaseFiles(_ world, a *app, c command) {
 	a.release(func(r *release) { r.files, r.job, r.isBroken = c.n, c.n, false })
 }
 
-// releaseAndReturn leaves a release on another disk among the earlier ones. The model does not follow a return to it.
+// releaseAndReturn leaves a release among the earlier ones to which the model does not follow a return.
 func releaseAndReturn(_ world, a *app, _ command) {
-	a.earlier, a.replaced, a.hasLeftDisk = nil, nil, true
+	a.earlier, a.replaced, a.hasDetour = nil, nil, true
 }
 
 // rotateSecret reaches all releases, because no way back returns a value that form secret set has replaced.
@@ -226,9 +244,21 @@ func rotateSecret(_ world, a *app, c command) {
 	}
 }
 
+func releaseCheckout(_ world, a *app, c command) {
+	a.release(func(r *release) {
+		*r = release{kernel: a.serves.kernel, lasting: a.serves.lasting, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
+		if c.app == shop {
+			r.uploads = a.serves.uploads | 1<<c.n
+		}
+		if c.verb == "up-spare-volume" {
+			r.addsVolume, r.usesSpare = true, true
+		}
+	})
+}
+
 func releaseFresh(_ world, a *app, c command) {
 	a.release(func(r *release) {
-		*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: a.serves.secret, job: c.n, domain: c.n, uploads: a.serves.uploads}
+		*r = release{kernel: a.serves.kernel, lasting: a.serves.lasting, files: c.n, variable: c.n, secret: a.serves.secret, job: c.n, domain: c.n, uploads: a.serves.uploads}
 	})
 }
 
@@ -251,7 +281,7 @@ var verbs = map[string]verb{
 		fits: func(w world, a app, name string) bool { return isFormfile(w, a, name) && !a.exists() },
 		effect: func(w world, a *app, c command) {
 			releaseAll(w, a, c)
-			a.hasLeftDisk = true
+			a.hasDetour = true
 		}},
 	"ephemeral-and-back": {weight: 2, traits: checksMidway | delegable, fits: isBlogServing, run: (*form).shipEphemeralAndReturn, effect: releaseAndReturn},
 	"new-disk-and-back":  {weight: 1, traits: checksMidway | delegable, fits: isBlogServing, run: (*form).shipNewDiskAndReturn, effect: releaseAndReturn},
@@ -260,6 +290,24 @@ var verbs = map[string]verb{
 		effect: func(_ world, a *app, c command) {
 			a.release(func(r *release) { r.files, r.job, r.isBroken, r.addsVolume = c.n, c.n, false, true })
 		}},
+	// The pack has a file in which the blog has stored data. With a limited key or a guest that sleeps, only the new guest checks.
+	"refused-conflict": {weight: 3, traits: needsOwner, run: (*form).tryToReplaceIndex,
+		fits: func(_ world, a app, name string) bool {
+			return name == blog && a.exists() && a.sleep == 0 && !cmp.Or(a.failed, a.serves).givesUpIndex
+		}},
+	"give-up-index": {weight: 2, traits: releases | delegable, run: (*form).giveUpIndex,
+		fits: func(_ world, a app, name string) bool { return name == blog && a.exists() },
+		effect: func(_ world, a *app, c command) {
+			a.release(func(r *release) { r.files, r.job, r.isBroken, r.givesUpIndex = c.n, c.n, false, true })
+		}},
+	"replace-index": {weight: 4, traits: releases | delegable, run: (*form).shipIndex, effect: releaseFiles,
+		fits: func(_ world, a app, name string) bool { return name == blog && cmp.Or(a.failed, a.serves).givesUpIndex }},
+	// Another app's folder has the same name. A key that is newer than the last release cannot tell the two apart.
+	"refused-namesake": {weight: 3, traits: needsOwner, fits: hasOwnFolder, run: (*form).tryNamesake},
+	"namesake-and-back": {weight: 1, traits: needsOwner | releases | checksMidway, fits: hasOwnFolder, run: (*form).shipNamesakeAndReturn, effect: func(w world, a *app, c command) {
+		releaseFiles(w, a, c)
+		releaseAndReturn(w, a, c)
+	}},
 	"ship-broken": {weight: 4, traits: concurrent | releases, fits: isShipped, run: (*form).shipBroken, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { r.files, r.variable, r.secret, r.job, r.isBroken = c.n, c.n, c.n, c.n, true })
 	}},
@@ -282,16 +330,16 @@ var verbs = map[string]verb{
 	"stop-start": {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
 
 	"up-dry-run": {weight: 1, traits: mayNeedOwner, fits: isUp, run: (*form).previewUp},
-	"up": {weight: 3, traits: releases, fits: isCompose, run: (*form).up, effect: func(_ world, a *app, c command) {
-		a.release(func(r *release) {
-			*r = release{kernel: a.serves.kernel, files: c.n, variable: c.n, secret: c.n, job: c.n, domain: c.n}
-			if c.app == shop {
-				r.uploads = a.serves.uploads | 1<<c.n
-			}
-		})
+	"up":         {weight: 3, traits: releases, fits: isCompose, run: (*form).up, effect: releaseCheckout},
+	// The file names another volume, until the next form up.
+	"up-spare-volume": {weight: 5, traits: releases, run: (*form).upWithSpareVolume, effect: releaseCheckout,
+		fits: func(_ world, a app, name string) bool { return name == shop && a.exists() }},
+	"up-renamed-and-back": {weight: 2, traits: releases | checksMidway, fits: isUp, run: (*form).renameServiceAndReturn, effect: func(w world, a *app, c command) {
+		releaseCheckout(w, a, c)
+		releaseAndReturn(w, a, c)
 	}},
 	"up-broken": {weight: 2, traits: releases, fits: isUp, run: (*form).upBroken, effect: func(_ world, a *app, c command) {
-		a.release(func(r *release) { r.files, r.isBroken = c.n, true })
+		a.release(func(r *release) { r.files, r.isBroken, r.usesSpare = c.n, true, false })
 	}},
 	// A fresh clone has no .env and no uploads, and its user passes no flag.
 	"up-fresh":      {weight: 3, traits: releases, fits: isUp, run: (*form).upFresh, effect: releaseFresh},
@@ -299,6 +347,8 @@ var verbs = map[string]verb{
 	// The proxy gets its own VM, another name, or the volume of another service. Its policy follows.
 	"up-alone":   {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upAlone, effect: keepProxy},
 	"up-renamed": {weight: 1, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upRenamed, effect: keepProxy},
+	// A service behind a profile gets its order. No other verb may run it.
+	"up-tool": {weight: 2, traits: releases | repeated | forProxy, fits: isProxy, run: (*form).upWithTool, effect: keepProxy},
 	"up-shared": {weight: 1, traits: releases | repeated | forProxy, run: (*form).upShared,
 		fits:   func(_ world, a app, name string) bool { return name == proxy && a.exists() && !a.hasJoined },
 		effect: func(_ world, a *app, _ command) { a.hasJoined = true }},
@@ -321,7 +371,12 @@ var verbs = map[string]verb{
 	"job":      {weight: 2, traits: forProxy | concurrent | delegable, run: (*form).addJob, effect: func(_ world, a *app, c command) { a.job = c.n }},
 	"copies":   {weight: 2, traits: delegable, run: (*form).setCopies, effect: func(_ world, a *app, c command) { a.copies = c.n }},
 	"schedule": {weight: 1, traits: concurrent | repeated, run: (*form).scheduleBackups, effect: func(_ world, a *app, c command) { a.schedule = c.n }},
-	"fence":    {weight: 2, traits: forProxy | concurrent, run: (*form).setFence, effect: func(_ world, a *app, c command) { a.egress = 1 | 1<<c.n }},
+	// The place stays, and needs no second --same-disk. Another place does.
+	"reschedule": {weight: 3, traits: repeated, run: (*form).changeSchedule,
+		fits:   func(_ world, a app, _ string) bool { return a.schedule != 0 },
+		effect: func(_ world, a *app, c command) { a.schedule = c.n }},
+	"refused-schedule": {weight: 1, run: (*form).tryAnotherPlace},
+	"fence":            {weight: 2, traits: forProxy | concurrent, run: (*form).setFence, effect: func(_ world, a *app, c command) { a.egress = 1 | 1<<c.n }},
 	"isolate": {weight: 1, run: (*form).isolate,
 		fits:   func(w world, a app, name string) bool { return isShipped(w, a, name) && !a.isIsolated },
 		effect: func(_ world, a *app, _ command) { a.isIsolated = true }},
@@ -352,7 +407,7 @@ var verbs = map[string]verb{
 		}},
 	"rollback-to-first": {weight: 2, run: (*form).rollBackToFirst, traits: mayNeedOwner,
 		fits: func(_ world, a app, _ string) bool {
-			return len(a.earlier) > 0 && a.earlier[0] != a.serves && !a.hasLeftDisk
+			return len(a.earlier) > 0 && a.earlier[0] != a.serves && !a.hasDetour
 		},
 		effect: func(_ world, a *app, _ command) {
 			a.release(func(r *release) { *r = a.earlier[0] })
@@ -505,12 +560,14 @@ func (w world) facts(name string) facts {
 	f.set("guest's variable", a.serves.variable)
 	f.set("guest's secret", a.serves.secret)
 	f.set("form secret get", a.serves.secret)
-	f.set("guest's rows", a.rows)
+	f.set("guest's rows", *a.mountedRows())
+	f.set("guest gives up its index", a.serves.givesUpIndex)
 	f.set("guest's uploads", a.uploads)
 	f.set("job file", a.serves.job)
 	f.set("jobs are paused", a.jobsPaused)
 	f.set("copies", copiesMode(a.copies))
 	f.set("hours between backups", a.schedule)
+	f.set("backups may be on its disk", a.schedule != 0)
 	f.set("release is undone", a.isUndone())
 	return f
 }

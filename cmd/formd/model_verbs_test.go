@@ -1,16 +1,17 @@
 package main_test
 
 import (
+	"archive/tar"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
 	"syscall"
+	"testing/fstest"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -18,8 +19,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/compose"
-	"github.com/formthefog/formation/internal/owner/deploy"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/jobs"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
@@ -29,8 +28,8 @@ import (
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/sites"
-	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/internal/packing/squashfs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -77,12 +76,15 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 	if declaresNothing(f.app) || f.ephemeral != nil {
 		volumes = nil
 	}
+	if err := f.noteOrigin(&r); err != nil {
+		return err
+	}
 	err := f.client.WithStore(f.ctx, func(s *store.Store) error {
 		base, err := s.Resolve(formfile.DefaultFrom)
 		if err != nil {
 			return err
 		}
-		layer, err := addImage(f.ctx, s, "layer", "squashfs", f.value())
+		layer, err := f.addLayer(s)
 		if err != nil {
 			return err
 		}
@@ -97,6 +99,26 @@ func (f *form) shipProgram(program string, r ship.Request) error {
 		return err
 	}
 	return done.Finish(f.ctx, f.client, !f.noWait, false)
+}
+
+// addLayer returns only the command's number, unless the pack needs real files.
+func (f *form) addLayer(s *store.Store) (store.Entry, error) {
+	if !f.hasIndex {
+		return addImage(f.ctx, s, "layer", "squashfs", f.value())
+	}
+	image, err := os.CreateTemp("", "layer-")
+	if err != nil {
+		return store.Entry{}, err
+	}
+	files := fstest.MapFS{"version": {Data: []byte(f.value()), Mode: 0o644}, indexFile[1:]: {Data: []byte(f.value()), Mode: 0o644}}
+	err = squashfs.Write(image, 0, func(w io.Writer) error {
+		archive := tar.NewWriter(w)
+		return errors.Join(archive.AddFS(files), archive.Close())
+	})
+	if err := errors.Join(err, image.Close()); err != nil {
+		return store.Entry{}, err
+	}
+	return s.AddImage(f.ctx, image.Name(), "layer", "squashfs")
 }
 
 func (f *form) updateSettings(s ship.Settings) error {
@@ -201,111 +223,6 @@ func (f *form) whileStopped(do func() error) (err error) {
 	}
 	_, err = await.FinishChange(f.ctx, f.client, f.instance, await.Finish{Wait: true, Starts: true})
 	return err
-}
-
-func (f *form) project() string { return strings.TrimSuffix(f.app, "-app") }
-
-const uploadsMount = "- {type: bind, source: ./uploads, target: /uploads, x-formation: {size: 1G}}"
-
-const appFile = `name: %[4]s
-services:
-  app:
-    image: IMAGE
-    entrypoint: ["%[1]s"]
-    ports: ["80"]
-    environment: {MODE: "%[2]d", TOKEN: "${TOKEN}"}
-    volumes:
-      - ./code:/code:ro
-      %[5]s
-    x-formation:
-      disk: 1G
-      domain: [%[3]s]
-      jobs: {file: {schedule: "@yearly", command: [echo, "number %[2]d"]}}
-`
-
-func (f *form) up() error {
-	return f.upApp("app", fileDomain(f.n), map[string]string{".env": "TOKEN=" + f.value(), "uploads/photo" + f.value(): f.value()}, "app")
-}
-
-func (f *form) previewUp() error {
-	f.isDryRun = true
-	return f.up()
-}
-
-func (f *form) upBroken() error {
-	return f.upApp("false", "", map[string]string{".env": "TOKEN=" + f.value()}, "app")
-}
-
-func (f *form) upFresh() error { return f.upApp("app", fileDomain(f.n), map[string]string{}) }
-
-func (f *form) downAndUpFresh() error {
-	if f.kit == ci { // it may stop the app, and could not start it with another secret
-		return f.upFresh()
-	}
-	p, err := deploy.PlanDown(f.ctx, f.client, deploy.DownRequest{Project: &compose.Project{Name: f.project(), DockerName: f.project()}, All: true})
-	if err == nil {
-		err = p.Apply(f.ctx)
-	}
-	if err == nil {
-		err = p.Wait(f.ctx)
-	}
-	if err != nil {
-		return err
-	}
-	return f.upFresh()
-}
-
-// upApp adds the files of the repository to those that git ignores.
-func (f *form) upApp(program, host string, files map[string]string, public ...string) error {
-	files["code/version"], files["uploads/.gitkeep"], files[".gitignore"] = f.value(), "", ".env\nphoto*\n"
-	mount := uploadsMount
-	if declaresNothing(f.app) {
-		mount = ""
-	}
-	return f.upProject(fmt.Sprintf(appFile, program, f.n, host, f.project(), mount), files, public)
-}
-
-const proxyProject, renamedProxy = "notes", "notes-gate"
-
-const notesFile = `name: notes
-services:
-  db: {image: IMAGE, volumes: ["rows:/data"], x-formation: {disk: 1G}}
-  %s: {image: IMAGE, volumes: [%s], ports: ["80"], x-formation: {disk: 1G, public: true}}
-volumes:
-  rows: {x-formation: {size: 1G}}
-`
-
-func (f *form) upAlone() error   { return f.upProject(fmt.Sprintf(notesFile, "proxy", ""), nil, nil) }
-func (f *form) upRenamed() error { return f.upProject(fmt.Sprintf(notesFile, "gate", ""), nil, nil) }
-func (f *form) upShared() error {
-	return f.upProject(fmt.Sprintf(notesFile, "proxy", `"rows:/data"`), nil, nil)
-}
-
-// upProject runs form up --remove-orphans in a new checkout.
-func (f *form) upProject(file string, files map[string]string, public []string) error {
-	name, err := os.ReadFile(filepath.Join(f.swarm.downloads, "image"))
-	if err != nil {
-		return err
-	}
-	dir := filepath.Join(f.swarm.dir, f.kit, "checkout"+f.value())
-	cloned, err := readFiles(filepath.Join(f.swarm.downloads, "repository"))
-	cloned["compose.yaml"] = []byte(strings.ReplaceAll(file, "IMAGE", strconv.Quote(string(name))))
-	if err := errors.Join(err, writeFiles(dir, cloned), writeFiles(dir, files)); err != nil {
-		return err
-	}
-	project, err := deploy.Load(f.ctx, compose.Options{Files: []string{filepath.Join(dir, "compose.yaml")}, Public: public})
-	if err != nil {
-		return err
-	}
-	return f.client.WithStore(f.ctx, func(*store.Store) error {
-		r := deploy.UpRequest{Project: project, Pull: image.PullNever, RemoveOrphans: true}
-		if f.isDryRun {
-			_, err = deploy.Preview(f.ctx, f.client, r)
-		} else {
-			_, _, err = deploy.Up(f.ctx, f.client, r)
-		}
-		return err
-	})
 }
 
 func (f *form) setSecret() error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -323,6 +324,7 @@ func (s *situation) backupsShareTheDisk() {
 		s.awaitAnotherHolder(nil)
 	}
 	s.must(s.shipAndFinish("app", ship.Request{}))
+	restartWith(filepath.Join(s.dir, "nas"))
 	s.must(schedule("operators", backups.ScheduleRequest{}))
 	s.awaitSameDisk(attention.Notice)
 	s.must(s.run(func(f *form) error { _, err := backups.EndSchedule(f.ctx, f.client, f.instance); return err }))
