@@ -6,6 +6,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // repeatLines formats n lines. Each gets its number from 1 on, and the number before.
@@ -17,8 +19,8 @@ func repeatLines(n int, format string) string {
 	return b.String()
 }
 
-// loadQuickly loads a project, and fails if that takes far more than the promised second of processor time.
-func loadQuickly(t *testing.T, text string, more files) *Project {
+// loadQuickly loads a project, and fails if that takes more processor time than limit.
+func loadQuickly(t *testing.T, limit time.Duration, text string, more files) *Project {
 	t.Helper()
 	used := func() time.Duration {
 		var u syscall.Rusage
@@ -26,8 +28,11 @@ func loadQuickly(t *testing.T, text string, more files) *Project {
 		return time.Duration(u.Utime.Nano())
 	}
 	before := used()
+	if testtier.Raced {
+		limit *= 10
+	}
 	p := loadProject(t, text, more)
-	if took := used() - before; took > 10*time.Second { // the race detector needs the margin
+	if took := used() - before; took > limit {
 		t.Errorf("loading took %s", took)
 	}
 	return p
@@ -72,17 +77,18 @@ func TestFilesBeyondTheirBudgetAreRefused(t *testing.T) {
 			"compose.yaml:…more than 100000 values",
 		},
 	} {
-		t.Run(name, func(t *testing.T) { expectFindings(t, loadQuickly(t, tt.text, tt.more).Findings, tt.want) })
+		t.Run(name, func(t *testing.T) { expectFindings(t, loadQuickly(t, time.Second, tt.text, tt.more).Findings, tt.want) })
 	}
 }
 
 func TestManyLayersOfDependenciesAreAccepted(t *testing.T) {
 	const layers = maxServices/3 - 1
+	const limit = 3 * time.Second // for the largest project; a search of every path would never end
 	text := "services:\n  a0: {image: nginx}\n  b0: {image: nginx}\n  c0: {image: nginx}\n"
 	for _, name := range []string{"a", "b", "c"} {
 		text += repeatLines(layers, "  "+name+"<n>: {image: nginx, depends_on: [a<n-1>, b<n-1>, c<n-1>]}")
 	}
-	p := loadQuickly(t, text, nil)
+	p := loadQuickly(t, limit, text, nil)
 	expectFindings(t, p.Findings)
 	edges := 0
 	for _, s := range p.Services {
@@ -91,7 +97,7 @@ func TestManyLayersOfDependenciesAreAccepted(t *testing.T) {
 	expectEqual(t, "services and dependencies", []int{len(p.Services), edges}, []int{3*layers + 3, 9 * layers})
 
 	cyclic := strings.Replace(text, "a0: {image: nginx}", "a0: {image: nginx, depends_on: [c2]}", 1)
-	expectFindings(t, loadQuickly(t, cyclic, nil).Findings, "compose.yaml:2: …dependency cycle detected: a0 -> c2 -> a1 -> a0")
+	expectFindings(t, loadQuickly(t, limit, cyclic, nil).Findings, "compose.yaml:2: …dependency cycle detected: a0 -> c2 -> a1 -> a0")
 	unknown := strings.Replace(text, "a0: {image: nginx}", "a0: {image: nginx, depends_on: [b0, nobody]}", 1)
-	expectFindings(t, loadQuickly(t, unknown, nil).Findings, `compose.yaml:2: …depends on undefined service "nobody"`)
+	expectFindings(t, loadQuickly(t, limit, unknown, nil).Findings, `compose.yaml:2: …depends on undefined service "nobody"`)
 }
