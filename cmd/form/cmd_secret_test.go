@@ -125,6 +125,27 @@ func TestSecrets(t *testing.T) {
 	}
 }
 
+func TestAChangedVariableRestartsItsProgramUnlessToldNotTo(t *testing.T) {
+	h := newWritingHome(t)
+	h.shipWeb("app:1", api.ExitOK)
+	for _, step := range []struct {
+		command  string
+		restarts bool
+	}{
+		{"set shop-web TOKEN --env", true},
+		{"set shop-web TOKEN", true},
+		{"set shop-web TOKEN --no-restart", false},
+		{"set shop-web tls.key", false},
+		{"rm shop-web TOKEN", true},
+	} {
+		before := h.service("web").Restart
+		code, _, talk := h.formAsTyped("the value of "+step.command, strings.Fields("secret "+step.command+" --timeout 1m")...)
+		if restarts := h.service("web").Restart != before; code != api.ExitOK || restarts != step.restarts {
+			t.Errorf("form secret %s: exit %d, restarts: %v\n%s", step.command, code, restarts, talk)
+		}
+	}
+}
+
 func TestSecretsRefused(t *testing.T) {
 	h := newHome(t)
 	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})

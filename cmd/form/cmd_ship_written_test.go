@@ -191,6 +191,17 @@ func TestNothingSplitsDataUnasked(t *testing.T) {
 	h.wantShape("web", 2, crdt.ReplicateSync)
 }
 
+func TestNothingSplitsAVolumeUnasked(t *testing.T) {
+	h := newWritingHome(t)
+	h.shipWeb("app:1 --volume /data", api.ExitOK)
+	h.guests.Store("shop-web", fakeGuest{claimed: codes.WrittenNothing})
+	for _, command := range []string{"scale shop-web 2", "update shop-web --replicas 2", "ship app:2 --name shop-web --replicas 2"} {
+		h.wantRefusal(command, "--separate-data")
+	}
+	h.wantMessage("scale shop-web 2 --separate-data", api.ExitOK)
+	h.wantShape("web", 2, crdt.ReplicateSync)
+}
+
 func TestAPacksReplicasSplitNoData(t *testing.T) {
 	h := newWritingHome(t)
 	w := h.shelf()

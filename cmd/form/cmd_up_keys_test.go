@@ -151,9 +151,12 @@ func TestALiteralDomainBelongsToTheProjectOfItsFile(t *testing.T) {
 	h.expect("up -d", 0, "web created")
 	expectDomains("shop-web", "shop.test www.test")
 
+	t.Setenv("HOST", "stage.test")
+	if code, _, talk := h.form("up", "-d", "-p", "stage", "--timeout", "1m"); code != 0 || strings.Contains(talk, "--move") {
+		t.Errorf("staging beside production: exit %d\n%s", code, talk)
+	}
 	h.expect("down", 0, "web deleted")
 	h.expect("down -p stage", 0, "stage-web deleted")
-	t.Setenv("HOST", "stage.test")
 	h.expect("up -d -p stage", 0, "stage-web created")
 	expectDomains("stage-web", "old.test stage.test")
 }

@@ -112,6 +112,10 @@ func TestUpGivesANewNameANewVolume(t *testing.T) {
 	}
 	up("vv:/data", "db created")
 	first := h.findData("db", "/data")
+	h.setServicesWithVolumes("db: {image: app:1, volumes: [ww:/data]}")
+	if code, _, talk := h.form("up", "--dry-run"); code != 0 || !strings.Contains(talk, "the data of vv stays") {
+		t.Errorf("the dry run: exit %d\n%s", code, talk)
+	}
 	up("ww:/data", "db updated", "the data of vv stays")
 	second := h.findData("db", "/data")
 	if second == first {
@@ -155,6 +159,9 @@ func TestUpRefusesAnImageThatMovesItsVolume(t *testing.T) {
 			set(c.tag, c.before)
 			h.expectRefusal("", c.reason, "nothing was changed")
 			set(c.tag, c.after)
+			if code, _, talk := h.form("up", "--dry-run"); code != 0 || strings.Contains(talk, "no longer a volume") != (c.dataAt == "") {
+				t.Errorf("only data that is given up needs a warning; exit %d\n%s", code, talk)
+			}
 			h.expect("up -d", 0, "db updated")
 			h.expect("up -d", 0, "db unchanged")
 			if c.dataAt != "" {
