@@ -85,7 +85,7 @@ func sumNames(dir string) (sums []uint32) {
 }
 
 var (
-	commonFiles    = []string{"dockerfile", "containerfile", "formfile", "readme", "license"}
+	commonFiles    = []string{"dockerfile", "containerfile", "formfile", "compose.", "docker-compose.", "readme", "license"}
 	fetchedFolders = []string{"node_modules", "vendor", "venv", "__pycache__", "target", "dist", "build"}
 )
 

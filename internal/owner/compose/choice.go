@@ -58,6 +58,25 @@ func (p *Project) IsNamedByDefault() bool {
 	return p.loaded.options.Name == "" && p.loaded.details.Environment[consts.ComposeProjectName] == ""
 }
 
+// IsNamedByFlag reports whether this command has named the project, as with -p.
+func (p *Project) IsNamedByFlag() bool { return p.loaded.options.Name != "" }
+
+// IsNamedByFolder reports whether the project has no name of its own.
+func (p *Project) IsNamedByFolder() bool {
+	t := p.loaded
+	isNamedByFile := slices.ContainsFunc(t.details.ConfigFiles, func(f types.ConfigFile) bool { return findProjectName(t.sources.parsed[f.Filename]) != "" })
+	return !isNamedByFile && p.DockerName == loader.NormalizeProjectName(filepath.Base(p.Folder))
+}
+
+// MainFile returns the absolute path of the first compose file. For the standard input, no such file exists.
+func (p *Project) MainFile() string {
+	name := p.loaded.details.ConfigFiles[0].Filename
+	if filepath.IsAbs(name) {
+		return name
+	}
+	return filepath.Join(p.Folder, name)
+}
+
 // CompareWith returns a finding if a new project seems to be the project other, which has these packs and domains.
 // A likeness alone gives only a warning, because a copy of a folder is a way to make a second project.
 func (p *Project) CompareWith(other string, packs map[string]*store.Root, domains []domain.Rule) ([]Finding, error) {
@@ -74,8 +93,7 @@ func (p *Project) CompareWith(other string, packs map[string]*store.Root, domain
 		return []Finding{t.sources.newFinding(level, key{"services"},
 			"the project %s is new and starts without data, and your project %s %s; to update that one, add -p %[2]s, and for a second one, add -p %[1]s", p.DockerName, other, why)}, nil
 	}
-	isNamedByFile := slices.ContainsFunc(t.details.ConfigFiles, func(f types.ConfigFile) bool { return findProjectName(t.sources.parsed[f.Filename]) != "" })
-	isNamedByFolder := !isNamedByFile && p.DockerName == loader.NormalizeProjectName(filepath.Base(p.Folder))
+	isNamedByFolder := p.IsNamedByFolder()
 	alike, lostName := 0, false
 	for _, s := range p.Services {
 		old, ok := stored[label+strings.TrimPrefix(s.Instance, p.Name)]

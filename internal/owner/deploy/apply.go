@@ -269,7 +269,7 @@ func (d *Plan) shipService(ctx context.Context, s *service, restart bool) error 
 		s.done = Created
 	case s.old.Phase == crdt.PhaseStopped:
 		s.done = Started
-	case err != nil || i.Generation != s.old.Generation:
+	case err != nil || i.Generation != s.old.Generation && !s.plan.OnlyNotesOrigin():
 	case restart || (s.Restart == guestwire.RestartNever || s.SharedVM() != nil) && i.Status == api.StatusFailure:
 		s.done = Restarted
 		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Restart++ })

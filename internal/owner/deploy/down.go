@@ -73,6 +73,11 @@ func PlanDown(ctx context.Context, c *client.Client, r DownRequest) (*DownPlan, 
 		if err != nil {
 			return err
 		}
+		if r.Project.Folder != "" { // else -p alone has named it
+			if _, err := refuseNamesake(ctx, c, r.Project, present, "take that project down from here"); err != nil {
+				return err
+			}
+		}
 		for _, i := range present {
 			if r.All || i.isDeclared(r.Project) {
 				past, err := edit.ReadRecords(ctx, c, au, i.ID)

@@ -86,8 +86,9 @@ type Plan struct {
 	deleted   []crdt.Record            // of the owner's instances, newest first
 	past      map[string][]crdt.Record // see readPast
 	renamed   []string                 // the former names of the services that this plan renames
-	newNames  map[string]string        // the new service of each instance that this plan renames, by ID
-	dissolved []projectInstance        // shared VMs whose services all move out
+	origin    ship.ProjectOrigin
+	newNames  map[string]string // the new service of each instance that this plan renames, by ID
+	dissolved []projectInstance // shared VMs whose services all move out
 }
 
 // WarnOrphans warns about the instances that stay although their service has left the file. Apply does so too.
@@ -283,6 +284,9 @@ func (d *Plan) matchInstances(ctx context.Context) error {
 	if d.present, err = findProject(ctx, d.client, d.packer.Store, mine, d.request.Project); err != nil {
 		return err
 	}
+	if d.origin, err = refuseNamesake(ctx, d.client, d.request.Project, d.present, "update that project from here, with its data, secrets and domains"); err != nil {
+		return err
+	}
 	if err := readWritten(ctx, d.client, d.present); err != nil {
 		return err
 	}
@@ -466,7 +470,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, err error) {
 	w = ship.Request{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas, w.SeparateData, w.On, w.Starts = s.Replicas, d.request.SeparateData, d.request.On, true
-	w.BuildsOn, w.Renames, w.DropCommits = &s.old.Spec, d.newNames[s.old.ID] != "", d.request.DropCommits
+	w.Project, w.BuildsOn, w.Renames, w.DropCommits = d.origin, &s.old.Spec, d.newNames[s.old.ID] != "", d.request.DropCommits
 	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" || !r.Run.IsEphemeral() {
 		w.Replicate = d.request.Replicate

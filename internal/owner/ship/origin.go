@@ -2,6 +2,7 @@ package ship
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/base64"
 	"encoding/json"
@@ -34,16 +35,20 @@ type origin struct {
 const maxOriginBytes = 1536
 
 func readFolderOrigin(ctx context.Context, c *client.Client, f packer.Folder) (*origin, error) {
+	return readOrigin(ctx, c, f.Dir, f.File, f.HasOwnName())
+}
+
+func readOrigin(ctx context.Context, c *client.Client, dir, file string, hasOwnName bool) (*origin, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		return nil, err
 	}
 	machine := host + ":" + c.Config().Store.Dir
-	folder, err := checkout.ReadOrigin(ctx, machine, f.Dir, f.File)
+	folder, err := checkout.ReadOrigin(ctx, machine, dir, file)
 	if err != nil {
-		return nil, fmt.Errorf("read the origin of %s: %w", f.Dir, err)
+		return nil, fmt.Errorf("read the origin of %s: %w", dir, err)
 	}
-	return &origin{Folder: &folder, machine: machine, hasOwnName: f.HasOwnName()}, nil
+	return &origin{Folder: &folder, machine: machine, hasOwnName: hasOwnName}, nil
 }
 
 // continues reports whether o is the same app as earlier, which may be nil.
@@ -113,7 +118,7 @@ func sealOrigin(o origin, owner stmt.Key, delegates []stmt.Key) (string, error) 
 // planOrigin refuses a pack of another origin, unless the request names the instance. It returns the instance's next
 // crdt.Spec.Origin.
 func planOrigin(c *client.Client, p *Plan, owner stmt.Key) (string, error) {
-	r, now := p.request, p.request.folder.origin
+	r, now := p.request, cmp.Or(p.request.folder.origin, p.request.Project.origin)
 	if image := r.Draft.Repository(); image != "" {
 		now = &origin{Image: image}
 	}

@@ -43,10 +43,11 @@ type Request struct {
 	Overrides packer.Overrides
 	Reset     bool
 
-	Name     string // of the instance to create or update; "" means the pack's
-	Instance string // the ID of the instance to update; "" finds it by its name
-	Renames  bool   // Instance gets Name, instead of keeping its own
-	New      bool   // fail with edit.ErrNameTaken rather than update an instance
+	Name     string        // of the instance to create or update; "" means the pack's
+	Instance string        // the ID of the instance to update; "" finds it by its name
+	Project  ProjectOrigin // for form up, which has compared it with the instance's
+	Renames  bool          // Instance gets Name, instead of keeping its own
+	New      bool          // fail with edit.ErrNameTaken rather than update an instance
 	// Spec is the complete spec of a new instance, as from a backup. It implies New. The pack's
 	// settings do not change it, but Name, Settings and the pack's CID do. Without a Disk or
 	// Voters, it gets new ones.
@@ -192,6 +193,11 @@ func (p *Plan) ChangesSpec() bool {
 	after := p.After
 	after.Origin, after.Build = p.Before.Origin, p.Before.Build
 	return fmt.Sprint(p.Before) != fmt.Sprint(after) // in print, an empty map or list equals nil
+}
+
+// OnlyNotesOrigin reports whether all that the plan signs is another record of the source.
+func (p *Plan) OnlyNotesOrigin() bool {
+	return p.After.Origin != p.Before.Origin && !p.ChangesSpec() && len(p.Secrets) == 0
 }
 
 // Result is the result of a ship.
