@@ -1,11 +1,15 @@
 package main_test
 
 import (
+	"cmp"
 	"fmt"
 	"path/filepath"
 	"strings"
 
+	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/owner/deploy"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/packing/packer"
 )
 
@@ -28,6 +32,20 @@ func (f *form) noteOrigin(r *ship.Request) error {
 func (f *form) tryNamesake() error {
 	f.isNamesake = true
 	return requireRefusal(f.shipFiles(), "seems to be another app")
+}
+
+func (f *form) tryNamesakeProject() error {
+	dir := filepath.Join(f.swarm.dir, f.kit, "hobby", f.project())
+	if err := writeFiles(dir, map[string]string{"compose.yaml": "services: {app: {image: hobby}}", "index.js": ""}); err != nil {
+		return err
+	}
+	project, err := deploy.Load(f.ctx, compose.Options{Files: []string{filepath.Join(dir, "compose.yaml")}})
+	if err != nil {
+		return err
+	}
+	_, _, upErr := deploy.Up(f.ctx, f.client, deploy.UpRequest{Project: project, Pull: image.PullNever})
+	_, downErr := deploy.PlanDown(f.ctx, f.client, deploy.DownRequest{Project: project, Volumes: true})
+	return cmp.Or(requireRefusal(upErr, "seems to have another one"), requireRefusal(downErr, "seems to have another one"))
 }
 
 // shipNamesakeAndReturn lets the other app replace this one, which then needs --name too.

@@ -329,8 +329,9 @@ var verbs = map[string]verb{
 	"restart":    {weight: 1, traits: concurrent | delegable, run: (*form).restart},
 	"stop-start": {weight: 1, traits: repeated | delegable, run: (*form).stopAndStart},
 
-	"up-dry-run": {weight: 1, traits: mayNeedOwner, fits: isUp, run: (*form).previewUp},
-	"up":         {weight: 3, traits: releases, fits: isCompose, run: (*form).up, effect: releaseCheckout},
+	"refused-namesake-up": {weight: 1, traits: needsOwner, fits: isUp, run: (*form).tryNamesakeProject},
+	"up-dry-run":          {weight: 1, traits: mayNeedOwner, fits: isUp, run: (*form).previewUp},
+	"up":                  {weight: 3, traits: releases, fits: isCompose, run: (*form).up, effect: releaseCheckout},
 	// The file names another volume, until the next form up.
 	"up-spare-volume": {weight: 5, traits: releases, run: (*form).upWithSpareVolume, effect: releaseCheckout,
 		fits: func(_ world, a app, name string) bool { return name == shop && a.exists() }},
