@@ -22,10 +22,15 @@ import (
 const newsTime = 2 * time.Minute
 
 // isPairWithoutVolumes reports whether a slot has two members, and nothing but its disk to lose.
-func isPairWithoutVolumes(r *slotRole) bool {
-	s := r.spec
-	return len(r.data.parts) == 2 && s.HasCopies() && s.Replicate != crdt.ReplicateStrict && !KeepsData(s.Labels, s.Env) &&
-		!countsVoters(s) && !s.IsConfidential() && s.Restores[r.Slot.Slot].ID == ""
+func isPairWithoutVolumes(s *crdt.Spec, d copiedSlot) bool {
+	return len(d.parts) == 2 && s.HasCopies() && s.Replicate != crdt.ReplicateStrict && !KeepsData(s.Labels, s.Env) &&
+		!countsVoters(s) && !s.IsConfidential() && s.Restores[d.slot].ID == ""
+}
+
+// needsNoOrder reports whether the standby of a pair gives itself the order if the holder dies.
+func needsNoOrder(s *crdt.Spec, d copiedSlot) bool {
+	holder, hasClaim := d.holderClaim()
+	return hasClaim && isPairWithoutVolumes(s, d) && isKnownToLackData(holder) && s.Phase != crdt.PhaseStopped
 }
 
 func isKnownToLackData(c crdt.Claim) bool {
@@ -44,7 +49,7 @@ func (p *planner) orderOfStandby(r *slotRole) crdt.Takeover {
 	if order := p.orderFor(r); order.Era != 0 || !r.want.Hold || !hasClaim || holder.Node == p.Self {
 		return order
 	}
-	if isPairWithoutVolumes(r) && isKnownToLackData(holder) && p.World.isDead(holder.Node) && r.spec.Phase != crdt.PhaseStopped {
+	if needsNoOrder(r.spec, r.data) && p.World.isDead(holder.Node) {
 		return p.ownOrder(r, 1)
 	}
 	return crdt.Takeover{}
@@ -53,7 +58,7 @@ func (p *planner) orderOfStandby(r *slotRole) crdt.Takeover {
 // orderOfHolder returns the order with which the holder of c keeps its slot.
 func (p *planner) orderOfHolder(r *slotRole, c crdt.Claim) crdt.Takeover {
 	order := p.orderFor(r)
-	if !isPairWithoutVolumes(r) {
+	if !isPairWithoutVolumes(r.spec, r.data) {
 		return order
 	}
 	// A new era ends this timer, and so the order.

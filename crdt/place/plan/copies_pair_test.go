@@ -2,6 +2,7 @@ package plan
 
 import (
 	"maps"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,6 +62,10 @@ func TestSurvivorOfTwoTakesOverOnlyAReplicaWithoutData(t *testing.T) {
 				c.change(k.change)
 			}
 			c.expectOrder(2, time.Hour, 0)
+			r, _ := c.world().CopiesOf(&c.spec, 0, 0)
+			if isAutomatic := k.era != 0; r.Automatic != isAutomatic || strings.Contains(r.Text, "would need the owner") == isAutomatic {
+				t.Errorf("automatic: %v, %q", r.Automatic, r.Text)
+			}
 			c.kill(1)
 			c.expectOrder(2, 0, 0)
 			c.expectOrder(2, DefaultTakeoverDelay, k.era)

@@ -123,6 +123,9 @@ func (w World) CopiesOf(s *crdt.Spec, slot int, now int64) (r ReplicaCopies, ok 
 	}
 	w.reportWaiting(&r, s, d, turns)
 	w.reportLoss(&r, s, d)
+	if r.InStep > 0 && needsNoOrder(s, d) && (w.isDead(d.holder) || live && !w.isUnwritable(d.holder)) {
+		r.Automatic = true
+	}
 	r.Automatic, r.LacksRoom = r.Automatic && canRun && !r.NeedsOwner && !lacksPack, len(turns) > 0 && !canRun
 	r.Text = w.copiesText(r, s, d, turns)
 	return r, true
