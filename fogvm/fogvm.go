@@ -133,6 +133,8 @@ type Status struct {
 	// has said otherwise. HasWrittenAll means that this run's programs have ended, so that Written is exact.
 	Written       codes.Written `json:"written,omitempty"`
 	HasWrittenAll bool          `json:"has_written_all,omitempty"`
+	// IsWrittenAssumed is true if Written is not a guest's word.
+	IsWrittenAssumed bool `json:"-"`
 	// Pack is the VM.Pack that its disk was last started with.
 	Pack string `json:"pack,omitempty"`
 	// Settings is the VM.Settings that it was last started with.

@@ -188,6 +188,7 @@ func (w *worker) currentStatus() Status {
 	s := w.status
 	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.hasData, w.hasVolumes, w.pack, w.settings
 	s.Written = w.writtenLocked()
+	s.IsWrittenAssumed = s.Written == codes.WrittenData && w.written == ""
 	s.KeptVolumeBytes, s.Restored, s.OwnerKey, s.Hostname = w.volumeBytes, w.restored, w.identity.owner, w.identity.hostname
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
 		s.setReason(codes.VMRestarting, guestwire.ClipReason("it starts again after a failure: "+w.cause))

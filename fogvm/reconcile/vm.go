@@ -68,7 +68,8 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 		}
 		out[id] = plan.VMStatus{
 			Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Why: codes.Why{Code: codes.Other},
-			Size: vm.Size, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes, Owner: vm.Owner, HasData: vm.HasData, Written: vm.Written, HasVolumes: vm.HasVolumes,
+			Size: vm.Size, DiskBytes: vm.DiskBytes, VolumeBytes: vm.VolumeBytes, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes,
+			Written: vm.Written, IsWrittenAssumed: vm.IsWrittenAssumed,
 		}
 	}
 	return out
@@ -89,7 +90,8 @@ func planStatusOf(s fogvm.Status) plan.VMStatus {
 		SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, MeshKeyProof: s.MeshKeyProof, Fenced: s.Fenced,
 		Size:      crdt.Resources{CPUs: s.Size.VCPU, Memory: s.Size.MemoryBytes - s.Size.BorrowedBytes, Disk: s.Size.DiskBytes + s.Size.VolumeBytes},
 		DiskBytes: s.Size.DiskBytes, VolumeBytes: s.KeptVolumeBytes, Restored: s.Restored, Borrowed: s.Size.BorrowedBytes,
-		HasData: s.HasData, Written: s.Written, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used, Restarts: s.Restarts, Serves: s.Serves, StartedBeside: s.StartedBeside,
+		Written: s.Written, IsWrittenAssumed: s.IsWrittenAssumed,
+		HasData: s.HasData, HasVolumes: s.HasVolumes, DiskUsed: s.Disk.Used, Restarts: s.Restarts, Serves: s.Serves, StartedBeside: s.StartedBeside,
 	}
 	if s.Next != nil {
 		vm.Next = new(planStatusOf(*s.Next))

@@ -355,7 +355,7 @@ func (w World) MoveOf(s *crdt.Spec, slot int) (state MoveState, failure string) 
 		return MovePending, ""
 	case holders[0].Move.Failed != "":
 		return MoveFailed, holders[0].Move.Failed
-	case len(holders) > 1:
+	case len(holders) > 1, w.mayTakeBack(s, claims, holders[0]):
 		return MovePending, ""
 	}
 	return MoveDone, ""

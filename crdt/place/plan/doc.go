@@ -22,6 +22,7 @@
 //	takeover.go         the slot is vacant, or its node died or failed to run it
 //	takeover_budget.go  limits the takeovers of one node
 //	takeback.go         a node returns with the only copy of the data
+//	first_data.go       a replica gets its first data while it moves
 //	move.go             the ranking prefers another node
 //	slots.go            the node may not run the replica any more; which claim is the holder's
 //	drain.go            the node is draining

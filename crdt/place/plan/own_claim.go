@@ -54,10 +54,11 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 		return true
 	}
 	if len(holders) > 0 && holders[0].Node != p.Self {
-		if !p.shouldTakeBack(s, c, holders[0]) {
+		if p.shouldTakeBack(s, c, holders[0]) {
+			c.Generation = holders[0].Generation + 1
+		} else if !p.takeBackForFirstData(s, &c, holders[0]) {
 			return p.planSurplus(s, c, holders[0])
 		}
-		c.Generation = holders[0].Generation + 1
 		p.recordReason(Decision{Slot: Slot{c.Instance, c.Slot}, Change: TookBack, Other: holders[0].Node, Reason: "this node has the replica's data"})
 	}
 	settleIfServed(s, &c)
@@ -87,7 +88,7 @@ func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, 
 }
 
 // planSurplus decides about a claim that the holder's claim supersedes. The replica serves until
-// the holder's is ready. It reports whether this node keeps its claim.
+// the holder's is ready, unless that one has data, which further writes here would split. It reports whether this node keeps its claim.
 func (p *planner) planSurplus(s *crdt.Spec, c, holder crdt.Claim) bool {
 	if c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) && !holder.Ready {
 		// Keep the failed claim until the slot is served elsewhere. Otherwise nodes that fail alike
@@ -95,7 +96,7 @@ func (p *planner) planSurplus(s *crdt.Spec, c, holder crdt.Claim) bool {
 		p.keepFailedClaim(c)
 		return true
 	}
-	if vm := p.VMs[VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && s.Phase != crdt.PhaseStopped && !needsOnlyLease(s, holder) {
+	if vm := p.VMs[VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && !hasWrittenData(holder) && s.Phase != crdt.PhaseStopped && !needsOnlyLease(s, holder) {
 		if s.Partition == crdt.PartitionFence {
 			p.requestLease(s, c)
 		}
@@ -108,6 +109,7 @@ func (p *planner) planSurplus(s *crdt.Spec, c, holder crdt.Claim) bool {
 	}
 	p.recordReason(p.supersededDecision(s, c, holder))
 	p.releaseClaim(c, codes.Released, fmt.Sprintf(reasonSurplus, p.World.nodeName(holder.Node)))
+	p.awaitLastWord(s, c)
 	return false
 }
 

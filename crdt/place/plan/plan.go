@@ -154,8 +154,9 @@ type VMStatus struct {
 	DiskBytes, VolumeBytes uint64
 	// HasData is true if a guest has written to the VM's disk. No other node has that data.
 	HasData bool
-	// Written tells what of that is worth keeping.
-	Written codes.Written
+	// Written tells what of that is worth keeping. IsWrittenAssumed is true if no guest has said so.
+	Written          codes.Written
+	IsWrittenAssumed bool
 	// HasVolumes is true if a guest has written to the VM's volumes, which fit any incarnation.
 	HasVolumes bool
 	// DiskUsed is the number of bytes in use on the disk, as the guest reports it. Zero means

@@ -77,6 +77,71 @@ func TestOnlyDataKeepsAReplicaWithoutCopiesOnItsNode(t *testing.T) {
 	}
 }
 
+func TestFirstDataDuringAMoveKeepsTheReplica(t *testing.T) {
+	moves := map[string]struct {
+		replicas int
+		begin    func(c *cluster, home *simNode)
+	}{
+		"drain": {1, func(_ *cluster, home *simNode) { home.reg.Draining = true }},
+		"drain of one of two": {2, func(c *cluster, home *simNode) {
+			c.add(3).reg.Labels, home.reg.Draining = home.reg.Labels, true
+		}},
+		"ordered move": {1, func(c *cluster, _ *simNode) {
+			c.change("db", "is moved", func(s *crdt.Spec) { s.Moves = map[int]crdt.Move{0: {ID: "m"}} })
+		}},
+		"rebalancing": {2, func(c *cluster, home *simNode) {
+			for id := 3; id <= 8; id++ {
+				c.add(id).reg.Labels = home.reg.Labels
+			}
+		}},
+	}
+	for move, m := range moves {
+		for report, k := range map[string]struct{ atStop, isAssumed bool }{
+			"while the new VM boots": {}, "at the stop": {atStop: true}, "never": {atStop: true, isAssumed: true},
+		} {
+			t.Run(move+", reported "+report, func(t *testing.T) {
+				c := withWritten(2, m.replicas, codes.WrittenNothing)
+				before, hasFound := c.serving("db"), false
+				for slot, id := range before {
+					home, written := c.node(id), codes.WrittenNothing
+					home.vms[VMID("db", slot)].report = func(s *VMStatus) {
+						isClaimed := slices.ContainsFunc(c.nodes, func(n *simNode) bool { return n != home && n.claims[Slot{"db", slot}].Phase != "" })
+						if k.atStop && s.Phase == VMStopped || !k.atStop && isClaimed {
+							written, hasFound = codes.WrittenData, true
+						}
+						s.Written, s.IsWrittenAssumed = written, k.isAssumed && written == codes.WrittenData
+					}
+				}
+				home := c.node(before[0])
+				disk := home.vms["db-0"]
+				m.begin(c, home)
+				for range 300 {
+					c.run(time.Second)
+					for _, n := range c.nodes {
+						for _, vm := range n.vms {
+							if vm.report == nil {
+								vm.report = func(s *VMStatus) { s.Written = codes.WrittenNothing }
+							}
+						}
+					}
+					if spec := c.specs["db"]; !k.isAssumed {
+						if state, _ := c.world(home).MoveOf(&spec, 0); state == MoveDone {
+							t.Fatalf("the move counts as done:\n%s", c.log.String())
+						}
+					}
+				}
+				got := c.serving("db")
+				if !hasFound || slices.Contains(got, 0) || slices.Equal(got, before) == k.isAssumed || !k.isAssumed && home.vms["db-0"] != disk || len(c.bad) > 0 {
+					t.Errorf("it was on %v, and is on %v: %v\n%s", before, got, c.bad, c.log.String())
+				}
+				if failure := home.claims[db0].Move.Failed; move == "ordered move" && !k.isAssumed && failure != "the data on its disk has no copies" {
+					t.Errorf("the move has failed with %q", failure)
+				}
+			})
+		}
+	}
+}
+
 func TestClaimKeepsItsDataWhileNoVMRuns(t *testing.T) {
 	for name, change := range map[string]func(*crdt.Spec){
 		"stopped":   func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped },
