@@ -13,6 +13,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.zx2c4.com/wireguard/tun"
@@ -20,7 +21,6 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/internal/owner/agent"
-	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/whole"
 	"github.com/formthefog/formation/wg/dns"
 	"github.com/formthefog/formation/wg/embedded"
@@ -146,14 +146,24 @@ func (n *meshInterface) bringUp(ctx context.Context, g *errgroup.Group, service 
 	return nil
 }
 
+// neighbourInterval is the longest time between two looks at the names of the other interfaces.
+const neighbourInterval = 5 * time.Second
+
 // followPeers also runs after a failed request to a node. A route that was set before the machine
 // had its network may be the reason for the failure.
 func (n *meshInterface) followPeers(ctx context.Context) {
-	for wakeup.Wait(ctx, n.mesh.PeersChanged()) {
-		if err := n.applyRoutes(); err != nil {
-			n.log.Warn("cannot update the mesh routes", "err", err)
+	for asked := false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(neighbourInterval):
+		case <-n.mesh.PeersChanged():
+			asked = true
+			if err := n.applyRoutes(); err != nil {
+				n.log.Warn("cannot update the mesh routes", "err", err)
+			}
 		}
-		if err := n.publish(ctx, true); err != nil {
+		if err := n.publish(ctx, asked); err != nil {
 			n.log.Warn("cannot publish the mesh names", "err", err)
 		}
 	}
@@ -176,10 +186,10 @@ func (n *meshInterface) publish(ctx context.Context, asked bool) error {
 	}
 	var failed error
 	if !n.NoDNS {
-		earlier, err := Running()
-		earlier = slices.DeleteFunc(earlier, func(o Status) bool { return o.NoDNS || o.Zone != n.Zone || o.Interface >= n.Interface })
-		s.Names, s.Yielded = yieldNames(n.fullNames(zone, !n.noIPv6), earlier)
-		n.resolver.sync(ctx, s.Names, len(earlier) > 0)
+		others, err := Running()
+		others = slices.DeleteFunc(others, func(o Status) bool { return o.NoDNS || o.Zone != n.Zone || o.Interface == n.Interface })
+		s.Names, s.Withheld, s.Yielded = shareNames(n.fullNames(zone, !n.noIPv6), others)
+		n.resolver.sync(ctx, s.Names, len(s.Yielded) > 0 || slices.ContainsFunc(others, func(o Status) bool { return o.Interface < n.Interface }))
 		s.Resolver, s.ResolverProblem = n.resolver.by, n.resolver.problem
 		failed = errors.Join(err, markedFile(KnownHosts).Set(n.Interface, knownHostsLines(s.Names, peers)))
 	}

@@ -19,6 +19,7 @@ var hostName = regexp.MustCompile(`^[a-z0-9][a-z0-9_.-]{0,252}$`)
 
 // fullNames spells out the names that the DNS server answers: each with and without the owner's
 // label, the shortest first. IPv4 comes first, for resolvers that return only one address.
+// The name of an instance without a ready replica has no address.
 func (j Join) fullNames(zone []dns.Name, ipv6 bool) (all []Name) {
 	for _, n := range zone {
 		var addrs []netip.Addr
@@ -28,7 +29,7 @@ func (j Join) fullNames(zone []dns.Name, ipv6 bool) (all []Name) {
 		addrs = slices.DeleteFunc(addrs, func(a netip.Addr) bool { return !a.IsValid() || a.Is6() && !ipv6 })
 		slices.SortFunc(addrs, netip.Addr.Compare)
 		for _, name := range slices.Compact([]string{strings.TrimSuffix(n.Name, "."+names.Label(j.Owner)), n.Name}) {
-			if full := strings.ToLower(name + "." + j.Zone); hostName.MatchString(full) && len(addrs) > 0 {
+			if full := strings.ToLower(name + "." + j.Zone); hostName.MatchString(full) {
 				all = append(all, Name{full, addrs})
 			}
 		}
@@ -38,22 +39,27 @@ func (j Join) fullNames(zone []dns.Name, ipv6 bool) (all []Name) {
 	return all
 }
 
-// yieldNames leaves out the names that an earlier interface has.
-func yieldNames(all []Name, earlier []Status) (kept []Name, yielded []string) {
-	taken := map[string][]netip.Addr{}
-	for _, s := range earlier {
-		for _, n := range s.Names {
-			taken[n.Name] = n.Addresses
+// shareNames withholds the names that have no address, and those that mean something else to another interface. The
+// resolver cannot tell for which owner a program asks, so such a contested name must lead to neither. That holds also
+// while only one of the instances is ready.
+func shareNames(all []Name, others []Status) (kept, withheld []Name, contested []string) {
+	meanings := map[string][]Name{}
+	for _, s := range others {
+		for _, n := range slices.Concat(s.Names, s.Withheld) {
+			meanings[n.Name] = append(meanings[n.Name], n)
 		}
 	}
 	for _, n := range all {
-		if addrs, ok := taken[n.Name]; ok && !slices.Equal(addrs, n.Addresses) {
-			yielded = append(yielded, n.Name)
-		} else {
+		switch {
+		case slices.ContainsFunc(meanings[n.Name], func(o Name) bool { return !slices.Equal(o.Addresses, n.Addresses) }):
+			withheld, contested = append(withheld, n), append(contested, n.Name)
+		case len(n.Addresses) == 0:
+			withheld = append(withheld, n)
+		default:
 			kept = append(kept, n)
 		}
 	}
-	return kept, yielded
+	return kept, withheld, contested
 }
 
 func hostsLines(all []Name) (lines []string) {

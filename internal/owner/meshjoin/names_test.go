@@ -2,6 +2,7 @@ package meshjoin
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 
@@ -26,7 +27,7 @@ func TestNamesAndHostKeys(t *testing.T) {
 			t.Errorf("%s:\n%s\nwant\n%s", what, got, want)
 		}
 	}
-	all := j.fullNames(zone, true)
+	all, idle, _ := shareNames(j.fullNames(zone, true), nil)
 	is("the first name", hostsLines(all[:1]), "10.0.0.1 web.zone; fd00::1 web.zone; fd00::2 web.zone")
 	is("without IPv6", hostsLines(j.fullNames(zone, false)), "10.0.0.1 web.zone; 10.0.0.1 0.web.zone; 10.0.0.1 web.OWNER.zone; 10.0.0.1 0.web.OWNER.zone")
 
@@ -37,8 +38,22 @@ func TestNamesAndHostKeys(t *testing.T) {
 	is("a host can give a key only to the names of its replica", knownHostsLines(all, []agent.Peer{peer(zero.Addr6, ""), peer(one.Addr6, key+" comment\n* "+key)}),
 		"web.OWNER.zone,web.zone "+key)
 
-	kept, yielded := yieldNames(all, []Status{{Names: []Name{{"web.zone", []netip.Addr{at("10.9.9.9")}}}}})
-	if is("names that another interface keeps", yielded, "web.zone"); len(kept) != len(all)-1 {
-		t.Errorf("the interface keeps %v", kept)
+	both := slices.Concat(all, idle)
+	elsewhere := []netip.Addr{at("10.9.9.9")}
+	for what, k := range map[string]struct {
+		other Status
+		want  string
+	}{
+		"a name of both":            {Status{Names: []Name{{"web.zone", elsewhere}}}, "web.zone"},
+		"the other withholds it":    {Status{Withheld: []Name{{"web.zone", elsewhere}}}, "web.zone"},
+		"the other's is not ready":  {Status{Withheld: []Name{{"web.zone", nil}}}, "web.zone"},
+		"only the other's is ready": {Status{Names: []Name{{"down.zone", elsewhere}}}, "down.zone"},
+		"both mean the same":        {Status{Names: all}, ""},
+	} {
+		kept, withheld, contested := shareNames(both, []Status{k.other})
+		isNamed := func(n Name) bool { return n.Name == k.want }
+		if is(what, contested, k.want); slices.ContainsFunc(kept, isNamed) || slices.ContainsFunc(withheld, isNamed) != (k.want != "") || len(kept)+len(withheld) != len(both) {
+			t.Errorf("%s: the interface keeps %v, and withholds %v", what, kept, withheld)
+		}
 	}
 }

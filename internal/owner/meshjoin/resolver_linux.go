@@ -28,7 +28,7 @@ type resolver struct {
 }
 
 // sync publishes the names. A resolver service cannot tell two servers of one zone apart, so an
-// interface that shares its zone with an earlier one uses /etc/hosts.
+// interface that shares its zone with an earlier one uses /etc/hosts. So does one that must withhold a contested name.
 func (r *resolver) sync(ctx context.Context, all []Name, sharesZone bool) {
 	if r.by == hostsFile {
 		if err := markedFile(hostsFile).Set(r.want.Interface, hostsLines(all)); err != nil {

@@ -95,7 +95,8 @@ type Status struct {
 	Resolver        string   `json:"resolver"`
 	ResolverProblem string   `json:"resolver_problem"`
 	Names           []Name   `json:"names"`
-	Yielded         []string `json:"yielded"` // names that another interface keeps
+	Withheld        []Name   `json:"withheld"` // names that do not resolve; see shareNames
+	Yielded         []string `json:"yielded"`  // those of them that another interface has too
 }
 
 // Name is a full name and its addresses.

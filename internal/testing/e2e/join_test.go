@@ -227,9 +227,13 @@ func TestE2EJoinPermanently(t *testing.T) {
 		_, err := c.try("root", `ssh -o BatchMode=yes -o ConnectTimeout=10 bob@$(grep -m1 ' web[.].*form1$' /etc/hosts | grep -o 'web[a-z0-9.-]*') cat /release | grep root`)
 		return err
 	})
-	c.expect("root", "form doctor", 0, "warn  mesh-names", "lead to the instances of another interface")
-	logIn("2")
+	c.expect("root", "form doctor", 0, "warn  mesh-names", "lead nowhere, because another interface has them too")
+	f.eventually(time.Minute, "the name of both to lead to neither", func() error {
+		_, err := c.try("alice", `! getent hosts web.dev.formation.cloud`)
+		return err
+	})
 	c.expect("root", "form net leave; ! ip link show form1", 0, "left")
+	logIn("2")
 
 	if unpacked := filepath.Join(os.Getenv("FORMATION_RESOLVED"), "root"); filepath.IsAbs(unpacked) && exec.Command("test", "-x", unpacked+"/usr/bin/resolvectl").Run() == nil {
 		near.Run("cp", "-a", unpacked, c.root+"/resolved")
