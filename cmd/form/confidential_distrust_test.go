@@ -140,6 +140,23 @@ func TestAWithdrawnGrantIsNeverSignedAgain(t *testing.T) {
 	h.expect(0, "manage delegate web "+stmt.KeyOf(testKey(78)).String())
 }
 
+func TestAShipFailsIfItCannotSignThatVolumesHaveData(t *testing.T) {
+	h := newTEEHome(t)
+	submit := h.daemon.onSubmit
+	h.daemon.onSubmit = func(raws ...[]byte) ([]stmt.ID, error) {
+		if len(h.daemon.View().Instances()) > 0 && len(h.marks) > 0 {
+			return nil, errors.New("the disk is full")
+		}
+		return submit(raws...)
+	}
+	h.expect(api.ExitFailed, "ship "+h.pack+" --allow-simulated --on any", "could not sign that it has data", "form secret sync db")
+	h.daemon.onSubmit = submit
+	h.expect(0, "secret sync db")
+	if s := h.daemon.View().Instances()[0]; !s.Grant.Slot(0).Filled {
+		t.Errorf("after the hint: %+v", s.Grant)
+	}
+}
+
 func TestAHostCannotPresentEmptyVolumes(t *testing.T) {
 	h := newTEEHome(t)
 	id := h.ship()

@@ -71,9 +71,13 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 		step.Title(fmt.Sprintf("%d of %d key keepers have the key of %s", keys.Holders, keys.Keepers, spec.Name))
 		isSettled := i.Generation >= spec.Generation && (i.Status != api.StatusPending || appinfo.CountClaimedSlots(i) >= appinfo.CountWantedSlots(i))
 		replicasHaveIt := isSettled && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return lacksKey(r, spec.Generation) })
-		if replicasHaveIt && keyholder.MayFill(c, i) && keyholder.RequireMarkedData(holding, c, i, round.Reports) {
-			spec, err = c.VerifiedSpec(holding, id)
-			return false, err
+		if replicasHaveIt && keyholder.MayFill(c, i) {
+			if isSigned, err := keyholder.RequireMarkedData(holding, c, i, round.Reports); err != nil {
+				return false, err
+			} else if isSigned {
+				spec, err = c.VerifiedSpec(holding, id)
+				return false, err
+			}
 		}
 		if !replicasHaveIt || 2*keys.Holders <= keys.Keepers {
 			mostlyAt = time.Time{}

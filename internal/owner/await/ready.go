@@ -180,8 +180,13 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 			return Ready(ctx, c, inst, want) // until the nodes have that change
 		}
 	}
-	if keyholder.MayFill(c, i) && keyholder.RequireMarkedData(ctx, c, i, keyholder.AskForRequests(ctx, c, i.ID, appinfo.LiveHosts(i), client.BriefSurveyTimeout)) {
-		return Ready(ctx, c, inst, want) // until the nodes have that change
+	if keyholder.MayFill(c, i) {
+		reports := keyholder.AskForRequests(ctx, c, i.ID, appinfo.LiveHosts(i), client.BriefSurveyTimeout)
+		if isSigned, err := keyholder.RequireMarkedData(ctx, c, i, reports); err != nil {
+			return err
+		} else if isSigned {
+			return Ready(ctx, c, inst, want) // until the nodes have that change
+		}
 	}
 	if i.Reason != "" {
 		progress.Warn(ctx, client.KindShortage, "%s: %s", i.Name, advice.FromSentence(i.Reason))

@@ -12,7 +12,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
-	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -48,9 +47,9 @@ func MayFill(c *client.Client, i api.Instance) bool {
 	return err == nil && !limited && slices.ContainsFunc(appinfo.SlotsOf(&s), func(slot int) bool { return !s.Grant.Slot(slot).Filled })
 }
 
-// RequireMarkedData signs that the volumes of which a node has a mark are never empty again. It restarts nothing, and
-// only warns if it fails. Call it only if MayFill.
-func RequireMarkedData(ctx context.Context, c *client.Client, i api.Instance, reports map[stmt.Key]api.KeyRequests) (isSigned bool) {
+// RequireMarkedData signs that the volumes of which a node has a mark are never empty again. It restarts nothing.
+// Call it only if MayFill.
+func RequireMarkedData(ctx context.Context, c *client.Client, i api.Instance, reports map[stmt.Key]api.KeyRequests) (isSigned bool, err error) {
 	owner, err := c.Owner()
 	var v *crdt.View
 	if err == nil {
@@ -66,14 +65,15 @@ func RequireMarkedData(ctx context.Context, c *client.Client, i api.Instance, re
 			}
 		}
 		if s, _ := v.Instance(i.ID); !grant.RequireMarkedData(&s, marks) {
-			return false
+			return false, nil
 		}
 		err = edit.Spec(ctx, c, i, func(s *crdt.Spec) { isSigned = grant.RequireMarkedData(s, marks) })
 	}
 	if err != nil && ctx.Err() == nil {
-		progress.Warn(ctx, client.KindConfidential, "form could not sign that %s has data, so its hosts could still start it with empty volumes: %v\nhint: {form secret sync %[1]s}", i.Name, err)
+		return false, usererr.Errorf(client.ExitCode(err), "%s runs, but form could not sign that it has data, so its hosts could still start it with empty volumes: %w", i.Name, err).
+			Hint("to sign that: {form secret sync %s}", i.Name)
 	}
-	return isSigned && err == nil
+	return isSigned && err == nil, err
 }
 
 // SlotsRefusingDisks returns the slots whose disks an owner may want to accept: slot, or with a negative one those
