@@ -45,15 +45,10 @@ type change struct {
 }
 
 type waiting struct {
-	Wait bool `json:"wait,omitempty" jsonschema:"wait until the instance is ready, and fail if it does not become ready"`
-}
-
-// waitingByDefault is waiting for the tools that sign a release.
-type waitingByDefault struct {
 	Wait *bool `json:"wait,omitempty" jsonschema:"default true: wait until the instance is ready, and fail if it does not become ready"`
 }
 
-func (w waitingByDefault) waits() bool { return w.Wait == nil || *w.Wait }
+func (w waiting) waits() bool { return w.Wait == nil || *w.Wait }
 
 // finishChange does what follows a signed change of the replicas. Its outcome is valid also with an error.
 func finishChange(ctx context.Context, c *client.Client, i api.Instance, done string, f await.Finish) (outcome, error) {
@@ -87,7 +82,7 @@ func restart(ctx context.Context, c *client.Client, in restartInput) (outcome, e
 	if err != nil {
 		return outcome{}, err
 	}
-	return finishChange(ctx, c, i, "restarting", await.Finish{Wait: in.Wait, Starts: true})
+	return finishChange(ctx, c, i, "restarting", await.Finish{Wait: in.waits(), Starts: true})
 }
 
 type scaleInput struct {
@@ -115,7 +110,7 @@ func (s *Server) scale(ctx context.Context, c *client.Client, in scaleInput) (ou
 		if err := scale(ctx, c, i, in.Replicas); err != nil {
 			return outcome{}, err
 		}
-		return finishChange(ctx, c, i, fmt.Sprintf("scaling to %d", in.Replicas), await.Finish{Wait: in.Wait})
+		return finishChange(ctx, c, i, fmt.Sprintf("scaling to %d", in.Replicas), await.Finish{Wait: in.waits()})
 	})
 }
 

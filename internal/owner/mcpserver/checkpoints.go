@@ -53,18 +53,17 @@ func planCheckpoint(i api.Instance, survey client.DiskSurvey, rights client.Righ
 		switch {
 		case at < 0:
 			lacking = append(lacking, fmt.Sprintf("%s/%d", wholeName(i), slot))
-		case i.Desired.Replicas == 1 || slices.ContainsFunc(survey.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskVolumes && d.Slot == slot }):
+		case i.Desired.Replicas == 1 || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData) ||
+			slices.ContainsFunc(survey.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskVolumes && d.Slot == slot }):
 			replicas = append(replicas, i.Replicas[at])
 		}
 	}
 	var sentences []string
 	switch {
-	case len(replicas) > 0 && i.Desired.Replicas > 1:
-		sentences = append(sentences, "A checkpoint of its volumes is made first; if that fails, nothing changes.")
 	case len(replicas) > 0:
 		sentences = append(sentences, "A checkpoint is made first; if that fails, nothing changes.")
 	case len(lacking) == 0:
-		sentences = append(sentences, "No checkpoint is made, because that needs volumes or a single replica.")
+		sentences = append(sentences, "No checkpoint is made, because no replica has reported data.")
 	}
 	if len(lacking) > 0 {
 		sentences = append(sentences, fmt.Sprintf("No checkpoint is made of %s, whose VM does not run or whose node does not answer.", strings.Join(lacking, ", ")))

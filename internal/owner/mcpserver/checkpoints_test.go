@@ -21,7 +21,7 @@ func TestThePersonLearnsWhichReplicasGetNoCheckpoint(t *testing.T) {
 		{"stopped", api.DiskInUse, client.OwnersRights, 1, "A checkpoint is made first"},
 		{"running", api.DiskInUse, client.RightsOf("deploy:db"), 0, "key may not make one"},
 		{"failed", api.DiskInUse, client.OwnersRights, 0, "No checkpoint is made of db/0,"},
-		{"running running", api.DiskInUse, client.OwnersRights, 0, "needs volumes or a single replica"},
+		{"running running", api.DiskInUse, client.OwnersRights, 0, "no replica has reported data"},
 		{"stopped failed running", api.DiskVolumes, client.OwnersRights, 2, "nothing changes. No checkpoint is made of db/1,"},
 	} {
 		i, survey := api.Instance{Name: "db"}, client.DiskSurvey{}

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -32,6 +33,8 @@ type risk struct {
 	deletes       bool
 	hides         []string // folders whose present content the app would no longer see
 	givesUp       []string // paths that become ephemeral
+	dropsCommits  bool
+	blank         []int    // the slots that have no data, as their guests say; guard sets it
 	keepsCopies   int      // the number of copies afterwards, with the holder's, if that is fewer; otherwise 0
 	hasPack       bool     // the agent's store has the pack that serves now
 	action        string   // starts the question
@@ -52,7 +55,7 @@ type protection struct {
 // the data could not be brought back.
 func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change func(context.Context, *client.Client) (outcome, error)) (outcome, error) {
 	i := r.instance
-	if !r.deletes && !r.replacesDisks && len(r.hides)+len(r.givesUp) == 0 && r.keepsCopies == 0 && r.keepsReplicas >= i.Desired.Replicas {
+	if !r.deletes && !r.replacesDisks && !r.dropsCommits && len(r.hides)+len(r.givesUp) == 0 && r.keepsCopies == 0 && r.keepsReplicas >= i.Desired.Replicas {
 		return change(ctx, c)
 	}
 	if !stmt.IsLabel(wholeName(i)) { // the name goes into the question and into the names of files
@@ -66,6 +69,7 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 	if err != nil {
 		return outcome{}, err
 	}
+	r.blank = blankSlots(ctx, c, i, survey)
 	p, err := s.planProtection(r, survey, rights)
 	if err != nil {
 		return outcome{}, err
@@ -152,6 +156,9 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 	hasVolumes := i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
 	isRemoved := func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas }
 	removed := lists.Filter(slotsWithData(i, survey), isRemoved)
+	if i.Desired.Replicas > 1 && !slices.ContainsFunc(removed, func(slot int) bool { return !slices.Contains(r.blank, slot) }) {
+		removed = nil
+	}
 	switch {
 	case r.deletes && hasDataElsewhere(i, survey), hasVolumes && slices.ContainsFunc(removed, func(slot int) bool { return slices.Contains(survey.Idle, slot) }):
 		return p, refuse("a replica with data does not run, so it cannot be backed up").Hint("or try again when status shows that it runs, or that it is gone")
@@ -163,17 +170,11 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		return p, refuse("its release has no volumes, so a backup would lack those of an earlier one").Hint("or ship it with its volumes again first")
 	case r.deletes && len(removed) == 0:
 		p.explains = append(p.explains, "No replica has data now. Disks that are set aside are deleted for good.")
-	case r.deletes && !hasVolumes && i.Desired.Replicas > 1:
-		return p, refuse("a backup has the disk only of an instance with one replica").Hint("or scale it to 1 replica first")
 	case r.deletes:
 		p.backups = removed
-		what, omitted := "data", "later writes"
-		if i.Desired.Replicas > 1 {
-			what, omitted = "volumes", "later writes, and the files outside its volumes"
-		}
-		p.explains = append(p.explains, fmt.Sprintf("Its %s, pack, settings and secrets are first saved in %s, from where %s brings them back. "+
-			"For seven days, %s also brings back %s. Disks that are set aside are deleted for good.",
-			what, s.cfg.Backups, s.command("restore", "--new"), s.command("restore", "--deleted", name), omitted))
+		p.explains = append(p.explains, fmt.Sprintf("Its data, pack, settings and secrets are first saved in %s, from where %s brings them back. "+
+			"For seven days, %s also brings back later writes. Disks that are set aside are deleted for good.",
+			s.cfg.Backups, s.command("restore", "--new"), s.command("restore", "--deleted", name)))
 	case len(removed) > 0:
 		scale := []string{"scale", name, strconv.Itoa(i.Desired.Replicas)}
 		if r.keepsReplicas == 1 { // form refuses to add replicas to a single one with data
@@ -184,9 +185,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 			return p, refuse("this key may not back up the volumes of the replicas that would be removed")
 		} else if hasVolumes {
 			p.backups, scale = removed, append(scale, "--wait=all") // a restore needs its replica
-			p.explains = append(p.explains, fmt.Sprintf("Their volumes are first saved in %s.", s.cfg.Backups))
-		} else if !r.replacesDisks {
-			p.explains = append(p.explains, "No checkpoint is made, because that needs volumes or a single replica.")
+			p.explains = append(p.explains, fmt.Sprintf("Their data is first saved in %s.", s.cfg.Backups))
 		}
 		p.scaleBack = []string{s.command(scale...)}
 		p.wayBack = append(p.wayBack, p.scaleBack...)
@@ -216,6 +215,10 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		p.checkpoint, sentence = planCheckpoint(i, survey, rights)
 		p.explains = append(p.explains, "This release is the first with EPHEMERAL "+quoteForPerson(r.givesUp...)+", so it gives up what the app has written there.", sentence)
 	}
+	if r.dropsCommits {
+		p.explains = append(p.explains, "This release may lack the changes that were committed. The present release still has them.")
+		p.wayBack = append(p.wayBack, s.command("rollback", name))
+	}
 	if r.keepsCopies > 0 && slices.ContainsFunc(i.Protection, func(p api.Protection) bool { return len(p.Copies) >= r.keepsCopies }) {
 		if lacksHolder(i, survey) {
 			return p, refuse("it would lose copies while the node of a replica does not answer").Hint("or start that node, and try again")
@@ -232,7 +235,7 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 			if r.hasPack { // nodes do not keep it for long
 				command = s.cfg.Agent.ownCommand
 			}
-			p.wayBack = append(p.wayBack, command("ship", appinfo.ServingPack(i), "--name", name, "--wait"))
+			p.wayBack = append(p.wayBack, command("ship", appinfo.ServingPack(i), "--name", name))
 		}
 	}
 	return p, nil
@@ -260,6 +263,19 @@ func slotsWithData(i api.Instance, survey client.DiskSurvey) (slots []int) {
 	return slices.DeleteFunc(slices.Compact(slots), func(slot int) bool { return slot < 0 || slot >= i.Desired.Replicas })
 }
 
+// blankSlots returns the slots that have neither volumes nor data. It asks their guests, because a claim may be behind.
+func blankSlots(ctx context.Context, c *client.Client, i api.Instance, survey client.DiskSurvey) (slots []int) {
+	for slot := range i.Desired.Replicas {
+		mayHaveData := func(r api.Replica) bool {
+			return r.Slot == slot && (r.Live == "dead" || slices.Contains(survey.Silent, r.Node) || guests.AskWritten(ctx, c, i, r) == codes.WrittenData)
+		}
+		if appinfo.HasNoData(i, slot) && !slices.ContainsFunc(i.Replicas, mayHaveData) {
+			slots = append(slots, slot)
+		}
+	}
+	return slots
+}
+
 // hasHiddenVolumes reports whether a removed replica's own node has volumes of it that its release does not use.
 func hasHiddenVolumes(i api.Instance, survey client.DiskSurvey, isRemoved func(slot int) bool) bool {
 	return slices.ContainsFunc(survey.Disks, func(d client.NodeDisk) bool {
@@ -281,12 +297,13 @@ func (s *Server) protect(ctx context.Context, c *client.Client, r risk, p protec
 	if err := requireUnchanged(ctx, c, i); err != nil {
 		return nil, "", err
 	}
-	if r.deletes && len(p.backups) == 0 { // the app may have started while the person was asked
+	if r.deletes && len(p.backups) == 0 { // the app may have started or written while the person was asked
 		now, err := c.API().Instance(ctx, i.ID)
 		if err != nil {
 			return nil, "", err
 		}
-		if slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Ready }) {
+		blank := blankSlots(ctx, c, now, client.DiskSurvey{})
+		if slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Ready && !slices.Contains(blank, r.Slot) }) {
 			return nil, "", changedMeanwhile(i)
 		}
 	}
@@ -333,7 +350,7 @@ func (s *Server) backUp(ctx context.Context, c *client.Client, i api.Instance, s
 	file = s.backupFile(i, slot)
 	_, err = s.cfg.WriteFile(file, func(w io.Writer) error {
 		done, err := backups.Create(ctx, c, backups.Request{Instance: h, To: w, NoSecrets: noSecrets})
-		if err == nil && done.DiskBytes == 0 && i.Desired.Replicas == 1 {
+		if err == nil && done.DiskBytes == 0 && (i.Desired.Replicas == 1 || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)) {
 			return usererr.Errorf(api.ExitFailed, "the backup lacks the disk")
 		}
 		return err

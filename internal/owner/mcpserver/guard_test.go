@@ -38,14 +38,19 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"deleting what never ran", 2, "", risk{deletes: true}, owner, "ask false [] []"},
 		{"deleting one disk", 1, "data", risk{deletes: true}, owner, "ask false [0] []"},
 		{"deleting a replica that has left its node", 1, "left", risk{deletes: true}, owner, "refuse"},
-		{"deleting two disks", 2, "data", risk{deletes: true}, owner, "refuse"},
+		{"deleting two disks", 2, "data written", risk{deletes: true, blank: []int{1}}, owner, "ask false [0 1] []"},
+		{"deleting two replicas that have written nothing", 2, "data", risk{deletes: true, blank: []int{0, 1}}, owner, "ask false [] []"},
+		{"removing replicas that have written nothing", 3, "data written", risk{keepsReplicas: 1, blank: []int{1, 2}}, deployer, "at once"},
+		{"removing one that has data too", 3, "data", risk{keepsReplicas: 1, blank: []int{0, 1}}, deployer, "ask false [] [form scale db 3 --separate-data]"},
+		{"new disks for two replicas with data", 2, "data written", risk{replacesDisks: true}, owner, "ask true [] [form disk restore db d1]"},
+		{"a ship that drops commits", 1, "", risk{dropsCommits: true}, deployer, "ask false [] [form rollback db]"},
 		{"deleting two replicas with volumes", 2, "data volumes", risk{deletes: true}, owner, "ask false [0 1] []"},
 		{"deleting volumes that no node shows", 1, "volumes silent", risk{deletes: true}, owner, "refuse"},
 		{"deleting volumes that the release does not use", 1, "data unused", risk{deletes: true}, owner, "refuse"},
 		{"removing a replica with such volumes", 2, "data unused", risk{keepsReplicas: 1}, owner, "refuse"},
 		{"a ship while no node runs the replica", 1, "idle", risk{replacesDisks: true}, owner, "ask false [] [form disk restore db]"},
 		{"removing volumes that no node runs", 2, "idle volumes", risk{keepsReplicas: 1}, owner, "refuse"},
-		{"a ship that hides a folder", 1, "data", risk{hides: []string{"/data"}}, deployer, "ask false [] [form ship P --name db --wait]"},
+		{"a ship that hides a folder", 1, "data", risk{hides: []string{"/data"}}, deployer, "ask false [] [form ship P --name db]"},
 		{"a ship that turns copies off", 1, "data copies", risk{keepsCopies: 1}, deployer, "ask false [] [form update db --replicate sync,copies=3]"},
 		{"the same while the holder is dead", 1, "silent copies", risk{keepsCopies: 1}, owner, "refuse"},
 		{"a ship that wants only the copies that exist", 1, "data copies", risk{keepsCopies: 2}, deployer, "at once"},
@@ -125,5 +130,19 @@ func TestTheWayBackOmitsWhatTheNodesHaveUndone(t *testing.T) {
 		if e := await.ExplainUndo(&usererr.Error{}, i, &await.Shipped{ReplacesDisk: true}); strings.Contains(e.Text, "previous disks") != out.isUndone {
 			t.Errorf("with the way back %s, the error says %q", want, e.Text)
 		}
+	}
+}
+
+func TestShipHasEachFlagThatItsRefusalsName(t *testing.T) {
+	r, flags, err := shipInput{Ephemeral: []string{"/app/build"}, NewDisk: true, DropCommits: true, SeparateData: true, BuildArgs: map[string]string{"V": ""}}.request()
+	must(t, err)
+	if got, want := strings.Join(flags, " "), "--ephemeral=/app/build --build-arg V= --drop-commits --new-disk --separate-data"; got != want {
+		t.Errorf("the flags are %q, want %q", got, want)
+	}
+	if !r.NewDisk || !r.DropCommits || !r.SeparateData || fmt.Sprint(r.Overrides) != "--ephemeral=/app/build" {
+		t.Errorf("the request is %+v", r)
+	}
+	if _, _, err := (shipInput{Ephemeral: []string{"build"}}).request(); client.ExitCode(err) != api.ExitUsage {
+		t.Errorf("a relative path: %v", err)
 	}
 }

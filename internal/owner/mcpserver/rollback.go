@@ -20,7 +20,7 @@ type rollbackInput struct {
 	Instance string `json:"instance" jsonschema:"name or ID"`
 	Back     int    `json:"back,omitempty" jsonschema:"the number of releases with different files to go back; default 1"`
 	Release  int    `json:"release,omitempty" jsonschema:"instead of back: the number of a release from history, which returns with its variables and secrets"`
-	waitingByDefault
+	waiting
 	timeLimit
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
@@ -48,9 +49,13 @@ type shipInput struct {
 	UnsetEnv     []string          `json:"unset_env,omitempty" jsonschema:"variables to remove; an update keeps all others"`
 	Reset        bool              `json:"reset,omitempty" jsonschema:"drop the memory, cpus, disk, ports, volumes, command and entrypoint of earlier ships, which an update otherwise keeps; repeat those that should stay"`
 	KeepDisk     bool              `json:"keep_disk,omitempty" jsonschema:"if the release changes a file with the app's data, keep the app's version"`
+	Ephemeral    []string          `json:"ephemeral,omitempty" jsonschema:"paths whose written files each release gives up, now and later; / for the whole disk"`
+	NewDisk      bool              `json:"new_disk,omitempty" jsonschema:"start with an empty disk, and set the present one aside"`
+	DropCommits  bool              `json:"drop_commits,omitempty" jsonschema:"let the release lack the changes that form commit has saved"`
+	BuildArgs    map[string]string `json:"build_args,omitempty" jsonschema:"values for ARG; an update must repeat those of earlier ships"`
 	SeparateData bool              `json:"separate_data,omitempty" jsonschema:"as in scale"`
 	DryRun       bool              `json:"dry_run,omitempty" jsonschema:"build and return the plan, but change nothing"`
-	waitingByDefault
+	waiting
 	timeLimit
 }
 
@@ -107,19 +112,27 @@ func (in shipInput) request() (r ship.Request, flags []string, err error) {
 		}
 		flags = append(flags, "--"+name+"="+limits[name])
 	}
-	if in.Reset {
-		flags = append(flags, "--reset")
+	for _, path := range in.Ephemeral {
+		if err := r.Overrides.Add("ephemeral", path); err != nil {
+			return r, nil, usererr.Errorf(api.ExitUsage, "ephemeral %q: %w", path, err)
+		}
+		flags = append(flags, "--ephemeral="+path)
 	}
-	if r.KeepDisk = in.KeepDisk; in.KeepDisk {
-		flags = append(flags, "--keep-disk")
+	for _, arg := range in.buildArgs() {
+		flags = append(flags, "--build-arg", arg)
 	}
-	if r.SeparateData = in.SeparateData; in.SeparateData {
-		flags = append(flags, "--separate-data")
-	}
+	r.KeepDisk, r.NewDisk, r.DropCommits, r.SeparateData = in.KeepDisk, in.NewDisk, in.DropCommits, in.SeparateData
+	switches := map[string]bool{"--reset": in.Reset, "--keep-disk": in.KeepDisk, "--new-disk": in.NewDisk, "--drop-commits": in.DropCommits, "--separate-data": in.SeparateData}
+	flags = append(flags, lists.Filter(slices.Sorted(maps.Keys(switches)), func(name string) bool { return switches[name] })...)
 	if r.Env, err = ship.ParseEdits("env", env); err != nil {
 		return r, nil, err
 	}
 	return r, flags, r.Check()
+}
+
+// buildArgs gives each argument a value, because a bare name would read the server's environment.
+func (in shipInput) buildArgs() []string {
+	return lists.Map(slices.Sorted(maps.Keys(in.BuildArgs)), func(name string) string { return name + "=" + in.BuildArgs[name] })
 }
 
 // shipPlan is the result of a dry run.
@@ -164,7 +177,7 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 			progress.Emit(ctx, e)
 		}
 	})
-	build := packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides}
+	build := packer.Request{Source: source, Name: r.Name, Overrides: r.Overrides, BuildArgs: in.buildArgs()}
 	if err := s.prepareBuild(ctx, c, &r, &build); err != nil {
 		return outcome{}, err
 	}
@@ -224,7 +237,8 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 		keepsCopies = p.After.WantedCopies()
 	}
 	return s.guard(ctx, c, risk{
-		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, keepsCopies: keepsCopies, hides: hides, givesUp: p.NewEphemeral, hasPack: hasPack, details: details,
+		instance: i, replacesDisks: p.ReplacesDisk, keepsReplicas: p.After.Replicas, keepsCopies: keepsCopies, hides: hides, givesUp: p.NewEphemeral,
+		dropsCommits: in.DropCommits, hasPack: hasPack, details: details,
 		action: fmt.Sprintf("Ship %s %s to %s, as pack %s with %s", in.sourceKind(source), quoteForPerson(source), i.Name,
 			phrase.ShortCID(p.Pack.String()), phrase.Count(p.After.Replicas, "replica")),
 		command: s.cfg.Agent.ownCommand(slices.Concat([]string{"ship", source}, flags)...),
