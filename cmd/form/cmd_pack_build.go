@@ -3,6 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/store"
 )
@@ -34,6 +35,9 @@ If this machine cannot build, as on macOS, the steps run in a VM on a node that 
 			}
 			return a.withStore(cmd.Context(), func(s *store.Store) error {
 				id, err := offeringBase(cmd.Context(), a, s, r, a.packer(s).Build)
+				if err == nil {
+					err = ship.NoteSource(a.kitDir().Store(), id, r)
+				}
 				if err != nil {
 					return err
 				}

@@ -117,10 +117,16 @@ func sealOrigin(o origin, owner stmt.Key, delegates []stmt.Key) (string, error) 
 
 // planOrigin refuses a pack of another origin, unless the request names the instance. It returns the instance's next
 // crdt.Spec.Origin.
-func planOrigin(c *client.Client, p *Plan, owner stmt.Key) (string, error) {
+func planOrigin(ctx context.Context, c *client.Client, p *Plan, owner stmt.Key) (string, error) {
 	r, now := p.request, cmp.Or(p.request.folder.origin, p.request.Project.origin)
 	if image := r.Draft.Repository(); image != "" {
 		now = &origin{Image: image}
+	}
+	if now == nil && r.Draft.Root == nil && r.Draft.ID.Defined() && !r.Pack.Defined() {
+		var err error
+		if now, err = recallOrigin(ctx, c, r.Draft.ID); err != nil {
+			return "", err
+		}
 	}
 	if now == nil {
 		return p.Before.Origin, nil

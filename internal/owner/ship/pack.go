@@ -58,7 +58,7 @@ func FetchLayers(ctx context.Context, c *client.Client, s *store.Store, pack str
 // planPack sets a plan's Before, Pack, Root and origin, and returns the instance's name.
 func planPack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) (au *crdt.Author, name string, err error) {
 	if au, name, err = choosePack(ctx, c, s, p); err == nil {
-		p.origin, err = planOrigin(c, p, au.Owner())
+		p.origin, err = planOrigin(ctx, c, p, au.Owner())
 	}
 	return au, name, err
 }

@@ -91,6 +91,19 @@ func (f Folder) MentionsArg(name string) (bool, error) {
 	return regexp.Match(`\b`+regexp.QuoteMeta(name)+`\b`, text)
 }
 
+// RepositoryOf returns the name, without a tag, of the registry's image that a request names, or "".
+func RepositoryOf(r Request) string {
+	src, err := findSource(r.Source, r.File)
+	if err != nil || src.kind != sourceRegistry {
+		return ""
+	}
+	named, err := reference.ParseNormalizedNamed(src.name)
+	if err != nil {
+		return ""
+	}
+	return reference.FamiliarName(named)
+}
+
 // Repository returns the name, without a tag, of the image that a draft runs unchanged. It is "" for a build, for an
 // existing pack, and for an image file without a name.
 func (d Draft) Repository() string {
