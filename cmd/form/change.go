@@ -18,7 +18,7 @@ import (
 // changeVerb is a verb of the client that changes an instance.
 type changeVerb func(context.Context, *client.Client, api.Instance) error
 
-// changeInstances changes the named instances, and with --wait then waits for them. It changes none unless
+// changeInstances changes the named instances, and unless wait is empty then waits for them. It changes none unless
 // all exist. starts says that the change also starts a stopped instance. For several names, --json is a list.
 func (a *app) changeInstances(ctx context.Context, names []string, doing string, wait waitFlag, starts bool, verb changeVerb) (err error) {
 	if err := wait.check(); err != nil {
@@ -73,12 +73,7 @@ func (a *app) waitAndAnswer(ctx context.Context, c *client.Client, i api.Instanc
 // waitFlag is --wait: "", waitReady or waitAll.
 type waitFlag string
 
-func (w *waitFlag) addFlag(f *pflag.FlagSet) {
-	f.StringVar((*string)(w), "wait", "", "wait until the instance is ready, at most --timeout; --wait=all waits for every replica")
-	f.Lookup("wait").NoOptDefVal = waitReady
-}
-
-// addDefaultFlags is addFlag for a command that waits unless it gets --no-wait. The last of the two flags counts.
+// addDefaultFlags adds --wait, which is the default, and --no-wait. The last of the two flags counts.
 func (w *waitFlag) addDefaultFlags(f *pflag.FlagSet) {
 	f.StringVar((*string)(w), "wait", waitReady, "wait until the instance is ready, at most --timeout; --wait=all waits for every replica")
 	f.Lookup("wait").NoOptDefVal = waitReady
@@ -87,6 +82,16 @@ func (w *waitFlag) addDefaultFlags(f *pflag.FlagSet) {
 		if skips {
 			*w = ""
 		}
+		return err
+	})
+}
+
+// addWaitFlags is addDefaultFlags for a command with only one thing to wait for.
+func addWaitFlags(f *pflag.FlagSet, wait *bool, until string) {
+	f.BoolVar(wait, "wait", true, "wait until "+until+", at most --timeout")
+	f.BoolFunc("no-wait", "return at once; exit code 0 then means only that the order is given", func(value string) error {
+		skips, err := strconv.ParseBool(value)
+		*wait = *wait && !skips
 		return err
 	})
 }

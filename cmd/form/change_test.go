@@ -79,7 +79,7 @@ func TestScaleStartAndRestartCanWait(t *testing.T) {
 	if code, _, talk := h.form("env", "set", "web", "A=1", "--wait", "--timeout", "1m"); code != api.ExitOK || !strings.Contains(talk, "nothing to wait for") {
 		t.Errorf("env set --wait on a stopped instance: exit %d, %q", code, talk)
 	}
-	if code, out, talk := h.form("scale", "web", "3", "--wait"); code != api.ExitOK || out != "web: scaling to 3\n" || !strings.Contains(talk, "form start web --wait") {
+	if code, out, talk := h.form("scale", "web", "3", "--wait"); code != api.ExitOK || out != "web: scaling to 3\n" || !strings.Contains(talk, "form start web") {
 		t.Errorf("scale --wait on a stopped instance: exit %d, %q, %q", code, out, talk)
 	}
 }

@@ -62,7 +62,7 @@ settings. The current disk is set aside in turn, so nothing is lost.
 --keep-pack restores only the disk, under the current pack. The app's data then comes from
 the disk, and all other files from the pack.`,
 		Example: `  form disk restore web
-  form disk restore web k2x7qm4dpa --wait`,
+  form disk restore web k2x7qm4dpa`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one DISK"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := wait.check(); err != nil {
@@ -76,7 +76,7 @@ the disk, and all other files from the pack.`,
 		},
 	}
 	c.Flags().BoolVar(&r.KeepPack, "keep-pack", false, "keep the current pack and restore only the disk")
-	wait.addFlag(c.Flags())
+	wait.addDefaultFlags(c.Flags())
 	return c
 }
 

@@ -52,7 +52,7 @@ func TestPasswordIsTypedOnce(t *testing.T) {
 		}
 	}
 	t.Setenv("FORM_PASSWORD", "sesame")
-	typeIn("", api.ExitOK, "stopping")
+	typeIn("", api.ExitOK, "stopped")
 	t.Setenv("FORM_PASSWORD", "")
 	typeIn("wrong\nworse\nworst", api.ExitNotAllowed, "wrong password")
 	t.Setenv("FORM_KEY_CACHE", "25h")
@@ -63,7 +63,7 @@ func TestPasswordIsTypedOnce(t *testing.T) {
 	script("before anything has unlocked the key", api.ExitNotAllowed)
 
 	typeIn("sesame", api.ExitOK, "form key lock")
-	typeIn("never read", api.ExitOK, "stopping")
+	typeIn("never read", api.ExitOK, "stopped")
 	script("unlocked", api.ExitOK)
 	t.Setenv("FORM_KEY_CACHE", "off")
 	script("with the cache off", api.ExitNotAllowed)

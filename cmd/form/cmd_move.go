@@ -19,10 +19,10 @@ func newMoveCommand(a *app) *cobra.Command {
 		Use: "move INSTANCE[/N]", Short: "move a replica to another node, with its data",
 		Long: `Moves a replica to another node. If the instance has copies, that node first gets the data. The VM
 then moves with its memory, and pauses only for a moment. If that is impossible, as between different
-processors, the VM stops, and starts there with every write; --wait tells why.
+processors, the VM stops, and starts there with every write; the command tells why.
 
 Without copies, a replica that has data or volumes cannot move. Any other starts afresh, as in a drain.`,
-		Example: "  form move db --to node2 --wait",
+		Example: "  form move db --to node2",
 		Args:    argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := refuseEmptyFlags(cmd); err != nil {
@@ -45,7 +45,7 @@ Without copies, a replica that has data or volumes cannot move. Any other starts
 		},
 	}
 	c.Flags().StringVar(&r.To, "to", "", "the node: a name, a peer ID or the end of one (default: the swarm chooses)")
-	c.Flags().BoolVar(&r.Wait, "wait", false, "wait until the replica is ready on the other node, at most --timeout")
+	addWaitFlags(c.Flags(), &r.Wait, "the replica is ready on the other node")
 	return c
 }
 

@@ -29,8 +29,8 @@ form node undrain, even after a restart.
 
 The default is the node on this machine. For another NODE, the command logs in to its server by ssh.
 
---wait returns when no replica runs there any more; stopped replicas do not count. Replicas
-with data or volumes move only if they have copies. If only others are left, --wait names them and fails.`,
+The command returns when no replica runs there any more; stopped replicas do not count. Replicas
+with data or volumes move only if they have copies. If only others are left, it names them and fails.`,
 		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, args []string) error {
 			left, err := a.drainNode(ctx, c, args, o)
 			if err != nil {
@@ -42,7 +42,7 @@ with data or volumes move only if they have copies. If only others are left, --w
 	o.addLoginFlags(c.Flags())
 	c.Flags().StringVar(&o.server, "ssh", "", sshFlagUsage)
 	if on {
-		c.Flags().BoolVar(&o.wait, "wait", false, "wait until no replica runs on the node")
+		addWaitFlags(c.Flags(), &o.wait, "no replica runs on the node")
 		return c
 	}
 	c.Use, c.Short, c.Long = "undrain [NODE]", "let a node accept replicas again", ""

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
-// node drain reports the remaining replicas, and waits for them with --wait. It does not wait for
+// node drain reports the remaining replicas, and waits for them. It does not wait for
 // stopped or failed ones.
 func TestDrain(t *testing.T) {
 	h := newHome(t)

@@ -74,7 +74,7 @@ func newScaleCommand(a *app) *cobra.Command {
 	for _, name := range []string{"memory", "cpus", "separate-data"} {
 		c.Flags().AddFlag(update.Flag(name))
 	}
-	wait.addFlag(c.Flags())
+	wait.addDefaultFlags(c.Flags())
 	return c
 }
 

@@ -46,6 +46,7 @@ type secretOptions struct {
 	envGiven  bool
 	file      string
 	wait      bool
+	waitGiven bool
 	noRestart bool
 	instance  string // for hints; "" if the secret comes from a flag of form ship
 }
@@ -67,14 +68,15 @@ func newSecretSetCommand(a *app) *cobra.Command {
 trailing line break is removed from standard input; a file is used byte for byte. A value can
 have at most 4096 bytes.
 
-Running replicas get the new file within moments; --wait waits for that. If the secret is a
-variable (--env), the command restarts the replicas in turn, and waits until they are ready. To
-change several variables with one restart, add --no-restart to all but the last.`,
+The command waits until the replicas that serve have the new file; with --wait, also those that
+are starting or asleep. If the secret is a variable (--env), it restarts the replicas in turn, and
+waits until they are ready. To change several variables with one restart, add --no-restart to all
+but the last.`,
 		Example: `  pwgen 32 1 | form secret set web DB_PASSWORD
   form secret set web tls.key --from-file tls.key`,
 		Args: argsBetween(2, 2, "an INSTANCE and a KEY; the value comes on standard input"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.instance, o.envGiven = args[0], cmd.Flags().Changed("env")
+			o.instance, o.envGiven, o.waitGiven = args[0], cmd.Flags().Changed("env"), cmd.Flags().Changed("wait")
 			for i, arg := range args {
 				// The text after = may be the secret, so do not print it.
 				if key, _, both := strings.Cut(arg, "="); both {
@@ -86,7 +88,7 @@ change several variables with one restart, add --no-restart to all but the last.
 		},
 	}
 	c.Flags().BoolVar(&o.env, "env", false, "also pass the secret to the entrypoint as an environment variable")
-	c.Flags().BoolVar(&o.wait, "wait", false, "wait until the running replicas have the new file, at most --timeout")
+	addWaitFlags(c.Flags(), &o.wait, "the replicas have the new file")
 	c.Flags().BoolVar(&o.noRestart, "no-restart", false, noRestartUsage)
 	c.Flags().StringVar(&o.file, "from-file", "", "read the value from a file")
 	return c
@@ -245,8 +247,10 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 		if !done.IsSigned {
 			return err
 		}
-		if err == nil && o.wait {
+		if err == nil && o.wait && o.waitGiven {
 			err = await.Secret(ctx, c, i.ID, key, value)
+		} else if err == nil && o.wait {
+			err = await.SecretInUse(ctx, c, i.ID, key, value)
 		}
 		readers := phrase.Count(done.Nodes, "node")
 		if i.Confidential {
@@ -282,7 +286,7 @@ func (a *app) runSecretLs(ctx context.Context, c *client.Client, i api.Instance)
 	for n, s := range list {
 		out = append(out, listed{s, parties, i.Simulated})
 		if n < signed && secrets.AwaitsRestart(i, s) && !a.p.JSON {
-			defer a.p.Note("the variable %s was signed after the app started; to apply it: {form restart %s --wait}", s.Name, i.Name)
+			defer a.p.Note("the variable %s was signed after the app started; to apply it: {form restart %s}", s.Name, i.Name)
 		}
 	}
 	// Scripts count the lines of the table, so the readers follow on standard error.

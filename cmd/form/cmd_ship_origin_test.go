@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/spf13/cobra"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -75,6 +77,26 @@ func TestAnotherFolderOfTheSameNameIsRefused(t *testing.T) {
 	u.expect(0, "updating", "update web store/web")
 	u.writeApp("store/web", "shop2")
 	u.expect(0, "updating", "ship store/web")
+}
+
+func TestAPackThatWasBuiltHereHasTheOriginOfItsSource(t *testing.T) {
+	u := newBuilder(t)
+	u.push("blog/web:1", "blog")
+	u.writeApp("shop/web", "shop1")
+	u.writeApp("blog/web", "blog1")
+	build := func(source string) string { return u.expect(0, "", "pack build "+source) }
+	first := build("shop/web")
+	u.expect(0, "shipped", "ship "+first)
+	for _, other := range []string{"blog/web", "blog/web:1"} {
+		u.expect(api.ExitUsage, "another app", "ship "+build(other))
+	}
+	u.writeApp("shop/web", "shop2")
+	u.expect(0, "updating", "ship "+build("shop/web"))
+	u.expect(0, "updating", "ship "+first)
+	u.expect(0, "updating", "ship "+build("blog/web")+" --name web")
+	u.expect(api.ExitUsage, "another app", "ship "+first)
+	must(t, os.RemoveAll("shop"))
+	u.expect(0, "updating", "ship "+first)
 }
 
 func TestAnInstanceWithoutAnOriginTakesTheNext(t *testing.T) {
@@ -174,11 +196,12 @@ func TestAFolderNeedsNoDefaultFileOnceItHasNamedOne(t *testing.T) {
 	u.expect(0, "already up to date", "ship")
 }
 
-func TestReleasesWaitUnlessToldNotTo(t *testing.T) {
+func TestChangesWaitUnlessToldNotTo(t *testing.T) {
 	u := newBuilder(t)
 	u.writeApp("web", "1")
 	u.daemon.word, u.daemon.reason = api.StatusFailure, "it crashes"
-	for _, command := range []string{"ship ./web", "update web --env A=1", "update web --memory 1G", "env set web A=2", "rollback web"} {
+	for _, command := range []string{"ship ./web", "update web --env A=1", "update web --memory 1G", "env set web A=2", "rollback web",
+		"scale web 3", "scale web --memory 2G", "restart web", "start web"} {
 		for flag, want := range map[string]int{"": api.ExitFailed, "--wait=all": api.ExitFailed, "--no-wait": api.ExitOK} {
 			code, out, talk := u.formAsTyped("", strings.Fields(command+" "+flag)...)
 			if code != want || out == "" || code != api.ExitOK && !strings.Contains(talk, "it crashes") {
@@ -186,8 +209,36 @@ func TestReleasesWaitUnlessToldNotTo(t *testing.T) {
 			}
 		}
 	}
-	if code, _, talk := u.formAsTyped("", "scale", "web", "3"); code != api.ExitOK {
-		t.Errorf("form scale waits: %s", talk)
+}
+
+func TestEachCommandThatCanWaitDoesSoByDefault(t *testing.T) {
+	var check func(c *cobra.Command)
+	check = func(c *cobra.Command) {
+		if f := c.Flag("wait"); f != nil && (c.Flag("no-wait") == nil || c.Name() != "up" && f.DefValue != waitReady && f.DefValue != "true") {
+			t.Errorf("%s has --wait=%q by default, or lacks --no-wait", c.CommandPath(), f.DefValue)
+		}
+		for _, sub := range c.Commands() {
+			check(sub)
+		}
+	}
+	check(newRootCommand(&app{getenv: os.Getenv}))
+}
+
+func TestCommandsWaitForTheVMs(t *testing.T) {
+	for command, text := range map[string]string{
+		"stop web": "web has not stopped", "scale web 1": "a removed replica of web has not stopped", "node drain": "web/1 is draining",
+		"secret set web KEY": "timed out",
+	} {
+		h := newHome(t)
+		id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
+		h.daemon.word = api.StatusSuccess
+		h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+			ready := crdt.Claim{Instance: id, Node: stmt.KeyOf(testKey(9)), Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, SpecGeneration: s.Generation}
+			return []crdt.Claim{ready, {Instance: id, Slot: 1, Node: h.daemon.Self(api.Caller{}).Node.Key, Phase: crdt.ClaimDraining}}
+		}
+		if code, _, talk := h.formAsTyped("tulip", strings.Fields(command+" --timeout 2s")...); code != api.ExitTimeout || !strings.Contains(talk, text) {
+			t.Errorf("form %s: exit %d: %s", command, code, talk)
+		}
 	}
 }
 

@@ -12,9 +12,10 @@ import (
 )
 
 func newStopCommand(a *app) *cobra.Command {
-	wait := false
+	var wait bool
 	c := &cobra.Command{
 		Use: "stop INSTANCE...", Short: "stop an instance's VMs and keep their disks", Args: argsBetween(1, -1, "one INSTANCE or more"),
+		Long: "Several instances stop one after the other, unless you add --no-wait.",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if wait {
 				return a.changeInstances(cmd.Context(), args, "stopped", "", false, stopAndWait)
@@ -22,7 +23,7 @@ func newStopCommand(a *app) *cobra.Command {
 			return a.changeInstances(cmd.Context(), args, "stopping", "", false, lifecycle.Stop)
 		},
 	}
-	c.Flags().BoolVar(&wait, "wait", false, "wait until no VM runs; several instances then stop one after the other")
+	addWaitFlags(c.Flags(), &wait, "no VM runs")
 	return c
 }
 
@@ -49,6 +50,6 @@ func newStartingCommand(a *app, name, short, doing string, verb changeVerb) *cob
 			return a.changeInstances(cmd.Context(), args, doing, wait, true, verb)
 		},
 	}
-	wait.addFlag(c.Flags())
+	wait.addDefaultFlags(c.Flags())
 	return c
 }

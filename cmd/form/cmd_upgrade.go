@@ -37,6 +37,6 @@ To upgrade Formation on your servers, use form node upgrade.`,
 			})
 		},
 	}
-	wait.addFlag(c.Flags())
+	wait.addDefaultFlags(c.Flags())
 	return c
 }

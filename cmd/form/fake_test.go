@@ -346,9 +346,9 @@ func (h *home) formWithStdin(stdin string, args ...string) (code int, stdout, st
 func withoutDefaultWait(args []string) []string {
 	cmd, _, err := newRootCommand(&app{getenv: os.Getenv}).Find(args)
 	if err == nil && cmd.Flag("no-restart") != nil {
-		return append(slices.Clone(args), "--no-restart")
+		args = append(slices.Clone(args), "--no-restart")
 	}
-	if err != nil || cmd.Flag("no-wait") == nil || cmd.Flag("wait") == nil || cmd.Flag("wait").DefValue != waitReady ||
+	if err != nil || cmd.Flag("no-wait") == nil || cmd.Flag("wait") == nil || cmd.Flag("wait").DefValue == "false" ||
 		slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg, "--wait") }) {
 		return args
 	}

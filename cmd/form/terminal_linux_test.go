@@ -70,7 +70,7 @@ func TestAMissingInstanceIsTheFoldersApp(t *testing.T) {
 	h.wantMessage("stop", api.ExitUsage, "one INSTANCE") // without a terminal
 
 	for _, step := range []struct{ key, replicas string }{{"n", "0/1"}, {"y", "0/3"}} {
-		if code := h.answerPrompt("Apply form scale to web", step.key, "scale", "3"); code != api.ExitOK {
+		if code := h.answerPrompt("Apply form scale to web", step.key, "scale", "3", "--no-wait"); code != api.ExitOK {
 			t.Fatalf("the answer %s: exit %d", step.key, code)
 		}
 		h.wantOutput("ls", step.replicas)

@@ -193,7 +193,7 @@ func PlanLeave(ctx context.Context, c *client.Client, force bool) (ForgetPlan, e
 	}
 	if n.Instances+n.Copies > 0 && !force {
 		return ForgetPlan{}, usererr.Errorf(api.ExitFailed, "this node still runs or keeps copies of %s", phrase.Count(n.Instances+n.Copies, "replica")).
-			Hint("first move them to other nodes: {form node drain --wait}").Hint("to stop them and leave anyway, add --force")
+			Hint("first move them to other nodes: {form node drain}").Hint("to stop them and leave anyway, add --force")
 	}
 	return PlanForget(ctx, c, ForgetRequest{Node: n.Key.String(), Force: true})
 }

@@ -28,7 +28,7 @@ import (
 func Running(ctx context.Context, c *client.Client, i api.Instance, all bool) error {
 	checkRuns := func(_ *client.Waiting, i api.Instance) (bool, error) {
 		if i.Desired.Phase == string(crdt.PhaseStopped) {
-			return true, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i, "--wait"))
+			return true, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i))
 		}
 		return false, nil
 	}
@@ -90,7 +90,7 @@ func Service(ctx context.Context, c *client.Client, i api.Instance) error {
 	_, err := Until(ctx, c, i.ID, func(w *client.Waiting, now api.Instance) (bool, error) {
 		now = guests.WithServiceStatus(appinfo.AsService(now, i.Service), guests.AskServices(ctx, c, now, true))
 		if now.Desired.Phase == string(crdt.PhaseStopped) {
-			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i, "--wait"))
+			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i))
 		}
 		if now.Status == api.StatusFailure && w.Passed(w.Begun, client.RestartGrace) {
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %s", i.Name, now.Reason).Hint("%s", status.NotReadyHint(c, i))
@@ -119,16 +119,28 @@ func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finis
 	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
 		warnStopped(ctx, i)
 	default:
-		want := Release{Pack: i.Pack, All: f.All, AnyRelease: true}
-		if !f.Starts {
-			want.Patience = patienceFor(i)
-		}
-		if err = Ready(ctx, c, i.ID, want); err == nil {
+		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: true, Patience: patienceFor(i)}); err == nil {
 			err = Service(ctx, c, i)
+		}
+		if err == nil {
+			err = awaitRemovedReplicas(ctx, c, i)
 		}
 		return err == nil, err
 	}
 	return false, nil
+}
+
+// awaitRemovedReplicas waits until no live node runs a replica beyond the wanted number.
+func awaitRemovedReplicas(ctx context.Context, c *client.Client, i api.Instance) error {
+	_, err := Until(ctx, c, i.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
+		return !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+			return r.Slot >= i.Desired.Replicas && r.Live != "dead" && (r.Ready || r.Phase == string(crdt.ClaimDraining))
+		}), nil
+	})
+	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return usererr.Errorf(api.ExitTimeout, "timed out: a removed replica of %s has not stopped", i.Name).Hint("to check each replica: {form inspect %s}", i.Name)
+	}
+	return err
 }
 
 // Change waits until an instance whose pack stays is ready again, and also the service that i names.
@@ -196,5 +208,5 @@ func Until(ctx context.Context, c *client.Client, id string, goal Goal) (last ap
 }
 
 func warnStopped(ctx context.Context, i api.Instance) {
-	progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for; the change applies when it starts\nhint: %s", i.Name, client.StartRemedy(i, "--wait"))
+	progress.Warn(ctx, client.KindWait, "%s is stopped, so there is nothing to wait for; the change applies when it starts\nhint: %s", i.Name, client.StartRemedy(i))
 }

@@ -115,7 +115,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 			return false, usererr.Errorf(api.ExitFailed, "%s is not ready: %w", i.Name, i.Code.Wrap(errors.New(i.Reason)))
 		}
 		if i.Code == codes.Stopped && w.Passed(w.Begun, client.PropagationGrace) { // likewise
-			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i, "--wait"))
+			return false, usererr.Errorf(api.ExitFailed, "%s is stopped", i.Name).Hint("%s", client.StartRemedy(i))
 		}
 		if i.Status == api.StatusPending {
 			if err := ResyncSecrets(ctx, c, i); err != nil {

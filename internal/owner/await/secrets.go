@@ -30,6 +30,26 @@ import (
 // Secret waits until every replica on a live node has a secret's new value in its file. The
 // state does not show that, so each guest compares the file with the value.
 func Secret(ctx context.Context, c *client.Client, id, name string, value []byte) error {
+	return awaitSecret(ctx, c, id, name, value, false)
+}
+
+// secretLimit is ample time for a guest that is ready to get a secret.
+const secretLimit = 2 * time.Minute
+
+// SecretInUse is Secret for the replicas that serve now. The others get the value when they start or wake, and
+// the app may need further secrets before that.
+func SecretInUse(ctx context.Context, c *client.Client, id, name string, value []byte) error {
+	ctx, cancel := context.WithTimeout(ctx, secretLimit)
+	defer cancel()
+	err := awaitSecret(ctx, c, id, name, value, true)
+	if client.ExitCode(err) == api.ExitNotAllowed {
+		progress.Note(ctx, client.KindSecrets, "the replicas get %s within seconds; this key may not ask them whether they have it", name)
+		return nil
+	}
+	return err
+}
+
+func awaitSecret(ctx context.Context, c *client.Client, id, name string, value []byte, onlyServing bool) error {
 	if c.KnownGrant(id) != nil && client.ExitCode(c.RefuseLocked(ctx, id)) == api.ExitNotAllowed {
 		progress.Warn(ctx, client.KindSecrets, "a locked guest gets %s within seconds, but cannot confirm it, so form does not wait", name)
 		return nil
@@ -43,6 +63,11 @@ func Secret(ctx context.Context, c *client.Client, id, name string, value []byte
 	has := map[place]bool{}
 	var missing error
 	i, err := Until(ctx, c, id, func(w *client.Waiting, i api.Instance) (bool, error) {
+		if onlyServing {
+			if i.Replicas = lists.Filter(i.Replicas, func(r api.Replica) bool { return r.Ready && !r.Asleep && r.Live != "dead" }); len(i.Replicas) == 0 {
+				return true, nil
+			}
+		}
 		if err := ResyncSecrets(ctx, c, i); err != nil {
 			return false, err
 		}

@@ -129,9 +129,9 @@ func (c *Client) StatusText(i api.Instance) string {
 }
 
 // StartRemedy returns the command that lets a stopped instance run.
-func StartRemedy(i api.Instance, flags ...string) advice.Text {
+func StartRemedy(i api.Instance) advice.Text {
 	if i.Expired {
-		return advice.Textf("its lifetime has ended; to run it for another hour: {form update %s --lifetime 1h}", append([]string{cmp.Or(i.RunsIn, i.Name)}, flags...))
+		return advice.Textf("its lifetime has ended; to run it for another hour: {form update %s --lifetime 1h}", cmp.Or(i.RunsIn, i.Name))
 	}
-	return advice.Textf("{form start %s}", append([]string{i.Name}, flags...))
+	return advice.Textf("{form start %s}", i.Name)
 }

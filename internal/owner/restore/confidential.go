@@ -291,5 +291,5 @@ func (j *restoreJob) warnUnopened(ctx context.Context) {
 		checked = "they never left their node, so form has checked neither their key nor their files"
 	}
 	progress.Warn(ctx, client.KindRestore, "%s is stopped, so no guest has opened the restored disks; %s\n"+
-		"hint: before you delete any backup: {form start %[1]s --wait}", j.inst.Name, checked)
+		"hint: before you delete any backup: {form start %[1]s}", j.inst.Name, checked)
 }

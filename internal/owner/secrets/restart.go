@@ -54,7 +54,7 @@ func Apply(ctx context.Context, c *client.Client, i api.Instance, change Change)
 	case !wasVariable && !becomesVariable, !mayRunProgram(i):
 		return done, nil
 	case change.NoRestart:
-		progress.Note(ctx, client.KindSecrets, "the program of %s keeps its variables until it restarts: {form restart %[1]s --wait}", i.Name)
+		progress.Note(ctx, client.KindSecrets, "the program of %s keeps its variables until it restarts: {form restart %[1]s}", i.Name)
 		return done, nil
 	}
 	return done, restartFor(ctx, c, i, change.Name)
@@ -79,14 +79,14 @@ func mayRunProgram(i api.Instance) bool {
 func restartFor(ctx context.Context, c *client.Client, i api.Instance, name string) error {
 	if i.Confidential && appinfo.WhyUndone(i) != "" { // see edit.RequireTrustedServing
 		return usererr.Errorf(api.ExitFailed, "the change of %s is signed, but %s was not restarted, because a node reports that its last release is undone", name, i.Name).
-			Hint("to keep the previous release: {form rollback %s}", i.Name).Hint("then: {form restart %s --wait}", i.Name)
+			Hint("to keep the previous release: {form rollback %s}", i.Name).Hint("then: {form restart %s}", i.Name)
 	}
 	client.NoteWholeVM(ctx, i)
 	progress.Note(ctx, client.KindSecrets, "restarting %s, because its program reads %s as a variable", i.Name, name)
 	restart := edit.Edit{Restarts: true, Check: edit.RequireTrustedServing, Change: func(s *crdt.Spec) { s.Paused = false }}
 	if err := edit.SignNext(ctx, c, i, restart); err != nil {
 		return usererr.Errorf(client.ExitCode(err), "the change of %s is signed, but %s was not restarted: %w", name, i.Name, err).
-			Hint("{form restart %s --wait}", i.Name)
+			Hint("{form restart %s}", i.Name)
 	}
 	_, err := await.FinishChange(ctx, c, i, await.Finish{Wait: true})
 	return err

@@ -201,7 +201,7 @@ func (p *RemovePlan) openServer(ctx context.Context) error {
 	case key != p.node.Key:
 		err = usererr.Errorf(api.ExitNotFound, "%s is not the server of %s", host, p.Name).Hint("name the right one: {form node rm %s --ssh USER@HOST}", p.Name)
 	case s.has("own-unit") || s.has("by-hand"):
-		err = refuse(host, "runs a formd that is not from the package").Hint("on the server: {form node drain --wait}, then {form node leave}")
+		err = refuse(host, "runs a formd that is not from the package").Hint("on the server: {form node drain}, then {form node leave}")
 	}
 	if err != nil {
 		s.Close()

@@ -103,7 +103,7 @@ CMD ["/bin/busybox", "sh", "-c", "busybox hostname -i >/at; exec busybox httpd -
 	check("a release", first)
 
 	second := f.start("--accept", "any", "--join", f.ticket)
-	f.as(first).must("node", "drain")
+	f.as(first).must("node", "drain", "--no-wait")
 	check("a move", second)
 	f.eventually(bootTime, "the image to answer from the second node", func() error {
 		if all := u.instance("image").Replicas; len(all) != 1 || all[0].Node.String() != second.peer {
@@ -118,6 +118,6 @@ CMD ["/bin/busybox", "sh", "-c", "busybox hostname -i >/at; exec busybox httpd -
 	u.must("rm", "--yes", "image")
 
 	f.as(first).must("node", "undrain")
-	f.as(second).must("node", "drain")
+	f.as(second).must("node", "drain", "--no-wait")
 	check("the move back", first)
 }

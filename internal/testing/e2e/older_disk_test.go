@@ -41,7 +41,7 @@ func TestE2EConfidentialOlderDisk(t *testing.T) {
 	})
 	copyFile(old, volumes)
 
-	u.run("manage", "start", "vault")
+	u.run("manage", "start", "vault", "--no-wait")
 	f.eventually(bootTime, "the guest to refuse its disk, and the status to offer a move", func() error {
 		if out, talk, _ := u.run("status", "vault"); !u.instance("vault").HasCode(codes.OlderDisk) || !strings.Contains(talk, "form move vault") {
 			return errors.New(out + talk)

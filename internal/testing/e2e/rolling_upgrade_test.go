@@ -106,7 +106,7 @@ func (s *releasedSwarm) tryVerbsWithoutRelease(u user, row string) {
 	holder := s.memberOf(u.instance("app").Replicas[0].Node.String())
 	operator := s.as(holder)
 	operator.form = u.form
-	operator.must("node", "drain")
+	operator.must("node", "drain", "--no-wait")
 	s.eventually(releasedPatience, "app to leave the drained node", func() error {
 		if ready := readyReplicas(u.instance("app"), holder); len(ready) != 1 {
 			return fmt.Errorf("%+v", ready)

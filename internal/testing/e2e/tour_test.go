@@ -357,7 +357,7 @@ func (f *fleet) checkPackSurvives(t *testing.T, builder *member) {
 	builder.crash()
 	fresh := f.start("--join", f.ticket, "--accept", "any")
 	u := f.via(f.nodes[0])
-	u.must("scale", "hello-server", "3")
+	u.must("scale", "hello-server", "3", "--no-wait")
 	f.eventually(bootTime, "three ready replicas without the builder", func() error {
 		i := u.instance("hello-server")
 		got := readyReplicas(i, builder)
