@@ -124,11 +124,9 @@ func TestE2EMCP(t *testing.T) {
 			t.Fatalf("after restart and scale: %+v", now)
 		}
 		awaitData(me, "web", 2)
-		down := mcpArgs{"instance": "web", "replicas": 1}
-		a.callAndAnswer(false, "scale", down, codes.NotAllowed)
-		scaled := a.callAndAnswer(true, "scale", down, "")
+		a.call("scale", mcpArgs{"instance": "web", "replicas": 1}, "") // without a question, because web has no data
 		awaitData(me, "web", 1)
-		a.goBack(scaled)
+		a.call("scale", mcpArgs{"instance": "web", "replicas": 2}, "")
 		f.eventually(time.Minute, "the removed replica to get its disk back", func() error {
 			if events := me.must("events", "web", "--json"); !strings.Contains(events, "with the disk that it had here") {
 				return errors.New(events)
@@ -299,7 +297,15 @@ func TestE2EMCP(t *testing.T) {
 				a.call("events", mcpArgs{"limit": 200}, "", string(e))
 			}
 		}
-		a.call("delete", mcpArgs{"instance": "toy"}, codes.NotAllowed, "could not be brought back", "--config "+a.kit+" rm toy")
+		me.must("--config", a.kit, "exec", "toy/1", "--", fogvm.FakeDiskCommand, "write", "root", "0", "precious")
+		down := mcpArgs{"instance": "toy", "replicas": 1}
+		a.callAndAnswer(false, "scale", down, codes.NotAllowed)
+		a.goBack(a.callAndAnswer(true, "scale", down, ""))
+		a.goBack(a.callAndAnswer(true, "delete", mcpArgs{"instance": "toy"}, "", "--name toy/1"))
+		me.must("--config", a.kit, "wait", "toy")
+		if got := me.must("--config", a.kit, "exec", "toy/1", "--", fogvm.FakeDiskCommand, "read", "root", "0", "8"); got != "precious" {
+			t.Errorf("after the ways back, the second replica's disk has %q", got)
+		}
 
 		a.call("ship", mcpArgs{"image": "acme/extra:1", "replicas": 1, "dry_run": true}, "", `"over_quota":["2 instances and may have 1"]`)
 		a.call("ship", mcpArgs{"image": "acme/extra:1", "memory": "256M", "disk": "1G", "replicas": 1, "wait": true}, codes.Failed, `"code":"over-quota"`)
@@ -344,7 +350,7 @@ func TestE2EMCP(t *testing.T) {
 		first.run()
 		second.kill()
 		before := me.instance("db").Spec.Restart
-		if a.call("restart", mcpArgs{"instance": "db"}, ""); me.instance("db").Spec.Restart != before+1 {
+		if a.call("restart", mcpArgs{"instance": "db", "wait": false}, ""); me.instance("db").Spec.Restart != before+1 {
 			t.Error("db was not restarted once")
 		}
 	})
