@@ -45,6 +45,7 @@ type Disk struct {
 	hadData bool      // at Begin
 	// hiders has the files that hid one of the pack at Begin, if the disk had data: the inode of a copy, or else 0.
 	hiders     map[string]uint64
+	sources    map[string]int64 // the sizes of some data at Begin; see listSources
 	isStarting bool
 	hasData    bool
 }
@@ -121,13 +122,15 @@ func (d *Disk) takeStock() error {
 	if d.hadData = level == codes.WrittenData; !d.hadData || err != nil {
 		return err
 	}
-	d.hiders = map[string]uint64{}
+	d.hiders, d.sources = map[string]uint64{}, map[string]int64{}
 	_, err = d.updateCovered(func(e *entry, c class) {
 		if d.hiders[e.name] = 0; c == copied {
 			d.hiders[e.name] = e.stat().Ino
+		} else if c == data {
+			d.addSource(e)
 		}
 	})
-	return err
+	return errors.Join(err, d.listSources())
 }
 
 // findLevel counts each file that the record does not list as data. It stops at the first.
@@ -213,6 +216,7 @@ func (d *Disk) eachRewritten(visit func(*entry, class) error) error {
 	if err != nil {
 		return err
 	}
+	var rewritten []*entry
 	for _, name := range names {
 		e, err := d.upper.find(name)
 		if err != nil {
@@ -222,13 +226,17 @@ func (d *Disk) eachRewritten(visit func(*entry, class) error) error {
 		}
 		c, err := d.classifyAlone(e)
 		if inode := e.stat().Ino; err == nil && c == data && (inode == d.StartUp[name].Inode || inode == d.hiders[name] || e.isBornSince(d.began)) {
-			err = visit(e, c)
+			rewritten = append(rewritten, e)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	return nil
+	rewritten, err = d.withoutMovedData(rewritten)
+	for _, e := range rewritten {
+		err = errors.Join(err, visit(e, data))
+	}
+	return err
 }
 
 func (d *Disk) addStartUp(e *entry, isGiven bool) (err error) {

@@ -107,6 +107,27 @@ var updates = []update{
 		runs:      []string{"put a migrated", "put 1 x; put 2 y; put 3 z", "mv 1 a; mv 2 b; cp 3 c; rm 3"},
 		conflicts: []string{"/a", "/b", "/c"}, want: view{"a": "x", "b": "y", "c": "z"},
 	},
+	{
+		name: "a store that each start-up rewrites by a rename", pack: "put db.json seed", edit: "put db.json other",
+		runs:      []string{"cp db.json new; mv new db.json", "put new order; mv new db.json", "cp db.json new; mv new db.json", "", "cp db.json new; mv new db.json"},
+		conflicts: []string{"/db.json"}, want: view{"db.json": "order"},
+	},
+	{
+		name: "a log that a later start-up folds into a snapshot", pack: "put a/db.json seed; put b/db.json seed; put conf one", edit: "put a/db.json other; put b/db.json other; put conf two",
+		runs: []string{"put a/db.json loaded", "put a/changes order; put b/changes order",
+			"mv a/changes a/new; cp a/new a/db.json; rm a/new; cp b/changes b/new; mv b/new b/db.json; : >b/changes; put conf filled"},
+		conflicts: []string{"/a/db.json", "/b/db.json"}, want: view{"a/db.json": "order", "b/db.json": "order", "b/changes": "", "conf": "two"},
+	},
+	{
+		name: "the only data, which a later start-up moves from another folder", pack: "put db.json seed", edit: "put db.json other",
+		runs:      []string{"put db.json loaded", "put log/1 order", "cp log/1 db.json; rm log/1"},
+		conflicts: []string{"/db.json"}, want: view{"db.json": "order"},
+	},
+	{
+		name: "a template beside a database that recovers", pack: "put conf one", edit: "put conf two",
+		runs: []string{"", "db shop.db order; put shop.db-wal order", "rm shop.db-wal; put conf filled"},
+		want: view{"conf": "two", "shop.db": "order"},
+	},
 
 	{
 		name: "data in a journal", pack: "db shop.db seed", edit: "db shop.db other",
