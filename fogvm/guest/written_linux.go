@@ -46,9 +46,9 @@ func describePack(lowers, serials []string) written.Pack {
 
 // fitDisk prepares a disk for its pack, before the overlay is mounted. settings is nil unless the release is known already.
 func fitDisk(disk string, pack written.Pack, settings *run.Settings) error {
-	var lowers []string
-	for _, layer := range pack.Layers {
-		lowers = append(lowers, layer.Folder)
+	lowers, err := written.ListPackFolders(disk, pack)
+	if err != nil {
+		return err
 	}
 	if err := mountReadOnly(lowers, filepath.Join(disk, written.PackFolder)); err != nil {
 		return err

@@ -17,7 +17,7 @@ import (
 // startUpTime is the time that a new pack gives to the start-up files.
 var startUpTime = packTime.Add(-time.Hour)
 
-// Pack describes the files in a disk's PackFolder.
+// Pack describes the files below a disk's overlay.
 type Pack struct {
 	Name   string // differs whenever the files do
 	Layers []Layer

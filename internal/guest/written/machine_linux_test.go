@@ -137,7 +137,9 @@ func lowersOf(p Pack) string {
 }
 
 func (m *machine) mountPack(p Pack) {
-	check(m.t, unix.Mount("overlay", m.home+"/"+PackFolder, "overlay", unix.MS_RDONLY, "lowerdir="+lowersOf(p)+":"+m.dir+"/empty"))
+	folders, err := ListPackFolders(m.home, p)
+	check(m.t, err)
+	check(m.t, unix.Mount("overlay", m.home+"/"+PackFolder, "overlay", unix.MS_RDONLY, "lowerdir="+strings.Join(folders, ":")+":"+m.dir+"/empty"))
 }
 
 // unmountPack detaches, like cutPower: another test's new process may have this one's files open for a moment.

@@ -33,9 +33,11 @@ type planner struct {
 func plan(f files, pack Pack) (*fitting, error) {
 	p := &planner{files: f, seen: make(pathSet, len(f.Covered)), gone: pathSet{}}
 	p.next = &fitting{Pack: pack.Name, Layers: pack.layerIDs(), Ephemeral: f.Ephemeral, Covered: map[string]original{}}
+	own, err := readOwnLayers(f.home)
+	p.check(err)
 	var newLayers []tree
 	for _, l := range pack.Layers {
-		if l.ID == "" || !slices.Contains(f.Layers, l.ID) {
+		if l.ID == "" || !slices.Contains(f.Layers, l.ID) && !slices.Contains(own, l.ID) {
 			newLayers = append(newLayers, tree(l.Folder))
 		}
 	}
@@ -45,6 +47,7 @@ func plan(f files, pack Pack) (*fitting, error) {
 	for _, name := range p.journals {
 		p.check(p.fitJournal(name))
 	}
+	p.fitOwnLayers(pack, own)
 	slices.Sort(p.next.Conflicts)
 	slices.Sort(p.next.Doubts)
 	return p.next, errors.Join(p.errs...)

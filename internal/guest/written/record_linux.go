@@ -15,7 +15,7 @@ import (
 // Names in the folder of a disk.
 const (
 	UpperFolder = "upper" // of the overlay
-	PackFolder  = "pack"  // where the caller mounts the pack's files alone
+	PackFolder  = "pack"  // where the caller mounts the layers of ListPackFolders
 	recordFile  = "written.gob"
 	asideFolder = "aside"  // what Fit has taken out of the upper folder, until a program runs with the new pack
 	layersFile  = "layers" // record.Pack, for a disk without a record

@@ -1,5 +1,6 @@
 # Prints the VM's changes as a tar stream.
 cd /run/formation/disk/upper || exit 1
+: >/run/formation/changes-read # for NoteOwnLayerCommand
 # Leave out the paths of volumes, including older files that a volume hides.
 set --
 if [ -r /run/formation/volumes.list ]; then

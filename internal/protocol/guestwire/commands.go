@@ -35,6 +35,17 @@ func ReadChangesCommand(still bool) []string {
 	return argv
 }
 
+// OwnLayersFile, in DiskHome, lists the layers that commits have made from that disk, by the hashes in their serials.
+const OwnLayersFile = "own-layers"
+
+// NoteOwnLayerCommand returns the command that adds a layer to OwnLayersFile. name is as for LayerSerialOf. The command
+// fails unless ReadChangesCommand has run since the VM booted, because a later VM may have another disk.
+func NoteOwnLayerCommand(name string) []string {
+	const script = `[ -e /run/formation/changes-read ] || { echo "it has restarted since its changes were read" >&2; exit 1; }
+echo "$1" >>"$2" && sync "$2" "${2%/*}"`
+	return []string{"/bin/sh", "-c", script, "noting", hashLayerName(name), DiskHome + "/" + OwnLayersFile}
+}
+
 // MaintenanceEnv in ExecRequest.Env marks a command of this package, such as ReadChangesCommand. It runs as
 // root and without the program's variables. In a container image it uses the base's tools.
 const MaintenanceEnv = "FORMATION_MAINTENANCE=1"

@@ -72,9 +72,11 @@ func LayerSerial(i int) string { return fmt.Sprintf(LayerSerialPrefix+"%02d", i)
 
 // LayerSerialOf returns LayerSerial(i) followed by a hash of the layer's file name, so that a guest
 // notices when it boots from new layers. The result has 20 characters, the limit of virtio-blk.
-func LayerSerialOf(i int, name string) string {
+func LayerSerialOf(i int, name string) string { return LayerSerial(i) + "." + hashLayerName(name) }
+
+func hashLayerName(name string) string {
 	sum := sha256.Sum256([]byte(name))
-	return LayerSerial(i) + "." + hex.EncodeToString(sum[:6])
+	return hex.EncodeToString(sum[:6])
 }
 
 // ToolboxSerialOf is LayerSerialOf for a layer of the base that is mounted beside a container image.
