@@ -10,6 +10,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -20,6 +21,9 @@ import (
 
 // placedPrivate is a file on the disk with the ID of the archive whose files the disk has received.
 const placedPrivate = "private-files"
+
+// placedPrivateSums is a file on the disk with one line "SHA-256 PATH" for each file that an archive has put there.
+const placedPrivateSums = "private-files.sums"
 
 const reasonNoPrivateFiles = "the keys and .env files of its commit are missing: they are secrets of the instance that was committed"
 
@@ -89,17 +93,32 @@ func (p *privateFiles) place() error {
 	return nil
 }
 
-// unpack leaves alone each path that the disk has changed: that version is newer than the commit.
+// unpack leaves alone each path that a program has changed. It replaces what an earlier archive has put there.
 func (p *privateFiles) unpack(archive *tar.Reader) error {
+	list, err := os.ReadFile(filepath.Join(p.disk, placedPrivateSums))
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	sums := string(list)
+	describe := func(name string) (line string, isFile bool) {
+		file := filepath.Join(p.disk, changedFiles, name)
+		if info, err := os.Lstat(file); err != nil || !info.Mode().IsRegular() {
+			return "", false
+		}
+		sum, err := hashFile(file)
+		return sum + " " + name + "\n", err == nil
+	}
 	for {
 		h, err := archive.Next()
 		if errors.Is(err, io.EOF) {
-			return nil
+			return replaceFile(filepath.Join(p.disk, placedPrivateSums), sums, 0o600)
 		} else if err != nil {
 			return err
 		}
 		name := path.Join("/", h.Name)
-		if isChanged(p.disk, name) {
+		if line, isFile := describe(name); isFile && strings.Contains(sums, line) {
+			sums = strings.Replace(sums, line, "", 1)
+		} else if isChanged(p.disk, name) {
 			continue
 		}
 		to := filepath.Join(p.root, name)
@@ -117,6 +136,9 @@ func (p *privateFiles) unpack(archive *tar.Reader) error {
 		}
 		if err != nil {
 			return err
+		}
+		if line, isFile := describe(name); isFile {
+			sums += line
 		}
 	}
 }

@@ -49,6 +49,30 @@ func TestPrivateFilesArePlacedOnce(t *testing.T) {
 	}
 }
 
+func TestPrivateFilesOfALaterCommitReplaceOnlyUneditedOnes(t *testing.T) {
+	disk := t.TempDir()
+	root := filepath.Join(disk, changedFiles)
+	boot := func(id, text string) {
+		var b bytes.Buffer
+		zipped := gzip.NewWriter(&b)
+		w := tar.NewWriter(zipped)
+		for _, name := range []string{"app/.env", "app/edited.key"} {
+			check(t, w.WriteHeader(&tar.Header{Name: name, Mode: 0o600, Size: int64(len(text)), Uid: os.Getuid(), Gid: os.Getgid()}))
+			_, err := w.Write([]byte(text))
+			check(t, err)
+		}
+		check(t, errors.Join(w.Close(), zipped.Close()))
+		p := &privateFiles{root: root, disk: disk}
+		check(t, errors.Join(p.receive([]guestwire.Secret{{Name: run.PrivateSecret(id, 0), Value: b.Bytes()}}), p.expect(id)))
+		hasText(t, text, root, "app/.env")
+	}
+	boot("0123456789abcdef", "tulip")
+	putFile(t, "renewed", root, "app/edited.key")
+	boot("fedcba9876543210", "rose")
+	boot("0123456789abcdef", "tulip") // a rollback
+	hasText(t, "renewed", root, "app/edited.key")
+}
+
 func TestOnlyAnEditedHostnameIsKept(t *testing.T) {
 	for _, c := range []struct{ given, file, want string }{
 		{"", "box\n", ""}, {"box", "", ""}, {"box", "box\n", ""}, {"box", "shop.example\n", "shop.example"}, {"box", "two words\n", ""},
