@@ -2,15 +2,18 @@ package build
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path"
 	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // maxAccountFile limits /etc/passwd and related files, which are read into memory.
@@ -28,6 +31,11 @@ type Changes struct {
 	Private *PrivateFiles
 	// OnFile, if not nil, is called for each file that becomes part of the layer.
 	OnFile func(name string, size int64, deleted bool)
+	// Committed are the images of the layers that earlier commits have made, the topmost first. The files that they
+	// have already are left out.
+	Committed []string
+
+	cacheDir string // as in Options
 }
 
 // ChangedFiles summarises the changes that went into a layer.
@@ -35,6 +43,7 @@ type ChangedFiles struct {
 	Files, Deleted int
 	Bytes          int64
 	Warnings       []string
+	Contents       []guestwire.PackFile // of the regular files and symbolic links
 }
 
 // accountFiles are the files whose lines begin with an account name.
@@ -45,9 +54,56 @@ func (c Changes) Summarize(changes io.Reader) (ChangedFiles, error) {
 	return c.writeLayerTar(io.Discard, changes)
 }
 
-// writeLayerTar converts a tar stream of an overlay's changes to the tar stream of a layer. The
-// names come from the guest, so it rejects any that lead outside the layer.
+// writeLayerTar converts a tar stream of an overlay's changes to the tar stream of a layer.
 func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
+	committed, err := readCommitted(c.Committed)
+	if err != nil {
+		return out, err
+	}
+	all := w
+	var spool *os.File // only the last entry tells what a folder or a hard link needs
+	if len(committed) > 0 && w != io.Discard {
+		if spool, err = CreateScratch(c.cacheDir); err != nil {
+			return out, err
+		}
+		defer func() { err = errors.Join(err, spool.Close(), os.Remove(spool.Name())) }()
+		all = spool
+	}
+	var entries []*layerEntry
+	if out, err = c.convert(all, r, func(e *layerEntry) { entries = append(entries, e) }); err != nil {
+		return out, err
+	}
+	omitCommitted(entries, committed)
+	for _, e := range entries {
+		if !e.isOmitted && !e.isDir() {
+			c.count(e, &out)
+		}
+	}
+	if spool == nil {
+		return out, nil
+	}
+	if _, err := spool.Seek(0, io.SeekStart); err != nil {
+		return out, err
+	}
+	return out, copyEntries(w, bufio.NewReader(spool), entries)
+}
+
+func (c Changes) count(e *layerEntry, out *ChangedFiles) {
+	switch e.Typeflag {
+	case tar.TypeReg, tar.TypeSymlink:
+		out.Files, out.Bytes = out.Files+1, out.Bytes+e.Size
+		out.Contents = append(out.Contents, guestwire.PackFile{Path: e.path(), Size: e.Size, Digest: e.digest})
+	case tar.TypeChar:
+		out.Deleted++
+	}
+	if c.OnFile != nil {
+		c.OnFile(e.path(), e.Size, e.Typeflag == tar.TypeChar)
+	}
+}
+
+// convert writes and visits each change that a layer may have. It returns only warnings. The names come from the guest,
+// so it rejects any that lead outside the layer.
+func (c Changes) convert(w io.Writer, r io.Reader, visit func(*layerEntry)) (out ChangedFiles, err error) {
 	in, to := tar.NewReader(r), tar.NewWriter(w)
 	left := map[string]bool{} // skipped files, which hard links may refer to
 	for {
@@ -109,14 +165,11 @@ func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err 
 				}
 				n.Size, body = int64(len(text)), bytes.NewReader(text)
 			}
-			out.Files++
-			out.Bytes += n.Size
 		case tar.TypeDir:
 			n.Name += "/"
 		case tar.TypeSymlink:
 			n.Linkname = h.Linkname
 			n = squashfs.KeepLinkTarget(n)
-			out.Files++
 		case tar.TypeLink:
 			n.Linkname, n.PAXRecords = path.Clean(h.Linkname), nil
 			if left[n.Linkname] {
@@ -125,26 +178,24 @@ func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err 
 			}
 		case tar.TypeFifo:
 		case tar.TypeChar:
-			if h.Devmajor != 0 || h.Devminor != 0 {
+			if h.Devmajor != 0 || h.Devminor != 0 { // else an overlay whiteout
 				out.addWarning("/%s is a device and is left out", name)
 				continue
 			}
-			out.Deleted++ // an overlay whiteout
 		default:
 			out.addWarning("/%s is neither a file nor a folder and is left out", name)
 			continue
 		}
-		if c.OnFile != nil && h.Typeflag != tar.TypeDir {
-			c.OnFile("/"+name, n.Size, h.Typeflag == tar.TypeChar)
+		e := &layerEntry{Header: n}
+		if err = to.WriteHeader(n); err == nil && n.Typeflag == tar.TypeReg {
+			e.digest, err = guestwire.DigestOfContent(func(sum io.Writer) (int64, error) { return io.Copy(io.MultiWriter(to, sum), body) })
+		} else if n.Typeflag == tar.TypeSymlink {
+			e.digest = guestwire.DigestOfLink(n.Linkname)
 		}
-		if err := to.WriteHeader(n); err != nil {
+		if err != nil {
 			return out, fmt.Errorf("/%s: %w", name, err)
 		}
-		if n.Size > 0 {
-			if _, err := io.Copy(to, body); err != nil {
-				return out, fmt.Errorf("/%s: %w", name, err)
-			}
-		}
+		visit(e)
 	}
 }
 

@@ -5,8 +5,15 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"os"
+	"os/exec"
+	"path"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/packing/squashfs"
 )
 
 type changed struct {
@@ -33,6 +40,57 @@ func changesOf(t *testing.T, list ...changed) io.Reader {
 		t.Fatal(err)
 	}
 	return &b
+}
+
+// A VM keeps its files after a commit, so each later reading has them again.
+func TestALayerOmitsWhatEarlierCommitsHave(t *testing.T) {
+	if _, err := exec.LookPath("mksquashfs"); err != nil || os.Getuid() != 0 {
+		t.Skip("needs root and squashfs-tools")
+	}
+	file := func(name, text string) changed { return changed{tar.Header{Name: name, Mode: 0o644}, text} }
+	other := func(kind byte, name, target string) changed {
+		return changed{tar.Header{Name: name, Typeflag: kind, Mode: 0o755, Linkname: target}, ""}
+	}
+	opaque := other(tar.TypeDir, "dist/", "")
+	opaque.header.PAXRecords = map[string]string{opaqueRecord: "y"}
+	disk := []changed{
+		file("a", "one"), other(tar.TypeLink, "b", "a"), opaque, file("dist/x", "x"), file("dist/y", "y"),
+		other(tar.TypeChar, "gone", ""), other(tar.TypeSymlink, "link", "a"), file("note", "one"),
+	}
+	c := Changes{cacheDir: t.TempDir()}
+	for _, step := range []struct {
+		edit func()
+		want string
+	}{
+		{func() {}, "a b dist! dist/x dist/y gone link note"},
+		{func() {}, "dist"},
+		{func() { disk[7].text, disk[3].header.Mode = "two", 0o600 }, "dist dist/x note"},
+		{func() { disk[7].text = "one" }, "dist note"},
+		{func() { disk = append(disk, other(tar.TypeLink, "twin", "a")) }, "a b dist twin"},
+		{func() { disk = slices.Delete(disk, 4, 5) }, "dist! dist/x"},
+		{func() {}, "dist"},
+	} {
+		step.edit()
+		image, err := os.CreateTemp(c.cacheDir, "")
+		must(t, err)
+		var files ChangedFiles
+		must(t, errors.Join(squashfs.Write(image, 1, func(w io.Writer) (err error) {
+			files, err = c.writeLayerTar(w, changesOf(t, disk...))
+			return err
+		}), image.Close()))
+		var got []string
+		must(t, squashfs.List(image.Name(), func(h *tar.Header) error {
+			got = append(got, path.Clean(h.Name)+strings.Repeat("!", len(h.PAXRecords[opaqueRecord])))
+			return nil
+		}))
+		if strings.Join(got, " ") != step.want || (files.Files+files.Deleted == 0) != (step.want == "dist") {
+			t.Fatalf("the layer has %q, want %q; the summary is %+v", got, step.want, files)
+		}
+		if preview, err := c.Summarize(changesOf(t, disk...)); err != nil || !reflect.DeepEqual(preview, files) {
+			t.Fatalf("a dry run finds %+v, want %+v: %v", preview, files, err)
+		}
+		c.Committed = slices.Insert(c.Committed, 0, image.Name())
+	}
 }
 
 // The layer omits the files that the guest writes itself, its logins and all passwords.

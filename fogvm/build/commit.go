@@ -26,6 +26,7 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 	}
 	defer func() { err = errors.Join(err, f.Close(), os.RemoveAll(f.Name())) }() // AddImage may have moved it
 	image, root, sum := f.Name(), o.Root, sha256.New()
+	o.Changes.cacheDir = o.CacheDir
 	err = o.Squash.Write(ctx, f, time.Now().Unix(), func(w io.Writer) (err error) {
 		if files, err = o.Changes.writeLayerTar(io.MultiWriter(sum, w), changes); err != nil {
 			return err
