@@ -69,7 +69,7 @@ func (a *agent) mountServices(cfg guestwire.Config) error {
 }
 
 func (a *agent) mountServiceRoot(s guestwire.Service, lowers, serials []string) error {
-	disk, home := filepath.Join(serviceDisks, s.Name), filepath.Join(servicesHome, s.Name)
+	disk, home := filepath.Join(serviceDisks, folderOf(s)), filepath.Join(servicesHome, s.Name)
 	upper, work := filepath.Join(disk, written.UpperFolder), filepath.Join(disk, "work")
 	if err := errors.Join(os.MkdirAll(upper, 0o755), os.MkdirAll(work, 0o755), os.Chmod(disk, 0o700)); err != nil {
 		return err

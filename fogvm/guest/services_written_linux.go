@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"errors"
 	"io/fs"
 	"os"
@@ -18,6 +19,9 @@ const (
 	serviceDisks = guestwire.DiskHome + "/services"
 	writtenFile  = "written"
 )
+
+// folderOf returns the name of a service's folder in serviceDisks.
+func folderOf(s guestwire.Service) string { return cmp.Or(s.Folder, s.Name) }
 
 // readServicesWritten returns what each folder in disks had when its service last ran.
 func readServicesWritten(disks string) (map[string]codes.Written, error) {
@@ -43,9 +47,9 @@ func (g *serviceGroup) noteWritten(m *member, s guestwire.Status) codes.Written 
 	if s.Written != "" {
 		m.isWriting = !s.HasWrittenAll
 	}
-	if s.Written != "" && s.Written != g.written[m.Name] {
-		g.written[m.Name] = s.Written
-		g.vm.warnOfDisk(writeFile(filepath.Join(serviceDisks, m.Name, writtenFile), string(s.Written), 0o600))
+	if folder := folderOf(*m.Service); s.Written != "" && s.Written != g.written[folder] {
+		g.written[folder] = s.Written
+		g.vm.warnOfDisk(writeFile(filepath.Join(serviceDisks, folder, writtenFile), string(s.Written), 0o600))
 	}
 	level := codes.WrittenNothing
 	for _, other := range g.written { // any order: With is commutative

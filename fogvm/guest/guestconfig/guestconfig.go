@@ -184,6 +184,10 @@ const serviceVariable = "FORM_SERVICE"
 // guestServices returns the configuration of each service that shares the VM, as if it had its own instance.
 func guestServices(s *crdt.Spec, root *rootnode.Root, slot int) (out []guestwire.Service) {
 	known := names.Services(s.Name, s.Env)
+	var folders map[string]string
+	if at := slices.IndexFunc(root.Run.Labels, func(l rootnode.EnvVar) bool { return l.Key == guestwire.ServiceFoldersLabel }); at >= 0 {
+		folders = guestwire.ParseServiceFolders(root.Run.Labels[at].Value)
+	}
 	for i, service := range root.Run.Services {
 		spec, alone := *s, root.ServiceAlone(&root.Run.Services[i])
 		if at := slices.IndexFunc(known, func(n names.Service) bool { return n.Name == service.Name && n.Instance != "" }); at >= 0 {
@@ -195,7 +199,7 @@ func guestServices(s *crdt.Spec, root *rootnode.Root, slot int) (out []guestwire
 		out = append(out, guestwire.Service{
 			Name: service.Name, Layers: service.Layers, DependsOn: service.DependsOn, Network: service.Network, Job: service.Job,
 			Own: root.IsNamedAfter(service.Name), Stopped: slices.Contains(strings.Split(s.Env[guestwire.StoppedVariable], ","), service.Name),
-			Config: guestConfig(&spec, alone, slot),
+			Folder: folders[service.Name], Config: guestConfig(&spec, alone, slot),
 		})
 		out[i].Config.ImagePorts = imagePorts(root, service.Name)
 	}

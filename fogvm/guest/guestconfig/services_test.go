@@ -25,6 +25,10 @@ func TestServicesArriveInTheGuest(t *testing.T) {
 	if want := "[shop-init [1] true false false  [] [migrate] [] init\n shop-web [0 1] false true true init [{init completed false}] [] [] web\n]"; fmt.Sprint(got) != want {
 		t.Errorf("got %q, want %q", fmt.Sprint(got), want)
 	}
+	root.Run.Labels = []rootnode.EnvVar{{Key: guestwire.ServiceFoldersLabel, Value: "init=../x web=site"}}
+	if s := guestConfig(spec, root, 0).Services; s[0].Folder != "" || s[1].Folder != "site" {
+		t.Errorf("the folders are %q and %q, want only site", s[0].Folder, s[1].Folder)
+	}
 	if g := guestConfig(&crdt.Spec{HeldFor: []string{"key"}}, root, 0); len(g.Services) > 0 {
 		t.Error("the services of a held instance run")
 	}

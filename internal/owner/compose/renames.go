@@ -63,11 +63,15 @@ func NameService(cfg store.RunConfig, service string) store.RunConfig {
 // followRenamedMembers gives the anonymous volumes of a service that has left the file to the new service of its VM
 // that has one of its other mounts.
 func (t *translator) followRenamedMembers(vm *SharedVM, homes []*home, services []string, mountsOf map[string][]sourceMount) {
+	vm.heirsOfMounts = map[string]string{}
 	newcomers := lists.Filter(services, func(name string) bool { return vm.previous.FindService(name) == nil })
 	for _, old := range vm.previous.Services {
 		mounted := lists.Filter(homes, func(h *home) bool { return !h.isAnonymous() && len(h.listTargets(old.Run)) > 0 })
 		if slices.Contains(t.out.DeclaredInstances, run.ServiceInstance(t.out.Name, old.Name)) {
 			continue
+		}
+		if !isCopyIn(vm.previous, old.Name) {
+			vm.vanished = append(vm.vanished, old.Name)
 		}
 		at := slices.IndexFunc(newcomers, func(name string) bool {
 			return slices.ContainsFunc(mounted, func(h *home) bool { return mountsAt(mountsOf[name], h, h.listTargets(old.Run)) }) &&
@@ -81,6 +85,7 @@ func (t *translator) followRenamedMembers(vm *SharedVM, homes []*home, services 
 				h.name = anonymousName(newcomers[at], "") + target
 			}
 		}
+		vm.heirsOfMounts[old.Name] = newcomers[at]
 		newcomers = slices.Delete(newcomers, at, at+1)
 	}
 }

@@ -23,6 +23,10 @@ type SharedVM struct {
 	previous store.RunConfig // of Instance; may be zero
 	data     *Service        // has the homes and volumes of all members
 	dormant  []*home         // the homes of previous that no mount reaches
+	// vanished are the services of previous that have left the file. heirsOfMounts has the new service that mounts the
+	// data of such a one.
+	vanished      []string
+	heirsOfMounts map[string]string
 }
 
 // serviceSets is a partition of services. It maps each to the one that stands for its set.

@@ -128,6 +128,7 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 		r.Findings, r.needsInputs = append(r.Findings, p.Findings...), r.needsInputs || p.needsInputs
 		r.Run.Labels = append(r.Run.Labels, lists.Filter(p.Run.Labels, isLaterLabel)...)
 	}
+	r.Run.Labels = append(r.Run.Labels, s.vm.chooseFolders(r.Run)...)
 	r.Run.Expose = placeSSHLast(r.Run.Expose)
 	r.divideStopTime()
 	shown := strings.Join(names, ", ")

@@ -8,6 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
 )
@@ -117,6 +118,41 @@ func TestRenamedMemberKeepsTheVolumeOfItsImage(t *testing.T) {
 	after := releaseAll(t, sharingFile(fmt.Sprintf(file, "a"), fmt.Sprintf(file, "c")), before, "bc")
 	if was := findData(before, "b", "/image"); was == "" || findData(after, "c", "/image") != was {
 		t.Errorf("b had %q, and the packs are %v", was, describePacks(after))
+	}
+}
+
+func TestRenamedMemberKeepsItsFilesOutsideVolumes(t *testing.T) {
+	const db = "a: {volumes: [aa:/data], command: db}"
+	for name, steps := range map[string][]struct{ services, folders string }{
+		"by its mount, and back": {
+			{"b: {volumes: [aa:/data], command: one}", ""},
+			{"c: {volumes: [aa:/data], command: two}", "b=c c=b"},
+			{"c: {volumes: [aa:/data], command: two}; b: {volumes: [aa:/data]}", "b=c c=b"},
+			{"d: {volumes: [aa:/data], command: two}; b: {volumes: [aa:/data]}", "b=c c=d d=b"},
+		},
+		"by its command, with its replicas": {
+			{"b: {network_mode: 'service:a', scale: 2}", ""},
+			{"c: {network_mode: 'service:a', scale: 2}", "b=c b-2=c-2 c=b c-2=b-2"},
+			{"b: {network_mode: 'service:a', scale: 2}", ""},
+		},
+		"two at once": {
+			{"b: {volumes: [aa:/data], command: one}; c: {volumes: [aa:/data], command: two}", ""},
+			{"d: {volumes: [aa:/data], command: two}; e: {volumes: [aa:/data], command: one}", "b=e c=d d=c e=b"},
+		},
+		"a service that returns has its own": {
+			{"b: {volumes: [aa:/data]}; c: {volumes: [aa:/data]}", ""},
+			{"c: {volumes: [aa:/data]}", ""},
+			{"b: {volumes: [aa:/data]}", ""},
+		},
+	} {
+		var packs map[string]*store.Root
+		for _, step := range steps {
+			file := sharingFile(append(strings.Split(step.services, "; "), db)...)
+			for range 2 {
+				packs = releaseAll(t, file, packs, "")
+				expectEqual(t, name+": "+step.services, labelOf(packs["shop-a"].Run, guestwire.ServiceFoldersLabel), step.folders)
+			}
+		}
 	}
 }
 

@@ -4,8 +4,10 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/store/run"
 )
@@ -21,8 +23,35 @@ type Service struct {
 	// Own is set for the service that the instance is named after. It gets the secrets with plain names.
 	Own bool `json:"own,omitempty"`
 	// Stopped means that the owner has stopped this service alone.
-	Stopped bool   `json:"stopped,omitempty"`
-	Config  Config `json:"config"`
+	Stopped bool `json:"stopped,omitempty"`
+	// Folder has the service's files on the VM's disk; "" means Name.
+	Folder string `json:"folder,omitempty"`
+	Config Config `json:"config"`
+}
+
+// ServiceFoldersLabel is the key of a pack label with the result of FormatServiceFolders.
+const ServiceFoldersLabel = "formation.service-folders"
+
+// FormatServiceFolders encodes the Service.Folder of each service's name.
+func FormatServiceFolders(folders map[string]string) string {
+	var words []string
+	for _, name := range slices.Sorted(maps.Keys(folders)) {
+		if folders[name] != name {
+			words = append(words, name+"="+folders[name])
+		}
+	}
+	return strings.Join(words, " ")
+}
+
+// ParseServiceFolders reverses FormatServiceFolders. It skips a folder that is no plain name.
+func ParseServiceFolders(text string) map[string]string {
+	folders := map[string]string{}
+	for word := range strings.FieldsSeq(text) {
+		if name, folder, _ := strings.Cut(word, "="); folder != "" && folder != "." && folder != ".." && !strings.Contains(folder, "/") {
+			folders[name] = folder
+		}
+	}
+	return folders
 }
 
 // Member is what the agent of a Service must know about its place in the VM.

@@ -198,3 +198,36 @@ func TestE2ESharedVM(t *testing.T) {
 	expect("album-web: updated", "up", "-d", "--remove-orphans")
 	inside("web", "photo", "cat /pictures/upload")
 }
+
+func TestE2ERenameInASharedVM(t *testing.T) {
+	testtier.NeedAll(t)
+	t.Parallel()
+	if !hasRealVMs(t) {
+		t.Skip("needs guests")
+	}
+	base, registry := requireEnv(t, "FORMATION_BASE"), imagetest.NewRegistry()
+	t.Cleanup(registry.Close)
+	imagetest.Must(registry.Push("library/app:latest", imagetest.Must(imagetest.Musl())))
+	f := newFleet(t, 1, "--mesh", "userspace")
+	u, file := f.as(f.nodes[0]), filepath.Join(t.TempDir(), "compose.yaml")
+	u.extra = append(u.extra, packer.MirrorsVariable+"=*="+registry.Host, "COMPOSE_FILE="+file)
+	u.must("kit", "init", "--yes", "--no-password")
+	u.must("base", "import", base)
+	up := func(services ...string) {
+		text := "name: shop\nvolumes: {data: {x-formation: {size: 1G}}}\nservices:\n"
+		for _, name := range services {
+			text += "  " + name + ": {image: app, command: sleep 1d, volumes: [data:/data], mem_limit: 64m}\n"
+		}
+		writeProjectFile(t, file, text)
+		u.must("up", "-d", "--remove-orphans")
+	}
+	up("db", "worker")
+	u.must("exec", "shop-worker", "--", "sh", "-c", "echo kept >/note")
+	up("db", "jobs")
+	up("db", "jobs", "worker")
+	for service, want := range map[string]string{"jobs": "kept", "worker": "none"} {
+		if got := lastLine(u.must("exec", "shop-"+service, "--", "sh", "-c", "cat /note || echo none")); got != want {
+			t.Errorf("%s has %q, want %q", service, got, want)
+		}
+	}
+}
