@@ -26,7 +26,7 @@ func newCommitCommand(a *app) *cobra.Command {
 files and accounts. If there are several replicas, name one, as in web/0, or give its
 mesh address. The command prints the new pack's CID and updates the replicas one at a time,
 each after the previous one is ready. If the first one fails, the instance returns to its
-old pack and the edited replica to its old disk, so that you can fix it and commit again.
+old pack. The edited replica keeps its edits, so that you can fix them and commit again.
 
 Every member of the network can read a pack. So files that look like credentials, such as
 private keys and .env files, become secrets of the instance, and the replicas get them at
@@ -40,8 +40,9 @@ The app is paused, for at most a minute, while the changes are copied on the rep
 disk. If the disk is more than half full, the pause also covers the transfer. --no-pause
 keeps the app running; in that case, stop any database by hand first.
 
-The replicas start with new disks. Anything that they wrote after the commit stays on the
-old disks, which are kept for a week; form disk ls lists them.
+The replicas keep their disks, as at any release. So the edited replica keeps its files also
+after form rollback. If another replica has data in a file that the commit changes, the
+command refuses, unless you add --keep-disk.
 
 form ship and form up keep the commits while the image and the source are unchanged. Otherwise
 they refuse, until you add --drop-commits.
@@ -59,6 +60,7 @@ history lists both, and form update switches between them.`,
 	c.Flags().StringArrayVar(&r.Include, "include", nil, "put this file or folder into the pack even if it looks like a credential (repeatable)")
 	c.Flags().BoolVar(&r.Reveal, "reveal", false, "commit a confidential instance, although its hosts can read the pack")
 	c.Flags().BoolVar(&r.NoPause, "no-pause", false, "keep the app running while the changes are read")
+	c.Flags().BoolVar(&r.KeepDisk, "keep-disk", false, "if another replica has stored data in a changed file, keep its version instead of refusing")
 	c.Flags().DurationVar(&r.ReadyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
 	return c
 }

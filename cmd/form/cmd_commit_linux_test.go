@@ -2,14 +2,21 @@ package main
 
 import (
 	"encoding/json"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/rollback"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/protocol/release"
+	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )
 
@@ -68,6 +75,55 @@ func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
 	}
 }
 
+func TestCommitAndItsRollbacksKeepTheDisk(t *testing.T) {
+	skipUnlessCanCommit(t)
+	h := newDataHome(t)
+	disk := release.DiskOf(h.named("web"))
+	h.daemon.disks = []api.Disk{{Name: disk, State: api.DiskInUse, HasData: true}}
+	for _, undo := range [][]string{{"rollback", "web"}, {"disk", "rollback", "web"}} {
+		committed := strings.TrimSpace(h.succeeds("commit", "web"))
+		w := h.shelf()
+		image := imagetest.Must(w.s.Path(imagetest.Must(w.s.Pack(t.Context(), cid.MustParse(committed))).Layers[0]))
+		w.close()
+		if s := h.named("web"); s.Pack != committed || release.DiskOf(s) != disk {
+			t.Fatalf("after the commit, web has the pack %s and the disk %s, want %s and %s", s.Pack, release.DiskOf(s), committed, disk)
+		}
+		if want := guestwire.NoteOwnLayerCommand(filepath.Base(image)); len(h.noted) == 0 || !slices.Equal(h.noted[len(h.noted)-1], want) {
+			t.Errorf("the guest has run %q, want %q", h.noted, want)
+		}
+		if code, _, talk := h.form("commit", "web"); code != api.ExitFailed || !strings.Contains(talk, "nothing has changed") {
+			t.Errorf("a second commit of the same files: exit %d: %s", code, talk)
+		}
+		must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Holds: []string{h.pack, committed}}))
+		code, _, talk := h.form(undo...)
+		if s := h.named("web"); code != api.ExitOK || s.Pack != h.pack || release.DiskOf(s) != disk || !strings.Contains(talk, "keeps them as its data") {
+			t.Fatalf("form %s: exit %d, with the disk %s: %s", undo, code, release.DiskOf(s), talk)
+		}
+	}
+}
+
+func TestCommitRefusesToHideItsFilesBehindTheDataOfAnotherReplica(t *testing.T) {
+	skipUnlessCanCommit(t)
+	h := newDataHome(t, "--replicas", "2")
+	h.daemon.claims = func(s crdt.Spec) (claims []crdt.Claim) {
+		for slot := range 2 {
+			claims = append(claims, crdt.Claim{Node: stmt.KeyOf(testKey(9)), Slot: slot, Pack: s.Pack, SpecGeneration: s.Generation,
+				Phase: crdt.ClaimRunning, Ready: true, StartedAt: 1, Written: codes.WrittenData})
+		}
+		return claims
+	}
+	h.data = map[int]string{0: "/one", 1: "/two"}
+	for _, command := range []string{"commit web/0 --dry-run", "commit web/0"} {
+		code, _, talk := h.form(strings.Fields(command)...)
+		if code != api.ExitFailed || !strings.Contains(talk, `web/1: the app has written to "/two"`) || !strings.Contains(talk, "form commit web/0 --keep-disk") || h.named("web").Pack != h.pack {
+			t.Fatalf("form %s: exit %d: %s", command, code, talk)
+		}
+	}
+	if h.succeeds("commit", "web/0", "--keep-disk"); !h.named("web").Fallback.AllowsConflicts {
+		t.Error("the new guests would refuse the commit")
+	}
+}
+
 func TestCommitOfAReplacedReplicaNamesItsDisk(t *testing.T) {
 	skipUnlessCanCommit(t)
 	h := newDataHome(t)
@@ -94,7 +150,7 @@ func TestFailedCommitReturnsToWhatItReplaced(t *testing.T) {
 	}
 	before := h.named("web")
 	code, _, talk := h.form("commit", "web/0")
-	if s := h.named("web"); code != api.ExitFailed || !strings.Contains(talk, "the committed pack does not run") || s.Pack != h.pack || s.Disk != before.Disk || s.Replicas != 2 {
+	if s := h.named("web"); code != api.ExitFailed || !strings.Contains(talk, "the committed pack does not run") || s.Pack != h.pack || release.DiskOf(s) != release.DiskOf(before) || s.Replicas != 2 {
 		t.Errorf("exit %d: %s\n%+v", code, talk, s)
 	}
 }

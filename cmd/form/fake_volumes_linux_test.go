@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"log/slog"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -43,6 +45,8 @@ type dataHome struct {
 	whenRead func() // called once, while a guest's changes are read
 
 	edited map[string]string // a guest's changed files; nil: two empty ones
+	noted  [][]string        // each guestwire.NoteOwnLayerCommand
+	data   map[int]string    // the path at which a replica has data
 }
 
 func (h *dataHome) succeeds(args ...string) string {
@@ -222,6 +226,35 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 	if !acceptStream(c, &r) {
 		return
 	}
+	var command guestwire.ExecRequest
+	if err := json.Unmarshal(r.Exec, &command); err != nil {
+		h.t.Error(err)
+	}
+	exit := func() {
+		if guestwire.WriteFrame(c, guestwire.FrameExit, make([]byte, 4)) == nil {
+			_, _ = io.Copy(io.Discard, c) // until form hangs up
+		}
+	}
+	if command.Argv[0] == guestwire.FindConflictsName {
+		if guestwire.ReadPackFiles(readStdin(c), func(f guestwire.PackFile) error {
+			if f.Path != h.data[r.Slot] {
+				return nil
+			}
+			return guestwire.WriteFrame(c, guestwire.FrameStdout, []byte(strconv.Quote(f.Path)+"\n"))
+		}) == nil {
+			exit()
+		}
+		return
+	}
+	if slices.Contains(command.Argv, "noting") {
+		if h.step() == nil {
+			h.mu.Lock()
+			h.noted = append(h.noted, command.Argv)
+			h.mu.Unlock()
+			exit()
+		}
+		return
+	}
 	h.mu.Lock()
 	meanwhile, edited := h.whenRead, h.edited
 	h.whenRead = nil
@@ -249,11 +282,8 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 			return
 		}
 	}
-	if !send(files.Close()) {
-		return
-	}
-	if guestwire.WriteFrame(c, guestwire.FrameExit, make([]byte, 4)) == nil {
-		_, _ = io.Copy(io.Discard, c) // until form hangs up
+	if send(files.Close()) {
+		exit()
 	}
 }
 

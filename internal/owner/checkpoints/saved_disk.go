@@ -33,7 +33,7 @@ type Scope int
 
 const (
 	// ScopeUsual restores the disk, and keeps the release. It undoes commits,
-	// because they only moved changes from the disk into the pack.
+	// because they only copied changes from the disk into the pack.
 	ScopeUsual    Scope = iota
 	ScopeVolumes        // leaves disk and pack as they are
 	ScopeWithPack       // also undoes releases

@@ -1,6 +1,7 @@
 // Package commit turns the files that were changed in a guest into a new release.
 //
-// [Preview] ships nothing. [Run] fails if another release has replaced the one that it builds on.
+// The replicas keep their disks, as at any release. [Preview] ships nothing. [Run] fails if another release has
+// replaced the one that it builds on.
 package commit
 
 import (
@@ -20,7 +21,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/guests"
-	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/tasks"
@@ -43,6 +43,8 @@ type Request struct {
 	Include []string
 	Reveal  bool // commit a confidential guest, although hosts can read the pack
 	NoPause bool // the app keeps running while the changes are read
+	// KeepDisk lets the data of other replicas hide committed files. Otherwise such a conflict fails the commit.
+	KeepDisk bool
 	// ReadyWithin undoes the commit if a replica runs for so long without becoming ready. 0 means
 	// three times the last start-up time, and at least two minutes.
 	ReadyWithin time.Duration
@@ -112,8 +114,14 @@ func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err erro
 	if err != nil {
 		return cid.Undef, err
 	}
+	var root *store.Root
 	err = c.WithStore(ctx, func(s *store.Store) (err error) {
-		if id, err = commitChanges(ctx, c, s, r, parent); ctx.Err() != nil {
+		if id, err = commitChanges(ctx, c, s, r, parent); err == nil {
+			if root, err = s.Pack(ctx, id); err == nil {
+				err = noteOwnLayer(ctx, c, s, r, root)
+			}
+		}
+		if ctx.Err() != nil {
 			return cmp.Or(err, ctx.Err())
 		}
 		return errors.Join(checkNotReplaced(ctx, c, i, h, parent, err == nil), err)
@@ -121,11 +129,11 @@ func Run(ctx context.Context, c *client.Client, r Request) (id cid.Cid, err erro
 	if err != nil {
 		return cid.Undef, err
 	}
-	return id, rollOut(ctx, c, i, parent, id, r.ReadyWithin)
+	return id, rollOut(ctx, c, r, parent, id, root.Run.IsEphemeral())
 }
 
 // Preview lists the files that Run would include, and refuses what Run refuses. It does not pause the app. If only
-// Request.Reveal is missing, it returns the files with the refusal.
+// Request.Reveal or KeepDisk is missing, it returns the files with the refusal.
 func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, err error) {
 	if err := checkCommit(ctx, c, r); err != nil {
 		return found, err
@@ -138,29 +146,33 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 		return found, err
 	}
 	var root *store.Root
+	var files build.ChangedFiles
+	list := []ChangedFile{}
 	err = c.WithStore(ctx, func(s *store.Store) error {
 		parent, err := findParent(ctx, c, r.Instance, r.Replica)
 		if err == nil {
 			root, err = c.ReadPackRoot(ctx, s, parent)
 		}
-		return err
+		if err != nil || root == nil {
+			return cmp.Or(err, fmt.Errorf("the pack of %s is a base", r.Instance.Name))
+		}
+		if err := checkLayerLimit(r.Instance, root); err != nil {
+			return err
+		}
+		look := filter.changes(root)
+		look.OnFile = func(name string, size int64, deleted bool) {
+			list = append(list, ChangedFile{Path: name, Bytes: size, Deleted: deleted})
+		}
+		if look.Committed, err = listCommittedLayers(ctx, c, s, parent, root); err != nil {
+			return err
+		}
+		return readChanges(ctx, c, r.Instance, r.Replica, false, func(changes io.Reader) (err error) {
+			files, err = look.Summarize(changes)
+			return err
+		})
 	})
-	if err != nil || root == nil {
-		return found, cmp.Or(err, fmt.Errorf("the pack of %s is a base", r.Instance.Name))
-	}
-	if err := checkLayerLimit(r.Instance, root); err != nil {
-		return found, err
-	}
-	list, look := []ChangedFile{}, filter.changes(root)
-	look.OnFile = func(name string, size int64, deleted bool) {
-		list = append(list, ChangedFile{Path: name, Bytes: size, Deleted: deleted})
-	}
-	var files build.ChangedFiles
-	err = readChanges(ctx, c, r.Instance, r.Replica, false, func(changes io.Reader) (err error) {
-		files, err = look.Summarize(changes)
-		return err
-	})
-	if settings := root.Run.Settings; err == nil {
+	if err == nil {
+		settings := root.Run.Settings
 		if _, err = filter.finish(&settings); err == nil {
 			err = filter.checkNodes(ctx, c, r.Instance)
 		}
@@ -170,7 +182,7 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 	}
 	found = filter.summarize(files)
 	found.List = append(list, filter.kept...)
-	return found, refuseRevealing(c, r)
+	return found, cmp.Or(refuseRevealing(c, r), refuseConflicts(ctx, c, r, root, files))
 }
 
 // findParent returns the pack that a commit builds on.
@@ -192,8 +204,10 @@ func checkLayerLimit(i api.Instance, root *store.Root) error {
 }
 
 // rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
-func rollOut(ctx context.Context, c *client.Client, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
-	r := ship.Request{Pack: id, Instance: i.ID, NewDisk: true, Swap: &ship.Swap{From: parent}, ReadyWithin: cmp.Or(readyWithin, appinfo.ReadyLimit(i))}
+func rollOut(ctx context.Context, c *client.Client, asked Request, parent string, id cid.Cid, isEphemeral bool) error {
+	i := asked.Instance
+	r := ship.Request{Pack: id, Instance: i.ID, Swap: &ship.Swap{From: parent}, ReadyWithin: cmp.Or(asked.ReadyWithin, appinfo.ReadyLimit(i))}
+	r.KeepDisk = asked.KeepDisk && !isEphemeral // a guest would empty such a disk in place
 	done, err := ship.Run(ctx, c, r)
 	if err == nil {
 		err = await.Ready(ctx, c, i.ID, await.Release{Pack: done.Plan.Pack.String(), AtLeast: appinfo.CountHeldSlots(i), Within: r.ReadyWithin})
@@ -214,19 +228,21 @@ func rollOut(ctx context.Context, c *client.Client, i api.Instance, parent strin
 		return err
 	}
 	edited := plan.Incarnation(&done.Plan.Before, parent)
-	if left := checkEditsAtHand(ctx, c, i, edited); left != nil {
-		return errors.Join(left, err)
+	if isEphemeral { // the release has set that disk aside
+		if left := checkEditsAtHand(ctx, c, i, edited); left != nil {
+			return errors.Join(left, err)
+		}
 	}
 	progress.Warn(ctx, client.KindCommit, "the new pack does not run, so %s returns to its previous pack: %v", i.Name, err)
-	// The edited replica gets its edited disk back and may never become ready, so do not wait.
-	r.Pack, r.Swap = cid.MustParse(parent), &ship.Swap{From: id.String(), Disk: edited}
+	// The edited replica has its edits, and may never become ready, so do not wait.
+	r.Pack, r.KeepDisk, r.Swap = cid.MustParse(parent), !isEphemeral, &ship.Swap{From: id.String(), Disk: edited}
 	_, back := ship.Run(ctx, c, r)
 	if back == nil {
 		back = await.WarnShortage(ctx, c, i.ID)
 	}
 	return errors.Join(usererr.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
 		Hint("the edited replica keeps your edits; fix them and commit again").
-		Hint("or drop the edits (volumes stay, and the disks are kept for a week): {form update %s %s --new-disk}", i.Name, parent).
+		Hint("or start without the edits and all other files outside volumes (the disks are kept for a week): {form update %s %s --new-disk}", i.Name, parent).
 		Hint("the pack is kept: {form pack inspect %s}", id), back)
 }
 
@@ -259,8 +275,9 @@ func checkNotReplaced(ctx context.Context, c *client.Client, i api.Instance, h c
 	if err != nil || now.Pack == parent {
 		return err
 	}
-	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.Text).
-		Hint("when that has finished, restore the disk and commit again: {form disk restore %s}", i.Name)
+	return usererr.Errorf(api.ExitFailed, "another commit or release is replacing %s; nothing was committed", h.Text).
+		Hint("when that has finished, commit again: {form commit %s}", h.Text).
+		Hint("if that release has replaced the disk, first get it back: {form disk restore %s}", i.Name)
 }
 
 func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts Request, onto string) (id cid.Cid, err error) {
@@ -287,6 +304,9 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 	}
 	defer done()
 	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.Message, Store: s, Key: filter.key, CacheDir: p.CacheDir, Changes: filter.changes(root)}
+	if o.Changes.Committed, err = listCommittedLayers(ctx, c, s, onto, root); err != nil {
+		return cid.Undef, err
+	}
 	if o.Squash, err = p.LayerWriter(); err != nil {
 		return cid.Undef, err
 	}
@@ -310,10 +330,12 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 		for _, w := range filter.summarize(files).Warnings {
 			progress.Warn(ctx, client.KindCommit, "%s", w)
 		}
-		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
-			Hint("changes from before the last commit or release are on an earlier disk: {form disk ls %s}", i.Name)
+		return cid.Undef, usererr.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name)
 	case err != nil:
 		return cid.Undef, explainPrivateError(err, h)
+	}
+	if err := refuseConflicts(ctx, c, opts, root, files); err != nil {
+		return cid.Undef, err
 	}
 	if err := storePrivateFiles(ctx, c, i, filter.secrets, root.Run.PrivateFiles); err != nil {
 		return cid.Undef, err
@@ -365,30 +387,6 @@ func refuseRevealing(c *client.Client, r Request) error {
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "%s is confidential, and a commit would put its changed files into a pack, which its hosts can read; nothing was committed", spec.Name).
 		Hint("to list those files: {form commit %s --dry-run}", spec.Name).Hint("if they may be read, add --reveal")
-}
-
-// checkEditsAtHand fails if a replica with copies cannot return to the disk that it had before a commit,
-// because it has left its node since.
-func checkEditsAtHand(ctx context.Context, c *client.Client, before api.Instance, disk string) error {
-	i, err := c.API().Instance(ctx, before.ID)
-	if err != nil || !i.HasCopies() {
-		return err
-	}
-	for _, was := range before.Replicas {
-		now, silent := c.VolumeReplica(ctx, i, was.Slot)
-		if now.Node == was.Node && silent == nil {
-			continue
-		}
-		disks, err := c.SurveyDisks(ctx, i, false, client.SurveyTimeout)
-		if err != nil {
-			return err
-		}
-		if node := c.NodeName(ctx, was.Node); !client.HasDisk(disks.Disks, now, disk) {
-			e := usererr.Errorf(api.ExitFailed, "the committed pack does not run, and %s stays with it: the earlier disk of replica %d, with any edits, is on %s, which no longer runs the replica", i.Name, was.Slot, node)
-			return hosting.HintMoveBack(ctx, c, e, i, was.Slot, was.Node, "").Hint("then return to that disk: {form disk restore %s %s}", i.Name, disk)
-		}
-	}
-	return nil
 }
 
 // refuseSharedCommit fails for a VM with services, whose changes belong to several images.

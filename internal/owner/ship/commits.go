@@ -41,7 +41,7 @@ func parentOf(ctx context.Context, c *client.Client, s *store.Store, commit *sto
 }
 
 // checkCommits refuses a release that lacks commits of the one in use, unless the owner gives them up. Only the
-// committed pack has those files, and they may be the app's data.
+// disk that was committed has those files too.
 func (pl *planner) checkCommits(ctx context.Context) error {
 	p := pl.plan
 	inUse := pl.serving.ReplacedBy(p.Before, p.Pack.String())
@@ -58,7 +58,7 @@ func (pl *planner) checkCommits(ctx context.Context) error {
 			Hint("to see them: {form pack history %s}", inUse.Name).
 			Hint("once the source has all of them that you need, add --drop-commits")
 	}
-	progress.Note(ctx, client.KindCommit, "this release discards %s\nhint: to run the committed pack again: {form update %s %s}", lost, inUse.Name, inUse.Pack)
+	progress.Note(ctx, client.KindCommit, "this release discards %s; a disk that was committed keeps its own files\nhint: to run the committed pack again: {form update %s %s}", lost, inUse.Name, inUse.Pack)
 	return nil
 }
 

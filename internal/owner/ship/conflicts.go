@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/packing/squashfs"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -31,53 +32,80 @@ const conflictsTimeout = time.Minute
 
 // refuseConflicts fails if a guest knows of a conflict. One that cannot be asked leaves the check to its successor.
 func (pl *planner) refuseConflicts(ctx context.Context) error {
-	replicas := lists.Filter(pl.now.Replicas, func(r api.Replica) bool { return r.Written != "" && guests.MayBeAsked(r) })
-	if !pl.disk.hasNewFiles || pl.request.KeepDisk || len(replicas) == 0 {
+	if !pl.disk.hasNewFiles || pl.request.KeepDisk {
 		return nil
 	}
-	replicas = lists.Filter(replicas, func(r api.Replica) bool { return guests.AskWritten(ctx, pl.c, pl.now, r) == codes.WrittenData })
-	present := pl.c.FindRoot(ctx, pl.store, pl.inUse.Pack)
-	if present == nil || len(replicas) == 0 {
-		return ctx.Err()
+	name, paths := FindConflictsWithPack(ctx, pl.c, pl.store, pl.now, pl.inUse.Pack, pl.plan.Root)
+	if len(paths) > 0 {
+		return conflictError(name, paths, pl.plan.Root.Run.Project != "")
 	}
-	root := pl.plan.Root
-	if len(root.Run.Services) == 0 {
-		return pl.askForConflicts(ctx, pl.now, replicas, root, present)
+	return ctx.Err()
+}
+
+// FindConflictsWithPack returns the first instance or service whose data would hide files of root, and those paths. inUse
+// is the pack that runs. It finds none unless s has the new layers. Neither does it for a commit: only the new guest
+// can tell whether that has come from its own disk.
+func FindConflictsWithPack(ctx context.Context, c *client.Client, s *store.Store, i api.Instance, inUse string, root *store.Root) (name string, paths []string) {
+	if root.Parent != nil {
+		return "", nil
 	}
-	for n, s := range root.Run.Services {
-		if service, had := appinfo.AsService(pl.now, s.Name), present.Run.FindService(s.Name); service.Service != "" && had != nil {
-			if err := pl.askForConflicts(ctx, service, replicas, root.ServiceAlone(&root.Run.Services[n]), present.ServiceAlone(had)); err != nil {
-				return err
+	replicas := ListReplicasWithData(ctx, c, i, i.Replicas)
+	if len(replicas) == 0 {
+		return "", nil
+	}
+	ask := func(i api.Instance, next, present *store.Root) []string {
+		files, err := listNewFiles(s, next, present)
+		if err != nil || len(files) == 0 {
+			c.Logger().Debug("no new files are compared with the app's data", "instance", i.Name, "err", err)
+			return nil
+		}
+		_, paths := FindConflicts(ctx, c, i, replicas, files)
+		return paths
+	}
+	present := c.FindRoot(ctx, s, inUse)
+	if present == nil {
+		return "", nil
+	} else if len(root.Run.Services) == 0 {
+		return i.Name, ask(i, root, present)
+	}
+	for n, next := range root.Run.Services {
+		if service, had := appinfo.AsService(i, next.Name), present.Run.FindService(next.Name); service.Service != "" && had != nil {
+			if paths := ask(service, root.ServiceAlone(&root.Run.Services[n]), present.ServiceAlone(had)); len(paths) > 0 {
+				return service.Name, paths
 			}
 		}
 	}
-	return nil
+	return "", nil
 }
 
-func (pl *planner) askForConflicts(ctx context.Context, i api.Instance, replicas []api.Replica, next, present *store.Root) error {
-	files, err := listNewFiles(pl.store, next, present)
-	if err != nil || len(files) == 0 {
-		pl.c.Logger().Debug("no new files are compared with the app's data", "instance", i.Name, "err", err)
-		return nil
-	}
+// ListReplicasWithData returns those of some replicas whose guests can be asked, and have data.
+func ListReplicasWithData(ctx context.Context, c *client.Client, i api.Instance, replicas []api.Replica) []api.Replica {
+	return lists.Filter(replicas, func(r api.Replica) bool {
+		return r.Written != "" && guests.MayBeAsked(r) && guests.AskWritten(ctx, c, i, r) == codes.WrittenData
+	})
+}
+
+// FindConflicts returns the first of some replicas whose data would hide one of files, and its sorted paths. files has
+// the lines of guestwire.WritePackFile.
+func FindConflicts(ctx context.Context, c *client.Client, i api.Instance, replicas []api.Replica, files []byte) (slot int, paths []string) {
 	for _, r := range replicas {
 		ask, cancel := context.WithTimeout(ctx, conflictsTimeout)
-		paths, err := guests.FindConflicts(ask, pl.c, i, r, files)
+		paths, err := guests.FindConflicts(ask, c, i, r, files)
 		cancel()
 		if err != nil {
-			pl.c.Logger().Debug("cannot ask a guest for conflicts", "instance", i.Name, "err", err)
+			c.Logger().Debug("cannot ask a guest for conflicts", "instance", i.Name, "err", err)
 		} else if len(paths) > 0 {
-			return conflictError(i.Name, paths, next.Run.Project != "")
+			slices.Sort(paths)
+			return r.Slot, paths
 		}
 	}
-	return ctx.Err()
+	return 0, nil
 }
 
 // maxHintedPaths keeps a hint readable.
 const maxHintedPaths = 10
 
 func conflictError(name string, paths []string, isCompose bool) error {
-	slices.Sort(paths)
 	e := usererr.Errorf(api.ExitFailed, "%s: %s; nothing was changed", name, guestwire.DescribeConflicts(paths)).
 		Hint("to keep the app's data, leave that out of the pack, as with a line in .dockerignore or .formignore")
 	e.Hint("or keep the app's version this time: --keep-disk")
