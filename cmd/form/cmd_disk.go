@@ -100,8 +100,8 @@ func newDiskRollbackCommand(a *app) *cobra.Command {
 		Use: "rollback INSTANCE [N]", Short: "return to the previous pack with other files",
 		Long: `Undoes the last release that changed the files or replaced the disks, or the last N such releases.
 A second rollback undoes the first. The replicas keep their disks, unless the release had replaced
-them: then the earlier disks return, and the current ones are set aside for a week. Rolling back
-a commit uses empty disks, because the old disks contain the committed changes.
+them: then the earlier disks return, and the current ones are set aside for a week. After the
+rollback of a commit, the replica that was committed still has those changes on its disk.
 
 form pack history shows where each N leads. Variables and secrets go back only from a release
 that is undone or not yet ready. To return to a whole release, use form rollback.
@@ -132,6 +132,7 @@ the node still has it. Their current content becomes a checkpoint.`,
 		},
 	}
 	wait.addDefaultFlags(c.Flags())
+	c.Flags().BoolVar(&r.KeepDisk, "keep-disk", false, "if that pack changes a file in which the app has stored data, keep the app's version instead of refusing")
 	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the data too, in the volumes and on the disk")
 	return c
 }

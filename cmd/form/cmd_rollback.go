@@ -24,7 +24,8 @@ These stay as they are: a secret that you have changed with form secret since th
 password, hosts, copies, backups, and the jobs and domains that you added by command.
 
 The data does not change, unless you add --volumes. Volumes and disk then return to their last
-checkpoint of that release, and their present content becomes a checkpoint.`,
+checkpoint of that release, and their present content becomes a checkpoint. After the rollback
+of a commit, the replica that was committed still has those changes on its disk.`,
 		Example: `  form rollback web
   form rollback web --release 3
   form rollback db --volumes`,
@@ -49,6 +50,7 @@ checkpoint of that release, and their present content becomes a checkpoint.`,
 	}
 	wait.addDefaultFlags(c.Flags())
 	c.Flags().IntVar(&r.Release, "release", 0, "the release's number in form releases (default: the previous one)")
+	c.Flags().BoolVar(&r.KeepDisk, "keep-disk", false, "keep the present disk instead of refusing, if its data hides a file of that release, or the earlier disk is on another node")
 	c.Flags().BoolVar(&r.Volumes, "volumes", false, "roll back the data too, in the volumes and on the disk")
 	return c
 }

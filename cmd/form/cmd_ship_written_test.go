@@ -143,6 +143,37 @@ func TestEachHintOfAConflictWorks(t *testing.T) {
 	}
 }
 
+func TestRollbackRefusesAConflictAndItsHintWorks(t *testing.T) {
+	for command, hint := range map[string]string{
+		"rollback shop-web":      "rollback shop-web --release 1 --keep-disk",
+		"disk rollback shop-web": "disk rollback shop-web 1 --keep-disk",
+	} {
+		t.Run(command, func(t *testing.T) {
+			h := newWritingHome(t)
+			h.shipWeb("app:1", api.ExitOK)
+			first, disk := h.service("web").Pack, h.diskOf("web")
+			h.shipWeb("app:3", api.ExitOK)
+			h.writeData("web", "/srv/shop.db")
+			if talk := h.wantRefusal(command, `has written to "/srv/shop.db"`, "form "+hint); strings.Count(talk, "hint:") != 1 {
+				t.Errorf("without a checkpoint, only one way leads on:\n%s", talk)
+			}
+			if h.wantMessage(hint, api.ExitOK); h.service("web").Pack != first || h.diskOf("web") != disk {
+				t.Errorf("the spec is %+v", h.service("web"))
+			}
+		})
+	}
+}
+
+func TestRollbackNeedsNoDiskThatNoNodeHas(t *testing.T) {
+	h := newWritingHome(t)
+	h.shipWeb("app:1", api.ExitOK)
+	first := h.service("web").Pack
+	h.shipWeb("app:2 --new-disk", api.ExitOK)
+	if h.wantMessage("rollback shop-web", api.ExitOK, "starts with only the pack's files"); h.service("web").Pack != first {
+		t.Errorf("the spec is %+v", h.service("web"))
+	}
+}
+
 func TestAGuestIsAskedAboutTheVisibleFilesOfNewLayers(t *testing.T) {
 	h := newWritingHome(t)
 	files := func(content string, names ...string) (entries []imagetest.Entry) {

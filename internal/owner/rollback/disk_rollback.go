@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/release"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -33,6 +34,7 @@ type PackRequest struct {
 	Instance api.Instance
 	Back     int    // the number of releases with other files; 0 means 1
 	Volumes  bool   // the volumes return to their content at the end of that release
+	KeepDisk bool   // the app's data may hide files of that pack; otherwise such a conflict is refused
 	Pack     string // if set, the rollback fails unless Back leads to this pack
 	// Wait waits until a replica is ready, or with All until every replica is.
 	Wait, All bool
@@ -121,6 +123,11 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 	} else if err == nil {
 		err = ship.CheckUploadsStay(ctx, c, i, p.step.Pack)
 	}
+	if err == nil && !r.Volumes && !r.KeepDisk && !p.step.IsFallback && p.step.Disks == DisksStay {
+		err = refuseConflicts(ctx, c, i, p.step.Pack, p.step.HasVolumes, func(flag string) advice.Text {
+			return advice.Textf("{form disk rollback %s %d %s}", i.Name, back, flag)
+		})
+	}
 	return p, err
 }
 
@@ -156,7 +163,7 @@ func checkEarlierRelease(ctx context.Context, c *client.Client, i api.Instance, 
 }
 
 // ToPack returns an instance to an earlier pack, and to the disks that ran with it if it has had others since. Undoing a
-// commit gives empty disks, because the earlier ones contain the committed changes.
+// commit never brings earlier disks back, because they contain the committed changes.
 func ToPack(ctx context.Context, c *client.Client, r PackRequest) (done Reverted, err error) {
 	p, err := planRollback(ctx, c, r)
 	if err != nil {
@@ -210,6 +217,9 @@ func signRollback(ctx context.Context, c *client.Client, i api.Instance, p rollb
 	}
 	if p.step.Disks == DisksEmpty && to.Name != "" { // this disk contains the changes to undo
 		progress.Note(ctx, client.KindDisk, "the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: {form disk restore %s %s}", i.Name, to.Name)
+	}
+	if p.step.Disks == DisksStay && p.step.undoesCommit {
+		noteKeptEdits(ctx, i.Name)
 	}
 	return shipEarlierPack(ctx, c, i, p.step, order)
 }

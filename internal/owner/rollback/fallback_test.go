@@ -246,7 +246,7 @@ func TestCommitAfterAnUndoBuildsOnTheReleaseThatServes(t *testing.T) {
 	}
 	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{GivesUp: true}))
 	i := r.Instance()
-	shiptest.Apply(t, r.Client, ship.Request{Pack: clienttest.PutPack(t, r.Client, "commit"), Instance: i.ID, NewDisk: true, Swap: &ship.Swap{From: i.Pack}})
+	shiptest.Apply(t, r.Client, ship.Request{Pack: clienttest.PutPack(t, r.Client, "commit"), Instance: i.ID, Swap: &ship.Swap{From: i.Pack}})
 	if r.PasswordOf(i.ID) != "old" {
 		t.Errorf("the commit has the password %q", r.PasswordOf(i.ID))
 	}

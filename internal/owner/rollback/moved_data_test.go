@@ -1,6 +1,7 @@
 package rollback
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/history"
 )
 
 func TestOlderDiskIsNotChosenWhileAFormerHolderIsSilent(t *testing.T) {
@@ -36,6 +38,18 @@ func TestOlderDiskIsNotChosenWhileAFormerHolderIsSilent(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+func TestAMissingDiskIsRefusedOnlyWhileAFormerHostIsSilent(t *testing.T) {
+	h := shiptest.NewHolder(t)
+	h.Dead.Store(h.B.Key, true)
+	h.WantError(refuseDiskElsewhere(h.Ctx, h.Client, h.Now(), 1, "gone"), "")
+	h.Past.Store([]history.PastEvent{{Time: *shiptest.HoursAgo(1), Instance: h.ID, Owner: h.Spec().Owner, Before: []stmt.Key{h.B.Key}, After: []stmt.Key{h.A.Key}}})
+	err := refuseDiskElsewhere(h.Ctx, h.Client, h.Now(), 1, "gone")
+	h.WantError(err, "does not answer: b")
+	if _, hints, _ := client.Explain(err); len(hints) != 2 || !strings.HasSuffix(hints[1].String(), "form rollback db --release 1 --keep-disk") {
+		t.Errorf("the hints are %q", hints)
 	}
 }
 

@@ -42,7 +42,8 @@ type Step struct {
 	Replicas    int      `json:"replicas,omitempty"`
 	LeftVolumes []string `json:"left_volumes,omitempty"`
 
-	disk client.NodeDisk // has no name if only the pack remains
+	disk         client.NodeDisk // has no name if only the pack remains
+	undoesCommit bool
 }
 
 func listRollbackSteps(ctx context.Context, c *client.Client, i api.Instance, spec crdt.Spec, disks []client.NodeDisk) (steps []Step, err error) {
@@ -75,10 +76,11 @@ func listRollbackSteps(ctx context.Context, c *client.Client, i api.Instance, sp
 			former = append(former, client.NodeDisk{Disk: api.Disk{Pack: pack}})
 		}
 		for _, d := range former {
-			step := Step{Pack: d.Pack, Disks: DisksEmpty, RanUntil: d.Since, disk: d}
-			if d.State == api.DiskInUse {
-				step.Disks = DisksStay
-			} else if d.Name != "" && !slices.Contains(parents, d.Pack) { // a parent's disk has the changes to undo
+			step := Step{Pack: d.Pack, Disks: DisksEmpty, RanUntil: d.Since, disk: d, undoesCommit: slices.Contains(parents, d.Pack)}
+			switch {
+			case d.State == api.DiskInUse, step.undoesCommit && slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData):
+				step.Disks, step.disk.Name = DisksStay, release.DiskOf(inUse)
+			case d.Name != "" && !step.undoesCommit: // a parent's disk has the changes to undo
 				step.Disks = DisksReturn
 			}
 			add(step, latestCheckpoints(disks, d.Pack))

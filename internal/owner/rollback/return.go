@@ -7,6 +7,7 @@ package rollback
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -31,6 +32,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/release"
+	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
@@ -42,6 +44,8 @@ type ReleaseRequest struct {
 	Instance api.Instance
 	Release  int  // its number; 0 means the last one that has served before the latest
 	Volumes  bool // the volumes return to their last checkpoint of that release
+	// KeepDisk keeps the present disk even if its data hides files of that release, or that release's disk is elsewhere.
+	KeepDisk bool
 	// Wait waits until a replica is ready, or with All until every replica is.
 	Wait, All bool
 }
@@ -59,10 +63,11 @@ type ReleasePlan struct {
 	// VolumesAt is the time of the oldest checkpoint that the volumes would return to, or nil if a replica has none.
 	VolumesAt *time.Time `json:"volumes_at,omitempty"`
 
-	edit        edit.Edit
-	checkpoints map[int]client.NodeDisk
-	sendsPack   bool
-	diskName    string // afterwards
+	edit                    edit.Edit
+	checkpoints             map[int]client.NodeDisk
+	sendsPack               bool
+	diskName                string // afterwards
+	undoesCommit, keepsDisk bool
 }
 
 // ToRelease brings back a whole release: its files and disk, its variables and secrets, and the jobs and domains of its
@@ -115,6 +120,10 @@ func (p *ReleasePlan) report(ctx context.Context, name string) {
 	switch p.Disks {
 	case DisksReturn:
 		progress.Note(ctx, client.KindDisk, "the disk of that release returns, and the present one is set aside for seven days: {form disk ls %s}", name)
+	case DisksStay:
+		if p.undoesCommit {
+			noteKeptEdits(ctx, name)
+		}
 	case DisksEmpty:
 		progress.Note(ctx, client.KindDisk, "outside its volumes, %s starts with only the pack's files; its present disk is set aside for seven days: {form disk ls %[1]s}", name)
 	}
@@ -160,7 +169,7 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	if err != nil {
 		return nil, err
 	}
-	p := &ReleasePlan{Disks: DisksStay, Changes: []release.Change{}, KeptSecrets: []string{}}
+	p := &ReleasePlan{Disks: DisksStay, Changes: []release.Change{}, KeptSecrets: []string{}, keepsDisk: r.KeepDisk}
 	if at >= 0 {
 		p.Release, p.checkpoints = st.History[at].Number, checkpointsOf(st.History, at, disks.Disks)
 	}
@@ -171,6 +180,10 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	}
 	if err == nil && r.Volumes {
 		err = checkpoints.CheckVolumeRollback(st.Instance, p.checkpoints, disks.Silent...)
+	} else if err == nil && !isFallback && p.Disks == DisksStay && !r.KeepDisk {
+		err = refuseConflicts(ctx, c, st.Instance, p.Pack, oldestCheckpointTime(st.Instance, p.checkpoints) != nil, func(flag string) advice.Text {
+			return advice.Textf("{form rollback %s --release %d %s}", i.Name, p.Release, flag)
+		})
 	}
 	if err != nil {
 		return nil, err
@@ -331,12 +344,13 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 	if n := len(st.History); n > 1 && i.HasCode(codes.LacksDisk) { // the node lists the disk that it lacks, and still has the one before
 		isAtHand = isAtHand || name == release.DiskOf(st.History[n-2].Spec)
 	}
-	undoesCommit := slices.Contains(commitAncestors(ctx, s, present.Pack), p.Pack) // its disk has the changes to undo
-	needsPresent := hasSameFiles || !root.Run.IsEphemeral() && slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData)
+	// If a commit has replaced the disk, the earlier one has the changes to undo.
+	p.undoesCommit = slices.Contains(commitAncestors(ctx, s, present.Pack), p.Pack)
+	needsPresent := hasSameFiles || !root.Run.IsEphemeral() && (p.keepsDisk || slices.ContainsFunc(i.Replicas, appinfo.HasWrittenData))
 	switch {
-	case name == release.DiskOf(present), needsPresent && (!isAtHand || undoesCommit) && client.IsLocked(root) == c.RunsLocked(present, nil):
+	case name == release.DiskOf(present), needsPresent && (!isAtHand || p.undoesCommit) && client.IsLocked(root) == c.RunsLocked(present, nil):
 		name = release.DiskOf(present)
-	case undoesCommit:
+	case p.undoesCommit:
 		p.Disks, name = DisksEmpty, ship.NewDiskName()
 	case isAtHand:
 		if p.Disks = DisksReturn; next.HasCopies() { // only then does a guest know its last disk
@@ -347,9 +361,10 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 		return usererr.Errorf(api.ExitUnreachable, "a node of %s does not answer, and may have the disk of release %d; nothing was changed", i.Name, p.Release).
 			Hint("check its nodes, and run the command again: {form status %s}", i.Name)
 	case next.HasCopies() && !appinfo.SpecHasVolumes(*next) && !root.Run.IsEphemeral(): // the disk is where such an instance keeps its data
-		return usererr.Errorf(api.ExitFailed, "the node of %s lacks disk %s, which has the data of release %d; nothing was changed", i.Name, name, p.Release).
-			Hint("find the node with that disk, and move the replica there: {form disk ls %s}", i.Name).
-			Hint("or return to the pack with an empty disk: {form update %s %s --new-disk}", i.Name, p.Pack)
+		if err := refuseDiskElsewhere(ctx, c, i, p.Release, name); err != nil {
+			return err
+		}
+		fallthrough
 	default:
 		p.Disks, name = DisksEmpty, ship.NewDiskName()
 	}
@@ -361,6 +376,26 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 	p.diskName = name
 	ship.DiskChoice{Name: name}.Apply(next)
 	return nil
+}
+
+// refuseDiskElsewhere fails if a node that does not run the instance has the used disk of a release, or may have it.
+func refuseDiskElsewhere(ctx context.Context, c *client.Client, i api.Instance, number int, name string) error {
+	disks, err := c.SurveyDisks(ctx, i, true, client.SurveyTimeout)
+	if err != nil {
+		return err
+	}
+	at := slices.IndexFunc(disks.Disks, func(d client.NodeDisk) bool { return d.Name == name && d.State == api.DiskAside && d.HasData })
+	if at < 0 {
+		err = c.RequireHostsAnswered(ctx, i, disks, fmt.Sprintf("the disk of release %d of %s", number, i.Name))
+	} else {
+		d := disks.Disks[at]
+		e := usererr.Errorf(api.ExitFailed, "the disk of release %d is on %s, but %s runs on another node now; nothing was changed", number, c.NodeName(ctx, d.Node), i.Name)
+		err = hosting.HintMoveBack(ctx, c, e, i, d.Slot, d.Node, hosting.ThenRunAgain)
+	}
+	if e, isRefusal := errors.AsType[*usererr.Error](err); isRefusal {
+		e.Hint("or go back with the present disk: {form rollback %s --release %d --keep-disk}", i.Name, number)
+	}
+	return err
 }
 
 // checkpointsOf returns, by slot, the last checkpoint of the release at an index. A checkpoint names only its pack, so
