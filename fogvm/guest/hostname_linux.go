@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -67,14 +68,42 @@ func applyHostname(cfg guestwire.Config) error {
 	if cfg.Image != "" {
 		return writeImageHosts(name, guestwire.Address, cfg.Hosts)
 	}
-	if isChanged(guestwire.DiskHome, "/etc/hosts") {
-		cfg.Hosts = nil // the first boot has added them, and the user may have deleted one since
+	return updateHosts("/etc/hosts", guestwire.DiskHome, name, cfg.Hosts)
+}
+
+// givenHosts is a file on the disk with the hosts of the last release, a line "#", and the lines that the agent has
+// added to /etc/hosts for them.
+const givenHosts = "hosts"
+
+// updateHosts adds a release's hosts to the file only once, because the user may delete one. If a later release has
+// others, they replace the lines that the agent has added.
+func updateHosts(file, disk, hostname string, hosts []run.Host) error {
+	stored, err := os.ReadFile(file)
+	record, recordErr := os.ReadFile(filepath.Join(disk, givenHosts))
+	for _, err := range []error{err, recordErr} {
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
 	}
-	hosts, err := os.ReadFile("/etc/hosts")
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	given, added, _ := strings.Cut(string(record), "#\n")
+	if given == hostsfile.Format(hosts) && (len(hosts) == 0 || isChanged(disk, "/etc/hosts")) {
+		return writeFile(file, hostsfile.Complete(string(stored), hostname, nil), 0o644)
+	}
+	own := withoutLines(string(stored), added)
+	text := hostsfile.Complete(own, hostname, hosts)
+	if err := writeFile(file, text, 0o644); err != nil {
 		return err
 	}
-	return writeFile("/etc/hosts", hostsfile.Complete(string(hosts), name, cfg.Hosts), 0o644)
+	added = withoutLines(text, hostsfile.Complete(own, hostname, nil))
+	if err := replaceFile(filepath.Join(disk, givenHosts), hostsfile.Format(hosts)+"#\n"+added, 0o600); err != nil && !isDiskFull(err) {
+		return err
+	}
+	return nil
+}
+
+func withoutLines(text, lines string) string {
+	unwanted := slices.Collect(strings.Lines(lines))
+	return strings.Join(slices.DeleteFunc(slices.Collect(strings.Lines(text)), func(l string) bool { return slices.Contains(unwanted, l) }), "")
 }
 
 // isChanged reports whether the disk has its own version of a path, or has deleted the pack's.

@@ -73,6 +73,25 @@ func TestPrivateFilesOfALaterCommitReplaceOnlyUneditedOnes(t *testing.T) {
 	hasText(t, "renewed", root, "app/edited.key")
 }
 
+func TestHostsOfALaterReleaseReplaceOnlyTheAgentsLines(t *testing.T) {
+	disk := t.TempDir()
+	const own = "127.0.0.1 localhost\n127.0.1.1 box\n10.0.0.1 mine\n"
+	putFile(t, own, disk, changedFiles, "etc/hosts")
+	mine, old, moved := run.Host{Name: "mine", Address: "10.0.0.1"}, run.Host{Name: "db", Address: "10.0.0.2"}, run.Host{Name: "db", Address: "10.0.0.3"}
+	boot := func(want string, hosts ...run.Host) {
+		t.Helper()
+		check(t, updateHosts(filepath.Join(disk, changedFiles, "etc/hosts"), disk, "box", hosts))
+		hasText(t, want, disk, changedFiles, "etc/hosts")
+	}
+	boot(own)
+	boot(own+"10.0.0.2\tdb\n", mine, old)
+	boot(own+"10.0.0.3\tdb\n", mine, moved)
+	boot(own)
+	boot(own+"10.0.0.2\tdb\n", old)
+	putFile(t, own, disk, changedFiles, "etc/hosts")
+	boot(own, old)
+}
+
 func TestOnlyAnEditedHostnameIsKept(t *testing.T) {
 	for _, c := range []struct{ given, file, want string }{
 		{"", "box\n", ""}, {"box", "", ""}, {"box", "box\n", ""}, {"box", "shop.example\n", "shop.example"}, {"box", "two words\n", ""},
