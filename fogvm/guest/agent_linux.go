@@ -258,8 +258,8 @@ func (a *agent) configure(cfg guestwire.Config) {
 		a.log.Info("rebooting", "reason", err)
 		a.requestPower(guestwire.Power{Reboot: true})
 		return
-	} else if conflicts, ok := errors.AsType[written.ConflictError](err); ok {
-		a.updateCondition(func(c *condition) { c.configErr, c.written = conflicts, codes.WrittenData })
+	} else if _, isConflict := errors.AsType[written.ConflictError](err); isConflict {
+		a.updateCondition(func(c *condition) { c.configErr, c.written = err, codes.WrittenData })
 		return
 	} else if err != nil {
 		a.log.Error("configure", "err", err)

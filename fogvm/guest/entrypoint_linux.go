@@ -105,7 +105,7 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 	}
 	a.diagnoser, a.hasHealthcheck = diag, cfg.Health != nil
 	a.mu.Unlock()
-	a.followWriting()
+	a.followWriting(acc)
 	if a.systemd != nil {
 		go a.systemd.watchUnits(a.appCtx)
 	}

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/written"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -101,7 +102,9 @@ func (a *agent) beginWriting(cfg guestwire.Config) error {
 	case cfg.Hold != nil: // its configuration lacks the mounts and the services
 		return nil
 	}
-	disk, hidden, err := written.Begin(guestwire.DiskHome, written.Setup{Ephemeral: cfg.Ephemeral, Mounted: cfg.MountedPaths(), GuardsData: cfg.GuardsData})
+	disk, hidden, err := written.Begin(guestwire.DiskHome, written.Setup{
+		Ephemeral: cfg.Ephemeral, Mounted: cfg.MountedPaths(), Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, GuardsData: cfg.GuardsData,
+	})
 	if _, conflicts := errors.AsType[written.ConflictError](err); conflicts || errors.Is(err, written.ErrFitAgain) {
 		return err
 	} else if err != nil {
@@ -116,12 +119,17 @@ func (a *agent) beginWriting(cfg guestwire.Config) error {
 			c.hiding = fmt.Sprintf("%.100q stays as the app has written it, and hides the release's file; form logs lists all such files", hidden[0])
 		})
 	}
+	if move := disk.Move(); move != nil {
+		text := fmt.Sprintf("the app's earlier data stays in %.100q, and this release runs in %.100q", move.From, move.To)
+		fmt.Fprintf(a.output, "[%s]\n", text)
+		a.updateCondition(func(c *condition) { c.hiding = text })
+	}
 	a.written.Store(disk)
 	return nil
 }
 
 // followWriting reports what the programs write, from now on.
-func (a *agent) followWriting() {
+func (a *agent) followWriting(acc login.Account) {
 	disk := a.written.Load()
 	if disk == nil {
 		return
@@ -129,7 +137,7 @@ func (a *agent) followWriting() {
 	if a.isSuccessor { // the programs run already
 		a.warnOfDisk(disk.EndStartUp(time.Time{}))
 	} else {
-		a.warnOfDisk(disk.StartPrograms())
+		a.warnOfDisk(disk.StartPrograms(written.User{UID: uint32(acc.UID), GID: uint32(acc.GID)}))
 	}
 	a.lookAtDisk(disk)
 	a.workers.Go(func() {

@@ -104,7 +104,7 @@ func measureBoots(b *testing.B, m *machine, packs [2]Pack) {
 			m.mountRoot(pack)
 			m.disk, _, err = Begin(m.home, m.setup)
 			check(b, err)
-			check(b, m.disk.StartPrograms())
+			check(b, m.disk.StartPrograms(m.user))
 			m.level()
 		})
 		m.becomeReady()

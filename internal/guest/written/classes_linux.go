@@ -5,6 +5,9 @@ import (
 	"io/fs"
 	"path/filepath"
 	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt/codes"
 )
 
 // class is that of a file that is no noise, by how much there is to lose.
@@ -62,6 +65,20 @@ func (f files) hasDataAt(e *entry) (has bool, err error) {
 	return has, ignore(err, fs.SkipAll)
 }
 
+// mustStay reports whether an entry may not make way for a new pack. Besides data, that is a start-up file at a path
+// that no pack had, if the app may have data: its key, for one, cannot be made again.
+func (f files) mustStay(e *entry) (bool, error) {
+	if has, err := f.hasDataAt(e); has || err != nil {
+		return has, err
+	}
+	listed, isListed := f.StartUp[e.name]
+	if _, hides := f.Covered[e.name]; hides || !isListed || listed.IsGiven || !e.Mode().IsRegular() || e.Size() == 0 {
+		return false, nil
+	}
+	level, err := f.findLevel()
+	return level == codes.WrittenData || len(f.Mounted) > 0, err
+}
+
 // classifyAlone judges a file without its journals.
 func (f files) classifyAlone(e *entry) (class, error) {
 	if is, err := f.isStartUp(e); is || err != nil {
@@ -100,7 +117,14 @@ func (f files) isCopy(e *entry) (bool, error) {
 
 // counts reports whether an entry is no noise, and lies outside the given folders.
 func (f files) counts(e *entry, except []string) bool {
-	return !isNoise(e.name, e.Mode()) && !e.isEmptyJournal() && !isWithin(e.name, f.Ephemeral) && !isWithin(e.name, except)
+	return !isNoise(e.name, e.Mode()) && !e.isEmptyJournal() && !isWithin(e.name, f.Ephemeral) && !isWithin(e.name, except) && !f.isFrameworkCache(e)
+}
+
+func (f files) isFrameworkCache(e *entry) bool {
+	return e.IsDir() && slices.ContainsFunc(f.Places.folders(), func(folder string) bool {
+		name, isBelow := strings.CutPrefix(e.name, folder+"/")
+		return isBelow && slices.Contains(frameworkCaches, name)
+	})
 }
 
 // eachWritten visits the start-up files and the data below a folder, outside the folders in except. It judges each

@@ -23,8 +23,11 @@ const maxDigested = 1 << 20
 
 // Setup is what a release says about the files of a disk. Its paths are absolute.
 type Setup struct {
-	Ephemeral []string // the owner gives these up at each new pack
-	Mounted   []string // volumes and other mounts, which hide the disk's files
+	Ephemeral  []string // the owner gives these up at each new pack
+	Mounted    []string // volumes and other mounts, which hide the disk's files
+	Workdir    string   // "" means the root
+	Entrypoint []string
+	Root       string // where the overlay is mounted; "" means the root
 	// GuardsData makes Begin refuse a conflict. Otherwise the data hides the pack's file.
 	GuardsData bool
 }
@@ -41,8 +44,10 @@ func (e ConflictError) Error() string { return guestwire.DescribeConflicts(e) }
 type Disk struct {
 	mu sync.Mutex
 	files
-	began   time.Time // by the clock of the file system
-	hadData bool      // at Begin
+	root    tree       // the overlay
+	move    *MoveError // that Begin has accepted
+	began   time.Time  // by the clock of the file system
+	hadData bool       // at Begin
 	// hiders has the files that hid one of the pack at Begin, if the disk had data: the inode of a copy, or else 0.
 	hiders     map[string]uint64
 	sources    map[string]int64 // the sizes of some data at Begin; see listSources
@@ -71,15 +76,30 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 			return nil, nil, ConflictError(conflicts)
 		}
 		hidden = append(conflicts, slices.DeleteFunc(next.Doubts, isMounted)...)
+		for _, name := range conflicts {
+			delete(f.StartUp, name) // the owner has called it data
+		}
 		f.accept(next)
 	}
-	f.Mounted, f.IsComplete = s.Mounted, false
-	d := &Disk{files: f, isStarting: true}
+	d := &Disk{files: f, root: tree(s.Root), isStarting: true}
+	places, err := f.findPlaces(s)
+	if err == nil {
+		d.move, err = f.findMove(places, s.Mounted)
+	}
+	if err != nil {
+		return nil, nil, err
+	} else if d.move != nil && s.GuardsData {
+		return nil, nil, d.move
+	}
+	f.Places, f.Mounted, f.IsComplete = places, s.Mounted, false
 	if err := d.takeStock(); err != nil {
 		return nil, nil, err
 	}
 	return d, hidden, nil
 }
+
+// Move returns the move that Begin has not refused, or nil.
+func (d *Disk) Move() *MoveError { return d.move }
 
 // accept makes the record describe the pack of a fitting.
 func (r *record) accept(next *fitting) {
@@ -134,21 +154,21 @@ func (d *Disk) takeStock() error {
 }
 
 // findLevel counts each file that the record does not list as data. It stops at the first.
-func (d *Disk) findLevel() (codes.Written, error) {
-	if d.Witness != "" {
-		if e, err := d.upper.findDirectly(d.Witness); err == nil && e != nil && !e.IsDir() && d.counts(e, d.Mounted) {
-			if c, err := d.classifyAlone(e); c == data && err == nil {
+func (f files) findLevel() (codes.Written, error) {
+	if f.Witness != "" {
+		if e, err := f.upper.findDirectly(f.Witness); err == nil && e != nil && !e.IsDir() && f.counts(e, f.Mounted) {
+			if c, err := f.classifyAlone(e); c == data && err == nil {
 				return codes.WrittenData, nil
 			}
 		}
 	}
 	level := codes.WrittenNothing
-	err := d.eachWritten("/", d.Mounted, func(e *entry, c class) error {
+	err := f.eachWritten("/", f.Mounted, func(e *entry, c class) error {
 		if c == data {
-			level, d.Witness = codes.WrittenData, e.name
+			level, f.Witness = codes.WrittenData, e.name
 			return fs.SkipAll
 		}
-		if !d.StartUp[e.name].IsGiven {
+		if !f.StartUp[e.name].IsGiven {
 			level = codes.WrittenAtStartUp
 		}
 		return nil
@@ -156,12 +176,12 @@ func (d *Disk) findLevel() (codes.Written, error) {
 	return level, ignore(err, fs.SkipAll)
 }
 
-// StartPrograms records the files that the agent has made since Begin. They are start-up files, but give no reason to
-// keep a disk.
-func (d *Disk) StartPrograms() error {
+// StartPrograms prepares the files for the entrypoint's user, and records those that the agent has made since Begin.
+// They are start-up files, but give no reason to keep a disk.
+func (d *Disk) StartPrograms(user User) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	listErr := d.listStartUp(time.Now(), true)
+	listErr := errors.Join(d.followUser(user), d.dateChanges(), d.listStartUp(time.Now(), true))
 	if err := d.save(d.home); err != nil {
 		return errors.Join(listErr, err)
 	}
@@ -278,11 +298,12 @@ func (d *Disk) Record(isLast bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	isChanged, err := d.updateCovered(func(*entry, class) {})
-	if !isLast && !isChanged {
-		return err
+	isNoted, codeErr := d.noteCode()
+	if !isLast && !isChanged && !isNoted {
+		return errors.Join(err, codeErr)
 	}
 	d.IsComplete = isLast && err == nil
-	return errors.Join(err, d.save(d.home))
+	return errors.Join(err, codeErr, d.save(d.home))
 }
 
 // FindConflict returns the path of the data that would hide a file of a later pack, or "". The caller omits the paths
@@ -297,7 +318,7 @@ func (d *Disk) FindConflict(next guestwire.PackFile) (string, error) {
 	if follows, err := d.followsDatabase(own.name); follows || err != nil {
 		return "", err
 	}
-	if hasData, err := d.hasDataAt(own); !hasData || err != nil {
+	if isNeeded, err := d.mustStay(own); !isNeeded || err != nil {
 		return "", err
 	}
 	present, err := d.pack.findDirectly(next.Path)
@@ -321,7 +342,7 @@ func (d *Disk) findHider(name string) (*entry, error) {
 	for part := range strings.SplitSeq(strings.TrimPrefix(name, "/"), "/") {
 		at = path.Join(at, part)
 		own, err := d.upper.find(at)
-		if own == nil || isNoise(at, own.Mode()) {
+		if own == nil || isNoise(at, own.Mode()) || d.isFrameworkCache(own) {
 			return nil, err
 		}
 		if at == name || !own.isTransparent() {

@@ -88,6 +88,16 @@ var updates = []update{
 		want: view{"main": "v1", "shop.db": "order"},
 	},
 	{
+		name: "the pack gains the key to the data", pack: "put main v1", edit: "put key development",
+		runs: []string{"put key generated", "put shop.db order"}, conflicts: []string{"/key"},
+		want: view{"main": "v1", "key": "generated", "shop.db": "order"},
+	},
+	{
+		name: "the pack gains a start-up file of an app without data", pack: "put main v1", edit: "put key development",
+		runs: []string{"put key generated"},
+		want: view{"main": "v1", "key": "development"},
+	},
+	{
 		name: "the pack gains the data itself", pack: "put main v1", edit: "put notes text",
 		runs: []string{"", "put notes text"},
 		want: view{"main": "v1", "notes": "text"},
@@ -426,9 +436,11 @@ func TestStartUpFilesBecomeOlderThanThePack(t *testing.T) {
 			t.Errorf("the time of %s has changed to %v", was.Name(), now.ModTime())
 		}
 	}
-	m.stop()
-	m.start(m.build("put main.o packed"), "")
-	m.wantView(view{"main.o": "packed", "linked": "x", "kept": "x", "order": "x"})
+	compiled, err := m.disk.upper.find("/main.o")
+	check(t, err)
+	if c, err := m.disk.classify(compiled); c != startUp || err != nil {
+		t.Errorf("with its new time, main.o has the class %d: %v", c, err)
+	}
 }
 
 func TestLayersThatBothPacksHave(t *testing.T) {

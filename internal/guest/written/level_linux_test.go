@@ -100,7 +100,7 @@ func TestFilesOfTheAgentAreNoReasonToKeepADisk(t *testing.T) {
 	m.disk, _, err = Begin(m.home, m.setup)
 	check(t, err)
 	m.run("put etc/passwd root,app; put home/app/.profile x")
-	check(t, m.disk.StartPrograms())
+	check(t, m.disk.StartPrograms(m.user))
 	m.becomeReady()
 	m.wantLevel(codes.WrittenNothing)
 	m.run("put etc/passwd root,app,ann")

@@ -62,13 +62,14 @@ type machine struct {
 	layers          int
 	pack            Pack // the last one that Begin has accepted
 	setup           Setup
+	user            User
 	disk            *Disk    // nil unless programs run
 	hidden          []string // from the last Begin
 	refits          int      // how often Begin has returned ErrFitAgain
 }
 
 func newMachine(t failer, dir string) *machine {
-	m := &machine{t: t, dir: dir, home: dir + "/disk", root: dir + "/root", setup: Setup{GuardsData: true}}
+	m := &machine{t: t, dir: dir, home: dir + "/disk", root: dir + "/root", setup: Setup{GuardsData: true, Root: dir + "/root"}}
 	check(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "nr_inodes=0"))
 	t.Cleanup(func() { check(t, unix.Unmount(dir, unix.MNT_DETACH)) })
 	for _, folder := range []string{m.root, m.home + "/" + UpperFolder, m.home + "/" + PackFolder, m.home + "/work", dir + "/empty"} {
@@ -169,7 +170,7 @@ func (m *machine) boot(p Pack) ConflictError {
 		return m.boot(p)
 	}
 	check(m.t, err)
-	check(m.t, m.disk.StartPrograms())
+	check(m.t, m.disk.StartPrograms(m.user))
 	m.pack = p
 	return nil
 }

@@ -94,7 +94,8 @@ func (m *model) noteWrite(name, text string, isData bool) {
 		m.data[name] = text
 	}
 	// On a disk with data, a start-up may write data under a new name.
-	m.mayBeData[name] = m.mayBeData[name] || !m.isStarting || m.disk.hadData
+	// A file at a path that the pack lacks may be the key to later data.
+	m.mayBeData[name] = m.mayBeData[name] || !m.isStarting || m.disk.hadData || m.files[name] == ""
 }
 
 func (m *model) write(t *rapid.T) {

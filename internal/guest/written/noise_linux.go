@@ -18,6 +18,10 @@ var noisyFolders = []string{
 // cacheNames are the names of folders that have only noise, wherever they are.
 var cacheNames = []string{".cache", "__pycache__"}
 
+// frameworkCaches are the folders of an app in which Symfony, Laravel, Rails and Next.js keep what they have compiled,
+// often without ever comparing it with its source again.
+var frameworkCaches = []string{"var/cache", "bootstrap/cache", "storage/framework/views", "tmp/cache", ".next/cache"}
+
 // isWithin reports whether name is one of the folders, or lies below one.
 func isWithin(name string, folders []string) bool {
 	return slices.ContainsFunc(folders, func(folder string) bool {

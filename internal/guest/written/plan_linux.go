@@ -97,6 +97,15 @@ func (p *planner) dropCaches(folder string) {
 			p.setAside(cache.name)
 		}
 	}
+	if !slices.Contains(p.Places.folders(), folder) {
+		return
+	}
+	for _, name := range frameworkCaches {
+		cache, err := p.upper.findDirectly(path.Join(folder, name))
+		if p.check(err); cache != nil && cache.IsDir() {
+			p.setAside(cache.name)
+		}
+	}
 }
 
 // fitFolder judges a folder that both the disk and the new pack have. It reads the pack's folder only, so many uploads
@@ -171,14 +180,14 @@ func (p *planner) fitCover(own, theirs *entry, newLayers []tree) error {
 	if diff == same || err != nil {
 		return err
 	}
-	hasData, err := p.hasDataAt(own)
+	mustStay, err := p.mustStay(own)
 	switch {
 	case err != nil:
 		return err
 	case diff == unknown && p.isUnrecordedDeletion(own):
 		p.next.Doubts = append(p.next.Doubts, own.name)
 		return nil
-	case !hasData:
+	case !mustStay:
 		return p.makeWay(own)
 	case diff == minor:
 		return nil

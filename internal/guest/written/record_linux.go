@@ -37,6 +37,13 @@ type record struct {
 	Witness string
 	// Ephemeral and Mounted are from the last Setup.
 	Ephemeral, Mounted []string
+	// Places and User are those of the last start.
+	Places  places
+	User    User
+	HasUser bool
+	// Code is the result of listCode for the pack CodePack.
+	Code     map[string]string
+	CodePack string
 	// Next is set from Fit until Begin accepts it.
 	Next *fitting
 }
