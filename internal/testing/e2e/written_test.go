@@ -66,7 +66,7 @@ func TestE2EWrittenFiles(t *testing.T) {
 		write("app/version", "2")
 		u.must("ship", dir, "--ready-within", "10m")
 		expect(t, "2")
-		in("test ! -e /var/tmp/noise")
+		in("test ! -e /var/tmp/noise; test /app/version -nt /app/shop.db; test /app/start.sh -ot /app/shop.db")
 	})
 	f.step("what would lose or split the data is refused", func(t *testing.T) {
 		write("app/shop.db", "the developer's rows\n")
@@ -81,6 +81,14 @@ func TestE2EWrittenFiles(t *testing.T) {
 	f.step("a rollback keeps the later data", func(t *testing.T) {
 		addRow("second")
 		u.must("rollback", "shop", "--timeout", "10m")
+		expect(t, "1")
+	})
+	f.step("a release that moves the app away from its data is undone", func(t *testing.T) {
+		write("Formfile", strings.ReplaceAll(plainFormfile, "/app", "/srv/app"))
+		if _, talk, code := u.run("ship", dir, "--ready-within", "10m"); code != 1 || !strings.Contains(talk, `has data in "/app"`) {
+			t.Errorf("exit %d, want a failure that names the folder:\n%s", code, talk)
+		}
+		u.must("wait", "shop", "--timeout", "10m")
 		expect(t, "1")
 	})
 	f.step("a drain", func(t *testing.T) {
