@@ -306,6 +306,9 @@ func (a *agent) applyConfig(cfg guestwire.Config) error {
 			return err
 		}
 	}
+	if a.mayStart == nil {
+		a.protectCommits()
+	}
 	if err := a.keys.ApplyConfig(cfg); err != nil {
 		return err
 	}

@@ -102,6 +102,7 @@ func (a *agent) startServiceGroup(cfg guestwire.Config) error {
 	if err := errors.Join(applyHostname(cfg), a.keys.ApplyConfig(cfg), a.mountServices(cfg)); err != nil {
 		return err
 	}
+	a.protectCommits()
 	if g.written, err = readServicesWritten(serviceDisks); !a.warnOfDisk(err) {
 		g.written[""] = codes.WrittenData
 	}

@@ -2,9 +2,11 @@ package guest
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/internal/guest/dirsync"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
@@ -89,4 +91,23 @@ func (p *unsyncedPromise) note(now time.Time, age time.Duration) {
 	if steps[at] >= p.seconds || now.Sub(p.since) >= slowSyncMemory {
 		p.seconds, p.since = steps[at], now
 	}
+}
+
+// scratchFolders matches the folders of the root disk whose files nobody expects to last, also those of a service.
+var scratchFolders = regexp.MustCompile(`^(/services/[^/]+)?/upper/(tmp|var/tmp|var/cache)(/|$)`)
+
+// protectCommits makes SQLite's commits durable on all disks, which must be mounted.
+func (a *agent) protectCommits() {
+	warn := func(err error) {
+		if err != nil {
+			a.log.Warn("a power cut may undo SQLite's last commit", "err", err)
+		}
+	}
+	warn(a.forEachDisk(func(dir string) error {
+		watcher, err := dirsync.New(dirsync.Config{Disk: dir, IsScratch: scratchFolders.MatchString, Log: a.log})
+		if err == nil { // no worker, because programs that are stopping still commit
+			go func() { warn(watcher.Run(context.Background())) }()
+		}
+		return err
+	}))
 }
