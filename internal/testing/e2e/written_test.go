@@ -88,7 +88,7 @@ func TestE2EWrittenFiles(t *testing.T) {
 		if _, talk, code := u.run("ship", dir, "--ready-within", "10m"); code != 1 || !strings.Contains(talk, `has data in "/app"`) {
 			t.Errorf("exit %d, want a failure that names the folder:\n%s", code, talk)
 		}
-		u.must("wait", "shop", "--timeout", "10m")
+		f.awaitCopies("shop", nil, 2)
 		expect(t, "1")
 	})
 	f.step("a drain", func(t *testing.T) {
