@@ -312,6 +312,8 @@ func (s *shim) copyVolumes(ctx context.Context, r shimwire.Request) (shimwire.Re
 	if reason := m.pauseReason(); reason != "" || s.isStalled() {
 		reason = cmp.Or(reason, stalledReason)
 		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", reason)
+	} else if r.Mark != "" && (r.Since == r.Mark || r.DiskSince == r.Mark) { // the guest has flushed before the draft
+		return s.writeCopy(ctx, m, r)
 	} else if err := s.syncVolumes(ctx); err != nil {
 		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", err)
 	}
