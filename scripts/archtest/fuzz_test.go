@@ -100,6 +100,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/protocol/guestwire", "ReadJSON", "FuzzFrames", ""},
 	{"internal/protocol/guestwire", "ReadNews", "FuzzNews", ""},
 	{"internal/protocol/guestwire", "ReadMeshReport", "FuzzNews", ""},
+	{"internal/protocol/guestwire", "ParseServiceFolders", "FuzzParseServiceFolders", ""},
 	{"internal/protocol/guestwire", "ReadPackFiles", "FuzzReadPackFiles", ""},
 	{"internal/guest/health", "ReadListeners", "FuzzListeners", ""},
 	{"internal/protocol/guestwire", "DecodeSize", "FuzzPreamble", ""},

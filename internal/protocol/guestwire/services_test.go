@@ -1,7 +1,9 @@
 package guestwire
 
 import (
+	"cmp"
 	"net/netip"
+	"path"
 	"testing"
 )
 
@@ -14,4 +16,20 @@ func TestServiceAddressesStayWhenOthersJoin(t *testing.T) {
 	if mesh = netip.MustParsePrefix("172.16.0.0/12"); mesh.Contains(ServiceAddresses(mesh, "id", 0, []string{"web"})[0]) {
 		t.Error("a service has an address of the mesh")
 	}
+}
+
+func FuzzParseServiceFolders(f *testing.F) {
+	f.Add("api=app db=.. web=a/b same=same =x y=")
+	f.Fuzz(func(t *testing.T, text string) {
+		folders := ParseServiceFolders(text)
+		again := ParseServiceFolders(FormatServiceFolders(folders))
+		for name, folder := range folders {
+			if path.Dir(path.Join("/services", folder)) != "/services" {
+				t.Errorf("accepted the folder %q", folder)
+			}
+			if cmp.Or(again[name], name) != folder {
+				t.Errorf("the folder %q of %q returns as %q", folder, name, again[name])
+			}
+		}
+	})
 }
