@@ -318,7 +318,7 @@ var verbs = map[string]verb{
 		a.failed = release{}
 		a.release(func(r *release) { r.kernel = c.n })
 	}},
-	"stop-ship-start": {weight: 1, traits: releases | repeated, fits: isShipped, run: (*form).shipWhileStopped, effect: func(w world, a *app, c command) {
+	"stop-ship-start": {weight: 1, traits: releases | repeated | delegable, fits: isShipped, run: (*form).shipWhileStopped, effect: func(w world, a *app, c command) {
 		releaseFiles(w, a, c)
 		a.replaced = nil // a repeated command has shipped twice
 	}},
@@ -538,8 +538,10 @@ func (w world) facts(name string) facts {
 		answer = "401"
 	}
 	f.set("GET its public name", answer)
-	if a.serves.domain != 0 {
-		f.set("GET "+fileDomain(a.serves.domain), answer)
+	for _, r := range []release{a.serves, a.failed} { // a domain that an undone release has added leads to the previous one
+		if r.domain != 0 {
+			f.set("GET "+fileDomain(r.domain), answer)
+		}
 	}
 	if a.domain != 0 {
 		f.set("GET "+addedDomain(name), answer)
