@@ -528,6 +528,7 @@ components:
         exit_code: {type: integer, description: "of a crashed app, or 128 + the signal that killed it; absent if there is none, or it is unknown"}
         on_trial: {type: boolean, description: "the replica has yet to become ready with a release that its node would undo"}
         undone: {type: string, description: "why the replica has returned to the previous release; absent if it has not"}
+        undone_code: {type: string, description: "conflict, if that is the reason in undone; otherwise absent"}
         crash_loop: {type: boolean, description: "the app has failed at each of several starts, and was never ready"}
         pack: {type: string}
         generation: {type: integer, description: "the spec generation that phase, ready and reason refer to; an older release's state does not apply to the newest"}

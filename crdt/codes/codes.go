@@ -36,7 +36,8 @@ const (
 	PortInUse       Code = "port-in-use"
 	PortUnreachable Code = "port-unreachable" // the app runs, but no port is open to the outside
 	DiskFull        Code = "disk-full"
-	Held            Code = "held" // the app does not start until its owner has set its secrets
+	Conflict        Code = "conflict" // the app does not start, because its data and the release's files do not fit
+	Held            Code = "held"     // the app does not start until its owner has set its secrets
 	TaskAbandoned   Code = "task-abandoned"
 
 	// From the VM's host.

@@ -259,7 +259,7 @@ func (a *agent) configure(cfg guestwire.Config) {
 		a.requestPower(guestwire.Power{Reboot: true})
 		return
 	} else if _, isConflict := errors.AsType[written.ConflictError](err); isConflict {
-		a.updateCondition(func(c *condition) { c.configErr, c.written = err, codes.WrittenData })
+		a.updateCondition(func(c *condition) { c.configErr, c.written = codes.Conflict.Wrap(err), codes.WrittenData })
 		return
 	} else if err != nil {
 		a.log.Error("configure", "err", err)

@@ -126,7 +126,7 @@ func (c condition) computeStatus(now time.Time) (s guestwire.Status, recheck tim
 	case c.stopping:
 		s.Phase, s.Overdue = guestwire.PhaseStopping, c.overdue
 	case c.configErr != nil:
-		set(guestwire.PhaseFailed, codes.Other, c.configErr.Error())
+		set(guestwire.PhaseFailed, codes.Of(c.configErr), c.configErr.Error())
 	case !c.configured, c.applying:
 		s.Phase = guestwire.PhaseStarting
 	case c.hold != nil:

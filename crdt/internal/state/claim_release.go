@@ -9,6 +9,8 @@ type ReleaseState struct {
 	// Undone tells why the replica has given that release up. It then runs the fallback. At most
 	// MaxUndone bytes are published.
 	Undone string `cbor:"undone,omitempty"`
+	// Conflict is true, with Undone, if the new guest has refused to start the app; see codes.Conflict.
+	Conflict bool `cbor:"conf,omitempty"`
 	// Restart is, with Undone, the Fallback.Restart that the replica has carried out.
 	Restart uint64 `cbor:"restart,omitempty"`
 	// CrashLoop is true if the app has failed at each of several starts, and was never ready.

@@ -71,7 +71,7 @@ func TestClaimWithAnUndoneReleaseFits(t *testing.T) {
 	long := strings.Repeat("x", 500)
 	c := Claim{Instance: strings.Repeat("a", 32), Owner: stmt.Key{1}, Generation: MaxGeneration, SpecGeneration: MaxGeneration, Phase: ClaimLaunching, Reason: long,
 		Pack: fallbackPack, Address: "10.128.100.100", Address6: long[:39], MeshKey: long[:44], SSHHostKey: long[:80], Endpoint: long[:47], Accel: "kvm",
-		StartedAt: 1 << 40, ReadyAt: 1 << 40, Release: ReleaseState{Trial: MaxGeneration, Undone: long, Left: MaxGeneration, Restored: MaxGeneration, CrashLoop: true, NextKey: long[:44], StartedBeside: true},
+		StartedAt: 1 << 40, ReadyAt: 1 << 40, Release: ReleaseState{Trial: MaxGeneration, Undone: long, Conflict: true, Left: MaxGeneration, Restored: MaxGeneration, CrashLoop: true, NextKey: long[:44], StartedBeside: true},
 		Home: Home{Node: stmt.Key{2}, Address: "10.128.100.100", Address6: long[:39]}, Follows: true, Written: codes.WrittenAtStartUp}
 	body, err := EncodeClaim(c, false)
 	if err != nil {

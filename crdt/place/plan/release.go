@@ -37,7 +37,7 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if trial.Undone == "" {
 		c.Release.Restart = 0
 	}
-	if c.Release.Trial, c.Release.Undone = trial.Trial, trial.Undone; trial.Trial != 0 {
+	if c.Release.Trial, c.Release.Undone, c.Release.Conflict = trial.Trial, trial.Undone, trial.Conflict; trial.Trial != 0 {
 		p.keep[s.Fallback.Pack] = true
 	}
 	if c.Release.Undone == "" || s.Phase == crdt.PhaseStopped {
@@ -79,7 +79,7 @@ func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r
 	case isStranded(s, &c):
 		return crdt.ReleaseState{Stranded: c.Release.Stranded, DiskOn: c.Release.DiskOn}
 	case c.Release.Trial == s.Fallback.From:
-		r.Trial, r.Undone = c.Release.Trial, c.Release.Undone
+		r.Trial, r.Undone, r.Conflict = c.Release.Trial, c.Release.Undone, c.Release.Conflict
 	case exists && !vm.runs(s), !exists && inheritsTrial(s, claims, c):
 		r.Trial = s.Fallback.From
 	default:
@@ -93,10 +93,12 @@ func (p *planner) judgeTrial(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) (r
 	case r.Undone != "":
 	case !tried.runs(s): // do not try what has failed elsewhere
 		r.Undone = whyUndoneElsewhere(s, claims)
+		r.Conflict = slices.ContainsFunc(claims, func(o crdt.Claim) bool { return o.Release.Conflict && s.WhyUndone(&o) != "" })
 	case vm.runs(s) && vm.ReadyAt != 0:
 		return crdt.ReleaseState{}
 	case tried.ReadyAt == 0 && !tried.Serves && s.Phase != crdt.PhaseStopped:
 		r.Undone = p.failureOf(s, c, tried, s.Fallback.Within())
+		r.Conflict = r.Undone != "" && tried.Why.Code == codes.Conflict
 	}
 	if r.Undone != "" && !p.mayRunPrevious(s) {
 		return crdt.ReleaseState{}

@@ -44,7 +44,7 @@ func (r *slotRole) lastTrial(self stmt.Key) crdt.ReleaseState {
 	if !r.status.HasCopy || !r.spec.HasFallback() || max(was.Trial, was.Stranded) != r.spec.Fallback.From {
 		return crdt.ReleaseState{}
 	}
-	return crdt.ReleaseState{Trial: was.Trial, Undone: was.Undone, HasPrevious: was.HasPrevious, Stranded: was.Stranded, DiskOn: was.DiskOn}
+	return crdt.ReleaseState{Trial: was.Trial, Undone: was.Undone, Conflict: was.Conflict, HasPrevious: was.HasPrevious, Stranded: was.Stranded, DiskOn: was.DiskOn}
 }
 
 // lastHolder returns the claim of the last other holder, or nil if it is gone. A dead node may still have an earlier one.
@@ -69,13 +69,13 @@ func inheritRelease(role *slotRole, c crdt.Claim, holder stmt.Key) (r crdt.Relea
 	was := last.Release
 	switch {
 	case previousDisk(s) == "" && s.HasFallback() && was.Trial == s.Fallback.From:
-		r.Trial, r.Undone = was.Trial, was.Undone
+		r.Trial, r.Undone, r.Conflict = was.Trial, was.Undone, was.Conflict
 	case previousDisk(s) == "":
 	case isStranded(s, last):
 		r.Stranded, r.DiskOn = was.Stranded, was.DiskOn
 	case !inheritsTrial(s, claims, c):
 	case was.HasPrevious && was.Trial == s.Fallback.From:
-		r.Trial, r.Undone, r.HasPrevious = was.Trial, was.Undone, true
+		r.Trial, r.Undone, r.Conflict, r.HasPrevious = was.Trial, was.Undone, was.Conflict, true
 	case last.Phase != "" && was.Trial == 0 && was.Stranded == 0: // it has not heard of the release
 		r.Trial, r.HasPrevious = s.Fallback.From, true
 	default:

@@ -233,3 +233,18 @@ func TestFailedReleaseBesideABlankVMLeavesThatRunning(t *testing.T) {
 		t.Errorf("after %d boots, the VM is %+v and the claim %+v", h.boots, vm, h.claim())
 	}
 }
+
+func TestAnUndoneReleaseRemembersItsConflict(t *testing.T) {
+	for _, code := range []codes.Code{codes.Conflict, codes.Other} {
+		h := newReleaseHost(t, true)
+		h.release(true, keepsDisk)
+		h.newest(func(vm *VMStatus) { vm.Phase, vm.Reason, vm.Why = VMFailed, "any text", codes.Why{Code: code} })
+		h.newest(becomesReady)
+		if r := h.claim().Release; r.Undone == "" || r.Conflict != (code == codes.Conflict) {
+			t.Errorf("after a failure with the code %s, the claim has %+v", code, r)
+		}
+		if h.release(true, func(s *crdt.Spec) { s.Disk, s.Restart = "one", 7 }); h.claim().Release.Conflict {
+			t.Error("the next release has inherited the conflict")
+		}
+	}
+}

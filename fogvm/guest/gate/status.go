@@ -27,6 +27,7 @@ var reasons = map[codes.Code]string{
 	codes.PortInUse:       "a port of the app is in use by another program in the VM",
 	codes.PortUnreachable: "an exposed port is unreachable from outside the VM",
 	codes.DiskFull:        "a disk is full; delete files, or ship with a larger DISK or VOLUME",
+	codes.Conflict:        "the app's data does not fit the files of the new release",
 	codes.TaskAbandoned:   guestwire.ReasonTaskAbandoned,
 }
 

@@ -180,6 +180,8 @@ type Replica struct {
 	// tells why it has returned to the previous release.
 	OnTrial bool   `json:"on_trial,omitempty"`
 	Undone  string `json:"undone,omitempty"`
+	// UndoneCode is codes.Conflict if that is the reason in Undone. Otherwise it is empty.
+	UndoneCode codes.Code `json:"undone_code,omitempty"`
 	// CrashLoop is true if the app has failed at each of several starts, and was never ready.
 	CrashLoop bool `json:"crash_loop,omitempty"`
 	// DiskBytes is the size of its disk and volumes, if its owner has a quota of disk.

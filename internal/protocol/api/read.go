@@ -168,6 +168,9 @@ func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 			OnTrial: spec.IsOnTrial(&c), Undone: spec.WhyUndone(&c), CrashLoop: c.Release.CrashLoop,
 			Copies: []Copy{}, Loss: plan.LossEverything, DiskBytes: c.Disk, Asleep: c.Asleep && live != "dead", WokenBy: c.WokenBy, Written: c.Written,
 		}
+		if rep.Undone != "" && c.Release.Conflict {
+			rep.UndoneCode = codes.Conflict
+		}
 		rep.Replaces, rep.StartedEmpty = plan.Replaced(&spec, claims, c, isDead)
 		why := c.Why()
 		if live == "dead" {

@@ -16,6 +16,11 @@ func WhyUndone(i api.Instance) (why string) {
 	return why
 }
 
+// IsUndoneForConflict reports whether the nodes have undone an instance's release because a new guest found a conflict.
+func IsUndoneForConflict(i api.Instance) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.UndoneCode == codes.Conflict })
+}
+
 // IsUndoneEverywhere reports whether an instance's release is undone, and no replica still runs its pack.
 // Each replica undoes a release by itself.
 func IsUndoneEverywhere(i api.Instance) bool {
