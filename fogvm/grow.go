@@ -6,11 +6,14 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/fogvm/internal/logged"
 	"github.com/formthefog/formation/fogvm/internal/shimwire"
 	"github.com/formthefog/formation/fogvm/internal/vmspec"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 func onlyGrows(have, want VM) bool {
@@ -74,9 +77,25 @@ func (s *shim) growDisks(ctx context.Context, to shimwire.Growth) error {
 		err = s.growDisk(ctx, logged.Volumes, guestwire.VolumesSerial, to.VolumeBytes)
 	}
 	if err == nil {
-		s.updateStatus(func(st *Status) { st.Restart = to.Restart })
+		s.finishGrowth(ctx, to.Restart)
 	}
 	return err
+}
+
+// roomReportTime bounds the wait for a guest's report of its new room. Its other disk may still be full.
+const roomReportTime = 2 * time.Second
+
+// finishGrowth lets the VM count as the one with the larger disks. The guest sends its status on another stream than
+// its answer, so the status may still call a disk full.
+func (s *shim) finishGrowth(ctx context.Context, restart uint64) {
+	ctx, cancel := context.WithTimeout(ctx, roomReportTime)
+	defer cancel()
+	for s.currentStatus().Why.Code == codes.DiskFull {
+		if !wakeup.Sleep(ctx, 10*time.Millisecond) {
+			break
+		}
+	}
+	s.updateStatus(func(st *Status) { st.Restart = restart })
 }
 
 func (s *shim) growDisk(ctx context.Context, number int, serial string, size uint64) error {

@@ -2,7 +2,11 @@ package fogvm
 
 import (
 	"testing"
+	"testing/synctest"
+	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -81,4 +85,20 @@ func TestDisksGrowWhileTheGuestRuns(t *testing.T) {
 			t.Errorf("checkpoint %s has %q, want %q", name, got, sums[name])
 		}
 	}
+}
+
+func TestAGrownDiskNoLongerCountsAsFull(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		full := guestwire.Status{Phase: guestwire.PhaseReady, Reason: "full", Why: codes.Why{Code: codes.DiskFull}}
+		s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
+		s.applyGuestStatus(full)
+		time.AfterFunc(roomReportTime/2, func() { s.applyGuestStatus(guestwire.Status{Phase: guestwire.PhaseReady}) })
+		if s.finishGrowth(t.Context(), 1); s.currentStatus().Restart != 1 || s.currentStatus().Reason != "" {
+			t.Errorf("after the growth, the status is %+v", s.currentStatus())
+		}
+		s.applyGuestStatus(full)
+		if s.finishGrowth(t.Context(), 2); s.currentStatus().Restart != 2 {
+			t.Error("a disk that stays full has kept the growth from ending")
+		}
+	})
 }
