@@ -64,14 +64,30 @@ func TestRenamedServiceKeepsTheVolumeOfItsImage(t *testing.T) {
 	h.expectData("rows", "/var/lib/db/data", data)
 }
 
-func TestOnlyTheSameMountMakesARename(t *testing.T) {
+func TestAVolumeAtAnotherPathMakesNoRename(t *testing.T) {
 	h := newComposeHome(t)
 	h.setServices(dbService)
 	h.expect("up -d", 0, "db created")
 	h.setServices("dump: {image: app:2, volumes: [vv:/from]}")
 	h.expectRefusal("", "is at /data in shop-db")
 	h.setServicesWithVolumes("next: {image: app:1, volumes: [ww:/data]}")
-	h.expect("up -d", 0, "next created", "shop-db remains")
+	h.expect("up -d", 0, "next updated", "shop-db becomes shop-next")
+}
+
+func TestServiceThatIsRenamedWithItsVolumeKeepsItsDisk(t *testing.T) {
+	h := newWritingHome(t)
+	h.setServices(dbService)
+	h.expect("up -d", 0, "db created")
+	h.writeData("db", "/srv/uploads")
+	id, disk, data := h.service("db").ID, h.diskOf("db"), h.findData("db", "/data")
+	h.setServicesWithVolumes("rows: {image: app:1, volumes: [ww:/data]}")
+	h.expect("up -d", 0, "rows updated", "shop-db becomes shop-rows", "the data of vv stays")
+	if h.service("rows").ID != id || h.diskOf("rows") != disk || h.findData("rows", "/data") == data {
+		t.Errorf("the renamed service is %+v, with its volume at %s", h.service("rows"), h.findData("rows", "/data"))
+	}
+	h.setServices("rows: {image: app:1, volumes: [vv:/data]}")
+	h.expect("up -d", 0, "rows updated")
+	h.expectData("rows", "/data", data)
 }
 
 func TestUndoneRenameStaysInItsProject(t *testing.T) {

@@ -41,9 +41,14 @@ func mountsAt(mounts []sourceMount, h *home, targets []string) bool {
 	})
 }
 
-// HasNamedData reports whether a pack has the data of a named volume or a local path.
-func HasNamedData(cfg store.RunConfig) bool {
-	return slices.ContainsFunc(listKnownHomes(cfg), func(h *home) bool { return !h.isAnonymous() })
+// MountsDataOf reports whether a service of the file mounts a named volume or a local path whose data a pack has. A copy
+// of local files does not count.
+func (p *Project) MountsDataOf(cfg store.RunConfig) bool {
+	return slices.ContainsFunc(listKnownHomes(cfg), func(h *home) bool {
+		return !h.isAnonymous() && slices.ContainsFunc(p.Services, func(s *Service) bool {
+			return slices.ContainsFunc(s.sourceMounts, func(m sourceMount) bool { return m.name == h.name && !(m.local && m.readOnly) })
+		})
+	})
 }
 
 // NameService returns the pack of a single service as if the service had always had this name.

@@ -338,7 +338,11 @@ func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
 		s.addOrigin(o)
 	}
 	err := d.inherit(ctx, s, o)
-	if !s.isReopened {
+	switch {
+	case s.isReopened:
+	case o.from.ID != s.id && o.from.hasFiles():
+		progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s, but starts without its data, which stays with the instance %s", o.member.Name, o.was, o.from.Name)
+	default:
 		progress.Note(ctx, ship.KindInherited, "%s takes the place of the service %s", o.member.Name, o.was)
 	}
 	return err

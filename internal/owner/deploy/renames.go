@@ -33,11 +33,11 @@ func (d *Plan) findRenamedByVolumes(ctx context.Context, p *compose.Project) (er
 	return err
 }
 
-// findRenamedByProgram returns errRenamed if a service that origins.go takes for renamed has data without a name. With
-// other named data, the file has given the service's data up.
+// findRenamedByProgram returns errRenamed if a service that origins.go takes for renamed has files or volumes. Its former
+// volumes stay whole if it mounts others now. If the file mounts one of them elsewhere, CompareVolumes refuses that.
 func (d *Plan) findRenamedByProgram(ctx context.Context, o origin) error {
 	pack := d.serving[o.from.Name].root
-	if pack == nil || !o.from.hasFiles() || len(pack.Run.Services) > 0 || compose.HasNamedData(pack.Run) || !o.member.CanTakeInstance() || !d.isNewService(o.member) {
+	if pack == nil || !o.from.hasFiles() || len(pack.Run.Services) > 0 || d.request.Project.MountsDataOf(pack.Run) || !o.member.CanTakeInstance() || !d.isNewService(o.member) {
 		return nil
 	}
 	return d.addRename(ctx, o.from, o.member)
