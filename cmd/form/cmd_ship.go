@@ -56,7 +56,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.IntVar(&r.Replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 1, or 2 with --ephemeral)")
 	addSeparateDataFlag(f, &r.SeparateData)
 	(*replicateFlag)(&r.Replicate).addFlag(f, " (default: as before, or the Formfile's, else sync for one replica or with a VOLUME)")
-	f.BoolVar(&r.KeepDisk, "keep-disk", false, "if the pack changes a file in which the app has stored data, keep the app's version instead of refusing")
+	f.BoolVar(&r.KeepDisk, "keep-disk", false, "if the pack changes a file in which the app has stored data, or code that a volume hides, keep the app's version instead of refusing")
 	f.BoolVar(&r.NewDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	addDropCommitsFlag(f, &r.DropCommits)
 	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --target and similar flags of earlier ships, which an update otherwise keeps")

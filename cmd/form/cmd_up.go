@@ -73,7 +73,7 @@ this checkout once had it, or if git shows it as deleted.`,
 	f.BoolVar(&o.NoCache, "no-cache", false, "run every build step again")
 	addPlatformFlag(f, &o.Platform)
 	f.BoolVar(&o.Recreate, "force-recreate", false, "restart the named services, or all, even if they are unchanged")
-	f.BoolVar(&o.KeepDisk, "keep-disk", false, "if an image changes a file in which its service has stored data, keep the service's version instead of refusing")
+	f.BoolVar(&o.KeepDisk, "keep-disk", false, "if an image changes a file in which its service has stored data, or code that a volume hides, keep the service's version instead of refusing")
 	addDropCommitsFlag(f, &o.DropCommits)
 	addSeparateDataFlag(f, &o.SeparateData)
 	f.BoolVar(&o.NoRollback, "no-rollback", false, "keep an update that does not become ready, for debugging, instead of returning to the previous one")

@@ -426,7 +426,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	}
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = ship.NewPlan(progress.WithObserver(ctx, func(e progress.Event) {
-		if slices.Contains([]progress.Kind{client.KindCommit, ship.KindJobs, ship.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, ship.KindInherited, ship.KindFence, owndomain.Kind}, e.Kind) {
+		if slices.Contains([]progress.Kind{client.KindCommit, ship.KindJobs, ship.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, ship.KindInherited, ship.KindFence, ship.KindHiddenProgram, owndomain.Kind}, e.Kind) {
 			progress.Emit(ctx, e)
 		}
 	}), d.client, s.want)

@@ -67,8 +67,8 @@ func warnKeptSettings(ctx context.Context, r edit.ServingRelease, p *Plan) {
 // longestPortWait is how long fogvm/guest may wait for the ports of an image, which a healthy program need not open.
 const longestPortWait = 3 * time.Minute
 
-// readyLimitOf returns how long a release of root may take to become ready in an instance.
-func readyLimitOf(i api.Instance, root *store.Root) time.Duration {
+// ReadyLimitOf returns how long a release of root may take to become ready in an instance.
+func ReadyLimitOf(i api.Instance, root *store.Root) time.Duration {
 	limit := max(DefaultReadyWithin, appinfo.ReadyLimit(i)) + time.Duration(root.Run.StartPeriod)*time.Second
 	if h := root.Run.Health; h != nil {
 		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
@@ -86,7 +86,7 @@ func changeVariables(ctx context.Context, c *client.Client, i api.Instance, r Re
 		within = crdt.MaxReadyWithin // without the pack, its start period is unknown
 		err := c.WithStore(ctx, func(s *store.Store) error {
 			if root := c.FindRoot(ctx, s, i.Pack); root != nil {
-				within = readyLimitOf(i, root)
+				within = ReadyLimitOf(i, root)
 			}
 			return nil
 		})

@@ -62,7 +62,8 @@ type planner struct {
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
 		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.checkLeftVolumes, pl.checkCommits,
-		pl.planDisk, pl.planPlacement, pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.refuseSplit, pl.reviewPlan, pl.refuseConflicts,
+		pl.planDisk, pl.planPlacement, pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.refuseSplit, pl.reviewPlan,
+		pl.checkHiddenProgram, pl.refuseConflicts,
 	} {
 		if err := step(ctx); err != nil {
 			return err
@@ -299,7 +300,7 @@ func (pl *planner) changeSpec(s *crdt.Spec) {
 	p.setGrant(s, pl.grant)
 	s.Leaving, s.Domains = pl.leaving, pl.domains
 	if setCopies(s, pl.copies); !p.IsNew() {
-		pl.unguarded = p.guardRelease(s, pl.serving, cmp.Or(r.ReadyWithin, readyLimitOf(pl.now, p.Root)))
+		pl.unguarded = p.guardRelease(s, pl.serving, cmp.Or(r.ReadyWithin, ReadyLimitOf(pl.now, p.Root)))
 		if s.HasFallback() && s.ReleaseID() != p.Before.ReleaseID() {
 			s.Fallback.AllowsConflicts = r.KeepDisk
 		}

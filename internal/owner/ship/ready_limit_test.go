@@ -11,9 +11,9 @@ import (
 
 func TestTheWaitForAnImagesPortsUndoesNoRelease(t *testing.T) {
 	var root store.Root
-	usual := readyLimitOf(api.Instance{}, &root)
+	usual := ReadyLimitOf(api.Instance{}, &root)
 	root.Run.Labels = []store.EnvVar{{Key: rootnode.ImagePortsLabel + "worker", Value: "9000"}}
-	if got := readyLimitOf(api.Instance{}, &root); got < usual+3*time.Minute {
+	if got := ReadyLimitOf(api.Instance{}, &root); got < usual+3*time.Minute {
 		t.Errorf("a worker that may never open its port gets %v, and other apps %v", got, usual)
 	}
 }
