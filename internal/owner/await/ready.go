@@ -163,7 +163,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 			e.Hint("%s", status.NotReadyHint(c, i))
 		}
 		ReviveDomainsForOlderNodes(ctx, c, i, want.Shipped)
-		if i.Code == codes.Undone && c.LacksLog(i) {
+		if i.Code == codes.Undone && (c.LacksLog(i) || appinfo.IsUndoneForConflict(i)) {
 			return ExplainUndo(e, i, want.Shipped)
 		} else if i.Code == codes.Undone {
 			return ExplainUndo(e, i, want.Shipped).Hint("to keep a failed release running for debugging, ship it with --no-rollback")
@@ -292,7 +292,11 @@ func ExplainUndo(e *usererr.Error, i api.Instance, shipped *Shipped) *usererr.Er
 	if shipped != nil && shipped.ReplacesDisk && appinfo.IsUndoneEverywhere(i) {
 		e.Text += "\nthe nodes have returned to the previous disks, so no disk needs a restore"
 	}
-	if appinfo.HasVolumes(i) || appinfo.HasData(i) && (shipped == nil || !shipped.ReplacesDisk) {
+	isConflict := appinfo.IsUndoneForConflict(i)
+	if isConflict { // the app has not started, so its log and its time do not matter
+		e.Hints = nil
+	}
+	if hasRun := !isConflict || len(i.Replicas) > 1; hasRun && (appinfo.HasVolumes(i) || appinfo.HasData(i) && (shipped == nil || !shipped.ReplacesDisk)) {
 		e.Text += "\nits data was not rolled back, so it has whatever the failed release wrote"
 	}
 	e.Hints = append(e.Hints, status.UndoRemedies(i)...)

@@ -107,8 +107,8 @@ const maxHintedPaths = 10
 
 func conflictError(name string, paths []string, isCompose bool) error {
 	e := usererr.Errorf(api.ExitFailed, "%s: %s; nothing was changed", name, guestwire.DescribeConflicts(paths)).
-		Hint("to keep the app's data, leave that out of the pack, as with a line in .dockerignore or .formignore")
-	e.Hint("or keep the app's version this time: --keep-disk")
+		Hint("to keep the app's version this time: --keep-disk")
+	e.Hint("if COPY has brought such a file by mistake, as a development database, list it in .dockerignore or .formignore")
 	named := paths[:min(len(paths), maxHintedPaths)]
 	if isCompose {
 		return e.Hint("to use the release's version, now and later, list %s below ephemeral in x-formation", lists.Join(named, ", ", strconv.Quote))

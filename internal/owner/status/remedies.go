@@ -43,6 +43,9 @@ func Remedies(c *client.Client, i api.Instance) []advice.Text {
 			out = append(out, startNodesRemedy)
 		}
 	case codes.Undone:
+		if appinfo.IsUndoneForConflict(i) {
+			return append(append(out, conflictRemedies(i)...), KeepPreviousRemedy(i))
+		}
 		out = append(append(out, c.LogHint(i)), UndoRemedies(i)...)
 	case codes.NeedsTakeover:
 		out = append(out, startNodesRemedy)

@@ -20,6 +20,9 @@ func PreviousFails(i api.Instance) bool {
 // UndoRemedies are the ways on after the nodes have undone a release. They offer to keep the previous release only
 // while it serves: it may refuse data that the undone one has migrated.
 func UndoRemedies(i api.Instance) []advice.Text {
+	if appinfo.IsUndoneForConflict(i) {
+		return conflictRemedies(i)
+	}
 	name, hasData := cmp.Or(i.RunsIn, i.Name), appinfo.HasData(i)
 	moreTime := advice.Textf("if the new release only needs more time, as for a migration: {form update %s %s --ready-within 30m}", name, i.Pack)
 	if i.Spec.Env[appinfo.ProjectVariable] != "" {
@@ -36,4 +39,20 @@ func UndoRemedies(i api.Instance) []advice.Text {
 		out = append(out, KeepPreviousRemedy(i))
 	}
 	return out
+}
+
+// conflictRemedies are the ways on after a new guest has refused to start the app. Only the reason's text names the files.
+func conflictRemedies(i api.Instance) []advice.Text {
+	if i.Spec.Env[appinfo.ProjectVariable] != "" {
+		return []advice.Text{
+			advice.Textf("to keep the app's version of those files this time: {form up -d --keep-disk}"),
+			advice.Textf("to give up what the app writes there, now and later, list each path below ephemeral in x-formation"),
+		}
+	}
+	name := cmp.Or(i.RunsIn, i.Name)
+	return []advice.Text{
+		advice.Textf("to keep the app's version of those files this time: {form update %s %s --keep-disk}", name, i.Pack),
+		advice.Textf("to give up what the app writes there, now and later, ship again with --ephemeral=PATH for each path"),
+		advice.Textf("to start with an empty disk, and keep the present one for a week: {form update %s %s --new-disk}", name, i.Pack),
+	}
 }
