@@ -51,7 +51,10 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	defer stop()
 	// The first signal restores the default handler, so a second one ends form at once.
 	context.AfterFunc(ctx, stop)
+	return runUntilInterrupted(ctx, args, stdin, stdout, stderr)
+}
 
+func runUntilInterrupted(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	a := &app{
 		p: cli.NewPrinter(stdout, stderr), stdin: stdin, stdout: stdout, stderr: stderr,
 		getenv: os.Getenv, args: args,
@@ -64,6 +67,9 @@ func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	root.SetErr(stderr)
 	cmd, err := root.ExecuteContextC(progress.WithObserver(ctx, a.p.Observe))
 	if a.client != nil {
+		if ctx.Err() != nil {
+			err = explainInterrupt(cmd, a.client.ListSigned(), err)
+		}
 		closeKeepingError(a.client, &err)
 	}
 	a.command = cmd.CommandPath()

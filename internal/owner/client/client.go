@@ -90,6 +90,7 @@ type Client struct {
 	logStreams sync.Map     // by node: an *atomic.Int32 with the number of followed logs
 	offers     sync.Map     // by packOffer
 	changedAt  sync.Map     // time.Time by instance ID; see ExpectStop
+	signed     sync.Map     // SignedChange by instance ID
 	packSentAt sync.Map     // time.Time by CID: when a node last received the pack from this client
 	refusedAt  sync.Map     // seenRefusal by instance ID
 

@@ -263,9 +263,14 @@ func (p *DownPlan) submitChanges(ctx context.Context, stopped, deleted []project
 		}
 	}
 	if len(all) > 0 {
-		_, err = p.client.API().Submit(ctx, all)
+		if _, err := p.client.API().Submit(ctx, all); err != nil {
+			return err
+		}
 	}
-	return err
+	for _, i := range stopped {
+		p.client.NoteSigned(i.ID, client.SignedChange{Name: i.Name, Stops: true})
+	}
+	return nil
 }
 
 // signStop also notes that a carry-over has ended, which a stopped instance no longer shows.

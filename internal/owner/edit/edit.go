@@ -45,6 +45,8 @@ type Edit struct {
 	Restarts             bool // reboots the VMs of the release that serves
 	// Trial makes the result a release that the nodes undo unless it is ready within this time; 0 means that they do not.
 	Trial *time.Duration
+	// AllowsConflicts lets the app's data hide files of a release on Trial.
+	AllowsConflicts bool
 	// IsPlanned means that Change comes from a ship.Plan, which has chosen grant and fallback, and checked the quota.
 	IsPlanned bool
 }
@@ -77,6 +79,9 @@ func SubmitOn(ctx context.Context, c *client.Client, before crdt.Spec, secrets [
 	isStale, err := c.API().SubmitOn(ctx, before.ID, api.Revision(before, secrets), raws)
 	if isStale {
 		return usererr.Errorf(api.ExitFailed, "%s was not changed: %w", before.Name, ErrRaced).Hint("run the command again")
+	}
+	if err == nil && before.ID != "" {
+		c.NoteSigned(before.ID, client.SignedChange{Name: before.Name, Stops: before.Phase == crdt.PhaseStopped})
 	}
 	return err
 }
@@ -178,6 +183,7 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	if err := submitWithRecords(ctx, c, st, raws, records); err != nil {
 		return "", false, err
 	}
+	c.NoteSigned(after.ID, describeSigned(st, after, e))
 	if e.endsLatest(st) {
 		progress.Note(ctx, client.KindShip, "%s gives up its latest release, and the changes that it made to variables and secrets", after.Name)
 	}
@@ -236,11 +242,27 @@ func (st *State) chooseFallback(ctx context.Context, s *crdt.Spec, e Edit) {
 	switch {
 	case e.Trial != nil:
 		serving.works = serving.works && *e.Trial > 0
-		WarnUnguarded(ctx, s.Name, serving.Guard(s, nil, *e.Trial))
+		WarnUnguarded(ctx, s.Name, serving.Guard(s, st.listReplacedSecrets(e), *e.Trial))
+		s.Fallback.AllowsConflicts = e.AllowsConflicts && s.HasFallback()
 	case s.ReleaseID() != st.Spec.ReleaseID() && s.Fallback.From != 0 && !staysUndone:
 		serving.works = serving.IsFallback
 		WarnUnguarded(ctx, s.Name, serving.Guard(s, nil, s.Fallback.Within()))
 	}
+}
+
+// listReplacedSecrets returns the present state of those secrets that an edit returns to other values.
+func (st *State) listReplacedSecrets(e Edit) (replaced []crdt.FormerSecret) {
+	if e.ReturnsSecrets == nil {
+		return nil
+	}
+	for _, change := range release.ChangedSecrets(st.Secrets, e.ReturnsSecrets()) {
+		former := crdt.FormerSecret{Name: change.Was.Name}
+		if change.Was.Sum != (stmt.ID{}) {
+			former.Env, former.Sum = change.Was.Env, change.Was.Sum[:]
+		}
+		replaced = append(replaced, former)
+	}
+	return replaced
 }
 
 // CheckGiveUp fails if the release that serves cannot become the instance's own.
