@@ -18,7 +18,8 @@ func newRollbackCommand(a *app) *cobra.Command {
 		Use: "rollback INSTANCE", Short: "return to an earlier release: its files, variables and secrets",
 		Long: `Returns to the last release that served before the latest one, also if only a variable
 differs. The result is a new release, so a second rollback undoes the first. If the nodes have
-undone the latest release, the command keeps the one that serves.
+undone the latest release, the command keeps the one that serves. They also undo a rollback
+that does not become ready, unless earlier data returns with it or the instance is confidential.
 
 These stay as they are: a secret that you have changed with form secret since then, the site's
 password, hosts, copies, backups, and the jobs and domains that you added by command.

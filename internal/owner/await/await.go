@@ -105,6 +105,7 @@ func Service(ctx context.Context, c *client.Client, i api.Instance) error {
 type Finish struct {
 	Wait, All bool // wait until a replica is ready, or with All every one
 	Starts    bool // the change also starts a stopped instance
+	IsRelease bool // the wait fails if the nodes undo the change
 }
 
 // FinishChange follows Stop, Start, Restart and Scale. It gives confidential guests their key, and waits or else
@@ -119,7 +120,7 @@ func FinishChange(ctx context.Context, c *client.Client, i api.Instance, f Finis
 	case !f.Starts && i.Desired.Phase == string(crdt.PhaseStopped):
 		warnStopped(ctx, i)
 	default:
-		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: true, Patience: patienceFor(i)}); err == nil {
+		if err = Ready(ctx, c, i.ID, Release{Pack: i.Pack, All: f.All, AnyRelease: !f.IsRelease, Patience: patienceFor(i)}); err == nil {
 			err = Service(ctx, c, i)
 		}
 		if err == nil {

@@ -180,6 +180,7 @@ func ToPack(ctx context.Context, c *client.Client, r PackRequest) (done Reverted
 	}
 	if err == nil && (r.Wait || !p.step.IsFallback && p.step.Disks != DisksReturn) {
 		err = await.FinishRelease(ctx, c, r.Instance.ID, await.Release{Pack: done.Pack, All: r.All}, r.Wait)
+		err = explainFailure(ctx, c, r.Instance.ID, r.Volumes, err)
 	}
 	return done, err
 }

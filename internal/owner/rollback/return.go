@@ -68,6 +68,7 @@ type ReleasePlan struct {
 	sendsPack               bool
 	diskName                string // afterwards
 	undoesCommit, keepsDisk bool
+	returnsData             bool
 }
 
 // ToRelease brings back a whole release: its files and disk, its variables and secrets, and the jobs and domains of its
@@ -102,7 +103,8 @@ func ToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (signed 
 	})
 	if err == nil {
 		i.Pack = signed.Pack
-		_, err = await.FinishChange(ctx, c, i, await.Finish{Wait: r.Wait, All: r.All})
+		_, err = await.FinishChange(ctx, c, i, await.Finish{Wait: r.Wait, All: r.All, IsRelease: true})
+		err = explainFailure(ctx, c, i.ID, r.Volumes, err)
 	}
 	return signed, err
 }
@@ -149,6 +151,11 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	if r.Volumes && (r.Release == 0 || r.Release == st.History.Latest().Number) && failsAfterGivingUp(st) {
 		return planReturnOfVolumes(ctx, c, st)
 	}
+	if r.Volumes && r.Release == 0 {
+		if err := refuseUnnamedData(st); err != nil {
+			return nil, err
+		}
+	}
 	at, isFallback := st.ChooseRelease(r.Release)
 	switch {
 	case at >= 0 && !isFallback && r.Release == 0 && checkpoints.OpensPort(st.Spec, st.History[at].Spec):
@@ -169,7 +176,7 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	if err != nil {
 		return nil, err
 	}
-	p := &ReleasePlan{Disks: DisksStay, Changes: []release.Change{}, KeptSecrets: []string{}, keepsDisk: r.KeepDisk}
+	p := &ReleasePlan{Disks: DisksStay, Changes: []release.Change{}, KeptSecrets: []string{}, keepsDisk: r.KeepDisk, returnsData: r.Volumes}
 	if at >= 0 {
 		p.Release, p.checkpoints = st.History[at].Number, checkpointsOf(st.History, at, disks.Disks)
 	}
@@ -271,6 +278,10 @@ func planReturnToRecord(ctx context.Context, c *client.Client, s *store.Store, p
 			}
 			return nil
 		},
+	}
+	// The present release would not fit data that returns. A host must not be able to keep a confidential release alive.
+	if !p.returnsData && p.Disks != DisksReturn && !st.Spec.IsConfidential() {
+		p.edit.Trial, p.edit.AllowsConflicts = new(ship.ReadyLimitOf(i, root)), p.keepsDisk || p.undoesCommit
 	}
 	if err := edit.CheckProtocol(ctx, c, st.Instance, st.Spec, next); err != nil {
 		return err

@@ -231,3 +231,20 @@ func TestRecordsFromAnOlderNodeReachTheSwarmWithTheNextRelease(t *testing.T) {
 	returnTo(r, 1)
 	wantFirst(r, "old")
 }
+
+func TestTheNodesCanUndoAReturnWithItsSecrets(t *testing.T) {
+	r := shiptest.NewReleases(t)
+	r.Ship("two", ship.Request{Settings: variable("DB", "new"), Secrets: shiptest.Password("new")})
+	r.BecomeReady()
+	second := r.Spec()
+	returnTo(r, 0)
+	wantFirst(r, "old")
+	back := r.Spec()
+	if previous, ok := back.Previous(); !ok || !release.RunsSame(previous, second) || len(back.Fallback.Secrets) != 1 || back.Fallback.AllowsConflicts {
+		t.Fatalf("the rollback has the fallback %+v", back.Fallback)
+	}
+	r.Claim(second, crdt.ReleaseState{Trial: back.Fallback.From, Undone: "it exits"})
+	if returnTo(r, 0); !release.RunsSame(r.Spec(), second) || r.PasswordOf(second.ID) != "new" {
+		t.Errorf("keeping the release that serves leads to %+v", r.Spec())
+	}
+}
