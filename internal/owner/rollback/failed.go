@@ -84,7 +84,7 @@ func explainFailure(ctx context.Context, c *client.Client, id string, hadVolumes
 	}
 	i, isConflict := f.instance, appinfo.IsUndoneForConflict(f.instance)
 	if isConflict {
-		e.Hints = []advice.Text{advice.Textf("to keep the app's version of those files: {form rollback %s --release %d --keep-disk}", i.Name, f.to.Number)}
+		e.Hints = []advice.Text{advice.Textf("to go back all the same, and leave the app's files as they are: {form rollback %s --release %d --keep-disk}", i.Name, f.to.Number)}
 	} else if st.Serving.Undone {
 		e.Hints = []advice.Text{c.LogHint(i)}
 	}
