@@ -297,6 +297,35 @@ func (s *situation) migrationIsGivenUpFirst() {
 	s.returnWithVolumes()
 }
 
+// rollbackMeetsMigratedData goes back from a release that serves to one that refuses its data.
+func (s *situation) rollbackMeetsMigratedData() {
+	n := s.nodes[0]
+	s.must(s.shipAndFinish("one", ship.Request{}))
+	s.writeAndCheckRows(n)
+	s.must(s.shipAndFinish("two", ship.Request{}))
+	s.must(n.vms.WriteDisk(n.vms.Ready()[0].ID, "volumes", volumeBytes, []byte("2")))
+	n.vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+		if vm.Guest.Entrypoint[0] == "one" {
+			return fogvm.FakeRun{Unhealthy: "schema 2 is unknown", Restarts: 5}
+		}
+		return fogvm.FakeRun{}
+	}
+	rollBack := func(release int, volumes bool) error {
+		return s.run(func(f *form) error { return f.returnTo(release, volumes) })
+	}
+	const withData = "form rollback web --release 1 --volumes"
+	s.requireFailure(rollBack(0, false), api.ExitFailed, "schema 2 is unknown", "the previous release serves", withData)
+	s.requireProgram("two")
+	s.requireFailure(rollBack(0, true), api.ExitFailed, "nothing was changed", withData)
+
+	n.vms.Script = nil // the data that the first release refuses is checked below
+	s.must(rollBack(1, true))
+	s.requireProgram("one")
+	schema, err := n.vms.ReadDisk(n.vms.Ready()[0].ID, "volumes", volumeBytes, 1)
+	s.require(err == nil && schema[0] == 0, "the volume still has the schema %q (%v)", schema, err)
+	s.writeAndCheckRows(n)
+}
+
 // awaitSameDisk waits for the severity of the finding about backups on the app's disk; "" means none.
 func (s *situation) awaitSameDisk(want attention.Severity) {
 	s.await(func(f *form) error {
