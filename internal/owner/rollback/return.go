@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -414,9 +415,22 @@ func refuseDiskElsewhere(ctx context.Context, c *client.Client, i api.Instance, 
 func checkpointsOf(h release.History, at int, all []client.NodeDisk) map[int]client.NodeDisk {
 	pack, later := h[at].Spec.Pack, h[at+1:]
 	if n := slices.IndexFunc(later, func(r crdt.Record) bool { return r.Spec.Pack == pack }); n >= 0 {
+		if n > 0 && !h.HasFailed(at+n) {
+			all = withoutLaterCheckpoints(all, later[n-1])
+		}
 		all = slices.DeleteFunc(slices.Clone(all), func(d client.NodeDisk) bool { return appinfo.CompareTimes(d.Since, &later[n].Time) > 0 })
 	}
 	return latestCheckpoints(all, pack)
+}
+
+// withoutLaterCheckpoints omits those that a node has made since the end of a release. It uses the node's own order,
+// because a rollback may fail within seconds, and the owner's clock may be further ahead than that.
+func withoutLaterCheckpoints(all []client.NodeDisk, r crdt.Record) []client.NodeDisk {
+	ends := latestCheckpoints(lists.Filter(all, func(d client.NodeDisk) bool { return d.BeforeRelease }), r.Spec.Pack)
+	return lists.Filter(all, func(d client.NodeDisk) bool {
+		end, found := ends[d.Slot]
+		return !found || appinfo.CompareTimes(end.Since, &r.Time) < 0 || cmp.Or(appinfo.CompareTimes(d.Since, end.Since), strings.Compare(d.Name, end.Name)) < 0
+	})
 }
 
 // oldestCheckpointTime returns nil unless each replica's node has one of the checkpoints.
