@@ -426,6 +426,7 @@ declare namespace Go.api {
     ready_at: string | null;
     on_trial?: boolean;
     undone?: string;
+    undone_code?: string;
     crash_loop?: boolean;
     disk_bytes?: number;
     written?: string;
