@@ -81,6 +81,7 @@ var crossings = map[string]string{
 	"an order for one run is not repeated": "laptop up-alone notes-proxy 1; laptop up-tool notes-proxy 2; desktop up-shared notes-proxy 3; laptop up-renamed notes-proxy 4",
 	"another project of the same name is refused after every way back": "laptop up shop-app 1; desktop refused-namesake-up shop-app 2; laptop backup shop-app 3; " +
 		"laptop delete shop-app 4; desktop undelete shop-app 5; laptop refused-namesake-up shop-app 6; laptop delete shop-app 7; desktop restore shop-app 8; desktop refused-namesake-up shop-app 9",
+	"a service that is renamed after an undo keeps its disk": "desktop up wiki-app 1; laptop up-broken wiki-app 2; desktop up-renamed-and-back wiki-app 3",
 	"renamed volumes and services keep their data": "laptop up shop-app 1; laptop up-spare-volume shop-app 2; desktop rollback shop-app 3; desktop up-spare-volume shop-app 4; " +
 		"laptop up-renamed-and-back shop-app 5; desktop up-spare-volume shop-app 6; laptop up wiki-app 7; desktop up-renamed-and-back wiki-app 8",
 	"a conflict needs the owner's word": "laptop ship blog 1; laptop refused-conflict blog 2; laptop ship-keep-disk blog 3; desktop refused-conflict blog 4; " +

@@ -278,15 +278,18 @@ func (d *Plan) listVanished(m *compose.Service) (all []origin) {
 // findRenamed returns the only vanished service with a domain of the new one, or else with its command and ports.
 func (d *Plan) findRenamed(vanished []origin, cfg *store.RunConfig) (origin, bool) {
 	hasDomain := func(o origin) bool { return sharesDomain(o.ran, o.member) }
-	hasProgram := func(o origin) bool {
-		old := o.config
-		if old == nil || len(o.from.listServices()) == 1 && !hasDomain(o) && slices.ContainsFunc(d.request.Project.Services, func(m *compose.Service) bool { return sharesDomain(o.ran, m) }) {
+	isProgram := func(o origin, old *store.RunConfig) bool {
+		if len(o.from.listServices()) == 1 && !hasDomain(o) && slices.ContainsFunc(d.request.Project.Services, func(m *compose.Service) bool { return sharesDomain(o.ran, m) }) {
 			return false
 		}
 		had := slices.DeleteFunc(slices.Clone(old.Expose), func(p store.Port) bool { // only --public may have exposed it
 			return p.Public && o.member.MayStayPublic() && !exposes(portsOf(cfg), p.Port) && o.member.NamesPort(d.images[imageSourceOf(o.member)], p)
 		})
 		return slices.Equal(old.Entrypoint, cfg.Entrypoint) && slices.EqualFunc(had, cfg.Expose, func(a, b store.Port) bool { return a.Port == b.Port })
+	}
+	hasProgram := func(o origin) bool {
+		serving := d.serving[o.from.Name].root // the latest release may have failed for its command
+		return o.config != nil && (isProgram(o, o.config) || serving != nil && isProgram(o, runOf(&serving.Run, o.was)))
 	}
 	for _, matches := range []func(origin) bool{
 		func(o origin) bool {
