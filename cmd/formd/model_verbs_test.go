@@ -308,13 +308,25 @@ func (f *form) rollBackWithVolumes() error { return f.returnTo(0, true) }
 func (f *form) rollBackToFirst() error     { return f.returnTo(1, false) }
 
 func (f *form) returnTo(release int, volumes bool) error {
-	_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance, Release: release, Volumes: volumes, Wait: true})
-	return err
+	return keepIndexIfAsked(func(keeps bool) error {
+		_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance, Release: release, Volumes: volumes, KeepDisk: keeps, Wait: true})
+		return err
+	})
 }
 
 func (f *form) rollBackFiles() error {
-	_, err := rollback.ToPack(f.ctx, f.client, rollback.PackRequest{Instance: f.instance, Wait: true})
-	return err
+	return keepIndexIfAsked(func(keeps bool) error {
+		_, err := rollback.ToPack(f.ctx, f.client, rollback.PackRequest{Instance: f.instance, KeepDisk: keeps, Wait: true})
+		return err
+	})
+}
+
+// keepIndexIfAsked follows the hint of a rollback to a pack that has indexFile, which is a real conflict.
+func keepIndexIfAsked(rollBack func(keepsDisk bool) error) error {
+	if err := rollBack(false); requireRefusal(err, indexFile) != nil {
+		return err
+	}
+	return rollBack(true)
 }
 
 func (f *form) rollBackFilesAndVolumes() error {
