@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -75,6 +76,12 @@ type remainingReplica struct {
 	named     crdt.Spec  // has what decides about the instance's named hosts
 }
 
+// needsItsNode reports whether a replica runs, or has only stopped so that another node can take its data over.
+func needsItsNode(i api.Instance, r api.Replica) bool {
+	isMoving := r.Code == codes.Moving && i.Desired.Phase != string(crdt.PhaseStopped)
+	return isMoving || r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
+}
+
 // replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
 // whose data is on the node too.
 func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool) ([]remainingReplica, error) {
@@ -91,8 +98,7 @@ func replicasOn(ctx context.Context, c *client.Client, node stmt.Key, idle bool)
 					hosts = append(hosts, o.Node)
 				}
 			}
-			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
-			if r.Node == node && (runs || idle) {
+			if r.Node == node && (needsItsNode(i, r) || idle) {
 				named := crdt.Spec{ID: i.ID, Owner: i.Owner, Operators: i.Spec.Operators, Labels: i.Spec.Labels}
 				p, _ := i.ProtectionOf(r.Slot)
 				out = append(out, remainingReplica{i.Name, appinfo.KeepsData(i, r) && !i.HasCopies(), i.HasCopies(), p.LacksRoom, r, hosts, named})

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -34,6 +35,21 @@ func TestDrainSaysWhyAReplicaStays(t *testing.T) {
 	nodes[1].Labels, nodes[2].Labels = map[string]string{plan.WitnessLabel: plan.WitnessVotes}, map[string]string{plan.WritesLabel: plan.WritesNothing}
 	if got := whyNotMoved(left(here), nodes, here); !strings.Contains(got, "witnesses, or cannot write") {
 		t.Errorf("whyNotMoved with a witness and a full disk = %q", got)
+	}
+}
+
+func TestADrainWaitsForAReplicaThatHasStoppedToMove(t *testing.T) {
+	t.Parallel()
+	for _, tt := range []struct {
+		desired crdt.Phase
+		code    codes.Code
+		waits   bool
+	}{{crdt.PhaseRunning, codes.Moving, true}, {crdt.PhaseRunning, codes.SwitchedOff, false}, {crdt.PhaseStopped, codes.Moving, false}} {
+		var i api.Instance
+		i.Desired.Phase = string(tt.desired)
+		if got := needsItsNode(i, api.Replica{Phase: string(crdt.ClaimStopped), Code: tt.code}); got != tt.waits {
+			t.Errorf("%+v: got %v", tt, got)
+		}
 	}
 }
 
