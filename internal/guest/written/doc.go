@@ -7,16 +7,21 @@
 //   - a start-up file: written before the app was ready, and not since;
 //   - data: anything else.
 //
-// Guarantees: the content of data is never removed or changed. If a new pack changes a path that it had, a file of any
-// other class makes way for the pack's. A file counts as data whenever its class is unknown, for example after a power cut. A database and
-// its journal stay or go together. If Begin has refused a pack, the previous pack gets back all but logs and caches.
-// Data that a release would leave behind in another folder is a conflict, and data follows the app to another user.
-// A disk from which a commit was read shows the same files with that commit's layer and without it.
+// Guarantees:
 //
-// Not guaranteed: that a program renews what it has derived from the previous pack. Start-up files become older than
-// the pack's files, and changed files in the app's folder newer than all others, so programs that compare times do.
-// Only its path makes a file noise, so a database in /var/cache is
-// noise. A file whose program restores its size and time after a write seems unchanged. If a start-up copies data
-// to the path of a pack's file or of a start-up file, that file is a start-up file until the next write, unless data in
-// its folder has gone or shrunk meanwhile, or the disk has no other data.
+//   - The content of data is never removed or changed. A file counts as data whenever its class is unknown, for example
+//     after a power cut. A database and its journal stay or go together.
+//   - If a new pack changes a file that the previous one had, a file of any other class makes way for the pack's.
+//   - Data that a release would leave behind in another folder is a conflict. Data follows the app to another user.
+//   - If Begin has refused a pack, the previous pack gets back all but logs and caches.
+//   - A disk from which a commit was read shows the same files with that commit's layer and without it.
+//
+// Not guaranteed:
+//
+//   - That a program renews what it has derived from the previous pack. Programs that compare times do, because start-up
+//     files become older than the pack's files, and a changed file in the app's folder gets the time of its release.
+//   - That noise has no data. Only its path makes a file noise, so a database in /var/cache is noise.
+//   - That each write is seen. A file whose program restores its size and time after a write seems unchanged.
+//   - That data stays data if a start-up copies it to the path of a pack's file or of a start-up file. That file is a
+//     start-up file until the next write, unless data in its folder has gone or shrunk meanwhile, or the disk has no other data.
 package written
