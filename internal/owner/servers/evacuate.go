@@ -184,8 +184,9 @@ func (w *weigher) addCopied(s slotOf, p api.Protection, eligible []api.Node) {
 		hasOtherCopy = hasOtherCopy || c.Node != w.node.Key && c.State == crdt.CopyInStep
 		behind += c.BehindBytes
 	}
+	isArriving := p.Successor == p.Holder // after a hand-over, the record names the holder before its claim arrives
 	switch {
-	case p.Holder != w.node.Key && isStandby && !w.isDead && p.HolderAbsent && !hasOtherCopy:
+	case p.Holder != w.node.Key && isStandby && !w.isDead && p.HolderAbsent && !isArriving && !hasOtherCopy:
 		w.lose(advice.Textf("start its node again, or run: {form takeover %s}", s), "this node has the last copy of %s, whose own node does not answer", s)
 	case p.Holder != w.node.Key && isStandby && !w.isDead && (p.HolderAbsent || p.Waiting):
 		w.moving = append(w.moving, s.String()+" ("+p.Text+")") // a takeover may need this node's vote

@@ -205,6 +205,7 @@ func TestWhatARemovalWouldLose(t *testing.T) {
 		"the last node":         {app(volumes, copied(here)), nil, false, "loses app/0 has its only copy here"},
 		"a standby":             {app(copied(there, here)), other, false, ""},
 		"the last standby":      {app(copied(there, here), func(i *api.Instance) { i.Protection[0].HolderAbsent = true }), nil, false, "loses this node has the last copy"},
+		"just handed over":      {app(copied(there, here), func(i *api.Instance) { i.Protection[0].HolderAbsent, i.Protection[0].Successor = true, there }), other, false, "moves app/0"},
 		"strict":                {app(copied(there, here), func(i *api.Instance) { i.Spec.Replicate = crdt.ReplicateStrict }), other, false, "loses app would confirm no write"},
 		"a voter":               {app(func(i *api.Instance) { i.Spec.Voters = []stmt.Key{here} }), other, false, "moves app/0loses app would stop"},
 		"dead, with a copy":     {app(copied(here, there)), other, true, "takes app/0"},
