@@ -54,6 +54,8 @@ type Fake struct {
 	Processor string
 	// DataFiles are the paths at which a VM has data, once it has written to its root disk.
 	DataFiles []string
+	// Changes, if set, returns the archive that a commit reads from a VM.
+	Changes func() ([]byte, error)
 
 	// fault, if set, is called with the VM's ID before an operation ("adopt", "watch", "authorize",
 	// "secrets", "last-copy", "last-disk", and the steps of a move in fake_move.go). An error makes the operation fail.
@@ -133,7 +135,7 @@ func (f *Fake) Kill(id, reason string) bool {
 func (f *Fake) accelerator() (string, string) { return "fake", "" }
 
 func (f *Fake) start(_ context.Context, dir string, vm VM, rule *copyrules.Rule) (runningVM, error) {
-	run := fakeRunOf(vm.Guest.Entrypoint)
+	run := FakeRunOf(vm.Guest.Entrypoint)
 	if f.Script != nil {
 		run = f.Script(vm)
 	}

@@ -31,6 +31,9 @@ func (v *fakeVM) runCommand(req guestwire.ExecRequest, c net.Conn) {
 	case slices.Equal(req.Argv, []string{guestwire.FindConflictsName}):
 		paths, err := v.findConflicts(c)
 		sendFakeOutput(c, paths, err)
+	case v.f.Changes != nil && slices.Equal(req.Argv, guestwire.ReadChangesCommand(true)):
+		archive, err := v.f.Changes()
+		sendFakeOutput(c, archive, err)
 	case len(req.Argv) > 0 && req.Argv[0] == FakeDiskCommand:
 		output, err := v.runDiskCommand(req.Argv[1:])
 		sendFakeOutput(c, output, err)
@@ -62,9 +65,9 @@ func (v *fakeVM) findConflicts(c net.Conn) (paths []byte, err error) {
 	return paths, err
 }
 
-// fakeRunOf returns how an entrypoint behaves without a Script. As with jobs, only the program false fails,
+// FakeRunOf returns how an entrypoint behaves without a Script. As with jobs, only the program false fails,
 // after it has printed its arguments.
-func fakeRunOf(argv []string) FakeRun {
+func FakeRunOf(argv []string) FakeRun {
 	if len(argv) == 0 || argv[0] != "false" {
 		return FakeRun{}
 	}

@@ -182,7 +182,7 @@ func (s step) simplifications() []sequence {
 
 func TestSequencesCanBeReplayedAndUseEveryVerb(t *testing.T) {
 	unused := maps.Clone(verbs)
-	for seed := range uint64(200) {
+	for seed := uint64(0); seed < 200 || len(unused) > 0 && seed < 2000; seed++ { // some verbs need a rare one before them
 		s := generate(seed)
 		if again, err := parseSequence(generate(seed).String()); err != nil || !slices.EqualFunc(s, again, slices.Equal) {
 			t.Fatalf("%v is replayed as %v: %v", s, again, err)

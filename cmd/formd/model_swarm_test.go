@@ -42,6 +42,8 @@ type swarm struct {
 	nodeBackups    map[string]string   // by app: the ID of its last backup, if a node has made that
 	webhook        inbox
 	tool           tool
+	edit           atomic.Int64              // the version that a user has written into a guest by hand
+	migrated       atomic.Pointer[migration] // nil unless an app's data fits only one pack
 }
 
 type node struct {
@@ -164,7 +166,7 @@ type readyLine chan struct{}
 func (r readyLine) Write(b []byte) (int, error) { close(r); return len(b), nil }
 
 func (s *swarm) start(n *node) error {
-	p, vms, log := s.net.newProcess(n.ip), &fogvm.Fake{DataFiles: []string{indexFile}}, io.Discard
+	p, vms, log := s.net.newProcess(n.ip), &fogvm.Fake{DataFiles: []string{indexFile}, Script: s.runApp, Changes: s.archiveEdit}, io.Discard
 	if os.Getenv(logVariable) != "" {
 		log = os.Stdout
 	}

@@ -314,6 +314,11 @@ var verbs = map[string]verb{
 	"update": {weight: 3, traits: concurrent | releases | delegable, fits: isShipped, run: (*form).update, effect: func(_ world, a *app, c command) {
 		a.release(func(r *release) { r.variable = c.n })
 	}},
+	"commit-and-drop": {weight: 2, traits: needsOwner | releases | checksMidway, fits: isShipped, run: (*form).commitAndDrop, effect: func(w world, a *app, c command) {
+		a.failed = release{}
+		releaseFiles(w, a, c)
+		releaseAndReturn(w, a, c)
+	}},
 	"upgrade": {weight: 2, traits: releases | repeated, run: (*form).upgrade, effect: func(_ world, a *app, c command) {
 		a.failed = release{}
 		a.release(func(r *release) { r.kernel = c.n })
@@ -398,6 +403,18 @@ var verbs = map[string]verb{
 				a.release(func(r *release) { *r = a.earlier[len(a.earlier)-1] })
 			}
 			a.failed, a.replaced = release{}, nil
+		}},
+	"rollback-broken": {weight: 3, traits: needsOwner | checksMidway, run: (*form).rollBackPastMigration,
+		fits: func(_ world, a app, name string) bool {
+			return name != twin && !a.isUndone() && len(a.earlier) > 0 && a.earlier[len(a.earlier)-1].files != a.serves.files
+		},
+		effect: func(w world, a *app, c command) {
+			if a.failed = a.earlier[len(a.earlier)-1]; isProject(c.app) {
+				releaseCheckout(w, a, c)
+			} else {
+				releaseAll(w, a, c)
+			}
+			releaseAndReturn(w, a, c)
 		}},
 	"rollback-volumes": {weight: 3, run: (*form).rollBackWithVolumes,
 		fits: func(_ world, a app, _ string) bool { return !a.isUndone() && a.replaced != nil },
