@@ -118,8 +118,10 @@ func TestAConflictThatTheNewGuestFindsHasOnlyItsOwnHints(t *testing.T) {
 			h := newWritingHome(t)
 			h.setServices("web: {image: app:1}")
 			last := len(commands) - 1
+			var packs []string
 			for _, command := range commands[:last] {
 				h.wantMessage(command, api.ExitOK)
+				packs = append(packs, h.service("web").Pack)
 			}
 			h.setServices("web: {image: app:2}")
 			h.writeData("web")
@@ -135,6 +137,9 @@ func TestAConflictThatTheNewGuestFindsHasOnlyItsOwnHints(t *testing.T) {
 				t.Fatalf("no command has --keep-disk:\n%s", talk)
 			}
 			refused := h.service("web")
+			if name == "rollback" { // form has given it up
+				refused.Pack, refused.Fallback = packs[0], crdt.Fallback{}
+			}
 			h.wantMessage(hint[1], api.ExitOK)
 			if s := h.service("web"); s.Pack != refused.Pack || !s.Fallback.AllowsConflicts || s.Fallback.From == refused.Fallback.From {
 				t.Errorf("form %s leads to %+v", hint[1], s)
@@ -151,7 +156,7 @@ func TestAFailedRollbackNamesItsReleases(t *testing.T) {
 			h.shipWeb("app:1", api.ExitOK)
 			h.shipWeb("app:2", api.ExitOK)
 			h.writeData("web")
-			second, wants := h.service("web"), []string{withData, "the previous release serves", "to keep release 2 for good"}
+			second, wants := h.service("web"), []string{withData, "the previous release serves", "gives up its latest release"}
 			if isUndone {
 				h.undoNextRelease(false)
 			} else { // release 2 does not serve, so the nodes have nothing to return to
@@ -164,7 +169,14 @@ func TestAFailedRollbackNamesItsReleases(t *testing.T) {
 				}
 			}
 			h.wantMessage("rollback shop-web --wait", api.ExitFailed, wants...)
-			h.wantRefusal("rollback shop-web --volumes", withData, "--release 2 --volumes")
+			if isUndone {
+				if s := h.service("web"); s.Pack != second.Pack {
+					t.Errorf("the next ship would build on %+v", s)
+				}
+				h.wantMessage("rollback shop-web", api.ExitOK, "returns to release 1")
+			} else {
+				h.wantRefusal("rollback shop-web --volumes", withData, "--release 2 --volumes")
+			}
 			if h.wantMessage("rollback shop-web --release 2", api.ExitOK); h.service("web").Pack != second.Pack {
 				t.Errorf("the way forward leads to %+v", h.service("web"))
 			}

@@ -25,9 +25,9 @@ func (s *swarm) runApp(vm fogvm.VM) fogvm.FakeRun {
 }
 
 // rollBackPastMigration requires that the rollback fails, and that the release with the migration serves again.
-// The owner then releases a fix.
+// The owner then releases a fix, which must build on that release.
 func (f *form) rollBackPastMigration() error {
-	served := migration{f.instance.ID, f.instance.Pack}
+	served, variable := migration{f.instance.ID, f.instance.Pack}, f.instance.Spec.Env["MODE"]
 	f.swarm.migrated.Store(&served)
 	defer f.swarm.migrated.Store(nil)
 	if err := f.rollBack(); err == nil {
@@ -42,7 +42,15 @@ func (f *form) rollBackPastMigration() error {
 	if f.swarm.migrated.Store(nil); isProject(f.app) {
 		return f.up()
 	}
-	return f.ship()
+	if err := f.shipFiles(); err != nil {
+		return err
+	}
+	if err := f.readInstance(); err != nil {
+		return err
+	} else if got := f.instance.Spec.Env["MODE"]; got != variable {
+		return fmt.Errorf("the fix has the variable %q, and the release that served had %q", got, variable)
+	}
+	return f.ship() // replaces the domain that the rollback has added
 }
 
 func (s *swarm) archiveEdit() ([]byte, error) {

@@ -87,7 +87,7 @@ var crossings = map[string]string{
 	"a conflict needs the owner's word": "laptop ship blog 1; laptop refused-conflict blog 2; laptop ship-keep-disk blog 3; desktop refused-conflict blog 4; " +
 		"laptop give-up-index blog 5; ci replace-index blog 6; laptop rollback blog 7",
 	"commits and failed rollbacks keep the rows": "laptop ship blog 1; laptop ship blog 2; desktop rollback-broken blog 3; laptop ship-broken blog 4; desktop commit-and-drop blog 5; " +
-		"laptop node-dies blog 6; laptop up shop-app 7; laptop up shop-app 8; desktop rollback-broken shop-app 9",
+		"laptop add-volume blog 10; laptop rollback-broken blog 11; laptop node-dies blog 6; laptop up shop-app 7; laptop up shop-app 8; desktop rollback-broken shop-app 9",
 	"an undone release can be paused": "laptop ship web 1; laptop ship-broken web 2; laptop pause-resume web 3",
 	"a fence follows a service":       "laptop up-alone notes-proxy 1; laptop fence notes-proxy 2; laptop up-renamed notes-proxy 3; desktop up-shared notes-proxy 4",
 	"a deleted app returns whole": "laptop ship web 1; laptop copies web 2; laptop job web 3; laptop domain web 4; laptop schedule web 5; " +

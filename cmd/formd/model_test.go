@@ -409,7 +409,7 @@ var verbs = map[string]verb{
 			return name != twin && !a.isUndone() && len(a.earlier) > 0 && a.earlier[len(a.earlier)-1].files != a.serves.files
 		},
 		effect: func(w world, a *app, c command) {
-			if a.failed = a.earlier[len(a.earlier)-1]; isProject(c.app) {
+			if isProject(c.app) {
 				releaseCheckout(w, a, c)
 			} else {
 				releaseAll(w, a, c)

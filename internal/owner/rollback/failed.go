@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/advice"
+	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -64,7 +65,8 @@ func refuseUnnamedData(st *edit.State) error {
 		Hint("%s", f.returnWithData(f.to)).Hint("%s", f.returnWithData(f.from))
 }
 
-// explainFailure gives the error of a rollback's wait the ways on. hadVolumes means that the data has returned too.
+// explainFailure gives the error of a rollback's wait the ways on, and ends a rollback that the nodes have undone.
+// hadVolumes means that the data has returned too.
 func explainFailure(ctx context.Context, c *client.Client, id string, hadVolumes bool, err error) error {
 	e, isWritten := errors.AsType[*usererr.Error](err)
 	if !isWritten || !errors.As(err, new(await.ReleaseFailure)) {
@@ -95,11 +97,28 @@ func explainFailure(ctx context.Context, c *client.Client, id string, hadVolumes
 	case isConflict:
 	case st.Serving.Undone:
 		e.Hint("if release %d only needs more time: {form update %s %s --ready-within 30m}", f.to.Number, i.Name, i.Pack)
-		e.Hint("to keep release %d for good: {form rollback %s}", f.from.Number, i.Name)
 	case f.hasEarlierData() && hadVolumes:
 		e.Hint("%s", f.returnWithData(f.from))
 	default:
 		e.Hint("to go forward to release %[2]d again, with the present data: {form rollback %[1]s --release %[2]d}", i.Name, f.from.Number)
 	}
+	if st.Serving.Undone {
+		giveUpRollback(ctx, c, f, e)
+	}
 	return err
+}
+
+// giveUpRollback makes the release that serves the latest again. The next ship would otherwise build on the earlier
+// one, and lose the variables, secrets and flags that have come since.
+func giveUpRollback(ctx context.Context, c *client.Client, f failedRollback, e *usererr.Error) {
+	err := edit.SignNext(ctx, c, f.instance, edit.Edit{Verb: edit.VerbRollback, GivesUp: true, Check: func(st *edit.State) error {
+		if st.Spec.Generation != f.instance.Generation {
+			return edit.ErrStalePlan
+		}
+		return nil
+	}})
+	if err != nil && !errors.Is(err, edit.ErrStalePlan) {
+		progress.Warn(ctx, client.KindShip, "the failed rollback stays the latest release: %v", err)
+		e.Hint("to keep release %d for good: {form rollback %s}", f.from.Number, f.instance.Name)
+	}
 }
