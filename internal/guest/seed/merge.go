@@ -31,6 +31,9 @@ type merge struct {
 	// times, and may replace the files of local's seed.
 	local *merge
 
+	mountedFile string          // where the app sees the folder's only file; "" if it sees the folder
+	held        map[string]bool // see findHeld
+
 	sums    map[string]entry // of the files in top that were read
 	notices []Conflict
 }
@@ -141,10 +144,15 @@ func (m *merge) run(items map[string]item) (err error) {
 		return nil
 	}
 	m.hasChanges = true
+	names := slices.Sorted(maps.Keys(next))
+	if m.local == nil {
+		if m.held, err = m.findHeld(names, items); err != nil {
+			return err
+		}
+	}
 	if err := m.saveState(next); err != nil {
 		return err
 	}
-	names := slices.Sorted(maps.Keys(next))
 	for _, name := range slices.Backward(names) {
 		if old, want := m.base[name], next[name]; old.Kind != absent && (want.Kind == absent || (old.Kind == folder) != (want.Kind == folder)) {
 			if err := m.removeOld(name, want.Kind == absent); err != nil {
@@ -179,7 +187,7 @@ func (m *merge) removeOld(name string, report bool) error {
 	switch {
 	case err != nil || now.Kind == absent:
 		return err
-	case !now.hasContentOf(old) || old.Adopted:
+	case !now.hasContentOf(old) || old.Adopted || m.held[name] && now.Kind == file:
 		if report && old.Kind != folder {
 			m.notices = append(m.notices, Conflict{Kind: KeptDeleted, Path: name})
 		}
@@ -232,6 +240,9 @@ func (m *merge) bringIn(name string, items map[string]item) error {
 			return nil
 		}
 		return m.change(func() error { return os.Chmod(m.path(name), setExec(now.info.Mode(), want.Exec)) })
+	case m.held[name] && strings.HasSuffix(name, sharedMemorySuffix):
+		return nil
+	case m.held[name]:
 	case now.Kind == absent && now.blocker == "":
 		if old.Kind != absent {
 			m.notices = append(m.notices, Conflict{Kind: Resurrected, Path: name})
@@ -239,7 +250,8 @@ func (m *merge) bringIn(name string, items map[string]item) error {
 		return errors.Join(m.install(name, name, items, now), m.closeConflict(name))
 	case m.isReplaceable(name, now, want):
 		return errors.Join(m.install(name, name, items, now), m.closeConflict(name))
-	case now.hasContentOf(want.entry), open != nil && open.Origin.hasContentOf(want.entry):
+	}
+	if now.hasContentOf(want.entry) || open != nil && open.Origin.hasContentOf(want.entry) {
 		return m.closeConflict(name)
 	}
 	return m.storeBeside(name, items, now)

@@ -4,7 +4,8 @@
 // Guarantees: a file that the app has created or changed is never replaced or deleted. Every other
 // file follows the seed, also back to an earlier seed. If both sides have changed a file, the
 // seed's version is stored beside the app's. After a crash, the next merge gives the right result,
-// with the same seed or with another. Links in the volume are never followed.
+// with the same seed or with another. Links in the volume are never followed. The files of one
+// database count as one: a change by the app to any of them keeps all.
 //
 // An upload leaves the volume only if a seed names it; see Notes.
 //
@@ -70,6 +71,9 @@ func (g Merger) Merge(s run.Seed) (conflicts []Conflict, err error) {
 	m, err := g.openMerge(s.Place, "")
 	if err != nil {
 		return nil, err
+	}
+	if s.File {
+		m.mountedFile = filepath.Join(g.Root, s.Target)
 	}
 	for _, c := range s.Carry {
 		more, err := g.carryOver(s, c, m)

@@ -152,8 +152,17 @@ func TestBothSidesCount(t *testing.T) {
 		"edited locally, deleted":   {tree{"d/a": "1"}, tree{"d": ""}, tree{"d/a": "2"}, tree{"d/a": "2"}, "resurrected d/a"},
 		"types change":              {tree{"a": "1", "b/c": "1"}, nil, tree{"a/c": "2", "b": "2"}, tree{"a/c": "2", "b": "2"}, ""},
 		"a file for a used folder":  {tree{"b/c": "1"}, tree{"b/d": "app"}, tree{"b": "2"}, tree{"b/d": "app", "b.from-local": "2"}, "both-changed b b.from-local"},
-		"links are not followed":    {tree{"d/a": "1", "d/b": "1"}, tree{"d": "-> o", "o/a": "1", "o/b": "1"}, tree{"d/a": "2"}, tree{"d": "-> o", "o/a": "1", "o/b": "1", "d-a.from-local": "2"}, "both-changed d/a d-a.from-local"},
-		"a name that is not UTF-8 ": {tree{"\xff": "1"}, nil, tree{"\xff": "2"}, tree{"\xff": "2"}, ""},
+		"rows only in the journal":  {tree{"db": "1"}, tree{"db-wal": "app"}, tree{"db": "2"}, tree{"db": "1", "db-wal": "app", "db.from-local": "2"}, "both-changed db db.from-local"},
+		"their database is deleted": {tree{"db": "1"}, tree{"db-wal": "app"}, nil, tree{"db": "1", "db-wal": "app"}, "kept db"},
+		"a local journal":           {tree{"db": "1"}, tree{"db": "app"}, tree{"db": "1", "db-wal": "2", "db-shm": "2"}, tree{"db": "app", "db-wal.from-local": "2"}, "both-changed db-wal db-wal.from-local"},
+		"an unused database":        {tree{"db": "1", "db-wal": "1"}, tree{"db-shm": "app"}, tree{"db": "2"}, tree{"db": "2", "db-shm": "app"}, ""},
+		"a database that is a folder": {
+			tree{"s/MANIFEST-1": "1", "s/2.ldb": "1", "a": "1"}, tree{"s/3.log": "app"}, tree{"s/MANIFEST-1": "1", "s/4.ldb": "2", "a": "2"},
+			tree{"s/MANIFEST-1": "1", "s/2.ldb": "1", "s/3.log": "app", "s/4.ldb.from-local": "2", "a": "2"}, "kept s/2.ldb, both-changed s/4.ldb s/4.ldb.from-local",
+		},
+		"a name of the greatest length": {nil, nil, tree{strings.Repeat("a", 255): "2"}, tree{strings.Repeat("a", 255): "2"}, ""},
+		"links are not followed":        {tree{"d/a": "1", "d/b": "1"}, tree{"d": "-> o", "o/a": "1", "o/b": "1"}, tree{"d/a": "2"}, tree{"d": "-> o", "o/a": "1", "o/b": "1", "d-a.from-local": "2"}, "both-changed d/a d-a.from-local"},
+		"a name that is not UTF-8 ":     {tree{"\xff": "1"}, nil, tree{"\xff": "2"}, tree{"\xff": "2"}, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v := newVM(t, t.TempDir())
@@ -162,6 +171,14 @@ func TestBothSidesCount(t *testing.T) {
 			v.expect(v.boot(c.second), c.conflicts, c.want)
 		})
 	}
+}
+
+func TestAMountedFileStaysWithItsJournal(t *testing.T) {
+	v := newVM(t, t.TempDir())
+	v.seed.File, v.seed.Target = true, "/app/db"
+	v.boot(tree{"db": "1"})
+	write(t, v.Root, tree{"app/db-wal": "app"})
+	v.expect(v.boot(tree{"db": "2"}), "both-changed db db.from-local", tree{"db": "1", "db.from-local": "2"})
 }
 
 func TestConflictLastsUntilItIsSettled(t *testing.T) {

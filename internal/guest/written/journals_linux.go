@@ -2,22 +2,9 @@ package written
 
 import (
 	"errors"
-	"strings"
+
+	"github.com/formthefog/formation/internal/guest/dbfiles"
 )
-
-// SQLite and DuckDB keep a part of a database's content in a journal beside it. A database loses that part without its
-// journal, and the journal of another database would damage it.
-var journalSuffixes = []string{"-wal", "-journal", ".wal"}
-
-// databaseOf returns the path of the database whose journal would have this path.
-func databaseOf(name string) (database string, isJournal bool) {
-	for _, suffix := range journalSuffixes {
-		if database, ok := strings.CutSuffix(name, suffix); ok {
-			return database, true
-		}
-	}
-	return "", false
-}
 
 // mayBeDatabase reports whether the entry consists of whole pages. That spares most files a search for journals.
 func (e *entry) mayBeDatabase() bool {
@@ -27,7 +14,7 @@ func (e *entry) mayBeDatabase() bool {
 
 // isEmptyJournal also holds for the whiteout of a journal.
 func (e *entry) isEmptyJournal() bool {
-	_, isJournal := databaseOf(e.name)
+	_, isJournal := dbfiles.DatabaseOf(e.name)
 	return isJournal && e.Size() == 0
 }
 
@@ -36,7 +23,7 @@ func (e *entry) listJournals() (journals []*entry, err error) {
 	if !e.mayBeDatabase() {
 		return nil, nil
 	}
-	for _, suffix := range journalSuffixes {
+	for _, suffix := range dbfiles.JournalSuffixes {
 		journal, findErr := e.tree.find(e.name + suffix)
 		if err = errors.Join(err, findErr); journal != nil && (journal.Mode().IsRegular() || journal.isWhiteout()) {
 			journals = append(journals, journal)
@@ -47,7 +34,7 @@ func (e *entry) listJournals() (journals []*entry, err error) {
 
 // followsDatabase reports whether a path is that of the journal of a database that a program has written to.
 func (f files) followsDatabase(name string) (bool, error) {
-	name, isJournal := databaseOf(name)
+	name, isJournal := dbfiles.DatabaseOf(name)
 	if !isJournal {
 		return false, nil
 	}

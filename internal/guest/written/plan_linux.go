@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 
+	"github.com/formthefog/formation/internal/guest/dbfiles"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
@@ -113,7 +114,7 @@ func (p *planner) dropCaches(folder string) {
 func (p *planner) fitFolder(folder string, newLayers []tree) {
 	p.dropCaches(folder)
 	p.check(p.pack.eachIn(folder, func(name string) error {
-		if _, isJournal := databaseOf(name); isJournal {
+		if _, isJournal := dbfiles.DatabaseOf(name); isJournal {
 			p.journals = append(p.journals, name)
 		}
 		p.check(p.fitEntry(name, newLayers))
@@ -325,7 +326,7 @@ func (p *planner) dropLeftover(name string) error {
 
 // fitJournal hides a journal of the new pack from a database that stays on the disk.
 func (p *planner) fitJournal(name string) error {
-	database, _ := databaseOf(name)
+	database, _ := dbfiles.DatabaseOf(name)
 	if follows, err := p.followsDatabase(name); !follows || p.gone.covers(database) || p.gone.covers(name) || err != nil {
 		return err
 	}
