@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/guest/login"
 	"github.com/formthefog/formation/internal/guest/written"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
@@ -102,8 +103,12 @@ func (a *agent) beginWriting(cfg guestwire.Config) error {
 	case cfg.Hold != nil: // its configuration lacks the mounts and the services
 		return nil
 	}
+	mounted := cfg.MountedPaths()
+	merged := lists.Filter(mounted, func(name string) bool {
+		return slices.ContainsFunc(cfg.Data.Seeds, func(s run.Seed) bool { return s.Target == name })
+	})
 	disk, hidden, err := written.Begin(guestwire.DiskHome, written.Setup{
-		Ephemeral: cfg.Ephemeral, Mounted: cfg.MountedPaths(), Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, GuardsData: cfg.GuardsData,
+		Ephemeral: cfg.Ephemeral, Mounted: mounted, Merged: merged, Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, GuardsData: cfg.GuardsData,
 	})
 	if _, conflicts := errors.AsType[written.ConflictError](err); conflicts || errors.Is(err, written.ErrFitAgain) {
 		return err
@@ -121,6 +126,9 @@ func (a *agent) beginWriting(cfg guestwire.Config) error {
 	}
 	if move := disk.Move(); move != nil {
 		text := fmt.Sprintf("the app's earlier data stays in %.100q, and this release runs in %.100q", move.From, move.To)
+		if move.To == "" {
+			text = fmt.Sprintf("a mount hides the app's earlier data in %.100q", move.From)
+		}
 		fmt.Fprintf(a.output, "[%s]\n", text)
 		a.updateCondition(func(c *condition) { c.hiding = text })
 	}

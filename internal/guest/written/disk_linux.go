@@ -25,6 +25,7 @@ const maxDigested = 1 << 20
 type Setup struct {
 	Ephemeral  []string // the owner gives these up at each new pack
 	Mounted    []string // volumes and other mounts, which hide the disk's files
+	Merged     []string // those of Mounted that show the owner's local files, and get no copy of the disk's
 	Workdir    string   // "" means the root
 	Entrypoint []string
 	Root       string // where the overlay is mounted; "" means the root
@@ -84,7 +85,7 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 	d := &Disk{files: f, root: tree(s.Root), isStarting: true}
 	places, err := f.findPlaces(s)
 	if err == nil {
-		d.move, err = f.findMove(places, s.Mounted)
+		d.move, err = f.findMove(places, s)
 	}
 	if err != nil {
 		return nil, nil, err

@@ -4,6 +4,8 @@ import (
 	"io/fs"
 	"path"
 	"slices"
+
+	"github.com/formthefog/formation/internal/guest/dbfiles"
 )
 
 // A start-up may fold a log into a snapshot, or copy a backup over a damaged file, and then delete or empty its source.
@@ -48,7 +50,7 @@ func (d *Disk) listSources() error {
 
 // addSource omits a journal, whose content goes only to its database.
 func (d *Disk) addSource(e *entry) {
-	database, isJournal := databaseOf(e.name)
+	database, isJournal := dbfiles.DatabaseOf(e.name)
 	if isJournal {
 		found, err := d.upper.find(database)
 		isJournal = err == nil && found != nil && found.mayBeDatabase()

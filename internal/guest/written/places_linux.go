@@ -3,10 +3,11 @@ package written
 import (
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -80,67 +81,125 @@ func (p places) folders() (folders []string) {
 	return folders
 }
 
-// MoveError means that a release runs in another folder than the one with the app's data.
-type MoveError struct{ From, To string }
+// MoveError means that a release would run without the app's data in the folder From.
+type MoveError struct {
+	From string
+	To   string // the release's folder; "" if a new mount hides From
+	// IsOutdated means that To has data too, but none as new as that in From.
+	IsOutdated bool
+}
 
 func (e *MoveError) Error() string {
-	return fmt.Sprintf("the app has data in %.200q, and the new release runs in %.200q without it; copy the data there first", e.From, e.To)
+	switch {
+	case e.To == "":
+		return fmt.Sprintf("the app has data in %.200q, which a new mount would hide; use a named volume, which gets a copy", e.From)
+	case e.IsOutdated:
+		return fmt.Sprintf("the app has newer data in %.200q than in %.200q, where the new release runs; keep the folder, or copy the data while nothing writes", e.From, e.To)
+	}
+	return fmt.Sprintf("the app has data in %.200q, and the new release runs in %.200q without it; keep the folder, or copy the data while nothing writes", e.From, e.To)
 }
 
 // Unwrap lets a move count as a conflict, which the owner settles in the same ways.
 func (e *MoveError) Unwrap() error { return ConflictError{e.From} }
 
-// findMove returns nil unless a place with data has been replaced by one without.
-func (f files) findMove(next places, except []string) (*MoveError, error) {
-	moves := []MoveError{{f.Places.Workdir, next.Workdir}}
+// findMove returns nil unless a place with data has been replaced by one without that data.
+func (f files) findMove(next places, s Setup) (*MoveError, error) {
+	if hidden, err := f.findHidden(s); hidden != "" || err != nil {
+		return &MoveError{From: hidden}, err
+	}
+	if from, to := f.Places.Workdir, next.Workdir; isWithin(from, f.Mounted) && isWithin(from, s.Mounted) && !isWithin(from, s.Merged) && !isWithin(to, s.Mounted) {
+		// The app has run in a volume, which this package cannot read.
+		if copied, err := f.findNewestData(to, s.Mounted, true); copied.IsZero() || err != nil {
+			return &MoveError{From: from, To: to}, err
+		}
+	}
+	moves := []MoveError{{From: f.Places.Workdir, To: next.Workdir}}
 	if f.Places.Program != next.Workdir {
-		moves = append(moves, MoveError{f.Places.Program, next.Program})
+		moves = append(moves, MoveError{From: f.Places.Program, To: next.Program})
 	}
 	for _, m := range moves {
-		if m.From == m.To || m.From == "" || m.To == "" || isWithin(m.From, except) {
+		if m.From == m.To || m.From == "" || m.To == "" || isWithin(m.From, s.Mounted) {
 			continue
 		}
-		isLeft, err := f.hasDataIn(m.From, except)
+		written, err := f.findNewestData(m.From, slices.Concat(s.Mounted, below(m.From, m.To)), false)
 		if err != nil {
 			return nil, err
-		} else if !isLeft {
+		}
+		if written.IsZero() {
 			continue
 		}
-		if isCopied, err := f.hasDataIn(m.To, append([]string{m.From}, except...)); !isCopied || err != nil {
+		copied, err := f.findNewestData(m.To, append([]string{m.From}, s.Mounted...), true)
+		if m.IsOutdated = !copied.IsZero(); copied.Before(written) || err != nil {
 			return &m, err
 		}
 	}
 	return nil, nil
 }
 
-// hasDataIn searches a folder, outside the folders below it that are in except. Of the root it reads only the files.
-func (f files) hasDataIn(folder string, except []string) (has bool, err error) {
-	if e, err := f.upper.findDirectly(folder); e == nil || !e.IsDir() {
-		return false, err
+// below returns name if it is inside folder.
+func below(folder, name string) []string {
+	if isWithin(name, []string{folder}) {
+		return []string{name}
 	}
-	var below []string
+	return nil
+}
+
+// findHidden returns a path with data that a mount covers for the first time, and does not copy.
+func (f files) findHidden(s Setup) (string, error) {
+	for _, name := range s.Merged {
+		if f.Places.Workdir == "" || isWithin(name, f.Mounted) { // the record knows no mounts, or the data was hidden before
+			continue
+		}
+		e, err := f.upper.findDirectly(name)
+		has := false
+		if e != nil && e.IsDir() {
+			var written time.Time
+			written, err = f.findNewestData(name, slices.Concat(f.Mounted, slices.DeleteFunc(slices.Clone(s.Mounted), func(m string) bool { return m == name })), false)
+			has = !written.IsZero()
+		} else if e != nil {
+			has, err = f.hasDataAt(e)
+		}
+		if has || err != nil {
+			return name, err
+		}
+	}
+	return "", nil
+}
+
+// findNewestData returns when the data in a folder was last written, or the zero time if there is none. A copy may keep
+// its file's time, so with isCopy it counts when the file was made. It skips the folders below that are in except. Of
+// the root it reads only the files.
+func (f files) findNewestData(folder string, except []string, isCopy bool) (newest time.Time, err error) {
+	if e, err := f.upper.findDirectly(folder); e == nil || !e.IsDir() {
+		return newest, err
+	}
+	var skipped []string
 	for _, name := range except {
 		if isWithin(name, []string{folder}) {
-			below = append(below, name)
+			skipped = append(skipped, name)
 		}
 	}
 	if folder == "/" {
 		err = f.upper.eachIn(folder, func(name string) error {
 			e, err := f.upper.find(name)
 			if e != nil && e.IsDir() {
-				below = append(below, name)
+				skipped = append(skipped, name)
 			}
 			return err
 		})
 	}
 	if err != nil {
-		return false, err
+		return newest, err
 	}
-	err = f.eachWritten(folder, below, func(e *entry, c class) error {
-		if has = c == data && !e.isWhiteout(); has {
-			return fs.SkipAll
+	err = f.eachWritten(folder, skipped, func(e *entry, c class) error {
+		at := e.ModTime()
+		if isCopy {
+			at = time.Unix(e.stat().Ctim.Unix())
+		}
+		if c == data && !e.isWhiteout() && at.After(newest) {
+			newest = at
 		}
 		return nil
 	})
-	return has, ignore(err, fs.SkipAll)
+	return newest, err
 }

@@ -3,6 +3,7 @@ package written
 import (
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/crdt/codes"
@@ -31,6 +32,7 @@ func TestReleaseLeavesNoDataBehind(t *testing.T) {
 	}{
 		"another WORKDIR":         {inApp, inSrv, "put app/db/shop order", "/app"},
 		"the data was copied":     {inApp, inSrv, "put app/shop order; put srv/app/shop order", ""},
+		"written since the copy":  {inApp, inSrv, "put app/shop order; put srv/app/shop order; touch -d tomorrow app/shop", "/app"},
 		"the data lies elsewhere": {inApp, inSrv, "put data/shop order; put app/log/a.log x; rm app/main", ""},
 		"the same pack":           {inApp, release{inApp.pack, "/", "python3 /app/main"}, "put app/shop order", "/app"},
 		"a first WORKDIR":         {release{inApp.pack, "", "python3 app/main"}, inApp, "put shop order", "/"},
@@ -80,6 +82,34 @@ func TestReleaseLeavesNoDataBehind(t *testing.T) {
 			m.setup.GuardsData = true
 			if got := boot(tt.next); got != nil {
 				t.Errorf("the owner is asked twice: %v", got)
+			}
+		})
+	}
+}
+
+func TestAMountDoesNotTakeTheDataAway(t *testing.T) {
+	for name, tt := range map[string]struct {
+		first, next  Setup
+		writes, left string
+	}{
+		"a local folder over data":   {Setup{}, Setup{Mounted: []string{"/app/up"}, Merged: []string{"/app/up"}}, "put app/up/photo x", "/app/up"},
+		"a local file over data":     {Setup{}, Setup{Mounted: []string{"/app/db"}, Merged: []string{"/app/db"}}, "put app/db x", "/app/db"},
+		"a local folder beside it":   {Setup{}, Setup{Mounted: []string{"/app/up"}, Merged: []string{"/app/up"}}, "put app/db x", ""},
+		"a volume gets a copy":       {Setup{}, Setup{Mounted: []string{"/app/up"}}, "put app/up/photo x", ""},
+		"a volume in a local folder": {Setup{}, Setup{Mounted: []string{"/app", "/app/up"}, Merged: []string{"/app"}}, "put app/up/photo x", ""},
+		"WORKDIR leaves its volume":  {Setup{Workdir: "/app", Mounted: []string{"/app"}}, Setup{Workdir: "/code", Mounted: []string{"/app"}}, "put tmp/x y", "/app"},
+		"only the code leaves it":    {Setup{Workdir: "/app", Mounted: []string{"/app"}}, Setup{Workdir: "/app", Mounted: []string{"/app"}, Entrypoint: []string{"/code/main"}}, "put tmp/x y", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t, needMounts(t))
+			use := func(s Setup) { s.Root, s.GuardsData = m.setup.Root, true; m.setup = s }
+			use(tt.first)
+			m.start(m.build("put app/main v1"), "")
+			m.run(tt.writes)
+			m.stop()
+			use(tt.next)
+			if got := m.boot(m.build("put app/main v2; put code/main v2")); !slices.Equal(got, strings.Fields(tt.left)) {
+				t.Errorf("the conflicts are %q, want %q", []string(got), tt.left)
 			}
 		})
 	}
