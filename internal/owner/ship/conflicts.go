@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/guest/dbfiles"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
@@ -109,12 +110,19 @@ func conflictError(name string, paths []string, isCompose bool) error {
 	e := usererr.Errorf(api.ExitFailed, "%s: %s; nothing was changed", name, guestwire.DescribeConflicts(paths)).
 		Hint("to keep the app's version this time: --keep-disk")
 	e.Hint("if COPY has brought such a file by mistake, as a development database, list it in .dockerignore or .formignore")
+	e.Hint("if a build step creates it, as the package of a database does, make its folder a VOLUME")
 	named := paths[:min(len(paths), maxHintedPaths)]
-	if isCompose {
-		return e.Hint("to use the release's version, now and later, list %s below ephemeral in x-formation", lists.Join(named, ", ", strconv.Quote))
+	switch {
+	case slices.ContainsFunc(paths, dbfiles.MarksFolder): // to give up a part of such a database would damage it
+	case isCompose:
+		e.Hint("to delete the app's version at this and each later release, list %s below ephemeral in x-formation", lists.Join(named, ", ", strconv.Quote))
+	default:
+		e.Hint("to delete the app's version at this and each later release: %s", lists.Join(named, " ", func(p string) string { return "--ephemeral=" + phrase.ShellWord(p) }))
 	}
-	return e.Hint("to use the release's version, now and later: %s", lists.Join(named, " ", func(p string) string { return "--ephemeral=" + phrase.ShellWord(p) })).
-		Hint("to start with an empty disk, and keep the present one for a week: --new-disk")
+	if isCompose {
+		return e
+	}
+	return e.Hint("to start with an empty disk, and keep the present one for a week: --new-disk")
 }
 
 // listNewFiles returns the lines of guestwire.WritePackFile for the files in those layers of next that present lacks.

@@ -136,7 +136,7 @@ func (pl *planner) checkFilledVolume(ctx context.Context, service string, next *
 		return nil
 	}
 	return usererr.Errorf(api.ExitFailed, "%s would go on running its earlier code, because its volume at %s is filled only once, and hides this release's change of %q; nothing was changed", name, v.path, changed[0]).
-		Hint("to run the new code with the present data, keep the volume, put the code into a folder outside %s, and start it from there", v.path).
+		Hint("to run the new code with the present data, keep the volume and the WORKDIR, put the code into a folder outside %s, and name it there in the entrypoint", v.path).
 		Hint("or go on with the code that the volume has: --keep-disk")
 }
 

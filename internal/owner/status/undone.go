@@ -46,13 +46,13 @@ func conflictRemedies(i api.Instance) []advice.Text {
 	if i.Spec.Env[appinfo.ProjectVariable] != "" {
 		return []advice.Text{
 			advice.Textf("to run the release all the same, and leave the app's files as they are: {form up -d --keep-disk}"),
-			advice.Textf("to give up what the app writes there, now and later, list each path below ephemeral in x-formation"),
+			advice.Textf("to delete what the app writes there, at this and each later release, list each path below ephemeral in x-formation"),
 		}
 	}
 	name := cmp.Or(i.RunsIn, i.Name)
 	return []advice.Text{
 		advice.Textf("to run the release all the same, and leave the app's files as they are: {form update %s %s --keep-disk}", name, i.Pack),
-		advice.Textf("to give up what the app writes there, now and later, ship again with --ephemeral=PATH for each path"),
+		advice.Textf("to delete what the app writes there, at this and each later release, ship again with --ephemeral=PATH for each path"),
 		advice.Textf("to start with an empty disk, and keep the present one for a week: {form update %s %s --new-disk}", name, i.Pack),
 	}
 }
