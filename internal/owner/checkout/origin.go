@@ -48,8 +48,9 @@ const (
 	maxEntries = 20_000
 )
 
-// ReadOrigin describes the folder dir, which file builds. Both are absolute.
-func ReadOrigin(ctx context.Context, machine, dir, file string) (o Origin, err error) {
+// ReadOrigin describes the folder dir, which file builds. Both are absolute. If the folder has only such files as
+// most have, parts stand in for their names.
+func ReadOrigin(ctx context.Context, machine, dir, file string, parts ...string) (o Origin, err error) {
 	if file, err = filepath.Rel(dir, file); err != nil {
 		return o, err
 	}
@@ -57,12 +58,17 @@ func ReadOrigin(ctx context.Context, machine, dir, file string) (o Origin, err e
 		return o, err
 	}
 	o.Places, o.allNames = []Place{{machine, dir, file}}, sumNames(dir)
+	if len(o.allNames) == 0 {
+		o.allNames = slices.Sorted(slices.Values(lists.Map(parts, sumName)))
+	}
 	o.Names, o.Count = o.allNames[:min(len(o.allNames), maxNames)], len(o.allNames)
 	if r := findRepository(ctx, dir); r != nil {
 		o.Git, o.top, err = r.describe(ctx)
 	}
 	return o, err
 }
+
+func sumName(name string) uint32 { return crc32.ChecksumIEEE([]byte(name)) }
 
 // sumNames omits what most apps have, or what tools fetch. A folder that cannot be read adds no names.
 func sumNames(dir string) (sums []uint32) {
@@ -76,7 +82,7 @@ func sumNames(dir string) (sums []uint32) {
 		case e.IsDir() && (strings.Contains(name, "/") || base[0] == '.' || slices.Contains(fetchedFolders, base)):
 			return fs.SkipDir
 		case !e.IsDir() && base[0] != '.' && !slices.ContainsFunc(commonFiles, func(start string) bool { return strings.HasPrefix(base, start) }):
-			sums = append(sums, crc32.ChecksumIEEE([]byte(name)))
+			sums = append(sums, sumName(name))
 		}
 		return nil
 	})

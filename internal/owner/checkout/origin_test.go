@@ -84,3 +84,21 @@ func TestOriginTellsAppsApart(t *testing.T) {
 		})
 	}
 }
+
+func TestOriginTellsBareProjectsApartByTheirServices(t *testing.T) {
+	read := func(machine string, services ...string) checkout.Origin {
+		dir := t.TempDir()
+		o, err := checkout.ReadOrigin(t.Context(), machine, dir, filepath.Join(dir, "compose.yaml"), services...)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return o
+	}
+	blog := read("laptop", "ghost", "mysql")
+	if !read("other", "ghost", "mysql", "redis").Continues(blog, false) {
+		t.Error("a project with a further service seems to be another")
+	}
+	if read("other", "espocrm", "mysql").Continues(blog, false) {
+		t.Error("two projects with a database seem to be one")
+	}
+}

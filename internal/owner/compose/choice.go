@@ -8,6 +8,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/consts"
 	"github.com/compose-spec/compose-go/v2/loader"
 	"github.com/compose-spec/compose-go/v2/types"
+	imageref "github.com/distribution/reference"
 	"github.com/google/go-containerregistry/pkg/name"
 
 	"github.com/formthefog/formation/internal/lists"
@@ -75,6 +76,20 @@ func (p *Project) MainFile() string {
 		return name
 	}
 	return filepath.Join(p.Folder, name)
+}
+
+// describeServices returns what the services run, in words that outlast an update: the repositories of their images,
+// and the names of those that are built.
+func describeServices(all types.Services) (words []string) {
+	for name, s := range all {
+		if s.Build != nil {
+			words = append(words, "build "+name)
+		} else if named, err := imageref.ParseNormalizedNamed(s.Image); err == nil { // a variable may be missing
+			words = append(words, named.Name())
+		}
+	}
+	slices.Sort(words)
+	return slices.Compact(words)
 }
 
 // CompareWith returns a finding if a new project seems to be the project other, which has these packs and domains.

@@ -32,6 +32,8 @@ type Project struct {
 	DockerName string `json:"-"`
 	// DeclaredInstances has the instance names of all services, including those that are not selected.
 	DeclaredInstances []string `json:"-"`
+	// Programs tell the project from another with the same files; see describeServices.
+	Programs []string `json:"-"`
 	// Folder is the base of the project's relative paths.
 	Folder string `json:"-"`
 	// IsIncomplete means that this machine lacks a variable or a file. Inherit may withdraw findings about those.

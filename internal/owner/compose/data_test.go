@@ -233,3 +233,8 @@ func TestPublicPorts(t *testing.T) {
 		expectEqual(t, keys, asJSON(t, releaseOf(t, keys, nil).Run.Expose), "["+want+"]")
 	}
 }
+
+func TestServicesAreDescribedWithoutTheirVersions(t *testing.T) {
+	p := loadProject(t, "services: {a: {image: 'ghost:5'}, b: {image: 'ghost:6', profiles: [x]}, c: {image: 'ghcr.io/acme/crm:1', profiles: [x]}}", nil)
+	expectEqual(t, "the words", asJSON(t, p.Programs), "[[docker.io/library/ghost,ghcr.io/acme/crm]]")
+}

@@ -118,6 +118,7 @@ func (t *translator) parseAndTranslate(ctx context.Context, translate func(*tran
 			return err
 		}
 		t.all, t.out.DockerName = t.project.AllServices(), t.project.Name
+		t.out.Programs = describeServices(t.all)
 		for _, name := range sortedKeys(t.all) {
 			t.out.DeclaredInstances = append(t.out.DeclaredInstances, run.ServiceInstance(t.out.Name, name))
 		}

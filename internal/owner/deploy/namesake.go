@@ -15,7 +15,7 @@ import (
 // refuseNamesake fails if the present instances came from another project of the same name, unless -p names the project.
 // It returns the project's origin. action says what -p would do to those instances.
 func refuseNamesake(ctx context.Context, c *client.Client, p *compose.Project, present []projectInstance, action string) (ship.ProjectOrigin, error) {
-	origin, err := ship.ReadProjectOrigin(ctx, c, p.Folder, p.MainFile(), !p.IsNamedByFolder())
+	origin, err := ship.ReadProjectOrigin(ctx, c, p.Folder, p.MainFile(), !p.IsNamedByFolder(), p.Programs)
 	if err != nil || p.IsNamedByFlag() {
 		return origin, err
 	}

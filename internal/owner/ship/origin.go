@@ -38,13 +38,13 @@ func readFolderOrigin(ctx context.Context, c *client.Client, f packer.Folder) (*
 	return readOrigin(ctx, c, f.Dir, f.File, f.HasOwnName())
 }
 
-func readOrigin(ctx context.Context, c *client.Client, dir, file string, hasOwnName bool) (*origin, error) {
+func readOrigin(ctx context.Context, c *client.Client, dir, file string, hasOwnName bool, parts ...string) (*origin, error) {
 	host, err := os.Hostname()
 	if err != nil {
 		return nil, err
 	}
 	machine := host + ":" + c.Config().Store.Dir
-	folder, err := checkout.ReadOrigin(ctx, machine, dir, file)
+	folder, err := checkout.ReadOrigin(ctx, machine, dir, file, parts...)
 	if err != nil {
 		return nil, fmt.Errorf("read the origin of %s: %w", dir, err)
 	}

@@ -11,8 +11,9 @@ import (
 type ProjectOrigin struct{ origin *origin }
 
 // ReadProjectOrigin describes the folder dir with its compose file. hasOwnName means that the folder does not name the project.
-func ReadProjectOrigin(ctx context.Context, c *client.Client, dir, file string, hasOwnName bool) (ProjectOrigin, error) {
-	o, err := readOrigin(ctx, c, dir, file, hasOwnName)
+// services describe a project whose folder has only that file.
+func ReadProjectOrigin(ctx context.Context, c *client.Client, dir, file string, hasOwnName bool, services []string) (ProjectOrigin, error) {
+	o, err := readOrigin(ctx, c, dir, file, hasOwnName, services...)
 	return ProjectOrigin{o}, err
 }
 
