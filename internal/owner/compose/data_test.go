@@ -223,12 +223,16 @@ func TestLargeEnvFileIsSplitIntoSecrets(t *testing.T) {
 
 func TestPublicPorts(t *testing.T) {
 	for keys, want := range map[string]string{
-		"ports: ['7001:9000/udp']\n    x-formation: {public: true}":            "[{port:9000,proto:udp,public:true,served_as:7001}]",
-		"ports: ['7001:9000/udp']\n    x-formation: {public: 7001}":            "[{port:9000,proto:udp,public:true,served_as:7001}]",
-		"ports: ['7001:7001/udp', 81]\n    x-formation: {public: true}":        "[{port:81,proto:tcp,public:true},{port:7001,proto:udp,public:true}]",
-		"ports: [81, '7001:7001/udp']\n    x-formation: {public: true}":        "[{port:81,proto:tcp,public:true}]",
-		"ports: [53, 53/udp]\n    x-formation: {public: 53}":                   "[{port:53,proto:tcp,public:true}]",
-		"ports: [53, 53/udp, 81]\n    x-formation: {public: [53/udp, 81/tcp]}": "[{port:53,proto:tcp},{port:53,proto:udp,public:true},{port:81,proto:tcp,public:true}]",
+		"ports: ['7001:9000/udp']\n    x-formation: {public: true}":                  "[{port:9000,proto:udp,public:true,served_as:7001}]",
+		"ports: ['7001:9000/udp']\n    x-formation: {public: 7001}":                  "[{port:9000,proto:udp,public:true,served_as:7001}]",
+		"ports: ['7001:7001/udp', 81]\n    x-formation: {public: true}":              "[{port:81,proto:tcp,public:true},{port:7001,proto:udp,public:true}]",
+		"ports: [81, '7001:7001/udp']\n    x-formation: {public: true}":              "[{port:81,proto:tcp,public:true}]",
+		"ports: ['127.0.0.1:9000:9000', '8080:80']\n    x-formation: {public: true}": "[{port:80,proto:tcp,public:true,served_as:8080}]",
+		"ports: ['[::1]:53:53/udp', 81]\n    x-formation: {public: true}":            "[{port:81,proto:tcp,public:true}]",
+		"ports: ['127.0.0.1:81:81', 53/udp]\n    x-formation: {public: true}":        "[{port:53,proto:udp,public:true}]",
+		"ports: ['127.0.0.1:81:81']\n    x-formation: {public: 81}":                  "[{port:81,proto:tcp,public:true}]",
+		"ports: [53, 53/udp]\n    x-formation: {public: 53}":                         "[{port:53,proto:tcp,public:true}]",
+		"ports: [53, 53/udp, 81]\n    x-formation: {public: [53/udp, 81/tcp]}":       "[{port:53,proto:tcp},{port:53,proto:udp,public:true},{port:81,proto:tcp,public:true}]",
 	} {
 		expectEqual(t, keys, asJSON(t, releaseOf(t, keys, nil).Run.Expose), "["+want+"]")
 	}
@@ -237,4 +241,15 @@ func TestPublicPorts(t *testing.T) {
 func TestServicesAreDescribedWithoutTheirVersions(t *testing.T) {
 	p := loadProject(t, "services: {a: {image: 'ghost:5'}, b: {image: 'ghost:6', profiles: [x]}, c: {image: 'ghcr.io/acme/crm:1', profiles: [x]}}", nil)
 	expectEqual(t, "the words", asJSON(t, p.Programs), "[[docker.io/library/ghost,ghcr.io/acme/crm]]")
+}
+
+func TestALoopbackPortOpensOnlyByItsNumber(t *testing.T) {
+	img := &image.Image{Name: "web"}
+	img.Config.Cmd, img.Config.ExposedPorts = []string{"/serve"}, map[string]struct{}{"80/tcp": {}}
+	for _, opening := range []string{"public: true", "domain: shop.test"} {
+		p := loadProject(t, web+"ports: ['127.0.0.1:8080:80']\n    x-formation: {"+opening+"}", nil)
+		if r, err := p.Services[0].NewRelease(img); err == nil || !strings.Contains(err.Error(), "loopback") {
+			t.Errorf("%s: got %+v, %v", opening, r, err)
+		}
+	}
 }

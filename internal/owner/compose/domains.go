@@ -2,6 +2,7 @@ package compose
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -78,7 +79,7 @@ func findProjectName(docs []document) (name string) {
 }
 
 // addDomains leads the domains that name no port to the service's first public TCP port, or else to first.
-func (r *Release) addDomains(first store.Port) error {
+func (r *Release) addDomains(first store.Port, noFirst error) error {
 	at := slices.IndexFunc(r.Run.Expose, func(p store.Port) bool { return p.Public && p.Proto == "tcp" })
 	if at >= 0 {
 		first = r.Run.Expose[at]
@@ -89,6 +90,8 @@ func (r *Release) addDomains(first store.Port) error {
 	for _, rule := range r.service.Domains {
 		switch {
 		case rule.Port != 0 || rule.Redirect != "":
+		case first.Proto != "tcp" && errors.Is(noFirst, errOnlyLoopback):
+			return fmt.Errorf("the file binds all its ports to a loopback address; to open one for its domain, name it, as in domain: %s port=8080", rule.Address())
 		case first.Proto != "tcp":
 			return fmt.Errorf("it has no TCP port for its domain; name one, as in domain: %s port=8080", rule.Address())
 		case !isWebPort:

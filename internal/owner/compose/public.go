@@ -4,9 +4,12 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/packing/image"
@@ -18,6 +21,8 @@ import (
 
 // ErrNoPublicPort means that neither the file nor the image names a port of a public service.
 var ErrNoPublicPort = errors.New("it has no port to make public; list one under ports")
+
+var errOnlyLoopback = errors.New("the file binds all its ports to a loopback address; to make one public all the same, name it: x-formation: {public: PORT}")
 
 // translatePublic chooses the public ports. value is that of x-formation.public.
 func (t *translator) translatePublic(s *Service, value any) {
@@ -94,10 +99,11 @@ func (s *Service) addPublic(text string) bool {
 		}
 	}
 	if text == "true" { // the first port, and in any case the first TCP port
-		if len(s.udpPorts) > 0 && s.config.Ports[0].Protocol == "udp" {
-			addUDP(s.udpPorts[0])
+		first := slices.IndexFunc(s.config.Ports, func(p types.ServicePortConfig) bool { return !net.ParseIP(p.HostIP).IsLoopback() })
+		if udp, ok := lists.Find(s.udpPorts, Port.isOutward); ok && s.config.Ports[first].Protocol == "udp" {
+			addUDP(udp)
 		}
-		if len(s.PublicUDP) == 0 || len(s.Ports) > 0 {
+		if len(s.PublicUDP) == 0 || slices.ContainsFunc(s.Ports, Port.isOutward) {
 			s.publicTCP = append(s.publicTCP, Port{})
 		}
 		return true
@@ -129,6 +135,9 @@ func (s *Service) findTCPPort(number int) Port {
 	return Port{Target: number}
 }
 
+// isOutward reports whether Docker would open the port to other machines.
+func (p Port) isOutward() bool { return !p.loopback }
+
 // asPublic returns the port for a pack. Ingress nodes serve it under its published number.
 func (p Port) asPublic(proto string) store.Port {
 	port := store.Port{Port: p.Target, Proto: proto, Public: true}
@@ -138,9 +147,15 @@ func (p Port) asPublic(proto string) store.Port {
 	return port
 }
 
-// findFirstPort returns the first port in ports, expose or the image's EXPOSE; TCP before UDP.
-func (r *Release) findFirstPort() (store.Port, bool) {
-	all := lists.Map(r.service.Ports, func(p Port) store.Port { return store.Port{Port: p.Target, Proto: "tcp"} })
+// findFirstPort returns the first TCP port in ports that is not bound to loopback. If ports has none at all, it is the
+// first in expose or the image's EXPOSE; TCP before UDP.
+func (r *Release) findFirstPort() (_ Port, proto string, err error) {
+	if p, ok := lists.Find(r.service.Ports, Port.isOutward); ok {
+		return p, "tcp", nil
+	} else if slices.ContainsFunc(slices.Concat(r.service.Ports, r.service.udpPorts), func(p Port) bool { return p.loopback }) {
+		return Port{}, "", errOnlyLoopback
+	}
+	var all []store.Port
 	for _, text := range r.service.config.Expose {
 		if number, proto, _ := strings.Cut(text, "/"); parsePort(number) != 0 {
 			all = append(all, store.Port{Port: parsePort(number), Proto: cmp.Or(proto, "tcp")})
@@ -149,10 +164,10 @@ func (r *Release) findFirstPort() (store.Port, bool) {
 	all = append(all, r.Run.Expose...)
 	for _, proto := range []string{"tcp", "udp"} {
 		if at := slices.IndexFunc(all, func(p store.Port) bool { return p.Proto == proto }); at >= 0 {
-			return store.Port{Port: all[at].Port, Proto: proto}, true
+			return Port{Target: all[at].Port}, proto, nil
 		}
 	}
-	return store.Port{}, false
+	return Port{}, "", ErrNoPublicPort
 }
 
 // exposePorts exposes the published ports instead of the image's. Exposed ports decide when a
@@ -163,15 +178,11 @@ func (r *Release) exposePorts() error {
 	for _, p := range s.publicTCP {
 		proto := "tcp"
 		if p.Target == 0 {
-			first, ok := r.findFirstPort()
-			if !ok && s.staysPublic {
+			var err error
+			if p, proto, err = r.findFirstPort(); err != nil && s.staysPublic {
 				continue
-			} else if !ok {
-				return ErrNoPublicPort
-			}
-			p, proto = Port{Target: first.Port}, first.Proto
-			if len(s.Ports) > 0 {
-				p = s.Ports[0]
+			} else if err != nil {
+				return err
 			}
 		}
 		port := p.asPublic(proto)

@@ -65,12 +65,12 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	for _, text := range notes {
 		r.Findings = append(r.Findings, s.Finding(Note, "image", text))
 	}
-	first, _ := r.findFirstPort() // before the image's ports are gone
+	first, proto, noPort := r.findFirstPort() // before the image's ports are gone
 	inImage := r.Run.Expose
 	if err := r.exposePorts(); err != nil {
 		return nil, err
 	}
-	if err := r.addDomains(first); err != nil {
+	if err := r.addDomains(store.Port{Port: first.Target, Proto: proto}, noPort); err != nil {
 		return nil, err
 	}
 	r.noteImagePorts(img.Config.Cmd, inImage)
