@@ -101,7 +101,7 @@ func (t *transfer) moveDomains(ctx context.Context) (err error) {
 	}
 	if len(give.Remove) > 0 && t.source.Labels[sitepass.Label] != "" && t.target.Labels[sitepass.Label] == "" {
 		return t.refuse("the domain "+give.Remove[0], "it would lose its password").
-			Hint("set one: {form site password set %s}", t.target.Name).Hint("or move it without: {form domain add %s %s --move}", t.target.Name, give.Remove[0])
+			Hint("set one: {form site password set %s}", t.target.Name).Hint("or open it to everybody: {form domain rm %s}, and add it again", give.Remove[0])
 	}
 	if t.target.Domains, err = take.Apply(ctx, *t.target, nil); err == nil {
 		t.source.Domains, err = give.Apply(ctx, *t.source, nil)

@@ -95,15 +95,16 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 		raws = append(raws, signed...)
 		return nil
 	}
-	var opened []string
 	for _, r := range e.Set {
 		for _, other := range au.Instances() {
 			if move && other.ID != i.ID && domain.Index(domain.Rules(policy.PreviousDomains(&other)), r.Address()) >= 0 {
+				if other.Labels[sitepass.Label] != "" && before.Labels[sitepass.Label] == "" {
+					return usererr.Errorf(api.ExitFailed, "%s is behind the password of %s, and %s has none; nothing was changed", r.Address(), other.Name, before.Name).
+						Hint("to keep it protected, first run: {form site password set %s}", before.Name).
+						Hint("to open it to everybody: {form domain rm %s}, and add it again", r.Address())
+				}
 				if err := sign(other.ID, owndomain.Edit{Remove: []string{r.Address()}}); err != nil {
 					return err
-				}
-				if other.Labels[sitepass.Label] != "" && before.Labels[sitepass.Label] == "" {
-					opened = append(opened, r.Address())
 				}
 			}
 		}
@@ -118,9 +119,6 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 	// The new instance comes first, so that the name never lacks one.
 	if err := edit.SubmitOn(ctx, c, before, au.Secrets(i.ID), slices.Concat(along, raws[given:], raws[:given])); err != nil {
 		return err
-	}
-	for _, address := range opened {
-		progress.Warn(ctx, owndomain.Kind, "%s now leads to %s, which has no password\nhint: to set one: {form site password set %[2]s}", address, before.Name)
 	}
 	return c.LearnSigned(ctx, au, i.ID)
 }

@@ -11,10 +11,9 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
-	"github.com/formthefog/formation/internal/text/progress"
 )
 
-func TestMovingADomainAwayFromAPasswordWarns(t *testing.T) {
+func TestMovingADomainAwayFromAPasswordIsRefused(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
@@ -30,14 +29,22 @@ func TestMovingADomainAwayFromAPasswordWarns(t *testing.T) {
 		to   api.Instance
 		want string
 	}{
-		{closed, ""},
-		{open, "shop.test now leads to open, which has no password\nhint: to set one: form site password set open"},
+		{open, ""},
 		{other, ""},
+		{closed, ""},
+		{open, "shop.test is behind the password of closed, and open has none; nothing was changed"},
+		{site("locked", map[string]string{sitepass.Label: sitepass.Checked}), ""},
 	} {
-		ctx, heard := clienttest.Listen(t)
-		err := Change(ctx, c, step.to, owndomain.Edit{Set: []domain.Rule{shop}}, true)
-		if got := strings.Join(heard.Texts(progress.TypeWarning), "\n"); err != nil || got != step.want {
-			t.Errorf("to %s: %v, with the warnings %q", step.to.Name, err, got)
+		err := Change(t.Context(), c, step.to, owndomain.Edit{Set: []domain.Rule{shop}}, true)
+		if (err == nil) != (step.want == "") || err != nil && !strings.Contains(err.Error(), step.want) {
+			t.Errorf("to %s: %v", step.to.Name, err)
+		}
+		holder := step.to
+		if err != nil {
+			holder = closed
+		}
+		if list, err := List(t.Context(), c); err != nil || len(list) != 1 || list[0].Instance != holder.ID {
+			t.Errorf("after the move to %s: %+v, %v", step.to.Name, list, err)
 		}
 	}
 }
