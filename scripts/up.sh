@@ -68,7 +68,7 @@ for file in env.part kit.env ticket; do create_private "$DEMO/$file"; done
 start_node 1 --accept any --invite-file "$DEMO/ticket"
 await_node 1
 export FORM_API=unix://$sockets/1.sock
-ticket=$(bin/form net invite | tail -n 1)
+ticket=$(bin/form net invite --role node,owner | tail -n 1)
 [ -n "$ticket" ] || die "form net invite printed no ticket"
 echo "$ticket" >"$DEMO/ticket"
 printf 'export FORM_API=%q\nexport FORM_TICKET=%q\n' "$FORM_API" "$ticket" >>"$DEMO/env.part"

@@ -121,7 +121,12 @@ func (a *app) localTicket(ctx context.Context, c kit.Config) string {
 	}
 	client := api.NewClient(api.UnixDialer(socket))
 	defer client.Close()
-	inv, err := client.Invite(ctx, api.InviteRequest{})
+	var inv api.Invite
+	for _, roles := range [][]string{nil, {"node", "owner"}, {"node"}} { // a node without the root key has only its own invite
+		if inv, err = client.Invite(ctx, api.InviteRequest{Roles: roles}); api.ExitCode(err) != api.ExitNotAllowed {
+			break
+		}
+	}
 	if err != nil {
 		why, _, _ := a.explainError(err)
 		a.p.Note("could not get a ticket from the local formd: %s", why)

@@ -97,6 +97,9 @@ func newMemberInviteCommand(a *app) *cobra.Command {
 expires after --ttl. Until then anyone who has the ticket can join, so treat it like a
 password.
 
+The ticket admits owners, who ship apps. To admit nodes, add --role node. A node can read the disks
+and secrets of every app that names no hosts.
+
 The kit that has founded the network with form node add signs a new invite itself. Other kits ask
 the local formd. A node that has the root key creates a new invite. A node that joined with an invite can pass
 that invite on until it expires, but refuses a request for a more restricted one. The ticket
@@ -130,7 +133,7 @@ again. See docs/how-to/use-a-public-network.md.`,
 		},
 	}
 	f := c.Flags()
-	f.StringSliceVar(&r.Roles, "role", nil, "roles that the ticket admits: node, operator, owner (default: node and owner)")
+	f.StringSliceVar(&r.Roles, "role", nil, "roles that the ticket admits: node, operator, owner (default: owner, and with --public or --operator also node)")
 	f.StringSliceVar(&o.operators, "operator", nil, "key of the operator of the nodes that join with the ticket")
 	f.DurationVar(&o.ttl, "ttl", 24*time.Hour, "how long the ticket is valid")
 	f.IntVar(&r.Quota.Instances, "max-instances", 0, "maximum number of instances per owner (0: no limit)")

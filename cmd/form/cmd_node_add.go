@@ -82,7 +82,7 @@ func loadJoinFile(path string) (*stmt.Ticket, error) {
 	}
 	t, err := stmt.ParseTicket(strings.TrimPrefix(string(text), "\ufeff"))
 	if err != nil {
-		return nil, usererr.Errorf(api.ExitUsage, "%s: %w", path, err).Hint("the file needs the line that {form member invite} prints")
+		return nil, usererr.Errorf(api.ExitUsage, "%s: %w", path, err).Hint("the file needs the line that {form member invite --role node,owner} prints")
 	}
 	return &t, nil
 }

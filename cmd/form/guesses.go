@@ -50,7 +50,7 @@ var commandGuesses = []guess{
 	{"compose", "ps logs exec stop start restart", "each service is an instance: form ls, form logs INSTANCE"},
 	{"env", "ls list get", "to see an instance's variables: form inspect INSTANCE"},
 	{"key", "forget", "did you mean: form key lock"},
-	{"node", "invite join", "to add a server: form node add HOST; for a ticket: form member invite"},
+	{"node", "invite join", "to add a server: form node add HOST; for a ticket: form member invite --role node"},
 	{"secret", "add create", "did you mean: form secret set"},
 	{"secret", "import", "to set the secrets of a file: form ship --env-file .env"},
 	{"volume", "create add extend resize", "to add or enlarge a volume: form update INSTANCE --volume /data:10G"},

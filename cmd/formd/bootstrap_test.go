@@ -15,7 +15,7 @@ import (
 func TestTicketOutlivesItsNode(t *testing.T) {
 	t.Parallel()
 	procs := swarm(t, 2)
-	invite := procs[0].createInvite(api.InviteRequest{})
+	invite := procs[0].createInvite(api.InviteRequest{Roles: []string{"node", "owner"}})
 	lonely := procs[0].ticket() // created while the network had one node
 	procs[0].kill()
 	third := newProc(t, "--join", invite.Ticket).start()

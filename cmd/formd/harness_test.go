@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/ed25519"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -203,20 +202,14 @@ func (p *proc) terminate() int {
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// ticket returns the ticket that the first start printed.
+// ticket returns the ticket that the first start wrote.
 func (p *proc) ticket() string {
 	p.t.Helper()
-	var ticket string
-	testwait.UntilNil(p.t, 5*time.Second, "a ticket on stderr", func() error { // its pipe may lag behind stdout's
-		for line := range strings.Lines(p.stderr.String()) {
-			if t, ok := strings.CutPrefix(line, "ticket: "); ok && strings.HasSuffix(t, "\n") {
-				ticket = strings.TrimSpace(t)
-				return nil
-			}
-		}
-		return errors.New("none")
-	})
-	return ticket
+	ticket, err := os.ReadFile(filepath.Join(p.dir, "data", "ticket"))
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return strings.TrimSpace(string(ticket))
 }
 
 // client acts like form: it has an owner's key, a temporary libp2p identity and its own store.

@@ -149,7 +149,7 @@ func TestPathsAndPortsInUseAreRefused(t *testing.T) {
 	// The same directory again is the same node of the same network.
 	key := p.key
 	p.start()
-	if p.key != key || strings.Contains(p.stderr.String(), "ticket:") {
+	if p.key != key || strings.Contains(p.stderr.String(), "other nodes can join") {
 		t.Errorf("restarted as %s, was %s; stderr %q", p.key, key, p.stderr)
 	}
 }
@@ -267,7 +267,7 @@ func TestInviteAndDrain(t *testing.T) {
 		return fmt.Errorf("%+v", nodes)
 	})
 	// The second node can pass on the ticket that it joined with.
-	if inv, err := second.local.Invite(ctx, api.InviteRequest{}); err != nil || !strings.HasPrefix(inv.Ticket, "form1") {
+	if inv, err := second.local.Invite(ctx, api.InviteRequest{Roles: []string{"node"}}); err != nil || !strings.HasPrefix(inv.Ticket, "form1") {
 		t.Errorf("%+v, %v", inv, err)
 	}
 	for _, bad := range []api.InviteRequest{{Seconds: -1}, {Roles: []string{"king"}}} {

@@ -74,7 +74,7 @@ func hintFor(err error) string {
 	case api.ExitNotFound:
 		return "check the path"
 	case api.ExitNotAllowed:
-		return "to get a ticket, run this on a node that has the root key: form net invite"
+		return "to get a ticket, run this on a node that has the root key: form net invite --role node"
 	}
 	return "--log-level debug shows more details"
 }

@@ -119,7 +119,7 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			first := newProc(t).start()
 			invite := func() string {
-				inv := first.createInvite(api.InviteRequest{})
+				inv := first.createInvite(api.InviteRequest{Roles: []string{"node", "owner"}})
 				return inv.Ticket
 			}
 			text := invite()
@@ -158,7 +158,7 @@ func TestExpiredTicketAdmitsNobody(t *testing.T) {
 	first := newProc(t)
 	first.env = []string{"FORMATION_SIM_CLOCK=48h"}
 	first.start()
-	inv := first.createInvite(api.InviteRequest{Seconds: 60})
+	inv := first.createInvite(api.InviteRequest{Roles: []string{"node", "owner"}, Seconds: 60})
 	second := newProc(t, "--join", inv.Ticket)
 	first.kill()
 	first.args = append(first.args, "--listen", strings.Split(first.addrs[0], "/p2p/")[0])

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/coreos/go-systemd/v22/daemon"
-	"github.com/coreos/go-systemd/v22/journal"
 	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -100,11 +100,11 @@ func (d *formd) announceReady(ctx context.Context) error {
 }
 
 // printFirstTicket prints the first ticket of a new network. It writes the ticket to a file instead
-// if --invite-file is set, or if stderr is the journal, which others may read.
+// if --invite-file is set, or if stderr is no terminal, because others may read a log.
 func (d *formd) printFirstTicket(t api.Invite) error {
 	until := t.Expires.Format(time.DateOnly)
 	file := d.cfg.InviteFile
-	if inJournal, err := journal.StderrIsJournalStream(); file == "" && err == nil && inJournal {
+	if stderr, ok := d.stderr.(*os.File); file == "" && (!ok || !term.IsTerminal(int(stderr.Fd()))) {
 		file = d.dataPath("ticket")
 	}
 	if file == "" {

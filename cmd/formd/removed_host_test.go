@@ -122,7 +122,7 @@ func TestARevocationThatFormSignsRecordsTheCopies(t *testing.T) {
 					root = nodetest.NewKey(t)
 				}
 				network := stmt.Ticket{Name: rootkey.NetworkName, Root: stmt.KeyOf(root)}
-				ticket, err := rootkey.WithInvite(network, root, rootkey.NewInviteBody(api.InviteRequest{}, nil, time.Now()))
+				ticket, err := rootkey.WithInvite(network, root, rootkey.NewInviteBody(api.InviteRequest{}, []stmt.Role{stmt.RoleNode, stmt.RoleOwner}, time.Now()))
 				r.must(err)
 				first := newProc(t, "--join", ticket.String()).start()
 				ticket.Bootstrap = first.addrs

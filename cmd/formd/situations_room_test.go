@@ -22,7 +22,7 @@ func (s *situation) bigServerDies() {
 	s.writeAndCheckRows(big)
 	s.awaitStandbys(2)
 
-	invite, err := big.api.Invite(context.Background(), api.InviteRequest{})
+	invite, err := big.api.Invite(context.Background(), api.InviteRequest{Roles: []string{"node", "owner"}})
 	s.must(errors.Join(err, big.kill()))
 	s.awaitAttention("web lacks room for its replicas: replica 0 has its data on n", "web lacks a copy", "n1 does not answer")
 	s.must(s.run((*form).backUp))

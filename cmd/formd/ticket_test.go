@@ -46,3 +46,16 @@ func TestTicketsInFiles(t *testing.T) {
 	second.terminate()
 	second.start() // a member needs no ticket
 }
+
+func TestFirstTicketStaysOutOfALog(t *testing.T) {
+	t.Parallel()
+	p := newProc(t).start()
+	file := filepath.Join(p.dir, "data", "ticket")
+	p.terminate()
+	if said := p.stderr.String(); !strings.Contains(said, file) || strings.Contains(said, p.ticket()) {
+		t.Errorf("want the file's name in the log, and not the ticket:\n%s", said)
+	}
+	if info, err := os.Stat(file); err != nil || info.Mode().Perm() != 0o600 {
+		t.Errorf("the ticket file: %v, %v; want mode 0600", info, err)
+	}
+}

@@ -49,7 +49,7 @@ func withSwarm(ctx context.Context, e *env, flags []string, f func(context.Conte
 	if s.owner, err = newOwner(ctx, e, first.formd); err != nil {
 		return err
 	}
-	if s.ticket, err = s.lastLine(ctx, "net", "invite"); err != nil {
+	if s.ticket, err = s.lastLine(ctx, "net", "invite", "--role", "node,owner"); err != nil {
 		return err
 	}
 	return f(ctx, s)

@@ -80,7 +80,7 @@ func benchTakeover(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	ticket, err := o.lastLine(ctx, "net", "invite")
+	ticket, err := o.lastLine(ctx, "net", "invite", "--role", "node,owner")
 	if err != nil {
 		return nil, err
 	}

@@ -104,7 +104,7 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "less than a tenth of the network's memory or disk is free, so the replicas of a failed node may not fit elsewhere"
-          action: "add a node; get a ticket with: form net invite"
+          action: "add a node; get a ticket with: form net invite --role node"
 
       - alert: FormationMachinesEnd
         expr: sum by (instance, cause) (increase(formd_vm_ends_total{cause!="asked"}[30m])) > 3

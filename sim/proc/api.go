@@ -147,3 +147,5 @@ func findEntry(nodes []nodeEntry, key stmt.Key) nodeEntry {
 	e, _ := lists.Find(nodes, func(e nodeEntry) bool { return e.Key == key })
 	return e
 }
+
+var inviteOfBothRoles = map[string][]string{"roles": {"node", "owner"}}

@@ -30,7 +30,7 @@ func (r *run) installAgain(ctx context.Context, n *node) error {
 	if !found {
 		return errors.New("no node is left that could invite a new one")
 	}
-	inv, err := post[invite](ctx, other.client, "/v1/invites", struct{}{})
+	inv, err := post[invite](ctx, other.client, "/v1/invites", inviteOfBothRoles)
 	if err != nil {
 		return err
 	}

@@ -158,7 +158,7 @@ func (r *run) startSwarm(ctx context.Context) error {
 	if err := r.awaitAllReady(ctx, startLimit); err != nil {
 		return err
 	}
-	inv, err := post[invite](ctx, first.client, "/v1/invites", struct{}{})
+	inv, err := post[invite](ctx, first.client, "/v1/invites", inviteOfBothRoles)
 	if err != nil {
 		return err
 	}

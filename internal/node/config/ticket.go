@@ -52,7 +52,7 @@ func (c *Config) readTicket() error {
 	case len(b) > maxTicket:
 		return fmt.Errorf("join-file: %s is larger than any ticket", c.JoinFile)
 	case text == "":
-		return fmt.Errorf("join-file: %s is empty; it needs the ticket that form net invite prints", c.JoinFile)
+		return fmt.Errorf("join-file: %s is empty; it needs the ticket that form net invite --role node prints", c.JoinFile)
 	}
 	c.Join = text
 	return nil

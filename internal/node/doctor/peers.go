@@ -48,7 +48,7 @@ func peersCheck(r connectivity) api.Check {
 	case r.peers > 0:
 		c.Detail = "connected to " + phrase.Count(r.peers, "node")
 	case !r.expectsPeers():
-		c.Detail, c.Fix = "this node is alone in its network", "to invite another node: form net invite"
+		c.Detail, c.Fix = "this node is alone in its network", "to invite another node: form net invite --role node"
 	case r.uptime < startupGrace && len(r.dialErrors) == 0 && (r.others > 0 || len(r.bootstrap) > 0):
 		c.State, c.Detail = "warn", fmt.Sprintf("no other node has answered yet, after %s", r.uptime.Round(time.Second))
 		c.Fix = "wait a few seconds and run form doctor again"

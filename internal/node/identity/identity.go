@@ -156,7 +156,7 @@ func (i *Identity) chooseNetwork(c config.Config, now time.Time) (err error) {
 		return i.joinWithTicket(c, t, now)
 	case c.JoinFile != "":
 		return api.Problemf(api.ExitUsage, "join-file: %s does not exist", c.JoinFile).
-			WithHint("write a ticket to that file; to get one, run form net invite on a node of the network")
+			WithHint("write a ticket to that file; to get one, run form net invite --role node on a node of the network")
 	case c.Network != "":
 		i.Name, i.Settings = c.Network, c.Settings()
 		return nil

@@ -11,6 +11,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
@@ -77,7 +78,7 @@ func (i *Identity) SignInvite(addrs []string, body stmt.InviteBody) (api.Invite,
 
 // PassOnInvite returns the ticket that this node joined with. Only the root key can narrow an
 // invite, so PassOnInvite fails if the invite has other roles, lasts longer than ttl, or exceeds
-// quota. Empty roles and a zero ttl match any invite.
+// quota. A zero ttl matches any invite. Empty roles match one that is public, or admits no nodes.
 func (i *Identity) PassOnInvite(addrs []string, roles []stmt.Role, ttl time.Duration, quota stmt.Quota, now time.Time) (api.Invite, error) {
 	refuse := func(format string, args ...any) (api.Invite, error) {
 		return api.Invite{}, api.Problemf(api.ExitNotAllowed, format, args...).
@@ -100,8 +101,9 @@ func (i *Identity) PassOnInvite(addrs []string, roles []stmt.Role, ttl time.Dura
 		return refuse("the invite that this node joined with was for this node alone")
 	case !expires.After(now):
 		return refuse("the invite that this node joined with expired at %s", expires.Format(time.RFC3339))
-	case len(roles) > 0 && !sameRoles(roles, invite.Roles):
-		return refuse("this node can only pass on the invite that it joined with, which has the roles %s", invite.Roles)
+	case len(roles) > 0 && !sameRoles(roles, invite.Roles), len(roles) == 0 && !invite.Public && slices.Contains(invite.Roles, stmt.RoleNode):
+		names := lists.Join(invite.Roles, ",", func(r stmt.Role) string { return string(r) })
+		return refuse("this node can only pass on the invite that it joined with, which needs --role %s", names)
 	case ttl > 0 && expires.After(now.Add(ttl)):
 		return refuse("this node can only pass on the invite that it joined with, which lasts until %s", expires.Format(time.RFC3339))
 	case !invite.Quota.Within(quota):

@@ -113,7 +113,7 @@ func (s *Own) RenewHint() string {
 	if s.cfg.Identity.HasPublicTicket() {
 		return identity.RenewPublicHint
 	}
-	return "get a new ticket with form net invite on a node of the network, then restart formd with it: --join-file FILE or --join TICKET"
+	return "get a new ticket with form net invite --role node on a node of the network, then restart formd with it: --join-file FILE or --join TICKET"
 }
 
 // PollInterval is how often a node that waits to be admitted checks for peers.

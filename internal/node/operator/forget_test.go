@@ -28,7 +28,7 @@ func TestForgetNode(t *testing.T) {
 	}
 	ctx, o, other, strange := context.Background(), operate(root), nodetest.NewKey(t), stmt.KeyOf(nodetest.NewKey(t))
 	key := stmt.KeyOf(other)
-	inv, err := o.Invite(ctx, api.InviteRequest{})
+	inv, err := o.Invite(ctx, api.InviteRequest{Roles: []string{"node", "owner"}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,7 +30,7 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 	}
 	open := &identity.Identity{Key: nodetest.NewKey(t)}
 	open.Name = "fog"
-	both := []stmt.Role{stmt.RoleNode, stmt.RoleOwner}
+	both, owners, named := []stmt.Role{stmt.RoleNode, stmt.RoleOwner}, []stmt.Role{stmt.RoleOwner}, []string{"node", "owner"}
 	for name, tc := range map[string]struct {
 		id      *identity.Identity
 		ask     api.InviteRequest
@@ -38,19 +38,22 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 		roles   []stmt.Role   // nil: no invite in the ticket
 		expires time.Duration // from now; 0: never
 	}{
-		"root, defaults":                    {root, api.InviteRequest{}, 0, both, 24 * time.Hour},
+		"root, defaults":                    {root, api.InviteRequest{}, 0, owners, 24 * time.Hour},
+		"root, both roles":                  {root, api.InviteRequest{Roles: named}, 0, both, 24 * time.Hour},
+		"root, operators of nodes":          {root, api.InviteRequest{Operators: []stmt.Key{root.Root}}, 0, both, 24 * time.Hour},
 		"root, roles and expiry":            {root, api.InviteRequest{Roles: []string{"owner"}, Seconds: 60}, 0, []stmt.Role{stmt.RoleOwner}, time.Minute},
-		"joined, defaults":                  {joined(now.Add(48*time.Hour), both...), api.InviteRequest{}, 0, both, 48 * time.Hour},
+		"joined, defaults":                  {joined(now.Add(48*time.Hour), both...), api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
+		"joined, both roles":                {joined(now.Add(48*time.Hour), both...), api.InviteRequest{Roles: named}, 0, both, 48 * time.Hour},
 		"joined, same as its invite":        {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: []string{"owner", "node"}, Seconds: 3600}, 0, both, time.Hour},
-		"joined, shorter":                   {joined(now.Add(time.Hour), both...), api.InviteRequest{Seconds: 7200}, 0, both, time.Hour},
+		"joined, shorter":                   {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: named, Seconds: 7200}, 0, both, time.Hour},
 		"joined, its invite has more roles": {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: []string{"owner"}}, api.ExitNotAllowed, nil, 0},
 		"joined, its invite lacks a role":   {joined(now.Add(time.Hour), stmt.RoleNode), api.InviteRequest{Roles: []string{"owner", "node"}}, api.ExitNotAllowed, nil, 0},
-		"joined, its invite lasts longer":   {joined(now.Add(2*time.Hour), both...), api.InviteRequest{Seconds: 3600}, api.ExitNotAllowed, nil, 0},
-		"root, a quota":                     {root, api.InviteRequest{Quota: api.Quota(small)}, 0, both, 24 * time.Hour},
+		"joined, its invite lasts longer":   {joined(now.Add(2*time.Hour), both...), api.InviteRequest{Roles: named, Seconds: 3600}, api.ExitNotAllowed, nil, 0},
+		"root, a quota":                     {root, api.InviteRequest{Quota: api.Quota(small)}, 0, owners, 24 * time.Hour},
 		"root, a quota for nodes only":      {root, api.InviteRequest{Roles: []string{"node"}, Quota: api.Quota(small)}, api.ExitUsage, nil, 0},
-		"joined, larger":                    {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{Instances: 3}}, 0, both, time.Hour},
-		"joined, smaller":                   {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{Instances: 1}}, api.ExitNotAllowed, nil, 0},
-		"joined, otherwise":                 {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{CPUs: 9}}, api.ExitNotAllowed, nil, 0},
+		"joined, larger":                    {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: named, Quota: api.Quota{Instances: 3}}, 0, both, time.Hour},
+		"joined, smaller":                   {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: named, Quota: api.Quota{Instances: 1}}, api.ExitNotAllowed, nil, 0},
+		"joined, otherwise":                 {joined(now.Add(time.Hour), both...), api.InviteRequest{Roles: named, Quota: api.Quota{CPUs: 9}}, api.ExitNotAllowed, nil, 0},
 		"open, a quota":                     {open, api.InviteRequest{Quota: api.Quota(small)}, api.ExitUsage, nil, 0},
 		"joined, ended":                     {joined(now, both...), api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
 		"no invite":                         {nodeIn(t, root.Name, root.Root), api.InviteRequest{}, api.ExitNotAllowed, nil, 0},

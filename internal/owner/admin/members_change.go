@@ -207,6 +207,9 @@ func CreateTicket(ctx context.Context, c *client.Client, r api.InviteRequest) (a
 		until = "until " + phrase.Time(&inv.Expires)
 	}
 	progress.Note(ctx, client.KindMembers, "anyone who has this ticket can join %s", until)
+	if len(r.Roles)+len(r.Operators) == 0 && !r.Public && !inv.Expires.IsZero() {
+		progress.Note(ctx, client.KindMembers, "it admits owners; for a ticket that admits nodes: {form member invite --role node}")
+	}
 	if r.Quota != (api.Quota{}) && !r.Public {
 		if self, err := c.API().Node(ctx); err != nil {
 			progress.Warn(ctx, client.KindQuota, "cannot tell whether owners need a ticket in this network: %v", err)

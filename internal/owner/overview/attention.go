@@ -63,7 +63,7 @@ func (a adviser) advise(found []attention.Finding) []Concern {
 
 // generalAdvice names no app.
 var generalAdvice = map[string]advice.Text{
-	attention.NoCopies:        advice.Textf("to add a node: {form member invite}"),
+	attention.NoCopies:        advice.Textf("to add a node: {form member invite --role node}"),
 	attention.IngressSilent:   advice.Textf("to see where it leads: {form domain check}"),
 	attention.SiteUnreachable: status.IngressRemedy,
 	attention.Leaving:         advice.Textf("to finish, repeat the {form update} that has changed its hosts"),

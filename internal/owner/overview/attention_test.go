@@ -69,7 +69,7 @@ func TestConcernsAboutAnApp(t *testing.T) {
 			fail(i, api.StatusFailure, codes.Undone)
 			i.Pack, i.Replicas[0].Undone = "CID", "it exits"
 		}, "critical release-undone; logs web; update web CID --ready-within 30m; explain web"},
-		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.NoMemory, 3 }, "warning shortage; member invite; scale web 1; explain web"},
+		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.NoMemory, 3 }, "warning shortage; member invite --role node; scale web 1; explain web"},
 		{func(i *api.Instance) { i.Code, i.Desired.Replicas = codes.Exited, 2 }, "warning degraded; logs web; explain web"},
 		{func(i *api.Instance) {
 			fail(i, api.StatusFailure, codes.NoNode)

@@ -107,7 +107,7 @@ func (p *AddPlan) chooseNetwork(ctx context.Context) error {
 		p.network = *given
 		if _, err := given.Join(given.Root, stmt.RoleOwner, time.Now()); err != nil && !given.Root.IsZero() && !p.isFounder() {
 			return usererr.Errorf(api.ExitNotAllowed, "the kit is in no network, and the ticket in --join-file does not admit its key").
-				Hint("ask for a ticket that admits nodes and owners: {form member invite}")
+				Hint("ask for a ticket that admits nodes and owners: {form member invite --role node,owner}")
 		}
 	case node != nil && !node.isLeaving && p.root != nil && node.network.Root == stmt.KeyOf(p.root):
 		p.network = node.network

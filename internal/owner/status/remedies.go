@@ -108,7 +108,7 @@ func RoomRemedy(i api.Instance) advice.Text {
 	if len(i.Spec.Operators) > 0 {
 		return advice.Textf("only its named hosts may run it; to name others: {form update %s --on NODE}", i.Name)
 	}
-	return advice.Textf("to add a node: {form member invite}")
+	return advice.Textf("to add a node: {form member invite --role node}")
 }
 
 // TakeoverRemedies returns an order for each replica that only its owner's takeover can start.

@@ -337,7 +337,7 @@ type BaseRequest struct {
 // pass on the invite that it joined with, and refuses a request for a narrower one. An open network
 // has no invites and accepts none of these options.
 type InviteRequest struct {
-	Roles   []string `json:"roles,omitempty"`       // node, operator, owner; default: node and owner, or the invite's roles
+	Roles   []string `json:"roles,omitempty"`       // node, operator, owner; default: owner, and with Public or Operators also node
 	Seconds int64    `json:"ttl_seconds,omitempty"` // 0 means a day, or the invite's remaining time
 	Quota   Quota    `json:"quota,omitzero"`        // for each owner that it admits
 	// Operators become the operators of each node that joins with the ticket.

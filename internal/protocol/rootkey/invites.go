@@ -49,10 +49,13 @@ func CheckInvite(r api.InviteRequest) ([]stmt.Role, error) {
 	return roles, nil
 }
 
-// NewInviteBody fills the defaults into a request. roles are those from CheckInvite.
+// NewInviteBody fills the defaults into a request. roles are those from CheckInvite. A node can get any app's
+// secrets, so a request admits nodes only if it names them, their operators, or the public.
 func NewInviteBody(r api.InviteRequest, roles []stmt.Role, now time.Time) stmt.InviteBody {
-	if len(roles) == 0 {
+	if len(roles) == 0 && (r.Public || len(r.Operators) > 0) {
 		roles = []stmt.Role{stmt.RoleNode, stmt.RoleOwner}
+	} else if len(roles) == 0 {
+		roles = []stmt.Role{stmt.RoleOwner}
 	}
 	body, ttl := stmt.InviteBody{Roles: roles, Quota: stmt.Quota(r.Quota)}, defaultInviteTTL
 	if r.Public {

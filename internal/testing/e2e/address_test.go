@@ -26,7 +26,7 @@ func TestE2EReleasedAddressFollowsItsReplica(t *testing.T) {
 	today := f.bin
 	f.bin = programsOf(t, lastRelease)
 	first := f.start("--accept", "any")
-	f.ticket = strings.TrimSpace(f.as(first).must("net", "invite"))
+	f.ticket = strings.TrimSpace(f.as(first).must("net", "invite", "--role", "node,owner"))
 	u := f.via(first)
 	u.must("kit", "init", "--yes", "--no-password", "--ticket", f.ticket)
 	u.must("base", "import", requireEnv(t, "FORMATION_BASE"))

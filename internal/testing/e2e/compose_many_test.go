@@ -29,7 +29,7 @@ func TestE2EUpWithManyServices(t *testing.T) {
 	}
 	s := emptyReleasedSwarm(t)
 	node := s.startNode("--cpus", "512", "--memory", "512G", "--disk", "8192G")
-	s.ticket = strings.TrimSpace(s.as(node).must("net", "invite"))
+	s.ticket = strings.TrimSpace(s.as(node).must("net", "invite", "--role", "node,owner"))
 	registry := imagetest.NewRegistry()
 	t.Cleanup(registry.Close)
 	text := "name: many\nservices:\n"

@@ -219,7 +219,7 @@ func (*nodesRig) asLaptopFounder(t *testing.T, b consoleTab) {
 	root, err := rootkey.Derive(key)
 	must(t, err)
 	network := stmt.Ticket{Name: rootkey.NetworkName, Root: stmt.KeyOf(root)}
-	first, err := rootkey.WithInvite(network, root, rootkey.NewInviteBody(api.InviteRequest{}, nil, time.Now()))
+	first, err := rootkey.WithInvite(network, root, rootkey.NewInviteBody(api.InviteRequest{}, []stmt.Role{stmt.RoleNode, stmt.RoleOwner}, time.Now()))
 	must(t, err)
 	f.ticket = first.String()
 	founder := f.via(f.start("--join", f.ticket, "--vm-driver", "fake", "--operator", stmt.KeyOf(key).String()))

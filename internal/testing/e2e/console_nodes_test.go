@@ -33,7 +33,7 @@ func TestE2EConsoleNodes(t *testing.T) {
 	t.Parallel()
 	f := emptyFleet(t)
 	f.start("--vm-driver", "fake", "--accept", "members", "--name", "berlin", "--region", "eu-central", "--contact", "ops@example.org")
-	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite"))
+	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite", "--role", "node,owner"))
 	join := []string{"--join", f.ticket, "--vm-driver", "fake", "--accept", "operator"} // so all apps run on berlin
 	r := nodesRig{f: f, berlin: f.nodes[0], me: f.as(f.nodes[0])}
 	r.paris = f.start(append(join, "--name", "paris", "--region", hostileText, "--label", "rack="+hostileText, "--contact", hostileLine)...)
@@ -270,6 +270,7 @@ func (r *nodesRig) asOperator(t *testing.T, b consoleTab) {
 	b.See("Only the network's founder can", "This console runs without a key", endOfKey(r.guestKey))
 	b.Press("Invite…")
 	b.See("It can only pass on the ticket that it joined with")
+	b.Press("Nodes")
 	b.Press("Create ticket")
 	newcomer, key := r.f.user("FORM_PEER="+r.paris.addr).withOwnKit(t, b.commandInDialog("form kit init")[3:]...)
 	if ticketOf(t, newcomer, key).Invite != ticketOf(t, operator, r.paris.peer).Invite {

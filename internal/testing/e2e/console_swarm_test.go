@@ -22,7 +22,7 @@ func TestE2EConsoleOverview(t *testing.T) {
 	flags := []string{"--vm-driver", "fake", "--accept", "any", "--takeover-delay", "2s"}
 	f := emptyFleet(t)
 	f.start(append(flags, "--name", "berlin", "--region", "eu")...)
-	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite"))
+	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite", "--role", "node,owner"))
 	f.start(append(flags, "--name", "paris", "--join", f.ticket)...)
 	f.start(append(flags, "--name", "tokyo", "--join", f.ticket)...)
 	names := map[*member]string{f.nodes[0]: "berlin", f.nodes[1]: "paris", f.nodes[2]: "tokyo"}

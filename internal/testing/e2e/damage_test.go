@@ -59,7 +59,7 @@ func newDamageRig(t *testing.T, shipFlags ...string) *damageRig {
 	t.Parallel()
 	r := &damageRig{releasedSwarm: emptyReleasedSwarm(t)}
 	r.node = r.startNode()
-	r.ticket = strings.TrimSpace(r.as(r.node).must("net", "invite"))
+	r.ticket = strings.TrimSpace(r.as(r.node).must("net", "invite", "--role", "node,owner"))
 	r.me = r.user("FORM_PEER=" + r.node.addr)
 	r.me.must("kit", "init", "--yes", "--no-password", "--ticket", r.ticket)
 	r.me.must("pack", "import", r.exportPack("first"))

@@ -138,7 +138,7 @@ func TestE2EJoinPermanently(t *testing.T) {
 	f := emptyFleet(t)
 	f.templates = false
 	first := f.startIn(far, "--accept", "any")
-	f.ticket = strings.TrimSpace(f.as(first).must("net", "invite"))
+	f.ticket = strings.TrimSpace(f.as(first).must("net", "invite", "--role", "node,owner"))
 	f.startIn(far, "--accept", "any", "--join", f.ticket)
 	c := &container{t: t, root: filepath.Join(f.dir, "server"), netns: "/run/netns/" + strings.TrimSpace(near.Run("ip", "netns", "identify"))}
 	must(t, os.Mkdir(c.root, 0o755))
@@ -218,7 +218,7 @@ func TestE2EJoinPermanently(t *testing.T) {
 	// Another owner on the same machine has an instance of the same name. The first ticket has the old port.
 	const kitInit = "form kit init --yes --no-password --join-formnet --json --ticket "
 	c.expect("root", kitInit+f.ticket, 0, "has not joined the mesh", "addresses answers", "check that formd runs on that machine")
-	ticket := strings.TrimSpace(f.as(first).must("net", "invite"))
+	ticket := strings.TrimSpace(f.as(first).must("net", "invite", "--role", "node,owner"))
 	c.expect("root", kitInit+ticket+" 2>&1 >/root/answer; grep -c '^{' /root/answer; ! grep joined /root/answer", 0, "joined: interface form1")
 	second := f.user("FORM_API=unix://"+first.socket(), "FORM_CONFIG="+c.root+"/root/.config/form")
 	second.drop = owner.drop

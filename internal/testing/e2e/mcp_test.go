@@ -40,7 +40,7 @@ func TestE2EMCP(t *testing.T) {
 	imagetest.Must(registry.Push("acme/extra:1", imagetest.Must(imagetest.Scratch())))
 	f.env = append(f.env, packer.MirrorsVariable+"=*="+registry.Host)
 	me := f.as(first)
-	f.ticket = strings.TrimSpace(me.must("net", "invite"))
+	f.ticket = strings.TrimSpace(me.must("net", "invite", "--role", "node,owner"))
 	me.setUp()
 	project := writeMCPProject(f)
 	v1, v2 := filepath.Join(project, "v1.tar"), filepath.Join(project, "v2.tar")

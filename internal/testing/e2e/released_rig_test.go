@@ -94,7 +94,7 @@ func (s *releasedSwarm) useLastRelease() {
 	released := programsOf(t, lastRelease)
 	s.bin = released
 	s.startNode()
-	s.ticket = strings.TrimSpace(s.as(s.nodes[0]).must("net", "invite"))
+	s.ticket = strings.TrimSpace(s.as(s.nodes[0]).must("net", "invite", "--role", "node,owner"))
 	hosts := []string{s.nodes[0].peer, s.startNode("--join", s.ticket).peer, s.startNode("--join", s.ticket).peer}
 	u := s.owner(released, 0)
 	u.must("key", "new", "--no-password")

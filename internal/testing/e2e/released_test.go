@@ -111,7 +111,7 @@ func openReleasedData(t *testing.T, commit string) {
 		restampCopies(t, s.file(name+"/data"))
 		peers = append(peers, "--bootstrap", s.startNode(peers...).addr)
 	}
-	s.ticket = strings.TrimSpace(s.as(s.nodes[0]).must("net", "invite"))
+	s.ticket = strings.TrimSpace(s.as(s.nodes[0]).must("net", "invite", "--role", "node,owner"))
 	u := s.owner(s.today, 0)
 	u.verifyFakeChain(s.file("db.chain"))
 	u.wantOutput("usage --verify "+s.file("usage.json"), "db", "vault")

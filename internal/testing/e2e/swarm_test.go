@@ -72,7 +72,7 @@ func newFleet(t *testing.T, n int, flags ...string) *fleet {
 
 func (f *fleet) startNodes(n int, flags ...string) *fleet {
 	f.start(append([]string{"--accept", "any"}, flags...)...)
-	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite"))
+	f.ticket = strings.TrimSpace(f.as(f.nodes[0]).must("net", "invite", "--role", "node,owner"))
 	for range n - 1 {
 		f.start(append([]string{"--join", f.ticket, "--accept", "any"}, flags...)...)
 	}

@@ -209,7 +209,7 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 	me.must("manage", "exec", "db", "--", "fake-disk", "write", "volumes", "4096", "precious")
 
 	t.Log("the root key works from the laptop")
-	unused := me.must("net", "invite")
+	unused := me.must("net", "invite", "--role", "node,owner")
 	stranger.withKit("--ticket", me.must("net", "invite", "--role", "owner", "--max-replicas", "1")).must("ls")
 	me.expect(0, []string{"member", "quota", stranger.key(), "--max-replicas", "7"}, "0/7")
 	stranger.expect(5, []string{"member", "quota", stranger.key(), "--max-replicas", "9"})

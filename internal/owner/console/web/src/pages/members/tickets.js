@@ -32,7 +32,7 @@ const roleChoices = [
   ["operator", "Operators", "They are owners too. The role marks the people who administer nodes."],
 ];
 
-/** @param {{ invite: Go.api.Invite, roles: string[], close: () => void }} props no roles means those of another ticket */
+/** @param {{ invite: Go.api.Invite, roles: string[], close: () => void }} props an open network has no roles */
 function NewTicket({ invite: { ticket, expires }, roles, close }) {
   const steps = [
     ["The ticket", ticket],
@@ -58,24 +58,26 @@ function NewTicket({ invite: { ticket, expires }, roles, close }) {
 
 /** @param {Props & { close: () => void }} props */
 function InviteQuestion({ access, open, close }) {
-  const [roles, setRoles] = useState(access.root ? ["owner"] : []);
+  const [roles, setRoles] = useState(access.open ? [] : ["owner"]);
   const [ttl, setTTL] = useState(access.root ? "24h" : "");
   const [typed, setTyped] = useState(noLimits);
   const admitsOwners = roles.some((role) => role !== "node");
   const limits = admitsOwners ? typed : noLimits;
   const choose = (/** @type {string} */ role) => (/** @type {boolean} */ on) =>
     setRoles((last) => (on ? [...last, role] : last.filter((other) => other !== role)));
-  const fields = html`
+  const roleFields = html`
     <fieldset>
       <legend>The ticket admits</legend>
       <div class="stack choices">${roleChoices.map(([role, title, grants]) => html`<${Check} label=${title} help=${grants} checked=${roles.includes(role)} onChange=${choose(role)} />`)}</div>
     </fieldset>
+  `;
+  const rootFields = html`
     <${Field} label="Valid for" value=${ttl} onChange=${setTTL} options=${lifetimes} help="Those who have joined stay when it expires." />
     ${admitsOwners && html`<${LimitFields} legend="Quota of each owner" help="An empty field means no limit." limits=${typed} onChange=${setTyped} />`}
   `;
   const withoutRoot = access.open
     ? "The network is open, so its ticket admits anyone, without limits and for ever."
-    : "This node lacks the root key. It can only pass on the ticket that it joined with, until that expires. That ticket admits nodes, which can read every app that names no hosts.";
+    : "This node lacks the root key. It can only pass on the ticket that it joined with, until that expires. Choose the roles of that ticket.";
   const start = () => {
     const task = startTask("Create a ticket", "tickets.create", { roles, ttl, limits });
     // This is the only chance to see the ticket, so it appears even if the user has closed this dialog.
@@ -83,10 +85,11 @@ function InviteQuestion({ access, open, close }) {
     return task;
   };
   return html`
-    <${Question} title="Invite with a ticket" label="Create ticket" whyNot=${access.root && roles.length === 0 && "Choose whom the ticket admits"} onClose=${close}
+    <${Question} title="Invite with a ticket" label="Create ticket" whyNot=${!access.open && roles.length === 0 && "Choose whom the ticket admits"} onClose=${close}
       command=${form("member", "invite", ...flag("role", roles.join(",")), ...flag("ttl", ttl), ...limitFlags(limits))}
       start=${start}>
-      ${access.root ? fields : html`<p>${withoutRoot}</p>`}
+      ${!access.open && roleFields}
+      ${access.root ? rootFields : html`<p>${withoutRoot}</p>`}
     <//>
   `;
 }
