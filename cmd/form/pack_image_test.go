@@ -77,7 +77,9 @@ func TestShipDockerfile(t *testing.T) {
 	for _, name := range []string{".env", "left-out.key", "sub/tls.key"} {
 		u.write("My_App/"+name, "x")
 	}
-	id := u.expect(0, "can read them: .env, sub/tls.key\nhint: to leave them out, list them in .dockerignore", "ship My_App")
+	u.expect(api.ExitUsage, `".env", "sub/tls.key"; nothing was changed`+"\nhint: list them in .dockerignore", "ship My_App")
+	u.write("My_App/.dockerignore", "\ufeff**/*.key\r\n.env\r\n")
+	id := u.expect(0, "", "ship My_App")
 	u.expectSettings(id, "1 512M 5G [] [80/tcp] [/last] health=false")
 	u.expect(0, "updating my-app", "ship My_App/Dockerfile --target first --build-arg PORT=81")
 	u.expectSettings(id, "1 512M 5G [] [81/tcp] [/first] health=false")

@@ -1,7 +1,6 @@
 package build
 
 import (
-	"bytes"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/internal/backups/backupfile"
 	"github.com/formthefog/formation/internal/bounded"
+	"github.com/formthefog/formation/internal/packing/credential"
 	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store/formfile"
 )
@@ -305,7 +305,7 @@ func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) er
 	h.Sum(e.Sum[:0])
 	set.entries = append(set.entries, e)
 	c.warnIfSavedLink(from, n, string(head.Bytes))
-	if looksLikeCredential(from, head.Bytes) {
+	if credential.Is(from, head.Bytes) {
 		c.warnCredential(from)
 	}
 	return nil
@@ -341,28 +341,4 @@ func (c *buildContext) addWarning(format string, args ...any) {
 		c.warned[s] = true
 		c.warnings = append(c.warnings, s)
 	}
-}
-
-var (
-	credentialNames = []string{
-		"id_rsa", "id_dsa", "id_ecdsa", "id_ed25519", ".env", ".env.*", ".netrc", ".npmrc", ".pypirc",
-		".git-credentials", ".htpasswd", ".pgpass", "credentials", "credentials.json", "*.pem", "*.key",
-		"*.p12", "*.pfx", "*.jks", "*.keystore", "*.kdbx", "*.ppk",
-	}
-	notCredentials = []string{".env.example", ".env.sample", ".env.template"}
-)
-
-// looksLikeCredential checks the name and the start of the content.
-func looksLikeCredential(name string, head []byte) bool {
-	base := strings.ToLower(path.Base(name))
-	if slices.Contains(notCredentials, base) {
-		return false
-	}
-	for _, p := range credentialNames {
-		if ok, err := path.Match(p, base); err == nil && ok {
-			return true
-		}
-	}
-	i := bytes.Index(head, []byte("-----BEGIN "))
-	return i >= 0 && bytes.Contains(head[i:], []byte("PRIVATE KEY-----"))
 }

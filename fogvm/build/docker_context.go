@@ -8,6 +8,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	contfs "github.com/containerd/continuity/fs"
@@ -100,8 +101,17 @@ func patternOf(a buildplan.Action) string {
 	return path.Join(a.Source, fixed)
 }
 
+// contextUse is why a step reads the context.
+type contextUse int
+
+const (
+	forMount contextUse = iota
+	forCopy
+	forPack // a copy of all that the pattern matches, by a step that becomes a layer
+)
+
 // walkSelection visits the paths that a relative pattern matches, and those that its links lead to.
-func (c *buildContext) walkSelection(ctx context.Context, pattern string, visit func(name string) error) error {
+func (c *buildContext) walkSelection(ctx context.Context, pattern string, use contextUse, visit func(name string) error) error {
 	var filter fsutil.FilterOpt
 	if pattern != "" {
 		filter.FollowPaths = []string{pattern}
@@ -109,14 +119,15 @@ func (c *buildContext) walkSelection(ctx context.Context, pattern string, visit 
 	if c.docker != nil {
 		filter.ExcludePatterns = c.docker.patterns
 	}
-	visited := 0
+	// A history has every credential that was ever committed, and its remote may have a token.
+	visited, skipsGit := 0, use != forMount && !slices.Contains(strings.Split(pattern, "/"), gitDir)
 	return fsutil.WalkDir(ctx, c.root.Name(), &filter, func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
 		case visited == maxContextFiles:
 			return fmt.Errorf("more than %d files; list in %s what the build does not need", maxContextFiles, c.ignoreName)
-		case c.docker == nil && c.ignore.matchPathOrParent(name, d.IsDir()):
+		case c.docker == nil && c.ignore.matchPathOrParent(name, d.IsDir()), skipsGit && slices.Contains(strings.Split(name, "/"), gitDir):
 			if d.IsDir() {
 				return fs.SkipDir
 			}

@@ -9,6 +9,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/formthefog/formation/internal/packing/credential"
 )
 
 // maxPrivateFile limits a file that looks like a credential, which is read into memory.
@@ -47,7 +49,7 @@ func (p *PrivateFiles) take(h *tar.Header, body io.Reader, out *ChangedFiles) (t
 		taken = slices.ContainsFunc(p.Files, func(f PrivateFile) bool { return f.Header.Name == h.Linkname })
 		if taken {
 			p.Files = append(p.Files, PrivateFile{Header: own})
-		} else if !p.isIncluded(own.Name) && looksLikeCredential(own.Name, nil) {
+		} else if !p.isIncluded(own.Name) && credential.Is(own.Name, nil) {
 			out.addWarning("/%s looks like a credential, but is in the pack as a hard link to /%s, and every member can read a pack", own.Name, h.Linkname)
 		}
 		return taken, body, nil
@@ -56,7 +58,7 @@ func (p *PrivateFiles) take(h *tar.Header, body io.Reader, out *ChangedFiles) (t
 		return false, body, nil
 	}
 	head, err := io.ReadAll(io.LimitReader(body, 1<<10))
-	if body = io.MultiReader(bytes.NewReader(head), body); err != nil || !looksLikeCredential(own.Name, head) {
+	if body = io.MultiReader(bytes.NewReader(head), body); err != nil || !credential.Is(own.Name, head) {
 		return false, body, err
 	}
 	if h.Size > maxPrivateFile {

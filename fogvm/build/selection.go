@@ -129,20 +129,23 @@ func (s *selector) addInputs(ctx context.Context, n *buildplan.Node) error {
 	if err := s.checkSources(n); err != nil {
 		return err
 	}
-	var patterns []string
+	add := func(from *buildplan.Node, pattern string, use contextUse) error {
+		if from == nil || !from.Context {
+			return nil
+		}
+		if err := s.walkSelection(ctx, relativeSource(pattern), use, func(name string) error { return s.addPath(name, false) }); err != nil {
+			return fmt.Errorf("COPY cannot read the context: %w", err)
+		}
+		return nil
+	}
 	for _, a := range n.Actions {
-		if a.From != nil && a.From.Context {
-			patterns = append(patterns, patternOf(a))
+		if err := add(a.From, patternOf(a), forCopy); err != nil {
+			return err
 		}
 	}
 	for _, m := range n.Mounts() {
-		if m.From != nil && m.From.Context {
-			patterns = append(patterns, m.Source)
-		}
-	}
-	for _, pattern := range patterns {
-		if err := s.walkSelection(ctx, relativeSource(pattern), func(name string) error { return s.addPath(name, false) }); err != nil {
-			return fmt.Errorf("COPY cannot read the context: %w", err)
+		if err := add(m.From, m.Source, forMount); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -18,17 +18,18 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/internal/bounded"
+	"github.com/formthefog/formation/internal/packing/credential"
 	"github.com/formthefog/formation/store/formfile"
 )
 
 // selectFiles hashes the part of the context that a pattern matches, and the files that its
 // links lead to. Steps get a copy of that part, so no folder of the user is ever mounted.
-func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped bool) (*tree, error) {
-	pattern = relativeSource(pattern)
+func (c *buildContext) selectFiles(ctx context.Context, pattern string, use contextUse) (*tree, error) {
+	pattern, shipped := relativeSource(pattern), use == forPack
 	var entries []copyEntry
 	key, firstNames, capabilities := newKey("context"), map[fileID]string{}, map[string][]byte{}
 	content := newSourceHash()
-	err := c.walkSelection(ctx, pattern, func(name string) error {
+	err := c.walkSelection(ctx, pattern, use, func(name string) error {
 		e, err := c.hashEntry(name, shipped, firstNames)
 		if err == nil && e.Type.IsRegular() {
 			err = readCapabilities(c.root.Name(), name, capabilities)
@@ -90,9 +91,6 @@ func (c *buildContext) hashEntry(name string, shipped bool, firstNames map[fileI
 	case fs.ModeSymlink:
 		e.Link, err = c.root.Readlink(name)
 	case fs.ModeDir:
-		if shipped && name == gitDir {
-			c.addWarning("COPY includes the history in %s, and every member can read a pack: list it in %s", gitDir, c.ignoreName)
-		}
 	default:
 		if raw := st.Sys().(*syscall.Stat_t); raw.Nlink > 1 {
 			id := fileID{raw.Dev, raw.Ino}
@@ -103,7 +101,7 @@ func (c *buildContext) hashEntry(name string, shipped bool, firstNames map[fileI
 		head, sum := &bounded.Head{Max: 1 << 10}, sha256.New()
 		e.Size, err = c.copyContent(name, io.MultiWriter(sum, head))
 		sum.Sum(e.Sum[:0])
-		if shipped && looksLikeCredential(name, head.Bytes) {
+		if shipped && credential.Is(name, head.Bytes) {
 			c.warnCredential(name)
 		}
 		if first, _, _ := strings.Cut(string(head.Bytes), "\n"); shipped && strings.HasPrefix(first, "#!") && strings.HasSuffix(first, "sh\r") {

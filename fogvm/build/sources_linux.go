@@ -89,14 +89,18 @@ func (s *sources) checkInputs(n *buildplan.Node) error {
 func (s *sources) findInputs(ctx context.Context, n *buildplan.Node, shipped bool) ([]*tree, error) {
 	var trees []*tree
 	for _, a := range n.Actions {
-		t, err := s.findTree(ctx, a.From, patternOf(a), shipped && len(a.Include)+len(a.Exclude) == 0)
+		use := forCopy
+		if shipped && len(a.Include)+len(a.Exclude) == 0 {
+			use = forPack
+		}
+		t, err := s.findTree(ctx, a.From, patternOf(a), use)
 		if err != nil {
 			return nil, err
 		}
 		trees = append(trees, t)
 	}
 	for _, m := range n.Mounts() {
-		t, err := s.findTree(ctx, m.From, m.Source, false)
+		t, err := s.findTree(ctx, m.From, m.Source, forMount)
 		if err != nil {
 			return nil, err
 		}
@@ -106,10 +110,10 @@ func (s *sources) findInputs(ctx context.Context, n *buildplan.Node, shipped boo
 }
 
 // findTree returns a node's tree. For the context, the tree contains only the matches of pattern.
-func (s *sources) findTree(ctx context.Context, n *buildplan.Node, pattern string, shipped bool) (*tree, error) {
+func (s *sources) findTree(ctx context.Context, n *buildplan.Node, pattern string, use contextUse) (*tree, error) {
 	switch {
 	case n != nil && n.Context:
-		return s.ctxDir.selectFiles(ctx, pattern, shipped)
+		return s.ctxDir.selectFiles(ctx, pattern, use)
 	case n != nil && n.Download != nil:
 		return s.downloadTree(ctx, n.Download)
 	case n != nil && n.Git != nil:

@@ -1,16 +1,16 @@
 package checkout
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"os/exec"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/formthefog/formation/internal/gitcmd"
 )
 
 // repository is a git work tree, seen from one of its folders.
@@ -40,19 +40,7 @@ func findRepository(ctx context.Context, name string) *repository {
 }
 
 func (r *repository) runGit(ctx context.Context, input string, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, "git", append([]string{"-C", r.dir, "-c", "core.fsmonitor=false", "-c", "log.showSignature=false"}, args...)...)
-	// In a hook, these variables would make git take r.dir for the top of the work tree.
-	cmd.Env = append(slices.DeleteFunc(cmd.Environ(), func(entry string) bool {
-		name, _, _ := strings.Cut(entry, "=")
-		return name == "GIT_DIR" || name == "GIT_WORK_TREE" || name == "GIT_INDEX_FILE"
-	}), "GIT_OPTIONAL_LOCKS=0", "GIT_TERMINAL_PROMPT=0")
-	var talk bytes.Buffer
-	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &talk
-	out, err := cmd.Output()
-	if err != nil {
-		return "", fmt.Errorf("git %s: %w: %.300s", args[0], err, strings.TrimSpace(talk.String()))
-	}
-	return string(out), nil
+	return gitcmd.Run(ctx, r.dir, input, args...)
 }
 
 // programSuffixes end the names of files that servers load by themselves. If such a file outlasted the

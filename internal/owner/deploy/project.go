@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
+	"github.com/formthefog/formation/internal/packing/credential"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -90,7 +91,7 @@ func Load(ctx context.Context, o compose.Options) (*compose.Project, error) {
 
 func loadProject(ctx context.Context, o compose.Options, load func(context.Context, compose.Options) (*compose.Project, error)) (*compose.Project, error) {
 	o.Arch = cmp.Or(o.Arch, packer.DefaultArch)
-	o.IsCredential, o.Excluder = packer.IsCredentialFile, readMountIgnore
+	o.IsCredential, o.Excluder = credential.IsName, readMountIgnore
 	p, err := load(ctx, o)
 	switch {
 	case err == nil || ctx.Err() != nil:

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/packing/credential"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/packing/squashfs"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -67,9 +68,6 @@ const (
 	maxShownFiles    = 8
 )
 
-// libraryFolders contain many certificates and test keys, and rarely the user's own.
-var libraryFolders = []string{"/etc/ssl/certs/", "/etc/pki/ca-trust/", "/usr/share/", "/usr/lib/", "/usr/local/lib/", "/node_modules/", "/site-packages/"}
-
 // warnPublicCredentials warns about credentials in a pack's settings, and in the names of its files. A
 // file that a later layer deletes counts too.
 func warnPublicCredentials(ctx context.Context, s *store.Store, root *store.Root) error {
@@ -83,8 +81,7 @@ func warnPublicCredentials(ctx context.Context, s *store.Store, root *store.Root
 		}
 		err = squashfs.List(image, func(h *tar.Header) error {
 			name := path.Join("/", h.Name)
-			isLibrary := func(folder string) bool { return strings.Contains(name, folder) }
-			if h.Typeflag == tar.TypeReg && packer.IsCredentialFile(path.Base(name)) && !slices.ContainsFunc(libraryFolders, isLibrary) {
+			if h.Typeflag == tar.TypeReg && credential.IsName(name) && !credential.IsInLibrary(name) {
 				found = append(found, name)
 			}
 			if seen++; seen > maxSearchedFiles {

@@ -175,11 +175,17 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 	for _, w := range compiled.Warnings {
 		emitDiagnostic(ctx, w)
 	}
-	task := progress.Start(ctx, KindBuild, "building "+name)
 	o := build.ImageOptions{
 		Plan: compiled.Plan, Dockerfile: name, Context: b.Dir, Store: p.Store, CacheDir: p.StepCache(),
 		NoCache: b.NoCache, Offline: p.rebuilt != nil, Secrets: b.Secrets, Reporter: newReporter(ctx, b.Verbose),
 	}
+	err = p.refuseCredentials(ctx, b.Dir, func(isTracked func(string) bool) (build.Credentials, error) {
+		return build.FindImageCredentials(ctx, o, isTracked)
+	})
+	if err != nil {
+		return nil, err
+	}
+	task := progress.Start(ctx, KindBuild, "building "+name)
 	res, err := runSteps(p,
 		func() (*build.Result, error) { return build.BuildImage(ctx, o) },
 		func(s *nodebuild.Session) (*build.Result, error) { return s.BuildImage(ctx, o) })

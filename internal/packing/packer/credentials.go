@@ -1,135 +1,48 @@
 package packer
 
 import (
-	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
-	"path"
-	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
-	"github.com/moby/buildkit/frontend/dockerfile/parser"
-	"github.com/moby/patternmatcher"
-	"github.com/moby/patternmatcher/ignorefile"
-
+	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/internal/gitcmd"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
-	"github.com/formthefog/formation/internal/text/textfile"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
-	"github.com/formthefog/formation/store/formfile"
 )
 
-// maxScan limits the number of files that are searched for credentials.
-const maxScan = 20000
-
-func warnFormfileCredentials(ctx context.Context, in buildInput) error {
-	ignored, err := LoadExcluder(in.dir)
-	if err != nil {
-		return err
-	}
-	var sources []string
-	for _, st := range in.file.Steps {
-		if st.Copy != nil {
-			sources = append(sources, st.Copy.Sources...)
-		}
-	}
-	return warnCredentialFiles(ctx, in.dir, sources, ignored, ".formignore")
-}
-
-// warnDockerfileCredentials checks the names of the files that any stage of a Dockerfile copies.
-func (p *Packer) warnDockerfileCredentials(ctx context.Context, src packSource) error {
-	sources, err := copiedSources(src.name)
-	if err != nil {
-		p.logger().Debug("cannot look for credentials", "err", err) // the build reports it, with its line
+// refuseCredentials fails if find reports a credential that git does not track. A build that left the file out would
+// start the app without its settings. It runs before any file goes to a builder.
+func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(isTracked func(string) bool) (build.Credentials, error)) error {
+	if p.rebuilt != nil { // nobody gets that pack
 		return nil
 	}
-	name := cmp.Or(firstExisting("", src.name+".dockerignore"), filepath.Join(src.dir, ".dockerignore"))
-	matcher, err := readIgnorePatterns(name)
+	listed, err := gitcmd.Run(ctx, dir, "", "ls-files", "-z", "--recurse-submodules")
 	if err != nil {
-		return usererr.Errorf(api.ExitUsage, "%s: %w", name, err)
+		p.logger().Debug("git tracks none of the context's files", "err", err)
 	}
-	ignored := func(path string, isDir bool) bool {
-		out, err := matcher.MatchesOrParentMatches(path)
-		return err == nil && out && !(isDir && matcher.Exclusions())
+	tracked := map[string]bool{}
+	for name := range strings.SplitSeq(listed, "\x00") {
+		tracked[name] = true
 	}
-	return warnCredentialFiles(ctx, src.dir, sources, ignored, filepath.Base(name))
-}
-
-func readIgnorePatterns(name string) (*patternmatcher.PatternMatcher, error) {
-	text, err := textfile.Decode(peekFile(name, formfile.MaxFileBytes))
-	if err != nil {
-		return nil, err
+	found, err := find(func(name string) bool { return tracked[name] })
+	if err != nil || len(found.Files) == 0 {
+		return explainBuildError(ctx, err)
 	}
-	patterns, err := ignorefile.ReadAll(strings.NewReader(text))
-	if err != nil {
-		return nil, err
+	const maxShown = 8
+	shown := strings.Join(lists.Map(found.Files[:min(len(found.Files), maxShown)], strconv.Quote), ", ")
+	if more := len(found.Files) - maxShown; more > 0 {
+		shown += fmt.Sprintf(" and %d more", more)
 	}
-	return patternmatcher.New(patterns)
-}
-
-// copiedSources returns the paths and globs that COPY and ADD read from the context.
-func copiedSources(dockerfile string) (sources []string, err error) {
-	text, err := textfile.Decode(peekFile(dockerfile, formfile.MaxFileBytes))
-	if err != nil {
-		return nil, err
-	}
-	parsed, err := parser.Parse(strings.NewReader(text))
-	if err != nil {
-		return nil, err
-	}
-	for _, line := range parsed.AST.Children {
-		copies := strings.EqualFold(line.Value, "COPY") || strings.EqualFold(line.Value, "ADD")
-		if !copies || slices.ContainsFunc(line.Flags, func(f string) bool { return strings.HasPrefix(f, "--from=") }) {
-			continue
-		}
-		for word := line.Next; word != nil && word.Next != nil; word = word.Next {
-			sources = append(sources, path.Join("/", word.Value))
-		}
-	}
-	return sources, nil
-}
-
-// warnCredentialFiles warns about files below the sources whose names suggest a credential.
-func warnCredentialFiles(ctx context.Context, dir string, sources []string, ignored func(path string, isDir bool) bool, ignoreFile string) error {
-	var found []string
-	seen := 0
-	visit := func(p string, d fs.DirEntry, err error) error {
-		if seen++; err != nil || seen > maxScan {
-			return fs.SkipAll // the build reports unreadable files
-		}
-		switch rel, err := filepath.Rel(dir, p); {
-		case err != nil:
-			return err
-		case rel != "." && ignored(filepath.ToSlash(rel), d.IsDir()):
-			if d.IsDir() {
-				return fs.SkipDir
-			}
-		case !d.IsDir() && IsCredentialFile(d.Name()):
-			found = append(found, rel)
-		}
-		return nil
-	}
-	for _, src := range sources {
-		hits, err := filepath.Glob(filepath.Join(dir, filepath.FromSlash(src)))
-		if errors.Is(err, filepath.ErrBadPattern) {
-			continue // the builder reports it, with its line
-		}
-		for _, h := range hits {
-			if err := filepath.WalkDir(h, visit); err != nil {
-				return fmt.Errorf("look for credentials: %w", err)
-			}
-		}
-	}
-	if len(found) > 0 {
-		slices.Sort(found)
-		found = slices.Compact(found)
-		progress.Warn(ctx, KindCredentials, "these files look like credentials, and everybody who gets the pack can read them: %s\nhint: to leave them out, list them in %s", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
-	}
-	return nil
+	return usererr.Errorf(api.ExitUsage, "COPY would put credentials into the pack, from files in %s that git does not track: %s; nothing was changed", dir, shown).
+		Hint("list them in %s", found.IgnoreFile).
+		Hint("give the app their values with --env-file or --secret, or with env_file or secrets in a compose file").
+		Hint("to pack a file all the same, name it in a COPY of its own")
 }
 
 // WarnCredentials warns about credentials in a pack's settings.
@@ -151,14 +64,4 @@ func isCredentialName(key string) bool {
 	key = strings.ToUpper(key)
 	words := []string{"PASSWORD", "PASSWD", "SECRET", "TOKEN", "API_KEY", "APIKEY", "PRIVATE_KEY", "CREDENTIAL"}
 	return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(key, w) })
-}
-
-// IsCredentialFile reports whether files with this name usually contain a credential.
-func IsCredentialFile(name string) bool {
-	switch name = strings.ToLower(name); name {
-	case ".env", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".git-credentials", ".htpasswd", "credentials", "credentials.json", "kubeconfig",
-		"id_rsa", "id_ecdsa", "id_ed25519", "id_dsa", "key.age", "secrets.yaml", "secrets.yml", "secrets.json":
-		return true
-	}
-	return strings.HasPrefix(name, ".env.") || slices.Contains([]string{".pem", ".key", ".p12", ".pfx", ".jks", ".kdbx"}, filepath.Ext(name))
 }

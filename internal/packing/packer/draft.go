@@ -11,6 +11,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/fogvm/build"
 	"github.com/formthefog/formation/internal/packing/image"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
@@ -217,10 +218,11 @@ func (p *Packer) runBuild(ctx context.Context, in buildInput) (cid.Cid, error) {
 	for _, w := range in.file.Warnings {
 		emitDiagnostic(ctx, w.String())
 	}
-	if in.ships {
-		if err := warnFormfileCredentials(ctx, in); err != nil {
-			return cid.Undef, err
-		}
+	err = p.refuseCredentials(ctx, in.dir, func(isTracked func(string) bool) (build.Credentials, error) {
+		return build.FindCredentials(build.Options{Context: in.dir, File: in.file, Formfile: in.inContext()}, isTracked)
+	})
+	if err != nil {
+		return cid.Undef, err
 	}
 	var base cid.Cid
 	if from != in.file.From || in.generated && from == formfile.Debian13 { // no user has named the base

@@ -27,11 +27,6 @@ func (p *Packer) obtainImage(ctx context.Context, src packSource, in buildInput)
 	case sourceArchive:
 		return p.loadImage(ctx, src.name, in.stdin)
 	}
-	if in.ships {
-		if err := p.warnDockerfileCredentials(ctx, src); err != nil {
-			return nil, err
-		}
-	}
 	return p.BuildDockerfile(ctx, DockerBuild{
 		Dir: src.dir, File: src.name, Target: in.target, Args: in.args, Secrets: in.secrets,
 		Pull: in.pull, NoCache: in.noCache, Verbose: in.verbose,

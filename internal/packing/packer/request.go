@@ -51,7 +51,7 @@ type buildInput struct {
 	noCache bool
 	verbose bool
 	stdin   io.Reader
-	ships   bool // members will read the pack, so warn about credentials in it
+	ships   bool // an instance gets the pack at once
 
 	// For a Formfile only:
 	dir       string // absolute

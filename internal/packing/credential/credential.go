@@ -1,0 +1,46 @@
+// Package credential tells by a file's name and first bytes whether it looks like a credential.
+//
+// This is a guess. It finds no password inside a program or a file of settings.
+package credential
+
+import (
+	"bytes"
+	"path"
+	"slices"
+	"strings"
+)
+
+var (
+	names = []string{
+		".env", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".git-credentials", ".htpasswd", "credentials", "credentials.json", "kubeconfig",
+		"id_rsa", "id_ecdsa", "id_ed25519", "id_dsa", "key.age", "secrets.yaml", "secrets.yml", "secrets.json",
+	}
+	extensions = []string{".env", ".pem", ".key", ".p12", ".pfx", ".jks", ".keystore", ".kdbx", ".ppk"}
+	// exampleWords mark a file that shows which variables to set, as in .env.example.
+	exampleWords = []string{"example", "sample", "template"}
+)
+
+// IsName reports whether files with the last part of this path usually contain a credential.
+func IsName(file string) bool {
+	name := strings.ToLower(path.Base(file))
+	if slices.ContainsFunc(exampleWords, func(w string) bool { return name == ".env."+w || name == w+".env" }) {
+		return false
+	}
+	return slices.Contains(names, name) || strings.HasPrefix(name, ".env.") || slices.Contains(extensions, path.Ext(name))
+}
+
+// HasPrivateKey reports whether a text has the first line of a private key.
+func HasPrivateKey(text []byte) bool {
+	_, rest, found := bytes.Cut(text, []byte("-----BEGIN "))
+	return found && bytes.Contains(rest, []byte("PRIVATE KEY-----"))
+}
+
+// Is checks a file's name and the start of its content.
+func Is(file string, head []byte) bool { return IsName(file) || HasPrivateKey(head) }
+
+var libraryFolders = []string{"/etc/ssl/certs/", "/etc/pki/ca-trust/", "/usr/share/", "/usr/lib/", "/usr/local/lib/", "/node_modules/", "/site-packages/", "/vendor/"}
+
+// IsInLibrary reports whether a path is in a folder that has many certificates and test keys, and rarely the user's own.
+func IsInLibrary(file string) bool {
+	return slices.ContainsFunc(libraryFolders, func(folder string) bool { return strings.Contains("/"+file, folder) })
+}
