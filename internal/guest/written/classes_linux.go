@@ -105,6 +105,9 @@ func (f files) isStartUp(e *entry) (bool, error) {
 }
 
 func (f files) isCopy(e *entry) (bool, error) {
+	if inode, isEdited := f.Edited[e.name]; isEdited && inode == e.stat().Ino {
+		return false, nil
+	}
 	if was, isKnown := f.Covered[e.name]; isKnown {
 		return e.isCopyOf(was), nil
 	}
@@ -166,6 +169,7 @@ func (f files) updateCovered(visit func(*entry, class)) (isChanged bool, err err
 		f.Covered[name], isChanged = o, true
 		return nil
 	}
+	compared := 0
 	var update func(name string) error
 	update = func(name string) error {
 		own, err := f.upper.find(name)
@@ -178,6 +182,14 @@ func (f files) updateCovered(visit func(*entry, class)) (isChanged bool, err err
 		hidesFolder := f.Covered[name].Access.Mode.IsDir()
 		if hidesFolder && own.isTransparent() {
 			return f.pack.eachIn(name, update)
+		}
+		isDoubtful, err := f.mayBeEdited(own)
+		if isDoubtful && compared < maxCompared {
+			compared++
+			err = f.noteEdit(own)
+		}
+		if err != nil {
+			return err
 		}
 		if !own.IsDir() {
 			c, err := f.classify(own)

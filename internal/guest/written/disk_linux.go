@@ -12,8 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
@@ -96,6 +94,7 @@ func Begin(home string, s Setup) (_ *Disk, hidden []string, err error) {
 	if err := d.takeStock(); err != nil {
 		return nil, nil, err
 	}
+	f.Compared = 0
 	return d, hidden, nil
 }
 
@@ -104,7 +103,7 @@ func (d *Disk) Move() *MoveError { return d.move }
 
 // accept makes the record describe the pack of a fitting.
 func (r *record) accept(next *fitting) {
-	r.Pack, r.Layers, r.Next = next.Pack, next.Layers, nil
+	r.Pack, r.Layers, r.Next, r.Compared = next.Pack, next.Layers, nil, 0
 	for name, o := range next.Covered { // any order: the entries are independent
 		if r.Covered[name] = o; o == (original{}) {
 			delete(r.Covered, name)
@@ -116,16 +115,15 @@ func (r *record) accept(next *fitting) {
 				r.StartUp[name] = stamp{}
 			}
 		}
+		maps.DeleteFunc(r.Edited, func(name string, _ uint64) bool { return gone.covers(name) })
 	}
 }
 
 // takeStock forgets the start-up files that have become data, before a program can change others.
-func (d *Disk) takeStock() error {
-	var now unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &now); err != nil {
-		return os.NewSyscallError("clock_gettime", err)
+func (d *Disk) takeStock() (err error) {
+	if d.began, err = readClock(); err != nil {
+		return err
 	}
-	d.began = time.Unix(now.Unix())
 	for name, listed := range d.StartUp { // any order: a file that is forgotten was data before
 		e, err := d.upper.find(name)
 		c := data
@@ -197,7 +195,11 @@ func (d *Disk) EndStartUp(at time.Time) error {
 		return nil
 	}
 	d.isStarting = false
-	return errors.Join(d.listStartUp(at, false), d.save(d.home))
+	err := d.listStartUp(at, false)
+	if d.Compared = d.began.UnixNano(); at.After(d.began) {
+		d.Compared = at.UnixNano()
+	}
+	return errors.Join(err, d.save(d.home))
 }
 
 // listStartUp adds the files that were last changed before a time.
@@ -298,7 +300,14 @@ func (d *Disk) Level() (codes.Written, error) {
 func (d *Disk) Record(isLast bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	now, err := readClock()
+	if err != nil {
+		return err
+	}
 	isChanged, err := d.updateCovered(func(*entry, class) {})
+	if err == nil && !d.isStarting {
+		d.Compared = max(d.Compared, now.UnixNano())
+	}
 	isNoted, codeErr := d.noteCode()
 	if !isLast && !isChanged && !isNoted {
 		return errors.Join(err, codeErr)

@@ -125,7 +125,7 @@ func (e *entry) hasAttribute(name string) bool {
 // program has renamed, or deleted and made again, is opaque.
 func (e *entry) isTransparent() bool { return e.IsDir() && !e.hasAttribute("trusted.overlay.opaque") }
 
-// isCopyOf reports whether the entry has the content of the pack's. Any write would have given it the present time.
+// isCopyOf reports whether the entry has the size and time of the pack's. A write would have given it the present time.
 func (e *entry) isCopyOf(o original) bool {
 	return !e.IsDir() && e.Mode().Type() == o.Access.Mode.Type() && e.Size() == o.Size && e.ModTime().UnixNano() == o.Modified
 }

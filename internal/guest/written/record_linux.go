@@ -33,6 +33,10 @@ type record struct {
 	IsComplete bool
 	// StartUp has the start-up files. A zero stamp marks a path whose start-up file has made way for the pack's.
 	StartUp map[string]stamp
+	// Edited has the inodes of the files that differ from the pack's only in their content. Copies that have changed
+	// since Compared may be such files. Compared is in nanoseconds, and 0 during a start-up.
+	Edited   map[string]uint64
+	Compared int64
 	// Witness is the data that the last search has found. The next search starts there.
 	Witness string
 	// Ephemeral and Mounted are from the last Setup.
@@ -103,6 +107,9 @@ func loadRecord(home string) (*record, error) {
 	}
 	if r.StartUp == nil {
 		r.StartUp = map[string]stamp{}
+	}
+	if r.Edited == nil {
+		r.Edited = map[string]uint64{}
 	}
 	return r, nil
 }

@@ -179,3 +179,24 @@ func TestDataFollowsTheAppToAnotherUser(t *testing.T) {
 		})
 	}
 }
+
+func TestAnEditThatRestoresSizeAndTimeIsData(t *testing.T) {
+	const edit = "put app/vault new; touch -r app/main app/vault"
+	for name, end := range map[string]func(m *machine, first Pack){
+		"a stop":      func(m *machine, _ Pack) { m.stop() },
+		"a power cut": func(m *machine, first Pack) { m.cutPower(); m.start(first, "chown -R 7 app"); m.stop() },
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMachine(t, needMounts(t))
+			first := m.build("put app/main v1; put app/vault old")
+			m.start(first, "chown -R 7 app")
+			m.run("put rows x; chmod 600 app/main; " + edit)
+			end(m, first)
+			if got := m.boot(m.build("put app/main v2; put app/vault dev")); !slices.Equal(got, []string{"/app/vault"}) {
+				t.Errorf("the conflicts are %q, want only the edited file", []string(got))
+			}
+			m.start(m.build("put app/main v3; put app/vault old"), "")
+			m.wantView(view{"app/main": "v3", "app/vault": "new", "rows": "x"})
+		})
+	}
+}
