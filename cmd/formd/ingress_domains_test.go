@@ -188,10 +188,17 @@ func TestEveryDomainNeedsThePasswordOfItsInstance(t *testing.T) {
 		if got, _, err := r.fetch("http://" + address); strings.HasPrefix(got, "200") {
 			t.Errorf("%s answers %q, %v", address, got, err)
 		}
-		r.awaitAnswer("http://"+address, "401")
-		r.awaitAnswer("http://guest:tulip-field-42@"+address, "200 hello from "+id)
+		r.awaitAnswer("http://guest:tulip-field-42@"+address, "403 this site has a password")
 	}
 	r.awaitAnswer("http://blog.test/", "200 hello from "+other)
+	for _, host := range []string{"shop.test", "blog.test"} {
+		r.dns.Set(host + ". A 127.0.0.1")
+	}
+	for _, address := range []string{"shop.test/", "blog.test/admin/x"} {
+		r.awaitAnswer("https://"+address, "401")
+		r.awaitAnswer("http://"+address, "308 https://"+address)
+		r.awaitAnswer("https://guest:tulip-field-42@"+address, "200 hello from "+id)
+	}
 	ingress, err := o.c.APIOf(o.ctx, o.instance("web").Replicas[0].Node)
 	o.must(err)
 	testwait.UntilNil(t, time.Minute, "the request in the access log", func() error {

@@ -341,12 +341,18 @@ func (s *swarm) describePolicy(ctx context.Context, i api.Instance, f facts) {
 	f.set("release is undone", i.Replicas[0].Undone != "")
 }
 
-// visit returns the status of a site at an ingress, and after 200 the ID of the VM that answered.
+// visit returns the status of a site at an ingress, and after 200 the ID of the VM that answered. It comes through a
+// proxy that ends HTTPS.
 func (s *swarm) visit(ctx context.Context, at *node, host string, password int) string {
+	return s.visitBy(ctx, "https", at, host, password)
+}
+
+func (s *swarm) visitBy(ctx context.Context, scheme string, at *node, host string, password int) string {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+at.ip, nil)
 	if err != nil {
 		return err.Error()
 	}
+	r.Header.Set("X-Forwarded-Proto", scheme)
 	if r.Host = host; password != 0 {
 		login := loginOf(password)
 		r.SetBasicAuth(login.User, login.Password)
@@ -413,6 +419,9 @@ func (s *swarm) tryPasswords(w world) error {
 		if password := w.apps[appOf(i)].password; password != 0 {
 			if got := s.visit(ctx, at, publicName(i.Name), password); !strings.HasPrefix(got, "200") {
 				return fmt.Errorf("%s answers %s to a visitor with password %d", i.Name, got, password)
+			}
+			if got := s.visitBy(ctx, "http", at, publicName(i.Name), password); got != "403" {
+				return fmt.Errorf("%s answers %s to its password over plain HTTP", i.Name, got)
 			}
 		}
 	}

@@ -154,7 +154,7 @@ func (s *swarm) newNode(number int) *node {
 	c.Data, c.InviteFile = filepath.Join(s.dir, c.Name), filepath.Join(s.dir, "ticket")
 	c.Listen, c.NoMDNS, c.NoPortmap = []string{"/ip4/" + ip + "/tcp/4001"}, true, true
 	c.Web, c.Gateway, c.Mesh, c.IngressHTTPS, c.PasswordFile = config.Off, config.Off, config.Off, config.Off, config.Off
-	c.Ingress, c.IngressHTTP, c.IngressDomain = true, ip+":80", []string{"apps.test"}
+	c.Ingress, c.IngressHTTP, c.IngressDomain, c.IngressTrustedProxy = true, ip+":80", []string{"apps.test"}, []string{"10.0.0.0/8"}
 	c.VMDriver, c.CPUs, c.Memory, c.Disk = fogvm.DriverFake, 8, 16<<30, 100<<30
 	c.TakeoverDelay, c.LogLevel = config.Duration(time.Second), cmp.Or(os.Getenv(logVariable), "error")
 	return &node{cfg: c, ip: ip}

@@ -195,7 +195,7 @@ func (p *Ports) passwordRuleOf(instance string) sitegate.Rule {
 	site, _ := policy.SitePort(&spec)
 	served := policy.AsServed(view, spec)
 	ports := slices.Concat(policy.DomainPorts(&spec), policy.DomainPorts(&served), []int{site.Number})
-	return sitegate.Rule{Required: true, Sleeps: spec.Sleeps(), Value: p.cfg.Secret(instance, sitepass.SecretName), SitePorts: ports}
+	return sitegate.Rule{Required: true, Sleeps: spec.Sleeps(), Value: p.cfg.Secret(instance, sitepass.SecretName), SitePorts: ports, Domains: spec.Domains}
 }
 
 // Run checks the passwords of sites until ctx ends.

@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -64,6 +65,21 @@ func TestNoOtherOwnerTakesANameOrPortFromARunningSite(t *testing.T) {
 	w.specs[0].Phase = crdt.PhaseStopped
 	if got := BuildTable(w, c).Sites["web.apps.test"].Instance; got != "proven" {
 		t.Errorf("once the holder is stopped, %q has the name", got)
+	}
+}
+
+func TestASiteWithAPasswordPrefersHTTPSUnderEveryName(t *testing.T) {
+	w := &world{}
+	w.add("i", "web", 1, "80/tcp public", 1)
+	w.specs[0].Labels, w.specs[0].Domains = map[string]string{sitepass.Label: "checked"}, []string{"shop.test", "lan.test allow-http"}
+	sites := BuildTable(w, Config{Domains: []string{"apps.test"}, Zones: []string{"apps.test"}, CheckProof: provenFor(1)}).Sites
+	if len(sites) != 4 {
+		t.Fatalf("the sites are %+v", sites)
+	}
+	for name, site := range sites {
+		if site.PreferHTTPS == (name == "lan.test") {
+			t.Errorf("%s prefers HTTPS: %v", name, site.PreferHTTPS)
+		}
 	}
 }
 

@@ -36,6 +36,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -143,7 +144,7 @@ func (a *app) isStopped() bool { return a.spec.Phase == crdt.PhaseStopped || a.s
 
 func (a *app) siteService(port int) ingress.Service {
 	s := ingress.Service{Port: port, Replicas: a.replicas, Changing: a.isChanging, Sleeps: a.spec.Sleeps(), Owner: a.spec.Owner.String(), Instance: a.spec.ID,
-		Sticky: policy.IsSticky(a.spec, policy.Port{Number: port, Proto: "tcp"})}
+		Sticky: policy.IsSticky(a.spec, policy.Port{Number: port, Proto: "tcp"}), PreferHTTPS: a.spec.Labels[sitepass.Label] != ""}
 	if a.spec.IsConfidential() {
 		s.Port, s.PassThrough = policy.SiteTLSPort, true
 		if a.isOperators {

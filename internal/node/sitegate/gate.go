@@ -3,12 +3,14 @@
 //
 // Guarantees:
 //   - If a password is required, the app receives only requests that have it, and never the password.
+//   - A password is neither asked for nor checked over plain HTTP, unless the request's domain allows that.
 //   - If a password is required and its value is missing or unreadable, every request gets 503.
 //   - Once the [Rule] for a port has changed, no byte reaches the app over an earlier connection.
 //   - Wrong passwords are limited per client and per instance, and the node computes one hash at a time.
 //   - The bytes of a port without a password pass unchanged.
 //
-// Not guaranteed: that a new visitor gets in while others use up the instance's guesses.
+// Not guaranteed: that a new visitor gets in while others use up the instance's guesses, and that a visitor of a plain
+// port is honest. One that claims to use HTTPS there exposes only the password that it sends.
 package sitegate
 
 import (
@@ -36,6 +38,7 @@ type Rule struct {
 	Value    []byte // of sitepass.SecretName; nil if this node lacks it
 	// SitePorts are those that names lead to. They need the password even if the value excepts them.
 	SitePorts []int
+	Domains   []string // as in the spec
 }
 
 // Dial connects to a port of a guest.
@@ -108,7 +111,7 @@ func (g *Gate) Connect(ctx context.Context, instance string, port int, dial Dial
 	if c.lock != nil {
 		near, far := net.Pipe()
 		c.Conn = near
-		g.guarded.Push(newLink(far, c.lock, dial, g.log))
+		g.guarded.Push(newLink(far, c.lock, func() Rule { return g.ruleOf(instance) }, dial, g.log))
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()

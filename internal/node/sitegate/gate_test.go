@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/netip"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -82,7 +83,7 @@ func newRig(t *testing.T, rule *Rule) *rig {
 	r.Gate = New(func(string) Rule { return *r.rule.Load() }, log)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	check(t, err)
-	g, err := ingress.New(ingress.Config{Dialer: r, HTTP: l, Logger: log, Limits: ingress.Limits{Grace: time.Millisecond}})
+	g, err := ingress.New(ingress.Config{Dialer: r, HTTP: l, Logger: log, TrustedProxies: []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32")}, Limits: ingress.Limits{Grace: time.Millisecond}})
 	check(t, err)
 	g.Set(ingress.Desired{Sites: map[string]ingress.Service{"127.0.0.1": {Port: sitePort, Replicas: []ingress.Replica{{ID: "web"}}}}})
 	r.front = l.Addr().String()
@@ -138,6 +139,7 @@ func (r *rig) send(user, password, path string, body io.Reader, headers ...strin
 	if user != "" {
 		q.SetBasicAuth(user, password)
 	}
+	q.Header.Set("X-Forwarded-Proto", "https")
 	for n := 0; n < len(headers); n += 2 {
 		q.Header.Set(headers[n], headers[n+1])
 	}
@@ -156,7 +158,7 @@ func (r *rig) expect(status int, user, password string) {
 
 // askRaw sends a request without a password over a connection, as a client of a plain port does.
 func askRaw(c net.Conn) (int, error) {
-	if _, err := fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: web\r\n\r\n"); err != nil {
+	if _, err := fmt.Fprint(c, "GET / HTTP/1.1\r\nHost: web.test\r\n\r\n"); err != nil {
 		return 0, err
 	}
 	res, err := http.ReadResponse(bufio.NewReader(c), nil)
@@ -181,7 +183,7 @@ func TestTheAppGetsOnlyRequestsWithThePassword(t *testing.T) {
 	}
 	r.expect(401, "guest", "wrong")
 	body, err := io.ReadAll(r.send("guest", password, "/a%2Fb?x=1;y", strings.NewReader(strings.Repeat("x", 1<<20))).Body)
-	if want := "/a%2Fb?x=1;y 1048576 [] [127.0.0.1] [http] true"; string(body) != want || err != nil {
+	if want := "/a%2Fb?x=1;y 1048576 [] [127.0.0.1] [https] true"; string(body) != want || err != nil {
 		t.Errorf("the app saw %q, want %q; %v", body, want, err)
 	}
 	// These use the connection that has just carried the right password.
@@ -191,16 +193,41 @@ func TestTheAppGetsOnlyRequestsWithThePassword(t *testing.T) {
 	if n := r.requests.Load(); n != 1 {
 		t.Errorf("%d requests reached the app, want 1", n)
 	}
-	for port, want := range map[int]int{sitePort: 401, 9000: 401, databasePort: 200} {
+	for port, want := range map[int]int{sitePort: 403, 9000: 403, databasePort: 200} {
 		if got, err := askRaw(r.dialPort(port)); got != want {
 			t.Errorf("port %d: %d, %v; want %d", port, got, err, want)
 		}
 	}
 }
 
+func TestPlainHTTPNeedsTheOwnersWord(t *testing.T) {
+	rule := lockedBy("guest")
+	rule.Domains = []string{"lan.test allow-http", "lan.test/admin", "*.wild.test allow-http", "safe.wild.test"}
+	r := newRig(t, rule)
+	for _, user := range []string{"", "guest"} {
+		res := r.send(user, password, "/", nil, "X-Forwarded-Proto", "http")
+		if res.StatusCode != 403 || res.Header.Get("WWW-Authenticate") != "" || r.requests.Load() > 0 {
+			t.Errorf("as %q over plain HTTP: %s, %v", user, res.Status, res.Header)
+		}
+	}
+	for address, want := range map[string]int{
+		"LAN.test:7000/": 200, "lan.test/administer": 200, "a.wild.test/": 200,
+		"lan.test/admin": 403, "lan.test/admin/users": 403, "safe.wild.test/": 403, "other.test/": 403,
+	} {
+		c, q := r.dialPort(sitePort), httptest.NewRequest("GET", "http://"+address, nil)
+		q.SetBasicAuth("guest", password)
+		check(t, q.Write(c))
+		res, err := http.ReadResponse(bufio.NewReader(c), q)
+		check(t, err)
+		if res.Body.Close(); res.StatusCode != want {
+			t.Errorf("http://%s: %s, want %d", address, res.Status, want)
+		}
+	}
+}
+
 func TestASiteWithoutItsSecretIsClosed(t *testing.T) {
 	for _, value := range [][]byte{nil, []byte(password), []byte("{}")} {
-		r := newRig(t, &Rule{Required: true, Value: value, SitePorts: []int{sitePort}})
+		r := newRig(t, &Rule{Required: true, Value: value, SitePorts: []int{sitePort}, Domains: []string{"web.test allow-http"}})
 		r.expect(503, "guest", password)
 		if got, err := askRaw(r.dialPort(databasePort)); got != 503 || r.requests.Load() > 0 {
 			t.Errorf("the value %q: %d, %v", value, got, err)
@@ -272,6 +299,7 @@ func TestTheIngressSeesTheGuestAsWithoutAGate(t *testing.T) {
 	c := r.dialPort(sitePort)
 	q := httptest.NewRequest("GET", "/", nil)
 	q.SetBasicAuth("guest", password)
+	q.Header.Set("X-Forwarded-Proto", "https")
 	check(t, q.Write(c))
 	_, err := http.ReadResponse(bufio.NewReader(c), q)
 	check(t, errors.Join(err, c.Close()))

@@ -1,13 +1,18 @@
 package sitegate
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"slices"
+	"strings"
 	"time"
 
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/sitelink"
 )
 
@@ -16,14 +21,15 @@ import (
 type link struct {
 	net.Conn
 	lock         *lock
+	rule         func() Rule
 	http1, http2 *http.Transport
 	proxy        httputil.ReverseProxy
 }
 
 type linkKey struct{}
 
-func newLink(c net.Conn, l *lock, dial Dial, log *slog.Logger) *link {
-	k := &link{Conn: c, lock: l, http1: newTransport(dial, false), http2: newTransport(dial, true)}
+func newLink(c net.Conn, l *lock, rule func() Rule, dial Dial, log *slog.Logger) *link {
+	k := &link{Conn: c, lock: l, rule: rule, http1: newTransport(dial, false), http2: newTransport(dial, true)}
 	k.proxy = httputil.ReverseProxy{
 		Rewrite: rewriteRequest, Transport: k, FlushInterval: -1, BufferPool: sitelink.Buffers, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 		// The ingress must see the failure, so that it tries another replica.
@@ -69,6 +75,11 @@ func rewriteRequest(p *httputil.ProxyRequest) {
 
 func serveRequest(w http.ResponseWriter, r *http.Request) {
 	k := r.Context().Value(linkKey{}).(*link)
+	if r.Header.Get("X-Forwarded-Proto") != "https" && !allowsHTTP(k.rule().Domains, r) {
+		refuse(w, http.StatusForbidden, "this site has a password, and so needs HTTPS\n"+
+			"its owner can give it a domain with --allow-http; behind a proxy that ends HTTPS, its operator must set ingress-trusted-proxy")
+		return
+	}
 	switch k.lock.judge(r) {
 	case admitted:
 		k.proxy.ServeHTTP(w, r)
@@ -81,6 +92,18 @@ func serveRequest(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("WWW-Authenticate", `Basic realm="site", charset="UTF-8"`)
 		refuse(w, http.StatusUnauthorized, "this site needs a user name and a password")
 	}
+}
+
+// allowsHTTP reports whether the closest domain that covers a request has the option allow-http.
+func allowsHTTP(domains []string, r *http.Request) bool {
+	name, rules := sitelink.SiteName(r.Host), domain.Rules(domains)
+	for _, host := range []string{name, domain.WildcardOf(name)} {
+		covering := lists.Filter(rules, func(d domain.Rule) bool { return d.Host == host && strings.HasPrefix(r.URL.Path+"/", d.Path+"/") })
+		if len(covering) > 0 {
+			return slices.MaxFunc(covering, func(a, b domain.Rule) int { return cmp.Compare(len(a.Path), len(b.Path)) }).AllowHTTP
+		}
+	}
+	return false
 }
 
 func refuse(w http.ResponseWriter, status int, text string) {

@@ -36,10 +36,11 @@ func TestE2ESiteVisitors(t *testing.T) {
 	me.must("kit", "init", "--yes", "--ticket", f.ticket, "--no-password")
 	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 
+	scheme := "https"
 	visit := func(address, name, user, password string, want int) error {
 		r, err := http.NewRequestWithContext(t.Context(), "GET", "http://"+address+"/?token=tulip", nil)
 		must(t, err)
-		r.Host, r.Close, r.Header = name+".example.org", true, http.Header{"X-Forwarded-For": {"203.0.113.7"}, "X-Forwarded-Proto": {"https"}}
+		r.Host, r.Close, r.Header = name+".example.org", true, http.Header{"X-Forwarded-For": {"203.0.113.7"}, "X-Forwarded-Proto": {scheme}}
 		if user != "" {
 			r.SetBasicAuth(user, password)
 		}
@@ -69,6 +70,10 @@ func TestE2ESiteVisitors(t *testing.T) {
 	me.with("\ufeffrose-garden\r\n").must("site", "password", "set", "web", "--user", "team")
 	must(t, visit(web, "web", "", "", 401))
 	must(t, visit("127.0.0.1:"+port, "web", "", "", 401))
+	scheme = "http"
+	must(t, visit(web, "web", "team", "rose-garden", 403))
+	must(t, visit("127.0.0.1:"+port, "web", "", "", 403))
+	scheme = "https"
 	must(t, visit(web, "web", "team", "rose-garden", 200))
 	me.with("tulip-field").must("ship", pack, "--site-password", "-", "--wait")
 	awaitSite("web", "team", "tulip-field")
