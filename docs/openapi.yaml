@@ -5,7 +5,8 @@ info:
   description: >-
     The API of a Formation node, on its unix socket and on libp2p streams of
     protocol /formd/api/1/NETWORK. Reads show the answering node's copy of the
-    public, signed state. Writes carry statements that an owner signed, so the
+    signed state. The web address has only this document, /v1/health and
+    /v1/status. Writes carry statements that an owner signed, so the
     API cannot forge anything. The transport identifies the caller: the unix
     socket belongs to the node's operator, and a libp2p connection acts for the
     owner whose session it presented. "Owner's session" includes a session that
@@ -80,7 +81,7 @@ paths:
       responses: {"200": {description: the member, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/members/{key}/statements:
     get:
-      summary: The raw statements that decide about a key's membership, in base64 (not on the web address)
+      summary: The raw statements that decide about a key's membership, in base64
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the key of a member or an invite}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/MemberStatements"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/members/{key}/remove:
@@ -90,15 +91,15 @@ paths:
       responses: {"200": {description: the member after its removal, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/peers:
     get:
-      summary: The node's open connections (not on the web address)
+      summary: The node's open connections
       responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Peer"}}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/mesh:
     get:
-      summary: The node's mesh status (not on the web address)
+      summary: The node's mesh status
       responses: {"200": {description: interface, peers and paths, content: {application/json: {schema: {$ref: "#/components/schemas/Mesh"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/doctor:
     get:
-      summary: Self-checks with fixes (not on the web address)
+      summary: Self-checks with fixes
       responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Check"}}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/instances:
     get:
@@ -355,7 +356,7 @@ paths:
         content: {application/json: {schema: {type: object, required: [name, cid], properties: {name: {type: string}, cid: {type: string}, path: {type: string}}}}}
       responses: {"200": {description: the base, content: {application/json: {schema: {$ref: "#/components/schemas/Base"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/invites:
-    get: {summary: "The invites that members joined with, that were revoked, or that this node created (not on the web address)", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/InviteInfo"}}}}}, "403": {$ref: "#/components/responses/Problem"}}}
+    get: {summary: "The invites that members joined with, that were revoked, or that this node created", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/InviteInfo"}}}}}, "403": {$ref: "#/components/responses/Problem"}}}
     post:
       summary: Create a ticket (unix socket only); a node without the root key can only pass on the invite that it joined with
       requestBody:

@@ -300,7 +300,7 @@ func TestShortDrainIsInTheHistoryOnce(t *testing.T) {
 	})
 }
 
-// The web address answers reads of public state, under a local name only.
+// The web address answers with health and counts, under a local name only.
 func TestWebIsReadOnly(t *testing.T) {
 	t.Parallel()
 	p := newProc(t, "--web", "127.0.0.1:0", "--metrics", "127.0.0.1:0").start()
@@ -335,7 +335,8 @@ func TestWebIsReadOnly(t *testing.T) {
 		{"GET", self.Web, "/v1/health", "evil.example", 403, `"exit":5`},
 		{"POST", self.Web, "/v1/statements", "", 405, `"exit":2`},
 		{"GET", self.Web, "/v1/statements", "", 405, "accepts only POST"},
-		{"GET", self.Web, "/v1/doctor", "", 403, "read"},
+		{"GET", self.Web, "/v1/status", "", 200, `"nodes":1`},
+		{"GET", self.Web, "/v1/instances", "", 403, "a key that may read"},
 		{"GET", self.Web, "/debug/pprof/", "", 403, ""},
 		{"GET", self.Web, "/v1/openapi.yaml", "", 200, "openapi: 3.1.0"},
 		{"GET", self.Web, "/nothing", "", 404, "no such endpoint"},

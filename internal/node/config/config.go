@@ -46,7 +46,7 @@ type Config struct {
 	InviteFile  string `toml:"invite-file"`
 	Network     string `toml:"network"`      // name of an open network; empty means a private network
 	API         string `toml:"api"`          // unix:///path
-	Web         string `toml:"web"`          // host:port of the read-only HTTP API, or off; empty means DefaultWeb or the next free port
+	Web         string `toml:"web"`          // host:port for health and counts, or off; empty means DefaultWeb or the next free port
 	Metrics     string `toml:"metrics"`      // host:port of Prometheus metrics, or off
 	Gateway     string `toml:"gateway"`      // host:port of the IPFS gateway for published packs, or off; empty means DefaultGateway or the next free port
 	Accel       string `toml:"accel"`        // auto, kvm or tcg
@@ -146,7 +146,7 @@ const (
 // AMDCertificates is the URL of AMD's key distribution service.
 const AMDCertificates = "https://kdsintf.amd.com"
 
-// DefaultWeb is the default address of the read-only HTTP API.
+// DefaultWeb is the default address for health and counts.
 const DefaultWeb = "127.0.0.1:3002"
 
 // DefaultGateway is the default address of the IPFS gateway for published packs.

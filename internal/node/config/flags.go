@@ -21,7 +21,7 @@ func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringVar(&c.PasswordFile, "password-file", c.PasswordFile, "file with the password that encrypts node.key and root.key, or off (default: the systemd credential formd.password, FORMD_PASSWORD or PASSWORD)")
 	fs.StringVar(&c.Network, "network", c.Network, "name of an open network, which admits anybody and is meant for tests and LANs (default: a private network)")
 	fs.StringVar(&c.API, "api", c.API, "the API's unix socket, unix:///PATH")
-	fs.StringVar(&c.Web, "web", c.Web, "address of the read-only HTTP API, or off (default: "+DefaultWeb+" or the next free port)")
+	fs.StringVar(&c.Web, "web", c.Web, "address that answers with health and counts, or off (default: "+DefaultWeb+" or the next free port)")
 	fs.StringVar(&c.Gateway, "gateway", c.Gateway, "address of the IPFS gateway that serves published packs to anybody, or off (default: "+DefaultGateway+" or the next free port)")
 	fs.StringVar(&c.Metrics, "metrics", c.Metrics, "address of the Prometheus metrics, or off")
 	fs.StringVar(&c.Accel, "accel", c.Accel, "acceleration of VMs: auto, kvm or tcg")

@@ -20,7 +20,7 @@ import (
 type access int
 
 const (
-	public        access = iota + 1 // every admitted caller
+	public        access = iota + 1 // also the web address, which any local user can read: only health and counts
 	member                          // the unix socket and libp2p connections
 	nodes                           // other nodes; the handler checks what each node is entitled to
 	local                           // the unix socket only, and no limited key: the node's operator
@@ -126,7 +126,8 @@ func (a access) checkCaller(c Caller) error {
 	case (a == localOrReader || a == accountant || a == shipper) && (c.Local || session), a >= anyKey && session:
 		return nil
 	case a == member:
-		return Problemf(ExitNotAllowed, "this address only answers reads of public state")
+		return Problemf(ExitNotAllowed, "this address answers only /v1/health, /v1/status and /metrics").
+			WithHint("for more, use form --json with a key that may read")
 	case a == nodes:
 		return Problemf(ExitNotAllowed, "%s is not a node of this network", c.Peer)
 	case a == local:

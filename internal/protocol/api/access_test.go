@@ -127,6 +127,18 @@ func TestEveryRouteAppliesItsRuleToEveryCaller(t *testing.T) {
 	}
 }
 
+func TestTheWebAddressHasOnlyHealthAndCounts(t *testing.T) {
+	var open []string
+	for _, r := range (&server{}).routes() {
+		if r.access.checkCaller(everyCaller["web"]) == nil {
+			open = append(open, r.path)
+		}
+	}
+	if want := []string{"/v1/openapi.yaml", "/v1/health", "/v1/status"}; !slices.Equal(open, want) {
+		t.Errorf("any local user can read %q, want %q", open, want)
+	}
+}
+
 func TestEveryStreamAppliesItsRuleToEveryCaller(t *testing.T) {
 	f, _, _ := serve(t, Caller{})
 	id := f.createWithDevices()

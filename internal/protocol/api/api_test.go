@@ -254,7 +254,7 @@ func TestAccess(t *testing.T) {
 const owner_ = owner
 
 func TestInstanceJSONIsTheContract(t *testing.T) {
-	f, c, url := serve(t, Caller{})
+	f, c, url := serve(t, Caller{Peer: "p"})
 	_, id := f.create(key(1))
 	inst, err := c.Instance(context.Background(), id)
 	if err != nil {

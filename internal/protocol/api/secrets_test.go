@@ -50,7 +50,10 @@ func TestSecretsRoute(t *testing.T) {
 		case tc.exit == ExitOK && (err != nil || len(list) != 1 || list[0].Name != "DB" || !list[0].Env || len(list[0].Nodes) != 1 || list[0].Nodes[0] != to[0]):
 			t.Errorf("%s: %+v, %v", name, list, err)
 		}
-		// The claims are public and verifiable.
+		if tc.caller == (Caller{}) {
+			continue
+		}
+		// Members can verify the claims.
 		proof, err := c.ClaimStatements(context.Background(), id)
 		if err != nil || len(proof) != 1 {
 			t.Errorf("%s: %d claim statements, %v; want 1", name, len(proof), err)
