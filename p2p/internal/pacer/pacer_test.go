@@ -62,6 +62,8 @@ func (u *uplink) measure(speed float64) (share float64, longest time.Duration) {
 }
 
 func TestBulkDataFillsAnUplinkButNotItsQueue(t *testing.T) {
+	// The longest wait depends on the order of the writers: about 45 ms, and seldom 80. One write of each takes 630 ms.
+	const limit = 120 * time.Millisecond
 	for _, trip := range []time.Duration{0, 20 * time.Millisecond, 150 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			u := &uplink{trip: trip, speed: 2.5e6}
@@ -81,7 +83,7 @@ func TestBulkDataFillsAnUplinkButNotItsQueue(t *testing.T) {
 			}
 			for _, mbit := range []float64{20, 1000, 100} {
 				share, longest := u.measure(mbit * 1e6 / 8)
-				if t.Logf("round trip %v, %v Mbit/s: %.2f is used, and data waits up to %v", trip, mbit, share, longest); share < 0.85 || longest > 75*time.Millisecond+trip {
+				if t.Logf("round trip %v, %v Mbit/s: %.2f is used, and data waits up to %v", trip, mbit, share, longest); share < 0.85 || longest > limit+trip {
 					t.Fail()
 				}
 			}
