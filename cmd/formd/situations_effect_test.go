@@ -316,6 +316,18 @@ func (s *situation) rollbackMeetsMigratedData() {
 	const withData = "form rollback web --release 1 --volumes"
 	s.requireFailure(rollBack(0, false), api.ExitFailed, "schema 2 is unknown", "the previous release serves", withData)
 	s.requireProgram("two")
+
+	// Nobody gives up a rollback that no command has waited for. The release before it is then the later one.
+	s.must(s.run(func(f *form) error {
+		_, err := rollback.ToRelease(f.ctx, f.client, rollback.ReleaseRequest{Instance: f.instance})
+		return err
+	}))
+	s.await(func(f *form) error {
+		if r := f.instance.Replicas[0]; r.Undone == "" || !r.Ready {
+			return fmt.Errorf("the rollback is not undone: %+v", r)
+		}
+		return nil
+	})
 	s.requireFailure(rollBack(0, true), api.ExitFailed, "nothing was changed", withData)
 
 	n.vms.Script = nil // the data that the first release refuses is checked below

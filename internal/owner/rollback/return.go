@@ -423,13 +423,17 @@ func checkpointsOf(h release.History, at int, all []client.NodeDisk) map[int]cli
 	return latestCheckpoints(all, pack)
 }
 
-// withoutLaterCheckpoints omits those that a node has made since the end of a release. It uses the node's own order,
-// because a rollback may fail within seconds, and the owner's clock may be further ahead than that.
+// withoutLaterCheckpoints omits those that a node has made since the end of a release, whose pack may have run again
+// since. It uses the node's own order, because a rollback may fail within seconds, and the owner's clock may be further
+// ahead than that.
 func withoutLaterCheckpoints(all []client.NodeDisk, r crdt.Record) []client.NodeDisk {
-	ends := latestCheckpoints(lists.Filter(all, func(d client.NodeDisk) bool { return d.BeforeRelease }), r.Spec.Pack)
+	ends := lists.Filter(all, func(d client.NodeDisk) bool {
+		return d.BeforeRelease && d.Pack == r.Spec.Pack && appinfo.CompareTimes(d.Since, &r.Time) >= 0
+	})
 	return lists.Filter(all, func(d client.NodeDisk) bool {
-		end, found := ends[d.Slot]
-		return !found || appinfo.CompareTimes(end.Since, &r.Time) < 0 || cmp.Or(appinfo.CompareTimes(d.Since, end.Since), strings.Compare(d.Name, end.Name)) < 0
+		return !slices.ContainsFunc(ends, func(end client.NodeDisk) bool {
+			return end.Slot == d.Slot && cmp.Or(appinfo.CompareTimes(d.Since, end.Since), strings.Compare(d.Name, end.Name)) >= 0
+		})
 	})
 }
 
