@@ -130,7 +130,7 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 				need = i.Desired.Replicas
 			}
 		}
-		return w.HasFailed(i) || appinfo.IsInCrashLoop(i) || i.Status == api.StatusSuccess && appinfo.CountReadySlots(i, want.Pack) >= need && !IsResuming(i), nil
+		return w.HasFailed(i) || appinfo.IsInCrashLoop(i) || i.Status == api.StatusSuccess && appinfo.CountReadySlots(i, want.Pack) >= need && !IsResuming(i) && !hasSurplus(i), nil
 	})
 	report.Done()
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -301,4 +301,9 @@ func ExplainUndo(e *usererr.Error, i api.Instance, shipped *Shipped) *usererr.Er
 	}
 	e.Hints = append(e.Hints, status.UndoRemedies(i)...)
 	return e
+}
+
+// hasSurplus reports whether a replica still serves, although the owner has asked for fewer.
+func hasSurplus(i api.Instance) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot >= i.Desired.Replicas && r.Ready && r.Live != "dead" })
 }

@@ -1,6 +1,7 @@
 package await
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"time"
@@ -107,6 +108,28 @@ func TestUndoingARefusedChangeSucceeds(t *testing.T) {
 	if warnings := heard.Texts(progress.TypeWarning); len(warnings) > 0 {
 		t.Errorf("the warnings are %q", warnings)
 	}
+}
+
+func TestReadyWaitsForAReplicaThatMustEnd(t *testing.T) {
+	t.Parallel()
+	n := clienttest.NewNode(t)
+	c, i := n.Dial(), n.AddInstance("web")
+	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 1 }))
+	claim := crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Pack: clienttest.SomePack, SpecGeneration: n.Instance(c, i.ID).Generation}
+	n.Join("rome", clienttest.NodeKey, false).Publish(i.ID, claim)
+	n.StatusWord.Store(api.StatusSuccess)
+	surplus := n.Join("oslo", clienttest.Key(41), false)
+	claim.Slot = 1
+	surplus.Publish(i.ID, claim)
+
+	brief, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	if err := Ready(brief, c, i.ID, Release{Pack: clienttest.SomePack}); client.ExitCode(err) != api.ExitTimeout {
+		t.Fatalf("while two replicas serve, the wait ends with %v", err)
+	}
+	claim.Phase, claim.Ready = crdt.ClaimDraining, false
+	surplus.Publish(i.ID, claim)
+	must(t, Ready(t.Context(), c, i.ID, Release{Pack: clienttest.SomePack}))
 }
 
 func must(t testing.TB, err error) {
