@@ -27,7 +27,7 @@ func planReturnOfVolumes(ctx context.Context, c *client.Client, st *edit.State) 
 		return nil, err
 	}
 	saved := slices.DeleteFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State != api.DiskCheckpoint || !d.BeforeRelease })
-	p := &ReleasePlan{Disks: DisksStay, Changes: []release.Change{}, KeptSecrets: []string{}}
+	p := &ReleasePlan{Disks: DisksStay, Changes: []release.Change{}, KeptSecrets: []string{}, returnsData: true}
 	p.Release, p.Pack, p.checkpoints = st.History.Latest().Number, st.Spec.Pack, latestCheckpoints(saved, st.Spec.Pack)
 	p.VolumesAt = oldestCheckpointTime(st.Instance, p.checkpoints)
 	return p, checkpoints.CheckVolumeRollback(st.Instance, p.checkpoints, disks.Silent...)

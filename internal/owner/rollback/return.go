@@ -112,7 +112,11 @@ func ToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (signed 
 
 func (p *ReleasePlan) report(ctx context.Context, name string) {
 	if p.Release > 0 {
-		progress.Note(ctx, edit.KindDifferences, "%s returns to release %d: %s", name, p.Release, cmp.Or(release.Summarize(p.Changes), "nothing differs"))
+		otherwise := "nothing differs"
+		if p.returnsData {
+			otherwise = "only the data differs"
+		}
+		progress.Note(ctx, edit.KindDifferences, "%s returns to release %d: %s", name, p.Release, cmp.Or(release.Summarize(p.Changes), otherwise))
 	}
 	if len(p.KeptSecrets) > 0 {
 		progress.Note(ctx, client.KindSecrets, "these secrets were set or removed outside a release since then, and stay as they are: %s", strings.Join(p.KeptSecrets, ", "))
