@@ -364,7 +364,7 @@ func ApplyOrReplan(ctx context.Context, c *client.Client, p *Plan) (Result, erro
 func confirmPlan(ctx context.Context, c *client.Client, p *Plan) (*crdt.Author, error) {
 	au, withSecrets := p.author.Swap(nil), !p.IsNew() && len(p.request.Secrets) > 0
 	if au != nil && !withSecrets {
-		if same, err := seemsUnchanged(ctx, c, au.Owner(), p); same || err != nil {
+		if same, err := seemsUnchanged(ctx, c, au, p); same || err != nil {
 			return au, err
 		}
 	}
@@ -383,10 +383,16 @@ func confirmPlan(ctx context.Context, c *client.Client, p *Plan) (*crdt.Author, 
 	return au, nil
 }
 
-func seemsUnchanged(ctx context.Context, c *client.Client, owner stmt.Key, p *Plan) (bool, error) {
-	mine, err := c.API().Instances(ctx, &owner)
+// seemsUnchanged compares all instances for a new one. Its creation signs a page of their list, which replaces only
+// the pages that its Author knows. The nodes keep a limited number of pages.
+func seemsUnchanged(ctx context.Context, c *client.Client, au *crdt.Author, p *Plan) (bool, error) {
+	mine, err := c.API().Instances(ctx, new(au.Owner()))
 	if p.IsNew() {
-		return !slices.ContainsFunc(mine, func(i api.Instance) bool { return i.Name == p.After.Name }), err
+		isKnown := map[string]bool{}
+		for _, s := range au.Instances() {
+			isKnown[s.ID] = true
+		}
+		return !slices.ContainsFunc(mine, func(i api.Instance) bool { return !isKnown[i.ID] || i.Name == p.After.Name }), err
 	}
 	return slices.ContainsFunc(mine, func(i api.Instance) bool { return i.ID == p.Before.ID && i.Generation == p.Before.Generation }), err
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 )
 
@@ -65,6 +66,35 @@ func TestPlanSaysWhatApplyDoes(t *testing.T) {
 			t.Errorf("%s: %d downloads of the owner's statements", step.name, more)
 		}
 		n.RunReplica(done.ID)
+	}
+}
+
+// form up plans all services first. An owner may have only so many pages of its list of instances.
+func TestPlansFromOneStateLeaveNoSurplusPages(t *testing.T) {
+	testtier.NeedSlow(t)
+	t.Parallel()
+	const allPages = 64
+	c := clienttest.NewNode(t).Dial()
+	pack := clienttest.PutPack(t, c, "one")
+	var plans []*ship.Plan
+	for n := range allPages + 8 {
+		plans = append(plans, shiptest.Plan(t, c, ship.Request{Pack: pack, Name: fmt.Sprint("app", n)}))
+	}
+	for _, p := range plans {
+		_, err := ship.Apply(t.Context(), c, p)
+		must(t, err)
+	}
+	state, err := c.API().OwnerState(t.Context(), stmt.KeyOf(clienttest.OwnerKey))
+	must(t, err)
+	pages := 0
+	for _, raw := range state.Statements {
+		st, err := stmt.Peek(raw, clienttest.Network)
+		if must(t, err); st.Kind == stmt.KindOwner {
+			pages++
+		}
+	}
+	if pages == 0 || pages > allPages {
+		t.Errorf("the node keeps %d pages, want at most %d", pages, allPages)
 	}
 }
 
