@@ -42,7 +42,7 @@ func (w *Waiting) CheckAgainAt(at time.Time) {
 func (w *Waiting) HasFailed(i api.Instance) bool {
 	now := time.Now()
 	failed := w.judge.hasFailed(i, i.Pack, now)
-	for _, end := range []time.Time{w.Begun.Add(oldReleaseGrace), w.judge.failing.Add(RestartGrace)} {
+	for _, end := range []time.Time{w.Begun.Add(oldReleaseGrace), w.judge.failing.Add(claimGrace), w.judge.failing.Add(RestartGrace)} {
 		if i.Status == api.StatusFailure && end.After(now) {
 			w.CheckAgainAt(end)
 		}

@@ -93,8 +93,17 @@ func (j *failureJudge) hasFailed(i api.Instance, pack string, now time.Time) boo
 	restarts := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return r.Phase == string(crdt.ClaimUnhealthy) && r.Live != "dead"
 	})
-	mayPass := mayBeOldFailure(i, pack) && now.Sub(j.begun) < oldReleaseGrace || restarts && now.Sub(j.failing) < RestartGrace
+	mayPass := mayBeOldFailure(i, pack) && now.Sub(j.begun) < oldReleaseGrace || restarts && now.Sub(j.failing) < RestartGrace ||
+		mayLackClaim(i) && now.Sub(j.failing) < claimGrace
 	return !mayPass
+}
+
+// claimGrace is how long after a standby's claim that of its holder may arrive.
+const claimGrace = 5 * time.Second
+
+// mayLackClaim reports whether a holder counts as silent although no replica's node is dead.
+func mayLackClaim(i api.Instance) bool {
+	return i.Code == codes.NodeSilent && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live == "dead" })
 }
 
 // mayBeOldFailure reports whether the failure may belong to the previous release. The first version

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
 
@@ -54,5 +55,17 @@ func TestRestartingAppGetsAGracePeriod(t *testing.T) {
 		if got := j.hasFailed(tc.i, "new", begun.Add(tc.after)); got != tc.failed {
 			t.Errorf("%s of %s after %s: %v", tc.i.Status, "new", tc.after, got)
 		}
+	}
+}
+
+func TestAHoldersClaimGetsTimeToArrive(t *testing.T) {
+	start := time.Unix(1000, 0)
+	j, i := failureJudge{begun: start}, api.Instance{Status: api.StatusFailure, Code: codes.NodeSilent}
+	if j.hasFailed(i, "", start) || !j.hasFailed(i, "", start.Add(claimGrace)) {
+		t.Errorf("without a claim, the failure must count after %v", claimGrace)
+	}
+	j, i.Replicas = failureJudge{begun: start}, []api.Replica{{Live: "dead", Generation: 1}}
+	if !j.hasFailed(i, "", start) {
+		t.Error("a dead holder is no failure")
 	}
 }
