@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
 // mustRefuse runs a command that must fail and print want. It returns what the command has printed.
@@ -37,7 +36,6 @@ func (f *fleet) expectInGuest(u user, name, script, want string) {
 
 // TestE2EShipLeavesNoDataBehind ships releases that would start an app without its newest data.
 func TestE2EShipLeavesNoDataBehind(t *testing.T) {
-	testtier.NeedAll(t)
 	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")
@@ -88,7 +86,6 @@ func TestE2EShipLeavesNoDataBehind(t *testing.T) {
 
 // TestE2EUpLeavesNoDataBehind changes a project's local files and mounts under a service with data.
 func TestE2EUpLeavesNoDataBehind(t *testing.T) {
-	testtier.NeedAll(t)
 	t.Parallel()
 	if !hasRealVMs(t) {
 		t.Skip("needs guests")
