@@ -22,7 +22,8 @@
 //     files become older than the pack's files, and a changed file in the app's folder gets the time of its release.
 //   - That noise has no data. Only its path makes a file noise, so a database in /var/cache is noise.
 //   - That each write is seen. If a program restores the size and time of a pack's file after a write, that file seems
-//     unchanged until the next Disk.Record. It stays so after a start-up, or a change to more than maxCompared copies.
+//     unchanged until the next Disk.Record. Record misses such a write during a start-up, and may miss it if more than
+//     maxCompared copies have changed.
 //   - That data stays data if a start-up copies it to the path of a pack's file or of a start-up file. That file is a
 //     start-up file until the next write, unless data in its folder has gone or shrunk meanwhile, or the disk has no other data.
 package written

@@ -11,7 +11,7 @@ import (
 // A program can write to a copy of the pack's file, and then restore its size and time. It cannot restore the time of
 // the inode's last change. A change of owner renews that time too, so the content decides.
 
-// maxCompared limits the copies that one pass compares with the pack. More of them change only with their owner or mode.
+// maxCompared limits the copies that one pass compares with the pack, so that a late chown -R does not make it read all.
 const maxCompared = 1000
 
 // mayBeEdited reports whether an entry seems a copy, although it has changed since record.Compared.
