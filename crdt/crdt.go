@@ -202,18 +202,19 @@ const (
 
 // Errors; test for them with errors.Is.
 var (
-	ErrInUse      = statesync.ErrInUse
-	ErrNotOwner   = state.ErrNotOwner
-	ErrRevokedKey = state.ErrRevokedKey
-	ErrNotMember  = state.ErrNotMember
-	ErrPending    = state.ErrPending
-	ErrStale      = state.ErrStale
-	ErrQuota      = state.ErrQuota
-	ErrInvalid    = state.ErrInvalid
-	ErrFrozen     = state.ErrFrozen
-	ErrNotFound   = state.ErrNotFound
-	ErrNoSecret   = state.ErrNoSecret
-	ErrGaveWay    = state.ErrGaveWay
+	ErrInUse         = statesync.ErrInUse
+	ErrNotOwner      = state.ErrNotOwner
+	ErrRevokedKey    = state.ErrRevokedKey
+	ErrNotMember     = state.ErrNotMember
+	ErrPending       = state.ErrPending
+	ErrStale         = state.ErrStale
+	ErrQuota         = state.ErrQuota
+	ErrValueTooLarge = state.ErrValueTooLarge
+	ErrInvalid       = state.ErrInvalid
+	ErrFrozen        = state.ErrFrozen
+	ErrNotFound      = state.ErrNotFound
+	ErrNoSecret      = state.ErrNoSecret
+	ErrGaveWay       = state.ErrGaveWay
 )
 
 // Open loads a node's Replica from cfg.Dir: see [statesync.Open].

@@ -139,8 +139,9 @@ type Config struct {
 	Blocks blockstore.Blockstore
 	// Source answers bulk streams. Optional, and without effect if Blocks is nil.
 	Source exchange.Source
-	// MayGet is exchange.Config.MayGet. Optional.
-	MayGet func(p peer.ID, block cid.Cid) bool
+	// MayGet and MayDescribe are those of exchange.Config. Optional.
+	MayGet      func(p peer.ID, block cid.Cid) bool
+	MayDescribe func(ctx context.Context, p peer.ID, root cid.Cid) bool
 	// MDNS enables discovery on the LAN. Without a usable interface, the node logs that at debug
 	// level and continues.
 	MDNS bool

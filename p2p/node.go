@@ -146,7 +146,7 @@ func (n *Node) startServices(p parsedAddrs) (err error) {
 	if n.cfg.Blocks != nil {
 		n.blocks, err = exchange.New(exchange.Config{
 			Host: n.host, Router: n.dht, Network: n.cfg.Network,
-			Blocks: n.cfg.Blocks, Source: n.cfg.Source, MayGet: n.cfg.MayGet, Logger: n.log,
+			Blocks: n.cfg.Blocks, Source: n.cfg.Source, MayGet: n.cfg.MayGet, MayDescribe: n.cfg.MayDescribe, Logger: n.log,
 			Pace:  func(ctx context.Context, s network.Stream) io.Writer { return n.newBulkConn(ctx, s) },
 			Broke: func(p peer.ID, err error) { n.Broke(p, Blocks, err) }, Full: n.streamRefused,
 		})

@@ -42,7 +42,10 @@ func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 		return err
 	}
 	j := &fetchJob{s: s}
-	parts, closeAll, err := j.openParts(ctx, d)
+	if err := j.countEntries(d); err != nil {
+		return err
+	}
+	parts, closeAll, err := j.openParts(ctx, d, d.entries)
 	if err != nil {
 		return err
 	}

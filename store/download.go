@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,6 +17,8 @@ import (
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/internal/download"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // Fetch downloads a pack with its base, or a base. When it returns nil, the data is verified,
@@ -68,8 +71,9 @@ type fetchJob struct {
 	from    []peer.ID
 	pins    int // callers that want the root pinned
 
-	total, local atomic.Int64 // bytes; see Progress
-	started      atomic.Int64 // bytes present before this fetch
+	total, local atomic.Int64             // bytes; see Progress
+	started      atomic.Int64             // bytes present before this fetch
+	base         atomic.Pointer[Progress] // nil unless the pack's base has a fetch of its own
 }
 
 // joinFetch adds a caller to the running fetch of a root, or starts the fetch. addedLate is true if the
@@ -145,10 +149,10 @@ func (j *fetchJob) wait(ctx context.Context, opts FetchOptions) (again bool, err
 }
 
 func (j *fetchJob) progress() Progress {
-	local, fetched := j.local.Load(), j.FetchedBytes.Load()
+	local, fetched, base := j.local.Load(), j.FetchedBytes.Load(), cmp.Or(j.base.Load(), &Progress{})
 	return Progress{
-		Total: j.total.Load(), Done: j.started.Load() + local + fetched, Fetched: fetched, Local: local,
-		Blocks: j.FetchedLeaves.Load(), Peers: int(j.ActivePeers.Load()),
+		Total: j.total.Load(), Done: j.started.Load() + local + fetched + base.Done, Fetched: fetched + base.Fetched, Local: local + base.Local,
+		Blocks: j.FetchedLeaves.Load() + base.Blocks, Peers: max(int(j.ActivePeers.Load()), base.Peers),
 	}
 }
 
@@ -200,10 +204,40 @@ func (j *fetchJob) fetchMissing(ctx context.Context) error {
 	if err := j.s.putDescription(d, false); err != nil {
 		return err
 	}
-	if d.root.pack != nil && j.s.cfg.Privacy != nil && j.s.cfg.Privacy.MayBePrivate(j.Root) {
-		j.Challenge = j.newDescription
+	if err := j.countEntries(d); err != nil {
+		return err
 	}
-	parts, closeAll, err := j.openParts(ctx, d)
+	if d.root.pack == nil || j.s.cfg.Privacy == nil || !j.s.cfg.Privacy.MayBePrivate(j.Root) {
+		return j.fetchEntries(ctx, d, d.entries, first)
+	}
+	j.Challenge = j.newDescription
+	if hasBase, err := j.s.Complete(ctx, d.root.pack.Base); hasBase && err == nil {
+		return j.fetchEntries(ctx, d, d.entries, first)
+	}
+	// The layers come only from peers that have the pack. The base has a fetch of its own, so that any peer can give it.
+	group, ctx := errgroup.WithContext(ctx)
+	group.Go(func() error { return j.fetchEntries(ctx, d, d.root.pack.Layers, first) })
+	group.Go(func() error {
+		return j.s.Fetch(ctx, d.root.pack.Base, FetchOptions{From: j.namedPeers(), NoPin: true, Progress: func(p Progress) { j.base.Store(&p) }})
+	})
+	return group.Wait()
+}
+
+// countEntries sets the job's total, and checks that the disk has room for what is missing.
+func (j *fetchJob) countEntries(d *description) error {
+	for _, e := range d.entries {
+		j.total.Add(e.Size)
+	}
+	need, err := j.s.unallocatedBytes(d.entries)
+	if err != nil {
+		return err
+	}
+	return j.s.checkSpace(need)
+}
+
+// fetchEntries downloads some of d's entries.
+func (j *fetchJob) fetchEntries(ctx context.Context, d *description, wanted []Entry, first *download.FirstPeer) error {
+	parts, closeAll, err := j.openParts(ctx, d, wanted)
 	if err != nil {
 		return err
 	}
@@ -343,9 +377,9 @@ func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 	return nil
 }
 
-// openParts locks the incomplete entries, opens their parts and copies in local chunks. closeAll
-// closes the remaining parts and releases all locks.
-func (j *fetchJob) openParts(ctx context.Context, d *description) (parts []*part, closeAll func(), err error) {
+// openParts locks the wanted entries that are incomplete, opens their parts and copies in local chunks.
+// closeAll closes the remaining parts and releases all locks.
+func (j *fetchJob) openParts(ctx context.Context, d *description, wanted []Entry) (parts []*part, closeAll func(), err error) {
 	end := func() {
 		for _, p := range parts {
 			j.s.releasePart(p)
@@ -357,17 +391,11 @@ func (j *fetchJob) openParts(ctx context.Context, d *description) (parts []*part
 			end()
 		}
 	}()
-	need, err := j.s.unallocatedBytes(d.entries)
-	if err != nil {
-		return nil, nil, err
-	}
-	if err := j.s.checkSpace(need); err != nil {
-		return nil, nil, err
-	}
-	order := make([]int, len(d.entries)) // all jobs lock in the same order, to avoid deadlock
-	for i := range order {
-		order[i] = i
-		j.total.Add(d.entries[i].Size)
+	var order []int // all jobs lock in the same order, to avoid deadlock
+	for i, e := range d.entries {
+		if slices.ContainsFunc(wanted, func(w Entry) bool { return w.Root == e.Root }) {
+			order = append(order, i)
+		}
 	}
 	slices.SortFunc(order, func(a, b int) int {
 		return slices.Compare(d.entries[a].Root.Bytes(), d.entries[b].Root.Bytes())

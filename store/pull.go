@@ -63,7 +63,10 @@ func (s *Store) pullImages(ctx context.Context, d *description, get BlockGetter,
 		return err
 	}
 	j := &fetchJob{s: s}
-	parts, closeAll, err := j.openParts(ctx, d)
+	if err := j.countEntries(d); err != nil {
+		return err
+	}
+	parts, closeAll, err := j.openParts(ctx, d, d.entries)
 	if err != nil {
 		return err
 	}

@@ -33,7 +33,7 @@ machine, INSTANCE may also name another owner's instance, unless one of yours ha
 				if err != nil {
 					return err
 				}
-				x, err := c.API().Explain(cmd.Context(), i.ID)
+				x, err := c.ExplainPlacement(cmd.Context(), i)
 				if err != nil {
 					return err
 				}

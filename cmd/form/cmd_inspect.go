@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/readers"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -32,7 +33,12 @@ func newInspectCommand(a *app) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			i = guests.WithReasons(ctx, c, c.WithVerifiedFields(i))
+			if len(i.Spec.SealedEnv) > 0 && c.IsOwn(i.Owner) {
+				if _, err := c.Key(); err != nil { // may ask for the password
+					a.p.Warn("the variables stay sealed: %v", err)
+				}
+			}
+			i = guests.WithReasons(ctx, c, variables.RevealIn(c, c.WithVerifiedFields(i)))
 			all, err := a.inspectInstance(ctx, c, i)
 			if err != nil {
 				return err
@@ -61,7 +67,8 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", textIf(i.Spec.MemoryBytes > 0, phrase.Memory(i.Spec.MemoryBytes, i.Spec.BorrowedBytes))}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region}, {"fence", i.Spec.Fence.String()},
 		{"sleep", textIf(i.Spec.Sleep > 0, i.Spec.Sleep.String())},
-		{"variables", pairs(i.Spec.Env)}, {"labels", pairs(i.Spec.Labels)}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
+		{"variables", pairs(i.Spec.Env)}, {"sealed variables", strings.Join(slices.Sorted(maps.Keys(i.Spec.SealedEnv)), ", ")},
+		{"labels", pairs(i.Spec.Labels)}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},
 		{"voters", lists.Join(i.Spec.Voters, " ", a.nodeName)}, {"delegates", keysText(i.Spec.Delegates)},
 	}, append(grantPairs(g, i.Locked), a.publicPairs(i)...)...)...)
 	for _, o := range i.Omitted {

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/status"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -73,6 +74,8 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 	}
 	if !a.p.JSON {
 		defer a.noteShortages(list)
+	} else {
+		list = lists.Map(list, func(i api.Instance) api.Instance { return variables.RevealIn(c, i) })
 	}
 	header := []string{"NAME", "ID", "STATUS", "READY", "PACK", "NODES"}
 	if o.all {

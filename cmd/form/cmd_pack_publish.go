@@ -15,21 +15,23 @@ import (
 )
 
 func newPackPublishCommand(a *app) *cobra.Command {
-	var undo, yes, packages, history bool
+	var undo, yes, packages, history, members bool
 	c := &cobra.Command{
-		Use: "publish [CID|NAME]", Short: "let anybody download a pack",
+		Use: "publish [CID|NAME]", Short: "let anybody, or the network's members, download a pack",
 		Long: `Sends a pack with its base to the connected node, and signs that nodes may give it to anybody.
 Prints its URL at that node's IPFS gateway. form pack pull and form ship take such a URL.
 
-The pack's files and settings become public, also if an instance with named hosts uses it. Secrets
-and volumes are not part of a pack. --undo stops the nodes from serving the pack, but cannot take
-back what others have downloaded.
+The pack's files and settings become public. Variables of --env, secrets and volumes are not part of
+a pack. --undo stops the nodes from serving the pack, but cannot take back what others have downloaded.
+
+With --members, only the members of this network get the pack, by the CID that the command prints.
 
 --packages also publishes the packages that INSTALL took, even those from a private archive. Others
 need them for form verify --rebuild.
 
 Without an argument, lists your published packs.`,
 		Example: `  form pack publish hello
+  form pack publish hello --members
   form pack publish hello --undo`,
 		Args: argsBetween(0, 1, "at most one CID or NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -37,6 +39,10 @@ Without an argument, lists your published packs.`,
 			switch {
 			case undo && packages:
 				return usererr.Errorf(api.ExitUsage, "--undo withdraws the pack with its packages, so omit --packages")
+			case members && packages:
+				return usererr.Errorf(api.ExitUsage, "only a gateway serves packages, and it serves anybody; omit --packages or --members")
+			case len(args) == 0 && members:
+				return usererr.Errorf(api.ExitUsage, "name the pack to share with the members").Hint("to list the packs: {form pack ls}")
 			case len(args) == 0 && undo:
 				return usererr.Errorf(api.ExitUsage, "name the pack to withdraw").Hint("to list your published packs: {form pack publish}")
 			case len(args) == 0 && packages:
@@ -53,12 +59,13 @@ Without an argument, lists your published packs.`,
 					return err
 				}
 				return a.withSwarm(ctx, func(c *client.Client) error {
-					return a.runPublish(ctx, c, publish.Request{Pack: id, Packages: packages, History: history}, yes)
+					return a.runPublish(ctx, c, publish.Request{Pack: id, Packages: packages, History: history, MembersOnly: members}, yes)
 				})
 			})
 		},
 	}
 	c.Flags().BoolVar(&undo, "undo", false, "withdraw the pack")
+	c.Flags().BoolVar(&members, "members", false, "let only the members of this network download the pack")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
 	c.Flags().BoolVar(&packages, "packages", false, "also publish the packages that INSTALL took, so that others can rebuild the pack")
 	c.Flags().BoolVar(&history, "with-history", false, "publish a commit, with the files of all earlier commits")
@@ -74,7 +81,11 @@ func (a *app) runPublish(ctx context.Context, c *client.Client, r publish.Reques
 	if plan.Packages.Defined() {
 		parts = "files, settings and packages"
 	}
-	title := fmt.Sprintf("Let anybody download the %s of %s? Downloads cannot be taken back.", parts, plan.Root.Name)
+	who := "anybody"
+	if r.MembersOnly {
+		who = "every member of this network"
+	}
+	title := fmt.Sprintf("Let %s download the %s of %s? Downloads cannot be taken back.", who, parts, plan.Root.Name)
 	if ok, err := a.confirm(ctx, title, "Publish", "Cancel", yes); !ok {
 		return err
 	}
@@ -103,6 +114,9 @@ func (a *app) listPublications(ctx context.Context, c *client.Client) error {
 		return err
 	}
 	return answerTable(a, list, []string{"NAME", "CID", "URL"}, func(p publish.Publication) []string {
+		if p.MembersOnly {
+			return []string{p.Name, p.Pack, "none: for members only"}
+		}
 		return []string{p.Name, p.Pack, cmp.Or(p.URL, "none at this node")}
 	})
 }

@@ -176,7 +176,7 @@ func newSecretSyncCommand(a *app) *cobra.Command {
 		Use: "sync INSTANCE", Short: "re-encrypt an instance's secrets for the nodes that run it now",
 		Long: `If every node that could read an instance's secrets is gone, its new replicas wait. This
 command decrypts the secrets with your key, and encrypts them for the nodes that run the
-replicas now.
+replicas now. It also sends them the variables of --env.
 
 For a confidential instance, it gives the instance's key to the guests that wait for it with valid
 evidence. That is needed only if no other guest has the key, as after a power cut on all hosts.
@@ -196,7 +196,8 @@ Such a guest also refuses a disk that is older than its last one, until you add 
 				if i.Confidential || o.acceptDisk {
 					return a.runKeySync(cmd.Context(), c, i, o)
 				}
-				return a.answerChange(i, fmt.Sprintf("%d of %d secrets encrypted again, for %s", n.Encrypted, n.Secrets, phrase.Count(n.Nodes, "node")))
+				sent := textIf(n.Variables > 0, " and "+phrase.Count(n.Variables, "variable")+" sent")
+				return a.answerChange(i, fmt.Sprintf("%d of %d secrets encrypted again%s, for %s", n.Encrypted, n.Secrets, sent, phrase.Count(n.Nodes, "node")))
 			})
 		},
 	}

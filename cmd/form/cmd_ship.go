@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/gateway"
@@ -38,9 +39,10 @@ type shipOptions struct {
 	voters  string
 	secrets secretFlags
 
-	update    bool              // form update: the instance exists and keeps its name
-	recreates bool              // with empty disks
-	given     func(string) bool // whether a flag was given
+	update         bool // form update: the instance exists and keeps its name
+	recreates      bool // with empty disks
+	sealsVariables bool
+	given          func(string) bool // whether a flag was given
 }
 
 func (o *shipOptions) addFlags(f *pflag.FlagSet) {
@@ -226,5 +228,5 @@ func (a *app) answerInstance(ctx context.Context, c *client.Client, inst string)
 	if err != nil {
 		return err
 	}
-	return a.p.PrintResult(c.WithVerifiedFields(i), func(io.Writer) {})
+	return a.p.PrintResult(variables.RevealIn(c, c.WithVerifiedFields(i)), func(io.Writer) {})
 }

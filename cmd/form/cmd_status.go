@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/status"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -75,7 +76,7 @@ func (a *app) runGetStatus(ctx context.Context, arg string, watch bool) (err err
 		}
 	}
 	for n, i := range list {
-		list[n] = guests.WithReasons(ctx, c, i)
+		list[n] = guests.WithReasons(ctx, c, variables.RevealIn(c, i))
 	}
 	_, err = cid.Decode(arg)
 	if err := a.printStatus(list, a.askBackupStatuses(ctx, c, list), a.askJobStatuses(ctx, c, list), err == nil); err != nil {

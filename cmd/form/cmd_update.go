@@ -50,6 +50,7 @@ add --no-wait.`,
 	}
 	o.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.recreates, "recreate", false, "start the replicas anew with empty disks; volumes stay")
+	c.Flags().BoolVar(&o.sealsVariables, "seal-variables", false, "seal the variables that an older form has left readable; restarts the replicas")
 	c.SetUsageFunc(printShipUsage)
 	return c
 }
@@ -67,7 +68,8 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 	if err != nil {
 		return err
 	}
-	inSpec := !r.Grant.IsZero() || slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on", "egress", "isolated", "lifetime", "sleep"}, o.given)
+	r.SealVariables = o.sealsVariables
+	inSpec := !r.Grant.IsZero() || r.SealVariables || slices.ContainsFunc([]string{"replicas", "replicate", "env", "label", "region", "voters", "ssh-key", "on", "egress", "isolated", "lifetime", "sleep"}, o.given)
 	switch isChange := !inPlace || inPack || inSpec || o.given("domain"); {
 	case isChange && o.given("recreate"):
 		return usererr.Errorf(api.ExitUsage, "--recreate takes no pack and no setting").Hint("to give a new pack empty disks, use --new-disk")
@@ -104,7 +106,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 			return err
 		}
 		i = c.WithVerifiedFields(i)
-		isRelease := done == "recreating" || slices.ContainsFunc([]string{"env", "ssh-key", "replicate"}, o.given)
+		isRelease := done == "recreating" || r.SealVariables || slices.ContainsFunc([]string{"env", "ssh-key", "replicate"}, o.given)
 		switch {
 		case o.wait == "":
 		case appinfo.WhyUndone(i) == "" || isRelease:

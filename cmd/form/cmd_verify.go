@@ -28,7 +28,7 @@ may conclude. It exits with 1 if a link has failed.
 
 A file or a URL needs no kit and no membership.`
 
-const chainShows = "the instance's settings, with its variables and public SSH keys, the names of your devices, and its hosts' keys, addresses and last messages; it has no secret"
+const chainShows = "the instance's settings, with the names of its variables and its public SSH keys, the names of your devices, and its hosts' keys, addresses and statuses; it has no secret"
 
 const rootEntitles = "evidence needs the pack's root, so a member of the swarm who reads the chain can download the pack, but none of the data"
 
@@ -133,7 +133,7 @@ func (a *app) exportChain(done verify.Result, o verifyOptions) error {
 	if len(done.Chain.Roots) > 0 || len(done.Chain.Booted) > 0 {
 		shows = "the pack's settings, " + shows
 	}
-	if len(done.Chain.Booted) > 0 && done.NamesHosts() {
+	if len(done.Chain.Booted) > 0 {
 		shows += "\n" + rootEntitles
 	}
 	a.p.Note("%s shows %s", o.export, shows)

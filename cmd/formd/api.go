@@ -51,7 +51,7 @@ func (d *formd) openAPI() error {
 		Placement: place, Packs: stored, Host: host, Guests: vms, Eraser: vms, Backups: d.backups, Jobs: d.jobs, Keys: d.keys,
 		Operator: op, Refusals: op, Root: op, Memberships: d.state, Admissions: op, History: d.history, Placements: d.placements, Usage: d.usage,
 		Mesh: d.mesh.Status, PublicURLs: siteurls.Cache(d.id.Full().Zone), FreeCapacity: place.Free, World: place.worldOf,
-		NewerKernel: d.kernels.FindNewer, Enforces: d.vms.Enforces,
+		NewerKernel: d.kernels.FindNewer, Enforces: d.vms.Enforces, MaySeePack: d.maySeePack, Details: d.details.List, PutVariableKeys: d.variables.Put,
 		AccessLog: readAccessLog, Sites: d.describeSites, FindFlows: d.findFlows, Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: apiMetrics, Pprof: pprofHandler(), Now: d.now,
 		IsUnwritable: func() bool { return d.diskWatch.Verdict().Trouble != "" },
 		Publishers:   d.id.TrustedPublishers(), Logger: d.log.With("part", "api"), OnUse: d.uses.Record, CopiesRemovedWith: d.state.CopiesRemovedWith,

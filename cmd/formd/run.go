@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/node/admission"
 	"github.com/formthefog/formation/internal/node/backuphost"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/node/details"
 	"github.com/formthefog/formation/internal/node/diskwatch"
 	"github.com/formthefog/formation/internal/node/doctor"
 	"github.com/formthefog/formation/internal/node/eventlog"
@@ -50,6 +51,7 @@ import (
 	"github.com/formthefog/formation/internal/node/sitelog"
 	"github.com/formthefog/formation/internal/node/terms"
 	"github.com/formthefog/formation/internal/node/usage/ledger"
+	"github.com/formthefog/formation/internal/node/variablekeys"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/replication/copies"
@@ -125,6 +127,8 @@ type formd struct {
 	streams    serving.Streams
 	prober     *reconcile.Prober
 	secrets    *reconcile.SecretStore
+	variables  *variablekeys.Store
+	details    *details.Store
 	leases     *reconcile.Leases
 	copies     *copies.Service
 	rec        *reconcile.Reconciler
@@ -168,6 +172,7 @@ func (d *formd) open() error {
 		{"data directory", d.openData},
 		{"store", d.openStore},
 		{"state", d.openState},
+		{"store", d.openGuard},
 		{"network", d.openNetwork},
 		{"VMs", d.openVMs},
 		{"reconciler", d.openReconciler},
@@ -254,8 +259,7 @@ func (d *formd) openStore() (err error) {
 	for _, text := range d.store.Repairs() {
 		d.warnAtStart(text)
 	}
-	d.guard, err = packguard.Open(d.dataPath("private-packs.json"), d.store, func() *crdt.View { return d.state.View() })
-	return err
+	return nil
 }
 
 func (d *formd) openState() (err error) {
@@ -302,7 +306,7 @@ func (d *formd) openNetwork() (err error) {
 		// protocol names, and signs its session for that network.
 		Key: d.id.Key, Network: d.id.Network().String(), Listen: d.cfg.Listen, Public: d.cfg.PublicAddresses(), TCP: d.sim.tcp,
 		Bootstrap: slices.Concat(d.cfg.Bootstrap, d.id.Bootstrap, membership.KnownAddrs(d.state.View(), d.id.NodeKey())),
-		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock,
+		Dir:       d.dataPath("p2p"), Blocks: d.store.Blocks(), Source: d.store.Source(), MayGet: d.mayGetBlock, MayDescribe: d.mayDescribe,
 		MDNS: !d.cfg.NoMDNS, Portmap: !d.cfg.NoPortmap, Admission: d.admission, Refused: d.membership.HandleRefusalProof, Logger: d.log.With("part", "p2p"),
 		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy, api.ProtoExec}, TunnelsPerPeer: d.visitors,
 		Bulk: []string{copies.Proto, api.ProtoVolumes},
@@ -412,12 +416,21 @@ func (d *formd) openReconciler() (err error) {
 		},
 		Logger: d.log.With("part", "secrets"),
 	})
+	if d.variables, err = variablekeys.Open(variablekeys.Config{
+		Key: d.id.Key, Dir: d.dataPath("variables"), Streams: d.streams, View: d.state.View, Changed: func() { d.rec.Kick() },
+		World: func(v *crdt.View) plan.World { return d.rec.WorldOf(v) }, Logger: d.log.With("part", "variables"),
+	}); err != nil {
+		return err
+	}
+	if d.details, err = details.Open(d.id.Key, d.dataPath("undone-releases.json")); err != nil {
+		d.log.Warn("cannot read why releases were undone here", "err", err)
+	}
 	confidential, err := d.keys.OpenRelay(d.streams)
 	if err != nil {
 		return err
 	}
 	d.rec, err = reconcile.New(reconcile.Config{
-		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: guardedStore{d.store, d.guard}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Leases: d.leases, Copies: d.copies,
+		Self: d.id.NodeKey(), State: d.state, View: d.state.View, Loaded: d.state.View(), YieldedToTwin: d.state.YieldedToTwin(), Removed: d.membership.Removed(), Unserve: d.waitForIngressEnd, NeverAdmitted: d.membership.IsBarred, Content: guardedStore{d.store, d.guard}, Keeper: publishingKeeper{d.store, d.catalogue}, VMs: d.vms, Liveness: d.prober, Vault: d.secrets, Variables: d.variables, HideReason: d.details.Hide, Leases: d.leases, Copies: d.copies,
 		SetDeletedFunc: d.vms.SetDeletedFunc, AsideDisks: d.vms.AsideDisks, SetStandbyVMs: d.vms.SetStandbyVMs,
 		CheckpointPacks: d.packsForLater, RenameOutdatedDisks: d.vms.RenameOutdatedDisks, CutStopShort: d.vms.CutStopShort,
 		Accel: d.vms.Accel, MemoryShortage: d.vms.MemoryShortage, OpenExec: d.vms.OpenExec, Streams: d.streams, Confidential: confidential,

@@ -9,8 +9,13 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/packguard"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
@@ -29,15 +34,39 @@ func (d *formd) MayBePrivate(pack cid.Cid) bool { return d.guard.MayBePrivate(pa
 
 // mayGetBlock implements p2p.Config.MayGet.
 func (d *formd) mayGetBlock(p peer.ID, block cid.Cid) bool {
-	if !d.guard.MayBePrivate(block) {
-		return true
-	}
-	c := d.admission.CallerOf(p)
+	return d.guard.MayGet(context.Background(), askerOf(d.admission.CallerOf(p)), block)
+}
+
+// mayDescribe implements p2p.Config.MayDescribe.
+func (d *formd) mayDescribe(ctx context.Context, p peer.ID, root cid.Cid) bool {
+	return d.guard.AwaitRight(ctx, askerOf(d.admission.CallerOf(p)), root)
+}
+
+// maySeePack implements api.Config.MaySeePack.
+func (d *formd) maySeePack(ctx context.Context, pack string) bool {
+	id, err := cid.Decode(pack)
+	c := api.CallerOf(ctx)
+	return err == nil && (c.Local || d.guard.MayGet(ctx, askerOf(c), id))
+}
+
+func askerOf(c api.Caller) packguard.Asker {
 	asker := packguard.Asker{Owner: c.Owner, Device: c.Device}
 	if c.Node {
-		asker.Node, _ = reconcile.KeyOf(p) // a member's ID has a key
+		asker.Node, _ = stmt.ParseKey(c.Peer) // a member's ID has a key
 	}
-	return d.guard.MayGet(context.Background(), asker, block)
+	return asker
+}
+
+// openGuard needs the store and the state.
+func (d *formd) openGuard() (err error) {
+	d.guard, err = packguard.Open(packguard.Config{
+		Path: d.dataPath("private-packs.json"), Store: d.store, View: d.state.View, RemovedDevice: d.state.RemovedDevice,
+		World: func(v *crdt.View) plan.World { return d.rec.WorldOf(v) },
+	})
+	if last, hasRun := d.state.View().Node(d.id.NodeKey()); err == nil && hasRun && place.ProtocolIn(last.Labels) == 0 {
+		return d.guard.AdoptUsers(context.Background())
+	}
+	return err
 }
 
 // packsForLater lists the packs that owners may still need: those of checkpoints, those that wait for a host, and those

@@ -137,7 +137,7 @@ func deriveBase(ctx context.Context, o Options, c Confidential, work string) (*s
 	b := &store.Base{
 		Name: o.Name, Arch: parent.Arch, Rootfs: parent.Rootfs, KernelVersion: p.KernelVersion, Provenance: derivedFrom + c.Parent.String(),
 		Packages: slices.DeleteFunc(slices.Clone(parent.Packages), func(line string) bool { return strings.HasPrefix(line, "linux-image-") }),
-		Runtime:  &store.Runtime{CommandLine: confidentialCommandLine, Firmware: p.Firmware, Agent: sum[:]},
+		Runtime:  &store.Runtime{CommandLine: confidentialCommandLine, Firmware: p.Firmware, Agent: sum[:], OpensVariables: true},
 	}
 	for _, deb := range p.Packages {
 		b.Packages = append(b.Packages, deb.Title)

@@ -10,6 +10,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
@@ -160,6 +161,10 @@ type Config struct {
 
 	// Vault provides the secrets of instances. Without it, instances with secrets wait.
 	Vault *SecretStore
+	// HideReason returns the text that a claim may have for the reason of a VM. If it is nil, claims have the reason.
+	HideReason func(instance string, why codes.Why, text string) string
+	// Variables opens sealed variables. Without it, the VMs of instances that have any fail.
+	Variables Variables
 
 	// Accepts reports whether an owner's instances may run here. nil accepts all owners. Call Kick
 	// when its answer changes.

@@ -27,6 +27,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -72,6 +73,7 @@ type Reconciler struct {
 	indexed    plan.World // of the last step, with its index
 	timers     plan.Timers
 	served     []string                // instances that the last plan claims or stands by for
+	spare      []string                // instances whose pack the last plan keeps for a takeover
 	expected   map[releaseKey]fogvm.VM // as last passed to the VM manager
 	wokeAt     time.Duration           // the last wake from sleep that the loop has handled
 	lastRecord string                  // the last published node record, as text
@@ -425,7 +427,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.mu.Unlock()
 	keepers := r.cfg.Confidential.keeperStatuses()
 	out := plan.Plan(plan.Input{
-		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
+		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.publicVMStatus(),
 		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Refuses: r.cfg.Refuses, Secrets: secrets,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers, Sheds: r.cfg.MemoryShortage().Sheds,
 		Leases: r.cfg.Leases.Status(), MayStartBeside: r.cfg.StartsBeside, Copies: r.copyStatus(), Leaving: leaving != nil, KeyKeepers: len(keepers),
@@ -438,8 +440,8 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	for _, c := range out.Claims {
 		served = append(served, c.Instance)
 	}
-	if slices.Sort(served); !slices.Equal(r.served, served) {
-		r.served = served
+	if slices.Sort(served); !slices.Equal(r.served, served) || !slices.Equal(r.spare, out.Spare) {
+		r.served, r.spare = served, out.Spare
 		r.wantSecrets(view, w)
 	}
 	r.mu.Lock()
@@ -481,7 +483,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 }
 
 // wantSecrets asks the vault for the secrets of the instances that this node claims or stands by
-// for. It returns a reason for each instance whose secrets are not all here.
+// for. It returns a reason for each instance whose secrets or variables are not all here.
 func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]string {
 	own := lists.Map(w.Own(r.cfg.Self), func(c crdt.Claim) string { return c.Instance })
 	own = append(own, r.served...)
@@ -498,6 +500,13 @@ func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]strin
 	}
 	if r.cfg.Vault != nil {
 		maps.Copy(out, r.cfg.Vault.Want(view, w, own))
+	}
+	if r.cfg.Variables != nil {
+		for id, reason := range r.cfg.Variables.Want(w, slices.Sorted(slices.Values(slices.Concat(own, r.spare)))) {
+			if !strings.HasPrefix(out[id], crdt.AwaitsSecrets+":") {
+				out[id] = reason
+			}
+		}
 	}
 	return out
 }

@@ -75,6 +75,22 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	return out
 }
 
+// publicVMStatus is vmStatus with reasons that every member may read.
+func (r *Reconciler) publicVMStatus() map[string]plan.VMStatus {
+	all := r.vmStatus()
+	if r.cfg.HideReason == nil {
+		return all
+	}
+	for id, vm := range all {
+		instance, _, _ := strings.Cut(id, "-")
+		if vm.Reason = r.cfg.HideReason(instance, vm.Why, vm.Reason); vm.Next != nil {
+			vm.Next.Reason = r.cfg.HideReason(instance, vm.Next.Why, vm.Next.Reason)
+		}
+		all[id] = vm
+	}
+	return all
+}
+
 // unsetSecrets returns those that a held VM still lacks. Its guest names all that it was started for.
 func unsetSecrets(vm fogvm.VM) []string {
 	return slices.DeleteFunc(slices.Clone(vm.MissingSecrets), func(name string) bool {
@@ -206,7 +222,7 @@ func (r *Reconciler) defineReplicaVM(ctx context.Context, s *crdt.Spec, v plan.V
 		previous, _ := s.Previous()
 		s = &previous
 	}
-	vm, err := defineVM(ctx, r.cfg.Content, &r.roots, s, v)
+	vm, err := r.defineOpenedVM(ctx, s, v)
 	if err == nil && s.IsConfidential() {
 		err = r.makeConfidential(ctx, &vm, *s, v)
 	}

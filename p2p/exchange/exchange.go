@@ -55,6 +55,8 @@ type Config struct {
 	// MayGet reports whether a peer may have a block over bitswap, or a description that starts with it.
 	// A refused block seems absent. nil allows all.
 	MayGet func(p peer.ID, block cid.Cid) bool
+	// MayDescribe, if not nil, replaces MayGet for descriptions. It may wait, for less than Stall.
+	MayDescribe func(ctx context.Context, p peer.ID, root cid.Cid) bool
 	// Pace, if not nil, returns the writer for the answers on a bulk stream. It is needed until ctx ends.
 	Pace func(ctx context.Context, s network.Stream) io.Writer
 	// Broke is called for a peer that violated the protocol, and Full for a peer that exceeded the
@@ -91,6 +93,9 @@ func New(cfg Config) (*Exchange, error) {
 	}
 	if cfg.MayGet == nil {
 		cfg.MayGet = func(peer.ID, cid.Cid) bool { return true }
+	}
+	if cfg.MayDescribe == nil {
+		cfg.MayDescribe = func(_ context.Context, p peer.ID, root cid.Cid) bool { return cfg.MayGet(p, root) }
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	for _, f := range []*func(peer.ID, error){&cfg.Broke, &cfg.Full} {

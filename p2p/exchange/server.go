@@ -99,7 +99,7 @@ func (e *Exchange) answerDescribe(ctx context.Context, payload []byte, from peer
 	if err != nil || len(rest) != 0 {
 		return errors.Join(ErrProtocol, err)
 	}
-	if !e.cfg.MayGet(from, root) {
+	if !e.cfg.MayDescribe(ctx, from, root) {
 		return out.writeFrame(nil)
 	}
 	entries, err := e.cfg.Source.Describe(ctx, root, out.writeFrame)

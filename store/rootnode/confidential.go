@@ -19,6 +19,8 @@ type Runtime struct {
 	CommandLine string          `json:"command_line" cbor:"cmdline"` // of the kernel; see CommandLineFor
 	Firmware    FirmwareSummary `json:"firmware" cbor:"firmware"`
 	Agent       Digest          `json:"agent" cbor:"agent"` // SHA-256 of /init in the initramfs
+	// OpensVariables is false for an older agent, which refuses to start with a sealed variable.
+	OpensVariables bool `json:"opens_variables,omitempty" cbor:"variables,omitempty"`
 }
 
 // FirmwareSummary is what a measurement needs of the firmware. It converts to attest.Firmware.

@@ -123,6 +123,15 @@ func (e keyRefusal) Unwrap() error { return e.kind }
 // Instances returns the owner's live instances that this Author knows, sorted by ID.
 func (a *Author) Instances() []Spec { return a.state.View().InstancesOf(a.owner) }
 
+// NextID returns the ID that Create would give spec now.
+func (a *Author) NextID(spec Spec) (string, error) {
+	counter, err := a.nextCounter(spec)
+	return InstanceID(a.owner, a.device, counter).String(), err
+}
+
+// TakeIDs makes a give new instances the IDs that another Author would have given them. That one must create no more.
+func (a *Author) TakeIDs(from *Author) { a.device, a.counter = from.device, from.counter }
+
 // Create creates an instance from spec; it ignores ID, Owner and Generation. Devices whose scopes let
 // them deploy it become delegates. Submit all returned statements together. Errors wrap ErrInvalid, ErrQuota or stmt.ErrTooLarge.
 func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {

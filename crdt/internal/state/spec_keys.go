@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -58,6 +59,9 @@ const (
 )
 
 const maxKey = 160 // bytes of one key of a document
+
+// ErrValueTooLarge means that one value of a spec is over MaxValue. Such an error also wraps ErrInvalid.
+var ErrValueTooLarge = errors.New("is too large")
 
 const cborTrue, cborNull = "\xf5", "\xf6"
 
@@ -329,7 +333,7 @@ func (d *differ) addOp(key string, v []byte) {
 	if err := stmt.CheckCanonical(v); err != nil {
 		d.err = fmt.Errorf("%w: %.32s: %w", ErrInvalid, key, err)
 	} else if len(key) > maxKey || len(v) > MaxValue {
-		d.err = fmt.Errorf("%w: %.32q is too large (%d bytes, at most %d)", ErrInvalid, key, len(v), MaxValue)
+		d.err = fmt.Errorf("%w: %.32q %w (%d bytes, at most %d)", ErrInvalid, key, ErrValueTooLarge, len(v), MaxValue)
 	}
 	d.ops = append(d.ops, Op{Key: key, Value: v})
 }

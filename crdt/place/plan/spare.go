@@ -48,6 +48,17 @@ func (w World) Standbys(s *crdt.Spec) []stmt.Key {
 	return w.spareNodes(s, w.Claims[s.ID])
 }
 
+// NeedsRelease reports whether a node runs s or stands by for it, and so may have its packs and its variables. A claim
+// on another node's slot does not count.
+func (w World) NeedsRelease(s *crdt.Spec, node stmt.Key) bool {
+	claims := w.Claims[s.ID]
+	isUnopposed := func(c crdt.Claim) bool {
+		return c.Node == node && c.Slot < s.Replicas && len(w.slotHolders(s, claims, c.Slot)) == 0
+	}
+	return w.Keeps(s, node) || slices.ContainsFunc(claims, isUnopposed) || slices.Contains(w.spareNodes(s, claims), node) ||
+		slices.Contains(w.KeyKeepers(s), node)
+}
+
 // spareNodes returns the nodes that keep the pack of s without running it, so that the pack
 // survives the machine that built or shipped it. There are min(replicas, eligible − replicas) of
 // them. They are the next in rank, so the node that takes over has nothing to fetch. Under fence

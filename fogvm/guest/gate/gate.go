@@ -171,6 +171,9 @@ func (g *gate) boot(ctx context.Context) error {
 		return err
 	}
 	r := &replica{u, guestconfig.Of(&u.Spec, u.Pack, u.Launch.Slot)}
+	if err := guestconfig.OpenVariables(&r.config, u.OpenVariable); err != nil {
+		return err
+	}
 	g.update(func() { g.replica = r })
 	g.setOwn(&guestwire.Status{Phase: guestwire.PhaseStarting}, "")
 	g.SetTime(time.Now())

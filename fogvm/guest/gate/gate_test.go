@@ -175,7 +175,7 @@ func TestHostGetsCodesButNoTextsAndCannotSetAnOldTime(t *testing.T) {
 	const private = "private"
 	for code, want := range map[codes.Code]codes.Code{codes.Exited: codes.Exited, codes.Held: codes.Other, private: codes.Other} {
 		g.takeReport(guestwire.Status{Phase: private, Why: codes.Why{Code: code, ExitCode: 7}, Reason: private, MeshProblem: private, MeshKeyProof: private, SSHHostKey: private})
-		if s := h.awaitStatus(guestwire.PhaseUnhealthy, reasons[want]); s.Why != (codes.Why{Code: want}) || h.fullStatus().Reason != private {
+		if s := h.awaitStatus(guestwire.PhaseUnhealthy, guestwire.PublicReason(want)); s.Why != (codes.Why{Code: want}) || h.fullStatus().Reason != private {
 			t.Errorf("%s: the host sees %+v", code, s)
 		}
 	}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"encoding/base64"
-	"fmt"
 	"slices"
 	"time"
 
@@ -12,24 +11,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
-
-// reasons are the only texts that the host gets for the agent's codes.
-var reasons = map[codes.Code]string{
-	codes.Other:           "the guest gives its reason only to its owner",
-	codes.Starting:        "it is still starting",
-	codes.Checking:        "waiting: its check has not passed yet",
-	codes.CheckFailed:     "its check fails",
-	codes.Completed:       "entrypoint exited with code 0",
-	codes.Exited:          "entrypoint exited with an error",
-	codes.Killed:          "entrypoint was killed by a signal",
-	codes.CouldNotStart:   "entrypoint could not start",
-	codes.OutOfMemory:     "out of memory; raise MEM",
-	codes.PortInUse:       "a port of the app is in use by another program in the VM",
-	codes.PortUnreachable: "an exposed port is unreachable from outside the VM",
-	codes.DiskFull:        "a disk is full; delete files, or ship with a larger DISK or VOLUME",
-	codes.Conflict:        "the app's data does not fit the files of the new release",
-	codes.TaskAbandoned:   guestwire.ReasonTaskAbandoned,
-}
 
 var phases = []guestwire.Phase{guestwire.PhaseStarting, guestwire.PhaseReady, guestwire.PhaseUnhealthy, guestwire.PhaseFailed, guestwire.PhaseStopping}
 
@@ -53,10 +34,10 @@ func (r *replica) censorStatus(from guestwire.Status) guestwire.Status {
 	case from.Reason == "":
 	case hold != nil && code == hold.Code: // from the spec, which the host knows
 		s.Why.Code, s.Reason = code, guestwire.ClipReason(hold.Reason)
-	case reasons[code] != "":
-		s.Why.Code, s.Reason = code, reasons[code]
+	case guestwire.PublicReason(code) != "":
+		s.Why.Code, s.Reason = code, guestwire.PublicReason(code)
 	default:
-		s.Why.Code, s.Reason = codes.Other, reasons[codes.Other]
+		s.Why.Code, s.Reason = codes.Other, guestwire.PublicReason(codes.Other)
 	}
 	if from.SSHHostKey != "" && !r.IsLocked() {
 		s.SSHHostKey = guestwire.HostKeySeed(r.Key.HostKeySeed(r.Launch.Slot)).Public()
@@ -71,12 +52,9 @@ func (r *replica) censorStatus(from guestwire.Status) guestwire.Status {
 // app has ended.
 func (r *replica) censorForOwner(from guestwire.Status) guestwire.Status {
 	s := r.censorStatus(from)
-	const signalled = 128
-	switch exit := from.Why.ExitCode; {
-	case s.Why.Code == codes.Exited && exit > 0:
-		s.Why.ExitCode, s.Reason = exit, fmt.Sprintf("entrypoint exited with code %d", exit)
-	case s.Why.Code == codes.Killed && exit > signalled:
-		s.Why.ExitCode, s.Reason = exit, fmt.Sprintf("entrypoint was killed by signal %d", exit-signalled)
+	switch ended := guestwire.DescribeExit(codes.Why{Code: s.Why.Code, ExitCode: from.Why.ExitCode}); {
+	case ended != "":
+		s.Why.ExitCode, s.Reason = from.Why.ExitCode, ended
 	case s.Why.Code == codes.Other:
 		s.Reason = "a locked guest does not give this reason"
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -21,7 +22,7 @@ import (
 const volumesLabel = "formd.volumes"
 
 // Of returns the configuration of the guest in a slot. root is the spec's whole pack. The caller adds
-// what belongs to the slot or the node: the SSH host key and the mesh.
+// what belongs to the slot or the node: the SSH host key and the mesh. It also calls OpenVariables.
 func Of(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
 	root, task := reduceForTask(s, root)
 	g := guestConfig(s, root, slot)
@@ -32,6 +33,24 @@ func Of(s *crdt.Spec, root *rootnode.Root, slot int) guestwire.Config {
 		g.Ephemeral = []string{run.WholeDisk}
 	}
 	return g
+}
+
+// OpenVariables replaces the sealed variables of a configuration by what open returns for them.
+func OpenVariables(g *guestwire.Config, open func(variable.Sealed) (string, error)) (err error) {
+	for n, v := range g.Env {
+		if !variable.IsSealed(v.Value) {
+			continue
+		}
+		if g.Env[n].Value, err = open(variable.Sealed{Instance: g.Instance, Name: v.Key, Text: v.Value}); err != nil {
+			return err
+		}
+	}
+	for n := range g.Services {
+		if err := OpenVariables(&g.Services[n].Config, open); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Pack returns the part of a pack that an instance runs, with the layers and volumes that its guest

@@ -54,7 +54,7 @@ func Check(c *Chain, want Expected) *Report {
 	if k.fails("instance", !ok, KindOrder, "no member of the network orders an instance %.40q; it may be deleted", c.Instance); !ok {
 		return k.Report
 	}
-	k.Owner, k.Instance, k.Name, k.Pack, k.namesHosts = spec.Owner, spec.ID, spec.Name, spec.Pack, len(spec.Operators) > 0
+	k.Owner, k.Instance, k.Name, k.Pack = spec.Owner, spec.ID, spec.Name, spec.Pack
 	k.checkOwner("it belongs to", spec.Owner)
 	k.checkOrder(&spec)
 	if len(c.Roots) > 0 {

@@ -168,7 +168,7 @@ func TestAChainNamesADelegateAndFollowsAVouch(t *testing.T) {
 	w.run(nodeKey, nil)
 	w.run(otherNodeKey, func(c *crdt.Claim) { c.Slot = 1 })
 	r := Check(w.chain(), Expected{})
-	if !r.Holds() || !r.NamesHosts() || !hasLink(r, KindOrder, OK, "delegate "+stmt.KeyOf(jobKey).String()) || !slices.Equal(r.Nodes, []stmt.Key{stmt.KeyOf(nodeKey)}) {
+	if !r.Holds() || !hasLink(r, KindOrder, OK, "delegate "+stmt.KeyOf(jobKey).String()) || !slices.Equal(r.Nodes, []stmt.Key{stmt.KeyOf(nodeKey)}) {
 		t.Errorf("%+v", r)
 	}
 }

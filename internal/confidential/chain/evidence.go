@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/confidential/attest"
 	"github.com/formthefog/formation/internal/confidential/custody"
 	"github.com/formthefog/formation/internal/lists"
@@ -168,7 +169,12 @@ func pinOf(key []byte) string {
 }
 
 func listVariables(env map[string]string) string {
-	list := lists.Map(slices.Sorted(maps.Keys(env)), func(name string) string { return name + "=" + env[name] })
+	list := lists.Map(slices.Sorted(maps.Keys(env)), func(name string) string {
+		if variable.IsSealed(env[name]) {
+			return name
+		}
+		return name + "=" + env[name]
+	})
 	return listOrNone(list)
 }
 

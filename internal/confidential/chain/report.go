@@ -83,9 +83,9 @@ type Report struct {
 	// Fields are those of recorded evidence, in hexadecimal. They are nil for anything else.
 	Fields map[string]string `json:"fields,omitempty"`
 
-	namesHosts, isLocked, isLive bool
-	base                         *store.Base
-	failedCheck                  string // the last one
+	isLocked, isLive bool
+	base             *store.Base
+	failedCheck      string // the last one
 }
 
 // Runtime has the SHA-256 of each file that a confidential guest boots, as its base declares them.
@@ -99,9 +99,6 @@ type Runtime struct {
 
 // Base returns the pack's base, or nil if no valid root or evidence has it.
 func (r *Report) Base() *store.Base { return r.base }
-
-// NamesHosts reports whether the instance names its hosts, which makes its pack private.
-func (r *Report) NamesHosts() bool { return r.namesHosts }
 
 // Add inserts a link in its place.
 func (r *Report) Add(kind Kind, verdict Verdict, format string, args ...any) {

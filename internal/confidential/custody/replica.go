@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
@@ -78,6 +79,12 @@ func HasEnoughAnswers(spec *crdt.Spec, from []stmt.Key) bool {
 	}
 	votes := lists.Count(spec.Voters, func(voter stmt.Key) bool { return slices.Contains(from, voter) })
 	return 2*votes > len(spec.Voters)
+}
+
+// OpenVariable returns the value of one of the replica's sealed variables. Its launch has measured the box.
+func (u *Unlocked) OpenVariable(v variable.Sealed) (string, error) {
+	value, _, err := v.OpenAs(u.Key.Identity())
+	return value, err
 }
 
 // Secret is a decrypted secret.

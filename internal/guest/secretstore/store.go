@@ -145,8 +145,8 @@ func writeSecret(dir string, reader login.Account, mode fs.FileMode, s guestwire
 // shortestMasked keeps values such as "true" and "5432" from garbling every message.
 const shortestMasked = 6
 
-// MaskSecrets hides the secrets in a program's output before it enters a status, which every
-// member can read. It finds each line of a value, and the password of a URL.
+// MaskSecrets hides the secrets in a program's output before it enters a status, which keys
+// that may only read can see. It finds each line of a value, and the password of a URL.
 func (v *Store) MaskSecrets(output string) string {
 	v.mu.Lock()
 	defer v.mu.Unlock()

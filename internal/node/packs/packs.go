@@ -13,7 +13,6 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/internal/node/packguard"
@@ -114,14 +113,9 @@ func (c *Service) download(ctx context.Context, owner stmt.Key, text string, r a
 		}
 		progress(api.FetchProgress{Stage: stage, Bytes: s.Done, Total: s.Total, Moved: s.Fetched})
 	}
-	fetch := func() error { return c.cfg.Fetch(ctx, id, from, report) }
-	switch {
-	case r.Proof == "":
-		err = fetch()
-	case owner.IsZero() || len(r.Proof) > crdt.MaxWord:
-		return api.Problemf(api.ExitUsage, "a proof has at most %d bytes, and needs a connection with its owner's session", crdt.MaxWord)
-	default:
-		err = c.cfg.Guard.Receive(ctx, owner, id, r.Proof, fetch)
+	err = c.cfg.Fetch(ctx, id, from, report)
+	if err == nil && r.Proof != "" && !owner.IsZero() {
+		err = c.cfg.Guard.Receive(ctx, owner, id, r.Proof)
 	}
 	if err == nil && packages.Defined() {
 		err = c.cfg.Store.FetchPackages(ctx, id, packages, from, report)

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/packguard"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/store"
 )
 
@@ -47,9 +48,10 @@ type Pack struct {
 
 // List is what the node serves at one time. It never changes.
 type List struct {
-	Packs    map[cid.Cid]Pack
-	packages map[cid.Cid]*store.Share // by their IPFS root; all are kept
-	blocks   *store.Subset
+	Packs      map[cid.Cid]Pack
+	packages   map[cid.Cid]*store.Share // by their IPFS root; all are kept
+	blocks     *store.Subset
+	forMembers []cid.Cid // kept, and not served
 }
 
 // PackageRoots returns, sorted, the IPFS roots under which the node serves a pack with its packages.
@@ -71,7 +73,7 @@ func (l *List) Kept() (out []cid.Cid) {
 			out = append(out, c)
 		}
 	}
-	return slices.AppendSeq(out, maps.Keys(l.packages))
+	return slices.AppendSeq(append(out, l.forMembers...), maps.Keys(l.packages))
 }
 
 // maxAge is how long a change outside the view can go unnoticed, such as an operator's refusal.
@@ -117,7 +119,7 @@ func (c *Catalogue) makeList(ctx context.Context, v *crdt.View) *List {
 	room := space{offer: c.cfg.Offer(), counted: map[cid.Cid]bool{}, byOwner: map[stmt.Key]uint64{}}
 	for _, p := range v.Publications() {
 		id, err := cid.Decode(p.Pack)
-		if err != nil || id.Type() != cid.DagCBOR || packs[id].Kept || !c.cfg.Accepts(p.Owner) {
+		if err != nil || id.Type() != cid.DagCBOR || packs[id].Kept || !c.cfg.Accepts(p.Owner) || packproof.IsForMembers(p.Proof) {
 			continue
 		}
 		if c.refused[id] || refused[id] {
@@ -135,14 +137,35 @@ func (c *Catalogue) makeList(ctx context.Context, v *crdt.View) *List {
 	}
 	c.refused = refused
 	packages := c.listPackages(ctx, v, packs, &room)
-	if maps.Equal(packs, c.list.Packs) && maps.Equal(packages, c.list.packages) {
+	forMembers := c.listForMembers(ctx, v, &room)
+	if maps.Equal(packs, c.list.Packs) && maps.Equal(packages, c.list.packages) && slices.Equal(forMembers, c.list.forMembers) {
 		return c.list
 	}
 	shares := slices.Collect(maps.Values(packages))
 	for _, p := range packs {
 		shares = append(shares, p.Share)
 	}
-	return &List{packs, packages, c.cfg.Store.NewSubset(shares)}
+	return &List{packs, packages, c.cfg.Store.NewSubset(shares), forMembers}
+}
+
+// listForMembers returns the packs that are published for members, as far as they fit in the room that is left.
+func (c *Catalogue) listForMembers(ctx context.Context, v *crdt.View, room *space) (kept []cid.Cid) {
+	for _, p := range v.Publications() {
+		id, err := cid.Decode(p.Pack)
+		if err != nil || !packproof.IsForMembers(p.Proof) || !c.cfg.Accepts(p.Owner) {
+			continue
+		}
+		if block, err := c.cfg.Store.Blocks().Get(ctx, id); err != nil || p.Proof != packproof.ForMembers(p.Owner, block.RawData()) {
+			continue
+		}
+		if c.cfg.IsLimited(p.Owner) {
+			if share, err := c.cfg.Store.Share(id); err != nil || !room.take(p.Owner, share) {
+				continue
+			}
+		}
+		kept = append(kept, id)
+	}
+	return kept
 }
 
 // listPackages returns the published packages of packs, as far as they fit in the room that packs left.

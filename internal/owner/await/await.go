@@ -199,6 +199,7 @@ func Until(ctx context.Context, c *client.Client, id string, goal Goal) (last ap
 		if err != nil {
 			return false, err
 		}
+		i = c.WithDetails(ctx, i)
 		last = i
 		if err := keyholder.Serve(ctx, c, w, i); err != nil {
 			return false, err

@@ -122,7 +122,7 @@ func compareSecret(ctx context.Context, c *client.Client, i api.Instance, r api.
 	return guests.RunMaintenance(ctx, c, i, r, []string{"/usr/bin/cmp", "-s", "-", path.Join(guestwire.SecretsDir, name)}, stdio)
 }
 
-// ResyncSecrets re-encrypts an instance's secrets if a replica waits for them.
+// ResyncSecrets re-encrypts an instance's secrets, and sends the keys of its variables, if a replica waits for them.
 // It fails if a confidential replica cannot start without its owner.
 func ResyncSecrets(ctx context.Context, c *client.Client, i api.Instance) error {
 	if !i.HasCode(codes.AwaitsSecrets) {
@@ -141,6 +141,9 @@ func ResyncSecrets(ctx context.Context, c *client.Client, i api.Instance) error 
 	n, err := p.Reencrypt(ctx, "")
 	if err != nil {
 		return errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
+	}
+	if _, err := p.SupplyVariables(ctx); err != nil && ctx.Err() == nil {
+		c.Logger().Debug("the nodes must get the variables from each other", "instance", i.ID, "err", err) // the wait goes on, and tells its reason
 	}
 	if n > 0 {
 		progress.Note(ctx, client.KindSecrets, "re-encrypted %s of %s for %s", phrase.Count(n, "secret"), i.Name, phrase.Count(len(p.Nodes), "node"))

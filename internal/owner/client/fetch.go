@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -52,10 +54,23 @@ func (c *Client) FetchPack(ctx context.Context, s *store.Store, id cid.Cid) erro
 	err = s.Fetch(ctx, id, store.FetchOptions{From: from, Progress: func(p store.Progress) { task.Progress(p.Done, p.Total) }})
 	if errors.Is(err, store.ErrNoPeer) && len(holders.Nodes) > 0 {
 		c.cfg.Logger.Debug("no node gives the pack", "err", err)
-		return usererr.Errorf(ExitCode(err), "fetch %s: %w", id, store.ErrNoPeer).Hint("if the pack's instance names its hosts, only they and its owner can fetch it").
-			Hint("to see the answer of each node, add --debug")
+		return cmp.Or[error](c.findRefusal(ctx, id, from), usererr.Errorf(ExitCode(err), "fetch %s: %w", id, store.ErrNoPeer).Hint("to see the answer of each node, add --debug"))
 	}
 	return err
+}
+
+// findRefusal returns the answer of a node that has a pack and does not let the caller read it, or nil.
+func (c *Client) findRefusal(ctx context.Context, id cid.Cid, nodes []peer.ID) error {
+	for _, p := range nodes {
+		node, err := c.ReachAPI(ctx, PeerKey(p))
+		if err == nil {
+			_, err = node.Pack(ctx, id.String())
+		}
+		if api.ExitCode(err) == api.ExitNotAllowed {
+			return err
+		}
+	}
+	return nil
 }
 
 // maxSources is the number of nodes that a fetch asks at once.

@@ -102,27 +102,21 @@ func PeerKey(p peer.ID) stmt.Key {
 	return k
 }
 
-// Offer lets nodes fetch a pack from this process: those in hosts, or all if hosts is nil. Offers add up.
-func (c *Client) Offer(pack cid.Cid, hosts []stmt.Key) {
-	if hosts == nil {
-		hosts = []stmt.Key{{}}
-	}
-	for _, k := range hosts {
-		c.offers.Store(packOffer{packproof.RootOf(pack), k}, true)
-	}
+// Offer lets a node fetch a pack from this process. Offers add up.
+func (c *Client) Offer(pack cid.Cid, node stmt.Key) {
+	c.offers.Store(packOffer{packproof.RootOf(pack), node}, true)
 }
 
 type packOffer struct {
 	pack cid.Cid
-	node stmt.Key // zero: all
+	node stmt.Key
 }
 
 // mayGet hides the packs that were not offered to a peer. The connected node may be a stranger's, and
 // it knows the CIDs of all the owner's instances.
 func (c *Client) mayGet(p peer.ID, block cid.Cid) bool {
 	root, s := packproof.RootOf(block), c.cfg.Store.open.Load()
-	_, toAll := c.offers.Load(packOffer{pack: root})
-	if _, toPeer := c.offers.Load(packOffer{root, PeerKey(p)}); toAll || toPeer && block == root || s == nil {
+	if _, isOffered := c.offers.Load(packOffer{root, PeerKey(p)}); isOffered && block == root || s == nil {
 		return s != nil
 	}
 	_, err := s.Pack(context.Background(), root)

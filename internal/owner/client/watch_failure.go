@@ -8,12 +8,27 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 // RecordPackSent tells later waits that a node has just received a pack, so that they excuse an earlier failed fetch.
-func (c *Client) RecordPackSent(id cid.Cid) { c.packSentAt.Store(id.String(), time.Now()) }
+func (c *Client) RecordPackSent(id cid.Cid, node stmt.Key) {
+	c.packSentAt.Store(id.String(), sentPack{node, time.Now()})
+}
+
+type sentPack struct {
+	node stmt.Key
+	at   time.Time
+}
+
+// SentTo returns the last node to which this client has sent a pack, or the zero key.
+func (c *Client) SentTo(pack string) stmt.Key {
+	stored, _ := c.packSentAt.Load(pack)
+	sent, _ := stored.(sentPack)
+	return sent.node
+}
 
 // fetchGrace is how long a node may take to notice that its pack has become available.
 const fetchGrace = 20 * time.Second
@@ -25,7 +40,7 @@ func (w *Waiting) mayBeOldFetchFailure(i api.Instance) bool {
 		return false
 	}
 	at, sent := w.c.packSentAt.Load(i.Pack)
-	return sent && !w.Passed(at.(time.Time), fetchGrace)
+	return sent && !w.Passed(at.(sentPack).at, fetchGrace)
 }
 
 // refusalGrace is how long a node may take to judge a change that follows one which it has refused.

@@ -46,7 +46,7 @@ func (d *Plan) newOrigin(from projectInstance, was string, ran crdt.Spec, m *com
 	return o
 }
 
-// renameEntry is the origin's word in edit.RenamedVariable.
+// renameEntry is the origin's word in appinfo.RenamedVariable.
 func (o origin) renameEntry() string { return o.member.Name + "=" + o.was + "@" + o.from.ID }
 
 // runOf returns the settings of one service of a pack.
@@ -240,7 +240,9 @@ func sharesDomain(s crdt.Spec, m *compose.Service) bool {
 
 // isRenamed reports whether another service has taken the place of one that ran in an instance.
 func (d *Plan) isRenamed(id, was string) bool {
-	tells := func(env map[string]string) bool { return strings.Contains(env[edit.RenamedVariable], "="+was+"@"+id) }
+	tells := func(env map[string]string) bool {
+		return strings.Contains(env[appinfo.RenamedVariable], "="+was+"@"+id)
+	}
 	return slices.ContainsFunc(d.present, func(i projectInstance) bool { return tells(i.Env) }) ||
 		slices.ContainsFunc(d.deleted, func(r crdt.Record) bool { return tells(r.Spec.Env) }) ||
 		slices.ContainsFunc(d.services, func(s *service) bool { return tells(s.want.Env.Set) && slices.ContainsFunc(s.listMembers(), isSite) })
@@ -334,9 +336,9 @@ func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
 		return err
 	}
 	d.renamed = append(d.renamed, o.was)
-	entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[edit.RenamedVariable])
+	entries := strings.Fields(s.want.Env.ApplyTo(s.old.Env)[appinfo.RenamedVariable])
 	entries = append(entries[max(0, len(entries)-storerun.MaxServices):], o.renameEntry())
-	s.want.Env.Set[edit.RenamedVariable] = strings.Join(entries, " ")
+	s.want.Env.Set[appinfo.RenamedVariable] = strings.Join(entries, " ")
 	if d.request.RemoveOrphans || d.isRewritten(o.from.ID) {
 		s.addOrigin(o)
 	}
@@ -353,7 +355,7 @@ func (d *Plan) beginRename(ctx context.Context, s *service, o origin) error {
 
 // resumeRename finds a rename that an earlier form up has begun. A delegate can write its note, so no secret follows now.
 func (d *Plan) resumeRename(s *service, m *compose.Service) {
-	for entry := range strings.FieldsSeq(s.old.Env[edit.RenamedVariable]) {
+	for entry := range strings.FieldsSeq(s.old.Env[appinfo.RenamedVariable]) {
 		rest, isOwn := strings.CutPrefix(entry, m.Name+"=")
 		was, id, _ := strings.Cut(rest, "@")
 		at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == id })

@@ -8,9 +8,11 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -55,9 +57,12 @@ func (d *Plan) keepSettings(ctx context.Context, s *service, o origin) error {
 			Hint("give both the same with {form update}, or drop it: {form update %s %s}", from.Name, flag)
 	}
 	var added []string
+	from.Env = variables.Reveal(d.client, from.Spec).Env
 	for _, name := range slices.Sorted(maps.Keys(from.Env)) {
-		switch has, isSet := w.Env.ApplyTo(s.old.Env)[name]; {
+		switch has, isSet := w.Env.ApplyTo(variables.Reveal(d.client, s.old.Spec).Env)[name]; {
 		case edit.IsReservedVariable(name):
+		case variable.IsSealed(from.Env[name]):
+			return usererr.Errorf(api.ExitNotAllowed, "a limited key cannot pass the variable %s of %s on to %s; nothing was changed", name, from.Name, s.Instance).Hint(client.UseOwnersKey)
 		case !isSet:
 			w.Env.Set[name], added = from.Env[name], append(added, name)
 		case has != from.Env[name]:

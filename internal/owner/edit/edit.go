@@ -17,8 +17,10 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/release"
@@ -177,6 +179,9 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 	if err != nil {
 		return "", false, fmt.Errorf("record the release of %s: %w", after.Name, err)
 	}
+	if err := variables.Deliver(ctx, c, st.Spec, after); err != nil {
+		return "", false, err
+	}
 	if st.Spec.ID != "" {
 		c.ExpectStop(after.ID)
 	}
@@ -195,9 +200,16 @@ func Sign(ctx context.Context, c *client.Client, st *State, e Edit) (id string, 
 
 func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (after crdt.Spec, raws [][]byte, err error) {
 	id, before := st.Instance.ID, st.Spec
+	sealer, err := variables.NewSealer(c, id, &before)
+	if err != nil {
+		return after, nil, err
+	}
 	mutate := func(s *crdt.Spec) {
 		if e.Change != nil {
 			e.Change(s)
+		}
+		if id != "" && e.Verb != VerbRollback { // an earlier release keeps the plain values that an older form gave it
+			s.Env = sealer.Seal(s.Env, before.Env, func(name string) bool { return !st.hasValue(name, s.Env[name]) })
 		}
 		if !e.IsPlanned {
 			st.chooseFallback(ctx, s, e)
@@ -212,13 +224,18 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 		raws, err = st.Author.Set(id, mutate)
 	} else {
 		mutate(&crdt.Spec{})
-		if id, raws, err = st.Author.Create(after); errors.Is(err, crdt.ErrNotOwner) {
+		if err = variables.SealNew(c, st.Author, &after); err == nil {
+			id, raws, err = st.Author.Create(after)
+		}
+		if errors.Is(err, crdt.ErrNotOwner) {
 			err = fmt.Errorf("%w: %w", ErrMayNotCreate, err)
 		}
 	}
 	switch name := cmp.Or(st.Instance.Name, after.Name); {
 	case err == nil:
 		after, _ = client.FindSpec(st.Author, id)
+	case len(variable.ListSealed(id, after.Env)) > 0 && isTooLarge(err):
+		err = usererr.Errorf(api.ExitUsage, "the settings of %s do not fit with its sealed variables: %w", name, err).Hint(UseEnvFile)
 	case e.IsPlanned:
 		err = client.ExplainSignError("sign "+name, name, err)
 	case errors.Is(err, crdt.ErrNotOwner) && after.Grant.String() != before.Grant.String():
@@ -227,6 +244,20 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 		err = client.ExplainSignError("sign the change of "+name, name, err)
 	}
 	return after, raws, err
+}
+
+// UseEnvFile is the hint for variables that do not fit into a spec.
+const UseEnvFile = "remove long variables with --env NAME-, and put them into a file for --env-file"
+
+func isTooLarge(err error) bool {
+	return errors.Is(err, stmt.ErrTooLarge) || errors.Is(err, crdt.ErrValueTooLarge)
+}
+
+// hasValue reports whether the latest release or its fallback has this text in a variable.
+func (st *State) hasValue(name, text string) bool {
+	latest, isLatest := st.Spec.Env[name]
+	former, isFormer := st.Spec.Fallback.Env[name]
+	return isLatest && latest == text || isFormer && former == text
 }
 
 // chooseFallback completes an edited spec. While the previous release serves, it stays the fallback: a restart must

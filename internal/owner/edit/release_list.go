@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -49,6 +50,7 @@ func ListReleases(ctx context.Context, c *client.Client, i api.Instance) (list [
 	if err != nil {
 		return nil, err
 	}
+	st.Instance = c.WithDetails(ctx, st.Instance)
 	h := st.History
 	for at := len(h) - 1; at >= 0; at-- {
 		if at < h.First() && at != st.findFallback() {
@@ -56,13 +58,18 @@ func ListReleases(ctx context.Context, c *client.Client, i api.Instance) (list [
 		}
 		r := st.DescribeRelease(at)
 		if at > 0 && (at > h.First() || h[at-1].Number == r.Number-1) {
-			r.Changes = append(r.Changes, release.Diff(h[at-1].Spec, h[at].Spec)...)
+			r.Changes = append(r.Changes, DescribeChanges(c, h[at-1].Spec, h[at].Spec)...)
 		}
 		after, _ := h.SecretsAt(at, st.Secrets)
 		r.Changes = append(r.Changes, DescribeSecretChanges(c, h[at].Secrets, after)...)
 		list = append(list, r)
 	}
 	return list, nil
+}
+
+// DescribeChanges is release.Diff with the values of those variables that the caller can open.
+func DescribeChanges(c *client.Client, from, to crdt.Spec) []release.Change {
+	return release.Diff(variables.Reveal(c, from), variables.Reveal(c, to))
 }
 
 // DescribeSecretChanges names changed secrets. after are all secrets after the changes, as far as they are known. For
@@ -99,7 +106,7 @@ func warnLaterSettings(ctx context.Context, c *client.Client, st *State, after c
 		}
 		secrets, _ := st.History.SecretsAt(at, st.Secrets)
 		now := st.Author.Secrets(after.ID)
-		changes := release.DiffValues(release.KindVariable, release.Variables(r.Spec), release.Variables(after))
+		changes := release.DiffValues(release.KindVariable, release.Variables(variables.Reveal(c, r.Spec)), release.Variables(variables.Reveal(c, after)))
 		if changes = append(changes, DescribeSecretChanges(c, release.ChangedSecrets(secrets, now), now)...); len(changes) > 0 {
 			progress.Warn(ctx, KindDifferences, "%s runs the files of release %d with later settings: %s\nhint: to return to the whole release: {form rollback %[1]s --release %[2]d}",
 				after.Name, r.Number, release.Summarize(changes))

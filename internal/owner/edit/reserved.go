@@ -4,14 +4,11 @@ import (
 	"cmp"
 	"strings"
 
-	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
-	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/usererr"
 	storerun "github.com/formthefog/formation/store/run"
@@ -19,9 +16,6 @@ import (
 
 // Some labels, variables and secrets record facts about an instance, such as that it has volumes. Only the verb
 // that changes a fact may change its record.
-
-// RenamedVariable tells which services of an instance had another name, and where they ran.
-const RenamedVariable = "FORM_RENAMED"
 
 // RefuseReservedLabels fails if a label to remove is reserved. ship.checkLabel refuses to set one.
 func RefuseReservedLabels(dropped []string, instance string) error {
@@ -55,17 +49,8 @@ func IsReservedVariable(name string) bool { return RefuseReservedVariable("", na
 
 // RefuseReservedVariable fails for a variable that users may neither set nor remove.
 func RefuseReservedVariable(flag, name string) error {
-	var command string
-	switch name {
-	case appinfo.ProjectVariable, appinfo.ServiceVariable, release.KeepDiskVariable, RenamedVariable, names.ServicesVariable:
-		command = "form up"
-	case guestwire.StoppedVariable:
-		command = "form stop"
-	case guestwire.VolumesVariable, guestwire.VolumesCommand, guestwire.VolumesSource:
-		command = "form restore"
-	case guestwire.TaskVariable:
-		command = "form run"
-	default:
+	command := appinfo.CommandOfVariable(name)
+	if command == "" {
 		return nil
 	}
 	return usererr.Errorf(api.ExitUsage, "%s: %s is reserved for %s; nothing was changed", flag, name, command).Hint("leave it out, or give your variable another name")

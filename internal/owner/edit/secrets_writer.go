@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -141,6 +142,12 @@ func (p *SecretWriter) Reencrypt(ctx context.Context, skip string) (n int, err e
 		return err
 	})
 	return n, err
+}
+
+// SupplyVariables gives the recipients the keys of the instance's sealed variables, and returns their number.
+func (p *SecretWriter) SupplyVariables(ctx context.Context) (int, error) {
+	spec, _ := client.FindSpec(p.Author, p.Instance.ID)
+	return variables.Supply(ctx, p.Client, spec, p.Nodes)
 }
 
 // retryRaces is RetryRaces that reads the owner's statements again after each race.

@@ -21,9 +21,9 @@ import (
 // reasonTimeout limits the wait for the guests' reasons, which are only a part of a command's output.
 const reasonTimeout = 5 * time.Second
 
-// WithReasons adds to a confidential instance why its replicas are not ready. Their claims have only codes.
+// WithReasons is client.Client.WithDetails that also asks the guests of a confidential instance, whose hosts know only codes.
 func WithReasons(ctx context.Context, c *client.Client, i api.Instance) api.Instance {
-	if c.KnownGrant(i.ID) == nil || !c.IsOwn(i.Owner) || !c.HasKeyAtHand() {
+	if i = c.WithDetails(ctx, i); c.KnownGrant(i.ID) == nil || !c.IsOwn(i.Owner) || !c.HasKeyAtHand() {
 		return i
 	}
 	ctx, cancel := context.WithTimeout(ctx, reasonTimeout)

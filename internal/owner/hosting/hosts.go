@@ -279,10 +279,7 @@ func WhyIneligible(s crdt.Spec, n api.Node) string {
 	}
 	s.Labels = client.Edits{Drop: []string{plan.CopiesLabel}}.ApplyTo(s.Labels)
 	s.GPU = "" // the API does not tell a node's
-	_, why := place.Eligible(s, place.Candidate{
-		Key: n.Key, Operator: n.Operator, Labels: n.Labels, Region: n.Region, Draining: n.Draining, Alive: n.Live != "dead",
-		Total: crdt.Resources{CPUs: n.CPUs, Memory: n.Memory, Disk: n.Disk},
-	})
+	_, why := place.Eligible(s, candidateOf(n))
 	return why
 }
 

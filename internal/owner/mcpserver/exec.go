@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -142,9 +143,10 @@ func readSecrets(ctx context.Context, c *client.Client, i api.Instance, h client
 	values := strings.Split(files, "\x00")
 	// The names in a bundle of variables are secret too, so any variable may come from there.
 	bundled := slices.ContainsFunc(list, func(s api.Secret) bool { return run.IsVariablesSecret(s.Name) })
+	own := variables.RevealIn(c, i).Spec.Env
 	for entry := range strings.SplitSeq(environment, "\x00") {
 		name, value, _ := strings.Cut(entry, "=")
-		isPublic := i.Spec.Env[name] == value || slices.Contains(usualVariables, name) || value == i.Name
+		isPublic := own[name] == value || slices.Contains(usualVariables, name) || value == i.Name
 		if bundled && !isPublic || slices.ContainsFunc(list, func(s api.Secret) bool { return s.Name == name }) {
 			values = append(values, value)
 		}

@@ -149,7 +149,7 @@ func (s *Server) showStatus(ctx context.Context, c *client.Client, in statusInpu
 	}
 	d := details{
 		summary: s.cfg.Agent.summarise(i), Desired: i.Desired, Replicas: []replica{}, CPUs: i.Spec.VCPU, MemoryBytes: i.Spec.MemoryBytes, DiskBytes: i.Spec.DiskBytes,
-		Expose: i.Spec.Expose, Variables: slices.Sorted(maps.Keys(i.Spec.Env)), Protection: i.Protection, Simulated: i.Simulated,
+		Expose: i.Spec.Expose, Variables: slices.Sorted(maps.Keys(i.Spec.AllVariables())), Protection: i.Protection, Simulated: i.Simulated,
 		Hints: advice.RenderAll(hints, s.cfg.Agent.kitFor),
 	}
 	for _, r := range i.Replicas {
@@ -168,7 +168,7 @@ func (s *Server) explainPlacement(ctx context.Context, c *client.Client, in inst
 	if err != nil {
 		return outcome{}, err
 	}
-	x, err := c.API().Explain(ctx, i.ID)
+	x, err := c.ExplainPlacement(ctx, i)
 	if err != nil {
 		return outcome{}, err
 	}

@@ -91,6 +91,11 @@ func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text 
 		text = adviseOnStandbys(i, *f.Protection)
 	case attention.Unprotected:
 		text = advice.Textf("keep real secrets out of it; to see its conditions: {form inspect %s}", i.Name)
+	case attention.PlainVariables:
+		return []advice.Text{
+			advice.Textf("to seal them, which restarts the app: {form update %s --seal-variables}", i.Name),
+			advice.Textf("members may have read the present values, so change each password among them: {form update %s --env NAME=VALUE}", i.Name),
+		}
 	case attention.OutdatedBase:
 		text = status.UpgradeRemedy(i)
 	case attention.CertificateDue, attention.CertificateExpired:

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// Only its hosts have the pack of an instance that names them. When they are lost, the pack must come
+// Only its hosts have the pack of an instance. When they are lost, the pack must come
 // from the owner again.
 
 // Supply sends an instance's pack to a host if this machine has the pack and the hosts lack it. A

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -34,6 +35,8 @@ const listPublished = "to list your published packs: {form pack publish}"
 type Publication struct {
 	Pack string `json:"cid"`
 	Name string `json:"name,omitempty"` // empty if neither that node nor the store has the pack
+	// MembersOnly means that only the network's members may fetch the pack. It then has no URL.
+	MembersOnly bool `json:"members_only"`
 	// The other fields are empty if that node does not have the pack.
 	IPFSRoot string `json:"ipfs_root,omitempty"`
 	URL      string `json:"url,omitempty"` // also empty if the node's gateway is off
@@ -46,7 +49,8 @@ type Plan struct {
 	Pack cid.Cid
 	Root *store.Root
 	// Packages is the IPFS root with the kept packages, if they are to be published too.
-	Packages cid.Cid
+	Packages    cid.Cid
+	MembersOnly bool
 }
 
 // publisher is the caller's own key with its slots.
@@ -133,16 +137,17 @@ func submitPublications(ctx context.Context, c *client.Client, p publisher, list
 
 // Request says what to publish.
 type Request struct {
-	Pack     cid.Cid
-	Packages bool // also those of its INSTALL steps, which the store must have
-	History  bool // the pack may be a commit, which contains the layers of all earlier ones
+	Pack        cid.Cid
+	Packages    bool // also those of its INSTALL steps, which the store must have
+	History     bool // the pack may be a commit, which contains the layers of all earlier ones
+	MembersOnly bool // only the members of the network may fetch it
 }
 
 // NewPlan fetches a pack if the store lacks it, and warns about credentials in it. It changes nothing
 // in the swarm.
 func NewPlan(ctx context.Context, c *client.Client, r Request) (Plan, error) {
 	pack, withPackages := r.Pack, r.Packages
-	out := Plan{Pack: pack}
+	out := Plan{Pack: pack, MembersOnly: r.MembersOnly}
 	p, err := loadPublisher(ctx, c)
 	if err == nil {
 		_, err = p.slotFor(pack)
@@ -194,17 +199,20 @@ func Apply(ctx context.Context, c *client.Client, planned Plan) (Publication, er
 		if err := packs.PushToEntry(ctx, c, planned.Pack, "pack"); err != nil {
 			return explainRefusedPack(ctx, c, stmt.KeyOf(p.key), err)
 		}
-		packages := slot.Packages
+		packages, proof := slot.Packages, packproof.Compute(stmt.KeyOf(p.key), block.RawData())
+		if planned.MembersOnly {
+			packages, proof = "", packproof.ForMembers(stmt.KeyOf(p.key), block.RawData())
+		}
 		if planned.Packages.Defined() {
 			if packages, err = pushPackages(ctx, c, s, planned.Pack); err != nil {
 				return err
 			}
 		}
-		if slot.Pack != "" && slot.Packages == packages {
+		if slot.Proof == proof && slot.Packages == packages {
 			return nil
 		}
 		slot.Packages = packages
-		slot.Pack, slot.Proof, slot.Seq = planned.Pack.String(), packproof.Compute(stmt.KeyOf(p.key), block.RawData()), slot.Seq+1
+		slot.Pack, slot.Proof, slot.Seq = planned.Pack.String(), proof, slot.Seq+1
 		return submitPublications(ctx, c, p, slot)
 	})
 	if err != nil {
@@ -214,6 +222,9 @@ func Apply(ctx context.Context, c *client.Client, planned Plan) (Publication, er
 	at := slices.IndexFunc(list, func(o Publication) bool { return o.Pack == slot.Pack })
 	if err != nil || at < 0 {
 		return Publication{}, cmp.Or[error](err, usererr.Errorf(api.ExitFailed, "another publication with your key came first").Hint("run the command again"))
+	}
+	if planned.MembersOnly {
+		return list[at], nil
 	}
 	warnLimitedService(ctx, list[at])
 	switch {
@@ -241,7 +252,7 @@ func explainRefusedPack(ctx context.Context, c *client.Client, owner stmt.Key, e
 	}
 	e := usererr.Errorf(api.ExitNotAllowed, "node %s refuses the pack, so nothing was published: %w", c.NodeName(ctx, client.PeerKey(entry)), err)
 	isPublic := slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == owner && m.Budget > 0 })
-	for _, key := range packs.AcceptingNodes(nodes, crdt.Spec{Owner: owner, OwnerIsPublic: isPublic}, client.PeerKey(entry)) {
+	for _, key := range hosting.AcceptingNodes(nodes, crdt.Spec{Owner: owner, OwnerIsPublic: isPublic}, client.PeerKey(entry)) {
 		if n := nodes[slices.IndexFunc(nodes, func(n api.Node) bool { return n.Key == key })]; len(n.Addrs) > 0 && n.Live != "dead" {
 			return e.Hint("node %s accepts your packs; to publish there, repeat the command with --peer %s", c.NodeName(ctx, key), n.Addrs[0])
 		}
@@ -308,7 +319,7 @@ func Withdraw(ctx context.Context, c *client.Client, pack cid.Cid) error {
 	if stored.IPFSRoot != "" {
 		progress.Warn(ctx, client.KindPublish, "nodes still serve the pack, because another owner has published it too")
 	}
-	if api.ExitCode(err) == api.ExitNotFound {
+	if code := api.ExitCode(err); code == api.ExitNotFound || code == api.ExitNotAllowed {
 		return nil
 	}
 	return err
@@ -330,7 +341,7 @@ func List(ctx context.Context, c *client.Client) ([]Publication, error) {
 		if s.Pack == "" || slices.ContainsFunc(out, func(o Publication) bool { return o.Pack == s.Pack }) {
 			continue
 		}
-		p := Publication{Pack: s.Pack}
+		p := Publication{Pack: s.Pack, MembersOnly: packproof.IsForMembers(s.Proof)}
 		if at := slices.IndexFunc(stored, func(o api.Pack) bool { return o.CID == s.Pack && o.IPFSRoot != "" }); at >= 0 {
 			p.Name, p.IPFSRoot, p.Kept = stored[at].Name, stored[at].IPFSRoot, stored[at].Kept
 			if p.Packages = slices.Contains(stored[at].PackageRoots, s.Packages); p.Packages {

@@ -7,7 +7,6 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
-	"maps"
 	"slices"
 	"strings"
 
@@ -18,7 +17,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 )
 
 // The kinds of a Reader.
@@ -190,16 +190,15 @@ func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out [
 	if err != nil {
 		return nil, err
 	}
-	members := Reader{Kind: ReaderMembers, Why: "every member can read its settings, its variables and its status"}.reading([]string{PartSettings}, nil)
-	if len(spec.Operators) == 0 {
-		members.Why += ", and its pack, because it names no hosts"
-		members = members.reading([]string{PartFiles}, nil)
+	members := Reader{Kind: ReaderMembers, Why: "every member can read its settings and its status, without the app's output"}.reading([]string{PartSettings}, nil)
+	if plain := appinfo.ListPlainVariables(spec.Env); len(plain) > 0 {
+		members.Why += ", and the values that an older form gave to " + strings.Join(plain, ", ")
 	}
 	if self.Network.Public || self.Network.Open {
 		members.Why += "; anybody can join this network"
 	}
 	if out = append(out, members); spec.PublicChain {
-		out = append(out, Reader{Kind: ReaderAnybody, Why: "can read its settings and its variables, because its site serves its chain"}.reading([]string{PartSettings}, nil))
+		out = append(out, Reader{Kind: ReaderAnybody, Why: "can read its settings, because its site serves its chain"}.reading([]string{PartSettings}, nil))
 	}
 	if has, err := c.API().Supports(ctx, plan.FeaturePublish); err != nil || !has {
 		return out, err
@@ -210,10 +209,15 @@ func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out [
 	}
 	raws, err := c.API().PublicationStatements(ctx, spec.Owner)
 	slots, _ := client.ViewOf(network, stmt.Key{}, raws).PublicationsBy(spec.Owner)
-	if slices.ContainsFunc(slots, func(p crdt.Publication) bool {
-		return p.Pack != "" && (p.Pack == spec.Pack || p.Pack == spec.Fallback.Pack)
-	}) {
-		out = append(out, Reader{Kind: ReaderAnybody, Why: "can download its pack, which is published"}.reading([]string{PartFiles}, nil))
+	for _, p := range slots {
+		switch {
+		case p.Pack == "" || p.Pack != spec.Pack && p.Pack != spec.Fallback.Pack:
+		case packproof.IsForMembers(p.Proof):
+			out[0].Why += "; it can download its pack, which is published for members"
+			out[0] = out[0].reading([]string{PartFiles}, nil)
+		default:
+			return append(out, Reader{Kind: ReaderAnybody, Why: "can download its pack, which is published"}.reading([]string{PartFiles}, nil)), err
+		}
 	}
 	return out, err
 }
@@ -257,12 +261,4 @@ func ListKeys(devices []crdt.Device, s crdt.Spec) (out []Reader) {
 		}
 	}
 	return out
-}
-
-// WarnPublicVariables names the variables that a change shows to the world.
-func WarnPublicVariables(ctx context.Context, before, after crdt.Spec) {
-	changed := slices.DeleteFunc(slices.Sorted(maps.Keys(after.Env)), func(k string) bool { return before.Env[k] == after.Env[k] })
-	if after.PublicChain && len(changed) > 0 {
-		progress.Warn(ctx, client.KindPublish, "the site of %s serves its chain, so anybody can read the value of %s\nhint: keep private values in secrets: {form secret set %[1]s NAME --env}", after.Name, strings.Join(changed, ", "))
-	}
 }

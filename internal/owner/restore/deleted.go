@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -177,7 +178,7 @@ func useRecord(c *client.Client, p *Plan, r crdt.Record) error {
 	if err != nil {
 		return err
 	}
-	p.Source = backup.Describe(r.Spec, 0)
+	p.Source = backup.Describe(variables.Reveal(c, r.Spec), 0)
 	p.Source.Made, p.Source.NoVolumes = time.Time{}, p.deleted == nil
 	var values []backup.Secret
 	for _, s := range secrets {
@@ -200,7 +201,7 @@ func planRecord(ctx context.Context, c *client.Client, r crdt.Record, to Target)
 		return nil, err
 	}
 	_, err := findResumable(ctx, c, p)
-	if i := p.Instance; i.Pack == r.Spec.Pack && maps.Equal(i.Spec.Env, to.Env.ApplyTo(p.Source.Env)) {
+	if i := p.Instance; i.Pack == r.Spec.Pack && maps.Equal(variables.RevealIn(c, i).Spec.Env, to.Env.ApplyTo(p.Source.Env)) {
 		// No spec names this kind of restore. An interrupted one has yet to deliver the secrets or the schedule.
 		if schedule, loadErr := backups.LoadSchedule(ctx, c, i); loadErr != nil || i.Status == api.StatusPending || i.HasCode(codes.AwaitsSecrets) || p.Source.Schedule != nil && schedule.Instance == "" {
 			err = loadErr

@@ -9,7 +9,6 @@ import (
 	"github.com/formthefog/formation/internal/backups/backup"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/ship"
@@ -99,7 +98,7 @@ func (p *Plan) findRelatives(all []ship.Source) (r relatives) {
 	for n, s := range all {
 		isLater := n < own && r.own.Deletion != nil || own < 0 && (s.Deletion == nil || !s.Deletion.Time.Before(p.Source.Made))
 		isSameApp := backups.ShareName(backup.ListNames(s.Spec.Name, s.Spec.Env), backup.ListNames(saved.Name, saved.Env)) ||
-			saved.ID != "" && strings.Contains(s.Spec.Env[edit.RenamedVariable], "@"+saved.ID)
+			saved.ID != "" && strings.Contains(s.Spec.Env[appinfo.RenamedVariable], "@"+saved.ID)
 		if slices.Contains(replaced, n) {
 			r.replaced = append(r.replaced, s)
 		} else if !isSameApp || s.Spec.IsConfidential() != (p.from != nil) {

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -300,10 +301,21 @@ func findResumable(ctx context.Context, c *client.Client, p *Plan) (crdt.Restore
 		Hint("choose another name, or delete that one first: {form rm %s}", p.Name)
 }
 
+// openVariables gives the source plain variables, because its boxes open only for its own instance.
+func (p *Plan) openVariables(c *client.Client) (err error) {
+	if p.Source.Env, err = variables.Open(c, p.Source.Instance, p.Source.Env); err != nil || p.Source.Settings == nil || p.Source.Settings.Whole == nil {
+		return err
+	}
+	settings, whole := *p.Source.Settings, *p.Source.Settings.Whole
+	whole.Env, err = variables.Open(c, p.Source.Instance, whole.Env)
+	settings.Whole, p.Source.Settings = &whole, &settings
+	return err
+}
+
 // planNewInstance sets the secrets of an instance that has no data yet, and those that it lacks.
 func planNewInstance(ctx context.Context, c *client.Client, p *Plan) (err error) {
 	to := p.target
-	if err := p.updateProtection(ctx, c); err != nil {
+	if err := cmp.Or(p.openVariables(c), p.updateProtection(ctx, c)); err != nil {
 		return err
 	}
 	if p.Instance.ID != "" && p.deleted == nil {

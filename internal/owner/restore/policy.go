@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
@@ -294,7 +295,7 @@ func (j *restoreJob) warnNotReturned(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	list := backup.ListMissing(saved, spec)
+	list := backup.ListMissing(saved, variables.Reveal(j.Client, spec))
 	for _, s := range p.Source.Secrets {
 		switch secret := (edit.Secret{Name: s.Name, Env: s.Env, Value: s.Value}); {
 		case secret.IsCurrent(au.Secrets(spec.ID), key):

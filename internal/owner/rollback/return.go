@@ -218,7 +218,7 @@ func planReturnToFallback(ctx context.Context, c *client.Client, p *ReleasePlan,
 }
 
 func listReturnChanges(c *client.Client, p *ReleasePlan, st *edit.State, to crdt.Spec, secrets []crdt.Secret) {
-	p.Changes = append(p.Changes, release.Diff(st.Spec, to)...)
+	p.Changes = append(p.Changes, edit.DescribeChanges(c, st.Spec, to)...)
 	for _, change := range edit.DescribeSecretChanges(c, release.ChangedSecrets(st.Secrets, secrets), secrets) {
 		overridesBundle := func(s crdt.Secret) bool {
 			return s.Name == change.Name && s.Env && slices.ContainsFunc(st.Secrets, func(o crdt.Secret) bool { return o.Sum == s.Sum })

@@ -96,7 +96,7 @@ func Read(ctx context.Context, c *client.Client, i api.Instance, name string) (e
 	if at := slices.IndexFunc(all, func(s edit.Secret) bool { return s.Name == name }); at >= 0 {
 		return all[at], nil
 	}
-	if _, isPlain := i.Spec.Env[name]; isPlain {
+	if _, isVariable := i.Spec.AllVariables()[name]; isVariable {
 		return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the variable %.80q of %s is no secret", name, i.Name).Hint("to see it: {form inspect %s --json}", i.Name)
 	}
 	return edit.Secret{}, usererr.Errorf(api.ExitNotFound, "the app of %s gets no secret or variable %.80q", i.Name, name).Hint("to list them: {form secret ls %s}", i.Name)
@@ -176,7 +176,7 @@ func checkRemoval(i api.Instance, name string) error {
 }
 
 // Synced counts what Sync has done.
-type Synced struct{ Encrypted, Secrets, Nodes int }
+type Synced struct{ Encrypted, Secrets, Variables, Nodes int }
 
 // Sync encrypts an instance's secrets for the nodes that run it now.
 func Sync(ctx context.Context, c *client.Client, i api.Instance) (Synced, error) {
@@ -188,8 +188,12 @@ func Sync(ctx context.Context, c *client.Client, i api.Instance) (Synced, error)
 	if err != nil {
 		return Synced{}, err
 	}
+	given, err := p.SupplyVariables(ctx)
+	if err != nil {
+		return Synced{}, err
+	}
 	p.WarnNoRecipients(ctx)
-	return Synced{Encrypted: n, Secrets: len(p.Author.Secrets(i.ID)), Nodes: len(p.Nodes)}, nil
+	return Synced{Encrypted: n, Secrets: len(p.Author.Secrets(i.ID)), Variables: given, Nodes: len(p.Nodes)}, nil
 }
 
 // AwaitsRestart reports whether a secret is a variable that was signed after a running replica became

@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/keyholder"
-	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -49,6 +49,7 @@ type planner struct {
 	voters []stmt.Key
 	prove  func(*crdt.Spec)
 
+	sealer      *variables.Sealer // nil for a new instance, whose ID is not known yet
 	hasPassword bool
 	restarts    bool // because of changed secrets
 
@@ -175,9 +176,14 @@ func (pl *planner) noteDisk(ctx context.Context) error {
 	return nil
 }
 
-// planPrivateData plans the site's password and the secrets.
+// planPrivateData plans the site's password, the secrets and the sealing of variables.
 func (pl *planner) planPrivateData(ctx context.Context) (err error) {
 	p := pl.plan
+	if !p.IsNew() {
+		if pl.sealer, err = variables.NewSealer(pl.c, p.Before.ID, &p.Before); err != nil {
+			return err
+		}
+	}
 	if pl.hasPassword, err = planSitePassword(ctx, pl.c, p, pl.author, pl.name, pl.now, pl.grant != nil); err != nil {
 		return err
 	}
@@ -250,7 +256,6 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 	noteShip(ctx, pl.c, p)
 	warnKeptSettings(ctx, pl.serving, p)
 	edit.WarnUnguarded(ctx, pl.name, pl.unguarded)
-	readers.WarnPublicVariables(ctx, p.Before, p.After)
 	return checkPlanRights(ctx, pl.c, p)
 }
 
@@ -269,7 +274,9 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 	default:
 		r.release(s, pl.disk.pack, p.Root, !p.IsNew())
 	}
-	pl.hosts.Apply(s)
+	if pl.hosts.Apply(s); !p.IsNew() && !r.IsRollback {
+		r.sealVariables(pl.sealer, s, &p.Before)
+	}
 	if p.IsNew() || r.Renames {
 		s.Name = pl.name
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/grant"
@@ -20,13 +21,15 @@ import (
 	"github.com/formthefog/formation/internal/owner/keyholder"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
 	"github.com/formthefog/formation/internal/owner/packs"
-	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/secrets"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/idle"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
+	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -38,8 +41,10 @@ type Settings struct {
 	// SeparateData accepts further replicas although the only one has data.
 	SeparateData bool
 	Env, Labels  client.Edits
-	Region       *string
-	Voters       hosting.Voters
+	// SealVariables also seals the variables that an older form has left plain. Each new release does that too.
+	SealVariables bool
+	Region        *string
+	Voters        hosting.Voters
 	// On names the hosts. Former hosts first hand over, unless LeaveNow gives up the data on them.
 	On       client.Hosts
 	LeaveNow bool
@@ -73,16 +78,34 @@ func (w Settings) Check(name string) error {
 	if err := (storerun.Settings{Replicate: w.Replicate}).Check(); err != nil {
 		return usererr.Errorf(api.ExitUsage, "%w", err)
 	}
-	au, err := crdt.NewAuthor(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), stmt.NetworkID{}, nil)
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	au, err := crdt.NewAuthor(key, stmt.NetworkID{}, nil)
 	if err != nil {
 		return fmt.Errorf("validate the flags: %w", err)
 	}
 	spec := crdt.Spec{Name: cmp.Or(name, "x")}
 	w.Change(&spec)
-	if _, _, err = au.Create(spec); err != nil {
+	for _, name := range appinfo.ListPlainVariables(spec.Env) {
+		sealed, _, err := variable.Seal(key, stmt.KeyOf(key), "", name, spec.Env[name])
+		if err != nil {
+			return fmt.Errorf("validate the flags: %w", err)
+		}
+		spec.Env[name] = sealed.Text
+	}
+	if _, _, err = au.Create(spec); err != nil && len(w.Env.Set) > 0 {
+		return usererr.Errorf(api.ExitUsage, "--name, --env, --label, --ssh-key: %w", err).Hint("put many or long variables into a file for --env-file")
+	} else if err != nil {
 		return fmt.Errorf("--name, --env, --label, --ssh-key: %w", err)
 	}
 	return nil
+}
+
+// sealVariables seals those of an existing instance's variables that the settings name. If s is a new release, it seals all.
+func (w Settings) sealVariables(sealer *variables.Sealer, s, before *crdt.Spec) {
+	s.Env = sealer.Seal(s.Env, before.Env, func(name string) bool { _, isSet := w.Env.Set[name]; return isSet })
+	if w.SealVariables || s.Pack != before.Pack || !maps.Equal(release.Variables(*s), release.Variables(*before)) {
+		s.Env = sealer.Seal(s.Env, before.Env, variables.All)
+	}
 }
 
 // maxRegion is the longest region a node may have, in bytes.
@@ -183,8 +206,13 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	if err != nil {
 		return err
 	}
+	sealer, err := variables.NewSealer(c, i.ID, &before)
+	if err != nil {
+		return err
+	}
 	after := before
 	w.Change(&after)
+	w.sealVariables(sealer, &after, &before)
 	hosts.Apply(&after)
 	if err := checkSleep(ctx, c, before, after); err != nil {
 		return err
@@ -239,7 +267,9 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		}
 	}
 	change := func(s *crdt.Spec) {
-		if w.Change(s); voters != nil {
+		latest := *s
+		w.Change(s)
+		if w.sealVariables(sealer, s, &latest); voters != nil {
 			s.Voters = voters
 		}
 		if hosts.Apply(s); hosts.IsMade() {
@@ -258,7 +288,6 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	if maps.Equal(before.Env, after.Env) {
 		err = edit.Spec(ctx, c, i, change)
 	} else {
-		readers.WarnPublicVariables(ctx, before, after)
 		err = changeVariables(ctx, c, i, r, change)
 	}
 	if err == nil && i.Expired && w.Fence.Lifetime != nil { // its nodes may have restarted since

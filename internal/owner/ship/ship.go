@@ -303,13 +303,22 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (*Plan, error) {
 // Apply sends a plan's pack to a node, and signs the plan. If the instance has changed since the
 // plan was made, it signs nothing, and the error wraps edit.ErrStalePlan. The nodes may still need the
 // caller afterwards; see [Serve].
-func Apply(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
-	if err := c.WithStore(ctx, func(*store.Store) error { return packs.PushFor(ctx, c, p.Pack, p.After) }); err != nil {
+func Apply(ctx context.Context, c *client.Client, p *Plan) (_ Result, err error) {
+	planned := p.author.Swap(nil)
+	if planned == nil && p.IsNew() {
+		if planned, err = c.LoadAuthorFor(ctx); err != nil {
+			return Result{}, err
+		}
+	}
+	if err := pushPack(ctx, c, p, planned); err != nil {
 		return Result{}, err
 	}
-	au, err := confirmPlan(ctx, c, p)
+	au, err := confirmPlan(ctx, c, p, planned)
 	if err != nil {
 		return Result{}, err
+	}
+	if p.IsNew() {
+		au.TakeIDs(planned)
 	}
 	r, name := p.request, p.After.Name
 	st, err := edit.ReadState(ctx, c, au, api.Instance{ID: p.Before.ID})
@@ -341,6 +350,17 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (Result, error) {
 	return Result{ID: id, Plan: p}, err
 }
 
+// pushPack sends a plan's pack to a node. The ID that au will give a new instance tells which node will run it.
+func pushPack(ctx context.Context, c *client.Client, p *Plan, au *crdt.Author) (err error) {
+	next := p.After
+	if p.IsNew() {
+		if next.ID, err = au.NextID(next); err != nil {
+			return err
+		}
+	}
+	return c.WithStore(ctx, func(*store.Store) error { return packs.PushFor(ctx, c, p.Pack, next) })
+}
+
 // MaxReplans limits how often ApplyOrReplan follows the changes of others.
 const MaxReplans = 5
 
@@ -360,9 +380,9 @@ func ApplyOrReplan(ctx context.Context, c *client.Client, p *Plan) (Result, erro
 
 // confirmPlan returns an Author for a plan that is still current. It downloads the owner's
 // statements again only if the instance seems to have changed, or if its secrets matter: they have
-// no generation.
-func confirmPlan(ctx context.Context, c *client.Client, p *Plan) (*crdt.Author, error) {
-	au, withSecrets := p.author.Swap(nil), !p.IsNew() && len(p.request.Secrets) > 0
+// no generation. au is the Author that the plan was made from, or nil.
+func confirmPlan(ctx context.Context, c *client.Client, p *Plan, au *crdt.Author) (*crdt.Author, error) {
+	withSecrets := !p.IsNew() && len(p.request.Secrets) > 0
 	if au != nil && !withSecrets {
 		if same, err := seemsUnchanged(ctx, c, au, p); same || err != nil {
 			return au, err

@@ -17,7 +17,7 @@ import (
 // edit.ErrStalePlan if the instance has changed, or if a disk that the plan found empty has data by now.
 func CheckShownPlan(ctx context.Context, c *client.Client, p *Plan) error {
 	p.author.Store(nil) // the owner may have signed other statements since
-	if _, err := confirmPlan(ctx, c, p); err != nil || !p.dropsEmptyDisk {
+	if _, err := confirmPlan(ctx, c, p, nil); err != nil || !p.dropsEmptyDisk {
 		return err
 	}
 	i, err := c.API().Instance(ctx, p.Before.ID)

@@ -26,7 +26,7 @@ func ListInstances(ctx context.Context, c *client.Client, owner *stmt.Key) ([]ap
 	if err != nil {
 		return nil, err
 	}
-	list = append([]api.Instance{}, guests.ListServices(ctx, c, list)...)
+	list = append([]api.Instance{}, guests.ListServices(ctx, c, c.AllWithDetails(ctx, list))...)
 	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 	return list, nil
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -124,17 +125,16 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 		return t, err
 	}
 	t.Task = guestwire.Task{ID: strings.ToLower(rand.Text()), Source: source.ID, Created: time.Now().Unix(), Secrets: len(copies)}
+	if source.Env, err = variables.Open(c, source.ID, source.Env); err != nil {
+		return t, err
+	}
 	spec, id := makeTaskSpec(source, t.Task, r), ""
 	if idle := listIdleTasks(au, source.ID); reuse && len(idle) > 0 {
 		// At random, so that tasks that start together seldom choose the same one.
-		id, t.reused = idle[mathrand.N(len(idle))].ID, true
-		t.statements, err = au.Set(id, func(s *crdt.Spec) {
-			if spec.Grant != nil && s.Grant != nil {
-				spec.Grant.Key = s.Grant.Key
-			}
-			*s = spec
-		})
-	} else {
+		reused := idle[mathrand.N(len(idle))]
+		id, t.reused = reused.ID, true
+		t.statements, err = replaceSpec(c, au, reused, spec)
+	} else if err = variables.SealNew(c, au, &spec); err == nil {
 		id, t.statements, err = au.Create(spec)
 		edit.CompactDeletions(ctx, c, au)
 	}
@@ -142,6 +142,9 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 		return t, err
 	}
 	t.spec, _ = client.FindSpec(au, id)
+	if err := variables.Deliver(ctx, c, crdt.Spec{}, t.spec); err != nil {
+		return t, err
+	}
 	if err := c.LearnSigned(ctx, au, id); err != nil {
 		return t, err
 	}
@@ -152,6 +155,21 @@ func signTask(ctx context.Context, c *client.Client, r taskRequest, reuse bool) 
 	raws, err := edit.SignSecrets(ctx, c, au, id, true, copies)
 	t.statements = append(t.statements, raws...)
 	return t, err
+}
+
+// replaceSpec signs the spec of another task for an idle instance.
+func replaceSpec(c *client.Client, au *crdt.Author, idle, spec crdt.Spec) ([][]byte, error) {
+	sealer, err := variables.NewSealer(c, idle.ID, &idle)
+	if err != nil {
+		return nil, err
+	}
+	spec.Env = sealer.Seal(spec.Env, idle.Env, variables.All)
+	return au.Set(idle.ID, func(s *crdt.Spec) {
+		if spec.Grant != nil && s.Grant != nil {
+			spec.Grant.Key = s.Grant.Key
+		}
+		*s = spec
+	})
 }
 
 // releaseTask deletes a task's instance or makes it idle, unless another task has reused it.

@@ -54,7 +54,7 @@ type Request struct {
 // Result is a report, and what it is about.
 type Result struct {
 	*chain.Report
-	// Chain is for anybody's eyes: it has no root of a private pack, unless its evidence needs that. It is nil
+	// Chain is for anybody's eyes: it has the pack's root only if its evidence needs that, or if a gateway gave it. It is nil
 	// for a pack alone.
 	Chain *chain.Chain
 }
@@ -133,8 +133,9 @@ func (v Verifier) verifyChain(ctx context.Context, r Request, c *chain.Chain, wa
 	}
 	if r.From == "" && r.Rebuild.Source == "" && !inSwarm {
 		done.Add(chain.KindFiles, chain.Unchecked, "a chain has no files; to check them, add --from with a CAR file or a gateway's URL")
-		return done.withoutPrivateRoots(), v.addRuntime(ctx, done.Report, nil)
+		return done, v.addRuntime(ctx, done.Report, nil)
 	}
+	hadRoots := len(c.Roots) > 0
 	err := v.withPack(ctx, r, id, func(p foundPack) error {
 		if len(c.Roots) == 0 && p.damage == nil {
 			if c.Roots = p.roots; len(c.Evidence) > 0 && len(c.Booted) == 0 {
@@ -150,16 +151,10 @@ func (v Verifier) verifyChain(ctx context.Context, r Request, c *chain.Chain, wa
 		done.Add(chain.KindFiles, chain.Unchecked, "this machine cannot get them: %v", missing.error)
 		err = v.addRuntime(ctx, done.Report, nil)
 	}
-	return done.withoutPrivateRoots(), err
-}
-
-// withoutPrivateRoots drops the roots of a private pack, because nodes give such a pack to every owner
-// who knows its root.
-func (r Result) withoutPrivateRoots() Result {
-	if r.NamesHosts() {
-		r.Chain.Roots = nil
+	if !hadRoots && !gateway.IsURL(r.From) { // nodes give a pack to every owner who knows its root
+		c.Roots = nil
 	}
-	return r
+	return done, err
 }
 
 // verifyOtherFile verifies recorded evidence, or else a pack.

@@ -62,6 +62,7 @@ var streamRules = map[string]access{
 	"hostkey/1":       nodes,
 	"secret/1":        nodes,
 	"turn/1":          nodes,
+	"variables/1":     nodes,
 	"webhook/1":       nodes,
 }
 

@@ -121,7 +121,8 @@ type Spec struct {
 	MemoryBytes   uint64            `json:"memory_bytes"`
 	BorrowedBytes uint64            `json:"borrowed_memory_bytes,omitempty"`
 	DiskBytes     uint64            `json:"disk_bytes"`
-	Env           map[string]string `json:"env,omitempty"`
+	Env           map[string]string `json:"env,omitempty"`        // form's own marks, and the variables of older versions
+	SealedEnv     map[string]string `json:"sealed_env,omitempty"` // see package variable
 	SSHKeys       []string          `json:"ssh_keys,omitempty"`
 	Expose        []string          `json:"expose,omitempty"`
 	Labels        map[string]string `json:"labels,omitempty"`

@@ -129,13 +129,14 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, BorrowedBytes: spec.BorrowedMemory(), DiskBytes: spec.DiskBytes,
 			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: policy.ServedDomains(v, spec),
-			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
+			SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused, Fence: spec.Fence,
 			Sleep: spec.Sleep, Paused: spec.Paused,
 			AnyHost: spec.AnyHost, Leaving: spec.Leaving, Frozen: spec.Frozen, Replicate: spec.Replicate, Copies: spec.Copies, Backups: BackupSchedule{spec.Backups.Seconds, spec.Backups.Keep},
 		},
 	}
+	i.Spec.Env, i.Spec.SealedEnv = SplitVariables(spec.Env)
 	i.Confidential, i.Simulated = spec.IsConfidential(), spec.Grant != nil && spec.Grant.Simulated
 	for _, r := range i.Replicas {
 		if s.NewerKernel != nil && r.Kernel != "" && r.Pack == spec.Pack && !i.Confidential {

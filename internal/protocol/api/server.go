@@ -130,6 +130,8 @@ type Config struct {
 	PublicURLs func(v *crdt.View, id string) []PublicURL
 	// Enforces reports whether this node's running VMs of an instance have a fence. It may be nil.
 	Enforces func(instance string, f fence.Fence) bool
+	// MaySeePack reports whether the caller of a request may have a pack or base of this node. If it is nil, all may.
+	MaySeePack func(ctx context.Context, cid string) bool
 	// NewerKernel returns the version of the network's newest kernel, or "" unless that is newer. It may be nil.
 	NewerKernel func(v *crdt.View, arch, than string) string
 	// Sites tells how this node's ingress serves an instance. If it is nil, the node is no ingress.
@@ -149,6 +151,10 @@ type Config struct {
 	CopiesRemovedWith func(key stmt.Key) []stmt.NodeCopies
 	// SecretSalts returns the salts of an instance's secrets that this node has, by name. It may be nil.
 	SecretSalts func(instance string) map[string][]byte
+	// PutVariableKeys keeps the keys of sealed variables that an owner sends. It may be nil.
+	PutVariableKeys func(owner stmt.Key, keys []VariableKey) error
+	// Details returns the reasons that this node keeps out of its claims on an instance. It may be nil.
+	Details func(instance string) []Detail
 	// OwnerOfKey returns the owner of a limited key, and any other key itself. It may be nil.
 	OwnerOfKey func(key stmt.Key) stmt.Key
 	// AwaitTurn waits a limited time for changes of an instance that have entered at other nodes. It may be nil.
@@ -183,6 +189,9 @@ func newServer(c Config) *server {
 	}
 	if c.PublicURLs == nil {
 		c.PublicURLs = func(*crdt.View, string) []PublicURL { return nil }
+	}
+	if c.MaySeePack == nil {
+		c.MaySeePack = func(context.Context, string) bool { return true }
 	}
 	if c.History == nil {
 		c.History = noHistory{}
@@ -286,6 +295,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances", member, s.handleInstances},
 		{"GET", "/v1/instances/{id}", member, s.handleInstance},
 		{"GET", "/v1/instances/{id}/explain", member, s.handleExplain},
+		{"GET", "/v1/instances/{id}/details", localOrReader, s.handleDetails},
 		{"GET", "/v1/instances/{id}/claims", member, s.handleClaimStatements},
 		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
 		{"GET", "/v1/instances/{id}/secrets/salts", deployer, s.withOwnInstance(s.handleSecretSalts)},
@@ -320,6 +330,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/owners/{key}/sealed", member, withPathKey(s.handleSealedStatements)},
 		{"POST", "/v1/webhooks/try", owner, withBody(s.handleWebhookTrial)},
 		{"POST", "/v1/statements", member, withBody(s.handleSubmit)},
+		{"POST", "/v1/variables/keys", shipper, withBody(s.handleVariableKeys)},
 		{"GET", "/v1/packs", member, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", member, s.handlePack},
 		{"GET", "/v1/packs/{cid}/holders", member, s.handleHolders},

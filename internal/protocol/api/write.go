@@ -34,7 +34,7 @@ func (s *server) handleSubmit(r *http.Request, req SubmitRequest) (any, error) {
 
 func (s *server) handlePacks(r *http.Request) (any, error) {
 	out, err := s.Packs.List(r.Context())
-	return append([]Pack{}, out...), err
+	return append([]Pack{}, slices.DeleteFunc(out, func(p Pack) bool { return !s.MaySeePack(r.Context(), p.CID) })...), err
 }
 
 func (s *server) handlePack(r *http.Request) (any, error) {
@@ -43,9 +43,14 @@ func (s *server) handlePack(r *http.Request) (any, error) {
 		return nil, err
 	}
 	for _, p := range all {
-		if p.CID == r.PathValue("cid") {
-			return p, nil
+		if p.CID != r.PathValue("cid") {
+			continue
 		}
+		if !s.MaySeePack(r.Context(), p.CID) {
+			return nil, Problemf(ExitNotAllowed, "the pack %s is private, and this key may not read it", p.CID).
+				WithHint("its owner can share it with this network: form pack publish " + p.CID + " --members")
+		}
+		return p, nil
 	}
 	return nil, Problemf(ExitNotFound, "this node does not store %s", r.PathValue("cid")).
 		WithHint("list the nodes that do: GET /v1/packs/{cid}/holders")

@@ -137,6 +137,9 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 	if i.Simulated {
 		found = append(found, OfApp(Warning, Unprotected, i, i.Name+" is "+appinfo.Unprotected))
 	}
+	if plain := appinfo.ListPlainVariables(i.Spec.Env); len(plain) > 0 {
+		found = append(found, OfApp(Warning, PlainVariables, i, fmt.Sprintf("every member of the network can read these variables of %s: %s", i.Name, strings.Join(plain, ", "))))
+	}
 	if i.NewerKernel != "" {
 		found = append(found, OfApp(Notice, OutdatedBase, i, i.Name+" has an outdated base: the network has the kernel "+i.NewerKernel))
 	}

@@ -59,6 +59,7 @@ const (
 	IngressSilent      = "ingress-silent"
 	SiteUnreachable    = "site-unreachable" // also a kind of status
 	Unprotected        = "unprotected"
+	PlainVariables     = "plain-variables"
 	CertificateDue     = "certificate-due"
 	CertificateExpired = "certificate-expired"
 	OutdatedBase       = "outdated-base"

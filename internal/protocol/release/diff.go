@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
@@ -33,13 +34,14 @@ const (
 	Removed = "removed"
 )
 
-// Change is one difference between two releases. From and To are empty for a secret.
+// Change is one difference between two releases. From and To are empty for a secret, and for a sealed value.
 type Change struct {
 	Kind   string `json:"kind"`
 	Name   string `json:"name"` // empty for the pack and the disk
 	Action string `json:"action"`
 	From   string `json:"from"`
 	To     string `json:"to"`
+	Sealed bool   `json:"sealed,omitempty"` // the reader cannot open one of the two values
 }
 
 // String describes the change in a few words, on one line.
@@ -52,7 +54,7 @@ func (c Change) String() string {
 		return "no " + c.Name
 	case c.Kind == KindSetting:
 		return c.Name + " " + shorten(c.To)
-	case c.Kind == KindVariable && c.Action != Removed:
+	case c.Kind == KindVariable && c.Action != Removed && !c.Sealed:
 		return shorten(c.Name) + "=" + shorten(c.To)
 	}
 	return what + " " + c.Action
@@ -99,8 +101,8 @@ func DiffValues(kind string, from, to map[string]string) (changes []Change) {
 	for _, name := range slices.Compact(names) {
 		was, had := from[name]
 		now, has := to[name]
-		c := Change{Kind: kind, Name: name, Action: Changed}
-		if kind != KindSecret {
+		c := Change{Kind: kind, Name: name, Action: Changed, Sealed: kind == KindVariable && (variable.IsSealed(was) || variable.IsSealed(now))}
+		if kind != KindSecret && !c.Sealed {
 			c.From, c.To = was, now
 		}
 		switch {

@@ -150,7 +150,7 @@ func (w *World) NewPack(layer, runtime, confidential string, ports ...string) st
 	base := rootnode.Base{
 		Name: "test:1", Author: author, Kernel: entry("kernel", runtime), Initrd: entry("initrd", runtime), Firmware: entry("firmware", ""),
 		Modules: entry("modules", ""), Rootfs: entry("rootfs", ""),
-		Runtime: &rootnode.Runtime{CommandLine: "quiet", Agent: make([]byte, 32), Firmware: rootnode.FirmwareSummary{
+		Runtime: &rootnode.Runtime{CommandLine: "quiet", Agent: make([]byte, 32), OpensVariables: true, Firmware: rootnode.FirmwareSummary{
 			Digest: make([]byte, 48), Sections: [][3]uint32{{0x80d000, 4096, 2}, {0x80e000, 4096, 3}, {0x810000, 4096, 0x10}}, Table: 0x810c00, Reset: 0x80b004,
 		}},
 	}

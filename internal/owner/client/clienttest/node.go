@@ -67,6 +67,8 @@ type Node struct {
 	Past     atomic.Value // []history.PastEvent
 	P2P      *p2p.Node
 
+	VariableKeys sync.Map // variable.Key by variable.Sealed: all that clients have sent
+
 	mu      sync.Mutex
 	paths   []string             // of the requests so far
 	streams []context.CancelFunc // of events
@@ -124,7 +126,10 @@ func newNode(t *testing.T, key ed25519.PrivateKey) *Node {
 }
 
 func (n *Node) serve(l net.Listener, caller api.Caller) {
-	handler := api.NewHandler(api.Config{State: n.State, Statements: n.State, Memberships: n.State, Placement: n, Packs: n, Host: n, Guests: n, History: n, Placements: n, World: n.World})
+	handler := api.NewHandler(api.Config{
+		State: n.State, Statements: n.State, Memberships: n.State, Placement: n, Packs: n, Host: n, Guests: n, History: n, Placements: n, World: n.World,
+		PutVariableKeys: n.putVariableKeys,
+	})
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, drop := context.WithCancel(api.WithCaller(r.Context(), caller))
 		defer drop()
@@ -146,6 +151,13 @@ func (n *Node) serve(l net.Listener, caller api.Caller) {
 	})}
 	go func() { _ = server.Serve(l) }() // ends with Close
 	n.T.Cleanup(func() { _ = server.Close() })
+}
+
+func (n *Node) putVariableKeys(_ stmt.Key, keys []api.VariableKey) error {
+	for _, k := range keys {
+		n.VariableKeys.Store(k.Sealed, k.Key)
+	}
+	return nil
 }
 
 // Requests counts the requests so far whose path ends in suffix.

@@ -128,7 +128,7 @@ func (s *serviceStates) describe(ctx context.Context, c *client.Client, i api.In
 }
 
 func explain(ctx context.Context, c *client.Client, i api.Instance, _ Request) (api.Explain, error) {
-	return c.API().Explain(ctx, i.ID)
+	return c.ExplainPlacement(ctx, i)
 }
 
 // EventsRequest may also name a deleted app.

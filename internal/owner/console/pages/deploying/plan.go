@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/deploy"
 	"github.com/formthefog/formation/internal/owner/readers"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/siteurls"
 	"github.com/formthefog/formation/internal/text/phrase"
@@ -60,13 +61,13 @@ func describeChange(c deploy.Change, losesData bool) App {
 }
 
 func describeShip(ctx context.Context, c *client.Client, p *ship.Plan, action deploy.Action) (app App, err error) {
-	before := release{Spec: p.Serving}
+	before := release{Spec: variables.Reveal(c, p.Serving)}
 	if !p.IsNew() {
 		if err := before.readRoot(ctx, c); err != nil {
 			progress.Warn(ctx, client.KindSettings, "the present pack of %s cannot be read, so the plan lacks some of the present settings: %v", p.After.Name, err)
 		}
 	}
-	after := release{p.After, p.Root}
+	after := release{variables.Reveal(c, p.After), p.Root}
 	app = App{Name: p.After.Name, Action: action, Losses: listLosses(p)}
 	app.Settings = append(compareSettings(before, after, hostNamer(ctx, c)), describeSecrets(p.Secrets)...)
 	if app.Readers, err = ship.PlannedReaders(ctx, c, p); err != nil {

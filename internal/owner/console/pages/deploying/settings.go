@@ -3,6 +3,7 @@ package deploying
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -11,9 +12,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
@@ -104,11 +105,19 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 		pairs = append(pairs, [2]string{"Job " + name, r.Jobs[name].Cron + ": " + phrase.CommandLine(slices.Clone(r.Jobs[name].Command)...)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Env)) {
-		if name != appinfo.ProjectVariable && name != appinfo.ServiceVariable && name != edit.RenamedVariable {
-			pairs = append(pairs, [2]string{"Variable " + name, cmp.Or(r.Env[name], `""`)})
+		if name != appinfo.ProjectVariable && name != appinfo.ServiceVariable && name != appinfo.RenamedVariable {
+			pairs = append(pairs, [2]string{"Variable " + name, showValue(name, r.Env[name])})
 		}
 	}
 	return pairs
+}
+
+// showValue shows a sealed value by a few letters, which tell a change.
+func showValue(name, text string) string {
+	if variable.IsSealed(text) {
+		return fmt.Sprintf("sealed (%.6s)", variable.Sealed{Name: name, Text: text}.ID())
+	}
+	return cmp.Or(text, `""`)
 }
 
 // showCommand puts words in place of the arguments that a compose service keeps in its secrets.
