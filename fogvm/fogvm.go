@@ -235,6 +235,8 @@ type Config struct {
 	Egress []netip.Prefix
 	// PublicAddresses count as the host's own, although no interface has them.
 	PublicAddresses []netip.Addr
+	// IsOperator tells by VM.OwnerKey whose guests may look up the names of the host's private networks. nil means all.
+	IsOperator func(owner string) bool
 	// Bridge, if not nil, gives guests a second NIC. New returns a *BridgeError if it is unusable.
 	Bridge *Bridge
 	// Strangers, if not nil, limits the guests of some owners, also those that run already. The fake

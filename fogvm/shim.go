@@ -116,7 +116,7 @@ func (s *shim) publicAddresses() []netip.Addr {
 }
 
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason error) {
-	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, Limits: s.guard.NetworkLimits(), OnFlow: s.guard.AddFlow,
+	vn, err := guestnet.NewNetwork(guestnet.Config{Egress: s.spec.Egress, HidesLAN: s.spec.HidesLAN, Limits: s.guard.NetworkLimits(), OnFlow: s.guard.AddFlow,
 		Fence: &s.egress, Public: s.publicAddresses, Memory: s.spec.VM.MemoryBytes, OnLimit: s.limitReporter(), Logger: s.log})
 	if err != nil {
 		return false, err

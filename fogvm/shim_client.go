@@ -141,6 +141,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error) {
 	spec = vmspec.Spec{VM: vm, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, HostCore: launch.HostCore(), FixedAddresses: wantsFixedAddresses(),
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, PublicAddresses: q.cfg.PublicAddresses}
+	spec.HidesLAN = q.cfg.IsOperator != nil && !q.cfg.IsOperator(vm.OwnerKey)
 	if vm.Fence.Network().IsZero() && !vm.Sleep.IsOn() {
 		spec.Bridge = guestnet.CardFor(q.cfg.Bridge, vm.ID, vm.OwnerKey)
 	}

@@ -17,9 +17,10 @@ func newCloneCommand(a *app) *cobra.Command {
 replica's volumes. The clone also gets that replica's disk, as in a backup, but not its SSH
 host key or machine ID. The original keeps running. If the command is interrupted, run it again.
 
-The clone has the same variables and passwords, so it can reach whatever the original can. If a
-variable points to a queue or another service that only one instance may use, override it with
---env or --secret-env.`,
+The clone has the same variables and passwords, so it has no public port. The clone of a compose
+service also reaches neither its project nor the internet. --private=false, --isolated=false and
+--egress open it, here or in form update. If a variable points to a service that only one
+instance may use, override it with --env or --secret-env.`,
 		Example: `  form clone db db-test
   form clone shop shop-test --env QUEUE_URL=redis://test/1 --env SMTP_HOST-
   form clone db db-test --no-secrets --secret DB_PASSWORD=test-password.txt`,

@@ -34,8 +34,9 @@ func newKeyDeviceAddCommand(a *app) *cobra.Command {
 		Long: `Adds KEY as one of your devices, or changes a device. KEY is a peer ID or a public key, as
 form key show prints it on that device.
 
-On the device, set FORM_KEY_FILE to its key file and FORM_OWNER to your peer ID. --may says what
-the key may do, and replaces its earlier scopes:
+On the device, set FORM_KEY_FILE to its key file, and FORM_OWNER and FORM_TICKET as this command
+prints them. That ticket admits nobody. --may says what the key may do, and replaces its earlier
+scopes:
 
   read        see the logs and events of all your instances
   deploy:APP  read and change APP; by choosing its code, the key can reach its secrets
@@ -69,10 +70,15 @@ to it with form key delegate. With --mesh, it reaches every port of your instanc
 				if err := admin.SetDevice(cmd.Context(), c, d); err != nil {
 					return err
 				}
+				ticket, err := admin.NoteDeviceTicket(cmd.Context(), c)
+				if err != nil {
+					return err
+				}
 				v := struct {
-					Key  stmt.Key `json:"key"`
-					Done string   `json:"done"`
-				}{d.Key, "listed"}
+					Key    stmt.Key `json:"key"`
+					Done   string   `json:"done"`
+					Ticket string   `json:"ticket"`
+				}{d.Key, "listed", ticket}
 				return a.p.PrintLine(v, d.Key.String()+": listed")
 			})
 		},

@@ -68,7 +68,7 @@ Without an argument, lists your published packs.`,
 	c.Flags().BoolVar(&members, "members", false, "let only the members of this network download the pack")
 	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
 	c.Flags().BoolVar(&packages, "packages", false, "also publish the packages that INSTALL took, so that others can rebuild the pack")
-	c.Flags().BoolVar(&history, "with-history", false, "publish a commit, with the files of all earlier commits")
+	c.Flags().BoolVar(&history, "with-history", false, "also publish the files that a later step or commit has deleted")
 	return c
 }
 

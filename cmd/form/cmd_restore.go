@@ -82,6 +82,8 @@ func (o *targetFlags) addFlags(f *pflag.FlagSet) {
 	(*hostsFlag)(&o.target.On).addFlag(f, "; applies to a new instance (default: as in its source, or the kit's)")
 	o.secrets.addFlags(f)
 	addGrantFlags(f, &o.target.Grant)
+	addFenceFlags(f, &o.target.Fence)
+	addReachFlags(f, &o.target.Reach)
 }
 
 // readTarget reads the flags and the secrets. words are the arguments that repeat the command.
@@ -113,6 +115,10 @@ refuses such an instance. If the command is interrupted, run it again.
 
 The backup of another instance brings its site's password along, and needs --on if the target has
 other hosts. Under its own name, it also adds its domains, jobs and schedule of backups.
+
+Under another name, the instance is a copy, and has no public port. The copy of a compose service
+also reaches neither its project nor the internet. --private=false, --isolated=false and --egress
+open it, here or in form update.
 
 Restoring a disk undoes later commits. Later releases stay, unless you add --with-pack.
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"strconv"
 	"strings"
 	"time"
 
@@ -64,13 +65,14 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&r.Reset, "reset", false, "drop --memory, --volume, --target and similar flags of earlier ships, which an update otherwise keeps")
 	addGrantFlags(f, &r.Grant)
 	addFenceFlags(f, &r.Fence)
+	addReachFlags(f, &r.Reach)
 	addSleepFlag(f, &r.Settings)
 	f.BoolVar(&r.NoRollback, "no-rollback", false, "keep a release that does not become ready, for debugging, instead of returning to the previous one")
 	f.DurationVar(&r.ReadyWithin, "ready-within", 0, "undo a release that is not ready after this time (default: 3m, or more if its last start or its health check needs it)")
 	o.wait.addDefaultFlags(f)
 	f.DurationVar(&o.hold, "hold", await.DefaultHold, "how long to wait for enough peers to store the pack, and for confidential guests to get their key")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships and other kits, and none only removes them (repeatable)")
-	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
+	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; only you and its hosts can read it (repeatable)")
 	f.StringArrayVar(&o.domains, "domain", nil, "own DNS name that leads to the app, as HOST[/PATH] with the options of DOMAIN; later ships keep it (repeatable)")
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
 	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
@@ -89,6 +91,20 @@ func addSleepFlag(f *pflag.FlagSet, s *ship.Settings) {
 	f.Func("sleep", "let a replica sleep after this `time` without work, such as 10m, until it is asked; or off", func(value string) error {
 		s.Sleep = new(idle.Seconds)
 		return s.Sleep.Set(value)
+	})
+}
+
+func addReachFlags(f *pflag.FlagSet, r *ship.Reach) {
+	f.BoolFunc("private", "keep the public ports closed, until --private=false (default: as before; true for a copy)", func(value string) error {
+		isPrivate, err := strconv.ParseBool(value)
+		if r.Private = &isPrivate; err != nil {
+			return errors.New("use true or false")
+		}
+		return nil
+	})
+	f.Func("network", "`list` of networks on which your other instances reach this one: names, default, project, project:NAME; or none (default: as before, or default)", func(value string) error {
+		r.Networks = append(r.Networks, strings.Split(value, ",")...)
+		return nil
 	})
 }
 

@@ -37,11 +37,11 @@ func rootHelp(root *cobra.Command) string {
 var shipFlagGroups = []struct{ title, flags string }{
 	{"Everyday flags", "name replicas memory cpus env public domain volume no-wait help"},
 	{"Command and access", "command entrypoint expose ssh-key"},
-	{"Secrets", "secret secret-env env-file site-password"},
+	{"Secrets", "secret secret-env env-file site-password seal-variables"},
 	{"Build", "file target build-arg build-secret no-cache pull platform verbose"},
 	{"Data", "disk ephemeral keep-disk new-disk drop-commits recreate replicate separate-data"},
 	{"Placement", "on leave-now region label voters sleep"},
-	{"Fence", "egress isolated lifetime"},
+	{"Fence", "egress isolated lifetime network private"},
 	{"Rollout", "wait ready-within no-rollback reset hold"},
 	{"Confidential instances", "confidential chip min-firmware plain-peer allow-simulated"},
 }

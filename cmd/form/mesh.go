@@ -167,7 +167,7 @@ func (a *app) registerDevice(ctx context.Context, c *client.Client, d ownDevice,
 	want := crdt.Device{Key: self, Name: name, MeshKey: stmt.Key(d.mesh.PublicKey())}
 	if d.delegated {
 		return usererr.Errorf(api.ExitNotAllowed, "this key is not the owner's, so it cannot register itself on the mesh").
-			Hint("ask the owner to run: {form key device add %s --mesh %x}", self, want.MeshKey[:])
+			Hint("ask the owner to run: {form key device add %s --may shell:APP --mesh %x}", self, want.MeshKey[:])
 	}
 	signer, err := a.openKey() // c may have connected with the device's key
 	if err != nil {

@@ -18,10 +18,18 @@ type hostInfo struct {
 }
 
 func (h *hostInfo) listWarnings() []string {
-	if _, warning := h.vms.Accel(); warning != "" && !h.cfg.Witness {
-		return append(slices.Clip(h.startWarnings), warning)
+	return slices.Concat(h.startWarnings, h.listEmulationWarnings())
+}
+
+func (d *formd) listEmulationWarnings() []string {
+	accel, warning := d.vms.Accel()
+	switch {
+	case warning == "" || d.cfg.Witness:
+		return nil
+	case accel == "tcg" && (d.terms.Policy.Any || d.terms.Policy.Public):
+		return []string{warning, "this node runs the apps of strangers, and QEMU promises no isolation without KVM; keep nothing else on this machine, or narrow --accept"}
 	}
-	return h.startWarnings
+	return []string{warning}
 }
 
 // Doctor checks the node for common problems.

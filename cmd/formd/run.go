@@ -355,13 +355,14 @@ func (d *formd) openVMs() error {
 			return err
 		}
 	}
+	c.IsOperator = d.isOperator
 	if c.Bridge = d.bridgeConfig(d.id.Full().Prefix4); c.Bridge != nil {
 		c.Bridge.Node = d.id.NodeKey().String()
 	}
 	if d.vms, err = fogvm.New(c); err != nil {
 		return bridgeProblem(err)
 	}
-	if _, warning := d.vms.Accel(); warning != "" && !d.cfg.Witness {
+	for _, warning := range d.listEmulationWarnings() {
 		fmt.Fprintln(d.stderr, "formd: "+warning) // listWarnings has it only while it applies
 	}
 	d.keys, err = guestkeys.New(guestkeys.Config{

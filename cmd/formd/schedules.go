@@ -23,7 +23,8 @@ import (
 func (d *formd) openJobs() (err error) {
 	log := d.log.With("part", "jobs")
 	d.jobs, err = runner.New(runner.Config{
-		Self: d.id.NodeKey(), Dir: d.dataPath("jobs"), List: d.newJobLister(), Find: d.findJobInstance, Now: d.now, Logger: log,
+		OpenValue: d.variables.OpenValue,
+		Self:      d.id.NodeKey(), Dir: d.dataPath("jobs"), List: d.newJobLister(), Find: d.findJobInstance, Now: d.now, Logger: log,
 		Dial: d.streams.Dialer(api.ProtoJobs),
 		Exec: func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error) {
 			c, err := d.vms.OpenExec(ctx, plan.VMID(instance, slot), req)

@@ -57,10 +57,12 @@ func (d *formd) bridgeConfig(mesh netip.Prefix) *fogvm.Bridge {
 	if d.cfg.VMNet != "bridge" || d.cfg.VMDriver != fogvm.DriverQEMU {
 		return nil
 	}
-	return &fogvm.Bridge{Name: d.cfg.Bridge, Mesh: mesh, Serves: func(owner string) bool {
-		k, err := stmt.ParseKey(owner)
-		return err == nil && d.terms.IsOperator(k)
-	}}
+	return &fogvm.Bridge{Name: d.cfg.Bridge, Mesh: mesh, Serves: d.isOperator}
+}
+
+func (d *formd) isOperator(owner string) bool {
+	k, err := stmt.ParseKey(owner)
+	return err == nil && d.terms.IsOperator(k)
 }
 
 // checkBridge refuses an unusable bridge before anything is created. The mesh prefix of an existing

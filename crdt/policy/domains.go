@@ -34,8 +34,11 @@ func WebPort(spec *crdt.Spec) int {
 	return 0
 }
 
-// DomainPort returns the port of the app that a rule leads to, or 0.
+// DomainPort returns the port of the app that a rule leads to, or 0. No rule leads to a private instance.
 func DomainPort(spec *crdt.Spec, r domain.Rule) int {
+	if spec.Private {
+		return 0
+	}
 	if r.Port != 0 || r.Redirect != "" {
 		return r.Port
 	}

@@ -1,7 +1,8 @@
 // Package policy decides who may talk with whom on the mesh. It is a pure function of the view.
 //
 //   - A device talks with its owner's replicas and nodes, as far as its scopes allow.
-//   - A replica talks with those devices, and with its owner's other replicas.
+//   - A replica talks with those devices, with the other replicas of its instance, and with those of its owner's
+//     instances that share a network with it.
 //   - A node's own station talks with its operators' devices, and with the nodes of the same
 //     operator.
 //
@@ -134,8 +135,8 @@ func findDevice(devices []crdt.Device, key stmt.Key) crdt.Device {
 	return devices[slices.IndexFunc(devices, func(d crdt.Device) bool { return d.Key == key })]
 }
 
-// OfReplica returns the peers of the replica that node runs: the devices that may reach it, its owner's other
-// replicas, and their next VMs. It returns nil if the replica's claim does not count.
+// OfReplica returns the peers of the replica that node runs: the devices that may reach it, the other
+// replicas on its networks, and their next VMs. It returns nil if the replica's claim does not count.
 func OfReplica(s State, owner stmt.Key, instance string, slot int, node stmt.Key) []Party {
 	return PartiesOf(s, owner).OfReplica(instance, slot, node)
 }
@@ -144,12 +145,17 @@ func OfReplica(s State, owner stmt.Key, instance string, slot int, node stmt.Key
 type Parties struct {
 	present, withNext []Party
 	devices           []crdt.Device
+	networks          map[string][]string // by instance
 }
 
 // PartiesOf reads an owner's parties.
 func PartiesOf(s State, owner stmt.Key) Parties {
 	all := ownerParties(s, owner)
-	return Parties{all, withNextVMs(s, owner, slices.Clone(all)), s.Devices(owner)}
+	networks := map[string][]string{}
+	for _, spec := range s.InstancesOf(owner) {
+		networks[spec.ID] = NetworksOf(&spec)
+	}
+	return Parties{all, withNextVMs(s, owner, slices.Clone(all)), s.Devices(owner), networks}
 }
 
 // OfReplica is the function [OfReplica] for this owner.
@@ -162,7 +168,10 @@ func (all Parties) OfReplica(instance string, slot int, node stmt.Key) []Party {
 		return nil
 	}
 	return limitPeers(slices.DeleteFunc(slices.Clone(all.withNext), func(p Party) bool {
-		return self(p) || !p.Device.IsZero() && !findDevice(all.devices, p.Device).MayReachPorts(all.present[at].Name)
+		if !p.Device.IsZero() {
+			return !findDevice(all.devices, p.Device).MayReachPorts(all.present[at].Name)
+		}
+		return self(p) || p.Instance != instance && !shareNetwork(all.networks[instance], all.networks[p.Instance])
 	}))
 }
 

@@ -66,14 +66,31 @@ func ServedAs(spec *crdt.Spec, p Port) Port {
 	return p
 }
 
-// PublicPorts returns an instance's public ports in the spec's order, without duplicates.
+// PublicPorts returns an instance's public ports in the spec's order, without duplicates. A private instance has none.
 func PublicPorts(spec *crdt.Spec) (out []Port) {
+	if spec.Private {
+		return nil
+	}
 	for _, word := range spec.Expose[:min(len(spec.Expose), maxExposed)] {
 		if p, ok := ParsePort(word); ok && p.Public && !slices.Contains(out, p) {
 			out = append(out, p)
 		}
 	}
 	return out
+}
+
+// ShownPorts returns Spec.Expose as it takes effect.
+func ShownPorts(spec *crdt.Spec) []string {
+	if !spec.Private {
+		return spec.Expose
+	}
+	var words []string
+	for _, word := range spec.Expose {
+		if p, ok := ParsePort(word); ok {
+			words = append(words, Port{Number: p.Number, Proto: p.Proto}.String())
+		}
+	}
+	return words
 }
 
 // IsPublic reports whether a port of an instance is public.

@@ -26,6 +26,7 @@ import (
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/idle"
+	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -255,6 +256,9 @@ func (r *Reconciler) completeVM(vm *vmDefinition, s *crdt.Spec, v plan.VM) {
 		vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.formerSecrets(v.Instance)
 	default:
 		vm.Secrets, vm.AwaitSecrets = r.cfg.Vault.Secrets(v.Instance)
+	}
+	if at := slices.IndexFunc(vm.Secrets, func(s guestwire.Secret) bool { return s.Name == sitepass.SecretName }); at >= 0 {
+		vm.Secrets[at].Value = []byte{} // only the host checks it, and the app could test guesses against its hash
 	}
 }
 

@@ -317,7 +317,7 @@ func (a *Author) nextStatement(d *document, old, now *Spec, before, ops []Op) (s
 	case errors.Is(notOwner, ErrRevokedKey) && !isDelegate:
 		return st, b, notOwner
 	case notOwner != nil && (changesContract(ops) || !slices.Equal(delegates, old.Delegates)):
-		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the fence, the domains or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
+		return st, b, refuseKey(ErrNotOwner, "a change of hosts, delegates, voters, the partition contract, the grant, the fence, the networks, the domains, the privacy or the public chain, or a takeover, needs the owner's key, and %s is a limited key", stmt.KeyOf(a.key))
 	case notOwner != nil && (mustReroot || isOverruled || d.bytes > MaxDocBytes):
 		return st, b, refuseKey(ErrNotOwner, "the instance takes no such change from a limited key until its owner has changed it again, so this needs the owner's key")
 	case notOwner != nil && !isDelegate:

@@ -68,6 +68,10 @@ type Spec struct {
 	PublicChain bool
 	// Domains are the rules of the owner's own DNS names; see internal/protocol/domain. They are no part of a release.
 	Domains []string
+	// Private keeps the public ports of Expose from the ingress, as for a copy. Only the owner changes it.
+	Private bool `json:",omitzero"`
+	// Networks decide which of the owner's instances are peers on the mesh; see crdt/policy. Only the owner changes them.
+	Networks []string `json:",omitempty"`
 	// Grant is nil unless the instance is confidential; but see IsConfidential.
 	Grant *Grant
 	// Fence limits the guests; set it with SetFence. Only the owner changes it. A View adds the membership's fence.
@@ -310,6 +314,6 @@ func (s *Spec) clone() Spec {
 	c.Voters, c.Restores, c.HeldFor = slices.Clone(s.Voters), maps.Clone(s.Restores), slices.Clone(s.HeldFor)
 	c.Moves, c.Takeovers, c.Jobs = maps.Clone(s.Moves), maps.Clone(s.Takeovers), maps.Clone(s.Jobs)
 	c.Domains, c.Needs, c.KitKeys = slices.Clone(s.Domains), slices.Clone(s.Needs), slices.Clone(s.KitKeys)
-	c.Build = slices.Clone(s.Build)
+	c.Build, c.Networks = slices.Clone(s.Build), slices.Clone(s.Networks)
 	return c
 }

@@ -82,6 +82,7 @@ func changesContract(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
 		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm || strings.HasPrefix(op.Key, prefixTakeover) ||
 			op.Key == keyOperators || op.Key == keyLeaving || op.Key == keyAnyHost || op.Key == prefixLabel+HostsLabel || op.Key == keyPublicChain ||
+			op.Key == keyPrivate || op.Key == keyNetworks ||
 			op.Key == keyGrant || op.Key == keyDomains || op.Key == keyFence || op.Key == prefixLabel+fence.Label || op.Key == keyOlderLabel || op.Key == keyTurns
 	})
 }

@@ -53,6 +53,8 @@ const (
 	guardSSH
 	guardCopies
 	guardGrant
+	guardPrivate
+	guardNetworks
 )
 
 var guards = [...]guard{
@@ -96,6 +98,14 @@ var guards = [...]guard{
 		text: func(s *Spec) []byte { return fmt.Appendf(nil, "%s %d", s.Replicate, s.Copies) },
 	},
 	guardGrant: {copyTo: copyGrantRule, text: encodeGrantRule},
+	guardPrivate: {
+		copyTo: func(to, from *Spec) { to.Private = from.Private },
+		text:   func(s *Spec) []byte { return []byte{byteOf(s.Private)} },
+	},
+	guardNetworks: {
+		copyTo: func(to, from *Spec) { to.Networks = from.Networks },
+		text:   func(s *Spec) []byte { return []byte(strings.Join(s.Networks, "\n")) },
+	},
 }
 
 func byteOf(b bool) byte {

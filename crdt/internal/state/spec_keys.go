@@ -33,6 +33,8 @@ const (
 	keyOperators   = "operators"
 	keyAnyHost     = "anyhost"
 	keyPublicChain = "publicchain"
+	keyPrivate     = "private"
+	keyNetworks    = "networks"
 	keyDomains     = "domains"
 	keyLeaving     = "leaving"
 	keyPackProofs  = "proofs"
@@ -144,6 +146,11 @@ func (s *Spec) readValue(k string, raw []byte) bool {
 	case keyPublicChain:
 		s.PublicChain = string(raw) == cborTrue
 		return s.PublicChain
+	case keyPrivate:
+		s.Private = string(raw) == cborTrue
+		return s.Private
+	case keyNetworks:
+		return setIfValid(&s.Networks, raw, readTexts, anyValue)
 	case keyJobsPaused:
 		s.JobsPaused = string(raw) == cborTrue
 		return s.JobsPaused
@@ -267,6 +274,8 @@ func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	diffList(&d, keyOperators, old.Operators, s.Operators)
 	diffValue(&d, keyAnyHost, old.AnyHost, s.AnyHost)
 	diffValue(&d, keyPublicChain, old.PublicChain, s.PublicChain)
+	diffValue(&d, keyPrivate, old.Private, s.Private)
+	diffList(&d, keyNetworks, old.Networks, s.Networks)
 	d.diffGrant(old.Grant, s.Grant)
 	d.diffFence(old, s)
 	diffList(&d, keyDomains, old.Domains, s.Domains)

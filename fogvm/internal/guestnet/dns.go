@@ -25,6 +25,7 @@ type resolver struct {
 	slots    chan struct{}
 	admit    func(context.Context) error // waits until the guest may send another query; nil: at once
 	reaches6 func(context.Context, netip.Addr) bool
+	hides    func(netip.Addr) bool // nil: no address
 	fence    *Fence
 	// Queries for meshZone are refused, because the guest answers them itself. musl asks all its
 	// servers at once and accepts the first NXDOMAIN, but ignores REFUSED. nil: no mesh.
@@ -62,7 +63,7 @@ func (r *resolver) serveQuery(w dns.ResponseWriter, q *dns.Msg, size int) {
 	defer func() { <-r.slots }()
 	ctx, cancel := context.WithTimeout(r.ctx, queryTimeout)
 	defer cancel()
-	m := r.answerQuery(ctx, q)
+	m := r.hideLAN(q, r.answerQuery(ctx, q))
 	r.fence.rememberAnswer(m)
 	m.RecursionAvailable = true
 	if opt := q.IsEdns0(); opt != nil {

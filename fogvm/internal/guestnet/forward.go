@@ -38,19 +38,20 @@ func limitsFor(memory uint64) forwardLimits {
 // forwarder proxies the guest's outgoing connections through the host, if their destination is
 // allowed. It is safe for concurrent use.
 type forwarder struct {
-	limits  forwardLimits
-	allowed []netip.Prefix      // in addition to the public internet
-	public  func() []netip.Addr // see Config.Public
-	fence   *Fence
-	log     *slog.Logger
-	shaper  shaper
-	buffers bufferGuard
-	onFlow  func(Flow)         // may be nil
-	onLimit func(limit string) // may be nil
-	dial    func(ctx context.Context, network, address string) (net.Conn, error)
-	host    func() ([]netip.Prefix, error)
-	ctx     context.Context // ends all connections
-	end     context.CancelFunc
+	limits   forwardLimits
+	allowed  []netip.Prefix // in addition to the public internet
+	hidesLAN bool
+	public   func() []netip.Addr // see Config.Public
+	fence    *Fence
+	log      *slog.Logger
+	shaper   shaper
+	buffers  bufferGuard
+	onFlow   func(Flow)         // may be nil
+	onLimit  func(limit string) // may be nil
+	dial     func(ctx context.Context, network, address string) (net.Conn, error)
+	host     func() ([]netip.Prefix, error)
+	ctx      context.Context // ends all connections
+	end      context.CancelFunc
 
 	tcpSlots, udpSlots chan struct{} // semaphores: one slot per open connection
 
@@ -59,7 +60,7 @@ type forwarder struct {
 
 func newForwarder(limits forwardLimits, cfg Config) *forwarder {
 	ctx, cancel := context.WithCancel(context.Background())
-	f := &forwarder{limits: limits, allowed: cfg.Egress, public: cfg.Public, fence: cmp.Or(cfg.Fence, new(Fence)),
+	f := &forwarder{limits: limits, allowed: cfg.Egress, hidesLAN: cfg.HidesLAN, public: cfg.Public, fence: cmp.Or(cfg.Fence, new(Fence)),
 		log: cfg.Logger, onFlow: cfg.OnFlow, onLimit: cfg.OnLimit, dial: dialFromHost, host: hostNetworks, ctx: ctx, end: cancel,
 		tcpSlots: make(chan struct{}, limits.tcp), udpSlots: make(chan struct{}, limits.udp)}
 	f.shaper.set(cfg.Limits)

@@ -54,6 +54,8 @@ const gatewayMAC = guestwire.GatewayMAC
 type Config struct {
 	// Egress lists the networks that the guest may reach in addition to the public internet.
 	Egress []netip.Prefix `json:"egress,omitempty"`
+	// HidesLAN makes the names and addresses of the private networks outside Egress unknown to the guest's DNS.
+	HidesLAN bool `json:"hides_lan,omitempty"`
 	// Public, unless nil, returns the addresses of the host that no interface has.
 	Public func() []netip.Addr `json:"-"`
 	// Fence, unless nil, narrows what the guest may reach.
@@ -136,6 +138,7 @@ func (n *Network) startServers(gateway netip.Addr, subnet netip.Prefix) error {
 	}
 	n.names = newResolver(n.forward.ctx)
 	n.names.admit, n.names.reaches6, n.names.fence = n.forward.admit, n.forward.reachesIPv6, n.forward.fence
+	n.names.hides = n.forward.hidesAddress
 	names := []*dns.Server{
 		{PacketConn: throttledPacketConn{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.serveUDP)},
 		{Listener: netutil.LimitListener(listener, maxQueries), Handler: dns.HandlerFunc(n.names.serveTCP)},

@@ -39,6 +39,8 @@ type Spec struct {
 	PublicAddresses []netip.Addr `json:"public_addresses,omitempty"`
 	// Limits apply until the Manager sends others; nil: none.
 	Limits *limits.Limits `json:"limits,omitempty"`
+	// HidesLAN is guestnet.Config.HidesLAN.
+	HidesLAN bool `json:"hides_lan,omitempty"`
 	// Bridge is the guest's second network card; nil: it has none.
 	Bridge *guestnet.Card `json:"bridge,omitempty"`
 	// Beside is a random text if the VM started as a VM.Next, and else empty. The run directory of such

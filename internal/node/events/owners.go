@@ -188,6 +188,8 @@ func specChanges(was, is crdt.Spec) string {
 	changed(was.MemoryBytes != is.MemoryBytes, "%s of memory (was %s)", config.Size(is.MemoryBytes), config.Size(was.MemoryBytes))
 	changed(was.DiskBytes != is.DiskBytes, "%s of disk (was %s)", config.Size(is.DiskBytes), config.Size(was.DiskBytes))
 	changed(!maps.Equal(was.Env, is.Env), "its environment")
+	changed(!slices.Equal(was.Networks, is.Networks), "its networks")
+	changed(was.Private != is.Private, "whether it is private")
 	changed(!slices.Equal(was.SSHKeys, is.SSHKeys), "its SSH keys")
 	changed(!slices.Equal(was.Expose, is.Expose), "its ports")
 	for _, slot := range slices.Sorted(maps.Keys(is.Restores)) {

@@ -49,6 +49,8 @@ func (b *builder) admitDomain(c *claim) (state, reason string) {
 	switch {
 	case slices.ContainsFunc(strings.Split(host, "."), func(l string) bool { _, isKey := names.ParseLabel(l); return isKey }):
 		return api.SiteRefused, "only the ingress gives out names that contain an owner's key"
+	case c.spec.Private:
+		return api.SiteRefused, "the instance is private"
 	case c.rule.Redirect == "" && policy.DomainPort(c.spec, c.rule) == 0:
 		return api.SiteRefused, "the instance has no web port, and the domain names no port"
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -145,7 +146,7 @@ func (s *Store) OpenValue(v variable.Sealed) (string, error) {
 	k, has := s.keys[v.Instance][v.ID()]
 	s.mu.Unlock()
 	if !has {
-		return "", fmt.Errorf("this node lacks the key of the variable %.80q", v.Name)
+		return "", fmt.Errorf("this node lacks the key of the sealed value %.80q", v.Name)
 	}
 	return v.Open(k.key)
 }
@@ -158,13 +159,18 @@ func listStartable(spec *crdt.Spec) (current, previous []variable.Sealed) {
 	return variable.ListSealed(spec.ID, spec.Env), variable.ListSealed(spec.ID, spec.Fallback.Env)
 }
 
-// listNeeded adds those of the recorded releases, to which a limited key may return.
+// listCommands returns those of its jobs. A VM starts without them.
+func listCommands(spec *crdt.Spec) []variable.Sealed {
+	return append(jobspec.ListSealed(spec.ID, spec.Jobs), jobspec.ListSealed(spec.ID, spec.Fallback.Jobs)...)
+}
+
+// listNeeded returns all of these, and those of the recorded releases, to which a limited key may return.
 func listNeeded(v *crdt.View, spec *crdt.Spec) []variable.Sealed {
 	current, previous := listStartable(spec)
-	all := slices.Concat(current, previous)
+	all := slices.Concat(current, previous, listCommands(spec))
 	if !spec.IsConfidential() {
 		for _, r := range v.Records(spec.Owner, spec.ID) {
-			all = append(all, variable.ListSealed(spec.ID, r.Spec.Env)...)
+			all = slices.Concat(all, variable.ListSealed(spec.ID, r.Spec.Env), jobspec.ListSealed(spec.ID, r.Spec.Jobs))
 		}
 	}
 	return lists.Unique(all)
@@ -187,7 +193,8 @@ func (s *Store) Want(w plan.World, served []string) map[string]string {
 			continue
 		}
 		f := cmp.Or(s.fetches[spec.ID], &fetch{})
-		if wanted[spec.ID] = f; f.update(spec, len(current)+len(previous) > 0, func() []stmt.Key { return listSources(w, spec, s.self) }) {
+		isUrgent := len(current)+len(previous)+len(s.listMissing(listCommands(spec))) > 0
+		if wanted[spec.ID] = f; f.update(spec, isUrgent, func() []stmt.Key { return listSources(w, spec, s.self) }) {
 			wakeup.Send(s.wake)
 		}
 		switch {

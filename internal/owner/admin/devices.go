@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -37,6 +38,21 @@ func SetDevice(ctx context.Context, c *client.Client, d crdt.Device) error {
 		return err
 	}
 	return signDevice(ctx, c, au, d)
+}
+
+// NoteDeviceTicket tells how a device connects, and returns its ticket. One with an invite would let the device become
+// an owner of its own, and so outlast its removal.
+func NoteDeviceTicket(ctx context.Context, c *client.Client) (string, error) {
+	owner, err := c.Owner()
+	if err != nil {
+		return "", err
+	}
+	t, err := AddressTicket(ctx, c)
+	if err != nil {
+		return "", fmt.Errorf("the device is listed, but has no ticket yet: %w", err)
+	}
+	progress.Note(ctx, client.KindMembers, "set these on the device; the ticket has only addresses, and admits nobody:\nFORM_OWNER=%s\nFORM_TICKET=%s", owner, t)
+	return t.String(), nil
 }
 
 // Devices lists the keys that act for the owner.
@@ -140,7 +156,11 @@ func RemoveDevice(ctx context.Context, c *client.Client, key stmt.Key) (instance
 	if len(ids) > 0 {
 		progress.Note(ctx, client.KindMembers, "the key is no longer a delegate of %s", strings.Join(names, ", "))
 	}
-	return ids, nil
+	members, err := c.API().Members(ctx)
+	if slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == key && !m.Removed }) {
+		progress.Note(ctx, client.KindMembers, "the key has also joined as an owner of its own, which reads nothing of yours\nhint: the founder ends that too: {form member rm %s}", key)
+	}
+	return ids, err
 }
 
 // LogsInByExec reports whether the caller is a limited key that may run commands in an instance whose SSH

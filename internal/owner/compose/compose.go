@@ -123,6 +123,7 @@ type Service struct {
 	staysPublic bool                 // neither the file nor a flag makes it public
 	isUndecided bool                 // neither says whether it is public
 
+	networks  []string // see ListNetworks
 	udpPorts  []Port
 	publicTCP []Port // a Target of 0 stands for the first port
 

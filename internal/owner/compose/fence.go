@@ -22,14 +22,7 @@ func (t *translator) translateFence(s *Service, values map[string]any) {
 			t.addFinding(Refusal, s.key(extension, name), "%v", err)
 		}
 	}
-	owner := s.config
-	for range t.all { // network_mode may lead in a circle
-		other, shares := t.all[t.findContainer(owner.NetworkMode)]
-		if !shares {
-			break
-		}
-		owner = other
-	}
+	owner := t.findNetworkOwner(s)
 	s.isInternal = len(owner.Networks) > 0 && !slices.ContainsFunc(sortedKeys(owner.Networks), func(name string) bool { return !t.project.Networks[name].Internal })
 }
 

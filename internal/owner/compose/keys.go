@@ -69,10 +69,10 @@ var keyRules = func() map[string]keyRule {
 	note(s+".build", "cache_from cache_to provenance sbom isolation network shm_size ulimits platforms",
 		"form builds for the architecture of the swarm's nodes, with its own sandbox and cache")
 	note(s+".build.secrets", "uid gid mode", "set it in RUN --mount")
-	const oneNetwork = "all your instances share one private network"
+	const oneNetwork = "all services of the project share one private network"
 	note(s+".networks", "driver_opts gw_priority interface_name priority use_service_name_alias", oneNetwork)
 	note("networks", "driver driver_opts ipam attachable enable_ipv4 enable_ipv6", oneNetwork)
-	note("networks", "external", oneNetwork+"; a service of another project has the name PROJECT-SERVICE")
+	note("networks", "external", "the service reaches the instances on that network; a service of another project has the name PROJECT-SERVICE")
 
 	warn(s, "mac_address networks.ipv4_address networks.ipv6_address networks.link_local_ips networks.mac_address",
 		"the swarm assigns addresses; use the service's name")
@@ -85,7 +85,7 @@ var keyRules = func() map[string]keyRule {
 	refuse(s, "pid net", "a service cannot see the processes of a host or of another service; remove the key")
 	refuse(s, "use_api_socket provider models credential_spec volume_driver", "needs Docker itself; remove the key")
 	refuse(s, "pre_start post_start", "only the hook pre_stop is supported; move the command into the entrypoint or into a service of its own")
-	refuse(s, "external_links", "no container of Docker can be reached; remove the key, and use PROJECT-SERVICE for a service of another project")
+	refuse(s, "external_links", "no container of Docker can be reached; remove the key; to reach another project, share an external network with it, and use the name PROJECT-SERVICE")
 	refuse(s, "dockerfile", "move it below build")
 	refuse(s, "volumes.image", "images cannot be mounted; use COPY --from in a Dockerfile")
 	refuse(s+".build", "entitlements privileged", "builds have no privileges; remove the key")

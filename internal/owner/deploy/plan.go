@@ -471,6 +471,7 @@ func (d *Plan) makeShipRequest(s *service, r *compose.Release) (w ship.Request, 
 	w = ship.Request{Name: s.Instance, Instance: s.old.ID, New: s.old.ID == "", NoRollback: d.request.NoRollback || s.Job, ReadyWithin: d.request.ReadyWithin}
 	w.Replicas, w.SeparateData, w.On, w.Starts = s.Replicas, d.request.SeparateData, d.request.On, true
 	w.Project, w.BuildsOn, w.Renames, w.DropCommits = d.origin, &s.old.Spec, d.newNames[s.old.ID] != "", d.request.DropCommits
+	w.FileNetworks = s.ListNetworks()
 	w.Domains = owndomain.Edit{File: r.Domains, HasFile: true, Rewritten: d.listRewritten()}
 	if len(r.Run.Volumes) > 0 || r.Run.Replicate.IsOn() || s.old.Replicate != "" || !r.Run.IsEphemeral() {
 		w.Replicate = d.request.Replicate

@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
@@ -28,14 +29,15 @@ import (
 // follows the service's start there, so a failed release takes no visitors away, and no job runs twice.
 type transfer struct {
 	origin
+	client         *client.Client
 	source, target *crdt.Spec       // the same after a rename within a VM
 	pack           *store.RunConfig // of target
 	moved          []string         // for people
 }
 
 // moveAdditions changes two of specs, whose keys are the instances' names.
-func (s *service) moveAdditions(ctx context.Context, o origin, specs map[string]*crdt.Spec) (moved []string, err error) {
-	t := transfer{origin: o, source: specs[o.from.Name], target: specs[s.Instance], pack: &s.plan.Root.Run}
+func (s *service) moveAdditions(ctx context.Context, c *client.Client, o origin, specs map[string]*crdt.Spec) (moved []string, err error) {
+	t := transfer{origin: o, client: c, source: specs[o.from.Name], target: specs[s.Instance], pack: &s.plan.Root.Run}
 	if t.source == nil || t.target == nil {
 		return nil, usererr.Errorf(api.ExitFailed, "another command has deleted %s or %s in the meantime", o.from.Name, s.Instance).Hint("run {form up} again")
 	}
@@ -123,11 +125,14 @@ func pinDomains(old crdt.Spec, pack *store.RunConfig) (pinned []domain.Rule) {
 }
 
 func (t *transfer) moveJobs() error {
-	all, isPaused := t.source.Jobs, t.source.JobsPaused
+	all, isPaused := variables.Reveal(t.client, *t.source).Jobs, t.source.JobsPaused
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		j, newName := all[name], name
 		if j.FromPack || cmp.Or(j.Service, t.from.service) != t.was {
 			continue
+		}
+		if _, isSealed := jobspec.FindSealed("", j.Command); isSealed && t.source != t.target {
+			return t.refuse("the job "+name, "only the owner's key can read its command").Hint("run {form up} once with that key")
 		}
 		if j.Service != "" {
 			newName = strings.TrimPrefix(name, jobspec.NameInService(t.was, ""))
@@ -139,7 +144,7 @@ func (t *transfer) moveJobs() error {
 		delete(left, name)
 		jobspec.Replace(t.source, left)
 
-		has, isTaken := t.target.Jobs[newName]
+		has, isTaken := variables.Reveal(t.client, *t.target).Jobs[newName]
 		has.Added = j.Added
 		if isTaken && !has.Equal(j) || !stmt.IsLabel(newName) {
 			return t.refuse("the job "+name, "the name "+newName+" is taken or too long").Hint("add it under another name, and run: {form jobs rm %s %s}", t.source.Name, name)
@@ -170,10 +175,10 @@ func (d *Plan) planTransfers(ctx context.Context) error {
 	}
 	for _, s := range d.services {
 		for _, o := range s.origins {
-			_, err := s.moveAdditions(ctx, o, specs)
+			_, err := s.moveAdditions(ctx, d.client, o, specs)
 			if err == nil {
 				err = ship.CheckRights(ctx, d.client, "move the domains and jobs of "+o.from.Name, o.from.Name, func(au *crdt.Author) error {
-					_, _, err := s.signTransfer(ctx, au, o)
+					_, _, err := s.signTransfer(ctx, d.client, au, o)
 					return err
 				})
 			}
@@ -228,19 +233,24 @@ func (d *Plan) planEnd(i projectInstance) {
 }
 
 // signTransfer signs the target first, so that no domain lacks an instance.
-func (s *service) signTransfer(ctx context.Context, au *crdt.Author, o origin) (raws [][]byte, moved []string, err error) {
+func (s *service) signTransfer(ctx context.Context, c *client.Client, au *crdt.Author, o origin) (raws [][]byte, moved []string, err error) {
 	specs := map[string]*crdt.Spec{}
 	for _, id := range []string{s.id, o.from.ID} {
 		if spec, ok := client.FindSpec(au, id); ok {
 			specs[spec.Name] = &spec
 		}
 	}
-	if moved, err = s.moveAdditions(ctx, o, specs); err != nil {
+	if moved, err = s.moveAdditions(ctx, c, o, specs); err != nil {
 		return nil, nil, err
 	}
 	for _, next := range []*crdt.Spec{specs[s.Instance], specs[o.from.Name]} {
+		sealer, err := variables.NewSealer(c, next.ID, next)
+		if err != nil {
+			return nil, nil, err
+		}
 		signed, err := au.Set(next.ID, func(spec *crdt.Spec) {
-			spec.Domains, spec.Jobs, spec.JobsPaused, spec.Labels = next.Domains, next.Jobs, next.JobsPaused, next.Labels
+			spec.Jobs = sealer.SealJobs(next.Jobs, spec.Jobs, false)
+			spec.Domains, spec.JobsPaused, spec.Labels = next.Domains, next.JobsPaused, next.Labels
 		})
 		if err != nil {
 			return nil, nil, err
@@ -260,7 +270,10 @@ func (d *Plan) runTransfers(ctx context.Context, s *service, fromFormer bool) er
 		if err != nil {
 			return err
 		}
-		raws, moved, err := s.signTransfer(ctx, au, o)
+		raws, moved, err := s.signTransfer(ctx, d.client, au, o)
+		if target, _ := client.FindSpec(au, s.id); err == nil && len(raws) > 0 {
+			err = variables.Deliver(ctx, d.client, crdt.Spec{ID: s.id, Env: target.Env, Pack: target.Pack}, target)
+		}
 		if err == nil && len(raws) > 0 {
 			if _, err = d.client.API().Submit(ctx, raws); err == nil {
 				err = cmp.Or(d.client.LearnSigned(ctx, au, s.id), d.client.LearnSigned(ctx, au, o.from.ID))

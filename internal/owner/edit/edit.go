@@ -211,6 +211,9 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 		if id != "" && e.Verb != VerbRollback { // an earlier release keeps the plain values that an older form gave it
 			s.Env = sealer.Seal(s.Env, before.Env, func(name string) bool { return !st.hasValue(name, s.Env[name]) })
 		}
+		if id != "" {
+			s.Jobs = sealer.SealJobs(s.Jobs, before.Jobs, false)
+		}
 		if !e.IsPlanned {
 			st.chooseFallback(ctx, s, e)
 			KeepFormerDomains(c, &before, s)
@@ -234,8 +237,8 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 	switch name := cmp.Or(st.Instance.Name, after.Name); {
 	case err == nil:
 		after, _ = client.FindSpec(st.Author, id)
-	case len(variable.ListSealed(id, after.Env)) > 0 && isTooLarge(err):
-		err = usererr.Errorf(api.ExitUsage, "the settings of %s do not fit with its sealed variables: %w", name, err).Hint(UseEnvFile)
+	case len(variable.ListSealed(id, after.Env))+len(after.Jobs) > 0 && isTooLarge(err):
+		err = usererr.Errorf(api.ExitUsage, "the settings of %s do not fit with its sealed variables and jobs: %w", name, err).Hint(UseEnvFile)
 	case e.IsPlanned:
 		err = client.ExplainSignError("sign "+name, name, err)
 	case errors.Is(err, crdt.ErrNotOwner) && after.Grant.String() != before.Grant.String():

@@ -8,10 +8,12 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
@@ -42,9 +44,16 @@ func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before
 	return e
 }
 
-// isNewRelease reports whether after differs from both the latest release and the one that serves.
+// NarrowsReach reports whether after closes public ports or leaves the default network. An older node ignores both.
+func NarrowsReach(before, after crdt.Spec) bool {
+	isOnDefault := func(s crdt.Spec) bool { return slices.Contains(policy.NetworksOf(&s), policy.DefaultNetwork) }
+	return after.Private && !before.Private || isOnDefault(before) && !isOnDefault(after)
+}
+
+// isNewRelease reports whether after differs from both the latest release and the one that serves, or otherwise needs this version.
 func isNewRelease(i api.Instance, before, after crdt.Spec) bool {
-	return before.ID == "" || changesRelease(before, after) && changesRelease(FindServingRelease(i, before).Spec, after)
+	sealsJobs := len(jobspec.ListSealed("", before.Jobs)) == 0 && len(jobspec.ListSealed("", after.Jobs)) > 0
+	return before.ID == "" || sealsJobs || NarrowsReach(before, after) || changesRelease(before, after) && changesRelease(FindServingRelease(i, before).Spec, after)
 }
 
 // changesRelease reports whether to has other files, variables or settings than from. The disk and its size do not

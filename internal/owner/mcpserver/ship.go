@@ -247,6 +247,15 @@ func (s *Server) ship(ctx context.Context, c *client.Client, in shipInput) (outc
 
 // prepareBuild is ship.PrepareBuildOn, and keeps the -f of an earlier ship within the server's folder.
 func (s *Server) prepareBuild(ctx context.Context, c *client.Client, r *ship.Request, build *packer.Request) error {
+	owner, err := c.Owner()
+	if err != nil {
+		return err
+	}
+	members, err := c.API().Members(ctx)
+	if err != nil {
+		return err
+	}
+	build.Site.Fenced = slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == owner && m.Fence.Egress != "" })
 	if err := ship.PrepareBuildOn(ctx, c, r, build); err != nil || build.File == "" {
 		return err
 	}

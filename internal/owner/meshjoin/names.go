@@ -62,11 +62,18 @@ func shareNames(all []Name, others []Status) (kept, withheld []Name, contested [
 	return kept, withheld, contested
 }
 
-func hostsLines(all []Name) (lines []string) {
-	for _, n := range all {
+// nowhere is an address to which every connection fails at once.
+var nowhere = netip.MustParseAddr("255.255.255.255")
+
+// hostsLines also lists the withheld names. A lookup would otherwise tell them to the machine's name servers.
+func hostsLines(kept, withheld []Name) (lines []string) {
+	for _, n := range kept {
 		for _, a := range n.Addresses {
 			lines = append(lines, a.String()+" "+n.Name)
 		}
+	}
+	for _, n := range withheld {
+		lines = append(lines, nowhere.String()+" "+n.Name)
 	}
 	return lines
 }

@@ -27,11 +27,12 @@ type resolver struct {
 	checked time.Time
 }
 
-// sync publishes the names. A resolver service cannot tell two servers of one zone apart, so an
+// sync publishes the names, which hosts has as lines of /etc/hosts.
+// A resolver service cannot tell two servers of one zone apart, so an
 // interface that shares its zone with an earlier one uses /etc/hosts. So does one that must withhold a contested name.
-func (r *resolver) sync(ctx context.Context, all []Name, sharesZone bool) {
+func (r *resolver) sync(ctx context.Context, hosts []string, sharesZone bool) {
 	if r.by == hostsFile {
-		if err := markedFile(hostsFile).Set(r.want.Interface, hostsLines(all)); err != nil {
+		if err := markedFile(hostsFile).Set(r.want.Interface, hosts); err != nil {
 			r.by, r.problem = "", err.Error()
 		}
 	}
@@ -43,7 +44,7 @@ func (r *resolver) sync(ctx context.Context, all []Name, sharesZone bool) {
 	if !mustMove && r.by != "" && r.probe.verify(ctx) == nil {
 		return
 	}
-	by, err := r.configure(ctx, all, sharesZone)
+	by, err := r.configure(ctx, hosts, sharesZone)
 	if err == nil {
 		r.by, r.problem = by, ""
 		r.log.Info("mesh names are resolved", "by", by)
@@ -55,7 +56,7 @@ func (r *resolver) sync(ctx context.Context, all []Name, sharesZone bool) {
 }
 
 // configure keeps the first method with which a lookup succeeds.
-func (r *resolver) configure(ctx context.Context, all []Name, sharesZone bool) (by string, err error) {
+func (r *resolver) configure(ctx context.Context, hosts []string, sharesZone bool) (by string, err error) {
 	if !splitdns.SameNetworkAsInit() {
 		return "", errOtherNamespace
 	}
@@ -71,7 +72,7 @@ func (r *resolver) configure(ctx context.Context, all []Name, sharesZone bool) (
 		}
 		r.log.Info("no resolver service takes the mesh names; using "+hostsFile, "why", err)
 	}
-	if err := markedFile(hostsFile).Set(r.want.Interface, hostsLines(all)); err != nil {
+	if err := markedFile(hostsFile).Set(r.want.Interface, hosts); err != nil {
 		return "", err
 	}
 	if r.probe.verify(ctx) != nil {

@@ -96,6 +96,8 @@ func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text 
 			advice.Textf("to seal them, which restarts the app: {form update %s --seal-variables}", i.Name),
 			advice.Textf("members may have read the present values, so change each password among them: {form update %s --env NAME=VALUE}", i.Name),
 		}
+	case attention.OpenProject:
+		text = status.SeparateRemedy(i)
 	case attention.OutdatedBase:
 		text = status.UpgradeRemedy(i)
 	case attention.CertificateDue, attention.CertificateExpired:
@@ -132,6 +134,8 @@ func (a adviser) adviseOnNode(f attention.Finding) []advice.Text {
 	switch f.Kind {
 	case attention.StateAwaited, attention.StateLost:
 		return adviseOnStateLog(f.Kind)
+	case attention.NodeOlder:
+		return []advice.Text{advice.Textf("to upgrade all servers: {form node upgrade}")}
 	case attention.NodeTwin:
 		return []advice.Text{advice.Plain(api.TwinFix), status}
 	case attention.NodeLacksMemory:

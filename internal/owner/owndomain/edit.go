@@ -73,6 +73,11 @@ func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]st
 	for _, r := range e.Set {
 		spec.Domains = policy.ForgetFormerDomain(spec.Domains, r.Address())
 	}
+	if named := slices.Concat(e.Ensure, e.Set); spec.Private && len(named) > 0 {
+		return nil, usererr.Errorf(api.ExitUsage, "%s cannot lead to %s, which is private", named[0].Address(), spec.Name).
+			Hint("open it first: {form update %s --private=false}", spec.Name)
+	}
+	spec.Private = false // its other rules take effect once the owner opens it
 	before := domain.Rules(spec.Domains)
 	d := draft{spec: &spec, others: e.listOthers(spec.ID, mine)}
 	for _, r := range before {

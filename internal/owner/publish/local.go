@@ -10,15 +10,19 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/packing/credential"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -101,4 +105,18 @@ func warnPublicCredentials(ctx context.Context, s *store.Store, root *store.Root
 			strings.Join(found[:min(len(found), maxShownFiles)], ", "))
 	}
 	return nil
+}
+
+// refuseDeletedFiles fails if a pack would reveal files that its author believes gone.
+func refuseDeletedFiles(ctx context.Context, s *store.Store, root *store.Root) error {
+	names, err := packer.ListDeletedFiles(ctx, s, root)
+	if err != nil || len(names) == 0 {
+		return err
+	}
+	shown := strings.Join(lists.Map(names[:min(len(names), maxShownFiles)], strconv.Quote), ", ")
+	if more := len(names) - maxShownFiles; more > 0 {
+		shown += fmt.Sprintf(" and %d more", more)
+	}
+	return usererr.Errorf(api.ExitUsage, "the pack still contains files that a later step has deleted or replaced: %s; nothing was published", shown).
+		Hint("delete them in the step that creates them, or use --build-secret").Hint("to publish them too, add --with-history")
 }

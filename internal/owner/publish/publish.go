@@ -139,7 +139,7 @@ func submitPublications(ctx context.Context, c *client.Client, p publisher, list
 type Request struct {
 	Pack        cid.Cid
 	Packages    bool // also those of its INSTALL steps, which the store must have
-	History     bool // the pack may be a commit, which contains the layers of all earlier ones
+	History     bool // its layers may contain files that a later step or commit has deleted
 	MembersOnly bool // only the members of the network may fetch it
 }
 
@@ -165,6 +165,11 @@ func NewPlan(ctx context.Context, c *client.Client, r Request) (Plan, error) {
 		if out.Root.Parent != nil && !r.History {
 			return usererr.Errorf(api.ExitUsage, "the pack is a commit, so it also contains the files of every earlier commit, even those that were deleted or changed since; nothing was published").
 				Hint("to publish all of that, add --with-history").Hint("or build a pack from a Formfile")
+		}
+		if !r.History {
+			if err := refuseDeletedFiles(ctx, s, out.Root); err != nil {
+				return err
+			}
 		}
 		if withPackages && !hasInstalls(out.Root) {
 			progress.Note(ctx, client.KindPublish, "the pack records no INSTALL, so it has no packages to publish")

@@ -95,13 +95,14 @@ func (p *Plan) makeShipRequest(ctx context.Context, c *client.Client, s *store.S
 	// Nobody has signed the source, and it must not give back a right that the owner has revoked since.
 	spec.Delegates, spec.Unknown, spec.PublicChain = nil, nil, false
 	spec.Fence = saved.Fence.Network()
+	p.closeCopy(&spec)
 	if _, isTask := appinfo.TaskOf(spec.Env, spec.Labels); !isTask && spec.Labels[plan.TasksLabel] != "" { // a sandbox's clone is there to stay
 		spec.Labels = client.Edits{Drop: []string{plan.TasksLabel}}.ApplyTo(spec.Labels)
 	}
 	// The ship and adoptPolicy check these against the present swarm.
 	spec.Disk, spec.Voters, spec.Domains, spec.Jobs, spec.Backups = "", nil, nil, nil, crdt.Backups{}
 	r = ship.Request{Spec: &spec, Secrets: p.secrets, Domains: owndomain.ForRestore(ctx, saved.Domains, saved.Name, p.Name), Settings: ship.Settings{
-		Env: to.Env, Labels: to.Labels, Region: to.Region, SSHKeys: saved.SSHKeys, Replicate: to.Replicate, On: to.On,
+		Env: to.Env, Labels: to.Labels, Region: to.Region, SSHKeys: saved.SSHKeys, Replicate: to.Replicate, On: to.On, Fence: to.Fence, Reach: to.Reach,
 		Voters: hosting.Voters{Count: cmp.Or(p.Source.Settings, &backup.Settings{}).Voters},
 	}}
 	if p.deleted != nil {
@@ -156,6 +157,9 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) 
 		shipped, err := ship.Run(ctx, j.Client, r)
 		if errors.Is(err, edit.ErrNameTaken) {
 			return usererr.Errorf(api.ExitFailed, "another command has created %s in the meantime; nothing was restored", p.Name).Hint("run the same command again")
+		}
+		if err == nil {
+			p.noteClosed(ctx, shipped.Plan.After)
 		}
 		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil && p.Source.HasData() {
 			progress.Note(ctx, client.KindRestore, "%s starts its app once its data is restored; if this command is interrupted, run it again", p.Name)

@@ -44,7 +44,10 @@ type Target struct {
 	On          client.Hosts
 	Replicate   storerun.Replication
 	Grant       grant.Options
-	Secrets     []edit.Secret
+	// Fence and Reach open a copy, or close a new instance.
+	Fence   fence.Change
+	Reach   ship.Reach
+	Secrets []edit.Secret
 	// AllVariables says that Secrets has every secret variable that the app needs, as from a file.
 	AllVariables bool
 	Scope        checkpoints.Scope
@@ -239,7 +242,7 @@ func findTarget(ctx context.Context, c *client.Client, p *Plan) error {
 	if err != nil {
 		return err
 	}
-	if err := cmp.Or(c.RequireOwnersKey("restore"), ship.Settings{Env: to.Env, Labels: to.Labels, Region: to.Region}.Check("")); err != nil {
+	if err := cmp.Or(c.RequireOwnersKey("restore"), ship.Settings{Env: to.Env, Labels: to.Labels, Region: to.Region, Reach: to.Reach}.Check("")); err != nil {
 		return err
 	}
 	i, h, err := c.Find(ctx, h)
@@ -301,14 +304,22 @@ func findResumable(ctx context.Context, c *client.Client, p *Plan) (crdt.Restore
 		Hint("choose another name, or delete that one first: {form rm %s}", p.Name)
 }
 
-// openVariables gives the source plain variables, because its boxes open only for its own instance.
+// openVariables gives the source plain variables and jobs, because its boxes open only for its own instance.
 func (p *Plan) openVariables(c *client.Client) (err error) {
-	if p.Source.Env, err = variables.Open(c, p.Source.Instance, p.Source.Env); err != nil || p.Source.Settings == nil || p.Source.Settings.Whole == nil {
+	id := p.Source.Instance
+	if p.Source.Env, err = variables.Open(c, id, p.Source.Env); err != nil || p.Source.Settings == nil {
 		return err
 	}
-	settings, whole := *p.Source.Settings, *p.Source.Settings.Whole
-	whole.Env, err = variables.Open(c, p.Source.Instance, whole.Env)
-	settings.Whole, p.Source.Settings = &whole, &settings
+	settings := new(*p.Source.Settings)
+	p.Source.Settings = settings
+	if settings.Jobs, err = variables.OpenJobs(c, id, settings.Jobs); err != nil || settings.Whole == nil {
+		return err
+	}
+	whole := new(*settings.Whole)
+	settings.Whole = whole
+	if whole.Env, err = variables.Open(c, id, whole.Env); err == nil {
+		whole.Jobs, err = variables.OpenJobs(c, id, whole.Jobs)
+	}
 	return err
 }
 
@@ -325,10 +336,14 @@ func planNewInstance(ctx context.Context, c *client.Client, p *Plan) (err error)
 	}
 	if p.Replaces {
 		others := slices.DeleteFunc(slices.Clone(to.Secrets), isSitePassword)
-		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(others) > 0 || to.Region != nil || to.Replicate.Mode != "" {
+		if len(to.Env.Set)+len(to.Env.Drop)+len(to.Labels.Set)+len(to.Labels.Drop)+len(others) > 0 || to.Region != nil || to.Replicate.Mode != "" ||
+			to.Fence != (fence.Change{}) || to.Reach.Private != nil || to.Reach.Networks != nil {
 			progress.Warn(ctx, client.KindSettings, "%s exists, so it keeps its own settings and secrets\nhint: to change them: {form update %[1]s}, {form secret set %[1]s}", p.Name)
 		}
 		return nil
+	}
+	if err := p.checkCopyCanClose(); err != nil {
+		return err
 	}
 	needed, err := neededSecrets(ctx, c, p.Source)
 	if err != nil {

@@ -5,9 +5,12 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -48,12 +51,33 @@ func (p *Pool) findTemplate(ctx context.Context, c *client.Client, name string) 
 		if root.Run.Project != "" || root.Run.Confidential != "" || root.Run.PrivateFiles != "" {
 			return usererr.Errorf(api.ExitUsage, "the template %s is confidential, has private files or belongs to a compose project", name).Hint("build a plain pack with {form pack build}")
 		}
+		if name != p.cfg.Template && !isBuilt {
+			if err := refuseApp(ctx, c, name, source, root); err != nil {
+				return err
+			}
+		}
 		if id, err = pk.Sign(ctx, withoutApp(*root)); err == nil && isBuilt {
 			p.built.Store(name, id)
 		}
 		return err
 	})
 	return id, err
+}
+
+// refuseApp keeps the code of the owner's apps from a program that has only the key of sandboxes.
+func refuseApp(ctx context.Context, c *client.Client, name string, pack cid.Cid, root *store.Root) error {
+	au, err := c.LoadAuthor(ctx)
+	if err != nil {
+		return err
+	}
+	isApp := func(s crdt.Spec) bool {
+		return s.Labels[plan.TasksLabel] == "" && (s.Name == root.Name || s.Pack == pack.String() || s.Fallback.Pack == pack.String())
+	}
+	if slices.ContainsFunc(au.Instances(), isApp) {
+		return usererr.Errorf(api.ExitNotAllowed, "the template %s is the pack of an app, whose code the key of sandboxes may not read", name).
+			Hint("its owner can allow that: {form sandbox serve --template %s}", name)
+	}
+	return nil
 }
 
 // findSource builds no folder or file, because the name comes from a program that must not read this machine's files.

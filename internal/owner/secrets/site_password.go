@@ -173,6 +173,8 @@ func ConfidentialPasswordError(name string) error {
 
 // checkExceptedPorts makes the owner decide about further public TCP ports, which may not speak HTTP.
 func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
+	spec = new(*spec)
+	spec.Private = false // the password also holds once the owner has opened it
 	site, _ := policy.SitePort(spec)
 	for _, n := range except {
 		if n == site.Number {

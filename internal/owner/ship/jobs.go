@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
@@ -37,6 +38,7 @@ func (r Request) chooseJobs(s *crdt.Spec, root *store.Root) map[string]crdt.Job 
 // CheckJobs fails if the nodes would not run the jobs of a changed spec, and otherwise notes the changes.
 // now is the instance before the change; it is zero for a new one.
 func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, now api.Instance) error {
+	before, after = variables.Reveal(c, before), variables.Reveal(c, after)
 	if maps.EqualFunc(before.Jobs, after.Jobs, crdt.Job.Equal) {
 		return nil
 	}
@@ -68,7 +70,7 @@ func refuseReplacedJobs(before, after crdt.Spec) error {
 		was, next := before.Jobs[name], after.Jobs[name]
 		if !was.FromPack && next.FromPack && (was.Cron != next.Cron || !slices.Equal(was.Command, next.Command)) {
 			return usererr.Errorf(api.ExitFailed, "%s has an added job %s, which runs %s at %q, and the file has another of that name; nothing was changed",
-				after.Name, name, phrase.CommandLine(was.Command...), was.Cron).
+				after.Name, name, phrase.CommandLine(jobspec.ShowCommand(was.Command)...), was.Cron).
 				Hint("to have both, rename the job in the file").Hint("to have only the file's, first run: {form jobs rm %s %s}", after.Name, name)
 		}
 	}

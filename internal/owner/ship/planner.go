@@ -43,11 +43,12 @@ type planner struct {
 	inUse   crdt.Spec // the release whose disk the ship keeps or sets aside
 	disk    DiskChoice
 
-	fence  fence.Fence
-	sleep  idle.Seconds
-	hosts  hosting.Choice
-	voters []stmt.Key
-	prove  func(*crdt.Spec)
+	fence    fence.Fence
+	networks []string
+	sleep    idle.Seconds
+	hosts    hosting.Choice
+	voters   []stmt.Key
+	prove    func(*crdt.Spec)
 
 	sealer      *variables.Sealer // nil for a new instance, whose ID is not known yet
 	hasPassword bool
@@ -62,7 +63,7 @@ type planner struct {
 
 func (pl *planner) fillPlan(ctx context.Context) error {
 	for _, step := range []func(context.Context) error{
-		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planSleep, pl.checkLeftVolumes, pl.checkCommits,
+		pl.findTarget, pl.refuseOvertaken, pl.chooseSSHKeys, pl.readInstance, pl.planFence, pl.planReach, pl.planSleep, pl.checkLeftVolumes, pl.checkCommits,
 		pl.planDisk, pl.planPlacement, pl.noteDisk, pl.planPrivateData, pl.planPolicy, pl.completeSpec, pl.refuseSplit, pl.reviewPlan,
 		pl.checkHiddenProgram, pl.refuseConflicts,
 	} {
@@ -283,6 +284,7 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 	if p.IsNew() && len(r.Nodes) > 0 {
 		s.Operators = r.Nodes
 	}
+	r.Reach.apply(s, pl.networks)
 	s.Sleep, s.Paused = pl.sleep, false
 	if s.SetFence(pl.fence); pl.restarts {
 		s.Restart++

@@ -51,7 +51,8 @@ type Settings struct {
 	// Replicate keeps the instance's number of copies, unless it names one.
 	Replicate storerun.Replication
 	Fence     fence.Change
-	Sleep     *idle.Seconds
+	Reach
+	Sleep *idle.Seconds
 	// Grant changes the conditions of a confidential instance.
 	Grant grant.Options
 	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
@@ -69,7 +70,7 @@ func (w Settings) Check(name string) error {
 	if w.Replicas < 0 || w.Replicas > crdt.MaxReplicas {
 		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, crdt.MaxReplicas)
 	}
-	if err := cmp.Or(w.Env.Check("--env", checkEnv), w.Labels.Check("--label", checkLabel), edit.RefuseReservedLabels(w.Labels.Drop, name)); err != nil {
+	if err := cmp.Or(w.Reach.check(), w.Env.Check("--env", checkEnv), w.Labels.Check("--label", checkLabel), edit.RefuseReservedLabels(w.Labels.Drop, name)); err != nil {
 		return err
 	}
 	if w.Region != nil && len(*w.Region) > maxRegion {
@@ -100,10 +101,12 @@ func (w Settings) Check(name string) error {
 	return nil
 }
 
-// sealVariables seals those of an existing instance's variables that the settings name. If s is a new release, it seals all.
+// sealVariables seals those of an existing instance's variables that the settings name, and its new jobs. If s is a new
+// release, it seals all.
 func (w Settings) sealVariables(sealer *variables.Sealer, s, before *crdt.Spec) {
 	s.Env = sealer.Seal(s.Env, before.Env, func(name string) bool { _, isSet := w.Env.Set[name]; return isSet })
-	if w.SealVariables || s.Pack != before.Pack || !maps.Equal(release.Variables(*s), release.Variables(*before)) {
+	sealsAll := w.SealVariables || s.Pack != before.Pack || !maps.Equal(release.Variables(*s), release.Variables(*before))
+	if s.Jobs = sealer.SealJobs(s.Jobs, before.Jobs, sealsAll); sealsAll {
 		s.Env = sealer.Seal(s.Env, before.Env, variables.All)
 	}
 }
@@ -163,7 +166,7 @@ func (r Request) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool
 	r.Settings.Change(s)
 }
 
-// Change writes the settings into a spec, except the voters, the copies and the fence.
+// Change writes the settings into a spec, except the voters, the copies, the fence and the reach.
 func (w Settings) Change(s *crdt.Spec) {
 	if w.Replicas > 0 {
 		s.Replicas = w.Replicas
@@ -195,7 +198,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	if err := cmp.Or(r.Check(), c.RequireOwner(i)); err != nil {
 		return err
 	}
-	_, before, err := c.LoadSpec(ctx, i)
+	au, before, err := c.LoadSpec(ctx, i)
 	if err == nil {
 		err = w.ChooseSSHKeys(ctx, c, before)
 	}
@@ -214,6 +217,10 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	w.Change(&after)
 	w.sealVariables(sealer, &after, &before)
 	hosts.Apply(&after)
+	networks, err := w.chooseNetworks(c, &after, false, au.Instances())
+	if err != nil {
+		return err
+	}
 	if err := checkSleep(ctx, c, before, after); err != nil {
 		return err
 	}
@@ -272,6 +279,10 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		if w.sealVariables(sealer, s, &latest); voters != nil {
 			s.Voters = voters
 		}
+		if w.Networks == nil {
+			networks = s.Networks
+		}
+		w.Reach.apply(s, networks)
 		if hosts.Apply(s); hosts.IsMade() {
 			s.Leaving = after.Leaving
 		}
@@ -284,6 +295,9 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 			s.Grant.Slots = slots
 		}
 		grant.AllowEmpty(s, leftSlots...)
+	}
+	if err := w.joinSiblings(ctx, c, after, au.Instances()); err != nil {
+		return err
 	}
 	if maps.Equal(before.Env, after.Env) {
 		err = edit.Spec(ctx, c, i, change)

@@ -321,6 +321,9 @@ func Apply(ctx context.Context, c *client.Client, p *Plan) (_ Result, err error)
 		au.TakeIDs(planned)
 	}
 	r, name := p.request, p.After.Name
+	if err := r.joinSiblings(ctx, c, p.After, au.Instances()); err != nil {
+		return Result{}, err
+	}
 	st, err := edit.ReadState(ctx, c, au, api.Instance{ID: p.Before.ID})
 	if err != nil {
 		return Result{}, err

@@ -2,10 +2,13 @@ package status
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -158,4 +161,11 @@ func KeepPreviousRemedy(i api.Instance) advice.Text {
 // CopiesRemedy turns an instance's copies on.
 func CopiesRemedy(i api.Instance) advice.Text {
 	return advice.Textf("to keep copies on other nodes: {form update %s --replicate sync}", i.Name)
+}
+
+// SeparateRemedy takes a service that an older version has deployed off the default network. It keeps its other networks.
+func SeparateRemedy(i api.Instance) advice.Text {
+	own := policy.ProjectNetwork(i.Spec.Env[appinfo.ProjectVariable])
+	others := lists.Filter(policy.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), func(name string) bool { return name != policy.DefaultNetwork && name != own })
+	return advice.Textf("to let only its project reach it: {form update %s --network %s}", i.Name, strings.Join(append([]string{"project"}, others...), ","))
 }

@@ -93,9 +93,9 @@ func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, ins
 	}
 	nodes, err := c.API().Nodes(ctx)
 	// Any node can say that the owner operates it. That counts only for the node that the user has chosen
-	// to connect to, in a network without strangers.
+	// to connect to, in a network without strangers. A fenced owner has no node of its own, and got that address with its kit.
 	isOwn := func(n api.Node) bool {
-		saysSo := slices.Contains(n.Operators, s.Owner) || plan.IsOperatorIn(n.Labels, s.Owner)
+		saysSo := site.Fenced || slices.Contains(n.Operators, s.Owner) || plan.IsOperatorIn(n.Labels, s.Owner)
 		return n.Key == self.Node.Key && (c.IsLocal() || saysSo && !self.Network.Public && !self.Network.Open)
 	}
 	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return !isProven(n.Key) && (isNamed || !isOwn(n)) })

@@ -67,7 +67,7 @@ func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 		Name: source.Name[:min(len(source.Name), crdt.MaxWord-len(suffix))] + suffix,
 		Pack: source.Pack, Replicas: 1, Phase: crdt.PhaseRunning, SSHKeys: source.SSHKeys,
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, Reservation: source.Reservation, DiskBytes: source.DiskBytes, GPU: source.GPU,
-		Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
+		Networks: source.Networks, Region: source.Region, Operators: source.Operators, AnyHost: source.AnyHost, PackProofs: source.PackProofs, Grant: grant.Conditions(source.Grant),
 	}
 	s.Env = client.Edits{Set: map[string]string{guestwire.TaskVariable: t.String()}, Drop: appinfo.VolumesVariables}.ApplyTo(source.Env)
 	if r.Instance.Service != "" { // the node runs only that service of the pack

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 )
@@ -23,8 +24,8 @@ import (
 // Deliver gives one node the keys of the values that after has and before lacks. Call it before after is submitted.
 // The other nodes get the keys from that one.
 func Deliver(ctx context.Context, c *client.Client, before, after crdt.Spec) error {
-	all := variable.ListSealed(after.ID, after.Env)
-	added := lists.Filter(all, func(v variable.Sealed) bool { return before.Env[v.Name] != v.Text })
+	all, had := listSealed(after), listSealed(before)
+	added := lists.Filter(all, func(v variable.Sealed) bool { return !slices.Contains(had, v) })
 	if after.IsConfidential() && (len(added) > 0 || len(all) > 0 && after.Pack != before.Pack) {
 		return checkRuntime(ctx, c, after)
 	}
@@ -42,6 +43,10 @@ func Deliver(ctx context.Context, c *client.Client, before, after crdt.Spec) err
 	return nil
 }
 
+func listSealed(s crdt.Spec) []variable.Sealed {
+	return append(variable.ListSealed(s.ID, s.Env), jobspec.ListSealed(s.ID, s.Jobs)...)
+}
+
 // listKeys leaves out the values that the caller cannot open. For a limited key, those are the values of earlier
 // releases, whose keys the hosts keep.
 func listKeys(c *client.Client, values []variable.Sealed) (keys []api.VariableKey) {
@@ -54,10 +59,10 @@ func listKeys(c *client.Client, values []variable.Sealed) (keys []api.VariableKe
 }
 
 // Supply gives nodes the keys of an instance's release and of its fallback. The caller has verified that they run it.
-// It returns the number of variables.
+// It returns the number of values.
 func Supply(ctx context.Context, c *client.Client, s crdt.Spec, nodes []stmt.Key) (int, error) {
-	current := listKeys(c, variable.ListSealed(s.ID, s.Env))
-	keys := slices.Concat(current, listKeys(c, variable.ListSealed(s.ID, s.Fallback.Env)))
+	current := listKeys(c, listSealed(s))
+	keys := slices.Concat(current, listKeys(c, listSealed(crdt.Spec{ID: s.ID, Env: s.Fallback.Env, Jobs: s.Fallback.Jobs})))
 	if len(keys) == 0 || len(nodes) == 0 || s.IsConfidential() {
 		return 0, nil
 	}

@@ -1,4 +1,4 @@
-// Package variables seals and opens the variables of instances, and gives their keys to the nodes.
+// Package variables seals and opens the variables of instances and the commands of their jobs, and gives their keys to the nodes.
 //
 // A spec that has an ID has sealed values. A spec for a new instance has plain ones, until package edit signs it.
 // Only the owner's own key opens a value.
@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -56,24 +57,27 @@ func NewSealer(c *client.Client, id string, s *crdt.Spec) (*Sealer, error) {
 func (w *Sealer) Seal(env, before map[string]string, isNamed func(name string) bool) map[string]string {
 	env = maps.Clone(env)
 	for _, name := range appinfo.ListPlainVariables(env) {
-		if !isNamed(name) {
-			continue
+		if isNamed(name) {
+			env[name] = w.sealValue(name, env[name], before[name])
 		}
-		if was, _, err := open(w.c, variable.Sealed{Instance: w.instance, Name: name, Text: before[name]}); err == nil && was == env[name] {
-			env[name] = before[name]
-			continue
-		}
-		sealed, key, _ := variable.Seal(w.key, w.recipient, w.instance, name, env[name]) // NewSealer has tried the recipient
-		client.State[knownKeys](w.c).Store(sealed, key)
-		env[name] = sealed.Text
 	}
 	return env
+}
+
+// sealValue returns the text of a box with this value, which is before if that is one.
+func (w *Sealer) sealValue(name, value, before string) string {
+	if was, _, err := open(w.c, variable.Sealed{Instance: w.instance, Name: name, Text: before}); err == nil && was == value {
+		return before
+	}
+	sealed, key, _ := variable.Seal(w.key, w.recipient, w.instance, name, value) // NewSealer has tried the recipient
+	client.State[knownKeys](w.c).Store(sealed, key)
+	return sealed.Text
 }
 
 // All names every variable for Seal.
 func All(string) bool { return true }
 
-// SealNew seals all variables of a spec that au is about to create, and gives it the ID that it will get.
+// SealNew seals all variables and jobs of a spec that au is about to create, and gives it the ID that it will get.
 func SealNew(c *client.Client, au *crdt.Author, s *crdt.Spec) error {
 	id, err := au.NextID(*s)
 	if err != nil {
@@ -84,7 +88,7 @@ func SealNew(c *client.Client, au *crdt.Author, s *crdt.Spec) error {
 	if err != nil {
 		return err
 	}
-	s.ID, s.Env = id, w.Seal(s.Env, nil, All)
+	s.ID, s.Env, s.Jobs = id, w.Seal(s.Env, nil, All), w.SealJobs(s.Jobs, nil, true)
 	return nil
 }
 
@@ -126,14 +130,21 @@ func Reveal(c *client.Client, s crdt.Spec) crdt.Spec {
 			s.Env[v.Name] = value
 		}
 	}
+	s.Jobs, _ = OpenJobs(c, s.ID, s.Jobs) // the others stay sealed
 	return s
 }
 
-// RevealIn moves the sealed variables of the caller's own instance among its plain ones. It asks for no password.
+// RevealIn opens the variables and the jobs of the caller's own instance. It asks for no password.
 func RevealIn(c *client.Client, i api.Instance) api.Instance {
-	if len(i.Spec.SealedEnv) == 0 || !c.IsOwn(i.Owner) || !c.HasKeyAtHand() {
+	if len(i.Spec.SealedEnv)+len(i.Spec.Jobs) == 0 || !c.IsOwn(i.Owner) || !c.HasKeyAtHand() {
 		return i
 	}
 	i.Spec.Env, i.Spec.SealedEnv = api.SplitVariables(Reveal(c, crdt.Spec{ID: i.ID, Env: i.Spec.AllVariables()}).Env)
+	i.Spec.Jobs = lists.Map(i.Spec.Jobs, func(j api.Job) api.Job {
+		if command, err := openCommand(c, i.ID, []string{j.SealedCommand}); err == nil && j.SealedCommand != "" {
+			j.Command, j.SealedCommand = command, ""
+		}
+		return j
+	})
 	return i
 }

@@ -371,3 +371,13 @@ func (o Overrides) dropReadiness(cfg *store.RunConfig) (note string) {
 	}
 	return note
 }
+
+// ListPublicPorts returns the ports that --public names.
+func (o Overrides) ListPublicPorts() (ports []int) {
+	for _, v := range o {
+		if v.flag == "public" {
+			ports = append(ports, v.port.Port)
+		}
+	}
+	return ports
+}

@@ -43,6 +43,8 @@ type Site struct {
 	Ships        bool
 	Instance     string // the name of the instance that will run the pack; may be ""
 	Confidential bool
+	// Fenced says that a program whose guests have a fence has written the steps. They run on a node, which enforces it.
+	Fenced bool
 }
 
 // Nodes are the machines for which, and on which, a Packer builds.
@@ -151,6 +153,8 @@ func (p *Packer) whyNoSteps() error {
 	switch {
 	case p.site != nil && p.site.OnNode:
 		return errChosen
+	case p.site != nil && p.site.Fenced:
+		return fmt.Errorf("%w: only a node keeps the steps within the owner's fence", build.ErrUnsupported)
 	case runtime.GOOS != "linux":
 		return fmt.Errorf("%w: it does not run Linux", build.ErrUnsupported)
 	case runtime.GOARCH != p.arch():

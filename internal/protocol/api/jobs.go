@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
 )
 
 // ProtoJobs carries the ledger of an instance's runs between the nodes that take part in its jobs.
@@ -20,7 +21,8 @@ type Job struct {
 	Name           string   `json:"name"`
 	Cron           string   `json:"cron"`
 	Zone           string   `json:"zone,omitempty"` // absent means UTC
-	Command        []string `json:"command"`
+	Command        []string `json:"command"`        // empty while it is sealed
+	SealedCommand  string   `json:"sealed_command,omitempty"`
 	TimeoutSeconds uint64   `json:"timeout_seconds,omitempty"` // absent means a day
 	Service        string   `json:"service,omitempty"`
 	FromPack       bool     `json:"from_pack"`
@@ -30,7 +32,11 @@ type Job struct {
 func JobsOf(all map[string]crdt.Job) (out []Job) {
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		j := all[name]
-		out = append(out, Job{name, j.Cron, j.Zone, j.Command, j.Seconds, j.Service, j.FromPack})
+		job := Job{Name: name, Cron: j.Cron, Zone: j.Zone, Command: j.Command, TimeoutSeconds: j.Seconds, Service: j.Service, FromPack: j.FromPack}
+		if box, isSealed := jobspec.FindSealed("", j.Command); isSealed {
+			job.Command, job.SealedCommand = []string{}, box.Text
+		}
+		out = append(out, job)
 	}
 	return out
 }

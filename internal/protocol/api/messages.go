@@ -125,6 +125,8 @@ type Spec struct {
 	SealedEnv     map[string]string `json:"sealed_env,omitempty"` // see package variable
 	SSHKeys       []string          `json:"ssh_keys,omitempty"`
 	Expose        []string          `json:"expose,omitempty"`
+	Private       bool              `json:"private,omitempty"`  // its pack's public ports are closed
+	Networks      []string          `json:"networks,omitempty"` // see crdt/policy
 	Labels        map[string]string `json:"labels,omitempty"`
 	Region        string            `json:"region,omitempty"`
 	Operators     []stmt.Key        `json:"operators,omitempty"`

@@ -10,6 +10,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -137,8 +139,11 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 	if i.Simulated {
 		found = append(found, OfApp(Warning, Unprotected, i, i.Name+" is "+appinfo.Unprotected))
 	}
-	if plain := appinfo.ListPlainVariables(i.Spec.Env); len(plain) > 0 {
-		found = append(found, OfApp(Warning, PlainVariables, i, fmt.Sprintf("every member of the network can read these variables of %s: %s", i.Name, strings.Join(plain, ", "))))
+	if plain := listPlainValues(i); len(plain) > 0 {
+		found = append(found, OfApp(Warning, PlainVariables, i, fmt.Sprintf("every member of the network can read these values of %s: %s", i.Name, strings.Join(plain, ", "))))
+	}
+	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && policy.HasFormerDefault(i.Spec.Networks) && !i.Spec.Fence.Isolated && i.Spec.Labels[plan.TasksLabel] == "" {
+		found = append(found, OfApp(Notice, OpenProject, i, fmt.Sprintf("your instances outside the project %s can reach every port of %s", project, i.Name)))
 	}
 	if i.NewerKernel != "" {
 		found = append(found, OfApp(Notice, OutdatedBase, i, i.Name+" has an outdated base: the network has the kernel "+i.NewerKernel))
@@ -169,4 +174,15 @@ func ofSettings(i api.Instance, names crdt.NodeNames) (found []Finding) {
 			fmt.Sprintf("visitors reach %s at %s only if its name also leads to another ingress than %s", i.Name, u.URL, lists.Join(u.Silent, " and ", names.Show))))
 	}
 	return found
+}
+
+// listPlainValues names the variables and jobs that an older form has left unsealed.
+func listPlainValues(i api.Instance) []string {
+	names := appinfo.ListPlainVariables(i.Spec.Env)
+	for _, j := range i.Spec.Jobs {
+		if j.SealedCommand == "" {
+			names = append(names, "the command of the job "+j.Name)
+		}
+	}
+	return names
 }

@@ -60,6 +60,7 @@ const (
 	SiteUnreachable    = "site-unreachable" // also a kind of status
 	Unprotected        = "unprotected"
 	PlainVariables     = "plain-variables"
+	OpenProject        = "open-project"
 	CertificateDue     = "certificate-due"
 	CertificateExpired = "certificate-expired"
 	OutdatedBase       = "outdated-base"
@@ -71,6 +72,7 @@ const (
 	BackupDamaged      = "backup-damaged"
 	JobFailed          = "job-failed"
 	NodeDead           = "node-dead"
+	NodeOlder          = "node-older"
 	NodeTwin           = "node-twin"
 	NodeDiskFull       = "node-disk-full"
 	NodeLacksMemory    = "node-short-of-memory"
@@ -114,6 +116,9 @@ func ofHealth(n api.Node, names crdt.NodeNames) (found []Finding) {
 		return []Finding{OfNode(Warning, NodeDead, n.Key, names, words)}
 	}
 	found = ofStateLog(n, names)
+	if n.Version != "" && plan.ProtocolOf(n.Labels, n.Features) < plan.Protocol {
+		found = append(found, OfNode(Warning, NodeOlder, n.Key, names, " runs an older formd, which gives its packs and the output of crashes to every member"))
+	}
 	if n.Twin != "" {
 		found = append(found, OfNode(Warning, NodeTwin, n.Key, names, " has a twin: two hosts run with its key"))
 	}

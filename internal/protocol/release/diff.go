@@ -9,6 +9,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/variable"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/phrase"
 )
 
@@ -127,7 +128,7 @@ func describe(s crdt.Spec) map[string]map[string]string {
 	maps.DeleteFunc(settings, func(_, value string) bool { return value == "" })
 	jobs, domains := map[string]string{}, map[string]string{}
 	for name, j := range copyEntries(nil, s.Jobs, Release, partOfJob) { // any order: the keys are independent
-		jobs[name] = strings.TrimSpace(j.Cron+" "+j.Zone) + ": " + phrase.CommandLine(j.Command...)
+		jobs[name] = strings.TrimSpace(j.Cron+" "+j.Zone) + ": " + phrase.CommandLine(jobspec.ShowCommand(j.Command)...)
 		if j.Seconds > 0 {
 			jobs[name] += fmt.Sprintf(" (at most %d s)", j.Seconds)
 		}

@@ -37,6 +37,7 @@ var fields = map[Part][]string{
 	Release: {"Pack", "Disk", "VCPU", "MemoryBytes", "Reservation", "DiskBytes", "Expose", "Partition", "GPU"},
 	Policy: {
 		"Name", "Replicas", "SSHKeys", "KitKeys", "Region", "Voters", "Operators", "AnyHost", "PackProofs", "PublicChain", "Grant", "Fence",
+		"Private", "Networks",
 		"Replicate", "Copies", "Backups", "Sleep", "JobsPaused", "Needs", "Origin", "Build", "Delegates", "Unknown",
 	},
 	Order:   {"Phase", "Paused", "Restart", "Recreate", "Leaving", "Fallback", "Moves", "Takeovers", "Restores", "HeldFor"},

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/schedule"
@@ -57,6 +58,8 @@ type Config struct {
 	Find func(id string) (Instance, bool)
 	// Dial opens a stream to another node's Serve.
 	Dial func(ctx context.Context, node stmt.Key) (net.Conn, error)
+	// OpenValue opens a job's sealed command.
+	OpenValue func(variable.Sealed) (string, error)
 	// Exec starts a command in a local replica. It wraps ErrNoVM if it has certainly sent nothing.
 	Exec    func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error)
 	OnEvent func(i Instance, slot int, kind, text string)

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/store/run"
@@ -131,11 +132,15 @@ var errRival = errors.New("another node starts it at the same time")
 // startRun tells the witnesses about a run, and then starts it. After an error it has certainly not started.
 func (w *worker) startRun(ctx context.Context, i Instance, r ledger.Run) (ledger.Run, error) {
 	job := i.Jobs[w.job]
+	command, err := jobspec.OpenCommand(i.Spec.ID, job.Command, w.cfg.OpenValue)
+	if err != nil {
+		return r, err
+	}
 	r.ID, r.Seq, r.State, r.Started = newID(), w.ledger().NextSeq(), ledger.Running, w.cfg.Now().Unix()
 	r.Node, r.Slot, r.Service = w.cfg.Self, i.Roles.Leader.Slot, job.Service
 	w.starting.Store(r.ID)
 	defer w.starting.Store("")
-	err := w.update(i, func(l ledger.Ledger) ledger.Ledger { return l.With(r) })
+	err = w.update(i, func(l ledger.Ledger) ledger.Ledger { return l.With(r) })
 	if err == nil {
 		err = w.exchange(ctx, i)
 	}
@@ -146,7 +151,7 @@ func (w *worker) startRun(ctx context.Context, i Instance, r ledger.Run) (ledger
 	}
 	if err == nil {
 		var answer guestwire.JobAnswer
-		answer, err = w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobStart, Argv: job.Command, Seconds: limitOf(job)})
+		answer, err = w.callGuest(ctx, r, guestwire.JobCall{Verb: guestwire.JobStart, Argv: command, Seconds: limitOf(job)})
 		if answer.State == guestwire.JobRefused || answer.State == guestwire.JobOtherBoot {
 			err = ErrNoVM
 		} else if !errors.Is(err, ErrNoVM) { // only the guest can tell, and followRun asks it

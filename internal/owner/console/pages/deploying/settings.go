@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/run"
@@ -102,7 +103,7 @@ func (r release) listMain(nameHost func(stmt.Key) string) [][2]string {
 		{"Hosts", cmp.Or(lists.Join(r.Operators, ", ", nameHost), "any node")}, {"Region", r.Region}, {"Confidential", cfg.Confidential},
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Jobs)) {
-		pairs = append(pairs, [2]string{"Job " + name, r.Jobs[name].Cron + ": " + phrase.CommandLine(slices.Clone(r.Jobs[name].Command)...)})
+		pairs = append(pairs, [2]string{"Job " + name, r.Jobs[name].Cron + ": " + phrase.CommandLine(slices.Clone(jobspec.ShowCommand(r.Jobs[name].Command))...)})
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.Env)) {
 		if name != appinfo.ProjectVariable && name != appinfo.ServiceVariable && name != appinfo.RenamedVariable {

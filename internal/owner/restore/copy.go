@@ -1,0 +1,68 @@
+package restore
+
+import (
+	"context"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/backups/backup"
+	"github.com/formthefog/formation/internal/owner/backups"
+	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/internal/text/usererr"
+)
+
+// A copy has its source's data and secrets, and would act as its source does. So it gets no visitors, and the copy of a
+// compose service reaches neither that project nor the internet, until the owner opens it.
+
+// isCopy reports whether the plan creates an instance under another name than its source's.
+func (p *Plan) isCopy() bool {
+	return p.Instance.ID == "" && p.Source.Name != "" && !backups.ShareName([]string{p.Name}, backup.ListNames(p.Source.Name, p.Source.Env))
+}
+
+func (p *Plan) isCopyOfService() bool {
+	return p.isCopy() && p.Source.Env[appinfo.ProjectVariable] != ""
+}
+
+// checkCopyCanClose refuses the copy of a confidential service, unless the owner accepts that it reaches the internet.
+func (p *Plan) checkCopyCanClose() error {
+	if !p.isCopyOfService() || p.grant == nil || p.target.Fence.Egress != nil {
+		return nil
+	}
+	return usererr.Errorf(api.ExitUsage, "%s would have the secrets of %s and reach the internet, because a confidential instance has no fence; nothing was changed", p.Name, p.Source.Name).
+		Hint("if it can do no harm there, as by sending mail, add --egress any")
+}
+
+// closeCopy changes the spec of a new instance, if that is a copy. The owner's flags apply afterwards.
+func (p *Plan) closeCopy(s *crdt.Spec) {
+	s.Private = s.Private || p.isCopy()
+	switch {
+	case !p.isCopyOfService():
+	case p.grant == nil:
+		s.Fence = s.Fence.Narrow(fence.Closed)
+	default:
+		s.Networks = []string{policy.NoNetwork}
+	}
+}
+
+// noteClosed tells what a new copy cannot do, and how to change that.
+func (p *Plan) noteClosed(ctx context.Context, s crdt.Spec) {
+	if !p.isCopy() {
+		return
+	}
+	open := s
+	if open.Private = false; s.Private && len(policy.PublicPorts(&open)) > 0 {
+		progress.Note(ctx, client.KindRestore, "%s is a copy, so it is private; {form forward} reaches its ports\nhint: to make them public: {form update %[1]s --private=false}", p.Name)
+	}
+	switch project := p.Source.Env[appinfo.ProjectVariable]; {
+	case !p.isCopyOfService():
+	case s.Fence.Isolated || s.Fence.Egress == fence.None:
+		progress.Note(ctx, client.KindRestore, "%s has the secrets of %s, so a fence keeps it from the project %s and from the internet\n"+
+			"hint: to let it reach the internet: {form update %[1]s --egress any}\nhint: to let it reach the project, and change its data: {form update %[1]s --isolated=false}", p.Name, p.Source.Name, project)
+	case len(policy.NetworksOf(&s)) == 0:
+		progress.Note(ctx, client.KindRestore, "%s does not reach the project %s\nhint: to let it, and so change the project's data: {form update %[1]s --network project}", p.Name, project)
+	}
+}
