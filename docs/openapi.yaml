@@ -188,6 +188,11 @@ paths:
       requestBody:
         content: {application/json: {schema: {$ref: "#/components/schemas/BackupRequest"}}}
       responses: {"200": {description: the accepted request, content: {application/json: {schema: {$ref: "#/components/schemas/BackupRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+  /v1/instances/{id}/details:
+    get:
+      summary: The texts that the node keeps out of its claims, because they may quote the app (unix socket, or keys that may read its logs)
+      parameters: [{$ref: "#/components/parameters/id"}]
+      responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Detail"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/jobs:
     get:
       summary: An instance's scheduled jobs and their last runs (keys that may read its logs)
@@ -329,13 +334,19 @@ paths:
       requestBody:
         content: {application/json: {schema: {type: object, required: [statements], properties: {statements: {type: array, items: {type: string, contentEncoding: base64}}}}}}
       responses: {"200": {description: their IDs, content: {application/json: {schema: {$ref: "#/components/schemas/SubmitResponse"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
+  /v1/variables/keys:
+    post:
+      summary: Give the node the keys of one instance's sealed values, before the spec that has them (unix socket, or a session of an owner or a delegate)
+      requestBody:
+        content: {application/json: {schema: {type: object, required: [keys], properties: {keys: {type: array, items: {type: object, required: [instance, name, text, key], properties: {instance: {type: string}, name: {type: string}, text: {type: string, description: as in the spec}, key: {type: string, description: 32 bytes in base64}}}}}}}}
+      responses: {"200": {description: the keys are on the node's disk, content: {application/json: {schema: {$ref: "#/components/schemas/VariablesKept"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/packs:
-    get: {summary: Packs and bases of the node's store, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Pack"}}}}}}}
+    get: {summary: "The bases of the node's store, and the packs that the caller may read", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Pack"}}}}}}}
   /v1/packs/{cid}:
     get:
       summary: One pack of the node's store
       parameters: [{$ref: "#/components/parameters/cid"}]
-      responses: {"200": {description: the pack, content: {application/json: {schema: {$ref: "#/components/schemas/Pack"}}}}, "404": {$ref: "#/components/responses/Problem"}}
+      responses: {"200": {description: the pack, content: {application/json: {schema: {$ref: "#/components/schemas/Pack"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/packs/{cid}/holders:
     get:
       summary: Which nodes store a pack, and how many should (400 for an invalid CID)
@@ -346,7 +357,7 @@ paths:
       summary: Make the node fetch a pack; progress as server-sent events (unix socket, or a session of an owner or a delegate)
       parameters: [{$ref: "#/components/parameters/cid"}]
       requestBody:
-        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}, proof: {type: string, description: "makes the pack private to the caller's owner; see docs/reference/wire.md"}, packages: {type: string, description: "an IPFS root of the pack; the node also fetches the kept packages that it lists"}}}}}
+        content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}, proof: {type: string, description: "entitles the caller's owner to the pack; see docs/reference/wire.md"}, packages: {type: string, description: "an IPFS root of the pack; the node also fetches the kept packages that it lists"}}}}}
       responses: {"200": {description: "progress events; the last has done=true", content: {text/event-stream: {schema: {$ref: "#/components/schemas/FetchProgress"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/bases:
     get: {summary: Base names this node knows, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Base"}}}}}}}
@@ -597,7 +608,10 @@ components:
         memory_bytes: {type: integer}
         borrowed_memory_bytes: {type: integer, description: "the part of memory_bytes that no node reserves"}
         disk_bytes: {type: integer}
-        env: {type: object, additionalProperties: {type: string}}
+        env: {type: object, additionalProperties: {type: string}, description: "form's own marks, and variables that are not sealed yet; form's --json adds those that its key opens"}
+        sealed_env: {type: object, additionalProperties: {type: string}, description: "the other variables, as boxes; see docs/reference/wire.md"}
+        private: {type: boolean, description: its public ports and domains are closed}
+        networks: {type: array, items: {type: string}, description: "absent means the network default; see docs/reference/wire.md"}
         ssh_keys: {type: array, items: {type: string}}
         expose: {type: array, items: {type: string}}
         labels: {type: object, additionalProperties: {type: string}}
@@ -621,6 +635,15 @@ components:
         jobs_paused: {type: boolean, description: the jobs run only on request}
         frozen: {type: boolean, description: "two different statements were signed for one change; the spec stays as it was at the start of its epoch until the owner changes it"}
         gpu: {type: string}
+    Detail:
+      type: object
+      properties:
+        public: {type: string, description: "as in a claim; it ends in (detail TAG)"}
+        text: {type: string}
+    VariablesKept:
+      type: object
+      properties:
+        count: {type: integer}
     Desired:
       type: object
       properties:
@@ -913,7 +936,8 @@ components:
         name: {type: string}
         cron: {type: string}
         zone: {type: string, description: absent means UTC}
-        command: {type: array, items: {type: string}}
+        command: {type: array, items: {type: string}, description: empty while it is sealed}
+        sealed_command: {type: string}
         timeout_seconds: {type: integer, description: absent means a day}
         service: {type: string, description: "the compose service, if several share the VM"}
         from_pack: {type: boolean, description: the next ship replaces it}
@@ -923,7 +947,8 @@ components:
         name: {type: string}
         cron: {type: string}
         zone: {type: string, description: absent means UTC}
-        command: {type: array, items: {type: string}}
+        command: {type: array, items: {type: string}, description: empty while it is sealed}
+        sealed_command: {type: string}
         timeout_seconds: {type: integer, description: absent means a day}
         service: {type: string, description: "the compose service, if several share the VM"}
         from_pack: {type: boolean, description: the next ship replaces it}

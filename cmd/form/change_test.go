@@ -30,7 +30,7 @@ func TestUpdateWithoutAPack(t *testing.T) {
 		{"--recreate", 1, "recreating", func(s crdt.Spec) bool { return s.Replicas == 3 && s.Env["B"] == "2" }},
 	} {
 		code, out, talk := h.form(append([]string{"manage", "update", "web"}, strings.Fields(tc.flags)...)...)
-		if s := h.spec(id); code != api.ExitOK || out != "web: "+tc.done+"\n" || s.Recreate != tc.recreate || !tc.check(s) {
+		if s := h.plainSpec(id); code != api.ExitOK || out != "web: "+tc.done+"\n" || s.Recreate != tc.recreate || !tc.check(s) {
 			t.Errorf("%q: exit %d, %q, %q; %+v", tc.flags, code, out, talk, s)
 		}
 	}

@@ -28,8 +28,8 @@ mesh address. The command prints the new pack's CID and updates the replicas one
 each after the previous one is ready. If the first one fails, the instance returns to its
 old pack. The edited replica keeps its edits, so that you can fix them and commit again.
 
-Every member of the network can read a pack. So files that look like credentials, such as
-private keys and .env files, become secrets of the instance, and the replicas get them at
+Hosts store a pack unencrypted, and you may publish it. So files that look like credentials,
+such as private keys and .env files, become secrets of the instance, and the replicas get them at
 the same paths. Together they may have 96 KiB after compression.
 
 A commit omits volumes, logs, caches, /tmp, /var/tmp and /run. It names the other edits that

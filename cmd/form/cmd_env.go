@@ -13,7 +13,7 @@ func newEnvCommand(a *app) *cobra.Command {
 	c := newGroupCommand("env", "change the variables of an instance",
 		newEnvEditCommand(a, "set INSTANCE K=V...", "set variables", ""),
 		newEnvEditCommand(a, "unset INSTANCE K...", "remove variables", "-"))
-	c.Long = "The same as form update --env. Members can read these variables, so use form secret for passwords."
+	c.Long = "The same as form update --env. Only your own key and the instance's hosts can read the values."
 	return c
 }
 

@@ -55,8 +55,7 @@ func newJobsAddCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "add INSTANCE JOB CRON -- COMMAND [ARG...]", Short: "add or replace a job; no VM restarts",
 		Long: `CRON is minute, hour, day, month and weekday in quotes, or a word such as @daily. A whole command
-in quotes runs in /bin/sh; several arguments run without a shell. Every member of the swarm can read
-the command, so pass passwords as secrets.`,
+in quotes runs in /bin/sh; several arguments run without a shell.`,
 		Example: `  form jobs add web clean-up "30 2 * * *" --zone Europe/Berlin -- ./clean-up --days 30
   form jobs add db dump @daily -- sh -c 'pg_dumpall >/data/dump.sql'`,
 		Args: argsBetween(4, -1, "an INSTANCE, a name for the job, a schedule in quotes, and a command"),

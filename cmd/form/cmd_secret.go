@@ -176,7 +176,7 @@ func newSecretSyncCommand(a *app) *cobra.Command {
 		Use: "sync INSTANCE", Short: "re-encrypt an instance's secrets for the nodes that run it now",
 		Long: `If every node that could read an instance's secrets is gone, its new replicas wait. This
 command decrypts the secrets with your key, and encrypts them for the nodes that run the
-replicas now. It also sends them the variables of --env.
+replicas now. It also sends them the values of --env and the commands of jobs.
 
 For a confidential instance, it gives the instance's key to the guests that wait for it with valid
 evidence. That is needed only if no other guest has the key, as after a power cut on all hosts.

@@ -50,7 +50,7 @@ add --no-wait.`,
 	}
 	o.addFlags(c.Flags())
 	c.Flags().BoolVar(&o.recreates, "recreate", false, "start the replicas anew with empty disks; volumes stay")
-	c.Flags().BoolVar(&o.sealsVariables, "seal-variables", false, "seal the variables that an older form has left readable; restarts the replicas")
+	c.Flags().BoolVar(&o.sealsVariables, "seal-variables", false, "seal the variables and jobs that an older form has left readable; variables restart the replicas")
 	c.SetUsageFunc(printShipUsage)
 	return c
 }

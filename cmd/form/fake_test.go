@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/internal/node/eventlog"
 	"github.com/formthefog/formation/internal/node/flowlog"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/protocol/keystore"
@@ -318,7 +319,8 @@ func newHome(t *testing.T) *home {
 func (h *home) handlerOf(d *daemon) http.Handler {
 	handler := api.NewHandler(api.Config{History: h.past, Usage: &d.usage, Keys: &d.keys, Eraser: d, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public,
 		World: func(v *crdt.View) plan.World { return plan.WorldOf(v, stmt.Key{}, nil) }, Now: time.Now, SecretSalts: d.secretSalts,
-		FindFlows: func(ctx context.Context, q api.FlowQuery) (api.FlowReport, error) { return abuse.Find(ctx, h.flows, q) }})
+		PutVariableKeys: func(stmt.Key, []api.VariableKey) error { return nil },
+		FindFlows:       func(ctx context.Context, q api.FlowQuery) (api.FlowReport, error) { return abuse.Find(ctx, h.flows, q) }})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/events/status" {
 			h.streams.Add(1)
@@ -414,4 +416,11 @@ func must(t testing.TB, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
+}
+
+// plainSpec is spec with the values that the owner's key opens.
+func (h *home) plainSpec(id string) crdt.Spec {
+	h.t.Helper()
+	_, c, _ := h.app()
+	return variables.Reveal(c, h.spec(id))
 }

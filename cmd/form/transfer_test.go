@@ -3,15 +3,16 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
+	"os"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/owner/packs"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
@@ -37,11 +38,12 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 	h.daemon.listen(t)
 	h.daemon.refuses = api.Problemf(api.ExitNotAllowed, "this node does not accept packs")
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Labels: onlyOperators}))
+	id := putPack(t, kit.DefaultDir("", os.Getenv).Store(), h.owner)
 	hand := func() (string, error) {
 		a, c, talk := h.app()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err := packs.PushPack(a.observed(ctx), c, cid.MustParse(somePack))
+		err := packs.PushFor(a.observed(ctx), c, id, crdt.Spec{Replicas: 1})
 		return talk.String(), err
 	}
 

@@ -18,11 +18,14 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	meshpolicy "github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/jobs"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
@@ -53,7 +56,7 @@ func (s *swarm) play(steps sequence) error {
 			worlds[i] = w.withRow(all[0].n)
 		}
 	}
-	return s.tryPasswords(worlds[0])
+	return errors.Join(s.tryPasswords(worlds[0]), s.tryPacksAsSecondOwner())
 }
 
 // runStep runs the commands of a step, and returns the worlds that their exit codes allow.
@@ -274,10 +277,18 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 		return strings.Replace(s.visit(ctx, at, host, 0), plan.VMID(i.ID, 0), appOf(i), 1)
 	}
 	f.set("GET its public name", get(publicName(i.Name)))
+	f.set("is private", i.Spec.Private)
+	f.set("network", strings.Join(lists.Filter(i.Spec.Networks, func(name string) bool { return strings.HasPrefix(name, addedNetwork) }), ","))
+	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && slices.Contains(meshpolicy.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), meshpolicy.DefaultNetwork) {
+		return fmt.Errorf("every plain instance reaches the project %s", project)
+	}
 	for _, host := range s.domains[appOf(i)] {
 		if answer := get(host); answer != "404" {
 			f.set("GET "+host, answer)
 		}
+	}
+	if err := cmp.Or(s.describePassword(at, i, f), s.checkSecondOwner(ctx, i)); err != nil {
+		return err
 	}
 	if s.describePolicy(ctx, i, f); appOf(i) != proxy {
 		secret, err := secrets.Read(ctx, s.owner, i, "TOKEN")
@@ -290,6 +301,12 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 	for _, j := range report.Jobs {
 		f.set("job "+strings.TrimPrefix(j.Name, j.Service+"-"), strings.TrimPrefix(strings.Join(j.Command, "|"), "echo|number "))
 	}
+	return err
+}
+
+func (s *swarm) describePassword(at *node, i api.Instance, f facts) error {
+	password, err := secrets.OpenVerifier(keyOf(laptop), at.state.View().Secrets(i.ID))
+	f.set("password", password.User)
 	return err
 }
 
@@ -381,7 +398,7 @@ func (s *swarm) watchPrivateSites(worlds []world, all step) (end func() error) {
 	var visitors sync.WaitGroup
 	var opened atomic.Value
 	for _, name := range appNames {
-		isPrivate := func(w world) bool { return w.apps[name].password != 0 }
+		isPrivate := func(w world) bool { return w.apps[name].password != 0 || w.apps[name].isPrivate }
 		isOpen := func(w world) bool { return w.apps[name].exists() && !isPrivate(w) }
 		if !slices.ContainsFunc(worlds, isPrivate) || slices.ContainsFunc(worlds, isOpen) {
 			continue
@@ -405,7 +422,7 @@ func (s *swarm) watchPrivateSites(worlds []world, all step) (end func() error) {
 	return func() error {
 		cancel()
 		if visitors.Wait(); opened.Load() != nil {
-			return fmt.Errorf("%s has let a visitor in without its password", opened.Load())
+			return fmt.Errorf("%s has let a visitor in, although it is private or has a password", opened.Load())
 		}
 		return nil
 	}
@@ -416,7 +433,7 @@ func (s *swarm) tryPasswords(w world) error {
 	ctx, at := context.Background(), s.nodes[0]
 	instances, err := at.api.Instances(ctx, nil)
 	for _, i := range instances {
-		if password := w.apps[appOf(i)].password; password != 0 {
+		if password := w.apps[appOf(i)].password; password != 0 && !i.Spec.Private {
 			if got := s.visit(ctx, at, publicName(i.Name), password); !strings.HasPrefix(got, "200") {
 				return fmt.Errorf("%s answers %s to a visitor with password %d", i.Name, got, password)
 			}

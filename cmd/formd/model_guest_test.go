@@ -112,12 +112,8 @@ func (g fakeGuest) describe(f facts) error {
 	}
 	f.set("guest's variable", values["MODE"])
 	f.set("guest's secret", values["TOKEN"])
-	if text, ok := values[sitepass.SecretName]; ok {
-		password, err := sitepass.Parse([]byte(text))
-		if err != nil {
-			return err
-		}
-		f.set("password", password.User)
+	if values[sitepass.SecretName] != "" {
+		return errors.New("its guest has the hash of the site's password")
 	}
 	var egress numbers
 	for n := range maxNumber + 1 {

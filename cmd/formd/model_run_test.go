@@ -57,6 +57,10 @@ var crossings = map[string]string{
 		"laptop rollback web 5; laptop up shop-app 6; laptop upgrade shop-app 7; desktop up-fresh shop-app 8",
 	"a fence ends only by name": "laptop ship web 1; laptop backup web 2; laptop fence web 3; ci ship-files web 4; ci unfence web 5; laptop rollback web 6; " +
 		"laptop move web 7; laptop clone twin 8; laptop delete web 9; desktop restore web 10; desktop expire-renew web 11; laptop unfence web 12",
+	"a copy is private until its owner opens it": "laptop ship web 1; laptop network web 2; laptop clone twin 3; ci open twin 4; desktop ship-files twin 5; " +
+		"laptop delete twin 6; desktop undelete twin 7; laptop open twin 8",
+	"an older backup gets the later privacy and networks": "laptop up shop-app 1; laptop backup shop-app 2; laptop private shop-app 3; laptop network shop-app 4; " +
+		"desktop up shop-app 5; laptop delete shop-app 6; desktop restore shop-app 7",
 	"an older backup gets a later fence": "laptop ship web 1; laptop backup web 2; laptop fence web 3; laptop delete web 4; laptop ship web 5; laptop unfence web 6; desktop restore web 7",
 	"a sleeper is released, moved and restored": "laptop ship web 1; laptop sleep web 2; ci ship-files web 3; laptop backup web 4; laptop move web 5; " +
 		"laptop pause-resume web 6; laptop rollback web 7; laptop delete web 8; desktop restore web 9",

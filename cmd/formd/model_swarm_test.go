@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
-// swarm is three nodes, each of them an ingress, and the kits of one owner.
+// swarm is three nodes, each of them an ingress, and the kits of one owner. A second owner is a member too.
 type swarm struct {
 	dir, downloads string
 	net            network
@@ -37,6 +37,7 @@ type swarm struct {
 	nodes          []*node
 	ticket         stmt.Ticket
 	owner          *client.Client      // observes
+	secondOwner    *client.Client      // a member that tries to read the apps
 	scopes         []string            // of the limited key
 	domains        map[string][]string // by app; see noteDomains
 	nodeBackups    map[string]string   // by app: the ID of its last backup, if a node has made that
@@ -206,6 +207,9 @@ func (s *swarm) awaitNodes() error {
 		}
 		return nil
 	})
+	if err == nil && s.secondOwner != nil {
+		err, s.secondOwner = s.secondOwner.Close(), nil
+	}
 	if err == nil && s.owner != nil {
 		err = s.owner.Close()
 	}

@@ -47,7 +47,8 @@ type policy struct {
 	password, job, domain   int
 	hosts, copies, schedule int
 	egress                  numbers // the allowed names; 0 allows all
-	isIsolated              bool
+	isIsolated, isPrivate   bool
+	network                 int
 	sleep                   int // the seconds beyond nine
 }
 
@@ -366,7 +367,7 @@ var verbs = map[string]verb{
 		fits:   func(_ world, a app, _ string) bool { return a.password != 0 },
 		effect: func(_ world, a *app, _ command) { a.password = 0 }},
 	"domain": {weight: 2, traits: forProxy | concurrent, run: (*form).addDomain,
-		fits:   func(_ world, a app, _ string) bool { return a.exists() && a.domain == 0 },
+		fits:   func(_ world, a app, _ string) bool { return a.exists() && a.domain == 0 && !a.isPrivate },
 		effect: func(_ world, a *app, c command) { a.domain = c.n }},
 	"domain-rm": {weight: 1, run: (*form).removeDomain,
 		fits:   func(_ world, a app, _ string) bool { return a.domain != 0 },
@@ -389,6 +390,11 @@ var verbs = map[string]verb{
 	"unfence": {weight: 1, run: (*form).removeFence,
 		fits:   func(_ world, a app, _ string) bool { return a.egress != 0 || a.isIsolated },
 		effect: func(_ world, a *app, _ command) { a.egress, a.isIsolated = 0, false }},
+	"private": {weight: 1, traits: concurrent, run: (*form).makePrivate, effect: func(_ world, a *app, _ command) { a.isPrivate = true }},
+	"open": {weight: 4, run: (*form).openAgain,
+		fits:   func(_ world, a app, _ string) bool { return a.isPrivate },
+		effect: func(_ world, a *app, _ command) { a.isPrivate = false }},
+	"network":      {weight: 1, traits: concurrent, run: (*form).joinNetwork, effect: func(_ world, a *app, c command) { a.network = c.n }},
 	"sleep":        {weight: 2, traits: delegable | concurrent, run: (*form).setSleep, effect: func(_ world, a *app, c command) { a.sleep = c.n }},
 	"pause-resume": {weight: 1, traits: repeated | delegable, run: (*form).pauseAndResume},
 	"expire-renew": {weight: 1, traits: repeated, run: (*form).expireAndRenew},
@@ -485,14 +491,15 @@ var verbs = map[string]verb{
 		fits: func(w world, a app, name string) bool { return name == twin && !a.exists() && w.apps[web].exists() },
 		effect: func(w world, a *app, _ command) {
 			*a = w.apps[web].revived()
-			a.serves.domain, a.domain, a.schedule, a.jobsPaused = 0, 0, 0, true
+			a.serves.domain, a.domain, a.schedule, a.jobsPaused, a.isPrivate = 0, 0, 0, true, true
 		}},
 	"delete": {weight: 2, run: (*form).delete, effect: func(w world, a *app, c command) {
 		if saved := w.backups[c.app]; saved.exists() { // no restore undoes a later password or later hosts
 			if saved.password = cmp.Or(a.password, saved.password); saved.birth == a.birth {
-				saved.hosts = a.hosts
+				saved.hosts, saved.network = a.hosts, a.network
 			}
 			saved.narrow(a.policy)
+			saved.isPrivate = saved.isPrivate || a.isPrivate
 			w.backups[c.app] = saved
 		}
 		w.deleted[c.app], *a = *a, app{}
@@ -531,6 +538,8 @@ func hostNames(n int) []string {
 	return slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(name string) bool { return name == fmt.Sprint("n", n%4) })
 }
 
+const addedNetwork = "added"
+
 func fileDomain(n int) string       { return fmt.Sprintf("file%d.test", n) }
 func addedDomain(app string) string { return "added-" + app + ".test" }
 func publicName(app string) string  { return app + ".apps.test" }
@@ -554,14 +563,22 @@ func (w world) facts(name string) facts {
 	if f.set("password", a.password); a.password != 0 {
 		answer = "401"
 	}
+	if f.set("is private", a.isPrivate); a.isPrivate {
+		answer = "404"
+	}
+	if a.network != 0 {
+		f.set("network", fmt.Sprint(addedNetwork, a.network))
+	}
 	f.set("GET its public name", answer)
 	for _, r := range []release{a.serves, a.failed} { // a domain that an undone release has added leads to the previous one
-		if r.domain != 0 {
+		if r.domain != 0 && !a.isPrivate {
 			f.set("GET "+fileDomain(r.domain), answer)
 		}
 	}
-	if a.domain != 0 {
+	if a.domain != 0 && !a.isPrivate {
 		f.set("GET "+addedDomain(name), answer)
+	}
+	if a.domain != 0 {
 		f.set("certificate", w.certificates[name])
 	}
 	f.set("job added", a.job)

@@ -145,6 +145,21 @@ func (f *form) removeFence() error {
 	return f.changeFence(fence.Change{Egress: new(fence.Any), Isolated: new(false)})
 }
 
+func (f *form) makePrivate() error {
+	return f.updateSettings(ship.Settings{Reach: ship.Reach{Private: new(true)}})
+}
+func (f *form) openAgain() error {
+	return f.updateSettings(ship.Settings{Reach: ship.Reach{Private: new(false)}})
+}
+
+func (f *form) joinNetwork() error {
+	networks := []string{addedNetwork + f.value()}
+	if isProject(f.app) {
+		networks = append(networks, "project")
+	}
+	return f.updateSettings(ship.Settings{Reach: ship.Reach{Networks: networks}})
+}
+
 func (f *form) expireAndRenew() (err error) {
 	if err := f.changeFence(fence.Change{Lifetime: new(int64(20))}); err != nil {
 		return err

@@ -76,6 +76,12 @@ var situations = map[string]struct {
 	"written: an app without data or copies goes on":     {2, (*situation).appWithoutDataOrCopiesGoesOn},
 	"written: an app without a standby waits":            {1, (*situation).appWithoutStandbyWaits},
 
+	"private: an app heals without its owner":      {4, (*situation).healsWithoutOwner},
+	"private: 20 hosts fetch from each other":      {20, (*situation).twentyHostsFetchFromPeers},
+	"private: a limited key sets a variable":       {3, (*situation).limitedKeySetsVariable},
+	"private: a variable waits an hour for a host": {1, (*situation).variableWaitsForHost},
+	"private: the owner sends lost variables":      {1, (*situation).ownerSendsLostVariables},
+
 	"effect: the first releases fail":          {1, (*situation).firstReleasesFail},
 	"effect: a stopped app gets releases":      {1, (*situation).stoppedAppGetsReleases},
 	"effect: a sleeping app gets releases":     {1, (*situation).sleepingAppGetsReleases},

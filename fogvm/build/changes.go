@@ -222,7 +222,7 @@ func withoutACL(mode int64, acl string) int64 {
 	return mode
 }
 
-// filterAccountFile removes c.Logins and all password hashes, because every member can read a pack.
+// filterAccountFile removes c.Logins and all password hashes, because a pack may be published.
 func (c Changes) filterAccountFile(name string, size int64, r io.Reader, out *ChangedFiles) ([]byte, error) {
 	if size > maxAccountFile {
 		return nil, fmt.Errorf("/%s has %d bytes, more than %d", name, size, maxAccountFile)
@@ -240,7 +240,7 @@ func (c Changes) filterAccountFile(name string, size int64, r io.Reader, out *Ch
 		if strings.HasPrefix(name, "etc/shadow") && len(fields) > 1 && strings.HasPrefix(fields[1], "$") {
 			fields[1] = "!"
 			if name == "etc/shadow" {
-				out.addWarning("the password of %s is left out, because every member of the swarm can read a pack", fields[0])
+				out.addWarning("the password of %s is left out, because everybody who gets the pack could read its hash", fields[0])
 			}
 		}
 		kept.WriteString(strings.Join(fields, ":") + "\n")

@@ -312,7 +312,7 @@ func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) er
 }
 
 func (c *buildContext) warnCredential(name string) {
-	c.addWarning("%s looks like a credential, and every member can read a pack: use form secret set, or list it in %s", name, c.ignoreName)
+	c.addWarning("%s looks like a credential, and everybody who gets the pack can read it: use form secret set, or list it in %s", name, c.ignoreName)
 }
 
 // warnIfSavedLink warns about a symlink that was saved as a text file containing its target, as git

@@ -32,7 +32,7 @@ func (e *StepError) Hint() string {
 		return "if the archive has dropped a locked version, --no-cache takes the newest ones and updates the lock"
 	}
 	if wantsSecret.MatchString(strings.Join(e.Step.Run, " ")) || authFailed.MatchString(e.Tail) {
-		return "if the step needs a credential, write RUN --mount=type=secret,id=token,env=TOKEN and build with --build-secret id=token,src=FILE; do not use ENV or COPY for it, as every member can read a pack"
+		return "if the step needs a credential, write RUN --mount=type=secret,id=token,env=TOKEN and build with --build-secret id=token,src=FILE; do not use ENV or COPY for it, as both put it into the pack"
 	}
 	if enablesNow.MatchString(strings.Join(e.Step.Run, " ")) {
 		return "no service runs while a pack is built: write systemctl enable without --now, and it starts with the VM"

@@ -50,7 +50,7 @@ func (p *PrivateFiles) take(h *tar.Header, body io.Reader, out *ChangedFiles) (t
 		if taken {
 			p.Files = append(p.Files, PrivateFile{Header: own})
 		} else if !p.isIncluded(own.Name) && credential.Is(own.Name, nil) {
-			out.addWarning("/%s looks like a credential, but is in the pack as a hard link to /%s, and every member can read a pack", own.Name, h.Linkname)
+			out.addWarning("/%s looks like a credential, but is in the pack as a hard link to /%s", own.Name, h.Linkname)
 		}
 		return taken, body, nil
 	}

@@ -335,7 +335,7 @@ func (p *parser) parseEnv(in *instr) {
 		default:
 			vars = append(vars, EnvVar{scope, key, value, at})
 			if value != "" && secretLike.MatchString(key) {
-				p.warnf(pos, "ENV %s looks like a secret, and every member can read a pack: use form secret set", key)
+				p.warnf(pos, "ENV %s looks like a secret, and everybody who gets the pack can read it: use form secret set", key)
 			}
 		}
 	}

@@ -72,8 +72,8 @@ func checkMounts(mounts []Mount) error {
 
 const argumentPrefix = "FORM_ARGUMENT_"
 
-// HideArgument returns a placeholder for argument n, to be stored in the pack, which all members
-// can read. It also returns the name of the secret variable that carries the real argument.
+// HideArgument returns a placeholder for argument n, to be stored in the pack, which may be
+// published. It also returns the name of the secret variable that carries the real argument.
 func HideArgument(n int) (word, variable string) {
 	variable = argumentPrefix + strconv.Itoa(n)
 	return "${" + variable + "}", variable

@@ -7,11 +7,13 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/store"
@@ -38,6 +40,8 @@ type rig struct {
 	state      *crdt.State
 	authors    map[stmt.Key]*crdt.Author
 	pack, base cid.Cid
+	holders    map[string]stmt.Key // of slot 0, by instance
+	removed    [2]stmt.Key         // an owner and its former device
 }
 
 func newRig(t *testing.T) *rig {
@@ -48,15 +52,26 @@ func newRig(t *testing.T) *rig {
 		must(0, os.WriteFile(path, []byte(kind), 0o600))
 		return must(s.AddImage(t.Context(), path, kind, format))
 	}
-	r := &rig{t: t, state: crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel()), authors: map[stmt.Key]*crdt.Author{}}
+	r := &rig{t: t, state: crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel()), authors: map[stmt.Key]*crdt.Author{}, holders: map[string]stmt.Key{}}
 	r.base = must(s.PutBase(t.Context(), store.Base{
 		Name: "test:1", Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs"),
 	}, alice))
 	r.pack = must(s.PutPack(t.Context(), store.Root{
 		Name: "web", Base: r.base, Layers: []store.Entry{image("layer", "squashfs")}, Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30},
 	}, alice))
-	r.Guard = must(Open(filepath.Join(t.TempDir(), "marks"), s, r.state.View))
+	r.Guard = must(Open(Config{Path: filepath.Join(t.TempDir(), "marks"), Store: s, View: r.state.View, World: r.worldOf, RemovedDevice: r.isRemoved}))
 	return r
+}
+
+func (r *rig) isRemoved(owner, key stmt.Key) bool { return r.removed == [2]stmt.Key{owner, key} }
+
+// worldOf has no nodes but the holders, so none is a spare.
+func (r *rig) worldOf(v *crdt.View) plan.World {
+	w := plan.World{Instances: v.Instances(), Claims: map[string][]crdt.Claim{}, MayRun: func(*crdt.Spec, stmt.Key) bool { return true }}
+	for id, node := range r.holders {
+		w.Claims[id] = []crdt.Claim{{Node: node, Instance: id}}
+	}
+	return w
 }
 
 func (r *rig) apply(raws [][]byte, err error) {
@@ -72,19 +87,25 @@ func (r *rig) authorOf(owner ed25519.PrivateKey) *crdt.Author {
 	return r.authors[stmt.KeyOf(owner)]
 }
 
-// ship signs an instance of a pack, on one host or on any.
+// ship signs an instance of a pack, which a node then claims.
 func (r *rig) ship(owner ed25519.PrivateKey, pack cid.Cid, on Asker, proofs ...string) string {
-	s := crdt.Spec{Name: "web", Pack: pack.String(), PackProofs: proofs}
-	if !on.Node.IsZero() {
-		s.Operators = []stmt.Key{on.Node}
-	}
-	id, raws, err := r.authorOf(owner).Create(s)
+	id, raws, err := r.authorOf(owner).Create(crdt.Spec{Name: "web", Replicas: 1, Pack: pack.String(), PackProofs: proofs})
+	r.holders[id] = on.Node
 	r.apply(raws, err)
 	return id
 }
 
+func (r *rig) publish(owner ed25519.PrivateKey, p crdt.Publication) {
+	raw, err := crdt.SignPublication(owner, stmt.NetworkID{}, p)
+	r.apply([][]byte{raw}, err)
+}
+
+func (r *rig) rootBlock() []byte {
+	return must(r.cfg.Store.Blocks().Get(r.t.Context(), r.pack)).RawData()
+}
+
 func (r *rig) proofOf(owner ed25519.PrivateKey) string {
-	return packproof.Compute(stmt.KeyOf(owner), must(r.store.Blocks().Get(r.t.Context(), r.pack)).RawData())
+	return packproof.Compute(stmt.KeyOf(owner), r.rootBlock())
 }
 
 func session(owner ed25519.PrivateKey) Asker { return Asker{Owner: stmt.KeyOf(owner)} }
@@ -107,7 +128,7 @@ func (r *rig) want(mayGet bool, askers ...Asker) {
 
 func TestOnlyItsHostsAndItsOwnerGetAPrivatePack(t *testing.T) {
 	r := newRig(t)
-	r.want(true, stranger, session(mallory))
+	r.want(false, host, stranger, session(mallory))
 	r.ship(alice, r.pack, host)
 	r.want(true, host, session(alice))
 	r.want(false, stranger, session(mallory), Asker{})
@@ -118,7 +139,7 @@ func TestNamingAPackOrCopyingAProofGivesNoRightToIt(t *testing.T) {
 	r.ship(bob, r.pack, host, r.proofOf(bob))
 	r.ship(mallory, r.pack, stranger, r.proofOf(bob))
 	r.ship(mallory, r.pack, Asker{})
-	must(0, r.Receive(t.Context(), stmt.KeyOf(mallory), r.pack, r.proofOf(bob), func() error { return nil }))
+	must(0, r.Receive(t.Context(), stmt.KeyOf(mallory), r.pack, r.proofOf(bob)))
 	r.want(true, host, session(bob))
 	r.want(false, stranger, session(mallory))
 	if len(r.marks) > 0 {
@@ -126,32 +147,69 @@ func TestNamingAPackOrCopyingAProofGivesNoRightToIt(t *testing.T) {
 	}
 }
 
-func TestNobodyCanHideAPackThatRunsAnywhereOrABase(t *testing.T) {
+func TestEveryPeerGetsABase(t *testing.T) {
 	r := newRig(t)
-	r.ship(alice, r.pack, Asker{})
-	r.ship(mallory, r.pack, host, r.proofOf(mallory))
 	r.ship(mallory, r.base, host)
-	r.want(true, stranger, session(bob))
 	if !r.MayGet(t.Context(), stranger, r.base) {
 		t.Error("the base is hidden")
 	}
 }
 
-func TestAPackIsPrivateBeforeItsSpecAndAfterItsInstance(t *testing.T) {
+func TestAClaimMayArriveAfterTheRequest(t *testing.T) {
 	r := newRig(t)
-	must(0, r.Receive(t.Context(), stmt.KeyOf(bob), r.pack, r.proofOf(bob), func() error {
-		r.want(false, stranger)
-		return nil
-	}))
+	synctest.Test(t, func(t *testing.T) {
+		if r.AwaitRight(t.Context(), stranger, r.pack) {
+			t.Error("a node without a claim gets the pack")
+		}
+		answer := make(chan bool)
+		go func() { answer <- r.AwaitRight(t.Context(), host, r.pack) }()
+		synctest.Wait()
+		r.ship(alice, r.pack, host)
+		if !<-answer {
+			t.Error("the node that has claimed the instance does not get the pack")
+		}
+	})
+}
+
+func TestARemovedKeyLosesThePackThatItHasBuilt(t *testing.T) {
+	r := newRig(t)
+	builder := stmt.KeyOf(alice)
+	r.apply(r.authorOf(bob).SetDevice(crdt.Device{Key: builder, May: "deploy:web"}))
+	r.ship(bob, r.pack, host, r.proofOf(bob))
+	asDevice := Asker{Owner: stmt.KeyOf(bob), Device: builder}
+	r.want(true, asDevice, session(alice))
+	r.apply(r.authorOf(bob).RemoveDevice(builder))
+	r.removed = [2]stmt.Key{asDevice.Owner, builder}
+	for _, a := range []Asker{asDevice, session(alice)} {
+		if r.MayGet(t.Context(), a, r.pack) {
+			t.Errorf("%+v still gets the pack", a)
+		}
+	}
+	r.want(true, host, session(bob))
+}
+
+func TestAnUpgradeKeepsThePackForThoseWhoRunIt(t *testing.T) {
+	r := newRig(t)
+	r.ship(bob, r.pack, host)
+	r.want(false, host, session(bob))
+	must(0, r.AdoptUsers(t.Context()))
+	r.ship(mallory, r.pack, stranger)
+	r.want(true, host, session(bob))
+	r.want(false, stranger, session(mallory))
+}
+
+func TestAnOwnerKeepsItsRightBeforeItsSpecAndAfterItsInstance(t *testing.T) {
+	r := newRig(t)
+	must(0, r.Receive(t.Context(), stmt.KeyOf(bob), r.pack, r.proofOf(bob)))
 	r.want(true, session(bob))
 
 	r = newRig(t)
-	id := r.ship(alice, r.pack, host)
+	id := r.ship(bob, r.pack, host, r.proofOf(bob))
 	must(0, r.Remember(t.Context()))
-	r.apply(r.authorOf(alice).Delete(id))
-	r.Guard = must(Open(r.path, r.store, r.state.View))
-	r.want(true, session(alice))
-	r.want(false, stranger, session(mallory))
+	r.apply(r.authorOf(bob).Delete(id))
+	r.Guard = must(Open(r.cfg))
+	r.want(true, session(bob))
+	r.want(false, host, stranger, session(mallory))
 }
 
 func TestALimitedKeyGetsThePacksOfTheAppsThatItMayRead(t *testing.T) {
@@ -170,14 +228,16 @@ func TestALimitedKeyGetsThePacksOfTheAppsThatItMayRead(t *testing.T) {
 func TestAPackIsNotPrivateWhileAnEntitledOwnerPublishesIt(t *testing.T) {
 	r := newRig(t)
 	r.ship(alice, r.pack, host)
-	sign := func(owner ed25519.PrivateKey, p crdt.Publication) {
-		raw, err := crdt.SignPublication(owner, stmt.NetworkID{}, p)
-		r.apply([][]byte{raw}, err)
-	}
-	sign(mallory, crdt.Publication{Pack: r.pack.String(), Proof: r.proofOf(alice)})
+	r.publish(mallory, crdt.Publication{Pack: r.pack.String(), Proof: r.proofOf(alice)})
 	r.want(false, stranger, session(mallory))
-	sign(alice, crdt.Publication{Pack: r.pack.String(), Proof: r.proofOf(alice)})
+	r.publish(alice, crdt.Publication{Pack: r.pack.String(), Proof: r.proofOf(alice)})
 	r.want(true, stranger, session(mallory))
-	sign(alice, crdt.Publication{Seq: 1})
+	r.publish(alice, crdt.Publication{Seq: 1})
 	r.want(false, stranger, session(mallory))
+	forMembers := crdt.Publication{Seq: 2, Pack: r.pack.String(), Proof: packproof.ForMembers(stmt.KeyOf(alice), r.rootBlock())}
+	r.publish(alice, forMembers)
+	r.want(true, stranger, session(mallory))
+	if IsProven(forMembers, r.rootBlock()) {
+		t.Error("a pack for the members counts as one for the world")
+	}
 }

@@ -86,7 +86,7 @@ func (f Changes) Report(ctx context.Context) {
 		progress.Warn(ctx, client.KindCommit, "%s", w)
 	}
 	if len(f.Private) > 0 {
-		progress.Warn(ctx, client.KindCommit, "kept out of the pack, because every member can read a pack and they look like credentials: %s; the replicas get them at the same paths, as secrets", appinfo.ListPaths(f.Private))
+		progress.Warn(ctx, client.KindCommit, "kept out of the pack, because they look like credentials: %s; the replicas get them at the same paths, as secrets", appinfo.ListPaths(f.Private))
 	}
 	progress.Note(ctx, client.KindCommit, "changed: %s, %s; deleted: %d", phrase.Count(f.Files, "file"), phrase.Bytes(uint64(f.Bytes)), f.Deleted)
 }

@@ -152,7 +152,7 @@ func explainPrivateError(err error, h client.Ref) error {
 	}
 	return usererr.Errorf(api.ExitFailed, "nothing was committed: %w", err).
 		Hint("move such files into a volume, or delete them").
-		Hint("or name a file or folder that every member may read, as in: {form commit %s --include /usr/lib/node_modules}", h.Text)
+		Hint("or name a file or folder that may be in the pack, as in: {form commit %s --include /usr/lib/node_modules}", h.Text)
 }
 
 // checkNodes fails if a replica would lose the private files, because its node is too old.

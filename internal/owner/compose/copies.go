@@ -20,7 +20,7 @@ const (
 	// target, a copy would be hidden by a volume above it. It would also hide the initial files of
 	// a volume below it (/app/node_modules).
 	copiesDir  = "/.compose"
-	copiedText = "is copied into the pack, which every member of the swarm can read"
+	copiedText = "is copied into the pack"
 
 	maxCopyEntries = 200_000
 	maxCopyBytes   = image.MaxAddedBytes
@@ -197,7 +197,7 @@ func (t *translator) scanFolder(s *Service, l listing, m sourceMount, prefix str
 		case err != nil || l.included[listed]:
 			return err
 		case slices.Contains(databaseFiles, d.Name()):
-			return fmt.Errorf("%s is part of a database, which every member of the swarm could read", rel)
+			return fmt.Errorf("%s is part of a database, which does not belong into a pack", rel)
 		case len(l.included) == maxCopyEntries:
 			return fmt.Errorf("it has more than %d files", maxCopyEntries)
 		case info.Mode().IsRegular() && t.isCredential(name, info, m.outside):

@@ -24,9 +24,15 @@ import (
 // maxKeepers limits the nodes that are tried.
 const maxKeepers = 8
 
+// Keeper is a node that may be given a release.
+type Keeper struct {
+	Node        stmt.Key
+	IsConnected bool // the client uses its API
+}
+
 // ListKeepers returns the nodes that may be given the pack and the variables of s, best first: those that have the pack,
 // the instance's present hosts, and then the nodes in the order in which they would claim it. The list is not empty.
-func ListKeepers(ctx context.Context, c *client.Client, s crdt.Spec) ([]stmt.Key, error) {
+func ListKeepers(ctx context.Context, c *client.Client, s crdt.Spec) ([]Keeper, error) {
 	hosts, err := Load(ctx, c, s)
 	if err != nil {
 		return nil, err
@@ -46,15 +52,22 @@ func ListKeepers(ctx context.Context, c *client.Client, s crdt.Spec) ([]stmt.Key
 	order := slices.Concat(listHolders(c, nodes, s.Pack, present), present, rankNodes(hosts.Spec, nodes))
 	position := func(n api.Node) uint { return uint(slices.Index(order, n.Key)) } // an absent node comes last
 	slices.SortStableFunc(nodes, func(x, y api.Node) int { return cmp.Compare(position(x), position(y)) })
-	keepers := AcceptingNodes(nodes, hosts.Spec, stmt.Key{})
+	entry, hasRecord := lists.Find(hosts.Nodes, func(n api.Node) bool { return n.Self })
+	keepers := lists.Map(AcceptingNodes(nodes, hosts.Spec, stmt.Key{}), func(k stmt.Key) Keeper { return Keeper{k, k == entry.Key} })
+	if !hasRecord && len(s.Operators) == 0 { // the connected node has only just started
+		self, err := c.API().Node(ctx)
+		if err != nil {
+			return nil, err
+		}
+		keepers = append(keepers, Keeper{self.Node.Key, true})
+	}
 	if len(keepers) == 0 {
 		return nil, explainNoKeeper(ctx, c, hosts)
 	}
-	entry, hasEntry := lists.Find(nodes, func(n api.Node) bool { return n.Self && slices.Index(keepers, n.Key) >= maxKeepers })
-	if keepers = keepers[:min(len(keepers), maxKeepers)]; hasEntry { // it may be the only node that this machine reaches
-		keepers[maxKeepers-1] = entry.Key
+	if at := slices.IndexFunc(keepers, func(k Keeper) bool { return k.IsConnected }); at >= maxKeepers { // it may be the only one within reach
+		keepers[maxKeepers-1] = keepers[at]
 	}
-	return keepers, nil
+	return keepers[:min(len(keepers), maxKeepers)], nil
 }
 
 // listHolders returns the nodes that have a pack. If the instance has hosts, only they count.
@@ -106,19 +119,25 @@ func explainNoKeeper(ctx context.Context, c *client.Client, hosts List) error {
 		Hint("an operator can change that on a node: %s, then run: %s", AcceptMembers, RestartFormd)
 }
 
-// TryKeepers calls give for one node after the other, until it succeeds.
-func TryKeepers(ctx context.Context, c *client.Client, keepers []stmt.Key, give func(stmt.Key, *api.Client) error) error {
+// TryKeepers calls give for one node after the other, until it succeeds. Each API has the owner's session.
+func TryKeepers(ctx context.Context, c *client.Client, keepers []Keeper, give func(stmt.Key, *api.Client) error) error {
 	var errs []error
-	for n, node := range keepers {
-		peer, err := c.ReachAPI(ctx, node)
+	for n, k := range keepers {
+		var peer *api.Client
+		var err error
+		if k.IsConnected {
+			peer, err = c.OwnerAPI(ctx)
+		} else {
+			peer, err = c.ReachAPI(ctx, k.Node)
+		}
 		if err == nil {
-			err = give(node, peer)
+			err = give(k.Node, peer)
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
 		if errs = append(errs, err); n+1 < len(keepers) {
-			progress.Note(ctx, client.KindSend, "node %s: %v", c.NodeName(ctx, node), err)
+			progress.Note(ctx, client.KindSend, "node %s: %v", c.NodeName(ctx, k.Node), err)
 		}
 	}
 	if len(errs) == 1 {

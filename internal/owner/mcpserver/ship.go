@@ -34,7 +34,7 @@ type shipInput struct {
 	Image        string            `json:"image,omitempty" jsonschema:"instead of path: an image in a registry, such as nginx:1.27, or the CID of a pack"`
 	Name         string            `json:"name,omitempty" jsonschema:"of the instance; default the pack's name"`
 	Replicas     int               `json:"replicas,omitempty" jsonschema:"default the Formfile's, else 1; replicas share no files"`
-	Env          map[string]string `json:"env,omitempty" jsonschema:"variables to set; every member of the network can read them, so no secrets"`
+	Env          map[string]string `json:"env,omitempty" jsonschema:"variables to set; the person sets secrets"`
 	Memory       string            `json:"memory,omitempty" jsonschema:"such as 1G; default the Formfile's, else 512M"`
 	CPUs         int               `json:"cpus,omitempty"`
 	Disk         string            `json:"disk,omitempty" jsonschema:"such as 2G; default the Formfile's, else 5G"`

@@ -28,8 +28,9 @@ func TestNamesAndHostKeys(t *testing.T) {
 		}
 	}
 	all, idle, _ := shareNames(j.fullNames(zone, true), nil)
-	is("the first name", hostsLines(all[:1]), "10.0.0.1 web.zone; fd00::1 web.zone; fd00::2 web.zone")
-	is("without IPv6", hostsLines(j.fullNames(zone, false)), "10.0.0.1 web.zone; 10.0.0.1 0.web.zone; 10.0.0.1 web.OWNER.zone; 10.0.0.1 0.web.OWNER.zone")
+	is("the first name", hostsLines(all[:1], nil), "10.0.0.1 web.zone; fd00::1 web.zone; fd00::2 web.zone")
+	is("a name without a ready replica stays on this machine", hostsLines(nil, idle[:1]), "255.255.255.255 "+idle[0].Name)
+	is("without IPv6", hostsLines(j.fullNames(zone, false), nil), "10.0.0.1 web.zone; 10.0.0.1 0.web.zone; 10.0.0.1 web.OWNER.zone; 10.0.0.1 0.web.OWNER.zone")
 
 	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 	peer := func(address netip.Addr, hostKey string) agent.Peer {

@@ -44,7 +44,7 @@ const (
 	PartTraffic  = "traffic"
 	PartLogs     = "logs"
 	PartFiles    = "files"    // of the pack
-	PartSettings = "settings" // the spec, with the variables that are no secrets
+	PartSettings = "settings" // the spec, without its sealed values
 )
 
 var allParts = []string{PartMemory, PartDisk, PartSecrets, PartShell, PartTraffic, PartLogs, PartFiles, PartSettings}

@@ -66,3 +66,10 @@ func (p *Plan) noteClosed(ctx context.Context, s crdt.Spec) {
 		progress.Note(ctx, client.KindRestore, "%s does not reach the project %s\nhint: to let it, and so change the project's data: {form update %[1]s --network project}", p.Name, project)
 	}
 }
+
+// isClosedCopyOf reports whether a backup is that of a copy of this service. The copy's fence only kept it from the
+// original, so it must not come back with the data.
+func isClosedCopyOf(saved, original crdt.Spec) bool {
+	isSame := func(name string) bool { return saved.Env[name] != "" && saved.Env[name] == original.Env[name] }
+	return saved.Private && !original.Private && isSame(appinfo.ProjectVariable) && isSame(appinfo.ServiceVariable)
+}

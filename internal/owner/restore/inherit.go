@@ -30,11 +30,14 @@ type relatives struct {
 	replaced []ship.Source // the last ones with the name or a domain of a new instance
 }
 
-// savedSpec returns the spec of the source, with the hosts and the fence that the owner has chosen since.
+// savedSpec returns the spec of the source, with the hosts, the fence and the reach that the owner has chosen since.
 func (p *Plan) savedSpec() crdt.Spec {
 	s := p.Source.Spec()
 	if s.Fence = s.Fence.Narrow(p.laterFence); p.Source.LacksItsFence() && !p.laterFence.Network().IsZero() {
 		s.Fence = p.laterFence
+	}
+	if s.Private = s.Private || p.isLaterPrivate; p.laterNetworks != nil {
+		s.Networks = p.laterNetworks
 	}
 	if !slices.Equal(p.laterHosts.Keys, s.Operators) {
 		p.laterHosts.Apply(&s)
@@ -42,7 +45,7 @@ func (p *Plan) savedSpec() crdt.Spec {
 	return s
 }
 
-// updateProtection brings the password, the hosts and the fence of the plan's source up to date.
+// updateProtection brings the password, the hosts, the fence and the reach of the plan's source up to date.
 func (p *Plan) updateProtection(ctx context.Context, c *client.Client) error {
 	if p.isOwnBackup() {
 		return nil
@@ -69,8 +72,9 @@ func (p *Plan) updateProtection(ctx context.Context, c *client.Client) error {
 	}
 	r.later = append(missed, r.later...)
 	for _, s := range append(r.later, r.own) {
-		p.laterFence = p.laterFence.Narrow(s.Spec.Fence)
+		p.laterFence, p.isLaterPrivate = p.laterFence.Narrow(s.Spec.Fence), p.isLaterPrivate || s.Spec.Private
 	}
+	p.laterNetworks = r.own.Spec.Networks
 	if err := p.updateHosts(ctx, c, r); err != nil {
 		return err
 	}

@@ -91,9 +91,11 @@ type Plan struct {
 	from  *diskSource // nil unless the source is confidential
 	grant *crdt.Grant // with from: the target's
 
-	hosts      hosting.Choice // of a deleted instance, once it has its volumes
-	laterFence fence.Fence
-	laterHosts hosting.Choice // see savedSpec
+	hosts          hosting.Choice // of a deleted instance, once it has its volumes
+	laterFence     fence.Fence
+	laterNetworks  []string
+	isLaterPrivate bool
+	laterHosts     hosting.Choice // see savedSpec
 
 	password     *edit.Secret // for the site of an existing instance
 	wasScheduled bool         // the source is a scheduled backup

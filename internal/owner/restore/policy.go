@@ -145,7 +145,7 @@ func (j *restoreJob) narrowFence(ctx context.Context) error {
 		return nil
 	}
 	_, spec, err := j.LoadSpec(ctx, j.inst)
-	if err != nil || spec.Fence.IsWithin(saved) || j.plan.Source.LacksItsFence() && !spec.Fence.Network().IsZero() {
+	if err != nil || isClosedCopyOf(j.plan.Source.Spec(), spec) || spec.Fence.IsWithin(saved) || j.plan.Source.LacksItsFence() && !spec.Fence.Network().IsZero() {
 		return err
 	}
 	f := spec.Fence.Narrow(saved)

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -70,7 +71,7 @@ func TestReturnBringsBackFilesVariablesAndSecretsAndSkipsFailures(t *testing.T) 
 1 earlier ship: secret PASSWORD added`; got != want {
 		t.Errorf("got%s\nwant%s", got, want)
 	}
-	if returnTo(r, 0); r.Spec().Env["DB"] != "new" || r.PasswordOf(r.First.ID) != "new" {
+	if returnTo(r, 0); variables.Reveal(r.Client, r.Spec()).Env["DB"] != "new" || r.PasswordOf(r.First.ID) != "new" {
 		t.Error("a second rollback does not undo the first")
 	}
 	_, err := secrets.Set(t.Context(), r.Client, r.Instance(), "PASSWORD", []byte("rotated"), nil)

@@ -218,7 +218,7 @@ func noteGrant(ctx context.Context, before, after crdt.Spec) {
 		return
 	}
 	if before.ID == "" {
-		progress.Warn(ctx, client.KindConfidential, "%s is confidential, but its hosts can read its pack, and every member can read its settings and --env values\n"+
+		progress.Warn(ctx, client.KindConfidential, "%s is confidential, but its hosts can read its pack\n"+
 			"hint: keep private values in secrets: {form secret set %[1]s KEY}", after.Name)
 	}
 	if after.Grant.Simulated && before.ID == "" {

@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/keystore"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -144,7 +145,7 @@ func TestShipCreatesAnInstanceFromItsSpec(t *testing.T) {
 	spec := crdt.Spec{Name: "db", Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 3, Region: "eu", Env: map[string]string{"A": "1", "B": "2"}}
 	r := ship.Request{Pack: clienttest.PutPack(t, c, "one"), Spec: &spec, Secrets: []edit.Secret{{Name: "KEY", Value: []byte("x")}}, Settings: ship.Settings{Env: client.Edits{Drop: []string{"B"}}}}
 	id := shiptest.Apply(t, c, r)
-	got := n.Instances()[0]
+	got := variables.Reveal(c, n.Instances()[0])
 	if got.Name != "db" || got.VCPU != 3 || got.Region != "eu" || got.Pack != r.Pack.String() || !maps.Equal(got.Env, map[string]string{"A": "1"}) ||
 		len(n.State.View().Secrets(id)) != 1 || len(spec.Env) != 2 {
 		t.Errorf("%+v became %+v", spec, got)

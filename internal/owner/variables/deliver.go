@@ -33,14 +33,25 @@ func Deliver(ctx context.Context, c *client.Client, before, after crdt.Spec) err
 	if len(keys) == 0 {
 		return nil
 	}
-	keepers, err := hosting.ListKeepers(ctx, c, after)
-	if err == nil {
-		err = hosting.TryKeepers(ctx, c, keepers, func(_ stmt.Key, node *api.Client) error { return node.PutVariableKeys(ctx, keys) })
-	}
-	if err != nil {
+	if err := giveKeys(ctx, c, after, keys); err != nil {
 		return fmt.Errorf("give a node the variables of %s: %w", after.Name, err)
 	}
 	return nil
+}
+
+func giveKeys(ctx context.Context, c *client.Client, s crdt.Spec, keys []api.VariableKey) error {
+	keepers, err := hosting.ListKeepers(ctx, c, s)
+	if err != nil {
+		return err
+	}
+	isLimited, err := c.HasLimitedKey()
+	if err != nil {
+		return err
+	}
+	if keepers[0].IsConnected && c.IsLocal() && !isLimited { // the socket spares a connection
+		return c.API().PutVariableKeys(ctx, keys)
+	}
+	return hosting.TryKeepers(ctx, c, keepers, func(_ stmt.Key, node *api.Client) error { return node.PutVariableKeys(ctx, keys) })
 }
 
 func listSealed(s crdt.Spec) []variable.Sealed {

@@ -17,6 +17,9 @@ var systemFolders = []string{"var/cache/", "var/lib/apt/", "var/lib/dpkg/", "var
 // ListDeletedFiles returns the files that a pack's layers contain although its guests do not see them: those that a
 // later step has deleted, and the credentials that it has replaced. s must have the pack.
 func ListDeletedFiles(ctx context.Context, s *store.Store, root *store.Root) ([]string, error) {
+	if len(root.Layers) < 2 {
+		return nil, nil
+	}
 	seen := mergedLayers{}
 	var all []layerFile
 	for _, e := range slices.Backward(root.Layers) {

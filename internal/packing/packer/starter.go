@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-// starter copies nothing, because other members can read a pack, and the folder may have secrets.
+// starter copies nothing, because the folder may have secrets.
 const starter = `NAME %s
 MEM 512M
 WORKDIR /app

@@ -49,6 +49,7 @@ var admitted = map[access]string{
 	shipper:       "socket stranger owner delegate deploy:hello all",
 	anyKey:        "owner" + everyLimitedKey,
 	reader:        "owner limited delegate laptop read deploy:hello shell:hello all",
+	watcher:       "socket owner limited delegate laptop read deploy:hello shell:hello all",
 	deployer:      "owner delegate deploy:hello all",
 	ports:         "owner laptop shell:hello all",
 	commands:      "owner shell:hello all",
@@ -111,8 +112,8 @@ func TestEveryRouteAppliesItsRuleToEveryCaller(t *testing.T) {
 			if got := res.StatusCode != http.StatusForbidden; got != want {
 				t.Errorf("%s as %s: %s", what, name, res.Status)
 			}
-			// Statements carry their own signatures, and a pack does nothing until one names it.
-			if want && !c.Device.IsZero() && name != "all" && r.access != commands && r.method != "GET" && r.path != "/v1/statements" && r.path != "/v1/packs/{cid}/fetch" {
+			// Statements carry their own signatures, and a pack or a key does nothing until one names it.
+			if want && !c.Device.IsZero() && name != "all" && r.access != commands && r.method != "GET" && r.path != "/v1/statements" && r.access != shipper {
 				t.Errorf("%s lets the %s key change something", what, name)
 			}
 			if recorded := len(f.uses) > 0; recorded != (r.access == owner && named) {

@@ -218,41 +218,6 @@ func TestOpenAPIHasEveryRoute(t *testing.T) {
 	}
 }
 
-// Every route is checked for every kind of caller.
-func TestAccess(t *testing.T) {
-	owner := stmt.KeyOf(key(1))
-	callers := map[string]Caller{
-		"web": {}, "socket": {Local: true}, "peer": {Peer: "12D3Koo"}, "session": {Peer: "12D3Koo", Owner: owner},
-	}
-	may := map[access][]string{
-		public: {"web", "socket", "peer", "session"}, member: {"socket", "peer", "session"},
-		local: {"socket"}, owner_: {"session"}, keyGiver: {"session"}, commands: {"session"}, reader: {"session"}, deployer: {"session"}, anyKey: {"session"}, localOrReader: {"socket", "session"}, accountant: {"socket", "session"}, shipper: {"socket", "session"},
-	}
-	for name, c := range callers {
-		_, _, url := serve(t, c)
-		for _, r := range (&server{}).routes() {
-			if r.path == "/v1/events" && slices.Contains(may[r.access], name) {
-				continue // it would stream for ever
-			}
-			path := strings.NewReplacer("{id}", "none", "{cid}", "none", "{key}", "none").Replace(r.path)
-			req, err := http.NewRequest(r.method, url+path, strings.NewReader("{"))
-			if err != nil {
-				t.Fatal(err)
-			}
-			res, err := http.DefaultClient.Do(req)
-			if err != nil {
-				t.Fatal(err)
-			}
-			res.Body.Close()
-			if allowed := slices.Contains(may[r.access], name); allowed == (res.StatusCode == http.StatusForbidden) {
-				t.Errorf("%s %s as %s: %s", r.method, r.path, name, res.Status)
-			}
-		}
-	}
-}
-
-const owner_ = owner
-
 func TestInstanceJSONIsTheContract(t *testing.T) {
 	f, c, url := serve(t, Caller{Peer: "p"})
 	_, id := f.create(key(1))

@@ -29,16 +29,9 @@ func (c *Client) Details(ctx context.Context, id string) ([]Detail, error) {
 }
 
 func (s *server) handleDetails(r *http.Request) (any, error) {
-	v, c := s.State.View(), CallerOf(r.Context())
-	spec, err := s.findInstance(v, r)
+	spec, err := s.findInstance(s.State.View(), r)
 	if err != nil {
 		return nil, err
-	}
-	if !c.Local {
-		c.Limited = false // on the socket, it has named its key without a session
-		if err := reader.check(c, v, &spec); err != nil {
-			return nil, err
-		}
 	}
 	if s.Details == nil {
 		return []Detail{}, nil

@@ -25,6 +25,8 @@ var answers = map[string]reflect.Type{
 	"GET /v1/owners/{key}/records":      reflect.TypeFor[Statements](),
 	"GET /v1/owners/{key}/vouches":      reflect.TypeFor[Statements](),
 	"GET /v1/owners/{key}/sealed":       reflect.TypeFor[Statements](),
+	"GET /v1/instances/{id}/details":    reflect.TypeFor[Detail](),
+	"POST /v1/variables/keys":           reflect.TypeFor[VariablesKept](),
 	"POST /v1/webhooks/try":             reflect.TypeFor[struct{}](),
 	"POST /v1/node/shutdown":            reflect.TypeFor[Shutdown](),
 	"POST /v1/node/drain":               reflect.TypeFor[DrainRequest](), "GET /v1/nodes": reflect.TypeFor[Node](), "GET /v1/nodes/names": reflect.TypeFor[NodeName](), "POST /v1/nodes/{key}/forget": reflect.TypeFor[Forgotten](), "POST /v1/nodes/{key}/operator": reflect.TypeFor[NodeOperator](), "GET /v1/peers": reflect.TypeFor[Peer](), "GET /v1/mesh": reflect.TypeFor[Mesh](),

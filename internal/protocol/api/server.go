@@ -295,7 +295,7 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances", member, s.handleInstances},
 		{"GET", "/v1/instances/{id}", member, s.handleInstance},
 		{"GET", "/v1/instances/{id}/explain", member, s.handleExplain},
-		{"GET", "/v1/instances/{id}/details", localOrReader, s.handleDetails},
+		{"GET", "/v1/instances/{id}/details", watcher, s.handleDetails},
 		{"GET", "/v1/instances/{id}/claims", member, s.handleClaimStatements},
 		{"GET", "/v1/instances/{id}/secrets", reader, s.handleSecrets},
 		{"GET", "/v1/instances/{id}/secrets/salts", deployer, s.withOwnInstance(s.handleSecretSalts)},

@@ -34,9 +34,10 @@ func TestE2EConfidentialLockedCrash(t *testing.T) {
 		must(t, os.WriteFile(file, []byte(value), 0o600))
 		return "--secret=PASSWORD=" + file
 	}
-	expect(ship("exec sleep infinity", password("old")), "SUCCESS")
+	// The app is ready only with its variable, of which the Formfile has only the end.
+	expect(ship("case $MODE in *-in-full) exec sleep infinity;; esac; exit 9", password("old"), "--env", "MODE=variable-in-full"), "SUCCESS")
 	// With a changed secret, form awaits the nodes' verdict before it waits for the app.
 	expect(ship(crash, password("new")), "replica 0 reported: entrypoint exited with code 3")
 	expect(ship("echo output-$((6*7)); kill -SEGV $$", "--no-rollback"), "replica 0 reports: entrypoint was killed by signal 11")
-	f.searchHosts("entrypoint exited with an error", []byte("exited with code 3"), []byte("by signal 11"), []byte("output-42"))
+	f.searchHosts("entrypoint exited with an error", []byte("exited with code 3"), []byte("by signal 11"), []byte("output-42"), []byte("variable-in-full"))
 }

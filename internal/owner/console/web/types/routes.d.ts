@@ -261,6 +261,7 @@ declare namespace Go.api {
     cron: string;
     zone?: string;
     command: Array<string>;
+    sealed_command?: string;
     timeout_seconds?: number;
     service?: string;
     from_pack: boolean;
@@ -288,6 +289,7 @@ declare namespace Go.api {
     cron: string;
     zone?: string;
     command: Array<string>;
+    sealed_command?: string;
     timeout_seconds?: number;
     service?: string;
     from_pack: boolean;
@@ -443,8 +445,11 @@ declare namespace Go.api {
     borrowed_memory_bytes?: number;
     disk_bytes: number;
     env?: Record<string, string>;
+    sealed_env?: Record<string, string>;
     ssh_keys?: Array<string>;
     expose?: Array<string>;
+    private?: boolean;
+    networks?: Array<string>;
     labels?: Record<string, string>;
     region?: string;
     operators?: Array<string>;
@@ -1296,6 +1301,7 @@ declare namespace Go.release {
     action: string;
     from: string;
     to: string;
+    sealed?: boolean;
   }
 }
 
