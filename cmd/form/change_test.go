@@ -105,7 +105,7 @@ func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 	if h.spec(id).Generation != before.Generation {
 		t.Error("a refused update changed the spec")
 	}
-	if code, _, talk := h.form("manage", "update", "web", "--env", "FOO=bar"); code != api.ExitOK || h.spec(id).Env["FOO"] != "bar" {
+	if code, _, talk := h.form("manage", "update", "web", "--env", "FOO=bar"); code != api.ExitOK || h.plainSpec(id).Env["FOO"] != "bar" {
 		t.Errorf("the command that the hint suggests did not set FOO: exit %d, %q", code, talk)
 	}
 }

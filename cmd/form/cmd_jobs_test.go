@@ -46,7 +46,7 @@ func TestAJobsWholeCommandInQuotesRunsInAShell(t *testing.T) {
 		{[]string{"echo", "hi > /x"}, []string{"echo", "hi > /x"}},
 	} {
 		code, _, said := h.form(append([]string{"jobs", "add", "shop-db", "j", "@daily", "--"}, c.args...)...)
-		if got := h.service("db").Jobs["j"].Command; code != 0 || !slices.Equal(got, c.want) {
+		if got := h.plainSpec(h.service("db").ID).Jobs["j"].Command; code != 0 || !slices.Equal(got, c.want) {
 			t.Errorf("%q: exit %d, command %q: %s", c.args, code, got, said)
 		}
 	}

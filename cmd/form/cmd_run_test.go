@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/tasks"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -130,7 +131,8 @@ func (h *taskHome) wantInstances(n int) {
 func TestTaskHasTheInstancesSettingsAndIsRemoved(t *testing.T) {
 	h := newTaskHome(t)
 	got := h.runOnce("-e", "a.b=c", "--memory", "2G")
-	s := got.spec
+	_, c, _ := h.app()
+	s := variables.Reveal(c, got.spec)
 	if task, ok := appinfo.TaskOf(s.Env, s.Labels); !ok || task.ID != got.Task || task.Secrets != 1 || !slices.Equal(got.Env, []string{"a.b=c"}) {
 		t.Errorf("task %+v, request %+v", task, got.ExecRequest)
 	}

@@ -175,7 +175,7 @@ from the command line.`,
 			if err != nil {
 				return err
 			}
-			return a.runShip(cmd.Context(), arg, o.build, r, o.wait)
+			return a.runShip(cmd.Context(), arg, o.buildRequest(), r, o.wait)
 		},
 	}
 	o.addFlags(c.Flags())

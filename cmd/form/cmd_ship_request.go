@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/kit"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -63,6 +64,12 @@ func (a *app) readShipRequest(o shipOptions) (r ship.Request, err error) {
 	}
 	r.EnvFiles, err = describeEnvFiles(o.secrets.envFiles)
 	return r, err
+}
+
+// buildRequest returns the flags of the build, with the files that it must not pack.
+func (o shipOptions) buildRequest() packer.Request {
+	o.build.SecretFiles = o.secrets.listFiles()
+	return o.build
 }
 
 // readKitSSHKeys returns the further keys in the kit's configuration, and those that it had at earlier ships.

@@ -32,6 +32,16 @@ func (o *secretFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&o.envFiles, "env-file", nil, "file of NAME=VALUE lines, each set as by --secret-env; quotes around a value and # comments are removed (repeatable)")
 }
 
+// listFiles returns the files that the flags name.
+func (o secretFlags) listFiles() []string {
+	files := append(slices.Clone(o.envFiles), o.sitePassword)
+	for _, arg := range slices.Concat(o.files, o.vars) {
+		_, file, _ := strings.Cut(arg, "=")
+		files = append(files, file)
+	}
+	return files
+}
+
 // readSecrets validates all names, and then reads the values.
 func (a *app) readSecrets(o secretFlags) ([]edit.Secret, error) {
 	var out []edit.Secret

@@ -112,6 +112,10 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 	if o.SitePasswords, err = a.readServicePasswords(o.sitePasswords); err != nil {
 		return err
 	}
+	for _, value := range o.sitePasswords {
+		_, file, _ := strings.Cut(value, "=")
+		o.SecretFiles = append(o.SecretFiles, file)
+	}
 	o.project.Stdin, o.project.Environ = a.stdin, os.Environ()
 	if o.Project, err = deploy.Load(ctx, o.project); err != nil {
 		return err

@@ -212,7 +212,7 @@ func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
 	const rest = "image: app:2, restart: 'no', expose: [8000], x-formation: {jobs: {dump: {schedule: '@daily', command: [/app]}}}}"
 	expectSettings := func(service string) {
 		t.Helper()
-		if s := h.service(service); !policy.IsPublic(&s, "tcp", 8000) || s.Env["AUTH"] != "on" || s.Region != "eu" || s.Labels["disk"] != "ssd" || !s.JobsPaused {
+		if s := h.plainSpec(h.service(service).ID); !policy.IsPublic(&s, "tcp", 8000) || s.Env["AUTH"] != "on" || s.Region != "eu" || s.Labels["disk"] != "ssd" || !s.JobsPaused {
 			t.Fatalf("%s is %+v", service, s)
 		}
 	}

@@ -89,7 +89,7 @@ func (a *app) runUpdate(ctx context.Context, instance string, pack []string, o s
 		switch {
 		case !inPlace || inPack:
 			r.Instance, r.Name = i.ID, i.Name
-			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.build, r, o.wait)
+			return a.runShip(ctx, argOr(pack, 0, i.Pack), o.buildRequest(), r, o.wait)
 		case inSpec:
 			if err = a.ensureDomains(ctx, c, i, r.Domains); err == nil {
 				err = ship.UpdateAs(ctx, c, i, r)

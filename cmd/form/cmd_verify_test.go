@@ -54,11 +54,14 @@ func (h *home) wantFailedLink(command, link string) {
 func TestAStrangerVerifiesAnExportedChainWithoutAKit(t *testing.T) {
 	h, id, pack := verifiedHome(t)
 	owner := stmt.KeyOf(h.owner).String()
-	h.wantOutput("verify web --export web.chain", "owner ok", "files ok", "claim ok", "evidence unchecked", "web.chain shows the pack's settings")
+	h.wantOutput("verify web --export web.chain", "owner ok", "files ok", "claim ok", "evidence unchecked", "web.chain shows")
+	if data, err := os.ReadFile("web.chain"); err != nil || bytes.Contains(data, []byte("only in the root")) {
+		t.Errorf("the chain has the pack's root, with which a member gets the pack (%v)", err)
+	}
 	h.wantOutput("verify "+pack, "pack ok", "files ok")
 	home := becomeStranger(t)
-	h.wantOutput("verify web.chain", "owner unchecked", "pack ok", "files unchecked", "had ordered this pack")
-	h.wantOutput("verify web.chain --from web.car --owner "+owner, "owner ok", "files ok")
+	h.wantOutput("verify web.chain", "owner unchecked", "pack unchecked", "files unchecked", "had ordered this pack")
+	h.wantOutput("verify web.chain --from web.car --owner "+owner, "owner ok", "pack ok", "files ok")
 	h.wantOutput("verify web.car", "files ok", "signed exactly these files")
 	h.wantOutput("verify "+pack+" --from web.car", "files ok")
 
@@ -93,19 +96,6 @@ func TestAStrangerVerifiesAnExportedChainWithoutAKit(t *testing.T) {
 	if left, err := os.ReadDir(home); err != nil || len(left) > 0 {
 		t.Errorf("the stranger's home has %v (%v)", left, err)
 	}
-}
-
-// A node gives a private pack to every owner who knows its root.
-func TestTheChainOfAPrivatePackLacksItsRoot(t *testing.T) {
-	h, id, _ := verifiedHome(t)
-	h.change(id, func(s *crdt.Spec) { s.Operators = []stmt.Key{stmt.KeyOf(testKey(9))} })
-	h.wantOutput("verify web --export web.chain", "pack ok", "files ok")
-	if data, err := os.ReadFile("web.chain"); err != nil || bytes.Contains(data, []byte("only in the root")) {
-		t.Errorf("the chain has the root (%v)", err)
-	}
-	becomeStranger(t)
-	h.wantOutput("verify web.chain", "pack unchecked")
-	h.wantOutput("verify web.chain --from web.car", "pack ok", "files ok")
 }
 
 func TestVerifyFetchesAChainByURL(t *testing.T) {

@@ -131,7 +131,7 @@ func (h *teeHome) putPack(confidential string) string {
 	}
 	base := store.Base{Name: "test:1", Packages: []string{"linux-image-test 6.1 amd64"}, Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"), Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs")}
 	if confidential != "" {
-		base.Firmware, base.Runtime = image("firmware", "raw"), &rootnode.Runtime{CommandLine: "quiet", Agent: make([]byte, 32), Firmware: rootnode.FirmwareSummary{
+		base.Firmware, base.Runtime = image("firmware", "raw"), &rootnode.Runtime{OpensVariables: true, CommandLine: "quiet", Agent: make([]byte, 32), Firmware: rootnode.FirmwareSummary{
 			Digest: make([]byte, 48), Sections: [][3]uint32{{0x80d000, 4096, 2}, {0x80e000, 4096, 3}, {0x810000, 4096, 0x10}}, Table: 0x810c00, Reset: 0x80b004,
 		}}
 	}
@@ -170,7 +170,7 @@ func (h *teeHome) run(code int, line string, says ...string) (stdout, all string
 // ship creates the instance db, and returns its ID.
 func (h *teeHome) ship() string {
 	h.t.Helper()
-	return h.expect(0, "ship "+h.pack+" --allow-simulated --on any --secret PASSWORD", "UNPROTECTED", "--env values", "1 of 1 key keepers have its key")
+	return h.expect(0, "ship "+h.pack+" --allow-simulated --on any --secret PASSWORD", "UNPROTECTED", "can read its pack", "1 of 1 key keepers have its key")
 }
 
 // change calls f, and brings the guests and the claims in line with the specs.

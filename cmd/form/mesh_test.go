@@ -315,7 +315,7 @@ func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 		return h.form("proxy", "--via", "mesh", "hello", "8080")
 	}
 	code, _, talk := as()
-	hint := fmt.Sprintf("%s --mesh %x", strings.Join(add[2:], " "), public[:])
+	hint := fmt.Sprintf("%s --may shell:APP --mesh %x", strings.Join(add[2:], " "), public[:])
 	if code != api.ExitNotAllowed || !strings.Contains(talk, hint) {
 		t.Errorf("an unregistered device: exit %d; want a refusal with %q in: %s", code, hint, talk)
 	}

@@ -69,9 +69,7 @@ func TestAttentionAndWhatIfWithOlderNodes(t *testing.T) {
 	t.Setenv("FORM_KEY_FILE", "")
 	host := 1 + swarm.NodeOf(0)%2
 	swarm.MakeOlder(host)
-	if out := h.wantOutput("ls --attention --json"); out != "[]" {
-		t.Errorf("an older node in the swarm gives %q", out)
-	}
+	h.wantOutput("ls --attention", overviewtest.NodeName(host)+" runs an older formd", "form node upgrade")
 	if out := h.wantOutput("node status --what-if " + overviewtest.NodeName(host)); !strings.HasPrefix(out, "if "+overviewtest.NodeName(host)+" died") {
 		t.Errorf("the forecast for an older node is:\n%s", out)
 	}

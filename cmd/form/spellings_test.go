@@ -108,7 +108,7 @@ func TestEnvSetsAndRemovesVariables(t *testing.T) {
 			t.Fatalf("form %s exits %d: %s", line, code, talk)
 		}
 	}
-	if code, _, _ := h.form("env", "unset", "web", "A=1"); code != api.ExitUsage || !maps.Equal(h.spec(web).Env, map[string]string{"A": "1,2"}) {
+	if code, _, _ := h.form("env", "unset", "web", "A=1"); code != api.ExitUsage || !maps.Equal(h.plainSpec(web).Env, map[string]string{"A": "1,2"}) {
 		t.Errorf("exit %d, and the variables are %v", code, h.spec(web).Env)
 	}
 }

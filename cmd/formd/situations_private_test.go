@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -114,9 +115,16 @@ func (s *situation) ownerSendsLostVariables() {
 	first := s.nodes[0]
 	s.must(errors.Join(first.kill(), os.RemoveAll(filepath.Join(first.cfg.Data, "variables")), s.start(first), s.awaitNodes()))
 	second := s.add(func(*config.Config) {})
-	s.await(func(f *form) error { _, err := secrets.Sync(f.ctx, f.client, f.instance); return err })
 	s.awaitKeepers(2)
+	s.must(s.run(func(*form) error { return nil })) // the laptop learns of the second node
 	s.bury(first)
+	s.await(func(f *form) error {
+		if !strings.Contains(f.instance.Reason, "run form secret sync web") {
+			return fmt.Errorf("the status is: %s", f.instance.Reason)
+		}
+		_, err := secrets.Sync(f.ctx, f.client, f.instance)
+		return err
+	})
 	s.require(s.awaitAnotherHolder(first) == second, "the second node does not run the app")
 	s.requireVariable(second, "1")
 }

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -25,9 +27,14 @@ type Credentials struct {
 	IgnoreFile string   // the name of the one in use, or the default name
 }
 
-// FindCredentials searches what the Formfile of opts copies, except the files for which isSource is true.
-// It needs no sandbox, and leaves mistakes in the sources to the build.
-func FindCredentials(opts Options, isSource func(name string) bool) (_ Credentials, err error) {
+// KnownFiles is what the caller knows about a context's files.
+type KnownFiles struct {
+	IsSource func(name string) bool // such a file is never a credential
+	Secrets  []fs.FileInfo          // these are credentials, whatever their names
+}
+
+// FindCredentials searches what the Formfile of opts copies. It needs no sandbox, and leaves mistakes in the sources to the build.
+func FindCredentials(opts Options, known KnownFiles) (_ Credentials, err error) {
 	c, err := openContext(opts.Context, cmp.Or(opts.Formfile, formfileName))
 	if err != nil {
 		return Credentials{}, err
@@ -45,12 +52,12 @@ func FindCredentials(opts Options, isSource func(name string) bool) (_ Credentia
 		}
 		named = append(named, step.Copy.Sources...)
 	}
-	return c.selectCredentials(copied, named, isSource)
+	return c.selectCredentials(copied, named, known)
 }
 
 // FindImageCredentials is FindCredentials for a Dockerfile. A file of an earlier stage counts if a COPY --from
 // takes it along.
-func FindImageCredentials(ctx context.Context, opts ImageOptions, isSource func(name string) bool) (_ Credentials, err error) {
+func FindImageCredentials(ctx context.Context, opts ImageOptions, known KnownFiles) (_ Credentials, err error) {
 	c, err := openDockerContext(opts)
 	if err != nil {
 		return Credentials{}, err
@@ -77,7 +84,7 @@ func FindImageCredentials(ctx context.Context, opts ImageOptions, isSource func(
 			}); err != nil {
 				return all, cmp.Or(ctx.Err(), inputErrorAt(opts.Dockerfile, n, err))
 			}
-			found, err := c.selectCredentials(copied, named, isSource)
+			found, err := c.selectCredentials(copied, named, known)
 			if err != nil {
 				return all, inputErrorAt(opts.Dockerfile, n, err)
 			}
@@ -96,13 +103,13 @@ func inputErrorAt(file string, n *buildplan.Node, err error) error {
 	return &ContextError{file, formfile.Pos{Line: n.Line, Col: 1}, "COPY cannot read the context: " + err.Error()}
 }
 
-func (c *buildContext) selectCredentials(copied, named []string, isSource func(name string) bool) (Credentials, error) {
+func (c *buildContext) selectCredentials(copied, named []string, known KnownFiles) (Credentials, error) {
 	found := Credentials{IgnoreFile: c.ignoreName}
 	for _, name := range copied {
-		if isSource(name) || credential.IsInLibrary(name) {
+		if known.IsSource(name) || credential.IsInLibrary(name) {
 			continue
 		}
-		if is, err := c.isCredential(name); err != nil {
+		if is, err := c.isCredential(name, known.Secrets); err != nil {
 			return found, fmt.Errorf("look for credentials: %w", err)
 		} else if is && !slices.ContainsFunc(named, func(source string) bool { return relativeSource(source) == name }) {
 			found.Files = append(found.Files, name)
@@ -113,9 +120,13 @@ func (c *buildContext) selectCredentials(copied, named []string, isSource func(n
 	return found, nil
 }
 
-func (c *buildContext) isCredential(name string) (_ bool, err error) {
-	if st, err := c.root.Lstat(name); err != nil || !st.Mode().IsRegular() || st.Size() == 0 {
+func (c *buildContext) isCredential(name string, secrets []fs.FileInfo) (_ bool, err error) {
+	st, err := c.root.Lstat(name)
+	if err != nil || !st.Mode().IsRegular() || st.Size() == 0 {
 		return false, err
+	}
+	if slices.ContainsFunc(secrets, func(secret fs.FileInfo) bool { return os.SameFile(secret, st) }) {
+		return true, nil
 	}
 	// A .pem file may have only certificates, or a key after them.
 	isPEM, limit := strings.EqualFold(path.Ext(name), ".pem"), int64(1<<10)

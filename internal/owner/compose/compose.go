@@ -26,6 +26,8 @@ type Project struct {
 	Findings []Finding  `json:"findings"` // by file and line
 	// Confidential is the run.Settings.Confidential that the file demands for all services.
 	Confidential string `json:"confidential,omitempty"`
+	// SecretFiles are the files of its secrets and variables.
+	SecretFiles []string `json:"-"`
 	// SharedVMs are the instances that run several of the services.
 	SharedVMs []*SharedVM `json:"-"`
 	// DockerName is the project's name in Docker. "a_b" and "a-b" are two projects with the same Name.

@@ -45,13 +45,17 @@ func (t *translator) markPrivate(name string) {
 
 func (t *translator) markPrivateFiles() {
 	for _, secret := range t.secrets {
-		t.markPrivate(secret.File)
+		t.out.SecretFiles = append(t.out.SecretFiles, secret.File)
 	}
 	for _, c := range t.all {
 		for _, f := range c.EnvFiles {
-			t.markPrivate(f.Path)
+			t.out.SecretFiles = append(t.out.SecretFiles, f.Path)
 		}
 	}
+	for _, name := range t.out.SecretFiles {
+		t.markPrivate(name)
+	}
+	t.out.SecretFiles = append(t.out.SecretFiles, t.options.EnvFiles...)
 }
 
 // isCredential reports whether a file must stay out of packs. Outside the project, that includes

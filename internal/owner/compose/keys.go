@@ -72,7 +72,7 @@ var keyRules = func() map[string]keyRule {
 	const oneNetwork = "all services of the project share one private network"
 	note(s+".networks", "driver_opts gw_priority interface_name priority use_service_name_alias", oneNetwork)
 	note("networks", "driver driver_opts ipam attachable enable_ipv4 enable_ipv6", oneNetwork)
-	note("networks", "external", "the service reaches the instances on that network; a service of another project has the name PROJECT-SERVICE")
+	note("networks", "external", "the service reaches the instances on that network; a service of another project has its full name, such as PROJECT-SERVICE.dev.formation.cloud")
 
 	warn(s, "mac_address networks.ipv4_address networks.ipv6_address networks.link_local_ips networks.mac_address",
 		"the swarm assigns addresses; use the service's name")
@@ -85,7 +85,7 @@ var keyRules = func() map[string]keyRule {
 	refuse(s, "pid net", "a service cannot see the processes of a host or of another service; remove the key")
 	refuse(s, "use_api_socket provider models credential_spec volume_driver", "needs Docker itself; remove the key")
 	refuse(s, "pre_start post_start", "only the hook pre_stop is supported; move the command into the entrypoint or into a service of its own")
-	refuse(s, "external_links", "no container of Docker can be reached; remove the key; to reach another project, share an external network with it, and use the name PROJECT-SERVICE")
+	refuse(s, "external_links", "no container of Docker can be reached; remove the key; to reach another project, share an external network with it, and use a full name, such as PROJECT-SERVICE.dev.formation.cloud")
 	refuse(s, "dockerfile", "move it below build")
 	refuse(s, "volumes.image", "images cannot be mounted; use COPY --from in a Dockerfile")
 	refuse(s+".build", "entitlements privileged", "builds have no privileges; remove the key")

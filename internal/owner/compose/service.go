@@ -102,7 +102,7 @@ func (t *translator) translateProject() error {
 		t.addFinding(Refusal, key{"services"}, "no service is active; add one, or choose a --profile")
 	}
 	if len(t.project.Networks) > 1 {
-		t.addFinding(Note, key{"networks"}, "networks do not separate services: all your instances reach each other")
+		t.addFinding(Note, key{"networks"}, "networks do not separate the services of one project")
 	}
 	t.checkVolumeDrivers()
 	t.checkFixedAddresses()

@@ -35,6 +35,7 @@ import (
 // UpRequest says how to run a project.
 type UpRequest struct {
 	Project       *compose.Project // from Load
+	SecretFiles   []string         // besides the project's; see packer.Packer.WithSecretFiles
 	Pull          image.PullPolicy // "" means the policy of each service
 	NoCache       bool
 	Platform      string        // as in packer.Site
@@ -139,7 +140,7 @@ func (d *Plan) fillPlan(ctx context.Context) error {
 	}
 	d.images = map[imageSource]*image.Image{}
 	err := c.WithStore(ctx, func(s *store.Store) error {
-		if d.packer = tasks.NewPacker(c, s); r.Builders != nil {
+		if d.packer = tasks.NewPacker(c, s).WithSecretFiles(slices.Concat(r.SecretFiles, r.Project.SecretFiles)...); r.Builders != nil {
 			d.packer.Nodes = r.Builders
 		}
 		return d.prepareServices(ctx)

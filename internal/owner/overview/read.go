@@ -47,6 +47,9 @@ func Read(ctx context.Context, c *client.Client) (Swarm, error) {
 	if err := g.Wait(); err != nil {
 		return Swarm{}, err
 	}
+	if at := slices.IndexFunc(nodes, func(n api.Node) bool { return n.Self }); at >= 0 {
+		nodes[at].Labels = self.Node.Labels // an older node leaves out those that tell its version
+	}
 	names := attention.NameNodes(nodes)
 	s := Swarm{
 		Network: self.Network.Name, Self: self.Node.Key, Caller: Caller{Socket: c.IsOperator(self), Keyless: owner == nil},

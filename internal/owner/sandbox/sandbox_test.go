@@ -16,6 +16,8 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
+	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -271,4 +273,15 @@ func TestADeletionWaitsWhileManyOthersSign(t *testing.T) {
 	if left := n.Instances(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
+}
+
+func TestOnlyTheOwnerMakesAnAppATemplate(t *testing.T) {
+	c := clienttest.NewNode(t).Dial()
+	pack := clienttest.PutPack(t, c, "code")
+	shiptest.Apply(t, c, ship.Request{Pack: pack, Name: "shop"})
+	if _, err := new(Pool).findTemplate(t.Context(), c, pack.String()); client.ExitCode(err) != api.ExitNotAllowed {
+		t.Errorf("a program names the pack of an app: %v", err)
+	}
+	_, err := (&Pool{cfg: Config{Template: pack.String()}}).findTemplate(t.Context(), c, DefaultTemplate)
+	must(t, err)
 }

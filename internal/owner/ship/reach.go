@@ -64,6 +64,8 @@ func (r Reach) chooseNetworks(c *client.Client, s *crdt.Spec, isNew bool, mine [
 		all = lists.Map(r.Networks, func(name string) string {
 			if name == ownProject {
 				return policy.ProjectNetwork(project)
+			} else if slices.Contains(s.Networks, policy.FileNetwork(name)) { // it still ends with its line in the file
+				return policy.FileNetwork(name)
 			}
 			return name
 		})

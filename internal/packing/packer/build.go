@@ -179,8 +179,8 @@ func (p *Packer) BuildDockerfile(ctx context.Context, b DockerBuild) (_ *image.I
 		Plan: compiled.Plan, Dockerfile: name, Context: b.Dir, Store: p.Store, CacheDir: p.StepCache(),
 		NoCache: b.NoCache, Offline: p.rebuilt != nil, Secrets: b.Secrets, Reporter: newReporter(ctx, b.Verbose),
 	}
-	err = p.refuseCredentials(ctx, b.Dir, func(isTracked func(string) bool) (build.Credentials, error) {
-		return build.FindImageCredentials(ctx, o, isTracked)
+	err = p.refuseCredentials(ctx, b.Dir, func(known build.KnownFiles) (build.Credentials, error) {
+		return build.FindImageCredentials(ctx, o, known)
 	})
 	if err != nil {
 		return nil, err

@@ -43,7 +43,7 @@ func TestWhichCredentialsACopyWouldPack(t *testing.T) {
 	t.Parallel()
 	const all, conf = ".env conf/both.pem conf/prod.env", "conf/both.pem conf/prod.env"
 	dir := newFolderWithCredentials(t)
-	isTracked := func(name string) bool { return name == "test.key" }
+	known := build.KnownFiles{IsSource: func(name string) bool { return name == "test.key" }}
 	for steps, want := range map[string]string{
 		"COPY . /app": all, "COPY conf /app": conf, "COPY .env* /app/": ".env", "COPY app.py /app/": "", "COPY . /app\nCOPY ./.env /app/": conf,
 	} {
@@ -51,7 +51,7 @@ func TestWhichCredentialsACopyWouldPack(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := build.FindCredentials(build.Options{Context: dir, File: file}, isTracked)
+		got, err := build.FindCredentials(build.Options{Context: dir, File: file}, known)
 		if err != nil || !slices.Equal(got.Files, strings.Fields(want)) {
 			t.Errorf("the Formfile %q: got %q, %v", steps, got.Files, err)
 		}
@@ -67,7 +67,7 @@ func TestWhichCredentialsACopyWouldPack(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := build.FindImageCredentials(t.Context(), build.ImageOptions{Context: dir, Plan: compiled.Plan, Dockerfile: "Dockerfile"}, isTracked)
+		got, err := build.FindImageCredentials(t.Context(), build.ImageOptions{Context: dir, Plan: compiled.Plan, Dockerfile: "Dockerfile"}, known)
 		if err != nil || !slices.Equal(got.Files, strings.Fields(want)) {
 			t.Errorf("the Dockerfile %q: got %q, %v", steps, got.Files, err)
 		}
@@ -79,6 +79,19 @@ func TestABuildRefusesCredentialsThatGitDoesNotTrack(t *testing.T) {
 	_, err := (&Packer{}).BuildDockerfile(context.Background(), DockerBuild{Dir: newFolderWithCredentials(t), Inline: []byte("FROM scratch\nCOPY . /app\n")})
 	e, ok := errors.AsType[*usererr.Error](err)
 	if !ok || e.Code != api.ExitUsage || !strings.Contains(e.Text, `: ".env", "conf/both.pem", "conf/prod.env"; nothing was changed`) || !strings.Contains(e.Hints[0].String(), ".dockerignore") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestAFileThatGivesASecretIsACredential(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	password := filepath.Join(dir, "password.txt")
+	if err := os.WriteFile(password, []byte("tulip"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_, err := (&Packer{}).WithSecretFiles(password, "-").BuildDockerfile(t.Context(), DockerBuild{Dir: dir, Inline: []byte("FROM scratch\nCOPY . /app\n")})
+	if err == nil || !strings.Contains(err.Error(), `"password.txt"; nothing was changed`) {
 		t.Errorf("got %v", err)
 	}
 }

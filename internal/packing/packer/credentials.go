@@ -3,6 +3,7 @@ package packer
 import (
 	"context"
 	"fmt"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,7 +19,7 @@ import (
 
 // refuseCredentials fails if find reports a credential that git does not track. A build that left the file out would
 // start the app without its settings. It runs before any file goes to a builder.
-func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(isTracked func(string) bool) (build.Credentials, error)) error {
+func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(build.KnownFiles) (build.Credentials, error)) error {
 	if p.rebuilt != nil { // nobody gets that pack
 		return nil
 	}
@@ -30,7 +31,7 @@ func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(is
 	for name := range strings.SplitSeq(listed, "\x00") {
 		tracked[name] = true
 	}
-	found, err := find(func(name string) bool { return tracked[name] })
+	found, err := find(build.KnownFiles{IsSource: func(name string) bool { return tracked[name] }, Secrets: p.secretFiles})
 	if err != nil || len(found.Files) == 0 {
 		return explainBuildError(ctx, err)
 	}
@@ -64,4 +65,17 @@ func isCredentialName(key string) bool {
 	key = strings.ToUpper(key)
 	words := []string{"PASSWORD", "PASSWD", "SECRET", "TOKEN", "API_KEY", "APIKEY", "PRIVATE_KEY", "CREDENTIAL"}
 	return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(key, w) })
+}
+
+// WithSecretFiles returns a Packer for which these files are credentials, whatever their names. The caller has read
+// secrets from them, and has reported those that it cannot read.
+func (p *Packer) WithSecretFiles(names ...string) *Packer {
+	with := *p
+	with.secretFiles = slices.Clone(p.secretFiles)
+	for _, name := range names {
+		if info, err := os.Stat(name); err == nil {
+			with.secretFiles = append(with.secretFiles, info)
+		}
+	}
+	return &with
 }

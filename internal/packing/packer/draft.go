@@ -104,7 +104,7 @@ func (in buildInput) instanceName() string {
 }
 
 func (p *Packer) draftPack(ctx context.Context, in buildInput) (d Draft, err error) {
-	p, done, err := p.At(ctx, in.site)
+	p, done, err := p.WithSecretFiles(in.secretFiles...).At(ctx, in.site)
 	if err != nil {
 		return d, err
 	}
@@ -218,8 +218,8 @@ func (p *Packer) runBuild(ctx context.Context, in buildInput) (cid.Cid, error) {
 	for _, w := range in.file.Warnings {
 		emitDiagnostic(ctx, w.String())
 	}
-	err = p.refuseCredentials(ctx, in.dir, func(isTracked func(string) bool) (build.Credentials, error) {
-		return build.FindCredentials(build.Options{Context: in.dir, File: in.file, Formfile: in.inContext()}, isTracked)
+	err = p.refuseCredentials(ctx, in.dir, func(known build.KnownFiles) (build.Credentials, error) {
+		return build.FindCredentials(build.Options{Context: in.dir, File: in.file, Formfile: in.inContext()}, known)
 	})
 	if err != nil {
 		return cid.Undef, err

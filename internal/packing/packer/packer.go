@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/ed25519"
+	"io/fs"
 	"log/slog"
 	"path/filepath"
 	"time"
@@ -38,8 +39,9 @@ type Packer struct {
 	// NoLocalBuilder leaves all steps and layers to a node, as on a Mac without mksquashfs.
 	NoLocalBuilder bool
 
-	site    *site       // set by At
-	rebuilt *store.Root // set by Rebuild: the pack under test
+	secretFiles []fs.FileInfo // set by WithSecretFiles
+	site        *site         // set by At
+	rebuilt     *store.Root   // set by Rebuild: the pack under test
 }
 
 // Swarm supplies the bases that the store lacks.

@@ -36,22 +36,26 @@ type Request struct {
 	BuildArgs, BuildSecrets []string
 	Env                     map[string]string
 
+	// SecretFiles have given the app its secrets; see Packer.WithSecretFiles.
+	SecretFiles []string
+
 	Stdin io.Reader
 }
 
 // buildInput is the validated source of a pack, with the flags of its build.
 type buildInput struct {
-	source  packSource
-	site    Site
-	name    string // of an image's pack; "" means the source's default name
-	pull    image.PullPolicy
-	target  string
-	args    map[string]string
-	secrets map[string][]byte
-	noCache bool
-	verbose bool
-	stdin   io.Reader
-	ships   bool // an instance gets the pack at once
+	source      packSource
+	site        Site
+	name        string // of an image's pack; "" means the source's default name
+	pull        image.PullPolicy
+	target      string
+	args        map[string]string
+	secrets     map[string][]byte
+	secretFiles []string
+	noCache     bool
+	verbose     bool
+	stdin       io.Reader
+	ships       bool // an instance gets the pack at once
 
 	// For a Formfile only:
 	dir       string // absolute
@@ -101,6 +105,11 @@ func readContext(r Request) (in buildInput, err error) {
 	}
 	if in.args, err = readBuildArgs(r.BuildArgs, r.Env); err != nil {
 		return in, err
+	}
+	in.secretFiles = slices.Clone(r.SecretFiles)
+	for _, arg := range r.BuildSecrets {
+		_, file, _, _ := parseBuildSecret(arg, r.Env) // readBuildSecrets reports a wrong one
+		in.secretFiles = append(in.secretFiles, file)
 	}
 	if in.secrets, err = readBuildSecrets(r.BuildSecrets, r.Env); err != nil || !dockerfile {
 		return in, err

@@ -356,3 +356,31 @@ func TestTheArchitectureComesFromTheNodesOrTheFlag(t *testing.T) {
 		}
 	}
 }
+
+func TestTheStepsOfAFencedOwnerRunOnANode(t *testing.T) {
+	t.Parallel()
+	_, p, n := newTwins(t, "app:1")
+	p.NoLocalBuilder = false
+	dir := writeFiles(t, t.TempDir(), map[string]string{"Dockerfile": "FROM app:1\nCOPY a /\n", "a": "a"})
+	if buildPack(t, p, Request{Source: dir, Name: "web", Site: Site{Fenced: true}}); n.started.Load() != 1 {
+		t.Errorf("%d builders have started", n.started.Load())
+	}
+}
+
+func TestDeletedFilesOfAPackAreFound(t *testing.T) {
+	t.Parallel()
+	p, _, _ := newTwins(t, "app:1")
+	dir := writeFiles(t, t.TempDir(), map[string]string{"a": "a", "b": "b"})
+	layerOf := func(dockerfile string) *store.Root {
+		id, _ := buildPack(t, p, Request{Source: writeFiles(t, dir, map[string]string{"Dockerfile": dockerfile}), Name: "web"})
+		root, err := p.Store.Pack(t.Context(), id)
+		must(t, err)
+		return root
+	}
+	const cmd = "CMD [\"/a\"]\n"
+	root := layerOf("FROM scratch\nCOPY a /token/a\nCOPY a /app/.npmrc\nCOPY a /app/page\nCOPY a /var/cache/x/a\n" + cmd)
+	root.Layers = append(layerOf("FROM scratch\nCOPY b /token\nCOPY b /app/.npmrc\nCOPY b /app/page\nCOPY b /var/cache/x\n"+cmd).Layers, root.Layers...)
+	if got, err := ListDeletedFiles(t.Context(), p.Store, root); err != nil || strings.Join(got, " ") != "/app/.npmrc /token/a" {
+		t.Errorf("got %q, %v", got, err)
+	}
+}

@@ -170,9 +170,11 @@ func (s *server) listEntryNodes(v *crdt.View, self stmt.Key, owner string) []Nod
 // StateLabel is the label of a node whose state log has lost statements. Package attention has its values.
 const StateLabel = "formd.state"
 
-// withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report trouble or a witness.
+// withoutDetails drops the large parts of a record, which no overview shows. The labels stay if they report trouble, a witness
+// or an older version.
 func withoutDetails(n crdt.Node) crdt.Node {
-	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !plan.Unwritable(n.Labels) && !plan.IsShortOfMemory(n.Labels) && !plan.IsWitness(n.Labels) && n.Labels[StateLabel] == "" {
+	isOlder := place.ProtocolIn(n.Labels) < plan.Protocol
+	if n.Addrs, n.Holds, n.Operators = nil, nil, nil; !isOlder && !plan.Unwritable(n.Labels) && !plan.IsShortOfMemory(n.Labels) && !plan.IsWitness(n.Labels) && n.Labels[StateLabel] == "" {
 		n.Labels = nil
 	}
 	return n

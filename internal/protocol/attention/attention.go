@@ -116,7 +116,7 @@ func ofHealth(n api.Node, names crdt.NodeNames) (found []Finding) {
 		return []Finding{OfNode(Warning, NodeDead, n.Key, names, words)}
 	}
 	found = ofStateLog(n, names)
-	if n.Version != "" && plan.ProtocolOf(n.Labels, n.Features) < plan.Protocol {
+	if n.Version != "" && len(n.Labels) > 0 && plan.ProtocolOf(n.Labels, n.Features) < plan.Protocol { // a brief list has the labels of those
 		found = append(found, OfNode(Warning, NodeOlder, n.Key, names, " runs an older formd, which gives its packs and the output of crashes to every member"))
 	}
 	if n.Twin != "" {

@@ -107,7 +107,7 @@ func TestE2EConfidentialLife(t *testing.T) {
 	ship := func(volume string) string {
 		must(f.t, os.WriteFile(filepath.Join(dir, "Formfile"), []byte("NAME vault\nCONFIDENTIAL\nMEM 320M\nNOCOPY\nVOLUME /data "+volume+
 			"\nHEALTHCHECK CMD true\nENTRYPOINT [\"sh\", \"-c\", \"echo log-$((6*7))-of-the-app; exec sleep infinity\"]\n"), 0o644))
-		out, talk, _ := u.run(append([]string{"ship", dir, "--wait=all"}, flags...)...)
+		out, talk, _ := u.run(append([]string{"ship", dir, "--wait=all", "--env", "MODE=sealed-mode"}, flags...)...)
 		return out + talk
 	}
 	expect := func(step, got string, want ...string) {
@@ -123,6 +123,7 @@ func TestE2EConfidentialLife(t *testing.T) {
 	expect("ship", ship("1G"), "SUCCESS")
 	sh("vault", "echo first-diary-entry >/data/diary; sync")
 	expect("logs", u.must("logs", "vault"), "log-42-of-the-app")
+	expect("variable", sh("vault", "echo $MODE"), "sealed-mode")
 	expect("ssh", u.must("ssh", "root@vault", "--", "cat", "/data/diary"), "first-diary-entry")
 	verdict := u.must("verify", "vault")
 	if t.Log(verdict); strings.Contains(verdict, "UNPROTECTED") != (teeMode == "simulated") {
@@ -157,7 +158,7 @@ func TestE2EConfidentialLife(t *testing.T) {
 		expect("a backup under another name", sh("twin", "cat /data/diary"), "first-diary-entry")
 	})
 	key := u.instanceKey("vault")
-	f.searchHosts("-of-the-app; exec sleep", []byte("first-diary-entry"), []byte("log-42"), key[:])
+	f.searchHosts("-of-the-app; exec sleep", []byte("first-diary-entry"), []byte("log-42"), []byte("sealed-mode"), key[:])
 }
 
 func (u user) instanceKey(name string) instancekey.Key {

@@ -152,7 +152,7 @@ func TestE2EMarkedValues(t *testing.T) {
 		webAddresses[n] = address
 		return n
 	}
-	entry := start("--accept", "members", "--memory", "64M", "--disk", "1G") // it has no room for the app
+	entry := start("--accept", "members", "--memory", "128M", "--disk", "1G") // it has no room for the app
 	f.ticket = strings.TrimSpace(f.as(entry).must("member", "invite", "--role", "node,owner"))
 	for range 4 { // one more than the app needs
 		start("--join", f.ticket)

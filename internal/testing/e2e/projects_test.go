@@ -50,7 +50,7 @@ func TestE2ESeparateProjects(t *testing.T) {
 	fetch := func(from, url string) error {
 		return u.try("exec", from, "--", "busybox", "timeout", "3", "busybox", "wget", "-qO-", url)
 	}
-	if fetch("blog-db", shop) == nil || fetch("blog-db", "http://shop-db:8080/version") == nil {
+	if fetch("blog-db", shop) == nil || fetch("blog-db", "http://shop-db.dev.formation.cloud:8080/version") == nil {
 		t.Error("one project reaches another")
 	}
 
@@ -58,7 +58,7 @@ func TestE2ESeparateProjects(t *testing.T) {
 	up("shop", separateCompose+public+sharedNetwork)
 	up("blog", separateCompose+sharedNetwork)
 	f.eventually(time.Minute, "the projects to meet", func() error {
-		return errors.Join(fetch("blog-db", shop), fetch("blog-db", "http://shop-db:8080/version"))
+		return errors.Join(fetch("blog-db", shop), fetch("blog-db", "http://shop-db.dev.formation.cloud:8080/version"))
 	})
 	up("blog", separateCompose)
 	f.eventually(time.Minute, "the projects to part", func() error {

@@ -18,6 +18,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -105,7 +106,10 @@ func (s *Swarm) addNode(n int) {
 	record := crdt.Node{
 		Key: stmt.KeyOf(key), Name: NodeName(n), Region: []string{"eu", "us", "asia"}[n%3], Version: "test", Accel: "kvm",
 		Total: crdt.Resources{CPUs: 16, Memory: 64 << 30, Disk: 1 << 40}, Holds: []string{pack},
-		Labels: map[string]string{plan.FeaturesLabel: plan.OwnFeatures, plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept, plan.HostsLabel: plan.HostsNamed},
+		Labels: map[string]string{
+			place.ProtocolLabel: strconv.Itoa(plan.Protocol), plan.FeaturesLabel: plan.OwnFeatures,
+			plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept, plan.HostsLabel: plan.HostsNamed,
+		},
 	}
 	for _, transport := range []string{"tcp/7420", "udp/7420/quic-v1"} {
 		record.Addrs = append(record.Addrs, fmt.Sprintf("/ip4/127.0.0.1/%s/p2p/%s", transport, record.Key))
