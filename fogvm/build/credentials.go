@@ -1,6 +1,7 @@
 package build
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"errors"
@@ -31,6 +32,7 @@ type Credentials struct {
 type KnownFiles struct {
 	IsSource func(name string) bool // such a file is never a credential
 	Secrets  []fs.FileInfo          // these are credentials, whatever their names
+	Values   [][]byte               // so is a file that has only one of these, and perhaps a line break
 }
 
 // FindCredentials searches what the Formfile of opts copies. It needs no sandbox, and leaves mistakes in the sources to the build.
@@ -109,7 +111,7 @@ func (c *buildContext) selectCredentials(copied, named []string, known KnownFile
 		if known.IsSource(name) || credential.IsInLibrary(name) {
 			continue
 		}
-		if is, err := c.isCredential(name, known.Secrets); err != nil {
+		if is, err := c.isCredential(name, known); err != nil {
 			return found, fmt.Errorf("look for credentials: %w", err)
 		} else if is && !slices.ContainsFunc(named, func(source string) bool { return relativeSource(source) == name }) {
 			found.Files = append(found.Files, name)
@@ -120,12 +122,12 @@ func (c *buildContext) selectCredentials(copied, named []string, known KnownFile
 	return found, nil
 }
 
-func (c *buildContext) isCredential(name string, secrets []fs.FileInfo) (_ bool, err error) {
+func (c *buildContext) isCredential(name string, known KnownFiles) (_ bool, err error) {
 	st, err := c.root.Lstat(name)
 	if err != nil || !st.Mode().IsRegular() || st.Size() == 0 {
 		return false, err
 	}
-	if slices.ContainsFunc(secrets, func(secret fs.FileInfo) bool { return os.SameFile(secret, st) }) {
+	if slices.ContainsFunc(known.Secrets, func(secret fs.FileInfo) bool { return os.SameFile(secret, st) }) {
 		return true, nil
 	}
 	// A .pem file may have only certificates, or a key after them.
@@ -139,8 +141,13 @@ func (c *buildContext) isCredential(name string, secrets []fs.FileInfo) (_ bool,
 	if err != nil {
 		return false, err
 	}
+	values := lists.Filter(known.Values, func(v []byte) bool { return st.Size() >= int64(len(v)) && st.Size() <= int64(len(v)+len("\r\n")) })
+	if len(values) > 0 {
+		limit = st.Size()
+	}
 	head, err := io.ReadAll(io.LimitReader(f, limit))
-	return credential.HasPrivateKey(head), errors.Join(err, f.Close())
+	isValue := slices.ContainsFunc(values, func(v []byte) bool { return bytes.Equal(bytes.TrimSpace(v), bytes.TrimSpace(head)) })
+	return isValue || credential.HasPrivateKey(head), errors.Join(err, f.Close())
 }
 
 // reachesImage reports whether the file that a step has put at a path gets into an image. It assumes that no RUN

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/packing/packer"
@@ -47,7 +48,7 @@ func PrepareBuild(ctx context.Context, connect func(context.Context) (*client.Cl
 	c, err := connect(ctx)
 	var spec crdt.Spec
 	if err == nil {
-		spec, err = findBuiltInstance(ctx, c, *r, folder.Name)
+		spec, build.SecretValues, err = findBuiltInstance(ctx, c, *r, folder.Name)
 	}
 	if err != nil {
 		return cmp.Or(packer.CheckSource(*build), err)
@@ -81,12 +82,26 @@ func PrepareBuildOn(ctx context.Context, c *client.Client, r *Request, build *pa
 	return PrepareBuild(ctx, func(context.Context) (*client.Client, error) { return c, nil }, r, build)
 }
 
-func findBuiltInstance(ctx context.Context, c *client.Client, r Request, packName string) (crdt.Spec, error) {
+// minSecretValue keeps values such as "true" from making credentials of ordinary files.
+const minSecretValue = 8
+
+// findBuiltInstance also returns the values of its secrets. A limited key gets none.
+func findBuiltInstance(ctx context.Context, c *client.Client, r Request, packName string) (spec crdt.Spec, secrets [][]byte, err error) {
 	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
-		return crdt.Spec{}, err
+		return spec, nil, err
 	}
-	return findUpdateTarget(au.Instances(), r.Instance, cmp.Or(r.Name, packName))
+	key, err := c.Key()
+	if err != nil {
+		return spec, nil, err
+	}
+	spec, err = findUpdateTarget(au.Instances(), r.Instance, cmp.Or(r.Name, packName))
+	for _, s := range au.Secrets(spec.ID) {
+		if frame, notOwner := seal.Open(key, s.Box, s.Sum); notOwner == nil && len(frame.Value()) >= minSecretValue {
+			secrets = append(secrets, frame.Value())
+		}
+	}
+	return spec, secrets, err
 }
 
 // describeFile returns the value of builtFile for a request's own -f, or "".

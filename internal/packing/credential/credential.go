@@ -13,20 +13,24 @@ import (
 var (
 	names = []string{
 		".env", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".git-credentials", ".htpasswd", "credentials", "credentials.json", "kubeconfig",
-		"id_rsa", "id_ecdsa", "id_ed25519", "id_dsa", "key.age", "secrets.yaml", "secrets.yml", "secrets.json",
+		"id_rsa", "id_ecdsa", "id_ed25519", "id_dsa", "key.age", "secrets.yaml", "secrets.yml", "secrets.json", "secrets.toml",
+		".envrc", ".flaskenv", ".dev.vars", "env.production", "auth.json", "terraform.tfstate.backup",
 	}
-	extensions = []string{".env", ".pem", ".key", ".p12", ".pfx", ".jks", ".keystore", ".kdbx", ".ppk"}
+	// paths have names that are ordinary elsewhere.
+	paths      = []string{"/.kamal/secrets", "/.docker/config.json", "/.kube/config"}
+	extensions = []string{".env", ".pem", ".key", ".p12", ".pfx", ".jks", ".keystore", ".kdbx", ".ppk", ".password", ".tfstate"}
 	// exampleWords mark a file that shows which variables to set, as in .env.example.
 	exampleWords = []string{"example", "sample", "template"}
 )
 
-// IsName reports whether files with the last part of this path usually contain a credential.
+// IsName reports whether files with the last parts of this path usually contain a credential.
 func IsName(file string) bool {
-	name := strings.ToLower(path.Base(file))
-	if slices.ContainsFunc(exampleWords, func(w string) bool { return name == ".env."+w || name == w+".env" }) {
+	name := strings.TrimSuffix(strings.ToLower(path.Base(file)), "~") // an editor's backup
+	if slices.ContainsFunc(exampleWords, func(w string) bool { return name == ".env."+w || name == ".env-"+w || name == w+".env" }) {
 		return false
 	}
-	return slices.Contains(names, name) || strings.HasPrefix(name, ".env.") || slices.Contains(extensions, path.Ext(name))
+	return slices.Contains(names, name) || strings.HasPrefix(name, ".env.") || strings.HasPrefix(name, ".env-") ||
+		slices.Contains(extensions, path.Ext(name)) || slices.ContainsFunc(paths, func(p string) bool { return strings.HasSuffix("/"+file, p) })
 }
 
 // HasPrivateKey reports whether a text has the first line of a private key.

@@ -95,3 +95,17 @@ func TestAFileThatGivesASecretIsACredential(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestAFileWithTheValueOfASecretIsACredential(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	for name, text := range map[string]string{"token.txt": "tulip-field\n", "other.txt": "daisy-field\n", "notes.txt": "tulip-field, or so"} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	_, err := (&Packer{secretValues: [][]byte{[]byte("tulip-field")}}).BuildDockerfile(t.Context(), DockerBuild{Dir: dir, Inline: []byte("FROM scratch\nCOPY . /app\n")})
+	if err == nil || !strings.Contains(err.Error(), `track: "token.txt"; nothing was changed`) {
+		t.Errorf("got %v", err)
+	}
+}

@@ -31,7 +31,7 @@ func (p *Packer) refuseCredentials(ctx context.Context, dir string, find func(bu
 	for name := range strings.SplitSeq(listed, "\x00") {
 		tracked[name] = true
 	}
-	found, err := find(build.KnownFiles{IsSource: func(name string) bool { return tracked[name] }, Secrets: p.secretFiles})
+	found, err := find(build.KnownFiles{IsSource: func(name string) bool { return tracked[name] }, Secrets: p.secretFiles, Values: p.secretValues})
 	if err != nil || len(found.Files) == 0 {
 		return explainBuildError(ctx, err)
 	}

@@ -104,7 +104,9 @@ func (in buildInput) instanceName() string {
 }
 
 func (p *Packer) draftPack(ctx context.Context, in buildInput) (d Draft, err error) {
-	p, done, err := p.WithSecretFiles(in.secretFiles...).At(ctx, in.site)
+	p = p.WithSecretFiles(in.secretFiles...)
+	p.secretValues = in.secretValues
+	p, done, err := p.At(ctx, in.site)
 	if err != nil {
 		return d, err
 	}

@@ -39,9 +39,10 @@ type Packer struct {
 	// NoLocalBuilder leaves all steps and layers to a node, as on a Mac without mksquashfs.
 	NoLocalBuilder bool
 
-	secretFiles []fs.FileInfo // set by WithSecretFiles
-	site        *site         // set by At
-	rebuilt     *store.Root   // set by Rebuild: the pack under test
+	secretFiles  []fs.FileInfo // set by WithSecretFiles
+	secretValues [][]byte      // see Request.SecretValues
+	site         *site         // set by At
+	rebuilt      *store.Root   // set by Rebuild: the pack under test
 }
 
 // Swarm supplies the bases that the store lacks.

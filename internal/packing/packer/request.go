@@ -38,24 +38,27 @@ type Request struct {
 
 	// SecretFiles have given the app its secrets; see Packer.WithSecretFiles.
 	SecretFiles []string
+	// SecretValues are those that the app has. A file with only such a value is a credential too.
+	SecretValues [][]byte
 
 	Stdin io.Reader
 }
 
 // buildInput is the validated source of a pack, with the flags of its build.
 type buildInput struct {
-	source      packSource
-	site        Site
-	name        string // of an image's pack; "" means the source's default name
-	pull        image.PullPolicy
-	target      string
-	args        map[string]string
-	secrets     map[string][]byte
-	secretFiles []string
-	noCache     bool
-	verbose     bool
-	stdin       io.Reader
-	ships       bool // an instance gets the pack at once
+	source       packSource
+	site         Site
+	name         string // of an image's pack; "" means the source's default name
+	pull         image.PullPolicy
+	target       string
+	args         map[string]string
+	secrets      map[string][]byte
+	secretFiles  []string
+	secretValues [][]byte
+	noCache      bool
+	verbose      bool
+	stdin        io.Reader
+	ships        bool // an instance gets the pack at once
 
 	// For a Formfile only:
 	dir       string // absolute
@@ -106,7 +109,7 @@ func readContext(r Request) (in buildInput, err error) {
 	if in.args, err = readBuildArgs(r.BuildArgs, r.Env); err != nil {
 		return in, err
 	}
-	in.secretFiles = slices.Clone(r.SecretFiles)
+	in.secretFiles, in.secretValues = slices.Clone(r.SecretFiles), r.SecretValues
 	for _, arg := range r.BuildSecrets {
 		_, file, _, _ := parseBuildSecret(arg, r.Env) // readBuildSecrets reports a wrong one
 		in.secretFiles = append(in.secretFiles, file)
