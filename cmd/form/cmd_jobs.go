@@ -194,7 +194,8 @@ func (a *app) printJobs(ctx context.Context, c *client.Client, i api.Instance) e
 		if j.Next != nil {
 			next = j.Next.In(zone).Format("2006-01-02 15:04 MST")
 		}
-		jobRows = append(jobRows, []string{j.Name, j.Cron, cmp.Or(j.Zone, "UTC"), next, strings.Join(strings.Fields(phrase.CommandLine(j.Command...)), " ")})
+		command := cmp.Or(textIf(j.SealedCommand != "", "(sealed)"), strings.Join(strings.Fields(phrase.CommandLine(j.Command...)), " "))
+		jobRows = append(jobRows, []string{j.Name, j.Cron, cmp.Or(j.Zone, "UTC"), next, command})
 		var rows [][]string
 		for _, r := range report.Runs {
 			if r.Job != j.Name {

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
@@ -186,7 +187,11 @@ func askNodes(ctx context.Context, c *client.Client, i api.Instance, nodes []stm
 		if err != nil {
 			return api.JobReport{}, err
 		}
-		return n.JobReport(ctx, i.ID)
+		report, err := n.JobReport(ctx, i.ID)
+		for at := range report.Jobs {
+			report.Jobs[at].Job = variables.RevealJob(c, i.ID, report.Jobs[at].Job)
+		}
+		return report, err
 	}
 	err = usererr.Errorf(api.ExitUnreachable, "no live node has a replica of %s, so its runs are unknown", i.Name).Hint("{form status %s}", i.Name)
 	for _, node := range nodes {

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 )
 
@@ -36,6 +37,14 @@ func OpenJobs(c *client.Client, id string, jobs map[string]crdt.Job) (_ map[stri
 		jobs[name] = j
 	}
 	return jobs, failure
+}
+
+// RevealJob returns a job of the instance with this ID with its command, if the caller can open that.
+func RevealJob(c *client.Client, id string, j api.Job) api.Job {
+	if command, err := openCommand(c, id, []string{j.SealedCommand}); err == nil && j.SealedCommand != "" {
+		j.Command, j.SealedCommand = command, ""
+	}
+	return j
 }
 
 func openCommand(c *client.Client, id string, command []string) ([]string, error) {

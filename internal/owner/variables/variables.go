@@ -140,11 +140,6 @@ func RevealIn(c *client.Client, i api.Instance) api.Instance {
 		return i
 	}
 	i.Spec.Env, i.Spec.SealedEnv = api.SplitVariables(Reveal(c, crdt.Spec{ID: i.ID, Env: i.Spec.AllVariables()}).Env)
-	i.Spec.Jobs = lists.Map(i.Spec.Jobs, func(j api.Job) api.Job {
-		if command, err := openCommand(c, i.ID, []string{j.SealedCommand}); err == nil && j.SealedCommand != "" {
-			j.Command, j.SealedCommand = command, ""
-		}
-		return j
-	})
+	i.Spec.Jobs = lists.Map(i.Spec.Jobs, func(j api.Job) api.Job { return RevealJob(c, i.ID, j) })
 	return i
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/internal/node/jobs/ledger"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -26,9 +25,6 @@ func (r *Runner) Report(_ context.Context, instance string) (api.JobReport, erro
 	out.Leader = i.Roles.Leader.Node
 	for _, job := range api.JobsOf(i.Jobs) {
 		status := r.describeJob(i, job.Name)
-		if command, err := jobspec.OpenCommand(instance, i.Jobs[job.Name].Command, r.cfg.OpenValue); err == nil { // only its hosts can
-			job.Command, job.SealedCommand = command, ""
-		}
 		status.Job = job
 		out.Jobs = append(out.Jobs, status)
 		for _, run := range i.withLostRuns(r.readLedger(instance, job.Name)).Runs {
