@@ -40,6 +40,18 @@ func TestANameOfSeveralPacksMeansTheReleaseOfItsInstance(t *testing.T) {
 	h.wantMessage("pack sbom web", api.ExitUsage, "matches 2 packs", "hint: use the CID")
 }
 
+func TestTheNameOfAnEarlierReleaseIsNotPublished(t *testing.T) {
+	h, older, newer := homeWithTwoPacks(t)
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Holds: []string{older, newer}}))
+	h.daemon.word = api.StatusSuccess
+	for _, pack := range []string{older, newer} {
+		h.wantMessage("ship "+pack, api.ExitOK, "")
+	}
+	h.wantOutput("pack rm "+newer, "") // as if another machine had shipped it
+	h.wantMessage("pack publish web --yes", api.ExitUsage, "earlier release", "form pack publish "+newer, "form pack publish "+older)
+	h.wantOutput("pack publish --yes "+older, older)
+}
+
 // The daemon reports none of the packs, so only the store knows their names.
 func TestUndoTakesTheOnlyPublishedPackOfAName(t *testing.T) {
 	h, older, newer := homeWithTwoPacks(t)

@@ -59,6 +59,9 @@ Without an argument, lists your published packs.`,
 					return err
 				}
 				return a.withSwarm(ctx, func(c *client.Client) error {
+					if err := publish.RefuseEarlierRelease(ctx, c, args[0], id); err != nil {
+						return err
+					}
 					return a.runPublish(ctx, c, publish.Request{Pack: id, Packages: packages, History: history, MembersOnly: members}, yes)
 				})
 			})

@@ -6,7 +6,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/packing/packer"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -35,6 +37,28 @@ func ChooseReleased(ctx context.Context, c *client.Client, packs *packer.NameErr
 	}
 	progress.Note(ctx, KindPackName, "%d packs are named %s; taking %s, the current release of that instance", len(packs.Matches), packs.Name, i.Pack)
 	return packs.Matches[at], nil, nil
+}
+
+// RefuseEarlierRelease fails if the only local pack with this name is one that the instance of that name has left behind.
+func RefuseEarlierRelease(ctx context.Context, c *client.Client, name string, pack cid.Cid) error {
+	if name == pack.String() || !stmt.IsLabel(name) {
+		return nil
+	}
+	i, err := c.FindNamed(ctx, name)
+	if client.ExitCode(err) == api.ExitNotFound {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	if i.Name != name || !c.IsOwn(i.Owner) || i.Pack == pack.String() {
+		return nil
+	}
+	releases, err := edit.ListReleases(ctx, c, i)
+	if slices.ContainsFunc(releases, func(r edit.ReleaseRecord) bool { return r.Pack == pack.String() }) {
+		return usererr.Errorf(api.ExitUsage, "the pack %s on this machine is an earlier release of that instance; nothing was published", name).
+			Hint("to publish the current one: {form pack publish %s}", i.Pack).Hint("or the earlier one: {form pack publish %s}", pack)
+	}
+	return err
 }
 
 // Find returns the caller's published pack that word names: by its CID, its name, or the start of a local
