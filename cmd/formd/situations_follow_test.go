@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/logs"
 	"github.com/formthefog/formation/internal/owner/move"
@@ -130,4 +131,22 @@ func (s *situation) followerMeetsNodeThatIsBehind() {
 	s.awaitLines(output, 1, "only 1 of 3 nodes can be asked")
 	s.must(errors.Join(s.start(s.nodes[0]), s.start(s.nodes[1])))
 	s.awaitLines(output, 2, "log: ")
+}
+
+func (s *situation) waitLosesItsNode() {
+	s.shipAndAwaitStandbys(2)
+	s.must(s.run(func(f *form) error {
+		s.must(f.updateSettings(f.variable()))
+		s.must(retry(s.checkAgreement))
+		isDead := false
+		_, err := await.Until(f.ctx, f.client, f.instance.ID, func(_ *client.Waiting, i api.Instance) (bool, error) {
+			if !isDead {
+				isDead = true
+				return false, s.nodes[0].kill()
+			}
+			return i.Status == api.StatusSuccess, nil
+		})
+		return err
+	}))
+	s.require(strings.Contains(s.said, "goes on through another"), "form says: %s", s.said)
 }

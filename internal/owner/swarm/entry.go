@@ -150,3 +150,15 @@ func (c *Conn) discoverNetwork(ctx context.Context, addr string) (id stmt.Networ
 	}
 	return c.cfg.Ticket.Network(), nil
 }
+
+// ReplaceSilentEntry connects to another peer if the entry peer no longer answers, and reports whether it has. That peer
+// may know less.
+func (c *Conn) ReplaceSilentEntry(ctx context.Context) bool {
+	asking, cancel := context.WithTimeout(ctx, localTimeout)
+	defer cancel()
+	if _, err := c.API().Health(asking); err == nil || c.local != nil {
+		return false
+	}
+	silent := c.API()
+	return c.dialPeers(ctx) == nil && c.API() != silent
+}
