@@ -1,6 +1,7 @@
 package main_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -12,7 +13,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/node/config"
+	"github.com/formthefog/formation/internal/owner/backups"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/variables"
@@ -127,4 +130,28 @@ func (s *situation) ownerSendsLostVariables() {
 	})
 	s.require(s.awaitAnotherHolder(first) == second, "the second node does not run the app")
 	s.requireVariable(second, "1")
+}
+
+func (s *situation) backupFindsRenamedService() {
+	s.app = shop
+	s.must(s.run((*form).up))
+	var file bytes.Buffer
+	s.must(s.run(func(f *form) error {
+		_, err := backups.Create(f.ctx, f.client, backups.Request{Instance: refOf(shop), To: &file})
+		return err
+	}))
+	s.must(s.run(func(f *form) error { f.service = renamedService; return f.up() }))
+	for _, name := range []string{"", shop} {
+		s.must(s.run(func(f *form) error {
+			b, err := restore.OpenBackup(bytes.NewReader(file.Bytes()), "the backup", keyOf(laptop))
+			if err == nil {
+				_, err = restore.Run(f.ctx, f.client, b, restore.Target{Name: name})
+			}
+			return err
+		}))
+		for _, spec := range s.nodes[0].state.View().Instances() {
+			isCopy := spec.Name == shop
+			s.require(spec.Private == isCopy && spec.Fence.Isolated == isCopy && (name != "" || !isCopy), "after a restore as %q, %s has the fence %v", name, spec.Name, spec.Fence)
+		}
+	}
 }

@@ -114,6 +114,7 @@ func ListMissing(saved, now crdt.Spec) (list []string) {
 	for _, name := range slices.Sorted(maps.Keys(saved.Labels)) {
 		addIf(name != crdt.HostsLabel && now.Labels[name] != saved.Labels[name], "the label %s", name)
 	}
+	now.Private = false // the owner's word, which a restore does not change
 	for _, port := range policy.PublicPorts(&saved) {
 		addIf(!policy.IsPublic(&now, port.Proto, port.Number), "the public port %d", port.Number)
 	}

@@ -18,9 +18,24 @@ import (
 // A copy has its source's data and secrets, and would act as its source does. So it gets no visitors, and the copy of a
 // compose service reaches neither that project nor the internet, until the owner opens it.
 
-// isCopy reports whether the plan creates an instance under another name than its source's.
+// isCopy reports whether the plan creates an instance under another name than its source has or had.
 func (p *Plan) isCopy() bool {
-	return p.Instance.ID == "" && p.Source.Name != "" && !backups.ShareName([]string{p.Name}, backup.ListNames(p.Source.Name, p.Source.Env))
+	hasOtherName := p.Source.Name != "" && !backups.ShareName([]string{p.Name}, backup.ListNames(p.Source.Name, p.Source.Env))
+	return p.Instance.ID == "" && (hasOtherName || p.renamedTo != "")
+}
+
+// findRenamedSource notes if the source has got another name since the backup, as a compose service can.
+func (p *Plan) findRenamedSource(ctx context.Context, c *client.Client) error {
+	if p.Source.Instance == "" {
+		return nil
+	}
+	i, err := c.API().Instance(ctx, p.Source.Instance)
+	if err == nil && i.Name != p.Source.Name && c.IsOwn(i.Owner) {
+		p.renamedTo = i.Name
+	} else if api.ExitCode(err) == api.ExitNotFound {
+		return nil
+	}
+	return err
 }
 
 func (p *Plan) isCopyOfService() bool {

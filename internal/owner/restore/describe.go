@@ -48,7 +48,7 @@ func (p *Plan) listSettings() []string {
 
 // DescribeReplacement tells what an instance that exists would get, and what becomes of its present data.
 func (p *Plan) DescribeReplacement(ctx context.Context) {
-	if p.Source.Name != p.Name {
+	if p.Source.Name != p.Name && p.renamedTo != p.Name {
 		progress.Warn(ctx, client.KindRestore, "this is a backup of %s, and not of %s", p.Source.Name, p.Name)
 	}
 	p.describeSource(ctx)

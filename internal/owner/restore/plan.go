@@ -93,6 +93,7 @@ type Plan struct {
 
 	hosts          hosting.Choice // of a deleted instance, once it has its volumes
 	laterFence     fence.Fence
+	renamedTo      string // the present name of the source, if that lives under another one
 	laterNetworks  []string
 	isLaterPrivate bool
 	laterHosts     hosting.Choice // see savedSpec
@@ -240,7 +241,10 @@ func importBackupPack(ctx context.Context, c *client.Client, s *store.Store, pac
 // findTarget sets the plan's Name, Slot, Instance and Replaces.
 func findTarget(ctx context.Context, c *client.Client, p *Plan) error {
 	to := p.target
-	h, err := client.ParseRef(cmp.Or(to.Name, p.Source.Name))
+	if err := p.findRenamedSource(ctx, c); err != nil {
+		return err
+	}
+	h, err := client.ParseRef(cmp.Or(to.Name, p.renamedTo, p.Source.Name))
 	if err != nil {
 		return err
 	}
