@@ -172,9 +172,10 @@ func writeNoise(path string, size int64) (err error) {
 	return err
 }
 
+var packKey = ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+
 // benchPack creates a pack with the file as its only layer, on a tiny base.
 func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid, image string, err error) {
-	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	tiny := func(kind string) (store.Entry, error) {
 		path := layer + "." + kind
 		if err := os.WriteFile(path, []byte(kind), 0o600); err != nil {
@@ -190,7 +191,7 @@ func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid,
 	if err != nil {
 		return cid.Undef, "", err
 	}
-	base, err := s.PutBase(ctx, store.Base{Name: "bench", Kernel: kernel, Rootfs: rootfs}, key)
+	base, err := s.PutBase(ctx, store.Base{Name: "bench", Kernel: kernel, Rootfs: rootfs}, packKey)
 	if err != nil {
 		return cid.Undef, "", err
 	}
@@ -201,7 +202,7 @@ func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid,
 	if image, err = s.Path(e); err != nil {
 		return cid.Undef, "", err
 	}
-	pack, err = s.PutPack(ctx, store.Root{Name: "bench", Base: base, Layers: []store.Entry{e}}, key)
+	pack, err = s.PutPack(ctx, store.Root{Name: "bench", Base: base, Layers: []store.Entry{e}}, packKey)
 	return pack, image, err
 }
 

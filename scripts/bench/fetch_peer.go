@@ -22,6 +22,9 @@ import (
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
 
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/node/packguard"
 	"github.com/formthefog/formation/p2p/exchange"
 	"github.com/formthefog/formation/store"
 )
@@ -90,13 +93,31 @@ func benchHost() (host.Host, error) {
 		libp2p.ResourceManager(rm), libp2p.DisableRelay(), libp2p.DisableMetrics())
 }
 
+// guard is a node's access check, in an empty swarm. Every peer asks as the pack's author.
+type guard struct{ *packguard.Guard }
+
+var author = packguard.Asker{Owner: stmt.KeyOf(packKey)}
+
 // openPeer opens a store with an exchange. The returned function closes both.
-func openPeer(ctx context.Context, h host.Host, dir string) (*store.Store, func() error, error) {
-	s, err := store.Open(store.Config{Dir: dir})
+func (t peerTask) openPeer(ctx context.Context, h host.Host) (*store.Store, func() error, error) {
+	var g guard
+	cfg := store.Config{Dir: t.Dir}
+	if t.How != "bitswap" { // which tells all peers what it wants, and so fetches only published packs
+		cfg.Privacy = &g
+	}
+	s, err := store.Open(cfg)
 	if err != nil {
 		return nil, nil, err
 	}
-	x, err := exchange.New(exchange.Config{Host: h, Network: benchNetwork, Blocks: s.Blocks(), Source: s.Source()})
+	state := crdt.NewState(stmt.NetworkID{}, stmt.Key{}, crdt.NewModel())
+	if g.Guard, err = packguard.Open(packguard.Config{Path: filepath.Join(t.Dir, "marks"), Store: s, View: state.View}); err != nil {
+		return nil, nil, errors.Join(err, s.Close())
+	}
+	x, err := exchange.New(exchange.Config{
+		Host: h, Network: benchNetwork, Blocks: s.Blocks(), Source: s.Source(),
+		MayGet:      func(_ peer.ID, block cid.Cid) bool { return g.MayGet(ctx, author, block) },
+		MayDescribe: func(ctx context.Context, _ peer.ID, root cid.Cid) bool { return g.AwaitRight(ctx, author, root) },
+	})
 	if err != nil {
 		return nil, nil, errors.Join(err, s.Close())
 	}
@@ -119,7 +140,7 @@ func openPeer(ctx context.Context, h host.Host, dir string) (*store.Store, func(
 }
 
 func (t peerTask) servePack(ctx context.Context, h host.Host) (err error) {
-	s, closePeer, err := openPeer(ctx, h, t.Dir)
+	s, closePeer, err := t.openPeer(ctx, h)
 	if err != nil {
 		return err
 	}
@@ -182,7 +203,7 @@ func (t peerTask) copyRawStream(ctx context.Context, h host.Host) error {
 }
 
 func (t peerTask) fetchPack(ctx context.Context, h host.Host) (err error) {
-	s, closePeer, err := openPeer(ctx, h, t.Dir)
+	s, closePeer, err := t.openPeer(ctx, h)
 	if err != nil {
 		return err
 	}
