@@ -47,10 +47,9 @@ form up replaces only the services that have changed.
 Once the services are ready, form shows their output and forwards their ports to 127.0.0.1.
 Ctrl-C ends that, but the services keep running until form down.
 
-Variables are sent as secrets. Mounted files from this machine are copied into the pack, which
-members of the swarm can read. A writable mount lives in a volume: form up brings in local changes,
-and keeps what the service wrote. --dry-run lists every difference from Docker, and refuses what
-form up would refuse.
+Variables are sent as secrets. Mounted files from this machine are copied into the pack. A
+writable mount lives in a volume: form up brings in local changes, and keeps what the service wrote.
+--dry-run lists every difference from Docker, and refuses what form up would refuse.
 
 Files and variables that this machine lacks stay as they are deployed. form up removes a file only if
 this checkout once had it, or if git shows it as deleted.`,

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"

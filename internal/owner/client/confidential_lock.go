@@ -110,6 +110,9 @@ func (c *Client) LacksLog(i api.Instance) bool {
 
 // LogHint tells the owner how to see why an app fails.
 func (c *Client) LogHint(i api.Instance) advice.Text {
+	if c.HasKeyAtHand() && !c.IsOwn(i.Owner) {
+		return advice.Textf("only its owner can see its output")
+	}
 	if c.LacksLog(i) {
 		return advice.Textf("a locked guest shows no output; to see it, ship the same app under another --name, with --confidential=on")
 	}

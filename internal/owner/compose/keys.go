@@ -72,7 +72,7 @@ var keyRules = func() map[string]keyRule {
 	const oneNetwork = "all services of the project share one private network"
 	note(s+".networks", "driver_opts gw_priority interface_name priority use_service_name_alias", oneNetwork)
 	note("networks", "driver driver_opts ipam attachable enable_ipv4 enable_ipv6", oneNetwork)
-	note("networks", "external", "the service reaches the instances on that network; a service of another project has its full name, such as PROJECT-SERVICE.dev.formation.cloud")
+	add(keyRule{Note, "other instances on this network have their full names, such as PROJECT-SERVICE.dev.formation.cloud"}, "networks", "external")
 
 	warn(s, "mac_address networks.ipv4_address networks.ipv6_address networks.link_local_ips networks.mac_address",
 		"the swarm assigns addresses; use the service's name")

@@ -250,7 +250,7 @@ func signEditedSpec(ctx context.Context, c *client.Client, st *State, e Edit) (a
 }
 
 // UseEnvFile is the hint for variables that do not fit into a spec.
-const UseEnvFile = "remove long variables with --env NAME-, and put them into a file for --env-file"
+const UseEnvFile = "put long values into a file for {form ship --env-file}, and remove their variables with {form env unset}"
 
 func isTooLarge(err error) bool {
 	return errors.Is(err, stmt.ErrTooLarge) || errors.Is(err, crdt.ErrValueTooLarge)

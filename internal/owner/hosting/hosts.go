@@ -216,6 +216,9 @@ func CheckExposure(ctx context.Context, c *client.Client, s crdt.Spec, what stri
 	if len(names) > MaxShownNodes {
 		names = append(names[:MaxShownNodes], fmt.Sprintf("and %d more", len(names)-MaxShownNodes))
 	}
+	if isLimited, err := c.HasLimitedKey(); err != nil || isLimited { // only the owner can name hosts
+		return err
+	}
 	if len(names) > 0 {
 		progress.Warn(ctx, client.KindHosts, "%s names no hosts, so nodes of other operators may run it and read its %s: %s\nhint: %s", s.Name, what, strings.Join(names, ", "), nameHosts)
 	}

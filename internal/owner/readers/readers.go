@@ -190,7 +190,7 @@ func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out [
 	if err != nil {
 		return nil, err
 	}
-	members := Reader{Kind: ReaderMembers, Why: "every member can read its settings and its status, without the app's output"}.reading([]string{PartSettings}, nil)
+	members := Reader{Kind: ReaderMembers, Why: "every member can read its settings and its status, without the values of variables and the app's output"}.reading([]string{PartSettings}, nil)
 	if plain := appinfo.ListPlainVariables(spec.Env); len(plain) > 0 {
 		members.Why += ", and the values that an older form gave to " + strings.Join(plain, ", ")
 	}
