@@ -5,6 +5,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+
+	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 func isFolder(path string) bool {
@@ -17,7 +19,7 @@ func replaceFile(path, content string, mode fs.FileMode) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
-	tmp := path + ".form-new"
+	tmp := path + guestwire.DraftSuffix
 	err := os.WriteFile(tmp, []byte(content), mode)
 	if err == nil {
 		err = os.Chmod(tmp, mode)

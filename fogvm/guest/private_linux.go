@@ -122,7 +122,7 @@ func (p *privateFiles) unpack(archive *tar.Reader) error {
 			continue
 		}
 		to := filepath.Join(p.root, name)
-		next := to + ".form-new"
+		next := to + guestwire.DraftSuffix
 		if err := errors.Join(os.MkdirAll(filepath.Dir(to), 0o755), os.RemoveAll(next)); err != nil {
 			return err
 		}

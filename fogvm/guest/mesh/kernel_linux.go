@@ -113,7 +113,7 @@ func replaceIfUnchanged(path, old, new string) error {
 	if err != nil || string(text) != old {
 		return err
 	}
-	tmp := path + ".form-mesh"
+	tmp := path + guestwire.DraftSuffix
 	if err := os.WriteFile(tmp, []byte(new), 0o644); err != nil {
 		return err
 	}

@@ -18,7 +18,7 @@ func TestNoise(t *testing.T) {
 		names []string
 	}{
 		{0, true, []string{
-			"/tmp/a", "/var/tmp/a", "/run/a", "/var/log/app/a.txt", "/var/cache/a", "/var/lib/apt/lists/a", "/app/server.pid",
+			"/tmp/a", "/var/tmp/a", "/run/a", "/var/log/app/a.txt", "/var/cache/a", "/var/lib/apt/lists/a", "/app/server.pid", "/etc/resolv.conf.form-new",
 			"/app/log/production.log", "/app/storage/logs/2027-01-05.log", "/root/.npm/_logs/debug.log", "/root/.bash_history",
 			"/etc/hosts", "/app/shop.db-shm",
 		}},

@@ -34,7 +34,7 @@ func isWithin(name string, folders []string) bool {
 func isNoise(name string, mode fs.FileMode) bool {
 	base := path.Base(name)
 	switch {
-	case isWithin(name, noisyFolders), guestwire.IsWrittenByAgent(name):
+	case isWithin(name, noisyFolders), guestwire.IsWrittenByAgent(name), strings.HasSuffix(name, guestwire.DraftSuffix):
 		return true
 	case mode.IsDir():
 		return slices.Contains(cacheNames, base)

@@ -83,6 +83,9 @@ func WriteVolumesCommand() []string { return []string{"/bin/sh", "-c", restoreSc
 // the VM's next start. Their old content is kept beside them until the next restore.
 func AcceptVolumesCommand() []string { return []string{"/bin/sh", "-c", acceptScript} }
 
+// DraftSuffix ends the name of a file that the agent is about to rename.
+const DraftSuffix = ".form-new"
+
 // IsWrittenByAgent reports whether the agent writes the named file at each boot. Such a file describes
 // this VM, and is not a change by the user.
 func IsWrittenByAgent(name string) bool {
