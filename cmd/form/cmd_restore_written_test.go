@@ -39,7 +39,7 @@ func TestADeletedAppReturnsWithItsDisk(t *testing.T) {
 	if got := h.daemon.checkpoints; len(got) != 1 || got[0].Verb != api.CheckpointInherit || got[0].Name != h.daemon.left[0].ID {
 		t.Errorf("the node got the requests %+v", got)
 	}
-	if s := h.service("web"); s.Pack != deleted.Pack || s.Env["MODE"] != "live" || s.DiskBytes != 6<<30 || s.Replicate != crdt.ReplicateSync {
+	if s := h.plainSpec(h.service("web").ID); s.Pack != deleted.Pack || s.Env["MODE"] != "live" || s.DiskBytes != 6<<30 || s.Replicate != crdt.ReplicateSync {
 		t.Errorf("the instance waits as %+v", s)
 	}
 }

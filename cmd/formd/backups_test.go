@@ -129,7 +129,7 @@ func TestScheduledBackupInS3RestoresInANewNetwork(t *testing.T) {
 	r.runs("db", r.pack, "second")
 	i := r.instance("db")
 	secrets, err := secrets.List(r.ctx, r.c, i)
-	if err != nil || len(secrets) != 2 || secrets[0].Name != "PASSWORD" || !secrets[0].Env || i.Spec.Env["MODE"] != "live" || len(i.Spec.HeldFor) > 0 || i.Spec.Backups == (api.BackupSchedule{}) {
+	if err != nil || len(secrets) != 2 || secrets[0].Name != "PASSWORD" || !secrets[0].Env || r.variablesOf("db")["MODE"] != "live" || len(i.Spec.HeldFor) > 0 || i.Spec.Backups == (api.BackupSchedule{}) {
 		t.Errorf("the new instance has %+v and the secrets %+v, %v", i.Spec, secrets, err)
 	}
 	r.must(r.restoreScheduled(l, l.Backups[0].ID))

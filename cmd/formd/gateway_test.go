@@ -28,7 +28,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/gateway"
 	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/testing/testwait"
-	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 )
 
@@ -208,13 +207,7 @@ func TestNothingBecomesPublicUnannounced(t *testing.T) {
 	_, err = publish.Apply(r.ctx, r.c, plan)
 	r.must(err)
 	r.must(edit.Spec(r.ctx, r.c, r.instance("db"), func(s *crdt.Spec) { s.PublicChain = true }))
-	if got := anybodyReads(); !strings.Contains(got, "its pack") || !strings.Contains(got, "its variables") {
+	if got := anybodyReads(); !strings.Contains(got, "its pack") || !strings.Contains(got, "its settings") {
 		t.Errorf("anybody reads only: %s", got)
-	}
-	var said strings.Builder
-	ctx := progress.WithObserver(r.ctx, func(e progress.Event) { said.WriteString(e.Text) })
-	r.must(ship.Update(ctx, r.c, r.instance("db"), ship.Settings{Env: verbs.Edits{Set: map[string]string{"TOKEN": "1"}}, KeepSSHKeys: true}))
-	if !strings.Contains(said.String(), "anybody can read the value of TOKEN") {
-		t.Errorf("a new variable gets only: %s", &said)
 	}
 }

@@ -150,7 +150,7 @@ func TestStrangersGetNoSlotCopySecretOrLayer(t *testing.T) {
 	_, err = thief.c.API().Submit(r.ctx, raws)
 	r.must(err)
 	thief.waitFor("stolen", "the host to refuse the pack", func(i api.Instance) bool {
-		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return strings.Contains(r.Reason, "private to another owner") })
+		return slices.ContainsFunc(thief.c.WithDetails(r.ctx, i).Replicas, func(r api.Replica) bool { return strings.Contains(r.Reason, "private to another owner") })
 	})
 	owner.cfg.Store = &verbs.Store{Dir: t.TempDir()} // its other laptop
 	owner.dial()
@@ -363,7 +363,7 @@ func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
 
 	request := ship.Request{Pack: job.pack, Name: "db", Settings: ship.Settings{Env: verbs.Edits{Set: map[string]string{"A": "1"}}}}
 	shipped, err := ship.Run(r.ctx, job.c, request)
-	if r.must(err); job.pack == r.pack || shipped.Plan.Pack != r.pack || r.instance("db").Spec.Env["A"] != "1" {
+	if r.must(err); job.pack == r.pack || shipped.Plan.Pack != r.pack || r.variablesOf("db")["A"] != "1" {
 		t.Errorf("the job built %s, and shipped %s over %s: %+v", job.pack, shipped.Plan.Pack, r.pack, r.instance("db").Spec)
 	}
 	request.Labels.Drop = []string{crdt.HostsLabel}

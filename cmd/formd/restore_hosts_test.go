@@ -86,7 +86,7 @@ func TestDeletedAppReturnsWholeOnAnotherLaptop(t *testing.T) {
 		r.hasPolicy(app.name)
 		r.must(edit.Spec(r.ctx, r.c, r.instance(app.name), func(s *crdt.Spec) { s.Domains = nil })) // the next app uses the same
 	}
-	if r.hasRows("db", 5); r.instance("db").Spec.Env["MODE"] != "live" || !slices.Contains(r.secretsOf("db"), "PASSWORD=tulip") {
-		t.Errorf("db has the variables %v and the secrets %q", r.instance("db").Spec.Env, r.secretsOf("db"))
+	if r.hasRows("db", 5); r.variablesOf("db")["MODE"] != "live" || !slices.Contains(r.secretsOf("db"), "PASSWORD=tulip") {
+		t.Errorf("db has the variables %v and the secrets %q", r.variablesOf("db"), r.secretsOf("db"))
 	}
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/restore"
 	"github.com/formthefog/formation/internal/owner/ship"
 	route "github.com/formthefog/formation/internal/owner/swarm"
+	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -135,6 +136,12 @@ func (r *dataRig) instance(name string) api.Instance {
 	i, err := r.find(name)
 	r.must(err)
 	return i
+}
+
+// variablesOf returns an instance's variables as its owner reads them.
+func (r *dataRig) variablesOf(name string) map[string]string {
+	r.t.Helper()
+	return variables.RevealIn(r.c, r.instance(name)).Spec.Env
 }
 
 func (r *dataRig) procOf(node stmt.Key) *proc {

@@ -90,7 +90,7 @@ func TestCopiesStartAsTheOriginalWas(t *testing.T) {
 	_, err = restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "test", Env: verbs.Edits{Set: map[string]string{"QUEUE": "test"}}}, false)
 	r.must(err)
 	r.hasRows("test", 5)
-	if got, want := r.secretsOf("test"), []string{"PASSWORD=tulip-42", "MAIL=on"}; !slices.Equal(got, want) || r.instance("test").Spec.Env["QUEUE"] != "test" {
+	if got, want := r.secretsOf("test"), []string{"PASSWORD=tulip-42", "MAIL=on"}; !slices.Equal(got, want) || r.variablesOf("test")["QUEUE"] != "test" {
 		t.Errorf("the clone's secrets are %v, want %v: a secret would hide the variable that overrides it", got, want)
 	}
 

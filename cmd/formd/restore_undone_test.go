@@ -74,7 +74,7 @@ func TestNoWayBackRevivesTheSettingsOfAnUndoneRelease(t *testing.T) {
 		r.shipBroken()
 		r.must(way.goBack())
 		r.runs("db", r.pack, "saved")
-		if got, secrets := r.instance("db").Spec.Env["COLOUR"], r.secretsOf("db"); got != "red" || !slices.Equal(secrets, []string{"PASSWORD=tulip-42"}) {
+		if got, secrets := r.variablesOf("db")["COLOUR"], r.secretsOf("db"); got != "red" || !slices.Equal(secrets, []string{"PASSWORD=tulip-42"}) {
 			t.Fatalf("after %s, the app has the colour %s and the secrets %q", way.name, got, secrets)
 		}
 	}

@@ -49,8 +49,9 @@ func (s *situation) hostRunsOutOfMemory() {
 	only := s.shipBorrower()
 	only.vms.SetMemoryUse(1500<<20, 1400<<20)
 	s.await(func(f *form) error {
-		if !strings.Contains(f.instance.Reason, "its host ran out of memory: it used 1400 MiB, and has reserved 512 MiB") {
-			return fmt.Errorf("the status says: %s", f.instance.Reason)
+		reason := f.client.WithDetails(f.ctx, f.instance).Reason
+		if !strings.Contains(reason, "its host ran out of memory: it used 1400 MiB, and has reserved 512 MiB") {
+			return fmt.Errorf("the status says: %s", reason)
 		}
 		return nil
 	})

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/internal/protocol/packproof"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -267,14 +268,19 @@ func TestLimitedKeysReadAndDelegatesShip(t *testing.T) {
 	if err := limited.to(k.host).FetchPack(ctx, limited.pack("other").String(), api.FetchRequest{}, nil); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a key that is no delegate sends a pack: %v", err)
 	}
-	pack, c := ci.pack("next").String(), ci.to(k.host)
+	next, c := ci.pack("next"), ci.to(k.host)
+	root, err := ci.store.Blocks().Get(ctx, next)
+	if err != nil {
+		t.Fatal(err)
+	}
+	pack, proof := next.String(), packproof.Compute(ci.actsFor, root.RawData())
 	raws, err := c.OwnerStatements(ctx, ci.actsFor)
 	if err := errors.Join(err, c.FetchPack(ctx, pack, api.FetchRequest{}, nil)); err != nil {
 		t.Fatal(err)
 	}
 	author, err := crdt.NewDelegate(ci.owner, ci.actsFor, ci.net, raws)
 	if err == nil {
-		raws, err = author.Set(k.id, func(s *crdt.Spec) { s.Pack = pack })
+		raws, err = author.Set(k.id, func(s *crdt.Spec) { s.Pack, s.PackProofs = pack, []string{proof} })
 	}
 	if err == nil {
 		_, err = c.Submit(ctx, raws)

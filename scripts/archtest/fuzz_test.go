@@ -134,6 +134,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/internal/qmp", "Client.Run", "FuzzQMP", ""},
 	{"fogvm/internal/guestnet", "frameAllowed", "FuzzFrameAllowed", ""},
 	{"fogvm/internal/guestnet", "readSiteName", "FuzzSiteName", ""},
+	{"fogvm/internal/guestnet", "parseReverseName", "", "behind the parsers of package dns and of netip"},
 	{"fogvm/internal/guestnet", "readHost", "FuzzSiteName", ""},
 	{"fogvm/internal/guestnet", "meshDatagram", "FuzzMeshDatagram", ""},
 	{"fogvm/internal/guestnet", "readMeshFrame", "FuzzMeshFrame", ""},

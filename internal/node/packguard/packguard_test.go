@@ -6,6 +6,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -157,6 +158,9 @@ func TestEveryPeerGetsABase(t *testing.T) {
 
 func TestAClaimMayArriveAfterTheRequest(t *testing.T) {
 	r := newRig(t)
+	var latest atomic.Pointer[crdt.View] // a State is for one goroutine
+	latest.Store(r.state.View())
+	r.cfg.View = latest.Load
 	synctest.Test(t, func(t *testing.T) {
 		if r.AwaitRight(t.Context(), stranger, r.pack) {
 			t.Error("a node without a claim gets the pack")
@@ -165,6 +169,7 @@ func TestAClaimMayArriveAfterTheRequest(t *testing.T) {
 		go func() { answer <- r.AwaitRight(t.Context(), host, r.pack) }()
 		synctest.Wait()
 		r.ship(alice, r.pack, host)
+		latest.Store(r.state.View())
 		if !<-answer {
 			t.Error("the node that has claimed the instance does not get the pack")
 		}

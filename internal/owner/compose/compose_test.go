@@ -115,7 +115,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"volumes: [/usr:/host]":                             "4: error: …belongs to a host",
 		`volumes: ['.\pg:/data']`:                           "4: error: …part of a database",
 		"volumes: [{type: bind, source: ./no, target: /n, bind: {create_host_path: false}}]": "4: error: …no does not exist",
-		"networks: [p]\nnetworks: {p: {external: true}}":                                     "5: note: networks.p.external: ignored",
+		"networks: [p]\nnetworks: {p: {external: true}}":                                     "5: note: networks.p.external: …their full names",
 		"x-formation: {public: 80/sctp}":                                                     "4: error: …53/udp",
 		"\n  x: {image: Not/An Image}":                                                       "5: error: …not an image name",
 		"\n  x: {image: ./saved.tar}":                                                        "5: error: …is a path",

@@ -413,7 +413,7 @@ func (r dataRig) trust(t *testing.T, b consoleTab) {
 	r.me.must("verify", "shop", "--publish")
 	b.See("any node may host it", "every node of the network")
 	b.wantReader("Anybody", "Settings")
-	b.wantReader("Members of the network", "Files Settings")
+	b.wantReader("Members of the network", "Settings")
 }
 
 // bringBack makes a second app from the backup file, deletes it, and brings it back.

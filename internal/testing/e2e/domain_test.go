@@ -99,6 +99,8 @@ func TestE2EOwnDomains(t *testing.T) {
 	backup := filepath.Join(t.TempDir(), "web.backup")
 	me.must("backup", "web", "-o", backup, "--no-base")
 	says(0, "copy does not get the domains of web", "clone", "web", "copy")
+	says(api.ExitUsage, "which is private", "domain", "add", "copy", "new.test", "--move")
+	me.must("update", "copy", "--private=false")
 	says(api.ExitFailed, "belongs to your instance web", "domain", "add", "copy", "new.test")
 	says(0, "new.test", "domain", "add", "copy", "new.test", "--move")
 	hasDomains("copy", "new.test")

@@ -98,10 +98,10 @@ func TestE2ESiteVisitors(t *testing.T) {
 	}
 	t.Log(me.must("site", "log", "web", "-n", "3"))
 
-	me.must("clone", "web", "copy")
+	me.must("clone", "web", "copy", "--private=false")
 	awaitSite("copy", "team", "tulip-field")
 	must(t, visit(web, "copy", "", "", 401))
-	me.must("clone", "web", "bare", "--no-secrets")
+	me.must("clone", "web", "bare", "--no-secrets", "--private=false")
 	for _, name := range []string{"copy", "bare"} {
 		if me.instance(name).Spec.Labels[sitepass.Label] == "" {
 			t.Errorf("%s may run on a node that knows no passwords", name)
