@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/mesh"
+	"github.com/formthefog/formation/internal/guest/unitfiles"
 )
 
 func main() {
@@ -18,7 +19,7 @@ func main() {
 	if os.Args[0] == guest.BesideProcessName {
 		guest.RunBesideSystemd(newMesh)
 	}
-	if len(os.Args) == 2 && os.Args[1] == guest.SuccessorArg {
+	if len(os.Args) == 2 && os.Args[1] == unitfiles.SuccessorArg {
 		fmt.Fprintln(os.Stderr, "form-guest:", guest.BecomeSuccessor())
 		os.Exit(1)
 	}

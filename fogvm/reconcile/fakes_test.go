@@ -252,11 +252,6 @@ type (
 	countedLiveness struct{ *counters }
 )
 
-func (c countedVMs) SetDeletedFunc(gone func(id, owner string) bool) {
-	c.VMs.(*fogvm.Manager).SetDeletedFunc(gone)
-}
-
-func (c countedVMs) AsideDisks() []fogvm.AsideDisk { return c.VMs.(*fogvm.Manager).AsideDisks() }
 func (c countedVMs) Changed() <-chan struct{}      { return c.VMs.Changed() }
 func (c countedLiveness) Changed() <-chan struct{} { return c.Liveness.Changed() }
 

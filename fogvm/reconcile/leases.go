@@ -101,7 +101,6 @@ const (
 
 // NewLeases loads the votes of an earlier run. Call Run to start it.
 func NewLeases(cfg LeasesConfig) (*Leases, error) {
-	cfg.takeMethodsOfVMs()
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now

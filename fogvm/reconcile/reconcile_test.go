@@ -122,7 +122,7 @@ func (m *machine) start() {
 	must(os.MkdirAll(filepath.Join(m.dir, "leases"), 0o700))
 	m.leases, err = NewLeases(LeasesConfig{
 		Run: run, YieldedToTwin: m.state.YieldedToTwin(),
-		Self: m.key, Streams: m.end, View: m.state.View, VMs: m.vms, Dir: filepath.Join(m.dir, "leases"),
+		Self: m.key, Streams: m.end, View: m.state.View, VMs: m.vms, Pause: m.vms.Pause, Dir: filepath.Join(m.dir, "leases"),
 		Ready: func() bool { return m.rec.Deciding() }, Times: testLeases,
 	})
 	must(err)
@@ -132,6 +132,7 @@ func (m *machine) start() {
 		Now: m.clock.now, Woke: func() { m.wakes.Add(1) },
 		Self: m.key, State: m.gate, View: m.state.View, Loaded: m.state.View(), Content: m.shelf, Keeper: m.shelf,
 		VMs: countedVMs{m.counted}, Liveness: countedLiveness{m.counted}, Vault: m.vault, Leases: m.leases, GuestMesh: m.mesh, Streams: m.end, StartsBeside: m.mesh != nil,
+		SetDeletedFunc: m.vms.SetDeletedFunc, AsideDisks: m.vms.AsideDisks, SetStandbyVMs: countedVMs{m.counted}.SetStandbyVMs,
 		RenameOutdatedDisks: m.vms.RenameOutdatedDisks, Copies: m.copier, CutStopShort: m.vms.CutStopShort,
 		Accepts: func(stmt.Key) bool { return !m.rejects.Load() }, Refuses: func(*crdt.Spec) (string, bool) { return "", m.refuses.Load() },
 		Dir: filepath.Join(m.dir, "reconcile"), Addrs: func() []string { return nil }, TakeoverDelay: 300 * time.Millisecond,

@@ -78,7 +78,7 @@ func TestFencedVMsPauseWhenTheNodeGivesWay(t *testing.T) {
 	vm, yieldedToTwin := &heldVM{until: boottime.Now() + time.Hour}, make(chan struct{})
 	view := crdt.NewState(network, stmt.Key{}, crdt.NewModel()).View()
 	l, err := NewLeases(LeasesConfig{
-		Streams: newHub().join(stmt.Key{}), View: func() *crdt.View { return view }, VMs: vm, Dir: t.TempDir(),
+		Streams: newHub().join(stmt.Key{}), View: func() *crdt.View { return view }, VMs: vm, Pause: vm.Pause, Dir: t.TempDir(),
 		Ready: func() bool { return false }, YieldedToTwin: yieldedToTwin,
 	})
 	must(t, err)
