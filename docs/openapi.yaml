@@ -720,7 +720,7 @@ components:
         memory_bytes: {type: integer}
         disk_bytes: {type: integer}
         free_memory_bytes: {type: [integer, "null"], description: "offered memory that its replicas leave free"}
-        stranger_limits: {$ref: "#/components/schemas/StrangerLimits", description: older nodes have none}
+        stranger_limits: {$ref: "#/components/schemas/StrangerLimits"}
         free_disk_bytes: {type: [integer, "null"], description: "offered disk space that its replicas leave free"}
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
@@ -1294,7 +1294,6 @@ components:
         voters: {type: array, items: {$ref: "#/components/schemas/VoterForecast"}, description: the groups of voters that it belongs to}
         has_root_key: {type: boolean, description: the node reports that it has the network's root key}
         root_key_nodes: {type: array, items: {type: string}, description: the other live nodes that report it}
-        older: {type: boolean, description: the node's formd is too old to report whether it has the root key}
     ReplicaForecast:
       type: object
       properties:

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"archive/tar"
 	"bytes"
 	"errors"
 	"io"
@@ -14,8 +13,6 @@ import (
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/owner/restore"
 	settings "github.com/formthefog/formation/store/run"
 )
 
@@ -29,82 +26,57 @@ func writtenBy(t *testing.T, commit string) string {
 }
 
 func TestReleasedVersionsVolumes(t *testing.T) {
-	for _, commit := range []string{"39f1e26", "60d1d64"} {
-		t.Run(commit, func(t *testing.T) {
-
-			dir := filepath.Join(writtenBy(t, commit), "vms")
-			m, err := fogvm.New(fogvm.Config{Dir: dir, Driver: fogvm.DriverFake, Logger: slog.New(slog.DiscardHandler)})
-			must(t, err)
-			vm := fogvm.VM{ID: "web-0", Incarnation: "second", Restart: 2, OwnerKey: stmt.KeyOf(testKey(1)).String(), Run: true, Kernel: "k", Initrd: "i",
-				Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
-			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
-			// Check before Run, which deletes the volume once the fixture is a week old.
-			if aside := m.AsideDisks(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Owner != vm.OwnerKey || aside[0].Used == 0 {
-				t.Errorf("set aside: %+v", aside)
-			}
-			ended := make(chan error, 1)
-			go func() { ended <- m.Run(t.Context()) }()
-			t.Cleanup(func() { must(t, <-ended) })
-			startsWith := func(checkpoint string, rows int) {
-				t.Helper()
-				if checkpoint != "" {
-					must(t, m.RequestRestore(vm.ID, checkpoint))
-				}
-				vm.Restart++
-				must(t, m.Sync(t.Context(), []fogvm.VM{vm}))
-				deadline := time.After(time.Minute)
-				for s := m.List()[0]; !s.Ready || s.Restart != vm.Restart; s = m.List()[0] {
-					select {
-					case <-m.Changed():
-					case <-deadline:
-						t.Fatalf("the VM was not ready within a minute: %+v", s)
-					}
-				}
-				f, err := os.Open(filepath.Join(dir, ".volumes", vm.ID, "disk.raw"))
-				must(t, err)
-				data, err := io.ReadAll(io.LimitReader(f, 1<<20))
-				must(t, errors.Join(err, f.Close()))
-				if n := bytes.Count(data, []byte{'r'}); n != rows {
-					t.Errorf("checkpoint %q: %d rows, want %d", checkpoint, n, rows)
-				}
-			}
-			old, err := m.Checkpoints(vm.ID)
-			if err != nil || len(old) != 3 {
-				t.Fatalf("checkpoints: %+v, %v", old, err)
-			}
-			startsWith("", 11)
-			must(t, m.TakeCheckpoint(t.Context(), vm.ID, "today", ""))
-			for i, rows := range []int{5, 9, 14} {
-				startsWith(old[i].Name, rows)
-				must(t, m.DropCheckpoint(vm.ID, old[i].Name))
-			}
-			startsWith("today", 11)
-		})
+	dir := filepath.Join(writtenBy(t, "60d1d64"), "vms")
+	m, err := fogvm.New(fogvm.Config{Dir: dir, Driver: fogvm.DriverFake, Logger: slog.New(slog.DiscardHandler)})
+	must(t, err)
+	vm := fogvm.VM{ID: "web-0", Incarnation: "second", Restart: 2, OwnerKey: stmt.KeyOf(testKey(1)).String(), Run: true, Kernel: "k", Initrd: "i",
+		Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
+	vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
+	// Check before Run, which deletes the volume once the fixture is a week old.
+	if aside := m.AsideDisks(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Owner != vm.OwnerKey || aside[0].Used == 0 {
+		t.Errorf("set aside: %+v", aside)
 	}
+	ended := make(chan error, 1)
+	go func() { ended <- m.Run(t.Context()) }()
+	t.Cleanup(func() { must(t, <-ended) })
+	startsWith := func(checkpoint string, rows int) {
+		t.Helper()
+		if checkpoint != "" {
+			must(t, m.RequestRestore(vm.ID, checkpoint))
+		}
+		vm.Restart++
+		must(t, m.Sync(t.Context(), []fogvm.VM{vm}))
+		deadline := time.After(time.Minute)
+		for s := m.List()[0]; !s.Ready || s.Restart != vm.Restart; s = m.List()[0] {
+			select {
+			case <-m.Changed():
+			case <-deadline:
+				t.Fatalf("the VM was not ready within a minute: %+v", s)
+			}
+		}
+		f, err := os.Open(filepath.Join(dir, ".volumes", vm.ID, "disk.raw"))
+		must(t, err)
+		data, err := io.ReadAll(io.LimitReader(f, 1<<20))
+		must(t, errors.Join(err, f.Close()))
+		if n := bytes.Count(data, []byte{'r'}); n != rows {
+			t.Errorf("checkpoint %q: %d rows, want %d", checkpoint, n, rows)
+		}
+	}
+	old, err := m.Checkpoints(vm.ID)
+	if err != nil || len(old) != 3 {
+		t.Fatalf("checkpoints: %+v, %v", old, err)
+	}
+	startsWith("", 11)
+	must(t, m.TakeCheckpoint(t.Context(), vm.ID, "today", ""))
+	for i, rows := range []int{5, 9, 14} {
+		startsWith(old[i].Name, rows)
+		must(t, m.DropCheckpoint(vm.ID, old[i].Name))
+	}
+	startsWith("today", 11)
 }
 
 func TestReleasedVersionsBackups(t *testing.T) {
 	h := newDataHome(t)
 	h.succeeds("restore", filepath.Join(writtenBy(t, "60d1d64"), "backup"), "--name", "copy")
 	h.hasRows("copy", 9)
-
-	// The guest unpacks version 1 backups, so the test checks the stream that it receives.
-	file := filepath.Join(writtenBy(t, "39f1e26"), "backup")
-	h.succeeds("restore", "--check", file)
-	data, err := os.ReadFile(file)
-	must(h.t, err)
-	b, err := backup.Open(bytes.NewReader(data), h.owner)
-	must(h.t, err)
-	_, c, _ := h.app()
-	var stream bytes.Buffer
-	_, err = restore.NewPlan(t.Context(), c, b, restore.Target{Name: "other"}) // imports the pack
-	must(h.t, errors.Join(err, b.Volumes(&stream)))
-	files, folder := tar.NewReader(&stream), settings.Volume{Path: "/data"}.Folder()
-	for _, want := range [][2]string{{folder + "/", ""}, {folder + "/rows", "rrrrrrrrr"}} {
-		header, err := files.Next()
-		must(h.t, err)
-		if rows, err := io.ReadAll(files); err != nil || [2]string{header.Name, string(rows)} != want {
-			t.Errorf("%s has %q, want %q: %v", header.Name, rows, want, err)
-		}
-	}
 }

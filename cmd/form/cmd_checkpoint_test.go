@@ -20,8 +20,8 @@ func TestCheckpointCommands(t *testing.T) {
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1, SpecGeneration: 99, Pack: somePack}}))
 	h.daemon.refusal = func(r api.CheckpointRequest) error {
-		if r.Verb == api.CheckpointReturn { // a node saves what a restore replaces
-			h.daemon.disks = append(h.daemon.disks, api.Disk{Name: "before-20300101-000000", State: api.DiskCheckpoint})
+		if r.Verb == api.CheckpointBind {
+			h.daemon.disks = append(h.daemon.disks, api.Disk{State: api.DiskVolumes, Restored: r.Restore})
 		}
 		return nil
 	}
@@ -32,13 +32,16 @@ func TestCheckpointCommands(t *testing.T) {
 		want api.CheckpointRequest
 	}{
 		{"create db before-migration", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointTake, Name: "before-migration", Why: "form checkpoint create", WithDisk: true}},
-		{"restore db/0 before-migration --yes", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: "before-migration"}},
+		{"restore db/0 before-migration --yes", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointBind, Name: "before-migration"}},
 		{"rm db before-migration", api.ExitOK, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: "before-migration"}},
 		{"create db/3 x", api.ExitNotFound, api.CheckpointRequest{}},
 		{"create nosuch", api.ExitNotFound, api.CheckpointRequest{}},
 	} {
 		h.daemon.checkpoints = nil
 		code, _, talk := h.form(append([]string{"checkpoint"}, strings.Fields(c.args)...)...)
+		for n := range h.daemon.checkpoints {
+			h.daemon.checkpoints[n].Restore = "" // it is random
+		}
 		want := []api.CheckpointRequest{c.want}
 		if c.code != api.ExitOK {
 			want = nil

@@ -10,7 +10,6 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
@@ -38,8 +37,6 @@ func TestCommitKeepsCredentialsAndNamesBesideThePack(t *testing.T) {
 	secrets := func() []crdt.Secret { return h.daemon.View().Secrets(h.named("web").ID) }
 	edits := map[string]string{"app/.env": "A=tulip", "etc/hostname": "shop\n", "etc/hosts": "127.0.1.1\tweb\n10.1.2.3 legacy\n", "etc/resolv.conf": "nameserver 192.0.2.1\n"}
 	h.edit(edits)
-	says(api.ExitFailed, "commit web", "/app/.env must stay out of the pack", "upgrade formd")
-	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Labels: map[string]string{plan.FeaturesLabel: plan.OwnFeatures}}))
 	says(api.ExitOK, "commit web --dry-run", "secret  /app/.env", "/etc/hosts", "the edits of /etc/resolv.conf are left out")
 	h.edit(map[string]string{"big.p12": string(imagetest.Must(io.ReadAll(io.LimitReader(rand.Reader, 100<<10))))})
 	says(api.ExitFailed, "commit web", "/big.p12", "--include")

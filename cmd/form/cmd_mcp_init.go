@@ -135,9 +135,6 @@ func (a *app) runMCPInit(ctx context.Context, o mcpInitOptions) error {
 		if config.On, err = hosting.ForOtherOwner(ctx, c, agent.Key); err == nil {
 			granted, err = admitSandbox(ctx, c, agent.Key, o)
 		}
-		if err == nil {
-			agent.Peers, err = admin.EntriesFor(ctx, c, agent.Key, agent.Peers)
-		}
 	} else {
 		agent.May, err = addAgentDevice(ctx, c, crdt.Device{Key: agent.Key, Name: o.name, May: may}, dir)
 		granted = "it may: " + strings.Join(agent.May.Words(), ", ")

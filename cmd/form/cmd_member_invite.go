@@ -51,10 +51,7 @@ leave the network and their instances stop, as with form member rm. TICKET is th
 itself, its key, or the end of the key.
 
 This command needs the root key: use the kit that has founded the network, or the local socket
-of a node that has the key.
-
-Nodes of the first version ignore a plain revocation, and admit newcomers until the ticket
-expires. They do obey a revocation with --members.`,
+of a node that has the key.`,
 		Args: argsBetween(1, 1, "one TICKET"),
 		RunE: a.onSwarm(func(ctx context.Context, c *client.Client, args []string) error {
 			return a.runInviteRm(ctx, c, args[0], members, yes)

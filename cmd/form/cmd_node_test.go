@@ -56,7 +56,6 @@ func TestNodeOperator(t *testing.T) {
 		listed bool
 	}{
 		{here.String(), api.ExitOK, here.String() + ": operator " + me.String() + ", signed by the owner\n", true},
-		{here.String(), api.ExitOK, "hint: on the node: formd run --operator " + me.String(), true},
 		{"--remove " + other.String(), api.ExitNotFound, "you have not confirmed that you operate", true},
 		{here.String() + " " + other.String(), api.ExitOK, "operator " + other.String() + ", signed by the root", true},
 		{here.String() + " none", api.ExitOK, "operator none, signed by the root", true},

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 )
@@ -14,7 +13,6 @@ import (
 func homeWithTwoPacks(t *testing.T) (h *home, older, newer string) {
 	h = newHome(t)
 	t.Chdir(h.dir)
-	h.daemon.features = []string{plan.FeaturePublish}
 	h.daemon.listen(t)
 	shelf := h.shelf()
 	defer shelf.close()

@@ -12,7 +12,6 @@ import (
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -48,20 +47,12 @@ func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 	}
 }
 
-// rerun repeats a command, after the node has forgotten a restore that no restart followed.
-func (h *dataHome) rerun(command string) {
-	for _, vm := range h.vms.List() {
-		must(h.t, h.vms.RequestRestore(vm.ID, ""))
-	}
-	h.succeeds(strings.Fields(command)...)
-}
-
 // checkCreates checks a command that creates an instance. Its app must never run without its rows.
 func checkCreates(command, name string) func(*dataHome) {
 	return func(h *dataHome) {
-		unfinished := func() bool { return h.named(name).ID == "" || h.named(name).Env[guestwire.VolumesVariable] != "" }
+		unfinished := func() bool { return h.named(name).ID == "" || len(h.named(name).Restores) > 0 }
 		if unfinished() {
-			h.rerun(command)
+			h.succeeds(strings.Fields(command)...)
 		}
 		if h.hasRows(name, 5); unfinished() {
 			h.t.Errorf("%s still waits for its volumes", name)
@@ -83,7 +74,7 @@ func TestCommandsSurviveACutAtEachStep(t *testing.T) {
 	for _, command := range []string{"restore file -y", "checkpoint restore web five -y"} {
 		atEachCut(t, command, saved, func(h *dataHome) {
 			h.hasRows("web", 5, 7)
-			h.rerun(command)
+			h.succeeds(strings.Fields(command)...)
 			h.hasRows("web", 5)
 			list, err := h.vms.Checkpoints(plan.VMID(h.named("web").ID, 0))
 			must(h.t, err)
@@ -123,7 +114,7 @@ func TestBackupAndRestoreMentionSecrets(t *testing.T) {
 	}
 }
 
-// The node that has the volumes dies and is forgotten. The next node cannot read the secrets.
+// The node that has the volumes is dead while a secret is set, so it cannot read that secret.
 func TestRestoreAfterANodeIsLost(t *testing.T) {
 	h := newDataHome(t)
 	t.Chdir(h.dir)
@@ -132,7 +123,6 @@ func TestRestoreAfterANodeIsLost(t *testing.T) {
 	h.insert(7)
 	web, node := h.named("web"), stmt.KeyOf(testKey(9))
 	h.daemon.dead = node
-	h.wantMessage("restore file", api.ExitUnreachable, "form node forget "+node.String())
 	h.formWithStdin(hunter, "secret", "set", "web", "DB") // for no node
 
 	h.daemon.dead = stmt.Key{}

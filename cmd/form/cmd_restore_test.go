@@ -12,11 +12,11 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -65,8 +65,9 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	// The node runs the instance, and the user's machine loses power before the last step.
 	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
 		claim := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Generation: s.Generation, SpecGeneration: s.Generation, Pack: s.Pack}
-		if s.Env[guestwire.VolumesVariable] != "" {
-			claim.Ready, claim.Reason = false, guestwire.ReasonRestoringVolumes
+		if len(h.daemon.disks) == 0 {
+			claim.Ready, claim.Phase = false, crdt.ClaimLaunching
+			claim.SetReason(codes.Why{Code: codes.AwaitsData}, "waits for its data")
 		}
 		if err := h.daemon.SetClaims(ctx, []crdt.Claim{claim}); err != nil {
 			t.Error(err)
@@ -79,11 +80,15 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 		t.Fatalf("interrupted: %d %s", code, talk)
 	}
 	spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
-	if got := spec.Env[guestwire.VolumesCommand]; got != "form restore --deleted db" {
+	if got := spec.Restores[0].Command; got != "form restore --deleted db" {
 		t.Errorf("the spec records the resume command %q, want form restore --deleted db", got)
 	}
 
-	h.daemon.refusal, h.daemon.left, h.daemon.checkpoints = nil, nil, nil // the volumes are reserved for the new VM
+	h.daemon.left, h.daemon.checkpoints = nil, nil // the volumes are reserved for the new VM
+	h.daemon.refusal = func(r api.CheckpointRequest) error {
+		h.daemon.disks = []api.Disk{{State: api.DiskVolumes, Restored: r.Name}}
+		return nil
+	}
 	if code, _, talk := h.form("clone", "db", "db"); code == api.ExitOK || !strings.Contains(talk, "instance db already exists") {
 		t.Errorf("another command: %d %s", code, talk)
 	}
@@ -93,8 +98,8 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	if want := []api.CheckpointRequest{{Verb: api.CheckpointInherit, Name: "gone-0"}}; !slices.Equal(h.daemon.checkpoints, want) {
 		t.Errorf("the node received the requests %+v, want one to inherit gone-0", h.daemon.checkpoints)
 	}
-	if after := h.spec(spec.ID); len(after.Env) > 0 || after.Restart != spec.Restart+1 {
-		t.Errorf("after the restore the spec has env %v and restart count %d; want no env and one more restart", after.Env, after.Restart)
+	if after := h.spec(spec.ID); len(after.Restores) > 0 {
+		t.Errorf("the spec still names the restore %v", after.Restores)
 	}
 }
 

@@ -8,7 +8,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // update --voters replaces the voters and starts a new term. The contract keep refuses it.
@@ -42,19 +41,4 @@ func TestTheWarningAboutVotersCountsTheHosts(t *testing.T) {
 	}
 	h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Partition: crdt.PartitionFence, Voters: hosts[:1], Operators: hosts[:2], Labels: namedHosts})
 	h.wantMessage("manage update db --voters auto", api.ExitOK, "1 voter among its 2 hosts", "name three or more hosts")
-}
-
-func TestOlderNodesGrantNoLeasesToAGuestThatIsFencedIn(t *testing.T) {
-	h := newHome(t)
-	total := crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}
-	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Total: total, Labels: map[string]string{fence.Label: fence.Kept}}))
-	older := h.addNodeRecord(testKey(2), crdt.Node{Total: total})
-	h.addNodeRecord(testKey(3), crdt.Node{Total: total})
-	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Partition: crdt.PartitionFence, Voters: []stmt.Key{older}})
-	h.wantMessage("update db --egress none", api.ExitFailed, "cannot vote on db", "form node upgrade")
-	h.wantMessage("update db --egress none --voters auto", api.ExitOK)
-	h.wantMessage("update db --voters "+older.String(), api.ExitFailed, "cannot vote on db")
-	if s := h.spec(id); s.Fence.Egress != fence.None || !slices.Equal(s.Voters, []stmt.Key{stmt.KeyOf(testKey(9))}) {
-		t.Errorf("the fence is %q, and the voters are %v", s.Fence, s.Voters)
-	}
 }

@@ -59,7 +59,6 @@ type teeReplica struct {
 
 	disk        teeDisk
 	checkpoints map[string]teeDisk
-	returnsTo   string
 	restored    string
 }
 
@@ -239,9 +238,6 @@ func (h *teeHome) runReplica(s crdt.Spec, isPrevious bool) (r *teeReplica, err e
 	}
 	launch := custody.ReplicaLaunch(h.daemon.View(), &s, pack, 0)
 	if want := fmt.Sprint(launch, s.Restart); r.booted != want {
-		if r.returnsTo != "" {
-			r.checkpoints["before-"+r.returnsTo], r.disk, r.returnsTo = r.disk, r.checkpoints[r.returnsTo], ""
-		}
 		r.booted, r.code = want, codes.AwaitsKey
 		if r.guest, err = h.boot(launch, base, isPrevious); err == nil && r.keeper == nil {
 			r.keeper, err = h.boot(custody.KeeperLaunch(testNet, s.Owner, pack.Base.String()), base, false)
@@ -338,8 +334,8 @@ func (h *teeHome) checkpoint(id string, q api.CheckpointRequest) error {
 		switch r := h.replicas[id]; q.Verb {
 		case api.CheckpointTake:
 			r.checkpoints[q.Name] = r.disk
-		case api.CheckpointReturn:
-			r.returnsTo = q.Name
+		case api.CheckpointBind:
+			r.checkpoints[q.Restore] = r.checkpoints[q.Name]
 		case api.CheckpointInherit:
 			r.checkpoints[q.Name] = h.replicas[strings.TrimSuffix(q.Name, "-0")].disk
 		}

@@ -42,8 +42,6 @@ const somePack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
 
 // daemon is a formd with the real API and state, but no VMs. Its fields set what it reports.
 type daemon struct {
-	features []string // in its description of itself
-
 	checkpoints []api.CheckpointRequest // received requests
 	refusal     func(api.CheckpointRequest) error
 	left        []api.LeftVolumes
@@ -97,6 +95,12 @@ type (
 		members bool
 	}
 )
+
+// SetNode adds the label by which a node is above the floor.
+func (d *daemon) SetNode(ctx context.Context, n crdt.Node) error {
+	n.Labels = client.Edits{Set: map[string]string{plan.FeaturesLabel: plan.OwnFeatures}}.ApplyTo(n.Labels)
+	return d.Replica.SetNode(ctx, n)
+}
 
 func (d *daemon) Public(_ *crdt.View, id string) []api.PublicURL { return d.public[id] }
 
@@ -256,7 +260,7 @@ var (
 
 func (d *daemon) Self(api.Caller) api.Self {
 	return api.Self{
-		Node:    api.Node{Key: stmt.KeyOf(testKey(9)), Addrs: append([]string{}, d.addrs...), Labels: map[string]string{}, Holds: []string{}, Operators: []stmt.Key{}, Features: d.features},
+		Node:    api.Node{Key: stmt.KeyOf(testKey(9)), Addrs: append([]string{}, d.addrs...), Labels: map[string]string{}, Holds: []string{}, Operators: []stmt.Key{}},
 		Network: api.Network{Name: "test", ID: testNet.String(), Root: d.root, Open: true, Prefix4: testSettings.Prefix4.String(), Zone: testSettings.Zone}, Warnings: []string{},
 	}
 }

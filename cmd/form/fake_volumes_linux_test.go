@@ -22,9 +22,11 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/node/guests"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/p2p"
@@ -38,6 +40,9 @@ type dataHome struct {
 	*home
 	vms  *fogvm.Manager
 	pack string
+
+	reconciling sync.Mutex
+	arrived     sync.Map // has the ID of each restore whose data is here
 
 	mu       sync.Mutex
 	steps    int    // so far
@@ -78,12 +83,9 @@ func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 	d.onCheckpoint = func(instance string, r api.CheckpointRequest) error {
 		return h.request(func() error { return h.checkpoint(plan.VMID(instance, r.Slot), r) })
 	}
-	d.onDisks = func(instance string) (list []api.Disk) {
-		all, _ := h.vms.Checkpoints(plan.VMID(instance, 0)) // like formd, it lists nothing after an error
-		for _, c := range all {
-			list = append(list, api.Disk{Name: c.Name, State: api.DiskCheckpoint, HasData: true, Since: &c.Made, Reason: c.Why, Pack: c.Pack})
-		}
-		return list
+	d.onDisks = func(instance string) []api.Disk { // a test sets those in use
+		all := guests.New(guests.SharedVMs{Manager: h.vms}, func(string) bool { return false }).Disks(instance)
+		return slices.DeleteFunc(all, func(d api.Disk) bool { return d.State != api.DiskCheckpoint && d.State != api.DiskVolumes })
 	}
 	d.listen(t, func(n *p2p.Node) {
 		n.Handle(api.ProtoVolumes, h.serveVolumes)
@@ -139,18 +141,25 @@ func (h *dataHome) named(name string) (spec crdt.Spec) {
 
 // reconcile returns once each replica matches its spec.
 func (h *dataHome) reconcile() error {
+	h.reconciling.Lock()
+	defer h.reconciling.Unlock()
 	var want []fogvm.VM
 	var claims []crdt.Claim
 	for _, s := range h.instances() {
 		for slot := range s.Replicas {
 			vm := fogvm.VM{ID: plan.VMID(s.ID, slot), Incarnation: plan.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
 				OwnerKey: s.Owner.String(), Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
-				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
+				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk,
+				Restore: s.Restores[slot].ID, RestoreIsRequired: s.Restores[slot].Required}
 			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
 			want = append(want, vm)
-			claim := crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1}
-			if len(s.HeldFor) > 0 { // as an older node reports it
-				claim.Ready, claim.Reason, claim.SpecGeneration = false, guestwire.ReasonRestoringVolumes, s.Generation
+			claim := crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1, SpecGeneration: s.Generation}
+			if h.lacksData(vm) {
+				claim.Ready, claim.Phase = false, crdt.ClaimLaunching
+				claim.SetReason(codes.Why{Code: codes.AwaitsData}, "waits for its data")
+			} else if len(s.HeldFor) > 0 {
+				claim.Ready = false
+				claim.SetReason(codes.Why{Code: codes.Held}, "is held")
 			}
 			claims = append(claims, claim)
 		}
@@ -161,7 +170,10 @@ func (h *dataHome) reconcile() error {
 		return err
 	}
 	slices.SortFunc(want, func(a, b fogvm.VM) int { return strings.Compare(a.ID, b.ID) })
-	for !slices.EqualFunc(h.vms.List(), want, func(s fogvm.Status, vm fogvm.VM) bool { return s.Ready && s.Restart == vm.Restart }) {
+	isSettled := func(s fogvm.Status, vm fogvm.VM) bool {
+		return h.lacksData(vm) || s.Ready && s.Restart == vm.Restart && (vm.Restore == "" || s.Restored == vm.Restore)
+	}
+	for !slices.EqualFunc(h.vms.List(), want, isSettled) {
 		select {
 		case <-h.vms.Changed():
 		case <-ctx.Done():
@@ -171,14 +183,28 @@ func (h *dataHome) reconcile() error {
 	return h.daemon.SetClaims(ctx, claims)
 }
 
+func (h *dataHome) lacksData(vm fogvm.VM) bool {
+	_, has := h.arrived.Load(vm.Restore)
+	return vm.Restore != "" && !has
+}
+
+// noteArrival follows the attempt to get the data of a restore.
+func (h *dataHome) noteArrival(restore string, err error) error {
+	if err != nil {
+		return err
+	}
+	h.arrived.Store(restore, true)
+	return h.reconcile()
+}
+
 func (h *dataHome) checkpoint(vm string, r api.CheckpointRequest) error {
 	switch r.Verb {
 	case api.CheckpointTake:
 		return h.vms.TakeCheckpoint(h.t.Context(), vm, r.Name, r.Why)
-	case api.CheckpointReturn:
-		return h.vms.RequestRestore(vm, r.Name)
+	case api.CheckpointBind:
+		return h.noteArrival(r.Restore, h.vms.BindCheckpoint(h.t.Context(), vm, r.Restore, r.Name, fogvm.DiskTarget{}))
 	case api.CheckpointInherit:
-		return h.vms.TransferVolumes(r.Name, vm, stmt.KeyOf(h.owner).String())
+		return h.noteArrival(r.Name, h.vms.TransferVolumes(r.Name, vm, stmt.KeyOf(h.owner).String()))
 	}
 	return h.vms.DropCheckpoint(vm, r.Name)
 }
@@ -208,9 +234,9 @@ func (h *dataHome) serveVolumes(ctx context.Context, _ peer.ID, c net.Conn) {
 	}
 	vm, reply := plan.VMID(r.Instance, r.Slot), func(size int64) error { return api.WriteHeader(c, api.VolumesReply{Size: size}) }
 	var err error
-	if !r.Receive {
+	if !r.Restore {
 		err = h.vms.SendCheckpoint(ctx, vm, r.Checkpoint, stepWriter{h, c}, reply)
-	} else if err = h.request(func() error { return h.vms.ReceiveCheckpoint(ctx, vm, r.Checkpoint, r.Why, c) }); err == nil {
+	} else if err = h.request(func() error { return h.noteArrival(r.Checkpoint, h.vms.ReceiveRestore(ctx, vm, r.Checkpoint, c)) }); err == nil {
 		err = reply(0)
 	}
 	if err != nil {

@@ -73,13 +73,4 @@ func TestAttentionAndWhatIfWithOlderNodes(t *testing.T) {
 	if out := h.wantOutput("node status --what-if " + overviewtest.NodeName(host)); !strings.HasPrefix(out, "if "+overviewtest.NodeName(host)+" died") {
 		t.Errorf("the forecast for an older node is:\n%s", out)
 	}
-
-	swarm.MakeOlder(0)
-	swarm.CrashApp(1, "it exited with code 1")
-	if out := h.wantOutput("ls --attention"); !strings.Contains(out, "critical app-0001") || !strings.Contains(out, "node-0000 runs an older version of formd") {
-		t.Errorf("the list of an older node is:\n%s", out)
-	}
-	if code, _, talk := h.form("node", "status", "--what-if"); code != api.ExitFailed || !strings.Contains(talk, "older version of formd") || !strings.Contains(talk, "--peer") {
-		t.Errorf("the forecast of an older node gives exit %d: %s", code, talk)
-	}
 }

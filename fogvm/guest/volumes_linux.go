@@ -121,9 +121,10 @@ func (v volumes) mountFolders(list []run.Volume, data run.Data) error {
 	return os.WriteFile(volumesList, []byte(paths), 0o644)
 }
 
+// A volume disk may have these folders from a restore of files, as forms until version bac285a6 made it.
 const (
-	incomingFolder = ".restore"  // where WriteVolumesCommand writes
-	restoredFolder = ".restored" // the folders that will replace the volumes; see AcceptVolumesCommand
+	incomingFolder = ".restore"  // not accepted yet
+	restoredFolder = ".restored" // the folders that will replace the volumes
 	replacedFolder = ".before"   // the folders that were replaced
 )
 

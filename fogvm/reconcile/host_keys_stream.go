@@ -49,9 +49,8 @@ func hostKeySources(w plan.World, s *crdt.Spec, slot int, self stmt.Key) (out []
 	}
 	w.Ranks = nil // the cache belongs to the loop
 	for _, key := range append(all, w.Standbys(s)...) {
-		i, known := slices.BinarySearchFunc(w.Nodes, key, func(n crdt.Node, k stmt.Key) int { return n.Key.Compare(k) })
-		if _, dead := w.Dead[key]; known && !dead && key != self && !slices.Contains(out, key) &&
-			slices.Contains(plan.FeaturesOf(w.Nodes[i].Labels), plan.FeatureHostKeys) {
+		_, known := slices.BinarySearchFunc(w.Nodes, key, func(n crdt.Node, k stmt.Key) int { return n.Key.Compare(k) })
+		if _, dead := w.Dead[key]; known && !dead && key != self && !slices.Contains(out, key) {
 			out = append(out, key)
 		}
 	}

@@ -88,7 +88,6 @@ type Reconciler struct {
 
 // New loads what an earlier run left in cfg.Dir.
 func New(cfg Config) (*Reconciler, error) {
-	cfg.takeMethodsOfVMs()
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now
 	}

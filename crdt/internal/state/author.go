@@ -26,9 +26,6 @@ type Author struct {
 	// at every change, and lists its instances in few statements. Of two concurrent changes, only one
 	// then counts.
 	Frugal bool
-	// HasOlderNodes, if not nil, reports whether some nodes keep no rivals. A first fence, new hosts or a change of the
-	// public chain then wins against all concurrent changes, or those nodes could miss it.
-	HasOlderNodes func() (bool, error)
 
 	key     ed25519.PrivateKey
 	owner   stmt.Key
@@ -267,26 +264,13 @@ func valuesAfter(vals, ops []Op) []Op {
 	return out
 }
 
-// nextEpoch returns the epoch of the root that changes old to now.
-func (a *Author) nextEpoch(old, now *Spec) (uint64, error) {
-	if outbid := findOutbid(old, now); outbid > 0 && a.HasOlderNodes != nil {
-		if has, err := a.HasOlderNodes(); has || err != nil {
-			return old.Epoch + 1 + outbid, err
-		}
-	}
-	return old.Epoch + 1, nil
-}
-
 // nextStatement returns the unsigned change or root that turns old, the spec of d, into now, and its body. before are the
 // values of old, and ops the difference.
 func (a *Author) nextStatement(d *document, old, now *Spec, before, ops []Op) (st stmt.Statement, b specBody, err error) {
 	heads, delegates := d.headIDs(), now.Delegates
 	// Another Author of the owner may have removed a device that d still names.
 	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
-	epoch, err := a.nextEpoch(old, now)
-	if err != nil {
-		return st, b, err
-	}
+	epoch := old.Epoch + 1
 	vals, err := d.countTurns(valuesAfter(before, ops), old, now)
 	if err != nil {
 		return st, b, err

@@ -192,15 +192,3 @@ func (g guard) isTurned(old, now *Spec) bool {
 func turnsAnyGuard(old, now *Spec) bool {
 	return slices.ContainsFunc(guards[:], func(g guard) bool { return g.isTurned(old, now) })
 }
-
-// findOutbid returns what a root must add to its epoch, so that nodes without rivals do not miss its change. Those run no
-// instance with a fence. So only a first fence matters to them, and more than its hosts.
-func findOutbid(old, now *Spec) uint64 {
-	switch {
-	case old.Fence.IsZero() && !now.Fence.IsZero():
-		return outbidEpochs << 8
-	case guards[guardHosts].isTurned(old, now) || guards[guardChain].isTurned(old, now):
-		return outbidEpochs
-	}
-	return 0
-}

@@ -153,33 +153,6 @@ func TestASplitKeepsAPasswordAndTheEndOfAnSSHKey(t *testing.T) {
 	})
 }
 
-func TestOlderNodesGetTheFenceFirstAndTheHostsFromARepeatedCommand(t *testing.T) {
-	w, olga, _ := confidentialWorld(t)
-	id := w.createSpec(olga, Spec{Name: "box"})
-	other, hasOlder := w.author("olga", w.raws), func() (bool, error) { return true, nil }
-	olga.HasOlderNodes, other.HasOlderNodes = hasOlder, hasOlder
-	w.keep(olga.Set(id, func(s *Spec) { s.SetFence(fence.Closed) }))
-	w.keep(other.Set(id, onHosts("b")))
-	w.keep(other.Set(id, onHosts("c")))
-	doc, _ := ParseDocID(id)
-	withoutRivals := func() (s Spec) {
-		node := w.author("olga", w.raws).state
-		vals, err := node.mergedValues(node.docs.get(doc))
-		if err != nil {
-			t.Fatal(err)
-		}
-		s.setValues(vals)
-		return s
-	}
-	if withoutRivals().Fence != fence.Closed {
-		t.Error("an older node sees no fence")
-	}
-	w.keep(w.author("olga", w.raws).Set(id, func(*Spec) {}))
-	if s := withoutRivals(); s.Fence != fence.Closed || !slices.Equal(s.Operators, []stmt.Key{pub("c")}) {
-		t.Errorf("an older node sees %+v", s)
-	}
-}
-
 func TestAnOlderFormStillChangesHosts(t *testing.T) {
 	for name, isSplit := range map[string]bool{"back to the former ones": false, "after a split": true} {
 		t.Run(name, rapid.MakeCheck(func(t *rapid.T) {
@@ -232,30 +205,5 @@ func TestTurnsTakeNoKeyFromAFullSpec(t *testing.T) {
 	}
 	if s := w.author("olga", w.raws).Instances()[0]; s.Operators[0] != pub("c") || len(s.Env) != MaxOps-3 {
 		t.Errorf("got %+v", s)
-	}
-}
-
-func TestOlderNodesNeedNoRival(t *testing.T) {
-	for name, change := range map[string]func(*Spec){"a first fence": func(s *Spec) { s.SetFence(fence.Closed) }, "new hosts": onHosts("b")} {
-		t.Run(name, func(t *testing.T) {
-			w, olga, _ := confidentialWorld(t)
-			id := w.createSpec(olga, Spec{Name: "box"})
-			other := w.author("olga", w.raws)
-			for range 3 {
-				w.keep(other.Set(id, addDomain))
-			}
-			node := w.state()
-			node.queueOmissions = true
-			applyAll(node, w.raws)
-
-			olga.HasOlderNodes = func() (bool, error) { return true, nil }
-			w.keep(olga.Set(id, change))
-			w.keep(olga.Set(id, func(s *Spec) { s.Domains = []string{"later.test"} }))
-			applyAll(node, w.raws[len(w.raws)-1:])
-			doc, _ := ParseDocID(id)
-			if s, _ := node.View().Instance(id); len(node.docs.get(doc).rivals) > 0 || s.Fence.IsZero() && len(s.Operators) == 0 || len(node.omitted) != 1 {
-				t.Errorf("want the change in the root that counts, and a report of the other side's: %+v, %d reports", s, len(node.omitted))
-			}
-		})
 	}
 }

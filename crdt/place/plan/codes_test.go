@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"slices"
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
@@ -44,21 +43,6 @@ func TestTextsOfClaimsImplyTheirCodes(t *testing.T) {
 			if got := codes.FromText(text).Code; got != code {
 				t.Errorf("%q implies %q, want %q", text, got, code)
 			}
-		}
-	}
-}
-
-func TestFeaturesOfEachVersion(t *testing.T) {
-	for version, c := range map[string]struct {
-		labels map[string]string
-		want   []string
-	}{
-		"ca4f58d":  {map[string]string{"formd.accept": "any"}, []string{}},
-		"acb620b3": {map[string]string{"formd.disks": "kept", "formd.volumes": VolumesKept}, []string{"disks", "checkpoints", "history"}},
-		"later":    {map[string]string{"formd.volumes": VolumesKept, "formd.features": "codes,x"}, []string{"codes", "x"}},
-	} {
-		if got := FeaturesOf(c.labels); got == nil || !slices.Equal(got, c.want) {
-			t.Errorf("%s has the features %#v, want %q", version, got, c.want)
 		}
 	}
 }

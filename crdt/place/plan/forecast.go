@@ -20,8 +20,6 @@ type Forecast struct {
 	// HasRootKey is true if the node reports that it has the network's root key. RootKeyNodes are the others that do.
 	HasRootKey   bool       `json:"has_root_key"`
 	RootKeyNodes []stmt.Key `json:"root_key_nodes"`
-	// IsOlder is true if the node's formd is too old to report whether it has the root key.
-	IsOlder bool `json:"older,omitempty"`
 }
 
 // Verdict tells what would become of a replica.
@@ -105,7 +103,7 @@ func (w World) ForecastDeath(node stmt.Key) Forecast {
 	after := w.withDead(node)
 	f := Forecast{Replicas: []ReplicaForecast{}, Copies: []CopyForecast{}, RootKeyNodes: after.findRootKeyNodes()}
 	if n := w.nodeRecord(node); n != nil {
-		f.HasRootKey, f.IsOlder = n.Labels[RootKeyLabel] == RootKeyKept, !slices.Contains(FeaturesOf(n.Labels), FeatureOverview)
+		f.HasRootKey = n.Labels[RootKeyLabel] == RootKeyKept
 	}
 	var displaced []displacement
 	for i := range w.Instances {

@@ -15,9 +15,6 @@ const (
 	JobsRun   = "run"
 )
 
-// FeatureJobs means that a node runs scheduled jobs.
-const FeatureJobs = "jobs"
-
 // jobWitnesses is how many of an instance's best nodes remember its runs, even without a replica.
 const jobWitnesses = 3
 

@@ -20,8 +20,13 @@ func ProtocolOf(labels map[string]string, features []string) int {
 	if n := place.ProtocolIn(labels); n > 0 {
 		return n
 	}
-	if slices.Contains(features, FeatureCutoffs) { // version bac285a6 has no label
+	if slices.Contains(features, "cutoffs") { // version bac285a6 has no label
 		return 1
 	}
 	return 0
+}
+
+// IsBelowFloor reports whether a node with these labels is too old for anything but its upgrade.
+func IsBelowFloor(labels map[string]string) bool {
+	return ProtocolOf(labels, FeaturesOf(labels)) < ProtocolFloor
 }

@@ -7,9 +7,6 @@
 //	pack.car      the pack, as form pack export writes it
 //	system.disk   the replica's disk, as a node sends it; only in version 3
 //	volumes.disk  the disk with the volumes, likewise; unless Manifest.NoVolumes
-//
-// Version 1 has files instead of the disk: volumes/..., with one folder per volume, named by
-// run.Volume.Folder. This package can still read it.
 package backup
 
 import (
@@ -19,8 +16,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
@@ -30,8 +25,7 @@ import (
 
 // Versions of the format.
 const (
-	VersionFiles = 1
-	VersionDisk  = 2
+	VersionDisk = 2
 	// VersionSystem adds the replica's disk. It is a new version so that an older form, which would
 	// restore only the volumes, refuses the file.
 	VersionSystem = 3
@@ -109,7 +103,6 @@ type storedManifest struct {
 const (
 	manifestName = "backup.json"
 	packName     = "pack.car"
-	volumesName  = "volumes"
 	diskName     = "volumes.disk"
 	systemName   = "system.disk"
 
@@ -207,7 +200,7 @@ func (c *byteCounter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// File is an open backup. Call Pack first, and then Disk, Disks or Volumes, depending on the version.
+// File is an open backup. Call Pack first, and then Disk or Disks.
 type File struct {
 	Manifest Manifest
 	in       *tar.Reader
@@ -326,10 +319,7 @@ func Check(r io.Reader, key ed25519.PrivateKey) (Manifest, error) {
 	if err != nil {
 		return f.Manifest, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	if f.Manifest.Version != VersionFiles {
-		return f.Manifest, f.Disk(io.Discard)
-	}
-	return f.Manifest, f.Volumes(io.Discard)
+	return f.Manifest, f.Disk(io.Discard)
 }
 
 func (f *File) expectEntry(name string) error {
@@ -345,55 +335,3 @@ func (f *File) expectEntry(name string) error {
 
 // Pack returns the pack as a CAR stream.
 func (f *File) Pack() (io.Reader, error) { return f.in, f.expectEntry(packName) }
-
-// Volumes writes a VersionFiles backup's volumes to w as tar. An error means they are incomplete.
-func (f *File) Volumes(w io.Writer) error {
-	to := tar.NewWriter(w)
-	if err := copyRenamed(to, f.in, func(name string) (string, bool) { return strings.CutPrefix(name, volumesName+"/") }); err != nil {
-		return err
-	}
-	if _, err := io.Copy(io.Discard, f.all); err != nil {
-		return fmt.Errorf("%w: %w", ErrDamaged, err)
-	}
-	return to.Close()
-}
-
-// copyRenamed copies tar entries under new names, and rejects names that leave their folder.
-func copyRenamed(to *tar.Writer, in *tar.Reader, rename func(name string) (string, bool)) error {
-	for ok := true; ; {
-		h, err := in.Next()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return fmt.Errorf("%w: %w", ErrDamaged, err)
-		}
-		n := *h
-		n.Format = tar.FormatPAX
-		place := func(name string) (string, bool) {
-			name = path.Clean(name)
-			to, ok := rename(name)
-			return to, ok && isLocalPath(name) && isLocalPath(to)
-		}
-		n.Name, ok = place(h.Name)
-		if ok && h.Typeflag == tar.TypeLink { // a hard link to another entry
-			n.Linkname, ok = place(h.Linkname)
-		}
-		if !ok {
-			return fmt.Errorf("%w: %q is outside the volumes", ErrDamaged, h.Name)
-		}
-		if h.Typeflag == tar.TypeDir {
-			n.Name += "/"
-		}
-		if err := to.WriteHeader(&n); err != nil {
-			return fmt.Errorf("%s: %w", h.Name, err)
-		}
-		if _, err := io.Copy(to, in); err != nil {
-			return fmt.Errorf("%s: %w", h.Name, err)
-		}
-	}
-}
-
-func isLocalPath(name string) bool {
-	return name != "" && !path.IsAbs(name) && name != ".." && !strings.HasPrefix(name, "../")
-}

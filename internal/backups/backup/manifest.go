@@ -205,8 +205,8 @@ func DecodeManifest(text []byte) (Manifest, error) {
 	if m.Secrets = stored.Secrets; m.Confidential != nil && stored.Signed != nil {
 		m.Confidential.signed = *stored.Signed
 	}
-	if m.Version < VersionFiles || m.Version > VersionSettings {
-		return Manifest{}, fmt.Errorf("it has version %d, and this form reads %d to %d: use a newer form", m.Version, VersionFiles, VersionSettings)
+	if m.Version < VersionDisk || m.Version > VersionSettings {
+		return Manifest{}, fmt.Errorf("it has version %d, and this form reads %d to %d: use the form that has made it", m.Version, VersionDisk, VersionSettings)
 	}
 	if (m.Version == VersionSystem) != (m.DiskBytes > 0) || (m.Version == VersionSettings) == m.HasData() {
 		return Manifest{}, fmt.Errorf("%w: its manifest does not fit version %d", ErrDamaged, m.Version)

@@ -37,10 +37,10 @@ func RevokedInvites(s *crdt.Replica) map[stmt.Key]bool {
 	return out
 }
 
-// NodesWithoutBudgets returns the nodes of older versions. It ignores public members, who can say anything.
-func NodesWithoutBudgets(v *crdt.View) (keys []stmt.Key) {
+// NodesBelowFloor returns the nodes that may enforce no budgets. It ignores public members, who can say anything.
+func NodesBelowFloor(v *crdt.View) (keys []stmt.Key) {
 	for _, n := range v.Nodes() {
-		if v.Budget(n.Key) == 0 && !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBudgets) {
+		if v.Budget(n.Key) == 0 && plan.IsBelowFloor(n.Labels) {
 			keys = append(keys, n.Key)
 		}
 	}

@@ -89,8 +89,8 @@ func (o *Service) checkNotRemoved() error {
 // invitePublic makes the network public, and returns a new ticket to publish.
 func (o *Service) invitePublic(ctx context.Context, r api.InviteRequest, body stmt.InviteBody) (api.Invite, error) {
 	older := ""
-	if v := o.cfg.State.View(); len(membership.NodesWithoutBudgets(v)) > 0 {
-		older = membership.SummariseKeys(membership.NodesWithoutBudgets(v), v.ShowNode)
+	if v := o.cfg.State.View(); len(membership.NodesBelowFloor(v)) > 0 {
+		older = membership.SummariseKeys(membership.NodesBelowFloor(v), v.ShowNode)
 	}
 	if err := o.MakePublic(ctx, r, older); err != nil {
 		return api.Invite{}, err

@@ -9,7 +9,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/nodelabel"
@@ -46,11 +45,9 @@ func TestAConfidentialSiteIsOnlyPassedThrough(t *testing.T) {
 	if site := d.Sites["web.example"]; !site.PassThrough || site.Port != policy.SiteTLSPort || len(d.Ports) != 1 || d.Ports[ingress.Port{Network: "tcp", Number: 81}].Port != 81 {
 		t.Errorf("%+v", d)
 	}
-	for features, want := range map[string]int{"": 0, plan.OwnFeatures: 1} {
-		node := crdt.Node{Labels: map[string]string{nodelabel.Ingress: "example", nodelabel.IngressHTTP: "80", nodelabel.IngressHTTPS: "443", nodelabel.IngressPorts: "80-80", plan.FeaturesLabel: features}}
-		if urls := siteurls.OfSpecs(w.Instances, []crdt.Node{node}, "zone")["i"]; len(urls) != want {
-			t.Errorf("an ingress with the features %q has the URLs %v", features, urls)
-		}
+	node := crdt.Node{Labels: map[string]string{nodelabel.Ingress: "example", nodelabel.IngressHTTP: "80", nodelabel.IngressHTTPS: "443", nodelabel.IngressPorts: "80-80"}}
+	if urls := siteurls.OfSpecs(w.Instances, []crdt.Node{node}, "zone")["i"]; len(urls) != 1 {
+		t.Errorf("the URLs are %v", urls)
 	}
 }
 

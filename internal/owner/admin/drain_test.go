@@ -56,7 +56,7 @@ func TestADrainWaitsForAReplicaThatHasStoppedToMove(t *testing.T) {
 func TestADrainIsFollowedOnlyOnANodeThatHearsOfIt(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	far, c := n.Join("far", clienttest.Key(10), false), n.Dial()
+	far, c := n.Join("far", clienttest.Key(10)), n.Dial()
 	err := AwaitDrainNews(t.Context(), c, far.Key, time.Millisecond)
 	if client.ExitCode(err) != api.ExitTimeout || !strings.Contains(err.Error(), "has not heard from far") {
 		t.Errorf("while the nodes are cut off: %v", err)

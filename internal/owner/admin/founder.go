@@ -10,12 +10,10 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/rootkey"
-	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // Founder signs with a root key that is derived from the caller's own. Nodes get only statements.
@@ -68,7 +66,7 @@ func (f *Founder) change(ctx context.Context, key stmt.Key, apply func(rootkey.R
 	defer func() { err = errors.Join(err, state.Close()) }()
 	keys, usage, known := append(slices.Clone(others), key), map[stmt.Key]uint64{}, map[string]bool{}
 	for _, k := range keys {
-		has, err := memberStatements(ctx, f.c, k)
+		has, err := f.c.API().MemberStatements(ctx, k)
 		if err != nil {
 			return err
 		}
@@ -93,15 +91,6 @@ func (f *Founder) change(ctx context.Context, key stmt.Key, apply func(rootkey.R
 	return submitAbout(ctx, f.c, key, signed)
 }
 
-func memberStatements(ctx context.Context, c *client.Client, key stmt.Key) (api.MemberStatements, error) {
-	has, err := c.API().MemberStatements(ctx, key)
-	if err != nil && client.Code(err) == codes.NoEndpoint {
-		return has, usererr.Errorf(api.ExitFailed, "form is connected to a node with an older formd, which does not show what the root key has signed").
-			Hint("upgrade that node with {form node add}, or connect to another with --peer")
-	}
-	return has, err
-}
-
 // IsRemoved reports whether the network has removed a node. It verifies the revocation.
 func IsRemoved(ctx context.Context, c *client.Client, node stmt.Key) (bool, error) {
 	self, err := c.API().Node(ctx)
@@ -113,7 +102,7 @@ func IsRemoved(ctx context.Context, c *client.Client, node stmt.Key) (bool, erro
 		return false, err
 	}
 	has, err := c.API().MemberStatements(ctx, node)
-	if err != nil && client.Code(err) != codes.NoEndpoint {
+	if err != nil {
 		return false, err
 	}
 	v := client.ViewOf(network, self.Network.Root, has.Statements)

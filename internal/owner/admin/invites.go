@@ -12,7 +12,6 @@ import (
 	manet "github.com/multiformats/go-multiaddr/net"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -95,7 +94,7 @@ func (f *Founder) makePublic(ctx context.Context, r api.InviteRequest) error {
 	}
 	var older []string
 	for _, n := range nodes {
-		if !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBudgets) {
+		if plan.IsBelowFloor(n.Labels) {
 			older = append(older, f.c.NodeName(ctx, n.Key))
 		}
 	}
@@ -115,7 +114,7 @@ func AddressTicket(ctx context.Context, c *client.Client) (t stmt.Ticket, err er
 		return t, err
 	}
 	members, err := c.API().Members(ctx)
-	if err != nil && client.Code(err) != codes.NoEndpoint { // the first version has no public members
+	if err != nil {
 		return t, err
 	}
 	t = stmt.Ticket{Name: self.Network.Name, Root: self.Network.Root}

@@ -3,10 +3,10 @@ package admin
 import (
 	"context"
 	"slices"
-	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/fence"
@@ -40,8 +40,7 @@ func AdmitFenced(ctx context.Context, c *client.Client, key stmt.Key, r api.Admi
 	return m, err
 }
 
-// checkOwnersFence refuses a fence for which nodes would give up replicas. It also refuses to work through an older
-// node, which does not show the present fence and quota.
+// checkOwnersFence refuses a fence for which nodes would give up replicas.
 func checkOwnersFence(ctx context.Context, c *client.Client, instances []api.Instance, f fence.Fence) error {
 	if f.IsZero() {
 		instances = nil
@@ -50,28 +49,5 @@ func checkOwnersFence(ctx context.Context, c *client.Client, instances []api.Ins
 		return usererr.Errorf(api.ExitUsage, "this owner's instance %s is confidential, so it cannot have a fence; nothing was changed", instances[at].Name).
 			Hint("let the owner delete it, and run this command again")
 	}
-	nodes, err := c.API().Nodes(ctx)
-	for _, n := range nodes {
-		if !ship.EnforcesFences(n) && (n.Self || slices.ContainsFunc(instances, func(i api.Instance) bool { return ship.HasDataOn(i, n.Key) })) {
-			return ship.RefuseOlderNode(ctx, c, n.Key, "this owner")
-		}
-	}
-	return err
-}
-
-// EntriesFor returns those of the addresses at which an owner should connect. An older node would tell an owner with a
-// fence that all its instances exceed its quota, so such a node is only the last resort.
-func EntriesFor(ctx context.Context, c *client.Client, owner stmt.Key, addrs []string) ([]string, error) {
-	m, err := FindMember(ctx, c, owner.String())
-	if err != nil || m.Fence.IsZero() {
-		return addrs, err
-	}
-	nodes, err := c.API().Nodes(ctx)
-	newer := slices.DeleteFunc(slices.Clone(addrs), func(addr string) bool {
-		return !slices.ContainsFunc(nodes, func(n api.Node) bool { return ship.EnforcesFences(n) && strings.HasSuffix(addr, n.Key.String()) })
-	})
-	if len(newer) == 0 {
-		return addrs, err
-	}
-	return newer, nil
+	return hosting.RequireHostsAboveFloor(ctx, c, instances...)
 }

@@ -12,7 +12,9 @@ import (
 
 func TestAnOwnersFenceCostsNoReplica(t *testing.T) {
 	n := clienttest.NewNode(t)
-	onOlder := api.Instance{Replicas: []api.Replica{{Node: n.Join("older", clienttest.Key(33), true).Key}}}
+	older := n.Join("older", clienttest.Key(33))
+	older.FallBelowFloor()
+	onOlder := api.Instance{Replicas: []api.Replica{{Node: older.Key}}}
 	c := n.Dial()
 	check := func(i api.Instance, f fence.Fence) error {
 		return checkOwnersFence(t.Context(), c, []api.Instance{i}, f)

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -123,7 +122,7 @@ func forgetAsOperator(ctx context.Context, c *client.Client, n api.Node, bases [
 			Hint("to see its operators: {form node status %s}", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/how-to/maintain-a-node.md")
 	}
 	has, err := c.API().MemberStatements(ctx, n.Key)
-	if err != nil && client.Code(err) != codes.NoEndpoint { // an older node knows no copies
+	if err != nil {
 		return api.Forgotten{}, err
 	}
 	if err := crdt.CheckCopiesFit(has.Copies); err != nil {
@@ -259,7 +258,7 @@ func ConfirmOperator(ctx context.Context, c *client.Client, name string, remove 
 		return node, operator, client.ExplainSignError("confirm that you operate a node", "", err)
 	}
 	// A node names the owner who confirms through its socket.
-	isNamed := !remove && n.Self && c.IsLocal() && len(n.Operators) < stmt.MaxOperators && slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBudgets)
+	isNamed := !remove && n.Self && c.IsLocal() && len(n.Operators) < stmt.MaxOperators
 	if isNamed && listed {
 		raws, err = au.SetDevice(crdt.Device{Key: n.Key, Node: true})
 	}

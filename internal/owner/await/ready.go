@@ -162,7 +162,6 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		if e.Hints = slices.Concat(hints, packs.FetchHints(i), keyholder.Hints(ctx, c, i)); appinfo.HasLog(i) || i.Code == codes.Undone || i.Code == codes.OverQuota {
 			e.Hint("%s", status.NotReadyHint(c, i))
 		}
-		ReviveDomainsForOlderNodes(ctx, c, i, want.Shipped)
 		if i.Code == codes.Undone && (c.LacksLog(i) || appinfo.IsUndoneForConflict(i)) {
 			return ExplainUndo(e, i, want.Shipped)
 		} else if i.Code == codes.Undone {

@@ -78,7 +78,7 @@ func TestEachReplicaOfACommitHasItsOwnTime(t *testing.T) {
 func TestUndoingARefusedChangeSucceeds(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	c, i, host := n.Dial(), n.AddInstance("web"), n.Join("rome", clienttest.NodeKey, false)
+	c, i, host := n.Dial(), n.AddInstance("web"), n.Join("rome", clienttest.NodeKey)
 	ctx, heard := clienttest.Listen(t)
 	publish := func(code codes.Code) {
 		claim := crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Pack: clienttest.SomePack, SpecGeneration: n.Instance(c, i.ID).Generation}
@@ -116,9 +116,9 @@ func TestReadyWaitsForAReplicaThatMustEnd(t *testing.T) {
 	c, i := n.Dial(), n.AddInstance("web")
 	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 1 }))
 	claim := crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Pack: clienttest.SomePack, SpecGeneration: n.Instance(c, i.ID).Generation}
-	n.Join("rome", clienttest.NodeKey, false).Publish(i.ID, claim)
+	n.Join("rome", clienttest.NodeKey).Publish(i.ID, claim)
 	n.StatusWord.Store(api.StatusSuccess)
-	surplus := n.Join("oslo", clienttest.Key(41), false)
+	surplus := n.Join("oslo", clienttest.Key(41))
 	claim.Slot = 1
 	surplus.Publish(i.ID, claim)
 

@@ -85,7 +85,7 @@ func downloadAndCheck(ctx context.Context, reader *series.Reader, b Listed) (d *
 	}
 	system, _ := d.content.DiskSize(series.SystemDisk)
 	volumes, _ := d.content.DiskSize(series.VolumesDisk)
-	if m := d.Manifest; m.Version == backup.VersionFiles || m.DiskBytes != uint64(system) || m.NoVolumes != (volumes == 0) || m.Name != d.content.Name || m.Slot != b.Slot {
+	if m := d.Manifest; m.DiskBytes != uint64(system) || m.NoVolumes != (volumes == 0) || m.Name != d.content.Name || m.Slot != b.Slot {
 		return nil, fmt.Errorf("%w: its manifest does not fit its index", series.ErrDamaged)
 	}
 	return d, d.WriteDisks(ctx, io.Discard, true)

@@ -256,7 +256,7 @@ func (l *List) FindHidden(newest Listed) (hidden Listed, ok bool) {
 		switch {
 		case newest.Node.IsZero() || b.Node.IsZero() || b.in == newest.in:
 		case b.Name != newest.Name && b.Manifest().NoVolumes: // that service has joined the VM
-		case b.Instance == newest.Instance, m.Instance == "": // the latter from an older node, which records no restore
+		case b.Instance == newest.Instance, m.Instance == "": // the latter is of a version that recorded no restore
 			differs = b.birth != newest.birth && !approved
 		default: // form backups now does not tell that the owner knows of another instance
 			differs = b.Made.After(m.Restored)

@@ -37,7 +37,7 @@ func ListOn(ctx context.Context, c *client.Client, nodes []stmt.Key, folder stri
 }
 
 func listFolder(ctx context.Context, c *client.Client, key ed25519.PrivateKey, f nodeFolder, only []string) (*List, error) {
-	if _, err := backupsAPI(ctx, c, f.node); err != nil {
+	if _, err := c.APIAboveFloor(ctx, f.node); err != nil {
 		return nil, err
 	}
 	l := &List{Place: f.folder + " on " + c.NodeName(ctx, f.node), key: key}

@@ -128,14 +128,6 @@ func PlanSchedule(ctx context.Context, c *client.Client, i api.Instance, r Sched
 		return nil, err
 	}
 	for _, node := range NodesOfReplicas(replicas) {
-		if r.Project != nil {
-			if _, err := c.APIWith(ctx, node, plan.FeatureProjectBackups); errors.Is(err, client.ErrOutdated) {
-				return nil, usererr.Errorf(api.ExitFailed, "node %s cannot back up a project: %w; nothing was changed", c.NodeName(ctx, node), err).
-					Hint("upgrade formd on that node; until then, name each instance in place of --project")
-			} else if err != nil {
-				return nil, err
-			}
-		}
 		checked, err := tryPlaceOn(ctx, c, node, i, s.Place)
 		if errors.Is(err, client.ErrOutdated) {
 			return nil, err
@@ -228,16 +220,6 @@ func NodesOfReplicas(replicas []api.Replica) []stmt.Key {
 	return lists.Unique(lists.Map(replicas, func(r api.Replica) stmt.Key { return r.Node }))
 }
 
-// backupsAPI is APIOf for a node that must be able to make scheduled backups.
-func backupsAPI(ctx context.Context, c *client.Client, node stmt.Key) (*api.Client, error) {
-	n, err := c.APIWith(ctx, node, plan.FeatureBackups)
-	if errors.Is(err, client.ErrOutdated) {
-		return nil, usererr.Errorf(api.ExitFailed, "node %s cannot make scheduled backups: %w", c.NodeName(ctx, node), err).
-			Hint("upgrade formd on that node; until then, use {form backups create}")
-	}
-	return n, err
-}
-
 // CheckPlaceOn fails unless a node can write an instance's backups to a place.
 func CheckPlaceOn(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, to place.Address) error {
 	checked, err := tryPlaceOn(ctx, c, node, i, to)
@@ -251,7 +233,7 @@ func tryPlaceOn(ctx context.Context, c *client.Client, node stmt.Key, i api.Inst
 	name := c.NodeName(ctx, node)
 	step := progress.Start(ctx, client.KindBackup, fmt.Sprintf("checking that %s can write to %s", name, to))
 	defer step.Done()
-	n, err := backupsAPI(ctx, c, node)
+	n, err := c.APIAboveFloor(ctx, node)
 	if err != nil {
 		return checked, err
 	}
@@ -329,7 +311,7 @@ func AwaitSchedule(ctx context.Context, c *client.Client, i api.Instance, replic
 
 // pollBackupStatus asks a replica's node until done is true. The status is zero while the node has none.
 func pollBackupStatus(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, done func(api.BackupStatus) bool) (api.BackupStatus, error) {
-	n, err := backupsAPI(ctx, c, r.Node)
+	n, err := c.APIAboveFloor(ctx, r.Node)
 	for err == nil {
 		var list []api.BackupStatus
 		if list, err = n.BackupStatuses(ctx, i.ID); err != nil {

@@ -16,10 +16,8 @@ func TestOlderNodeGetsNoSchedule(t *testing.T) {
 	c, i := n.Dial(), n.AddInstance("web")
 	i.Desired.Replicas, i.Replicas = 1, []api.Replica{{Node: stmt.KeyOf(clienttest.NodeKey)}}
 	n.RunReplica(i.ID)
-	_, err := c.Network(t.Context()) // the featureless node names neither its network nor its addresses
-	must(t, errors.Join(err, c.Reach(t.Context(), stmt.KeyOf(clienttest.NodeKey))))
-	n.Featureless.Store(true)
-	_, err = SetSchedule(t.Context(), c, i, ScheduleRequest{Place: place.Address{To: "nightly"}})
+	n.IsBelowFloor.Store(true)
+	_, err := SetSchedule(t.Context(), c, i, ScheduleRequest{Place: place.Address{To: "nightly"}})
 	if spec, _ := n.State.View().Instance(i.ID); !errors.Is(err, client.ErrOutdated) || spec.Backups.Seconds != 0 || len(n.State.View().Secrets(i.ID)) > 0 {
 		t.Errorf("got %v, and the spec %+v", err, spec)
 	}
@@ -39,12 +37,5 @@ func TestCredentialsStayWithTheirPlace(t *testing.T) {
 		if got := mergePlaces(old, given); got != want {
 			t.Errorf("%#v gives %#v", given, got)
 		}
-	}
-}
-
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
 	}
 }

@@ -15,7 +15,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -130,7 +129,7 @@ func Delete(ctx context.Context, c *client.Client, i api.Instance, replicas []ap
 
 // Request sends req to a replica's node.
 func Request(ctx context.Context, c *client.Client, i api.Instance, r api.Replica, req api.CheckpointRequest) error {
-	node, err := c.APIWith(ctx, r.Node, plan.FeatureCheckpoints)
+	node, err := c.APIAboveFloor(ctx, r.Node)
 	if err == nil {
 		req.Slot = r.Slot
 		err = node.Checkpoint(ctx, i.ID, req)
@@ -143,10 +142,8 @@ func Request(ctx context.Context, c *client.Client, i api.Instance, r api.Replic
 	case codes.Of(err) == codes.VMEnded:
 		return usererr.Errorf(api.ExitFailed, "the VM of %s/%d stopped or started while its data was being copied", i.Name, r.Slot).
 			Hint("run the command again; to see why: {form events %s}", i.Name)
-	case errors.Is(err, client.ErrOutdated):
-		return usererr.Errorf(api.ExitFailed, "node %s runs an older version of formd, which does not support checkpoints", c.NodeName(ctx, r.Node)).Hint("upgrade formd on that node")
-	case client.ExitCode(err) == api.ExitNotAllowed:
-		return err // the node's hint says which key may do this
+	case client.ExitCode(err) == api.ExitNotAllowed, errors.Is(err, client.ErrOutdated):
+		return err // it has the better hint
 	}
 	return usererr.Errorf(client.ExitCode(err), "%s/%d on %s: %w", i.Name, r.Slot, c.NodeName(ctx, r.Node), err).
 		Hint("to list the checkpoints: {form checkpoint ls %s}", i.Name).Hint("to delete one, add its name to: {form checkpoint rm %s}", i.Name)

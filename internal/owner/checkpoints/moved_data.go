@@ -102,7 +102,7 @@ func CheckSilentHolders(ctx context.Context, c *client.Client, i api.Instance, d
 func silentHolders(ctx context.Context, c *client.Client, disks client.DiskSurvey) (names []string, err error) {
 	nodes, err := c.API().Nodes(ctx)
 	for _, n := range nodes {
-		if appinfo.KeepsCopies(n) && (n.Live != "alive" || slices.Contains(disks.Silent, n.Key)) {
+		if n.Live != "alive" || slices.Contains(disks.Silent, n.Key) {
 			names = append(names, c.NodeName(ctx, n.Key))
 		}
 	}

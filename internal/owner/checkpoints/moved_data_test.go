@@ -34,21 +34,19 @@ var returnVerbs = map[string]func(*shiptest.Holder, api.Instance) error{
 func TestReturnToACheckpointSucceedsOnlyIfTheNodeHasRestoredIt(t *testing.T) {
 	for verb, run := range returnVerbs {
 		for name, tt := range map[string]struct {
-			made  string // a checkpoint that appears
-			moves bool
-			want  string
+			isRestored, moves bool
+			want              string
 		}{
-			"restored":                        {made: "before-20300101-000000"},
-			"restarted without the request":   {want: "has not returned to checkpoint saved"},
-			"a returning holder's checkpoint": {made: "before-takeover-20300101-000000", want: "has not returned to checkpoint saved"},
-			"moved":                           {moves: true, want: "cannot confirm the restore of db/0"},
+			"restored":                      {isRestored: true},
+			"restarted without the request": {want: "has not returned to checkpoint saved"},
+			"moved":                         {moves: true, want: "cannot confirm the restore of db/0"},
 		} {
 			t.Run(verb+"/"+name, func(t *testing.T) {
 				h := shiptest.NewHolder(t)
 				i := h.Now()
 				h.WantError(h.WhenSigned(func() error { return run(h, i) }, func() {
-					if tt.made != "" {
-						h.AddDisk(api.Disk{Name: tt.made, State: api.DiskCheckpoint})
+					if tt.isRestored {
+						h.ConfirmRestore()
 					}
 					h.RunOn(map[bool]clienttest.Member{false: h.A, true: h.B}[tt.moves])
 				}), tt.want)
@@ -66,14 +64,14 @@ func TestReturnToACheckpointSucceedsOnlyIfTheNodeHasRestoredIt(t *testing.T) {
 	}
 }
 
-func TestAnOlderNodeAcceptsTheRollbackOfStoppedVolumes(t *testing.T) {
+func TestTheRollbackOfStoppedVolumesWaitsInTheSpec(t *testing.T) {
 	h := shiptest.NewHolder(t)
 	must(t, edit.Spec(h.Ctx, h.Client, h.Now(), func(s *crdt.Spec) {
 		s.Replicate, s.Phase = crdt.ReplicateOff, crdt.PhaseStopped
 		delete(s.Labels, plan.CopiesLabel)
 	}))
 	h.WantError(returnVerbs["rollback --volumes"](h, h.Now()), "")
-	if s := h.Spec(); s.Pack != h.FirstPack || s.Phase != crdt.PhaseStopped || len(s.Restores) > 0 || h.CheckpointRequests.Load() != 1 {
+	if s := h.Spec(); s.Pack != h.FirstPack || s.Phase != crdt.PhaseStopped || !s.Restores[0].Required || h.CheckpointRequests.Load() != 1 {
 		t.Errorf("after %d requests, the spec is %+v", h.CheckpointRequests.Load(), s)
 	}
 }

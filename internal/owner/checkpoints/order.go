@@ -1,7 +1,6 @@
 package checkpoints
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/await"
@@ -40,7 +38,7 @@ type dataOrder struct {
 	c       *client.Client
 	inst    api.Instance
 	returns []checkpointReturn
-	id      string // "" for older nodes
+	id      string
 }
 
 // checkpointReturn is one replica's part of a dataOrder.
@@ -53,7 +51,6 @@ type checkpointReturn struct {
 	isMissed    bool   // the replica has started without the data
 	replaced    string // the checkpoint with its previous content
 	silentSince time.Time
-	had         []api.Disk // see leaveNote
 }
 
 // ReturnWithData signs a release together with the data of a checkpoint for each slot. disk is that of the release. It
@@ -78,44 +75,18 @@ func ReturnWithData(ctx context.Context, c *client.Client, i api.Instance, check
 	if err := o.bindAndSign(ctx, sign); err != nil {
 		return err
 	}
-	switch {
-	case i.Desired.Phase != string(crdt.PhaseStopped):
+	if i.Desired.Phase != string(crdt.PhaseStopped) {
 		return o.confirm(ctx)
-	case o.id == "":
-		o.warnNotesExpire(ctx)
-	default:
-		progress.Note(ctx, client.KindDisk, "%s is stopped, so its data goes back when it starts: {form start %[1]s}", i.Name)
 	}
+	progress.Note(ctx, client.KindDisk, "%s is stopped, so its data goes back when it starts: {form start %[1]s}", i.Name)
 	return nil
-}
-
-// NodesWithOrders returns the nodes that have plan.FeatureOrders, and are not dead.
-func NodesWithOrders(ctx context.Context, c *client.Client) (map[stmt.Key]bool, error) {
-	nodes, err := c.API().Nodes(ctx)
-	able := map[stmt.Key]bool{}
-	for _, n := range nodes {
-		if n.Live != "dead" && n.Supports(plan.FeatureOrders) {
-			able[n.Key] = true
-		}
-	}
-	return able, err
-}
-
-// AllObeyOrders reports whether every node has plan.FeatureOrders.
-func AllObeyOrders(ctx context.Context, c *client.Client) (bool, error) {
-	nodes, err := c.API().Nodes(ctx)
-	return !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureOrders) }), err
 }
 
 // bindAndSign does steps 1 and 2.
 func (o *dataOrder) bindAndSign(ctx context.Context, sign signOrder) error {
 	replicas := lists.Map(o.returns, func(q checkpointReturn) api.Replica { return q.replica })
-	able, err := NodesWithOrders(ctx, o.c)
-	if err = cmp.Or(err, CheckStaying(ctx, o.c, o.inst.ID, replicas...)); err != nil {
+	if err := CheckStaying(ctx, o.c, o.inst.ID, replicas...); err != nil {
 		return err
-	}
-	if slices.ContainsFunc(replicas, func(r api.Replica) bool { return !able[r.Node] }) {
-		return o.signWithNotes(ctx, sign)
 	}
 	o.id = strings.ToLower(rand.Text()) // a key that may only deploy must not guess an ID that was never signed
 	for _, q := range o.returns {
@@ -130,15 +101,9 @@ func (o *dataOrder) bindAndSign(ctx context.Context, sign signOrder) error {
 		s.Restores = maps.Clone(s.Restores) // a plan's spec shares the map with its predecessor
 		for _, r := range replicas {
 			edit.SetOrder(&s.Restores, r.Slot, crdt.Restore{ID: o.id, Required: true})
+			grant.AllowOlder(s, r.Slot)
 		}
-		o.allowOlderDisks(s)
 	})
-}
-
-func (o *dataOrder) allowOlderDisks(s *crdt.Spec) {
-	for _, q := range o.returns {
-		grant.AllowOlder(s, q.replica.Slot)
-	}
 }
 
 // bind asks the holder, and then the standbys that could take over. A standby that fails does not prevent the
@@ -153,7 +118,7 @@ func (o *dataOrder) bind(ctx context.Context, q checkpointReturn) error {
 		if standby.State != crdt.CopyInStep || standby.Node == q.replica.Node {
 			continue
 		}
-		node, err := o.c.APIWith(ctx, standby.Node, plan.FeatureOrders)
+		node, err := o.c.APIAboveFloor(ctx, standby.Node)
 		if err == nil {
 			err = node.Checkpoint(ctx, o.inst.ID, request)
 		}
@@ -189,7 +154,7 @@ func (o *dataOrder) confirm(ctx context.Context) error {
 		}
 		return false, await.ResyncSecrets(ctx, o.c, i)
 	})
-	if report.Done(); err == nil && o.id != "" {
+	if report.Done(); err == nil {
 		err = edit.Spec(ctx, o.c, i, func(s *crdt.Spec) {
 			for _, q := range o.returns {
 				if slot := q.replica.Slot; s.Restores[slot].ID == o.id && (q.isDone || q.isMissed) {
@@ -220,16 +185,12 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 		if q.silentSince.IsZero() {
 			q.silentSince = time.Now()
 		}
-		return o.id != "" && (i.Code == codes.AwaitsCopy || !w.Passed(q.silentSince, ConfirmGrace)),
+		return i.Code == codes.AwaitsCopy || !w.Passed(q.silentSince, ConfirmGrace),
 			usererr.Errorf(client.ExitCode(err), "cannot confirm the restore of %s/%d, which its node may still carry out: %w", i.Name, slot, err).
 				Hint("to see whether it has a new checkpoint named before-…: {form checkpoint ls %s}", i.Name)
 	}
 	q.silentSince, disks = time.Time{}, slices.DeleteFunc(disks, func(d api.Disk) bool { return d.Slot != slot })
-	if o.id == "" {
-		q.inferReturn(r, disks)
-	} else {
-		q.isDone, q.replaced = findRestored(disks, o.id)
-	}
+	q.isDone, q.replaced = findRestored(disks, o.id)
 	if q.isDone {
 		return false, nil
 	}
@@ -238,12 +199,12 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 		return false, err
 	}
 	isCurrent := r.Generation >= spec.Generation
-	isCopying := o.id != "" && (q.replaced != "" && r.Node == q.replica.Node || !slices.Contains(i.Spec.Restoring, slot)) // the node confirms once its standbys have the data
+	isCopying := q.replaced != "" && r.Node == q.replica.Node || !slices.Contains(i.Spec.Restoring, slot) // the node confirms once its standbys have the data
 	e := usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s yet (%s); its node may still restore it when the replica starts again", i.Name, slot, q.checkpoint, o.c.StatusText(i))
 	switch {
-	case o.id != "" && spec.Restores[slot].ID != o.id:
+	case spec.Restores[slot].ID != o.id:
 		e = usererr.Errorf(api.ExitFailed, "another command has changed or restored %s/%d in the meantime, so it may not have the data of checkpoint %s", i.Name, slot, q.checkpoint)
-	case isCurrent && r.Ready && !isCopying && (o.id == "" || r.Node != q.replica.Node), o.id == "" && r.Node != q.replica.Node:
+	case isCurrent && r.Ready && !isCopying && r.Node != q.replica.Node:
 		q.isMissed = true
 		e = usererr.Errorf(api.ExitFailed, "%s/%d has not returned to checkpoint %s; it has restarted with the data that it had", i.Name, slot, q.checkpoint).
 			Hint("to restore it now: {form checkpoint restore %s/%d %s}", i.Name, slot, q.checkpoint)

@@ -3,7 +3,6 @@ package checkpoints
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -67,7 +66,7 @@ func PlanRestore(ctx context.Context, c *client.Client, i api.Instance, replicas
 		list, err := FindNamed(ctx, c, i, r, "")
 		if err != nil && r.Live == "dead" {
 			return nil, c.ExplainSilentNode(ctx, i, r, err)
-		} else if err != nil && !errors.Is(err, client.ErrOutdated) {
+		} else if err != nil {
 			return nil, err
 		}
 		at := slices.IndexFunc(list, func(d api.Disk) bool { return d.Name == name })

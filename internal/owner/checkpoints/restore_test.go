@@ -8,7 +8,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestACheckpointIsRestoredIntoAnAppThatDoesNotRun(t *testing.T) {
@@ -38,15 +37,17 @@ func TestACheckpointIsRestoredIntoAnAppThatDoesNotRun(t *testing.T) {
 			}
 			p, err := PlanRestore(h.Ctx, h.Client, h.Now(), replicas, "saved", ScopeVolumes)
 			must(t, err)
+			var ordered crdt.Spec
 			must(t, h.WhenSigned(func() error {
 				_, err := Restore(h.Ctx, h.Client, p)
 				return err
 			}, func() {
-				h.AddDisk(api.Disk{Name: "before-20300101-000000", State: api.DiskCheckpoint})
+				ordered = h.Spec()
+				h.ConfirmRestore()
 				h.RunOn(h.A)
 			}))
 			// In two changes, the app could start with its old data in between.
-			if s := h.Spec(); s.Phase != crdt.PhaseRunning || s.Restart == before.Restart || s.Generation != before.Generation+1 || p.Starts != tt.isStopped {
+			if s := ordered; s.Phase != crdt.PhaseRunning || s.Restores[0].ID == "" || s.Generation != before.Generation+1 || p.Starts != tt.isStopped {
 				t.Errorf("want one change that starts the app again: %+v", s)
 			}
 		})

@@ -71,10 +71,7 @@ func WhyNoDisk(ctx context.Context, c *client.Client, i api.Instance, r api.Repl
 	if why := WhyNoDisks(ctx, c, i); why != "" {
 		return why, nil
 	}
-	_, err := c.APIWith(ctx, r.Node, plan.FeatureDiskCopies)
-	if errors.Is(err, client.ErrOutdated) {
-		return fmt.Sprintf("node %s runs an older version of formd", c.NodeName(ctx, r.Node)), nil
-	}
+	_, err := c.APIAboveFloor(ctx, r.Node)
 	if err != nil && r.Live == "dead" {
 		err = c.ExplainSilentNode(ctx, i, r, err)
 	}
@@ -151,13 +148,6 @@ func PlanDiskReturn(ctx context.Context, c *client.Client, i api.Instance, r api
 	case saved.Bytes == 0:
 		d.LeftOut.Why = fmt.Sprintf("%s has only volumes, so the files of %s outside them are not restored", saved.What, i.Name)
 		return d, nil
-	}
-	if !r.Node.IsZero() {
-		if _, err := c.APIWith(ctx, r.Node, plan.FeatureDiskCopies); errors.Is(err, client.ErrOutdated) {
-			return leaveOut(fmt.Sprintf("node %s runs an older version of formd", c.NodeName(ctx, r.Node)), advice.Plain("upgrade formd on that node, and run the command again"))
-		} else if err != nil {
-			return d, err
-		}
 	}
 	au, spec, err := c.LoadSpec(ctx, i)
 	if err != nil {

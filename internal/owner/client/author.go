@@ -9,15 +9,14 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
-// LoadSpec returns an instance's spec from the owner's statements. An older node's api.Instance
-// omits the keys that it does not know.
+// LoadSpec returns an instance's spec from the owner's statements. An api.Instance
+// omits the keys that its node does not know.
 func (c *Client) LoadSpec(ctx context.Context, i api.Instance) (*crdt.Author, crdt.Spec, error) {
 	au, err := c.LoadAuthorFor(ctx)
 	if err != nil {
@@ -82,10 +81,6 @@ func (c *Client) loadAuthor(ctx context.Context, key ed25519.PrivateKey, mayChan
 		}
 	}
 	au.Frugal = state.Budget > 0
-	au.HasOlderNodes = func() (bool, error) {
-		nodes, err := c.API().Nodes(ctx)
-		return slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureSleep) }), err // came with rivals
-	}
 	return au, nil
 }
 

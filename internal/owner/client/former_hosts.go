@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
@@ -20,12 +19,8 @@ type FormerHosts struct {
 	lacksStart   bool // the oldest events are gone
 }
 
-// ListFormerHosts reads the connected node's history. An older node remembers none, and a node tells only a key that
-// may read the instance.
+// ListFormerHosts reads the connected node's history. A node tells only a key that may read the instance.
 func (c *Client) ListFormerHosts(ctx context.Context, id string) (f FormerHosts, err error) {
-	if has, err := c.API().Supports(ctx, plan.FeatureOverview); err != nil || !has {
-		return FormerHosts{lacksStart: true}, err
-	}
 	f.LeftAt = map[stmt.Key]time.Time{}
 	isFirst := true
 	err = c.API().History(ctx, api.HistoryOptions{Instance: id, Placement: true}, func(e history.PastEvent) error {

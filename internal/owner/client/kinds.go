@@ -15,7 +15,6 @@ const (
 	KindShortage progress.Kind = "shortage" // fewer replicas run than the owner asked for
 	KindQuota    progress.Kind = "quota"    // the owner's quota holds a change back
 	KindSilent   progress.Kind = "silent"   // a node does not answer
-	KindOldNode  progress.Kind = "old-node" // a node's formd is too old for something
 	KindDisk     progress.Kind = "disk"     // what happens to a disk or a volume
 	KindShip     progress.Kind = "ship"     // an instance is signed
 	KindSettings progress.Kind = "settings" // an update keeps or loses a setting of earlier ships

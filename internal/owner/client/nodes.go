@@ -2,12 +2,10 @@ package client
 
 import (
 	"context"
-	"errors"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
@@ -133,24 +131,4 @@ func (c *Client) NodeNames(ctx context.Context, keys []stmt.Key) string {
 // IsLoopback reports whether an address works only on the node's own machine.
 func IsLoopback(multiaddr string) bool {
 	return strings.HasPrefix(multiaddr, "/ip4/127.") || strings.HasPrefix(multiaddr, "/ip6/::1/")
-}
-
-// ErrOutdated means that a node is too old for a request.
-var ErrOutdated = codes.Unsupported.Wrap(errors.New("the node runs an older version of formd"))
-
-// APIWith is APIOf for a request that needs a feature, such as plan.FeatureDisks. It asks the node,
-// and the error wraps ErrOutdated if the node is below plan.ProtocolFloor or lacks the feature.
-func (c *Client) APIWith(ctx context.Context, node stmt.Key, feature string) (*api.Client, error) {
-	n, err := c.APIOf(ctx, node)
-	if err != nil {
-		return nil, err
-	}
-	self, err := n.Node(ctx)
-	if err == nil {
-		err = c.RequireFloor(ctx, self.Node)
-	}
-	if err == nil && !self.Node.Supports(feature) {
-		err = ErrOutdated
-	}
-	return n, err
 }

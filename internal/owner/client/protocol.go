@@ -3,14 +3,20 @@ package client
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 
+	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/internal/text/clip"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
+
+// ErrOutdated means that a node is too old for a request.
+var ErrOutdated = codes.Unsupported.Wrap(errors.New("the node runs an older version of formd"))
 
 // UpgradeStep tells how a node gets this version.
 var UpgradeStep = advice.Textf("upgrade your servers with {form node upgrade}, or install the new package on each")
@@ -41,4 +47,17 @@ func (c *Client) checkEntryFloor(ctx context.Context) error {
 		return nil
 	}
 	return c.RequireFloor(ctx, self.Node)
+}
+
+// APIAboveFloor is APIOf for a node that has answered a first request, and passes RequireFloor.
+func (c *Client) APIAboveFloor(ctx context.Context, node stmt.Key) (*api.Client, error) {
+	n, err := c.APIOf(ctx, node)
+	if err != nil {
+		return nil, err
+	}
+	self, err := n.Node(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return n, c.RequireFloor(ctx, self.Node)
 }

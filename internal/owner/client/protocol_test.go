@@ -9,7 +9,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/swarm"
@@ -18,14 +17,14 @@ import (
 func TestNodeBelowTheFloorServesOnlyItsUpgrade(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	n.Old.Store(true)
+	n.IsBelowFloor.Store(true)
 	_, err := client.Dial(t.Context(), client.Config{Route: swarm.Route{Socket: filepath.Join(n.Dir, "s")}})
 	if !errors.Is(err, client.ErrOutdated) || !strings.Contains(fmt.Sprint(client.Explain(err)), "form node upgrade") {
 		t.Errorf("Dial gives %v", err)
 	}
 	c := n.Dial(func(cfg *client.Config) { cfg.AnyProtocol = true })
-	if _, err := c.APIWith(t.Context(), n.Key, plan.FeatureDisks); !errors.Is(err, client.ErrOutdated) || !strings.Contains(err.Error(), "bac285a6") {
-		t.Errorf("APIWith gives %v", err)
+	if _, err := c.APIAboveFloor(t.Context(), n.Key); !errors.Is(err, client.ErrOutdated) || !strings.Contains(err.Error(), "bac285a6") {
+		t.Errorf("APIAboveFloor gives %v", err)
 	}
 }
 
@@ -33,7 +32,7 @@ func TestDialPrefersANodeAboveTheFloor(t *testing.T) {
 	t.Parallel()
 	older := clienttest.NewNode(t)
 	newer := older.AddPeer()
-	older.Old.Store(true)
+	older.IsBelowFloor.Store(true)
 	c, err := client.Dial(t.Context(), client.Config{
 		Route: swarm.Route{Peers: slices.Concat(older.Addrs, newer.Addrs)}, Key: func() (ed25519.PrivateKey, error) { return clienttest.OwnerKey, nil },
 	})

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -27,9 +26,6 @@ func (c *Client) NoteSilentNodes(ctx context.Context, s DiskSurvey) {
 	}
 	for _, n := range s.Down {
 		progress.Warn(ctx, KindSilent, "node %s is down; it has run a replica, and may have more disks", c.NodeName(ctx, n))
-	}
-	for _, n := range s.Outdated {
-		progress.Note(ctx, KindOldNode, "node %s runs an older version of formd, which does not set disks aside", c.NodeName(ctx, n))
 	}
 }
 
@@ -77,11 +73,10 @@ type NodeDisk struct {
 
 // DiskSurvey is what the nodes report about an instance's disks.
 type DiskSurvey struct {
-	Disks    []NodeDisk
-	Silent   []stmt.Key // did not answer
-	Down     []stmt.Key // former hosts that were not asked; only a survey of all nodes has them
-	Outdated []stmt.Key // run a version that deletes a replaced disk at once
-	Idle     []int      // slots that no node runs now, such as those over a quota, and that have data waiting for them
+	Disks  []NodeDisk
+	Silent []stmt.Key // did not answer
+	Down   []stmt.Key // former hosts that were not asked; only a survey of all nodes has them
+	Idle   []int      // slots that no node runs now, such as those over a quota, and that have data waiting for them
 }
 
 // SurveyDisks asks the nodes that run a replica for their disks. With everywhere, or if no node
@@ -123,10 +118,7 @@ func (c *Client) SurveyDisks(ctx context.Context, i api.Instance, everywhere boo
 			list, err := c.DisksOn(ask, n, i.ID)
 			mu.Lock()
 			defer mu.Unlock()
-			switch {
-			case errors.Is(err, ErrOutdated):
-				out.Outdated = append(out.Outdated, n)
-			case err != nil:
+			if err != nil {
 				out.Silent = append(out.Silent, n)
 			}
 			for _, d := range list {
@@ -159,9 +151,9 @@ func findIdleSlots(i api.Instance, disks []NodeDisk) (idle []int) {
 	return idle
 }
 
-// DisksOn lists an instance's disks on one node. It returns ErrOutdated if the node cannot.
+// DisksOn lists an instance's disks on one node.
 func (c *Client) DisksOn(ctx context.Context, node stmt.Key, instance string) ([]api.Disk, error) {
-	n, err := c.APIWith(ctx, node, plan.FeatureDisks)
+	n, err := c.APIAboveFloor(ctx, node)
 	if err != nil {
 		return nil, err
 	}
@@ -171,7 +163,7 @@ func (c *Client) DisksOn(ctx context.Context, node stmt.Key, instance string) ([
 // HasData reports whether a replica may have data on its disk. It assumes so for a node that gave
 // no answer.
 func (s DiskSurvey) HasData() bool {
-	return len(s.Silent)+len(s.Outdated)+len(s.Idle) > 0 || slices.ContainsFunc(s.Disks, func(d NodeDisk) bool {
+	return len(s.Silent)+len(s.Idle) > 0 || slices.ContainsFunc(s.Disks, func(d NodeDisk) bool {
 		return d.State == api.DiskInUse && d.HasData
 	})
 }

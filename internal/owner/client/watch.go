@@ -37,12 +37,12 @@ func (w *Waiting) CheckAgainAt(at time.Time) {
 	}
 }
 
-// HasFailed reports whether the instance's release has failed for good. A failure of the previous
-// release, and an app that is restarted until its database answers, get some time first.
+// HasFailed reports whether the instance's release has failed for good. An app that is restarted until its
+// database answers gets some time first.
 func (w *Waiting) HasFailed(i api.Instance) bool {
 	now := time.Now()
-	failed := w.judge.hasFailed(i, i.Pack, now)
-	for _, end := range []time.Time{w.Begun.Add(oldReleaseGrace), w.judge.failing.Add(claimGrace), w.judge.failing.Add(RestartGrace)} {
+	failed := w.judge.hasFailed(i, now)
+	for _, end := range []time.Time{w.judge.failing.Add(claimGrace), w.judge.failing.Add(RestartGrace)} {
 		if i.Status == api.StatusFailure && end.After(now) {
 			w.CheckAgainAt(end)
 		}
@@ -69,7 +69,7 @@ type watched struct {
 
 func (c *Client) watch(ctx context.Context, what watched, check func(*Waiting) (done bool, err error)) error {
 	now := time.Now()
-	w := &Waiting{Begun: now, c: c, judge: failureJudge{begun: now}}
+	w := &Waiting{Begun: now, c: c}
 	ctx, cancel := context.WithCancel(ctx)
 	var following sync.WaitGroup
 	defer following.Wait()

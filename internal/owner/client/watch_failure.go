@@ -78,10 +78,6 @@ func (w *Waiting) MayBeMended(i api.Instance) bool {
 // signed.
 const PropagationGrace = 15 * time.Second
 
-// oldReleaseGrace is how long a node may take to start a new release. A failure after that counts,
-// whichever release it belongs to.
-const oldReleaseGrace = time.Minute
-
 // RestartGrace is how long an app may keep failing and restarting before form stops waiting: many
 // apps exit until their database answers. A guest is not ready for a minute after a failed start,
 // and the rest is time for its report to arrive.
@@ -89,12 +85,11 @@ const RestartGrace = 80 * time.Second
 
 // failureJudge distinguishes a lasting failure from one that may be temporary.
 type failureJudge struct {
-	begun   time.Time // when the release was shipped
 	failing time.Time // start of the current failure; zero if the instance is not failing
 }
 
 // hasFailed reports whether the release has failed permanently.
-func (j *failureJudge) hasFailed(i api.Instance, pack string, now time.Time) bool {
+func (j *failureJudge) hasFailed(i api.Instance, now time.Time) bool {
 	if i.Status != api.StatusFailure || i.Code != codes.Undone && appinfo.IsOnTrial(i) {
 		j.failing = time.Time{}
 		return false
@@ -108,7 +103,7 @@ func (j *failureJudge) hasFailed(i api.Instance, pack string, now time.Time) boo
 	restarts := slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
 		return r.Phase == string(crdt.ClaimUnhealthy) && r.Live != "dead"
 	})
-	mayPass := mayBeOldFailure(i, pack) && now.Sub(j.begun) < oldReleaseGrace || restarts && now.Sub(j.failing) < RestartGrace ||
+	mayPass := restarts && now.Sub(j.failing) < RestartGrace ||
 		mayLackClaim(i) && now.Sub(j.failing) < claimGrace
 	return !mayPass
 }
@@ -119,12 +114,4 @@ const claimGrace = 5 * time.Second
 // mayLackClaim reports whether a holder counts as silent although no replica's node is dead.
 func mayLackClaim(i api.Instance) bool {
 	return i.Code == codes.NodeSilent && !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live == "dead" })
-}
-
-// mayBeOldFailure reports whether the failure may belong to the previous release. The first version
-// of formd reports such failures, and omits a replica's generation.
-func mayBeOldFailure(i api.Instance, pack string) bool {
-	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
-		return r.Generation == 0 && r.Pack != "" && r.Pack != pack && !r.Ready && r.Live != "dead"
-	})
 }

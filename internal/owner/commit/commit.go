@@ -173,9 +173,7 @@ func Preview(ctx context.Context, c *client.Client, r Request) (found Changes, e
 	})
 	if err == nil {
 		settings := root.Run.Settings
-		if _, err = filter.finish(&settings); err == nil {
-			err = filter.checkNodes(ctx, c, r.Instance)
-		}
+		_, err = filter.finish(&settings)
 	}
 	if err != nil {
 		return found, explainPrivateError(err, r.Replica)
@@ -250,9 +248,9 @@ func rollOut(ctx context.Context, c *client.Client, asked Request, parent string
 // the instance's pack.
 func replicaPack(ctx context.Context, c *client.Client, i api.Instance, h client.Ref) (pack string, err error) {
 	err = c.TryReplicas(ctx, i, h, func(r api.Replica) error {
-		pack = cmp.Or(r.Pack, i.Pack) // older nodes report no disks
+		pack = cmp.Or(r.Pack, i.Pack)
 		disks, err := c.DisksOn(ctx, r.Node, i.ID)
-		if err != nil && !errors.Is(err, client.ErrOutdated) {
+		if err != nil {
 			return err
 		}
 		for _, d := range disks {
@@ -315,7 +313,7 @@ func commitChanges(ctx context.Context, c *client.Client, s *store.Store, opts R
 		if err != nil {
 			return false, err
 		}
-		return changed, filter.checkNodes(ctx, c, i)
+		return changed, nil
 	}
 	task := progress.Start(ctx, client.KindCommit, "reading the changes in "+i.Name)
 	defer task.Done()

@@ -19,7 +19,6 @@ import (
 	"github.com/formthefog/formation/internal/guest/hostsfile"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/guestwire"
@@ -153,22 +152,6 @@ func explainPrivateError(err error, h client.Ref) error {
 	return usererr.Errorf(api.ExitFailed, "nothing was committed: %w", err).
 		Hint("move such files into a volume, or delete them").
 		Hint("or name a file or folder that may be in the pack, as in: {form commit %s --include /usr/lib/node_modules}", h.Text)
-}
-
-// checkNodes fails if a replica would lose the private files, because its node is too old.
-func (f *commitFilter) checkNodes(ctx context.Context, c *client.Client, i api.Instance) error {
-	if len(f.secrets) == 0 {
-		return nil
-	}
-	older, err := ship.NodesWithoutGuestSettings(ctx, c)
-	for _, r := range i.Replicas {
-		if slices.Contains(older, r.Node) {
-			private := f.summarize(build.ChangedFiles{}).Private
-			return usererr.Errorf(api.ExitFailed, "nothing was committed: %s must stay out of the pack, and would be lost on %s: %w", appinfo.ListPaths(private), c.NodeName(ctx, r.Node), client.ErrOutdated).
-				Hint("upgrade formd on that node, or move the files into a volume")
-		}
-	}
-	return err
 }
 
 // storePrivateFiles sets the secrets of a commit. The archives of earlier commits stay for a

@@ -347,16 +347,6 @@ func (t *translator) checkPruned() error {
 	return nil
 }
 
-// ListHandovers returns the local paths whose volumes may have files that only a guest with seed.Notes keeps.
-func (s *Service) ListHandovers() (paths []string) {
-	for _, f := range s.seeds {
-		if f.handsOver {
-			paths = append(paths, showPath(f.local))
-		}
-	}
-	return paths
-}
-
 // ExtractKept completes Files with the files from the previous pack, which it writes into the empty folder dir.
 func (r *Release) ExtractKept(ctx context.Context, dir string) error {
 	root, err := os.OpenRoot(dir)

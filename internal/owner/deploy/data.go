@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/compose"
 	"github.com/formthefog/formation/internal/owner/guests"
 	"github.com/formthefog/formation/internal/owner/ship"
@@ -20,7 +18,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/internal/text/progress"
-	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -108,41 +105,6 @@ func (d *Plan) extractCopies(ctx context.Context, pack, dir string) error {
 		return errors.New("form up did not make its pack")
 	}
 	return squashfs.Extract(ctx, layers[0], dir)
-}
-
-// checkNodes fails if a service needs a node that merges files, and would leave its data or wait
-// forever for one.
-func (d *Plan) checkNodes(ctx context.Context, s *service, r *compose.Release) error {
-	label, value := plan.MountsLabel, plan.MountsMerged
-	if r.Run.NeedsServices() { // such a node merges files too
-		label, value = plan.ServicesLabel, plan.ServicesRun
-	}
-	if !r.Run.NeedsMerging() && !r.Run.NeedsServices() || s.old.Labels[label] == value {
-		return nil
-	}
-	nodes, err := d.client.API().Nodes(ctx)
-	if err != nil {
-		return err
-	}
-	outdated := slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return n.Labels[label] == value })
-	if len(outdated) < len(nodes) { // only the nodes that have the service's data matter
-		var i api.Instance
-		if s.old.hasData() {
-			if i, err = d.client.API().Instance(ctx, s.id); err != nil {
-				return err
-			}
-		}
-		outdated = slices.DeleteFunc(outdated, func(n api.Node) bool {
-			return !slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key && r.Phase != string(crdt.ClaimFailed) })
-		})
-	}
-	if len(outdated) == 0 {
-		return nil
-	}
-	name := d.client.NodeName(ctx, outdated[0].Key)
-	e := usererr.Errorf(api.ExitFailed, "%s needs a newer formd than node %s runs; nothing was changed", s.Name, name)
-	e.Err = client.ErrOutdated
-	return e.Hint("upgrade formd on %s, and run {form up} again", name)
 }
 
 // conflictsTimeout bounds the question to one replica.

@@ -231,28 +231,3 @@ func (d *Plan) addFiles(ctx context.Context, img *image.Image, r *compose.Releas
 	}
 	return img, errors.Join(err, os.RemoveAll(dir))
 }
-
-// checkHandovers fails if an older guest could delete files that the release neither has nor names.
-func (d *Plan) checkHandovers(ctx context.Context, s *service) error {
-	var paths []string
-	for _, m := range s.listMembers() {
-		paths = append(paths, m.ListHandovers()...)
-	}
-	if len(paths) == 0 || s.old.Generation <= 1 && s.old.Labels[plan.MountsLabel] == "" { // no seed has had files
-		return nil
-	}
-	i, err := d.client.API().Instance(ctx, s.id)
-	if err != nil {
-		return err
-	}
-	nodes, err := d.client.API().Nodes(ctx)
-	for _, n := range nodes {
-		if !n.Supports(plan.FeatureUploads) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) {
-			name := d.client.NodeName(ctx, n.Key)
-			e := usererr.Errorf(api.ExitFailed, "the volume of %s may have files that %s no longer ships, and the older formd of node %s would delete them; nothing was changed", s.Name, paths[0], name)
-			e.Err = client.ErrOutdated
-			return e.Hint("upgrade formd on %s, and run {form up} again", name).Hint("or delete those files: {form up --prune %s}", paths[0])
-		}
-	}
-	return err
-}

@@ -381,13 +381,7 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 	if r == nil {
 		return refusals, err
 	}
-	if err := d.checkNodes(ctx, s, r); err != nil {
-		return nil, err
-	}
 	if err := d.refuseLeavingFiles(s); err != nil {
-		return nil, err
-	}
-	if err := d.checkHandovers(ctx, s); err != nil {
 		return nil, err
 	}
 	keepDisk, err := d.planCarryOver(ctx, s, r, img)
@@ -422,12 +416,10 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 		d.renamed = renamed
 		return d.prepareService(ctx, s)
 	}
-	if err := d.closeInternal(ctx, s, r); err != nil {
-		return nil, err
-	}
+	d.closeInternal(s, r)
 	// The notes of a ship mention Formfiles and flags that a compose project does not have.
 	s.plan, err = ship.NewPlan(progress.WithObserver(ctx, func(e progress.Event) {
-		if slices.Contains([]progress.Kind{client.KindCommit, ship.KindJobs, ship.KindIgnored, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, ship.KindInherited, ship.KindFence, ship.KindHiddenProgram, owndomain.Kind}, e.Kind) {
+		if slices.Contains([]progress.Kind{client.KindCommit, ship.KindJobs, client.KindCopies, client.KindQuota, client.KindHosts, client.KindConfidential, ship.KindInherited, ship.KindFence, ship.KindHiddenProgram, owndomain.Kind}, e.Kind) {
 			progress.Emit(ctx, e)
 		}
 	}), d.client, s.want)

@@ -127,7 +127,6 @@ func (d *Plan) awaitService(ctx context.Context, s *service) error {
 		case i.Status == api.StatusFailure && i.Code == codes.Undone:
 			e := usererr.Errorf(api.ExitFailed, "%s", i.Reason).Hint("%s", d.client.LogHint(i))
 			e.Hints = append(e.Hints, keyholder.Hints(ctx, d.client, i)...)
-			await.ReviveDomainsForOlderNodes(ctx, d.client, i, s.plan.Shipped())
 			return false, await.ExplainUndo(e, i, s.plan.Shipped())
 		case p.crash != "" && s.Restart == guestwire.RestartNever:
 			return false, d.describeFailure(ctx, i, p.crash).Hint("run {form up} to try again")

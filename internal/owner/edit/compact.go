@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -105,7 +104,7 @@ func submitToAll(ctx context.Context, c *client.Client, nodes []stmt.Key, raws [
 func askForStatements(ctx context.Context, c *client.Client, owner, node stmt.Key, nodes []stmt.Key) ([][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout)
 	defer cancel()
-	n, err := c.APIWith(ctx, node, plan.FeatureCutoffs)
+	n, err := c.APIAboveFloor(ctx, node)
 	if err != nil {
 		return nil, err
 	}

@@ -18,8 +18,8 @@ func TestCreationCompactsOnlyIfEveryNodeAnswers(t *testing.T) {
 		warning string
 	}{
 		"all answer":    {func(*clienttest.Node) {}, ""},
-		"a silent node": {func(n *clienttest.Node) { n.Join("second", clienttest.Key(7), false) }, "node second"},
-		"a dead node":   {func(n *clienttest.Node) { n.Dead.Store(n.Join("second", clienttest.Key(7), false).Key, true) }, "node second is dead"},
+		"a silent node": {func(n *clienttest.Node) { n.Join("second", clienttest.Key(7)) }, "node second"},
+		"a dead node":   {func(n *clienttest.Node) { n.Dead.Store(n.Join("second", clienttest.Key(7)).Key, true) }, "node second is dead"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -30,7 +30,7 @@ func TestCreationCompactsOnlyIfEveryNodeAnswers(t *testing.T) {
 				}
 			}
 			n := clienttest.NewNode(t)
-			n.Join("first", clienttest.NodeKey, false)
+			n.Join("first", clienttest.NodeKey)
 			ctx, heard := clienttest.Listen(t)
 			for round := range byte(3) {
 				for segment := range byte(8) {

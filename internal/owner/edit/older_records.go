@@ -13,20 +13,19 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/store/whole"
 )
 
-// An older node stores no records, and a full budget drops them. In both cases the machine that signs a record keeps
-// it too, as a file. It gives the swarm such records with the instance's next release.
+// A full budget drops records. So the machine of an owner with a budget keeps each record that it signs, as a file.
+// It gives the swarm such records with the instance's next release.
 
 // recordSource says where the records of one instance, or those of all deletions, are stored.
 type recordSource struct {
-	isInSwarm, isLocal bool
-	dir                string   // "" if the client has no store
-	unsent             [][]byte // only in dir so far
+	isLocal bool
+	dir     string   // "" if the client has no store
+	unsent  [][]byte // only in dir so far
 }
 
 func localRecordsDir(c *client.Client, name string) string {
@@ -35,11 +34,11 @@ func localRecordsDir(c *client.Client, name string) string {
 
 // findRecordSource returns the source for an instance's ID, or with "" for the deletions.
 func findRecordSource(ctx context.Context, c *client.Client, au *crdt.Author, id string) (s recordSource, err error) {
-	if s.isInSwarm, err = c.API().Supports(ctx, plan.FeatureRecords); err != nil || c.PackStore() == nil {
-		return s, err
+	if c.PackStore() == nil {
+		return s, nil
 	}
 	network, err := c.Network(ctx)
-	s.dir, s.isLocal = localRecordsDir(c, cmp.Or(id, network.Short()+"-"+au.Owner().String())), !s.isInSwarm || au.Frugal
+	s.dir, s.isLocal = localRecordsDir(c, cmp.Or(id, network.Short()+"-"+au.Owner().String())), au.Frugal
 	return s, err
 }
 
@@ -47,7 +46,7 @@ func findRecordSource(ctx context.Context, c *client.Client, au *crdt.Author, id
 func loadRecords(ctx context.Context, c *client.Client, au *crdt.Author, id string) (recordSource, error) {
 	s, err := findRecordSource(ctx, c, au, id)
 	var stored [][]byte
-	if err == nil && s.isInSwarm {
+	if err == nil {
 		stored, err = c.API().RecordStatements(ctx, au.Owner(), id)
 	}
 	if err != nil {

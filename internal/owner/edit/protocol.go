@@ -22,11 +22,11 @@ import (
 // node could run it, and gives the spec a label for the nodes that join or return later.
 
 // CheckProtocol fails if after is a new release of the instance i, and a node that could run or keep it is older than
-// this version. The error wraps client.ErrOutdated. Sign calls it, and so does a plan. For a new instance, i and before
-// are zero.
+// this version. Any other change needs its hosts to be above the floor. The error wraps client.ErrOutdated. Sign calls
+// it, and so does a plan. For a new instance, i and before are zero.
 func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before, after crdt.Spec) (err error) {
 	if !isNewRelease(i, before, after) {
-		return nil
+		return hosting.RequireHostsAboveFloor(ctx, c, i)
 	}
 	if after.Owner, err = c.Owner(); err != nil {
 		return err

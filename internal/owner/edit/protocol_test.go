@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/release"
 )
@@ -28,7 +29,7 @@ type mixedSwarm struct {
 func newMixedSwarm(t *testing.T) mixedSwarm {
 	n := clienttest.NewNode(t)
 	n.IsPrivate.Store(true)
-	s := mixedSwarm{Node: n, newer: n.Join("paris", clienttest.NodeKey, false), older: n.Join("berlin", clienttest.Key(7), false)}
+	s := mixedSwarm{Node: n, newer: n.Join("paris", clienttest.NodeKey), older: n.Join("berlin", clienttest.Key(7))}
 	s.older.Downgrade()
 	s.client, s.web = n.Dial(), n.AddInstance("web")
 	return s
@@ -167,5 +168,22 @@ func TestProtocolLabelStaysAndIsNoPartOfARelease(t *testing.T) {
 	s.mustSign(func(spec *crdt.Spec) { spec.Labels = nil })
 	if now := s.spec(); now.Generation != signed.Generation || place.ProtocolIn(now.Labels) != plan.Protocol {
 		t.Errorf("an edit without the label has signed generation %d with %v", now.Generation, now.Labels)
+	}
+}
+
+func TestAnyChangeNeedsItsHostsAboveTheFloor(t *testing.T) {
+	t.Parallel()
+	p := shiptest.NewPair(t, "sync", crdt.CopyInStep)
+	stop := func() error {
+		return edit.Spec(t.Context(), p.Client, p.Instance(p.Client, p.ID), func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+	}
+	p.Join("bystander", clienttest.Key(11)).FallBelowFloor()
+	p.B.FallBelowFloor()
+	if err := stop(); !errors.Is(err, client.ErrOutdated) || !strings.Contains(err.Error(), "0381f0be") {
+		t.Errorf("with a copy on such a node: %v", err)
+	}
+	p.Dead.Store(p.B.Key, true)
+	if err := stop(); err != nil {
+		t.Errorf("once that node is dead: %v", err)
 	}
 }

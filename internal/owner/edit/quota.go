@@ -83,9 +83,6 @@ func PredictQuota(ctx context.Context, c *client.Client, next crdt.Spec) (limits
 		return limits, none, err
 	}
 	members, err := c.API().Members(ctx)
-	if err != nil && client.Code(err) == codes.NoEndpoint { // a node of the first version
-		return limits, none, nil
-	}
 	at := slices.IndexFunc(members, func(m api.Member) bool { return m.Key == owner })
 	if err != nil || at < 0 || members[at].Quota == (api.Quota{}) {
 		return limits, none, err

@@ -93,9 +93,7 @@ func ChangeDevice(ctx context.Context, c *client.Client, au *crdt.Author, key st
 		if err != nil {
 			return err
 		}
-		if st.records.isInSwarm {
-			adopted = append(adopted, records...)
-		}
+		adopted = append(adopted, records...)
 	}
 	return submitInBatches(ctx, c.API(), append(adopted, raws...))
 }
@@ -134,14 +132,11 @@ func submitWithRecords(ctx context.Context, c *client.Client, st *State, raws, r
 	if err != nil {
 		return err
 	}
-	var late [][]byte
-	if st.records.isInSwarm {
-		// Only the most and largest secrets fill a request. The latest record comes last, and matters most.
-		late = slices.Concat(st.records.unsent, records)
-		room := api.MaxBody*2/3 - len(slices.Concat(raws...))
-		for n := len(late) - 1; n >= 0 && len(late[n]) <= room; n-- {
-			room, raws, late = room-len(late[n]), append(raws, late[n]), late[:n]
-		}
+	// Only the most and largest secrets fill a request. The latest record comes last, and matters most.
+	late := slices.Concat(st.records.unsent, records)
+	room := api.MaxBody*2/3 - len(slices.Concat(raws...))
+	for n := len(late) - 1; n >= 0 && len(late[n]) <= room; n-- {
+		room, raws, late = room-len(late[n]), append(raws, late[n]), late[:n]
 	}
 	switch err := SubmitOn(ctx, c, st.Spec, st.Secrets, raws); {
 	case err != nil && ctx.Err() == nil && client.ExitCode(err) != api.ExitUnreachable: // otherwise the node may have the change
@@ -229,9 +224,6 @@ func EraseRecords(ctx context.Context, c *client.Client, list []crdt.Record) err
 			return err
 		}
 		raws = append(raws, more...)
-	}
-	if !source.isInSwarm {
-		return nil
 	}
 	return submitInBatches(ctx, c.API(), raws)
 }

@@ -11,7 +11,6 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -274,9 +273,6 @@ func WhyIneligible(s crdt.Spec, n api.Node) string {
 	if reason, refused := plan.RefusalIn(n.Labels, &s); refused {
 		return "its operator refuses it: " + cmp.Or(reason, "no reason was given")
 	}
-	if s.Labels[plan.HostsLabel] != "" && n.Labels[plan.HostsLabel] == "" && s.Names(n.Key, n.Operator) {
-		return "its formd is too old for named hosts"
-	}
 	if !plan.Welcomes(n.Labels, &s) {
 		return "it does not accept this owner's instances"
 	}
@@ -286,14 +282,14 @@ func WhyIneligible(s crdt.Spec, n api.Node) string {
 	return why
 }
 
-// VouchesBy returns the vouches of a key whose signatures are valid. An older node knows none.
+// VouchesBy returns the vouches of a key whose signatures are valid.
 func VouchesBy(ctx context.Context, c *client.Client, key stmt.Key) (crdt.Vouches, error) {
 	network, err := c.Network(ctx)
 	if err != nil {
 		return crdt.Vouches{}, err
 	}
 	raws, err := c.API().VouchStatements(ctx, key)
-	if err != nil && client.Code(err) != codes.NoEndpoint {
+	if err != nil {
 		return crdt.Vouches{}, err
 	}
 	vouches := client.ViewOf(network, stmt.Key{}, raws).VouchesBy(key)

@@ -46,9 +46,6 @@ func ListKeepers(ctx context.Context, c *client.Client, s crdt.Spec) ([]Keeper, 
 		present = append(lists.Map(i.Replicas, func(r api.Replica) stmt.Key { return r.Node }), appinfo.PresentHosts(i)...)
 	}
 	nodes := lists.Map(hosts.Allowed(), func(n api.Node) api.Node { return ForCaller(c, n) })
-	if s.Labels[plan.HostsLabel] != "" { // an older node would pass the pack on to everybody
-		nodes = lists.Filter(nodes, func(n api.Node) bool { return n.Labels[plan.HostsLabel] == plan.HostsNamed })
-	}
 	order := slices.Concat(listHolders(c, nodes, s.Pack, present), present, rankNodes(hosts.Spec, nodes))
 	position := func(n api.Node) uint { return uint(slices.Index(order, n.Key)) } // an absent node comes last
 	slices.SortStableFunc(nodes, func(x, y api.Node) int { return cmp.Compare(position(x), position(y)) })

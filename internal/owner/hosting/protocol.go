@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/protocol/appinfo"
 )
 
 func lacksProtocol(n api.Node) bool { return n.Protocol() < plan.Protocol }
@@ -99,4 +100,26 @@ func hasOnlyData(i api.Instance, node stmt.Key) bool {
 		isSuccessor := func(o api.Replica) bool { return o.Slot == r.Slot && o.Node != node && o.Live != "dead" }
 		return r.Node == node && !slices.ContainsFunc(i.Replicas, isSuccessor)
 	})
+}
+
+// RequireHostsAboveFloor fails if a live node below plan.ProtocolFloor has a replica of one of these instances, or a
+// copy. Such a node could ignore a change, or give the replica up with its data. The error wraps client.ErrOutdated.
+func RequireHostsAboveFloor(ctx context.Context, c *client.Client, instances ...api.Instance) error {
+	var hosts []stmt.Key
+	for _, i := range instances {
+		hosts = append(hosts, appinfo.PresentHosts(i)...)
+	}
+	if len(hosts) == 0 {
+		return nil
+	}
+	nodes, err := c.API().Nodes(ctx)
+	for _, n := range nodes {
+		if n.Live == "dead" || !slices.Contains(hosts, n.Key) {
+			continue
+		}
+		if err := c.RequireFloor(ctx, n); err != nil {
+			return err
+		}
+	}
+	return err
 }

@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/grant"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/fence"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
@@ -80,9 +79,7 @@ func ChooseVoters(ctx context.Context, c *client.Client, w Voters, contract stri
 		return nil, nil
 	}
 	keeps, namesHosts := !w.IsGiven() && len(old) > 0, s.Labels[plan.HostsLabel] != ""
-	// An older node grants no lease to a guest that is fenced in, once that has delegates (decision 91).
-	needsNewer := contract == crdt.PartitionFence && s.Labels[fence.Label] != ""
-	if keeps && !namesHosts && !needsNewer {
+	if keeps && !namesHosts {
 		return old, nil
 	}
 	hosts, err := Load(ctx, c, s)
@@ -90,26 +87,17 @@ func ChooseVoters(ctx context.Context, c *client.Client, w Voters, contract stri
 		return nil, err
 	}
 	isOutside := func(k stmt.Key) bool { return namesHosts && !hosts.Spec.Names(k, stmt.Key{}) }
-	isOlder := func(n api.Node) bool { return needsNewer && n.Labels[fence.Label] != fence.Kept }
-	refuseOlder := func(voters []stmt.Key) error {
-		at := slices.IndexFunc(hosts.Nodes, func(n api.Node) bool { return isOlder(n) && slices.Contains(voters, n.Key) })
-		if at < 0 {
-			return nil
-		}
-		return usererr.Errorf(api.ExitFailed, "node %s cannot vote on %s, which is fenced in: %w; nothing was changed", c.NodeName(ctx, hosts.Nodes[at].Key), name, client.ErrOutdated).
-			Hint("run {form node upgrade}, or name other voters with --voters")
-	}
 	if keeps && !slices.ContainsFunc(old, isOutside) {
-		return old, refuseOlder(old)
+		return old, nil
 	} else if keeps {
 		w.Count = max(len(old), defaultVoters)
 	}
 	picked, err := pickVoters(slices.DeleteFunc(slices.Clone(hosts.Nodes), func(n api.Node) bool {
-		return w.Nodes == nil && (isOutside(n.Key) || isOlder(n) || !grant.Fits(s.Labels, n.Labels))
+		return w.Nodes == nil && (isOutside(n.Key) || !grant.Fits(s.Labels, n.Labels))
 	}), w, name)
 	if onlyForKeys && !w.IsGiven() && len(picked) < defaultVoters { // a single voter would only add a way to fail
 		return nil, nil
-	} else if err = cmp.Or(err, refuseOlder(picked)); err != nil {
+	} else if err != nil {
 		return nil, err
 	}
 	if at := slices.IndexFunc(picked, isOutside); at >= 0 {

@@ -4,14 +4,12 @@ package jobs
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -183,7 +181,7 @@ func askNodes(ctx context.Context, c *client.Client, i api.Instance, nodes []stm
 	ask := func(node stmt.Key) (api.JobReport, error) {
 		ctx, cancel := context.WithTimeout(ctx, client.SurveyTimeout)
 		defer cancel()
-		n, err := c.APIWith(ctx, node, plan.FeatureJobs)
+		n, err := c.APIAboveFloor(ctx, node)
 		if err != nil {
 			return api.JobReport{}, err
 		}
@@ -195,9 +193,7 @@ func askNodes(ctx context.Context, c *client.Client, i api.Instance, nodes []stm
 	}
 	err = usererr.Errorf(api.ExitUnreachable, "no live node has a replica of %s, so its runs are unknown", i.Name).Hint("{form status %s}", i.Name)
 	for _, node := range nodes {
-		if report, err = ask(node); errors.Is(err, client.ErrOutdated) && len(i.Spec.Jobs) == 0 {
-			return api.JobReport{Jobs: []api.JobStatus{}, Runs: []api.JobRun{}}, nil
-		} else if err != nil {
+		if report, err = ask(node); err != nil {
 			continue
 		}
 		if report.Leader != node && !report.Leader.IsZero() {
@@ -228,7 +224,7 @@ func Start(ctx context.Context, c *client.Client, i api.Instance, name string) (
 			return none, usererr.Errorf(api.ExitUnreachable, "the job %s was not started: no replica is ready", name).Hint("{form status %s}", i.Name)
 		}
 		if isKnown {
-			n, err := c.APIWith(ctx, report.Leader, plan.FeatureJobs)
+			n, err := c.APIAboveFloor(ctx, report.Leader)
 			if err != nil {
 				return none, err
 			}
@@ -278,7 +274,7 @@ func FindRun(i api.Instance, report api.JobReport, which string) (api.JobRun, er
 
 // Output returns the end of a run's output, from the node on which the run has ended.
 func Output(ctx context.Context, c *client.Client, i api.Instance, r api.JobRun) (api.JobOutput, error) {
-	n, err := c.APIWith(ctx, r.Node, plan.FeatureJobs)
+	n, err := c.APIAboveFloor(ctx, r.Node)
 	if err != nil {
 		return api.JobOutput{}, usererr.Errorf(client.ExitCode(err), "the output of the run %s is on %s: %w", r.ID, c.NodeName(ctx, r.Node), err)
 	}

@@ -14,7 +14,7 @@ import (
 func TestThePlanOfADeletionFollowsWhatTheNodeReports(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	n.Join("a", clienttest.NodeKey, false)
+	n.Join("a", clienttest.NodeKey)
 	id, c := n.AddInstance("web").ID, n.Dial()
 	n.RunReplica(id)
 	disk, volumes := api.Disk{State: api.DiskInUse, HasData: true, Used: 3 << 20}, api.Disk{State: api.DiskVolumes, HasData: true}
@@ -36,7 +36,7 @@ func TestThePlanOfADeletionFollowsWhatTheNodeReports(t *testing.T) {
 func TestAPlanWarnsOfTheDataOfReplicasThatEnd(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	near, far := n.Join("a", clienttest.NodeKey, false), n.Join("b", clienttest.Key(10), false)
+	near, far := n.Join("a", clienttest.NodeKey), n.Join("b", clienttest.Key(10))
 	id, c := n.AddInstance("web").ID, n.Dial()
 	if err := lifecycle.Scale(t.Context(), c, n.Instance(c, id), 3); err != nil {
 		t.Fatal(err)

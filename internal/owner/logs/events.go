@@ -203,12 +203,6 @@ func (p *eventReader) addSources(ctx context.Context, c *client.Client, hosts []
 
 // read returns the recorded events, oldest first.
 func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history.PastEvent, error) {
-	if has, err := p.sources[0].Supports(ctx, plan.FeatureHistory); err != nil {
-		return nil, err
-	} else if !has {
-		return nil, usererr.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
-			Hint("upgrade formd; to follow new events until then: {form events --raw}")
-	}
 	var out []history.PastEvent
 	for i, s := range p.sources {
 		err := s.History(ctx, o, func(e history.PastEvent) error {

@@ -19,7 +19,6 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -197,7 +196,7 @@ func readLeftLogs(ctx context.Context, c *client.Client, i api.Instance, o api.L
 		progress.Warn(ctx, client.KindSilent, "cannot look for earlier logs on other nodes: %v", err)
 	}
 	noteDeadFormerHosts(ctx, c, i, nodes)
-	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Live != "alive" || !n.Supports(plan.FeatureLogTimes) })
+	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Live != "alive" })
 	o.Left = true
 	var mu sync.Mutex
 	var used atomic.Int64
@@ -260,7 +259,7 @@ func findPossibleHosts(ctx context.Context, c *client.Client, i api.Instance) fu
 func readLeftLogsOn(ctx context.Context, c *client.Client, key stmt.Key, id string, o api.LogOptions, used *atomic.Int64) ([]pastLog, error) {
 	brief, cancel := context.WithTimeout(ctx, client.BriefSurveyTimeout)
 	defer cancel()
-	if _, err := c.APIWith(brief, key, plan.FeatureLogTimes); err != nil {
+	if _, err := c.APIAboveFloor(brief, key); err != nil {
 		c.Logger().Debug("cannot ask a node for earlier logs", "node", key, "err", err)
 		return nil, errNoQuickAnswer
 	}

@@ -15,7 +15,7 @@ func TestOnlyPossibleHostsMayHaveEarlierLines(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("solo")
-	named, former := n.Join("named", clienttest.Key(6), false).Key, stmt.KeyOf(clienttest.Key(7))
+	named, former := n.Join("named", clienttest.Key(6)).Key, stmt.KeyOf(clienttest.Key(7))
 	i.Spec.Operators = []stmt.Key{named}
 	n.Past.Store([]history.PastEvent{{Kind: history.KindReplicaMoved, Instance: i.ID, Owner: i.Owner, Before: []stmt.Key{former}, After: []stmt.Key{named}}})
 	mayHaveRun := findPossibleHosts(t.Context(), c, i)
@@ -30,7 +30,7 @@ func TestLogsNameAFormerHostThatIsDead(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("solo")
-	former, other := n.Join("former", clienttest.Key(6), false).Key, n.Join("other", clienttest.Key(7), false).Key
+	former, other := n.Join("former", clienttest.Key(6)).Key, n.Join("other", clienttest.Key(7)).Key
 	n.Past.Store([]history.PastEvent{{Kind: history.KindReplicaMoved, Instance: i.ID, Owner: i.Owner, Before: []stmt.Key{former}}})
 	n.Dead.Store(former, true)
 	n.Dead.Store(other, true)

@@ -150,9 +150,6 @@ func (s *Server) planProtection(r risk, survey client.DiskSurvey, rights client.
 		return usererr.Errorf(api.ExitNotAllowed, "the data of %s could not be brought back, because %s; nothing was changed", name, why).
 			Hint("to do it without that way back, the person can run: %s", r.command)
 	}
-	if len(survey.Outdated) > 0 {
-		return p, refuse("a node with an older formd would delete it at once")
-	}
 	hasVolumes := i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept
 	isRemoved := func(slot int) bool { return r.deletes || r.keepsReplicas > 0 && slot >= r.keepsReplicas }
 	removed := lists.Filter(slotsWithData(i, survey), isRemoved)

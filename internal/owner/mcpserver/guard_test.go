@@ -29,7 +29,6 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 		{"a delegate's ship", 1, "data", risk{replacesDisks: true}, deployer, "ask false [] [form disk restore db d1]"},
 		{"an owner's ship", 1, "data", risk{replacesDisks: true}, owner, "ask true [] [form disk restore db d1]"},
 		{"a ship to a silent node", 1, "silent", risk{replacesDisks: true}, deployer, "ask false [] [form disk restore db]"},
-		{"a ship to an old node", 1, "old", risk{replacesDisks: true}, owner, "refuse"},
 		{"a ship with fewer replicas", 2, "data", risk{replacesDisks: true, keepsReplicas: 1}, owner, "ask false [] [form scale db 2 --separate-data form disk restore db d1]"},
 		{"fewer empty replicas", 3, "", risk{keepsReplicas: 1}, deployer, "at once"},
 		{"fewer replicas on a silent node", 2, "silent", risk{keepsReplicas: 1}, deployer, "ask false [] [form scale db 2 --separate-data]"},
@@ -71,8 +70,6 @@ func TestDataIsProtectedOrTheChangeIsRefused(t *testing.T) {
 				i.Replicas, survey.Disks = nil, []client.NodeDisk{{Disk: api.Disk{State: api.DiskAside}}}
 			case strings.Contains(c.has, "idle"):
 				i.Replicas, survey.Idle = nil, append(survey.Idle, slot)
-			case c.has == "old":
-				survey.Outdated = []stmt.Key{node}
 			default:
 				survey.Disks = append(survey.Disks, client.NodeDisk{Disk: api.Disk{Slot: slot, Name: "d1", State: api.DiskInUse, HasData: c.has != ""}})
 			}

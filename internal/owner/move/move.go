@@ -134,9 +134,6 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 		return from, to, err
 	}
 	nodes, spec := hosts.Nodes, hosts.Spec
-	if at := slices.IndexFunc(nodes, func(n api.Node) bool { return (n.Key == r.Node || n.Self) && !appinfo.KeepsCopies(n) }); at >= 0 {
-		return from, to, usererr.Errorf(api.ExitFailed, "node %s runs an older formd, which knows no moves", c.NodeName(ctx, nodes[at].Key)).Hint("upgrade formd on that node")
-	}
 	if name == "" {
 		if !slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key != r.Node && whyNoTarget(spec, i, slot, n) == "" }) {
 			err = usererr.Errorf(api.ExitFailed, "no other node can run %s/%d", i.Name, slot).Hint("to see why: {form explain %s}", i.Name)
@@ -156,10 +153,7 @@ func checkMove(ctx context.Context, c *client.Client, i api.Instance, slot int, 
 
 // whyNoTarget returns "" if a replica can move to a node, as far as a client can tell.
 func whyNoTarget(spec crdt.Spec, i api.Instance, slot int, n api.Node) string {
-	switch {
-	case !appinfo.KeepsCopies(n):
-		return "it runs an older formd"
-	case slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key && r.Slot != slot }):
+	if slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key && r.Slot != slot }) {
 		return "it runs another replica of the instance"
 	}
 	return hosting.WhyIneligible(spec, n)

@@ -60,8 +60,6 @@ func PlanTakeover(ctx context.Context, c *client.Client, r TakeoverRequest) (*Ta
 	name := fmt.Sprintf("%s/%d", i.Name, slot)
 	first, known := i.ProtectionOf(slot)
 	switch {
-	case !known && i.HasCopies():
-		return nil, usererr.Errorf(api.ExitFailed, "form is connected to a node with an older formd, which knows no copies").Hint("connect to another node with --peer, or upgrade that one")
 	case !known:
 		return nil, usererr.Errorf(api.ExitFailed, "%s has no copies, so no other node has its data", i.Name).
 			Hint("start its node again; to see which: {form status %s}", i.Name).Hint("for the future: {form update %s --replicate sync}", i.Name)

@@ -167,7 +167,6 @@ func TestMoveEndsAsTheNodesReport(t *testing.T) {
 func TestMoveIsRefused(t *testing.T) {
 	t.Parallel()
 	copied, plain, orphan := shiptest.NewPair(t, "sync", crdt.CopyInStep), shiptest.NewPair(t, "off", ""), shiptest.NewPair(t, "sync", crdt.CopyInStep)
-	copied.Join("old", clienttest.Key(11), true)
 	orphan.KillHolder()
 	for _, one := range []struct {
 		p    shiptest.Pair
@@ -177,7 +176,6 @@ func TestMoveIsRefused(t *testing.T) {
 		want string
 	}{
 		{plain, -1, "a", api.ExitFailed, "its volumes have no copies"},
-		{copied, -1, "old", api.ExitFailed, "older formd"},
 		{copied, -1, "nowhere", api.ExitNotFound, "nowhere"},
 		{copied, 1, "a", api.ExitNotFound, "has no replica 1"},
 		{orphan, -1, "a", api.ExitUnreachable, "does not answer"},

@@ -15,9 +15,6 @@ import (
 // ListUninformed returns the nodes that should know an owner's webhooks, and have come after they were last renewed.
 // It needs no key.
 func ListUninformed(ctx context.Context, c *client.Client, owner stmt.Key) ([]stmt.Key, error) {
-	if has, err := c.API().Supports(ctx, plan.FeatureSealed); err != nil || !has {
-		return nil, err
-	}
 	w, _, err := readStatement(ctx, c, owner)
 	if err != nil || len(w.Box) == 0 || len(w.Nodes) == crdt.MaxSealedNodes {
 		return nil, err
@@ -60,7 +57,7 @@ func rankNodes(owner stmt.Key, isPublic bool, nodes []api.Node, instances []api.
 	isAble := map[stmt.Key]bool{}
 	for _, isOwn := range []bool{true, false} {
 		for _, n := range nodes {
-			isAble[n.Key] = n.Supports(plan.FeatureSealed) && (n.Live != "dead" || slices.Contains(present, n.Key))
+			isAble[n.Key] = n.Live != "dead" || slices.Contains(present, n.Key)
 			// Any node can name an operator, so in a public network only the root's word counts.
 			if isOwn && (n.Operator == owner || !isPublic && slices.Contains(n.Operators, owner)) || !isOwn && trustsAll && plan.Welcomes(n.Labels, &crdt.Spec{Owner: owner}) {
 				ranked = append(ranked, n.Key)

@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -47,11 +46,6 @@ func load(ctx context.Context, c *client.Client) (r *register, err error) {
 	r = &register{c: c}
 	if err := c.RequireOwnersKey("command for webhooks"); err != nil {
 		return nil, err
-	}
-	if has, err := c.API().Supports(ctx, plan.FeatureSealed); err != nil {
-		return nil, err
-	} else if !has {
-		return nil, usererr.Errorf(api.ExitFailed, "cannot keep webhooks here: %w", client.ErrOutdated).Hint("upgrade its formd, or connect to another node with --peer")
 	}
 	if r.key, err = c.Key(); err != nil {
 		return nil, err
@@ -233,7 +227,7 @@ func Remove(ctx context.Context, c *client.Client, word string) (Listed, error) 
 }
 
 // Refresh renews the choice of the nodes that know the caller's webhooks. It does
-// nothing for a limited key, on an older node, or without webhooks.
+// nothing for a limited key or without webhooks.
 func Refresh(ctx context.Context, c *client.Client) {
 	r, err := load(ctx, c)
 	if err != nil || len(r.hooks) == 0 {

@@ -2,7 +2,6 @@ package overview
 
 import (
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -161,10 +160,6 @@ func (a adviser) checkSelf(self api.Self) []Concern {
 	}
 	if self.Alone != "" {
 		add(Critical, "node-alone", " is cut off, so this picture may be out of date: "+self.Alone, doctor)
-	}
-	if !self.Node.Supports(plan.FeatureOverview) {
-		add(Notice, "node-outdated", " runs an older version of formd, which shows no copies and no forecasts, so this picture may lack concerns",
-			advice.Textf("upgrade formd, or connect to another node with --peer; to see the versions: {form node ls}"))
 	}
 	for _, warning := range self.Warnings {
 		if detail, fix := api.SplitWarning(warning); fix != "" {

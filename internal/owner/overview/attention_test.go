@@ -20,7 +20,7 @@ const someID = "yl2tgsdvhpllryhp6rqf3g5cypptg6us"
 func threeNodes() []api.Node {
 	var nodes []api.Node
 	for n := byte(1); n <= 3; n++ {
-		nodes = append(nodes, api.Node{Key: stmt.Key{n}, Name: fmt.Sprint("n", n), Live: "alive", Features: []string{plan.FeatureOverview}})
+		nodes = append(nodes, api.Node{Key: stmt.Key{n}, Name: fmt.Sprint("n", n), Live: "alive"})
 	}
 	return nodes
 }

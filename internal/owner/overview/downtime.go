@@ -121,18 +121,11 @@ func (r *record) hasMissedMoves(d downtime) bool {
 func askWitness(ctx context.Context, c *client.Client, node stmt.Key, since time.Time, owner *stmt.Key) (record, error) {
 	ctx, cancel := context.WithTimeout(ctx, witnessTimeout)
 	defer cancel()
-	witness, err := c.APIOf(ctx, node)
+	witness, err := c.APIAboveFloor(ctx, node)
 	if err != nil {
 		return record{}, err
 	}
-	self, err := witness.Node(ctx)
-	if err != nil {
-		return record{}, err
-	}
-	if !self.Node.Supports(plan.FeatureOverview) {
-		return record{}, client.ErrOutdated
-	}
-	return readRecord(ctx, witness, self.Node, api.HistoryOptions{Since: since, Last: history.DefaultLimits.Events}, owner)
+	return readRecord(ctx, witness, api.HistoryOptions{Since: since, Last: history.DefaultLimits.Events}, owner)
 }
 
 // findMissedNodeEvents returns a witness's events about nodes that the recording node lacks. Those include the ends of

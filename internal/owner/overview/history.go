@@ -92,8 +92,7 @@ const (
 )
 
 // History returns the past of the nodes, and of the apps that form ls shows. It asks the connected node, which records
-// the moves of all replicas while it runs, and other nodes about the times when it did not. An older node
-// gives steps without their effects on replicas.
+// the moves of all replicas while it runs, and other nodes about the times when it did not.
 func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline, error) {
 	if r.Steps < 0 || r.Since < 0 {
 		return Timeline{}, usererr.Errorf(api.ExitUsage, "the number of steps and the time to look back must not be negative")
@@ -110,7 +109,7 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 	if r.Since > 0 {
 		ask.Since = time.Now().Add(-r.Since)
 	}
-	own, err := readRecord(ctx, c.API(), self.Node, ask, owner)
+	own, err := readRecord(ctx, c.API(), ask, owner)
 	if err != nil {
 		return Timeline{}, err
 	}
@@ -128,10 +127,6 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 	t := buildTimeline(mergeEvents(own.events, own.placements), present, time.Now().UTC(), min(cmp.Or(r.Steps, DefaultSteps), MaxSteps))
 	t.Missing = []string{}
 	name := cmp.Or(t.Names[self.Node.Key.String()], self.Node.Key.Short())
-	if !self.Node.Supports(plan.FeatureOverview) {
-		t.Missing = append(t.Missing, name+" runs an older version of formd, which does not record where replicas ran, so the map has them where they are now. "+
-			"Upgrade formd, or connect to another node with --peer.")
-	}
 	if lacksMoves {
 		t.Missing = append(t.Missing, "Replicas moved while "+name+" was down, and no other node could be asked about that. Those moves are missing, or have the time of its return.")
 	}
@@ -141,12 +136,10 @@ func History(ctx context.Context, c *client.Client, r HistoryRequest) (Timeline,
 // record is the history of one node. Both lists are oldest first.
 type record struct{ events, placements []history.PastEvent }
 
-// readRecord reads as much as the version of the node keeps.
-func readRecord(ctx context.Context, from *api.Client, node api.Node, ask api.HistoryOptions, owner *stmt.Key) (r record, err error) {
-	if node.Supports(plan.FeatureHistory) {
-		r.events, err = readEvents(ctx, from, ask, owner)
-	}
-	if ask.Placement = true; err == nil && node.Supports(plan.FeatureOverview) {
+func readRecord(ctx context.Context, from *api.Client, ask api.HistoryOptions, owner *stmt.Key) (r record, err error) {
+	r.events, err = readEvents(ctx, from, ask, owner)
+	if err == nil {
+		ask.Placement = true
 		r.placements, err = readEvents(ctx, from, ask, owner)
 		r.placements = slices.DeleteFunc(r.placements, func(e history.PastEvent) bool { return !isPlacement(e) }) // about standbys
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/internal/protocol/history"
 )
 
-// KindUnrecorded is the kind of a step with changes that the history lacks, because the node was down, is too old,
+// KindUnrecorded is the kind of a step with changes that the history lacks, because the node was down,
 // or has not recorded them yet. They happened at some time before that step.
 const KindUnrecorded = "unrecorded"
 

@@ -9,7 +9,6 @@ import (
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/attention"
-	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // Outcome tells what would happen if a node died now, and nothing else changed. It lists the apps that form ls shows.
@@ -38,14 +37,13 @@ type Fate struct {
 // NetworkFate tells what the network itself, or its other owners, would lose. Its App is empty, and its Name is the node's.
 type NetworkFate struct {
 	Fate
-	Kind string `json:"kind"` // KindRootKey, KindRootKeyUnknown or KindOtherOwners
+	Kind string `json:"kind"` // KindRootKey or KindOtherOwners
 }
 
 // The kinds of a NetworkFate.
 const (
-	KindRootKey        = "root-key"
-	KindRootKeyUnknown = "root-key-unknown" // the node is too old to tell
-	KindOtherOwners    = "other-owners"     // sums up the apps that the Outcome does not list
+	KindRootKey     = "root-key"
+	KindOtherOwners = "other-owners" // sums up the apps that the Outcome does not list
 )
 
 // ReplicaFate tells what would become of a replica.
@@ -112,10 +110,6 @@ func predictDeath(ctx context.Context, c *client.Client, node string, listsAll b
 	if err != nil {
 		return Outcome{}, err
 	}
-	if !self.Node.Supports(plan.FeatureOverview) {
-		return Outcome{}, usererr.Errorf(api.ExitFailed, "the connected node runs an older version of formd, which cannot predict the death of a node").
-			Hint("upgrade formd, or connect to another node with --peer")
-	}
 	nodes, err := c.API().BriefNodes(ctx)
 	if err != nil {
 		return Outcome{}, err
@@ -138,7 +132,6 @@ func predictDeath(ctx context.Context, c *client.Client, node string, listsAll b
 	if err != nil {
 		return Outcome{}, err
 	}
-	forecast.IsOlder = forecast.IsOlder && !self.Network.Open // such a network has no root key
 	return describeForecast(forecast, dying, nodes, list, owner), nil
 }
 

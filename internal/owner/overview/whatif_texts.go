@@ -70,9 +70,6 @@ func (n narrator) describeRootKey(forecast plan.Forecast) []NetworkFate {
 	case forecast.HasRootKey:
 		f.Severity, f.Text = Warning, n.dying+" has the network's root key; without a copy of it, nobody could admit or remove nodes and owners"
 		f.Remedies = remediesOf(advice.Plain(n.beforeDeath() + "copy root.key from its data folder to a safe place"))
-	case forecast.IsOlder && len(others) == 0:
-		f.Kind, f.Text = KindRootKeyUnknown, n.dying+" runs an older version of formd, which does not report whether it has the network's root key"
-		f.Remedies = remediesOf(advice.Plain("if its data folder has the file root.key, copy that to a safe place"))
 	default:
 		return []NetworkFate{}
 	}

@@ -16,7 +16,6 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/hosting"
@@ -84,11 +83,6 @@ func loadSlots(ctx context.Context, c *client.Client) ([]crdt.Publication, error
 	network, err := c.Network(ctx)
 	if err != nil {
 		return nil, err
-	}
-	if has, err := c.API().Supports(ctx, plan.FeaturePublish); err != nil {
-		return nil, err
-	} else if !has {
-		return nil, usererr.Errorf(api.ExitFailed, "cannot publish packs here: %w", client.ErrOutdated).Hint("upgrade its formd, or connect to another node with --peer")
 	}
 	raws, err := c.API().PublicationStatements(ctx, owner)
 	if err != nil {

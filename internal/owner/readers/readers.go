@@ -13,7 +13,6 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
@@ -199,9 +198,6 @@ func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out [
 	}
 	if out = append(out, members); spec.PublicChain {
 		out = append(out, Reader{Kind: ReaderAnybody, Why: "can read its settings, because its site serves its chain"}.reading([]string{PartSettings}, nil))
-	}
-	if has, err := c.API().Supports(ctx, plan.FeaturePublish); err != nil || !has {
-		return out, err
 	}
 	network, err := c.Network(ctx)
 	if err != nil {

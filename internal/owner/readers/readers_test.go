@@ -34,7 +34,7 @@ func TestANodesWordCanAddAReaderButCannotHideOne(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
-	host, other := n.Join("host", clienttest.Key(7), false), n.Join("other", clienttest.Key(8), false)
+	host, other := n.Join("host", clienttest.Key(7)), n.Join("other", clienttest.Key(8))
 	host.Publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
 	i.Replicas = []api.Replica{{Node: other.Key}} // the connected node lies about where it runs
 
@@ -66,7 +66,7 @@ func TestAStandbyIsProvenByItsOwnStatement(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
-	n.Join("standby", clienttest.Key(7), false).Publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: clienttest.FirstEpoch, HasCopy: true, Whole: true}})
+	n.Join("standby", clienttest.Key(7)).Publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: clienttest.FirstEpoch, HasCopy: true, Whole: true}})
 
 	audience, err := FindAudience(t.Context(), c, i)
 	must(t, err)
@@ -140,7 +140,7 @@ func TestAVoterKeepsNoCopy(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
-	n.Join("voter", clienttest.Key(7), false).Publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: clienttest.FirstEpoch}})
+	n.Join("voter", clienttest.Key(7)).Publish(i.ID, crdt.Claim{CopyOnly: true, Copy: &crdt.Copy{Origin: 7, Epoch: clienttest.FirstEpoch}})
 
 	audience, err := FindAudience(t.Context(), c, i)
 	must(t, err)

@@ -39,9 +39,9 @@ func TestTheSpareOfASingleReplicaHasItsSecrets(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
-	host := n.Join("a-host", clienttest.Key(7), false)
+	host := n.Join("a-host", clienttest.Key(7))
 	for k := range byte(5) {
-		n.Join(fmt.Sprint("node", k), clienttest.Key(20+k), false)
+		n.Join(fmt.Sprint("node", k), clienttest.Key(20+k))
 	}
 	host.Publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
 	told, err := secrets.Set(t.Context(), c, i, "DB", []byte("tulip"), nil)
@@ -74,7 +74,7 @@ func TestAFormerHostKnowsTheSecretsUntilTheyAreReplaced(t *testing.T) {
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
 	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 3 }))
-	host, former := n.Join("host", clienttest.Key(7), false), n.Join("former", clienttest.Key(8), false)
+	host, former := n.Join("host", clienttest.Key(7)), n.Join("former", clienttest.Key(8))
 	host.Publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
 	_, err := secrets.Set(t.Context(), c, i, "DB", []byte("tulip"), nil)
 	must(t, err)
@@ -86,10 +86,10 @@ func TestAFormerHostKnowsTheSecretsUntilTheyAreReplaced(t *testing.T) {
 	}
 
 	// One replica that waits does not take the secrets from another.
-	n.Join("later", clienttest.Key(20), false).Publish(i.ID, crdt.Claim{Slot: 1, Generation: 1, Phase: crdt.ClaimRunning})
+	n.Join("later", clienttest.Key(20)).Publish(i.ID, crdt.Claim{Slot: 1, Generation: 1, Phase: crdt.ClaimRunning})
 	waits := crdt.Claim{Slot: 2, Generation: 1, Phase: crdt.ClaimClaimed}
 	waits.SetReason(codes.Why{Code: codes.AwaitsSecrets}, crdt.AwaitsSecrets)
-	n.Join("waits", clienttest.Key(10), false).Publish(i.ID, waits)
+	n.Join("waits", clienttest.Key(10)).Publish(i.ID, waits)
 	audience, err := readers.FindAudience(t.Context(), n.Dial(), n.Instance(c, i.ID))
 	must(t, err)
 	for name, want := range map[string]string{"later": "runs a replica, has its secrets", "waits": "runs a replica, can get its secrets"} {
@@ -117,7 +117,7 @@ func TestAFormerHostMayHaveKeptWhatItHad(t *testing.T) {
 	n := clienttest.NewNode(t)
 	c, i := n.Dial(), n.AddInstance("web")
 	must(t, edit.Spec(t.Context(), c, i, func(s *crdt.Spec) { s.Replicas = 3 }))
-	host, former := n.Join("host", clienttest.Key(7), false), n.Join("former", clienttest.Key(8), false)
+	host, former := n.Join("host", clienttest.Key(7)), n.Join("former", clienttest.Key(8))
 	host.Publish(i.ID, crdt.Claim{Generation: 1, Phase: crdt.ClaimRunning})
 	_, err := secrets.Set(t.Context(), c, i, "DB", []byte("tulip"), nil)
 	must(t, err)

@@ -3,7 +3,6 @@ package restore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"io"
 	"slices"
 	"strconv"
@@ -54,9 +53,6 @@ func verifyConfidentialSource(ctx context.Context, c *client.Client, p *Plan) er
 		return err
 	}
 	spec, sealed, err := m.SignedSpec(owner)
-	if err == nil && p.files != nil {
-		err = errors.New("it has files instead of encrypted disks")
-	}
 	if err != nil {
 		return usererr.Errorf(api.ExitUsage, "the backup of a confidential instance is damaged or forged: %w; nothing was changed", err).Hint("use another backup")
 	}
@@ -145,7 +141,7 @@ func planConfidentialRestore(ctx context.Context, c *client.Client, p *Plan) (er
 		}
 	}
 	switch {
-	case p.from == nil && target.IsConfidential() && p.files == nil:
+	case p.from == nil && target.IsConfidential():
 		return usererr.Errorf(api.ExitUsage, "%s is confidential, and cannot use the disks of an ordinary instance; nothing was changed", p.Name).
 			Hint("restore them as a separate instance with --name, and copy the files with {form cp}")
 	case p.from == nil:

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/checkpoints"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -97,7 +96,7 @@ func Erase(ctx context.Context, c *client.Client, p *ErasePlan) (erased []NodeVo
 	defer step.Done()
 	var errs []error
 	for _, v := range p.Volumes {
-		node, err := c.APIWith(ctx, v.Node, plan.FeatureErase)
+		node, err := c.APIAboveFloor(ctx, v.Node)
 		if err == nil {
 			err = node.EraseVolumes(ctx, v.ID)
 		}
@@ -105,9 +104,6 @@ func Erase(ctx context.Context, c *client.Client, p *ErasePlan) (erased []NodeVo
 		case err == nil:
 			erased = append(erased, v)
 		case v.Stopping && client.ExitCode(err) == api.ExitNotFound: // its VM has left nothing
-		case errors.Is(err, client.ErrOutdated):
-			errs = append(errs, usererr.Errorf(api.ExitFailed, "the data of %s/%d remains on node %s, which runs an older version of formd", v.Name, v.Slot, c.NodeName(ctx, v.Node)).
-				Hint("upgrade formd on that node, and run the command again"))
 		default:
 			errs = append(errs, usererr.Errorf(client.ExitCode(err), "erase the data of %s/%d on %s: %w", v.Name, v.Slot, c.NodeName(ctx, v.Node), err).Hint("run the command again"))
 		}

@@ -239,9 +239,6 @@ func lastEventOfDeleted(ctx context.Context, c *client.Client, name string) (las
 		}
 		return nil
 	})
-	if client.ExitCode(err) == api.ExitNotFound { // the first version keeps no history
-		err = nil
-	}
 	return last, recorded, err
 }
 
@@ -276,7 +273,7 @@ func surveyVolumes(ctx context.Context, c *client.Client, list func(*api.Client,
 		return nil, nil, err
 	}
 	for i, n := range nodes {
-		if errs[i] != nil && client.ExitCode(errs[i]) != api.ExitNotFound { // the first version keeps no volumes
+		if errs[i] != nil {
 			silent = append(silent, fmt.Sprintf("%s (%v)", c.NodeName(ctx, n.Key), errs[i]))
 		}
 		for _, v := range lists[i] {

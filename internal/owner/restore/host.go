@@ -47,7 +47,7 @@ func (j *restoreJob) awaitHost(ctx context.Context) error {
 			return false, nil
 		case r.Live == "dead" && e != nil && i.Code == codes.NeedsTakeover:
 			return false, e.Hint("or let a standby take over, and then restore again: {form takeover %s/%d}", i.Name, r.Slot)
-		case r.Live == "dead" && e != nil && j.plan.Replaces && j.plan.files == nil:
+		case r.Live == "dead" && e != nil && j.plan.Replaces:
 			return false, e.Hint("or run the command again, to restore it on another node")
 		case r.Live == "dead" && e != nil:
 			return false, e.Hint("if the node is lost for good, give up its data and then restore again: {form node forget %s --yes}", r.Node)

@@ -40,43 +40,13 @@ func pendingRestore(s crdt.Spec, slot int) crdt.Restore {
 	return s.Restores[slot]
 }
 
-// carryOutRestores reports whether a node has plan.FeatureRestores. The zero key stands for all live
-// nodes.
-func carryOutRestores(ctx context.Context, c *client.Client, node stmt.Key) (bool, error) {
-	nodes, err := c.API().Nodes(ctx)
-	nodes = slices.DeleteFunc(nodes, func(n api.Node) bool { return n.Key != node && (!node.IsZero() || n.Live == "dead") })
-	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(n api.Node) bool { return !n.Supports(plan.FeatureRestores) }), err
-}
-
-func anyNodeRestoresDisks(ctx context.Context, c *client.Client) (bool, error) {
-	nodes, err := c.API().Nodes(ctx)
-	return slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Live != "dead" && n.Supports(plan.FeatureDiskCopies) }), err
-}
-
 // prepareInstance creates the instance, or completes one that an interrupted restore has left. Its
 // app cannot start before it has the data.
 func (j *restoreJob) prepareInstance(ctx context.Context) error {
-	p, only := j.plan, stmt.Key{}
-	if p.deleted != nil {
-		only = p.deleted.node
-	}
-	inSpec, err := carryOutRestores(ctx, j.Client, only)
-	saved, withDisk := cmp.Or(p.Source.Settings, &backup.Settings{}), p.Source.DiskBytes > 0 && p.target.Scope != checkpoints.ScopeVolumes
-	isPlaced := len(saved.Labels)+len(p.savedSpec().Operators)+len(p.target.Labels.Set) > 0 || saved.Region != "" || p.target.Region != nil || p.target.On != nil
-	if err == nil && !inSpec && withDisk && (!isPlaced || p.Source.NoVolumes) { // keep it off the nodes that would leave the disk out
-		inSpec, err = anyNodeRestoresDisks(ctx, j.Client)
-	}
-	if err != nil {
-		return err
-	}
-	inSpec = inSpec || p.from != nil // every node that runs confidential guests can
 	mark := func(s *crdt.Spec) {
-		if inSpec && p.files == nil && s.Env[guestwire.VolumesVariable] == "" {
+		if s.Env[guestwire.VolumesVariable] == "" { // otherwise it waits already
 			j.nameRestore(s)
 			s.Labels = client.Edits{Set: map[string]string{plan.RestoresLabel: plan.RestoresRun}}.ApplyTo(s.Labels)
-		} else {
-			delete(s.Restores, p.Slot)
-			s.Env = j.waitingVariables().ApplyTo(s.Env)
 		}
 	}
 	if j.inst.ID != "" {

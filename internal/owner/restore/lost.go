@@ -116,12 +116,9 @@ func (j *restoreJob) checkNextHosts(ctx context.Context, s crdt.Spec) (differ bo
 	if err != nil {
 		return false, err
 	}
-	switch live := slices.DeleteFunc(hosts.Allowed(), func(n api.Node) bool { return n.Live == "dead" }); {
-	case len(live) == 0:
+	if !slices.ContainsFunc(hosts.Allowed(), func(n api.Node) bool { return n.Live != "dead" }) {
 		return false, usererr.Errorf(api.ExitUnreachable, "none of the hosts of %s answers; nothing was restored", s.Name).
 			Hint("start one of them, or name other hosts: run the command with --on NODE")
-	case !slices.ContainsFunc(live, func(n api.Node) bool { return n.Supports(plan.FeatureOrders) }):
-		return false, olderHostsError(s, j.inst, j.plan.Slot)
 	}
 	return !slices.Equal(former, s.Operators), nil
 }

@@ -34,7 +34,7 @@ func uploadByte(h *shiptest.Holder, replaces bool, during func()) func() error {
 		return err
 	}}
 	job := &restoreJob{Client: h.Client, plan: p, inst: i, host: i.Replicas[0], entry: crdt.Restore{ID: "upload", Command: "form restore"}}
-	return func() error { return job.restoreOnNode(h.Ctx) }
+	return func() error { return job.deliverData(h.Ctx) }
 }
 
 func TestRestoreIsNotSignedIfTheReplicaLeavesDuringTheUpload(t *testing.T) {

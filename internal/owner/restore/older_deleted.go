@@ -6,7 +6,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -16,7 +15,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
-	"github.com/formthefog/formation/store"
 )
 
 // An older form signs no record when it deletes an instance. It leaves the hosts in a file on its own machine. A
@@ -50,7 +48,7 @@ func requireRecordedHosts(ctx context.Context, c *client.Client, p *Plan, hosts 
 		}
 		return nil
 	})
-	if err != nil && client.ExitCode(err) != api.ExitNotFound { // the first version keeps no history
+	if err != nil {
 		return fmt.Errorf("look up the hosts of %s: %w", p.Name, err)
 	}
 	if len(had) == 0 || slices.Equal(had, hosts.Keys) {
@@ -76,22 +74,5 @@ func planWithoutRecord(ctx context.Context, c *client.Client, p *Plan) error {
 	if p.deleted.hadFence && p.laterFence.Network().IsZero() {
 		p.laterFence = fence.Closed
 	}
-	if known, err := carryOutRestores(ctx, c, p.deleted.node); err != nil {
-		return err
-	} else if !known && len(p.target.Secrets) == 0 && isComposeService(ctx, c, p.deleted.Pack) {
-		p.HeldFor = []string{crdt.UnknownSecrets} // an older node does not record the names
-	} else if !known && len(p.target.Secrets) == 0 {
-		progress.Note(ctx, client.KindSecrets, "%s is a new instance, so its app starts without secrets, such as passwords\n"+
-			"hint: to set one, also while this command waits: {form secret set %[1]s KEY} (add --env for a variable), then {form restart %[1]s}", p.Name)
-	}
 	return nil
-}
-
-func isComposeService(ctx context.Context, c *client.Client, pack string) (is bool) {
-	_ = c.WithStore(ctx, func(s *store.Store) error { // the ship that follows reports a broken store
-		root := c.FindRoot(ctx, s, pack)
-		is = root != nil && root.Run.Project != ""
-		return nil
-	})
-	return is
 }

@@ -82,7 +82,6 @@ type Plan struct {
 	secrets []edit.Secret // of a new instance
 	// Exactly one of these three has the data.
 	writeDisk func(w io.Writer, withDisk bool) error
-	files     *backup.File // of version 1
 	deleted   *deletedVolumes
 
 	isRepeatable bool             // writeDisk can be called again
@@ -141,9 +140,6 @@ func explainBackupError(label string, err error) error {
 // policy.go.
 func NewPlan(ctx context.Context, c *client.Client, b *backup.File, to Target) (*Plan, error) {
 	p := &Plan{Source: b.Manifest, target: to, writeDisk: b.Disks, isRepeatable: b.CanRewind()}
-	if b.Manifest.Version == backup.VersionFiles {
-		p.writeDisk, p.files = nil, b
-	}
 	return completeRestorePlan(ctx, c, p, b.Pack)
 }
 
@@ -174,7 +170,7 @@ func completeRestorePlan(ctx context.Context, c *client.Client, p *Plan, openPac
 			return nil
 		}
 		if p.Instance.ID == "" {
-			return checkNewInstanceGetsData(ctx, c, p)
+			return checkNewInstanceGetsData(p)
 		}
 		if p.Source.DiskBytes > 0 || to.Scope == checkpoints.ScopeWithPack {
 			d, err := checkpoints.PlanDiskReturn(ctx, c, p.Instance, api.Replica{}, p.savedDisk(), to.Scope)
@@ -204,18 +200,11 @@ func (p *Plan) savedDisk() checkpoints.SavedDisk {
 }
 
 // checkNewInstanceGetsData refuses to create an instance that could get nothing of its source.
-func checkNewInstanceGetsData(ctx context.Context, c *client.Client, p *Plan) error {
-	if !p.Source.NoVolumes {
-		return nil
-	}
-	if p.target.Scope == checkpoints.ScopeVolumes {
+func checkNewInstanceGetsData(p *Plan) error {
+	if p.Source.NoVolumes && p.target.Scope == checkpoints.ScopeVolumes {
 		return usererr.Errorf(api.ExitUsage, "the backup has no volumes, only a disk").Hint("omit --volumes-only")
 	}
-	able, err := anyNodeRestoresDisks(ctx, c)
-	if err == nil && !able {
-		return usererr.Errorf(api.ExitFailed, "the backup has only a disk, and no live node can restore one; nothing was changed").Hint("upgrade formd on a node")
-	}
-	return err
+	return nil
 }
 
 func importBackupPack(ctx context.Context, c *client.Client, s *store.Store, pack string, openPack func() (io.Reader, error)) error {

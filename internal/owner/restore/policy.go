@@ -3,7 +3,6 @@ package restore
 import (
 	"cmp"
 	"context"
-	"errors"
 	"maps"
 	"slices"
 	"strings"
@@ -83,7 +82,7 @@ func planProtection(ctx context.Context, c *client.Client, p *Plan) error {
 	if _, err := sitepass.Parse(p.password.Value); err != nil {
 		return usererr.Errorf(api.ExitUsage, "the password for the site of %s cannot be read: %w; nothing was restored", p.Name, err).Hint("first set one: {form site password set %s}", spec.Name)
 	}
-	return secrets.RequirePasswordHosts(ctx, c, p.Instance)
+	return hosting.RequireHostsAboveFloor(ctx, c, p.Instance)
 }
 
 // requireSavedHosts fails if other nodes than the source's hosts could get the data, unless the owner names them.
@@ -252,9 +251,7 @@ func (j *restoreJob) continueSchedule(ctx context.Context) (had bool, _ error) {
 	}
 	replicas := slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool { return !appinfo.HoldsSlot(r) })
 	for _, node := range backups.NodesOfReplicas(replicas) {
-		if err := backups.CheckPlaceOn(ctx, j.Client, node, i, s.Place); errors.Is(err, client.ErrOutdated) {
-			return warnNone(err)
-		} else if err != nil { // with a schedule, the status and the alerts keep telling
+		if err := backups.CheckPlaceOn(ctx, j.Client, node, i, s.Place); err != nil { // with a schedule, the status and the alerts keep telling
 			progress.Warn(ctx, client.KindBackup, "the backups of %s will fail: %v\nhint: to change their place, see {form backups set --help}", i.Name, err)
 		}
 	}

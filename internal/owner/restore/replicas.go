@@ -26,16 +26,12 @@ func (p *Plan) findReplicas(ctx context.Context, c *client.Client, h client.Ref,
 	if err != nil {
 		return 0, err
 	}
-	canPin, err := checkpoints.AllObeyOrders(ctx, c)
-	if err != nil {
-		return 0, err
-	}
 	*p.deleted, replicas = named[0], 1
 	switch at := slices.IndexFunc(records, func(r crdt.Record) bool { return r.Spec.ID == p.deleted.instanceID() }); {
 	case at < 0 || h.Slot >= 0 || records[at].Spec.Replicas <= max(p.deleted.Slot, 1) || p.deleted.Slot < 0:
 	case records[at].Spec.Partition == crdt.PartitionFence: // only one replica runs
 		replicas = records[at].Spec.Replicas
-	case canPin:
+	default:
 		p.Slot, replicas = p.deleted.Slot, records[at].Spec.Replicas
 		if err := p.findFurther(ctx, c, h, records[at]); err != nil {
 			return 0, err

@@ -42,7 +42,7 @@ import (
 //     nobody: it stops the VM, swaps the volumes, and starts the app.
 //  4. The node confirms the ID, and the client takes it out of the spec.
 //
-// Package checkpoints does the same for its data. older_restore.go has the steps for nodes that cannot do this.
+// Package checkpoints does the same for its data.
 
 // Result is the result of a restore whose data is in the replica's volumes.
 type Result struct {
@@ -130,17 +130,6 @@ func (j *restoreJob) prepareHost(ctx context.Context) (err error) {
 	return secrets.Supply(ctx, j.Client, j.inst)
 }
 
-func (j *restoreJob) deliverData(ctx context.Context) error {
-	carriesOut, err := carryOutRestores(ctx, j.Client, j.host.Node)
-	if err != nil {
-		return err
-	}
-	if (carriesOut || j.plan.from != nil) && j.plan.files == nil {
-		return j.restoreOnNode(ctx)
-	}
-	return j.restoreStepByStep(ctx)
-}
-
 // restoreJob is one run of Apply.
 type restoreJob struct {
 	*client.Client
@@ -181,8 +170,8 @@ func (j *restoreJob) follow(ctx context.Context, goal await.Goal) error {
 	return err
 }
 
-// restoreOnNode does steps 2 to 4, and waits for the app.
-func (j *restoreJob) restoreOnNode(ctx context.Context) error {
+// deliverData does steps 2 to 4, and waits for the app.
+func (j *restoreJob) deliverData(ctx context.Context) error {
 	allowDisks, err := j.allowDisks()
 	if err == nil && j.plan.from != nil && !j.plan.Replaces { // the spec names the restore, so the upload starts the VM
 		err = j.sign(ctx, allowDisks)
@@ -199,9 +188,7 @@ func (j *restoreJob) restoreOnNode(ctx context.Context) error {
 		return j.explainUnchanged(ctx, err)
 	}
 	if j.disk.Change != nil && j.hadData && j.inst.HasCopies() { // a standby must not run the backup's release on later data
-		if j.entry.Required, err = checkpoints.AllObeyOrders(ctx, j.Client); err != nil {
-			return j.explainUnchanged(ctx, err)
-		}
+		j.entry.Required = true
 	}
 	mustWait, err := j.mustWaitForData(ctx)
 	if err = cmp.Or(checkpoints.CheckStaying(ctx, j.Client, j.inst.ID, j.host), err); err != nil {
@@ -286,12 +273,9 @@ func (j *restoreJob) returnHosts(s *crdt.Spec) {
 	j.plan.hosts.Apply(s)
 }
 
-// returnHostsEarly lets the order keep the replica on its node, if all nodes understand that. The instance then
-// gets its standbys even if this command is killed.
+// returnHostsEarly lets the order keep the replica on its node. The instance then gets its standbys even
+// if this command is killed.
 func (j *restoreJob) returnHostsEarly(ctx context.Context) error {
-	if all, err := checkpoints.AllObeyOrders(ctx, j.Client); err != nil || !all {
-		return err
-	}
 	j.entry.On = j.host.Node
 	return j.sign(ctx, func(s *crdt.Spec) {
 		j.nameRestore(s)
@@ -303,10 +287,6 @@ func (j *restoreJob) returnHostsEarly(ctx context.Context) error {
 func (j *restoreJob) awaitData(ctx context.Context) error {
 	var checked uint64 // the generation whose spec was last seen to name the restore
 	lastBusy := time.Now()
-	reportsOrders, err := checkpoints.NodesWithOrders(ctx, j.Client)
-	if err != nil {
-		return err
-	}
 	return j.follow(ctx, func(w *client.Waiting, i api.Instance) (bool, error) {
 		r, err := j.hostReplica(ctx, i)
 		if err != nil {
@@ -314,7 +294,7 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 		}
 		w.CheckAgainAt(time.Now().Add(checkpoints.ConfirmPause))
 		has, err := j.hasData(ctx, j.host.Node)
-		if err != nil || !reportsOrders[r.Node] || !appinfo.RunsWithoutRestore(i, r) {
+		if err != nil || !appinfo.RunsWithoutRestore(i, r) {
 			lastBusy = time.Now()
 		}
 		switch {
@@ -358,10 +338,9 @@ func (j *restoreJob) awaitApp(ctx context.Context) error {
 		if r.Phase == string(crdt.ClaimUnhealthy) { // the other replicas do not count
 			i.Status = api.StatusFailure
 		}
-		isHeld := r.Code == codes.Held || r.Code == codes.AwaitsData && len(j.held) > 0 && j.plan.from == nil // the latter from an older node
 		isOtherLost := slices.ContainsFunc(i.Replicas, func(o api.Replica) bool { return o.Slot != r.Slot && isLost(i, o.Slot) })
 		switch {
-		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), isHeld && r.Generation >= i.Generation:
+		case i.Desired.Phase == string(crdt.PhaseStopped) && r.Phase == string(crdt.ClaimStopped), r.Code == codes.Held && r.Generation >= i.Generation:
 			return true, nil
 		case r.Ready && (i.Status == api.StatusSuccess || appinfo.ServesPrevious(i) && j.disk.Change == nil),
 			(len(j.waiting) > 0 || isOtherLost) && r.Generation >= i.Generation && (r.Ready || r.Code == codes.Checking): // it may need the others to be ready

@@ -143,7 +143,7 @@ func chooseDisksAndPack(ctx context.Context, c *client.Client, r DiskRestoreRequ
 		err = c.RequireGrantedPack(ctx, i.ID, pack)
 	}
 	if err == nil && !r.isRollback {
-		err = cmp.Or(refuseEmptiedReplicas(i, disks, back[0].Name), ship.CheckUploadsStay(ctx, c, i, pack))
+		err = refuseEmptiedReplicas(i, disks, back[0].Name)
 	}
 	if err == nil && r.leavesLatestRelease(pack) {
 		err = edit.CheckNext(ctx, c, i, edit.Edit{GivesUp: true})

@@ -120,8 +120,6 @@ func planRollback(ctx context.Context, c *client.Client, r PackRequest) (p rollb
 	}
 	if err == nil && r.Volumes {
 		err = checkpoints.CheckVolumeRollback(i, p.checkpoints, p.disks.Silent...)
-	} else if err == nil {
-		err = ship.CheckUploadsStay(ctx, c, i, p.step.Pack)
 	}
 	if err == nil && !r.Volumes && !r.KeepDisk && !p.step.IsFallback && p.step.Disks == DisksStay {
 		err = refuseConflicts(ctx, c, i, p.step.Pack, p.step.HasVolumes, func(flag string) advice.Text {

@@ -1,27 +1,22 @@
 package rollback
 
 import (
-	"errors"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/await"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
 	"github.com/formthefog/formation/internal/owner/edit"
 	"github.com/formthefog/formation/internal/owner/lifecycle"
-	"github.com/formthefog/formation/internal/owner/owndomain"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
-	"github.com/formthefog/formation/internal/protocol/domain"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
 )
@@ -94,13 +89,12 @@ func TestRestartOfAnUndoneInstanceRestartsTheReleaseThatServes(t *testing.T) {
 
 func TestPlanOfARollbackRefusesBeforeAnybodyIsAsked(t *testing.T) {
 	r := shiptest.NewReleases(t)
-	r.Old.Store(true) // it stores no records
 	broken := r.ShipBroken()
 	step, err := PlanToPack(t.Context(), r.Client, PackRequest{Instance: r.Instance()})
 	if must(t, err); !step.IsFallback || step.Disks != DisksStay || step.Pack != r.First.Pack || step.Replicas != r.First.Replicas {
 		t.Errorf("%+v", step)
 	}
-	must(t, edit.ForgetLocalRecords(r.Client, broken.ID)) // as on another machine
+	r.LosesRecords.Store(true)
 	for want, request := range map[string]PackRequest{"cannot go back 2": {Back: 2}, "PASSWORD": {}, edit.ErrStalePlan.Error(): {Pack: broken.Pack}} {
 		request.Instance = r.Instance()
 		if _, err := PlanToPack(t.Context(), r.Client, request); err == nil || !strings.Contains(err.Error(), want) {
@@ -193,36 +187,10 @@ func TestRollbackOfAnUndoneReleaseKeepsTheSitesPresentPassword(t *testing.T) {
 	}
 }
 
-func TestAnUndoneReleaseCostsNoDomainOnOlderNodes(t *testing.T) {
-	r := shiptest.NewReleases(t)
-	shop, www := domain.Rule{Host: "shop.test", Port: 80, HSTS: true}, domain.Rule{Host: "www.test", Redirect: "shop.test"}
-	r.Ship("one", ship.Request{Secrets: shiptest.Password("old"), Domains: owndomain.Edit{HasFile: true, File: []domain.Rule{shop, www}}})
-	serving := r.Spec()
-	r.Claim(serving, crdt.ReleaseState{})
-	file := owndomain.Edit{HasFile: true, File: []domain.Rule{{Host: "shop.test", Port: 3000}}}
-	p, err := ship.NewPlan(t.Context(), r.Client, ship.Request{Pack: clienttest.PutPack(t, r.Client, "broken"), Name: "web", Domains: file})
-	must(t, err)
-	_, err = ship.Apply(t.Context(), r.Client, p)
-	must(t, err)
-	r.Claim(serving, crdt.ReleaseState{Trial: r.Spec().Fallback.From, Undone: "it exits"})
-	r.Code.Store(codes.Undone)
-	r.StatusWord.Store(api.StatusFailure)
-	failed := r.Spec()
-
-	err = await.Ready(t.Context(), r.Client, failed.ID, await.Release{Pack: failed.Pack, Shipped: p.Shipped()})
-	if !errors.As(err, new(await.ReleaseFailure)) || strings.Contains(err.Error(), "domains") || len(serving.Domains) != 2 || !slices.Equal(r.Spec().Domains, serving.Domains) {
-		t.Errorf("the wait ends with %v, and leaves the domains %q; want %q", err, r.Spec().Domains, serving.Domains)
-	}
-	if wantFallback(r, serving); r.Spec().Fallback.From != failed.Fallback.From {
-		t.Error("the nodes would try the failed release again")
-	}
-}
-
 func TestRollbackWithoutTheFormerSecretsIsRefusedUntilTheyAreSet(t *testing.T) {
 	r := shiptest.NewReleases(t)
-	r.Old.Store(true) // it stores no records
+	r.LosesRecords.Store(true)
 	broken := r.ShipBroken()
-	must(t, edit.ForgetLocalRecords(r.Client, broken.ID)) // as on another machine
 	_, err := ToPack(t.Context(), r.Client, PackRequest{Instance: r.Instance()})
 	if err == nil || !strings.Contains(err.Error(), "PASSWORD") || r.Spec().Generation != broken.Generation {
 		t.Fatalf("want a refusal that names the secret: %v", err)

@@ -21,7 +21,7 @@ import (
 func TestRollbackHintsOnlyAMoveThatIsAllowed(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	c, db, lima, oslo := n.Dial(), n.AddInstance("db"), n.Join("lima", clienttest.NodeKey, false).Key, n.Join("oslo", clienttest.Key(31), false).Key
+	c, db, lima, oslo := n.Dial(), n.AddInstance("db"), n.Join("lima", clienttest.NodeKey).Key, n.Join("oslo", clienttest.Key(31)).Key
 	db.Replicas = []api.Replica{{Node: oslo}}
 	db.Spec.Labels = map[string]string{plan.CopiesLabel: plan.CopiesKept}
 	const move = "move the replica back, and run the command again: form move db/0 --to lima"
@@ -44,7 +44,7 @@ func TestRollbackHintsOnlyAMoveThatIsAllowed(t *testing.T) {
 func TestChangeOfHostsWarnsOfDisksThatStayBehind(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	c, db, lima, oslo := n.Dial(), n.AddInstance("db"), n.Join("lima", clienttest.NodeKey, false).Key, n.Join("oslo", clienttest.Key(31), false).Key
+	c, db, lima, oslo := n.Dial(), n.AddInstance("db"), n.Join("lima", clienttest.NodeKey).Key, n.Join("oslo", clienttest.Key(31)).Key
 	db.Replicas = []api.Replica{{Node: lima}}
 	for _, tt := range []struct {
 		disk  string

@@ -172,11 +172,6 @@ func PlanToRelease(ctx context.Context, c *client.Client, r ReleaseRequest) (*Re
 	default:
 		return nil, usererr.Errorf(api.ExitNotFound, "%s has no release %d; the swarm keeps the last %d", i.Name, r.Release, crdt.MaxRecords).Hint("to list them: {form releases %s}", i.Name)
 	}
-	if at >= 0 && !r.Volumes {
-		if err := ship.CheckUploadsStay(ctx, c, st.Instance, st.History[at].Spec.Pack); err != nil {
-			return nil, err
-		}
-	}
 	disks, err := c.SurveyDisks(ctx, st.Instance, false, client.SurveyTimeout)
 	if err != nil {
 		return nil, err

@@ -220,19 +220,6 @@ func TestOneSecretTooManyDoesNotAdviseDeletingInstances(t *testing.T) {
 	}
 }
 
-func TestRecordsFromAnOlderNodeReachTheSwarmWithTheNextRelease(t *testing.T) {
-	r := shiptest.NewReleases(t)
-	r.Old.Store(true)
-	r.Ship("two", ship.Request{Secrets: shiptest.Password("new")})
-	r.BecomeReady()
-	r.Old.Store(false)
-	r.Ship("three", ship.Request{})
-	r.BecomeReady()
-	must(t, edit.ForgetLocalRecords(r.Client, r.First.ID))
-	returnTo(r, 1)
-	wantFirst(r, "old")
-}
-
 func TestTheNodesCanUndoAReturnWithItsSecrets(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	r.Ship("two", ship.Request{Settings: variable("DB", "new"), Secrets: shiptest.Password("new")})

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -64,7 +65,7 @@ func SetSitePassword(ctx context.Context, c *client.Client, i api.Instance, r Si
 	if err != nil {
 		return done, err
 	}
-	if err := RequirePasswordHosts(ctx, c, i); err != nil {
+	if err := hosting.RequireHostsAboveFloor(ctx, c, i); err != nil {
 		return done, err
 	}
 	err = SignSitePassword(ctx, w, secret)
@@ -198,24 +199,6 @@ func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
 // RequirePasswordLabel keeps an instance off the nodes that cannot check a site password.
 func RequirePasswordLabel(s *crdt.Spec) {
 	s.Labels = client.Edits{Set: map[string]string{sitepass.Label: sitepass.Checked}}.ApplyTo(s.Labels)
-}
-
-// RequirePasswordHosts fails if a node that has a replica or its copy would serve the site without a password.
-func RequirePasswordHosts(ctx context.Context, c *client.Client, i api.Instance) error {
-	nodes, err := c.API().Nodes(ctx)
-	if err != nil {
-		return err
-	}
-	for _, n := range nodes {
-		hasIt := func(r api.Replica) bool {
-			return r.Node == n.Key || slices.ContainsFunc(r.Copies, func(o api.Copy) bool { return o.Node == n.Key })
-		}
-		if n.Labels[sitepass.Label] != sitepass.Checked && slices.ContainsFunc(i.Replicas, hasIt) {
-			return usererr.Errorf(api.ExitFailed, "node %s has a replica or a copy of %s, and cannot check a password: %w; nothing was changed", c.NodeName(ctx, n.Key), i.Name, client.ErrOutdated).
-				Hint("upgrade formd on that node, and run the command again")
-		}
-	}
-	return nil
 }
 
 // AwaitSitePassword waits until each live host has the secret with a salt, or with nil no password.

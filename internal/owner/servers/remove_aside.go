@@ -64,10 +64,7 @@ func listDeletedVolumes(ctx context.Context, c *client.Client, n api.Node) (list
 	if err != nil {
 		return nil, err
 	}
-	if list, err = node.DeletedVolumes(ctx); client.ExitCode(err) == api.ExitNotFound {
-		return nil, nil // the first version keeps no volumes
-	}
-	return list, err
+	return node.DeletedVolumes(ctx)
 }
 
 // addDeleted judges the volumes of deleted instances on the node, given those on the other nodes.

@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/text/progress"
-	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -73,14 +72,14 @@ func withCountOf(flag, has storerun.Replication) storerun.Replication {
 // now is the instance before it.
 func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, next crdt.Spec, now api.Instance) (storerun.Replication, error) {
 	r, has, written := p.request, copiesOf(p.Before), p.Root.Run.Replicate
-	wanted, isAsked := written, true
+	wanted := written
 	switch {
 	case r.Replicate.Mode != "":
 		wanted = withCountOf(r.Replicate, cmp.Or(copiesOf(next), written))
-	case r.Spec != nil: // a backup must also return to a swarm without copies
-		wanted, isAsked = cmp.Or(copiesOf(*r.Spec), written, defaultCopies(p.Root, next)), false
+	case r.Spec != nil:
+		wanted = cmp.Or(copiesOf(*r.Spec), written, defaultCopies(p.Root, next))
 	case written.Mode == "" && has.Mode == "" && (p.IsNew() || r.Swap == nil && !r.IsRollback && beginsToStore(ctx, c, s, p)):
-		wanted, isAsked = defaultCopies(p.Root, next), false
+		wanted = defaultCopies(p.Root, next)
 	case r.Swap != nil || r.IsRollback || written.Mode == "" || written == has:
 		return has, nil
 	case has.Mode != "" && !changesInstruction(ctx, c, s, p):
@@ -88,7 +87,7 @@ func planCopies(ctx context.Context, c *client.Client, s *store.Store, p *Plan, 
 			next.Name, flagValue(has), written, flagValue(written))
 		return has, nil
 	}
-	return checkCopies(ctx, c, next, now, wanted, isAsked)
+	return wanted, warnAboutCopies(ctx, c, next, now, wanted)
 }
 
 func flagValue(r storerun.Replication) string { return strings.ReplaceAll(r.String(), " ", ",") }
@@ -100,44 +99,22 @@ func changesInstruction(ctx context.Context, c *client.Client, s *store.Store, p
 	return present != nil && present.Run.Replicate != p.Root.Run.Replicate
 }
 
-// checkCopies returns wanted if the swarm can follow it. Otherwise it fails if the owner has asked for
-// that setting, and else returns no setting.
-func checkCopies(ctx context.Context, c *client.Client, next crdt.Spec, now api.Instance, wanted storerun.Replication, isAsked bool) (none storerun.Replication, _ error) {
-	if !wanted.IsOn() {
-		if now.HasCopies() {
-			progress.Warn(ctx, client.KindCopies, "the standbys of %s delete their copies; its data then exists on one node only", next.Name)
-		}
-		return wanted, nil
+// warnAboutCopies tells what the owner may not expect of a new setting.
+func warnAboutCopies(ctx context.Context, c *client.Client, next crdt.Spec, now api.Instance, wanted storerun.Replication) error {
+	if !wanted.IsOn() && now.HasCopies() {
+		progress.Warn(ctx, client.KindCopies, "the standbys of %s delete their copies; its data then exists on one node only", next.Name)
 	}
-	if wanted.Mode == now.Spec.Replicate {
-		return wanted, nil
+	if wanted.Mode != storerun.ReplicateStrict || wanted.Mode == now.Spec.Replicate {
+		return nil
 	}
 	hosts, err := hosting.Load(ctx, c, next)
 	if err != nil {
-		return none, err
+		return err
 	}
-	nodes := hosts.Nodes
-	for _, n := range nodes {
-		if !appinfo.KeepsCopies(n) && slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) {
-			return none, usererr.Errorf(api.ExitFailed, "%s cannot have copies, because its node %s runs an older formd; nothing was changed", next.Name, c.NodeName(ctx, n.Key)).
-				Hint("upgrade formd on that node, and run the command again")
-		}
-	}
-	eligible := eligibleNodes(hosts.Spec, nodes)
-	able := len(slices.DeleteFunc(slices.Clone(eligible), func(n api.Node) bool { return !appinfo.KeepsCopies(n) }))
-	// An instance that fits no node yet does not lose its copies for that reason.
-	if able == 0 && len(now.Replicas) == 0 && (len(eligible) > 0 || !slices.ContainsFunc(nodes, appinfo.KeepsCopies)) {
-		if isAsked {
-			return none, usererr.Errorf(api.ExitFailed, "%s cannot have copies, because all nodes that may run it have an older formd; nothing was changed", next.Name).
-				Hint("upgrade formd on those nodes, or pass --replicate off")
-		}
-		progress.Note(ctx, client.KindCopies, "%s gets no copies, because all nodes that may run it have an older formd\nhint: once they are upgraded: {form update %[1]s --replicate %s}", next.Name, flagValue(wanted))
-		return none, nil
-	}
-	if wanted.Mode == storerun.ReplicateStrict && able < storerun.MinCopies {
+	if len(eligibleNodes(hosts.Spec, hosts.Nodes)) < storerun.MinCopies {
 		progress.Warn(ctx, client.KindCopies, "%s confirms no write until a second node keeps a copy, because its mode is strict\nhint: add a node, or: {form update %[1]s --replicate sync}", next.Name)
 	}
-	return wanted, nil
+	return nil
 }
 
 // eligibleNodes returns the nodes that may run a spec, whether or not they keep copies.
@@ -199,7 +176,7 @@ func findNearestStandby(ctx context.Context, c *client.Client, id string, spec c
 	if err != nil {
 		return holder, 0, err
 	}
-	nodes := slices.DeleteFunc(eligibleNodes(hosts.Spec, hosts.Nodes), func(n api.Node) bool { return !appinfo.KeepsCopies(n) })
+	nodes := eligibleNodes(hosts.Spec, hosts.Nodes)
 	at := slices.IndexFunc(nodes, func(n api.Node) bool {
 		return len(i.Replicas) > 0 && n.Key == i.Replicas[0].Node || len(i.Replicas) == 0 && n.Self
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/text/progress"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 func expectCopies(t *testing.T, when string, s crdt.Spec, want string) {
@@ -28,8 +29,8 @@ func expectCopies(t *testing.T, when string, s crdt.Spec, want string) {
 func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	n.Join("a", clienttest.NodeKey, false)
-	n.Join("b", clienttest.Key(10), false)
+	n.Join("a", clienttest.NodeKey)
+	n.Join("b", clienttest.Key(10))
 	c := n.Dial()
 	for at, step := range []struct{ name, written, flag, want, notice string }{
 		{"the Formfile chooses", "sync copies=4", "", "sync copies=4", ""},
@@ -72,15 +73,11 @@ func TestTheLastChoiceOfCopiesStays(t *testing.T) {
 func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	n.Join("a", clienttest.NodeKey, true)
+	n.Join("a", clienttest.NodeKey)
 	c := n.Dial()
 	db := clienttest.PutDatabase(t, c, "db", "")
-	p := shiptest.Plan(t, c, ship.Request{Pack: db})
-	if expectCopies(t, "an older swarm", p.After, ""); !strings.Contains(fmt.Sprint(p.Notices), "gets no copies") {
-		t.Errorf("an older swarm: the plan says %v", p.Notices)
-	}
-	shiptest.Apply(t, c, ship.Request{Pack: db, Name: "existing"})
-	n.Join("b", clienttest.Key(10), false)
+	shiptest.Apply(t, c, ship.Request{Pack: db, Name: "existing", Settings: ship.Settings{Replicate: storerun.Replication{Mode: "off"}}})
+	n.Join("b", clienttest.Key(10))
 	elsewhere := ship.Settings{Labels: client.Edits{Set: map[string]string{"site": "none-yet"}}}
 	for name, one := range map[string]struct {
 		r    ship.Request
@@ -88,41 +85,15 @@ func TestANewInstanceThatMayStoreDataGetsCopies(t *testing.T) {
 	}{
 		"a volume":                 {ship.Request{Pack: db}, "sync"},
 		"no node fits yet":         {ship.Request{Pack: db, Settings: elsewhere}, "sync"},
-		"only an older node fits":  {ship.Request{Pack: db, Nodes: []stmt.Key{stmt.KeyOf(clienttest.NodeKey)}}, ""},
 		"no volume":                {ship.Request{Pack: clienttest.PutPack(t, c, "web")}, "sync"},
 		"several replicas":         {ship.Request{Pack: clienttest.PutPack(t, c, "web"), Settings: ship.Settings{Replicas: 2}}, ""},
 		"a volume in each replica": {ship.Request{Pack: db, Settings: ship.Settings{Replicas: 2}}, "sync"},
-		"an existing instance":     {ship.Request{Pack: db, Name: "existing"}, ""},
+		"an existing instance":     {ship.Request{Pack: db, Name: "existing"}, "off"},
 		"an older backup":          {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored"}}, "sync"},
 		"a backup with off":        {ship.Request{Pack: db, Spec: &crdt.Spec{Name: "restored", Replicate: "off"}}, "off"},
 	} {
 		expectCopies(t, name, shiptest.Plan(t, c, one.r).After, one.want)
 	}
-}
-
-func TestOlderNodesCannotGiveCopies(t *testing.T) {
-	t.Parallel()
-	n := clienttest.NewNode(t)
-	n.Join("a", clienttest.NodeKey, true)
-	c := n.Dial()
-	plain, sync := clienttest.PutDatabase(t, c, "db", ""), ship.Settings{Replicate: clienttest.Replication(t, "sync")}
-	for name, r := range map[string]ship.Request{"the flag": {Pack: plain, Settings: sync}, "the Formfile": {Pack: clienttest.PutDatabase(t, c, "db", "sync")}} {
-		if _, err := ship.NewPlan(t.Context(), c, r); err == nil || !strings.Contains(err.Error(), "older formd") {
-			t.Errorf("%s: got %v", name, err)
-		}
-	}
-	p := shiptest.Plan(t, c, ship.Request{Pack: plain, Spec: &crdt.Spec{Name: "restored", Replicate: "sync"}})
-	if expectCopies(t, "a restore", p.After, ""); !strings.Contains(fmt.Sprint(p.Notices), "gets no copies") {
-		t.Errorf("a restore says %v", p.Notices)
-	}
-
-	id := shiptest.Apply(t, c, ship.Request{Pack: plain})
-	n.RunReplica(id)
-	n.Join("b", clienttest.Key(10), false)
-	if err := ship.Update(t.Context(), c, n.Instance(c, id), sync); err == nil || !strings.Contains(err.Error(), "its node a runs an older formd") {
-		t.Errorf("with the data on an older node: got %v", err)
-	}
-	expectCopies(t, "after the refusal", n.Instances()[0], "")
 }
 
 func TestAShipTellsWhatFarStandbysCost(t *testing.T) {
@@ -131,8 +102,8 @@ func TestAShipTellsWhatFarStandbysCost(t *testing.T) {
 		return api.Peer{ID: k.String(), Addrs: []string{"/ip4/" + ip + "/tcp/1"}, Latency: trip.Seconds()}
 	}
 	n := clienttest.NewNode(t)
-	n.Join("a", clienttest.NodeKey, false)
-	b, d := n.Join("b", clienttest.Key(10), false).Key, n.Join("d", clienttest.Key(11), false).Key
+	n.Join("a", clienttest.NodeKey)
+	b, d := n.Join("b", clienttest.Key(10)).Key, n.Join("d", clienttest.Key(11)).Key
 	c := n.Dial()
 	id := shiptest.Apply(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, "db", "sync")})
 	const ms = time.Millisecond

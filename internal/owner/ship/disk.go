@@ -138,9 +138,6 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 	if len(disks.Silent)+len(disks.Idle) == 0 && !slices.ContainsFunc(disks.Disks, func(d client.NodeDisk) bool { return d.State == api.DiskVolumes || d.State == api.DiskVolumesLeft }) {
 		choice.newVolumes = nil // its first volumes start as copies of their folders
 	}
-	if choice.pack.String() != old.Pack {
-		warnOldNodes(ctx, c, disks)
-	}
 	if !keep {
 		choice.replaces = true
 		choice.note = replacedDiskNote(old.Name, !o.NewDisk, old.Pack != choice.pack.String())
@@ -158,20 +155,13 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 	return choice, nil
 }
 
-func warnOldNodes(ctx context.Context, c *client.Client, s client.DiskSurvey) {
-	for _, n := range s.Outdated {
-		progress.Warn(ctx, client.KindOldNode, "node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd on that node first", c.NodeName(ctx, n))
-	}
-}
-
 // Recreate starts an instance's replicas again with empty disks. The old disks are set aside.
 func Recreate(ctx context.Context, c *client.Client, i api.Instance) error {
 	disks, err := c.SurveyDisks(ctx, i, false, client.BriefSurveyTimeout)
 	if err != nil {
 		return err
 	}
-	warnOldNodes(ctx, c, disks)
-	if disks.HasData() && len(disks.Outdated) == 0 {
+	if disks.HasData() {
 		progress.Note(ctx, client.KindDisk, "%s", replacedDiskNote(i.Name, false, false))
 	}
 	return edit.Spec(ctx, c, i, func(s *crdt.Spec) { s.Phase, s.Recreate = crdt.PhaseRunning, s.Recreate+1 })

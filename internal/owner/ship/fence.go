@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -59,7 +58,7 @@ func (pl *planner) planFence(ctx context.Context) error {
 	if readsFile {
 		noteKeptFence(ctx, pl.name, pl.fence, r.Fence, written, earlier)
 	}
-	return checkFence(ctx, pl.c, pl.name, pl.now, p.Before.Fence, pl.fence, pl.grant != nil)
+	return checkFence(ctx, pl.c, pl.name, p.Before.Fence, pl.fence, pl.grant != nil)
 }
 
 // noteKeptFence tells which edits of a file have had no effect, or less than they say.
@@ -78,28 +77,16 @@ func noteKeptFence(ctx context.Context, name string, f fence.Fence, flags fence.
 	note(flags.Lifetime == nil && f.Expires != 0 && earlier.Lifetime != 0 && (written.Lifetime == 0 || written.Lifetime > earlier.Lifetime), "lifetime", "--lifetime="+lifetime)
 }
 
-// EnforcesFences reports whether a node is new enough.
-func EnforcesFences(n api.Node) bool { return n.Labels[fence.Label] == fence.Kept }
-
-// checkFence refuses a change that the instance's hosts could not enforce, and announces any other. i is zero for a new
-// instance.
-func checkFence(ctx context.Context, c *client.Client, name string, i api.Instance, before, after fence.Fence, isConfidential bool) error {
+// checkFence refuses a change that no host could enforce, and announces any other.
+func checkFence(ctx context.Context, c *client.Client, name string, before, after fence.Fence, isConfidential bool) error {
 	if after == before {
 		return nil
 	} else if isConfidential {
 		return usererr.Errorf(api.ExitUsage, "%s cannot be confidential and have a fence, because only its host could enforce that; nothing was changed", name).
 			Hint("to do without the fence: --egress any --isolated=false --lifetime off")
 	}
-	nodes, err := c.API().Nodes(ctx)
-	if err = cmp.Or(err, c.RequireOwnersKey("change of the fence of "+name)); err != nil {
+	if err := c.RequireOwnersKey("change of the fence of " + name); err != nil {
 		return err
-	}
-	isAnyAble := slices.ContainsFunc(nodes, EnforcesFences)
-	for _, n := range nodes {
-		// An older node would give its replica up, and with it the data.
-		if !after.IsZero() && !EnforcesFences(n) && (!isAnyAble || HasDataOn(i, n.Key)) {
-			return RefuseOlderNode(ctx, c, n.Key, name)
-		}
 	}
 	return noteFence(ctx, c, name, after)
 }
@@ -118,19 +105,6 @@ func noteFence(ctx context.Context, c *client.Client, name string, asked fence.F
 	}
 	progress.Note(ctx, KindFence, "the fence of %s: %s", name, cmp.Or(asked.String(), "no limits"))
 	return nil
-}
-
-// HasDataOn reports whether a node has a replica of an instance, or a copy.
-func HasDataOn(i api.Instance, node stmt.Key) bool {
-	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
-		return r.Node == node || slices.ContainsFunc(r.Copies, func(o api.Copy) bool { return o.Node == node })
-	})
-}
-
-// RefuseOlderNode returns the error for a node that would have to enforce a fence, and cannot.
-func RefuseOlderNode(ctx context.Context, c *client.Client, node stmt.Key, fenced string) error {
-	return usererr.Errorf(api.ExitFailed, "node %s cannot enforce a fence for %s: %w; nothing was changed", c.NodeName(ctx, node), fenced, client.ErrOutdated).
-		Hint("run {form node upgrade}, and then this command again")
 }
 
 // fenceTimeout lets a VM shut down that cannot get its fence while it runs.

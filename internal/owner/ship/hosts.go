@@ -77,10 +77,9 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 	}
 	withCopies := s.HasCopies()
 	for _, k := range appinfo.PresentHosts(now) {
-		n, known := l.Find(k)
+		n, _ := l.Find(k)
 		name := c.NodeName(ctx, k)
 		runs := slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == k })
-		isOlder := known && n.Labels[plan.HostsLabel] != plan.HostsNamed
 		hasWritten := slices.ContainsFunc(now.Replicas, func(r api.Replica) bool { return r.Node == k && appinfo.HasWrittenData(r) })
 		hasData := runs && (plan.KeepsData(s.Labels, s.Env) || withCopies || hasWritten)
 		switch {
@@ -88,9 +87,6 @@ func PlanHostChange(ctx context.Context, c *client.Client, before, s crdt.Spec, 
 			if hasData {
 				progress.Warn(ctx, client.KindHosts, "%s leaves its data on %s; a replica without a copy on a remaining host starts empty\nhint: to bring a backup back: {form restore FILE}", s.Name, name)
 			}
-		case hasData && isOlder:
-			return nil, usererr.Errorf(api.ExitFailed, "the data of %s is on %s, whose formd is too old for named hosts; nothing was changed", s.Name, name).
-				Hint("upgrade formd on that node, or: {form backups create %s}, then {form restore FILE --name NEW --on NODE}", s.Name)
 		case l.Allows(n):
 		case hasData && !withCopies:
 			return nil, usererr.Errorf(api.ExitFailed, "the data of %s exists only on %s, which would no longer be a host; nothing was changed", s.Name, name).

@@ -32,7 +32,7 @@ func (h *Inheritance) findUnrecordedFence(ctx context.Context) error {
 		}
 		return nil
 	})
-	if err != nil && client.ExitCode(err) != api.ExitNotFound { // the first version keeps no history
+	if err != nil {
 		return fmt.Errorf("look up the fence of the deleted %s: %w", h.name, err)
 	}
 	if !last.Fence.IsZero() && last.Fence.IsValid() && !slices.ContainsFunc(records, func(r crdt.Record) bool { return r.Spec.ID == last.Instance }) {
@@ -63,7 +63,7 @@ func FindMissed(ctx context.Context, c *client.Client, sources ...Source) (misse
 	return missed, ctx.Err()
 }
 
-// listLiveHosts returns the nodes that have run an instance and know fences, the latest first.
+// listLiveHosts returns the nodes that have run an instance, the latest first.
 func listLiveHosts(ctx context.Context, c *client.Client, instance string) (hosts []stmt.Key, _ error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
@@ -71,15 +71,12 @@ func listLiveHosts(ctx context.Context, c *client.Client, instance string) (host
 	}
 	err = c.API().History(ctx, api.HistoryOptions{Instance: instance, Placement: true}, func(e history.PastEvent) error {
 		for _, k := range slices.Concat(e.Before, e.After) {
-			if !slices.Contains(hosts, k) && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == k && n.Live == "alive" && EnforcesFences(n) }) {
+			if !slices.Contains(hosts, k) && slices.ContainsFunc(nodes, func(n api.Node) bool { return n.Key == k && n.Live == "alive" }) {
 				hosts = slices.Insert(hosts, 0, k)
 			}
 		}
 		return nil
 	})
-	if client.ExitCode(err) == api.ExitNotFound { // the first version keeps no history
-		err = nil
-	}
 	return hosts, err
 }
 

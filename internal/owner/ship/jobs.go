@@ -6,13 +6,9 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/variables"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/appinfo"
 	"github.com/formthefog/formation/internal/protocol/jobspec"
 	"github.com/formthefog/formation/internal/text/phrase"
 	"github.com/formthefog/formation/internal/text/progress"
@@ -48,11 +44,6 @@ func CheckJobs(ctx context.Context, c *client.Client, before, after crdt.Spec, n
 	if err := refuseReplacedJobs(before, after); err != nil {
 		return err
 	}
-	if len(after.Jobs) > 0 {
-		if err := requireJobNodes(ctx, c, after.Name, now); err != nil {
-			return err
-		}
-	}
 	for _, line := range jobspec.Describe(before.Jobs, after.Jobs) {
 		if !after.JobsPaused {
 			progress.Note(ctx, KindJobs, "%s %s", after.Name, line)
@@ -75,35 +66,4 @@ func refuseReplacedJobs(before, after crdt.Spec) error {
 		}
 	}
 	return nil
-}
-
-// requireJobNodes refuses jobs while an older node has a replica or a copy, which would have to leave it.
-func requireJobNodes(ctx context.Context, c *client.Client, name string, now api.Instance) error {
-	nodes, err := c.API().Nodes(ctx)
-	if err != nil {
-		return err
-	}
-	var hosts []stmt.Key
-	for _, r := range now.Replicas {
-		hosts = append(hosts, r.Node)
-		for _, standby := range r.Copies {
-			hosts = append(hosts, standby.Node)
-		}
-	}
-	var older []string
-	canRun := false
-	for _, n := range nodes {
-		switch {
-		case n.Live == "dead":
-		case n.Supports(plan.FeatureJobs):
-			canRun = true
-		case len(hosts) == 0 || slices.Contains(hosts, n.Key):
-			older = append(older, c.NodeName(ctx, n.Key))
-		}
-	}
-	if len(older) == 0 || canRun && len(hosts) == 0 {
-		return nil
-	}
-	return codes.Unsupported.Wrap(usererr.Errorf(api.ExitFailed, "%s was not changed: nodes with an older formd (%s) cannot run its scheduled jobs", name, appinfo.ListPaths(older)).
-		Hint("upgrade formd on those nodes first"))
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/client/clienttest"
@@ -95,14 +94,10 @@ func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
 	}
 }
 
-func TestJobsThatNoNodeWouldRunAreRefused(t *testing.T) {
+func TestAConfidentialInstanceHasNoJobs(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
 	c := n.Dial()
-	must(t, n.State.SetNode(t.Context(), crdt.Node{}))
-	if _, err := ship.NewPlan(t.Context(), c, ship.Request{Pack: withJob(t, c, clienttest.PutPack(t, c, "a"), "@daily")}); client.Code(err) != codes.Unsupported {
-		t.Errorf("on an older node: %v", err)
-	}
 	confidential := crdt.Spec{Grant: &crdt.Grant{}, Jobs: map[string]crdt.Job{"a": {Cron: "@daily"}}}
 	if err := ship.CheckJobs(t.Context(), c, crdt.Spec{}, confidential, n.AddInstance("db")); !errors.Is(err, storerun.ErrConfidentialJobs) {
 		t.Errorf("for a confidential instance: %v", err)

@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/owner/ship"
 	"github.com/formthefog/formation/internal/owner/ship/shiptest"
 	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
 )
 
 func TestShipKeepsOnlyAKernelThatTheOwnerHasChosen(t *testing.T) {
@@ -56,7 +57,7 @@ func TestShipKeepsOnlyAKernelThatTheOwnerHasChosen(t *testing.T) {
 func TestAnInstanceKeepsItsArchitectureOnceItMayHaveData(t *testing.T) {
 	t.Parallel()
 	ctx, c := t.Context(), clienttest.NewNode(t).Dial()
-	first := ship.Request{Pack: clienttest.PutPack(t, c, "files")}
+	first := ship.Request{Pack: clienttest.PutPack(t, c, "files"), Settings: ship.Settings{Replicate: storerun.Replication{Mode: "off"}}}
 	shipped, err := ship.Apply(ctx, c, shiptest.Plan(t, c, first))
 	must(t, err)
 	var other ship.Request

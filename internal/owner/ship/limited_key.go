@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
@@ -175,9 +174,5 @@ func askSalts(ctx context.Context, c *client.Client, node stmt.Key, instance str
 	if err != nil {
 		return nil, err
 	}
-	salts, err := peer.SecretSalts(ctx, instance)
-	if err != nil && client.Code(err) == codes.NoEndpoint {
-		return nil, errors.New("its formd is too old for that")
-	}
-	return salts, err
+	return peer.SecretSalts(ctx, instance)
 }

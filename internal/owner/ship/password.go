@@ -9,6 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/edit"
+	"github.com/formthefog/formation/internal/owner/hosting"
 	"github.com/formthefog/formation/internal/owner/secrets"
 	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/protocol/sitepass"
@@ -55,7 +56,7 @@ func planSitePassword(ctx context.Context, c *client.Client, p *Plan, au *crdt.A
 	if err != nil {
 		return false, err
 	}
-	return true, secrets.RequirePasswordHosts(ctx, c, now)
+	return true, hosting.RequireHostsAboveFloor(ctx, c, now)
 }
 
 // warnProtectedPorts names a further public port that a ship puts behind the password. It may not speak HTTP.

@@ -115,14 +115,9 @@ func (pl *planner) chooseSSHKeys(ctx context.Context) error {
 
 // readInstance finds the release that serves.
 func (pl *planner) readInstance(ctx context.Context) (err error) {
-	p, r := pl.plan, pl.request
+	p := pl.plan
 	if !p.IsNew() {
 		if pl.now, err = pl.c.API().Instance(ctx, p.Before.ID); err != nil {
-			return err
-		}
-	}
-	if r.Draft.Root == nil && r.Draft.ID.Defined() { // the owner names a pack, which may be an earlier one
-		if err := CheckUploadsStay(ctx, pl.c, pl.now, r.Draft.ID.String()); err != nil {
 			return err
 		}
 	}
@@ -193,7 +188,6 @@ func (pl *planner) planPrivateData(ctx context.Context) (err error) {
 		return err
 	}
 	warnNoPrivateFiles(ctx, pl.name, p)
-	warnIgnoredSettings(ctx, pl.c, pl.name, p)
 	return nil
 }
 
@@ -251,7 +245,7 @@ func (pl *planner) reviewPlan(ctx context.Context) error {
 	if err := edit.CheckDiskQuota(ctx, pl.c, pl.inUse, p.withKeptSize()); err != nil {
 		return err
 	}
-	if err := checkSleep(ctx, pl.c, p.Before, p.After); err != nil {
+	if err := checkSleep(p.After); err != nil {
 		return err
 	}
 	noteShip(ctx, pl.c, p)

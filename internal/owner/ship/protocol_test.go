@@ -13,7 +13,7 @@ import (
 func TestPlanRefusesANewReleaseBesideAnOlderNode(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	r.IsPrivate.Store(true)
-	r.Join("berlin", clienttest.Key(7), false).Downgrade()
+	r.Join("berlin", clienttest.Key(7)).Downgrade()
 	if p := shiptest.Plan(t, r.Client, ship.Request{Name: "web", Pack: clienttest.PutPack(t, r.Client, "one")}); p.ChangesSpec() {
 		t.Errorf("an unchanged ship turns\n%+v into\n%+v", p.Before, p.After)
 	}

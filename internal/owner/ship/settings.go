@@ -221,7 +221,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	if err != nil {
 		return err
 	}
-	if err := checkSleep(ctx, c, before, after); err != nil {
+	if err := checkSleep(after); err != nil {
 		return err
 	}
 	if !w.SeparateData {
@@ -231,7 +231,7 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	}
 	now, hasFence := time.Now().Unix(), w.Fence != fence.Change{}
 	after.SetFence(w.Fence.Apply(before.Fence, now))
-	if err := checkFence(ctx, c, i.Name, i, before.Fence, after.Fence, before.IsConfidential()); err != nil {
+	if err := checkFence(ctx, c, i.Name, before.Fence, after.Fence, before.IsConfidential()); err != nil {
 		return err
 	}
 	if hasFence && after.Fence == before.Fence { // the root's fence may leave the flags without effect
@@ -257,7 +257,8 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		}
 	}
 	if w.Replicate.Mode != "" {
-		if w.Replicate, err = checkCopies(ctx, c, after, i, withCountOf(w.Replicate, copiesOf(before)), true); err != nil {
+		w.Replicate = withCountOf(w.Replicate, copiesOf(before))
+		if err := warnAboutCopies(ctx, c, after, i, w.Replicate); err != nil {
 			return err
 		}
 		setCopies(&after, w.Replicate)

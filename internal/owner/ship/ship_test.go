@@ -32,7 +32,7 @@ import (
 func TestPlanSaysWhatApplyDoes(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	n.Join("a", clienttest.NodeKey, false)
+	n.Join("a", clienttest.NodeKey)
 	c := n.Dial()
 	first, second := clienttest.PutPack(t, c, "one"), clienttest.PutPack(t, c, "two")
 	for _, step := range []struct {

@@ -2,13 +2,9 @@ package ship
 
 import (
 	"context"
-	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/internal/text/usererr"
 )
 
@@ -34,17 +30,11 @@ func (pl *planner) planSleep(ctx context.Context) error {
 	return nil
 }
 
-// checkSleep refuses a sleep that no node could give, and names the older nodes, on which a replica stays awake.
-func checkSleep(ctx context.Context, c *client.Client, before, after crdt.Spec) error {
+// checkSleep refuses a sleep that no node could give.
+func checkSleep(after crdt.Spec) error {
 	if after.Sleep != 0 && !after.CanSleep() {
 		return usererr.Errorf(api.ExitUsage, "%s cannot sleep, because it is confidential or has PARTITION fence; nothing was changed", after.Name).
 			Hint("to keep it awake, delete the setting from its file, or add --sleep off")
-	} else if after.Sleep == 0 || before.Sleep != 0 {
-		return nil
 	}
-	nodes, err := c.API().Nodes(ctx)
-	if at := slices.IndexFunc(nodes, func(n api.Node) bool { return !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureSleep) }); at >= 0 {
-		progress.Note(ctx, KindIgnored, "%s stays awake on older nodes, such as %s\nhint: {form node upgrade}", after.Name, c.NodeName(ctx, nodes[at].Key))
-	}
-	return err
+	return nil
 }

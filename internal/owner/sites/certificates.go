@@ -30,7 +30,7 @@ type certificates struct {
 	key     ed25519.PrivateKey
 	owner   stmt.Key
 	network stmt.NetworkID
-	view    *crdt.View // nil on an older node
+	view    *crdt.View
 	byHost  map[string]crdt.Sealed
 }
 
@@ -39,9 +39,6 @@ func loadCertificates(ctx context.Context, c *client.Client) (cs certificates, e
 		return cs, err
 	}
 	cs.c, cs.owner = c, stmt.KeyOf(cs.key) // a limited key has none
-	if has, err := c.API().Supports(ctx, plan.FeatureSealed); err != nil || !has {
-		return cs, err
-	}
 	if cs.network, err = c.Network(ctx); err != nil {
 		return cs, err
 	}
@@ -70,7 +67,7 @@ func (cs certificates) listIngresses(ctx context.Context) (all, own []stmt.Key, 
 	trustsAll := !self.Network.Public && !self.Network.Open && !slices.ContainsFunc(au.Instances(), func(s crdt.Spec) bool { return len(s.Operators) > 0 })
 	nodes, err := c.API().Nodes(ctx)
 	for _, n := range nodes {
-		if _, isIngress := n.Labels[nodelabel.Ingress]; !isIngress || !n.Supports(plan.FeatureSealed) {
+		if _, isIngress := n.Labels[nodelabel.Ingress]; !isIngress {
 			continue
 		}
 		isConfirmed := slices.ContainsFunc(au.Devices(), func(d crdt.Device) bool { return d.Node && d.Key == n.Key })
@@ -89,7 +86,7 @@ func (cs certificates) chooseReaders(ctx context.Context, host string, named []s
 		return nil, err
 	}
 	if k, found := lists.Find(named, func(k stmt.Key) bool { return !slices.Contains(all, k) }); found {
-		return nil, usererr.Errorf(api.ExitUsage, "%s is no ingress, or has an older formd; nothing was changed", cs.c.NodeName(ctx, k)).Hint("to list the nodes: {form node ls}")
+		return nil, usererr.Errorf(api.ExitUsage, "%s is no ingress; nothing was changed", cs.c.NodeName(ctx, k)).Hint("to list the nodes: {form node ls}")
 	}
 	if len(named) > crdt.MaxSealedNodes {
 		return nil, usererr.Errorf(api.ExitUsage, "at most %d nodes can have a key; nothing was changed", crdt.MaxSealedNodes).Hint("name fewer with --ingress")
@@ -118,8 +115,6 @@ func (cs certificates) signNew(ctx context.Context, i api.Instance, r Addition) 
 		return nil, err
 	} else if i.Confidential {
 		return nil, usererr.Errorf(api.ExitUsage, "%s is confidential, so the key of its site never leaves its guest", i.Name).Hint("omit --cert and --key")
-	} else if cs.view == nil {
-		return nil, usererr.Errorf(api.ExitFailed, "cannot keep a certificate here: %w", client.ErrOutdated).Hint("upgrade its formd, or connect to another node with --peer")
 	}
 	readers, err := cs.chooseReaders(ctx, r.Host, r.Ingresses)
 	if err != nil {

@@ -50,8 +50,6 @@ type Ingress struct {
 type Survey struct {
 	Instance  api.Instance
 	Ingresses []Ingress // the owner's own come first
-	// OlderHosts run a replica, and open only the ports that its pack marks as public.
-	OlderHosts []string
 
 	isAmongStrangers bool
 }
@@ -78,9 +76,6 @@ func Ask(ctx context.Context, c *client.Client, i api.Instance) (Survey, error) 
 	}
 	var own, others []api.Node
 	for _, n := range nodes {
-		if !n.Supports(plan.FeatureDomains) && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Node == n.Key }) {
-			s.OlderHosts = append(s.OlderHosts, c.NodeName(ctx, n.Key))
-		}
 		switch _, isIngress := n.Labels[nodelabel.Ingress]; {
 		case !isIngress || n.Live == "dead" || !plan.ServesSite(n.Labels, spec):
 		case slices.Contains(n.Operators, i.Owner) || plan.IsOperatorIn(n.Labels, i.Owner):
@@ -95,21 +90,12 @@ func Ask(ctx context.Context, c *client.Client, i api.Instance) (Survey, error) 
 	for at := range s.Ingresses {
 		g := &s.Ingresses[at]
 		g.isOwn = at < len(own)
-		if g.Node, g.Name = nodes[at].Key, c.NodeName(ctx, nodes[at].Key); !nodes[at].Supports(plan.FeatureDomains) {
-			g.Err = errOlder
-			continue
-		}
-		sealed := sealed
-		if !nodes[at].Supports(plan.FeatureSealed) {
-			sealed = 0
-		}
+		g.Node, g.Name = nodes[at].Key, c.NodeName(ctx, nodes[at].Key)
 		asking.Go(func() { g.Sites, g.Err = askIngress(ctx, c, g.Node, i, sealed) })
 	}
 	asking.Wait()
 	return s, nil
 }
-
-var errOlder = errors.New("it runs an older formd, which ignores own domains; upgrade it")
 
 func askIngress(ctx context.Context, c *client.Client, node stmt.Key, i api.Instance, sealed uint64) (api.Sites, error) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
@@ -192,8 +178,7 @@ func (s Survey) Findings(r domain.Rule) []Finding {
 }
 
 func (s Survey) findProblem(f Finding, r domain.Rule) string {
-	spec := &crdt.Spec{Expose: s.Instance.Spec.Expose}
-	switch port := policy.DomainPort(spec, r); {
+	switch {
 	case f.State != api.SiteServed:
 		return cmp.Or(f.Reason, f.State)
 	case f.URL == "":
@@ -201,8 +186,6 @@ func (s Survey) findProblem(f Finding, r domain.Rule) string {
 	// A certificate that the ingress has ordered shows that visitors arrive, for example through a CDN.
 	case f.DNSProblem != "" && (f.Certificate != api.CertificateValid || !s.Instance.OwnCertificates[r.Host].Expires.IsZero()):
 		return f.DNSProblem
-	case port != 0 && len(s.OlderHosts) > 0 && !policy.IsPublic(spec, "tcp", port):
-		return fmt.Sprintf("%s runs an older formd, which opens only public ports; upgrade it, or ship with --public %d", strings.Join(s.OlderHosts, ", "), port)
 	case f.PortProblem != "":
 		return f.PortProblem
 	case f.Certificate == api.CertificateFailed:
@@ -276,7 +259,7 @@ func (s Survey) Advise(ctx context.Context, r domain.Rule) {
 			text.WriteString("\nif a proxy such as Cloudflare's stands in front, keep the records, and list the proxy in that node's ingress-trusted-proxy")
 		}
 		for _, g := range s.Ingresses {
-			if g.Err != nil && !errors.Is(g.Err, errOlder) && !f.LeadsHere {
+			if g.Err != nil && !f.LeadsHere {
 				fmt.Fprintf(&text, "\nif the name already leads to the ingress %s, which gave no answer, keep its address", g.Name)
 			}
 		}

@@ -32,7 +32,7 @@ func TestOnlyAnAppWithDataHearsOfItsCopies(t *testing.T) {
 			t.Parallel()
 			n := clienttest.NewNode(t)
 			n.StatusWord.Store(api.StatusSuccess)
-			holder, c := n.Join("a", clienttest.NodeKey, false), n.Dial()
+			holder, c := n.Join("a", clienttest.NodeKey), n.Dial()
 			id := shiptest.Apply(t, c, ship.Request{Pack: clienttest.PutPack(t, c, "files")})
 			read := func() []string {
 				return lists.Map(status.Remarks(n.Instance(c, id), stmt.Key.Short), func(r status.Remark) string { return r.Message().String() })
@@ -44,7 +44,7 @@ func TestOnlyAnAppWithDataHearsOfItsCopies(t *testing.T) {
 			own := part
 			own.Holds, own.Generation = true, clienttest.FirstEpoch
 			for at, state := range tt.standbys {
-				standby, roles := n.Join(fmt.Sprint("b", at), clienttest.Key(byte(10+at)), false), crdt.WantedStandby
+				standby, roles := n.Join(fmt.Sprint("b", at), clienttest.Key(byte(10+at))), crdt.WantedStandby
 				if state == crdt.CopyInStep {
 					roles |= crdt.ListedStandby | crdt.ListedVoter
 					standby.Publish(id, crdt.Claim{CopyOnly: true, Copy: &part})

@@ -74,8 +74,8 @@ func (a *admission) Gone(peer.ID) {}
 
 // introduceOwner proves to the local daemon, over its socket, that this user has the owner's key.
 // The daemon then treats the owner as its operator and admits it if it can, so that the following
-// libp2p connection is accepted. Older daemons reject the statement, as does one that cannot admit
-// the owner. That is not an error here: the daemon decides when the owner connects.
+// libp2p connection is accepted. A daemon that cannot admit the owner
+// rejects the statement. That is not an error here: the daemon decides when the owner connects.
 func (c *Conn) introduceOwner(ctx context.Context, id stmt.NetworkID, node stmt.Key) error {
 	key, err := c.key()
 	if err != nil {

@@ -173,8 +173,6 @@ func placeBuilder(ctx context.Context, c *client.Client, au *crdt.Author, nodes 
 		why := hosting.WhyIneligible(crdt.Spec{Owner: owner, DiskBytes: builderDisk, Labels: archLabels(arch)}, hosting.ForCaller(c, n))
 		switch {
 		case why != "":
-		case !slices.Contains(n.Features, plan.FeatureBuilds) && !slices.Contains(plan.FeaturesOf(n.Labels), plan.FeatureBuilds):
-			why = "its formd is too old to build"
 		case p.idle == nil && count >= maxBuilders:
 			why = fmt.Sprintf("it runs %d of your builds already", count)
 		default:

@@ -19,9 +19,9 @@ import (
 func TestOnlyNodesThatTheOwnerTrustsBuild(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	n.Join("home", clienttest.NodeKey, false)
-	paris := n.Join("paris", clienttest.Key(10), false)
-	n.Join("rome", clienttest.Key(11), false)
+	n.Join("home", clienttest.NodeKey)
+	paris := n.Join("paris", clienttest.Key(10))
+	n.Join("rome", clienttest.Key(11))
 	c := n.Dial()
 	expect := func(site packer.Site, instance crdt.Spec, want string) {
 		t.Helper()
@@ -58,12 +58,11 @@ func TestABuilderNeedsANodeThatCanRunIt(t *testing.T) {
 	c := clienttest.NewNode(t).Dial()
 	au, err := c.LoadAuthorFor(t.Context())
 	must(t, err)
-	good := api.Node{Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 16, Memory: 64 << 30, Disk: 1 << 40, Features: []string{plan.FeatureBuilds}}
+	good := api.Node{Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 16, Memory: 64 << 30, Disk: 1 << 40}
 	for want, change := range map[string]func(*api.Node){
-		"too old to build": func(n *api.Node) { n.Features = nil },
-		"of memory free":   func(n *api.Node) { n.FreeMemory = new(uint64(256 << 20)) },
-		"of disk free":     func(n *api.Node) { n.FreeDisk = new(uint64(3 << 30)) },
-		"arm64":            func(n *api.Node) { n.Labels = map[string]string{place.ArchLabel: "arm64"} },
+		"of memory free": func(n *api.Node) { n.FreeMemory = new(uint64(256 << 20)) },
+		"of disk free":   func(n *api.Node) { n.FreeDisk = new(uint64(3 << 30)) },
+		"arm64":          func(n *api.Node) { n.Labels = map[string]string{place.ArchLabel: "arm64"} },
 	} {
 		bad := good
 		change(&bad)
@@ -90,7 +89,7 @@ func TestTheLocalNodeBuildsForItsFirstUser(t *testing.T) {
 	au, err := c.LoadAuthorFor(t.Context())
 	must(t, err)
 	n := api.Node{
-		Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 4, Memory: 8 << 30, Disk: 1 << 40, Features: []string{plan.FeatureBuilds},
+		Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 4, Memory: 8 << 30, Disk: 1 << 40,
 		Labels: map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(false, nil)},
 	}
 	for _, n.Self = range []bool{true, false} {

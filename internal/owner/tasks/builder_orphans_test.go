@@ -16,7 +16,7 @@ func TestARetryGetsTheCacheOfAKilledBuild(t *testing.T) {
 	t.Parallel()
 	c := clienttest.NewNode(t).Dial()
 	ctx, _ := clienttest.Listen(t)
-	node := api.Node{Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 4, Memory: 8 << 30, Disk: 1 << 40, Features: []string{plan.FeatureBuilds}}
+	node := api.Node{Key: stmt.KeyOf(clienttest.Key(10)), CPUs: 4, Memory: 8 << 30, Disk: 1 << 40}
 	start := func(name string) {
 		au, err := c.LoadAuthorFor(ctx)
 		must(t, err)

@@ -24,8 +24,8 @@ func TestTaskOfAnUndoneInstanceRunsTheReleaseThatServes(t *testing.T) {
 func TestATaskHasNoCopies(t *testing.T) {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	n.Join("a", clienttest.NodeKey, false)
-	n.Join("b", clienttest.Key(10), false)
+	n.Join("a", clienttest.NodeKey)
+	n.Join("b", clienttest.Key(10))
 	c := n.Dial()
 	shiptest.Apply(t, c, ship.Request{Pack: clienttest.PutDatabase(t, c, "db", "sync copies=2")})
 	task := makeTaskSpec(n.Instances()[0], guestwire.Task{ID: "abcdefgh"}, taskRequest{})

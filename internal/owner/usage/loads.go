@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/usage/report"
@@ -86,7 +85,7 @@ func History(ctx context.Context, c *client.Client, scope Scope, length, step ti
 	}
 	var sources []source
 	for i, n := range s.nodes {
-		if s.isHost || used[n.Key] || n.Live != "dead" && n.Supports(plan.FeatureUsage) {
+		if s.isHost || used[n.Key] || n.Live != "dead" {
 			sources = append(sources, s.sources[i])
 		}
 	}

@@ -18,7 +18,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/owner/client"
 	"github.com/formthefog/formation/internal/owner/usage/report"
@@ -122,7 +121,7 @@ func (s *survey) listNodes(ctx context.Context, c *client.Client) error {
 		s.nodes = append(s.nodes, self.Node)
 	}
 	for _, n := range s.nodes {
-		from := source{key: n.Key, connect: func(ctx context.Context) (*api.Client, error) { return c.APIOf(ctx, n.Key) }}
+		from := source{key: n.Key, connect: func(ctx context.Context) (*api.Client, error) { return c.APIAboveFloor(ctx, n.Key) }}
 		if from.isEntry = n.Key == self.Node.Key; from.isEntry {
 			from.connect = func(context.Context) (*api.Client, error) { return c.API(), nil }
 		}
@@ -155,19 +154,10 @@ func openKeyFor(c *client.Client, sources []source) (err error) {
 	return err
 }
 
-// open connects to the node, and checks that it measures usage.
 func (s source) open(ctx context.Context) (*api.Client, error) {
 	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
 	defer cancel()
-	node, err := s.connect(ctx)
-	if err != nil {
-		return nil, err
-	}
-	has, err := node.Supports(ctx, plan.FeatureUsage)
-	if err == nil && !has {
-		err = client.ErrOutdated
-	}
-	return node, err
+	return s.connect(ctx)
 }
 
 // askAll calls ask for each node, within limit. It returns the answers, and a problem for each node that gave
@@ -204,7 +194,7 @@ func (s source) problem(err error) report.Problem {
 	p := report.Problem{Code: report.Unreachable, Node: s.key, NodeName: s.name, Text: "it does not answer"}
 	switch text, hints, exit := client.Explain(err); {
 	case errors.Is(err, client.ErrOutdated):
-		p.Code, p.Text = report.Outdated, "it runs an older version of formd, which measures no usage"
+		p.Code, p.Text = report.Outdated, "its formd is too old for this form"
 	case exit != api.ExitUnreachable && exit != api.ExitTimeout:
 		p.Code, p.Text = report.Failed, report.Printable(fmt.Sprintf("%.300s", strings.Join(append([]string{text}, advice.RenderAll(hints, nil)...), "; ")))
 	}

@@ -44,15 +44,14 @@ func hour(n int) time.Time { return start.Add(time.Duration(n) * time.Hour) }
 // node signs whatever history the test gives it, and serves it in pages of two receipts.
 type node struct {
 	source
-	cpu      []uint64 // seconds in each closed hour
-	features []string
-	server   *httptest.Server
+	cpu    []uint64 // seconds in each closed hour
+	server *httptest.Server
 }
 
 func newNode(t *testing.T, number byte, cpu ...uint64) *node {
-	n := &node{source: source{key: stmt.KeyOf(testKey(number)), name: fmt.Sprint("node", number)}, cpu: cpu, features: []string{"usage"}}
+	n := &node{source: source{key: stmt.KeyOf(testKey(number)), name: fmt.Sprint("node", number)}, cpu: cpu}
 	n.server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var answer any = api.Self{Node: api.Node{Features: n.features}}
+		var answer any = api.Self{}
 		if r.URL.Path != "/v1/node" {
 			raws, first := n.sign(t, testKey(number)), 1
 			if r.URL.Query().Get("since") == "" {
@@ -120,8 +119,10 @@ func TestASumThatLacksANodeSaysSo(t *testing.T) {
 	if r := k.want("16 0", start, a, b, unused); len(r.Chains) != 2 {
 		t.Errorf("the report has %d chains", len(r.Chains))
 	}
-	b.features = []string{}
+	connect := b.connect
+	b.connect = func(context.Context) (*api.Client, error) { return nil, client.ErrOutdated }
 	k.want("6 4 outdated", start, a, b, unused)
+	b.connect = connect
 	b.server.Close()
 	k.want("6 4 unreachable", start, a, b, unused)
 	k.want("6 4 gone", start, a)

@@ -82,7 +82,7 @@ type BackupStatus struct {
 	SameDiskAccepted bool `json:"same_disk_accepted,omitempty"`
 	// Schedule identifies the schedule that the node follows: the SHA-256 sum of the secret's value.
 	Schedule string `json:"schedule"`
-	// Follows is that schedule. The spec may show another after a merge, or a delegate's change. Older nodes omit it.
+	// Follows is that schedule. The spec may show another after a merge, or a delegate's change.
 	Follows BackupSchedule `json:"follows,omitzero"`
 }
 
@@ -118,8 +118,7 @@ func (s *server) requestBackup(r *http.Request, spec crdt.Spec, req BackupReques
 
 func backupsPath(id string) string { return instancePath(id) + "/backups" }
 
-// BackupStatuses returns the state of the backups of an instance's replicas on the answering node. Like the
-// other requests about backups, it needs plan.FeatureBackups.
+// BackupStatuses returns the state of the backups of an instance's replicas on the answering node.
 func (c *Client) BackupStatuses(ctx context.Context, id string) ([]BackupStatus, error) {
 	return get[[]BackupStatus](ctx, c, backupsPath(id))
 }

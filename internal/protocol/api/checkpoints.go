@@ -20,7 +20,7 @@ const (
 	// CheckpointInherit gives the replica, at its next start, the LeftVolumes whose ID is Name.
 	CheckpointInherit = "inherit"
 	// CheckpointBind makes the checkpoint the data of a restore that the spec may then name. A standby answers
-	// once it has its holder's binding. It needs plan.FeatureOrders.
+	// once it has its holder's binding.
 	CheckpointBind = "bind"
 )
 
@@ -31,7 +31,6 @@ type CheckpointRequest struct {
 	Name string `json:"name"`
 	Why  string `json:"why,omitempty"` // a note for people, with CheckpointTake
 
-	// These two need plan.FeatureDiskCopies.
 	WithDisk bool       `json:"with_disk,omitempty"` // CheckpointTake includes the replica's disk
 	Disk     DiskTarget `json:"disk,omitzero"`       // CheckpointReturn and CheckpointBind restore that disk too
 
@@ -76,7 +75,7 @@ type LeftVolumes struct {
 	DiskBytes uint64 `json:"disk_bytes,omitempty"`
 	// Stopping means that its VM has not left yet. Only then is it known whether the node keeps the disk.
 	Stopping bool `json:"stopping,omitempty"`
-	// Secrets names the secrets that the instance had. Older nodes do not record them.
+	// Secrets names the secrets that the instance had. Version acb620b3 did not record them.
 	Secrets []string `json:"secrets,omitempty"`
 	// Standby is true for a standby's copy, which may lack the last writes.
 	Standby bool `json:"standby,omitempty"`
@@ -139,14 +138,13 @@ func (s *server) handleEraseVolumes(r *http.Request) (any, error) {
 	return nil, Problemf(ExitNotFound, "this node has no volumes %.200q of a deleted instance of yours", id)
 }
 
-// DeletedVolumes is LeftVolumes, with the volumes of VMs that are still shutting down. An older node
-// omits those.
+// DeletedVolumes is LeftVolumes, with the volumes of VMs that are still shutting down.
 func (c *Client) DeletedVolumes(ctx context.Context) ([]LeftVolumes, error) {
 	return get[[]LeftVolumes](ctx, c, "/v1/volumes?stopping=true")
 }
 
 // EraseVolumes deletes volumes that DeletedVolumes lists, with their checkpoints. It needs
-// plan.FeatureErase and the owner's own key.
+// the owner's own key.
 func (c *Client) EraseVolumes(ctx context.Context, id string) error {
 	_, err := send[LeftVolumes](ctx, c, http.MethodPost, "/v1/volumes/"+url.PathEscape(id)+"/erase", struct{}{})
 	return err

@@ -74,7 +74,7 @@ func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
 	return get[[]Node](ctx, c, "/v1/nodes")
 }
 
-// EntryNodes lists a few nodes through which an owner can reach the swarm. An older node lists all.
+// EntryNodes lists a few nodes through which an owner can reach the swarm.
 func (c *Client) EntryNodes(ctx context.Context, owner stmt.Key) ([]Node, error) {
 	return get[[]Node](ctx, c, "/v1/nodes?entries="+owner.String())
 }
@@ -146,13 +146,12 @@ func (c *Client) Events(ctx context.Context, instance string, event func(Event) 
 }
 
 // StatusEvents calls event at once, and again whenever an instance's status, its replicas or the
-// holders of its pack change. An empty instance selects all instances, without holders. The node
-// must have plan.FeatureStatusEvents.
+// holders of its pack change. An empty instance selects all instances, without holders.
 func (c *Client) StatusEvents(ctx context.Context, instance string, event func(Event) error) error {
 	return stream(ctx, c, http.MethodGet, "/v1/events/status?instance="+url.QueryEscape(instance), nil, event)
 }
 
-// SwarmEvents is StatusEvents for all instances and all nodes. A node without plan.FeatureOverview leaves out the nodes.
+// SwarmEvents is StatusEvents for all instances and all nodes.
 func (c *Client) SwarmEvents(ctx context.Context, event func(Event) error) error {
 	return stream(ctx, c, http.MethodGet, "/v1/events/status?nodes=true", nil, event)
 }

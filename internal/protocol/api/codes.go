@@ -2,7 +2,6 @@ package api
 
 import (
 	"cmp"
-	"context"
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
@@ -18,16 +17,7 @@ func (i Instance) HasCode(c codes.Code) bool {
 // Protocol returns the node's protocol number; see plan.Protocol. A brief list of nodes lacks the labels for it.
 func (n Node) Protocol() int { return plan.ProtocolOf(n.Labels, n.Features) }
 
-// Supports reports whether the node has a feature, such as plan.FeatureDisks.
-func (n Node) Supports(feature string) bool { return slices.Contains(n.Features, feature) }
-
-// Supports asks the answering node whether it has a feature.
-func (c *Client) Supports(ctx context.Context, feature string) (bool, error) {
-	self, err := c.Node(ctx)
-	return self.Node.Supports(feature), err
-}
-
-// fillCodes adds the codes and features that an older node leaves out of an answer. Client calls it
+// fillCodes adds the codes that an older node leaves out of an answer. Client calls it
 // on everything that it decodes, so its callers never read a text.
 func fillCodes(answer any) {
 	switch a := answer.(type) {
@@ -53,15 +43,7 @@ func fillCodes(answer any) {
 		if a.Code = a.Code.Or(a.Detail); a.Code == "" || a.Code == codes.Other {
 			a.Code = CodeOfExit(a.Exit)
 		}
-	case *Node:
-		if a.Features == nil {
-			a.Features = plan.FeaturesOf(a.Labels)
-		}
-	case *Self:
-		fillCodes(&a.Node)
 	case *[]Instance:
-		fillEach(*a)
-	case *[]Node:
 		fillEach(*a)
 	}
 }

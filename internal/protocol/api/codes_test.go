@@ -13,7 +13,6 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // clientOfAnswer returns a client of a server that always gives the same answer.
@@ -49,12 +48,6 @@ func TestClientFillsWhatAnOlderNodeLeavesOut(t *testing.T) {
 	} {
 		if _, err := clientOfAnswer(t, 404, body).Health(t.Context()); codes.Of(err) != want {
 			t.Errorf("%s has the code %q, want %q", body, codes.Of(err), want)
-		}
-	}
-	older := clientOfAnswer(t, 200, `{"node": {"labels": {"formd.volumes": "`+plan.VolumesKept+`"}}}`)
-	for feature, want := range map[string]bool{plan.FeatureCheckpoints: true, plan.FeatureCodes: false} {
-		if has, err := older.Supports(t.Context(), feature); err != nil || has != want {
-			t.Errorf("Supports(%s) = %v, %v", feature, has, err)
 		}
 	}
 }

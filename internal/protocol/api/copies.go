@@ -64,8 +64,7 @@ type Move struct {
 	Restarted string `json:"restarted,omitempty"`
 }
 
-// HasCopies reports whether the owner has asked for copies. It reads the label, which older nodes
-// show too.
+// HasCopies reports whether the owner has asked for copies.
 func (i Instance) HasCopies() bool { return i.Spec.Labels[plan.CopiesLabel] == plan.CopiesKept }
 
 // ProtectionOf returns the Protection of a slot, if it has one.

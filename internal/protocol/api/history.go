@@ -21,7 +21,7 @@ type HistoryOptions struct {
 	Since    time.Time // only events at or after this time
 	Last     int       // only this many of the latest events; 0 means all
 	Follow   bool      // keep sending new events
-	// Placement selects the events about where replicas ran, in place of all others. It needs plan.FeatureOverview.
+	// Placement selects the events about where replicas ran, in place of all others.
 	Placement bool
 }
 

@@ -113,7 +113,7 @@ func (s *server) readJobOutput(r *http.Request, spec crdt.Spec) (any, error) {
 	return s.Jobs.Output(r.Context(), spec.ID, r.PathValue("run"))
 }
 
-// JobReport returns an instance's jobs and runs. Like the other requests about jobs, it needs plan.FeatureJobs.
+// JobReport returns an instance's jobs and runs.
 func (c *Client) JobReport(ctx context.Context, id string) (JobReport, error) {
 	return get[JobReport](ctx, c, instancePath(id)+"/jobs")
 }

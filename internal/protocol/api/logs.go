@@ -19,8 +19,7 @@ type LogLine struct {
 	Time time.Time `json:"time,omitzero"` // when the node received it; zero if an older version did
 }
 
-// LogOptions selects log lines of one replica. A node without plan.FeatureLogTimes ignores Since,
-// Pack and Left.
+// LogOptions selects log lines of one replica.
 type LogOptions struct {
 	Slot   int
 	Follow bool

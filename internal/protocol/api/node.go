@@ -29,7 +29,7 @@ type Node struct {
 	Labels     map[string]string `json:"labels"`
 	Region     string            `json:"region"`
 	Version    string            `json:"version"`
-	Features   []string          `json:"features"` // see Supports; never null
+	Features   []string          `json:"features"` // see plan.OwnFeatures; never null
 	Accel      string            `json:"accel"`
 	Draining   bool              `json:"draining"`
 	Restarts   uint64            `json:"restarts"`
@@ -233,7 +233,7 @@ func (s *server) handleWhatIf(r *http.Request, node stmt.Key) (any, error) {
 	return s.World(v).ForecastDeath(node), nil
 }
 
-// WhatIf returns what the death of a node would cause. The answering node must have plan.FeatureOverview.
+// WhatIf returns what the death of a node would cause.
 func (c *Client) WhatIf(ctx context.Context, node stmt.Key) (plan.Forecast, error) {
 	return get[plan.Forecast](ctx, c, "/v1/nodes/"+node.String()+"/what-if")
 }

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -52,11 +51,7 @@ func (s *server) handleRefuse(r *http.Request, req RefuseRequest) (any, error) {
 
 // Refusals lists what the answering node's operator refuses.
 func (c *Client) Refusals(ctx context.Context) ([]Refusal, error) {
-	list, err := get[[]Refusal](ctx, c, "/v1/node/refusals")
-	if codes.Of(err) == codes.NoEndpoint {
-		return nil, Problemf(ExitNotFound, "this node runs an older version of formd, which cannot refuse owners or apps").WithHint("upgrade formd").WithCode(codes.NoEndpoint)
-	}
-	return list, err
+	return get[[]Refusal](ctx, c, "/v1/node/refusals")
 }
 
 // Refuse adds or undoes a refusal of the answering node.

@@ -14,7 +14,6 @@ func (s *server) handlePublicationStatements(_ *http.Request, owner stmt.Key) (a
 }
 
 // PublicationStatements returns the raw statements by which an owner has published or withdrawn packs.
-// It needs plan.FeaturePublish.
 func (c *Client) PublicationStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
 	s, err := get[Statements](ctx, c, "/v1/owners/"+owner.String()+"/publications")
 	return s.Statements, err
@@ -26,7 +25,6 @@ func (s *server) handleRecordStatements(r *http.Request, owner stmt.Key) (any, e
 }
 
 // RecordStatements returns the raw records of an instance's releases, or for "" those of the owner's deletions.
-// It needs plan.FeatureRecords.
 func (c *Client) RecordStatements(ctx context.Context, owner stmt.Key, instance string) ([][]byte, error) {
 	s, err := get[Statements](ctx, c, "/v1/owners/"+owner.String()+"/records?instance="+url.QueryEscape(instance))
 	return s.Statements, err

@@ -51,10 +51,9 @@ type VolumesRequest struct {
 	Receive    bool   `json:"receive,omitempty"` // the client sends, and the host stores a new checkpoint
 	Why        string `json:"why,omitempty"`
 	// Restore is like Receive, but the host stores the data of the restore whose ID is Checkpoint.
-	// A host without plan.FeatureRestores refuses the field.
 	Restore bool `json:"restore,omitempty"`
 
-	// The other fields need plan.FeatureDiskCopies. With WithDisk the host, and with Disk the client of
+	// With WithDisk the host, and with Disk the client of
 	// a Restore, first sends the replica's disk. The volumes follow unless NoVolumes is set, or
 	// VolumesReply.Size is 0.
 	WithDisk  bool        `json:"with_disk,omitempty"`

@@ -149,8 +149,7 @@ func (o UsageOptions) query() string {
 	return "?" + q.Encode()
 }
 
-// Loads returns what replicas use on the answering node now. Like the other requests about usage, it
-// needs plan.FeatureUsage.
+// Loads returns what replicas use on the answering node now.
 func (c *Client) Loads(ctx context.Context, o UsageOptions) ([]ReplicaLoad, error) {
 	return get[[]ReplicaLoad](ctx, c, "/v1/usage"+o.query())
 }

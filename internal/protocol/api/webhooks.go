@@ -19,7 +19,7 @@ func (s *server) handleSealedStatements(_ *http.Request, owner stmt.Key) (any, e
 	return Statements{Owner: owner, Statements: lists.OrEmpty(raws)}, nil
 }
 
-// SealedStatements returns the raw statements with an owner's webhooks and certificates. It needs plan.FeatureSealed.
+// SealedStatements returns the raw statements with an owner's webhooks and certificates.
 func (c *Client) SealedStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
 	s, err := get[Statements](ctx, c, "/v1/owners/"+owner.String()+"/sealed")
 	return s.Statements, err

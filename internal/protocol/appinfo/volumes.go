@@ -45,6 +45,3 @@ func HasHolder(i api.Instance, slot int) bool {
 func RunsWithoutRestore(i api.Instance, r api.Replica) bool {
 	return r.Ready && HoldsSlot(r) && r.Generation >= i.Generation && slices.Contains(i.Spec.Restoring, r.Slot)
 }
-
-// KeepsCopies reports whether a node can keep copies of replicas.
-func KeepsCopies(n api.Node) bool { return n.Labels[plan.CopiesLabel] == plan.CopiesKept }

@@ -15,12 +15,6 @@ var freezeScript string
 //go:embed changes.sh
 var changesScript string
 
-//go:embed restore.sh
-var restoreScript string
-
-//go:embed accept.sh
-var acceptScript string
-
 // ExitChangesBusy is the exit code of ReadChangesCommand if the copy outlasts the freeze of the programs.
 const ExitChangesBusy = 75
 
@@ -74,14 +68,6 @@ const GrowDiskName = "@fill-disk"
 func GrowDiskCommand(serial string, size uint64) []string {
 	return []string{GrowDiskName, serial, strconv.FormatUint(size, 10)}
 }
-
-// WriteVolumesCommand returns the command that unpacks a tar stream with one folder per volume, named by
-// run.Volume.Folder. The data is not used until AcceptVolumesCommand has run.
-func WriteVolumesCommand() []string { return []string{"/bin/sh", "-c", restoreScript} }
-
-// AcceptVolumesCommand returns the command that makes the data from WriteVolumesCommand replace the volumes at
-// the VM's next start. Their old content is kept beside them until the next restore.
-func AcceptVolumesCommand() []string { return []string{"/bin/sh", "-c", acceptScript} }
 
 // DraftSuffix ends the name of a file that the agent is about to rename.
 const DraftSuffix = ".form-new"

@@ -67,7 +67,7 @@ func NewInviteBody(r api.InviteRequest, roles []stmt.Role, now time.Time) stmt.I
 }
 
 // MakePublic checks the request for a public ticket, and makes the network public. older names the nodes
-// that enforce no budgets, and is empty if there are none.
+// below plan.ProtocolFloor, and is empty if there are none.
 func (r Rules) MakePublic(ctx context.Context, req api.InviteRequest, older string) error {
 	if err := r.requireKey("make a public ticket"); err != nil {
 		return err
@@ -81,7 +81,7 @@ func (r Rules) MakePublic(ctx context.Context, req api.InviteRequest, older stri
 		return api.Problemf(api.ExitNotAllowed, "this node has accept = any, which admits owners without a ticket and without a budget").
 			WithHint(`admit the present owners with form member add KEY, set accept = ["public"], and restart formd`)
 	case older != "" && !v.Public(): // afterwards doctor warns, and a renewal must not fail
-		return api.Problemf(api.ExitFailed, "these nodes run an older formd, which cannot limit what public members store: %s", older).
+		return api.Problemf(api.ExitFailed, "these nodes run an older formd, which may not limit what public members store: %s", older).
 			WithHint("upgrade them, or remove them with form node forget")
 	}
 	if err := checkBudget(cmp.Or(req.Budget, crdt.DefaultBudget)); err != nil {

@@ -198,7 +198,7 @@ func (f *ingressRecord) addTo(u *api.PublicURL) {
 func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []policy.Port, zone string) (out []string) {
 	name := spec.Name + "." + names.Label(spec.Owner) + "." + cmp.Or(f.domain, zone)
 	switch {
-	case !site, spec.IsConfidential() && (f.https == 0 || !slices.Contains(plan.FeaturesOf(f.labels), plan.FeaturePassThrough)):
+	case !site, spec.IsConfidential() && f.https == 0:
 	case f.https != 0:
 		out = append(out, "https://"+hostPort(name, f.https, 443))
 	case f.http != 0:
@@ -220,7 +220,7 @@ func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []policy.
 func (f *ingressRecord) domainURLs(spec *crdt.Spec, wanted demand) (out []string) {
 	for _, r := range domain.Rules(spec.Domains) {
 		switch {
-		case r.IsWildcard() || policy.DomainPort(spec, r) == 0 || wanted.hosts[r.Host] != spec.Owner || !slices.Contains(plan.FeaturesOf(f.labels), plan.FeatureDomains):
+		case r.IsWildcard() || policy.DomainPort(spec, r) == 0 || wanted.hosts[r.Host] != spec.Owner:
 		case f.https != 0:
 			out = append(out, "https://"+hostPort(r.Host, f.https, 443)+r.Path)
 		case f.http != 0 && !spec.IsConfidential():

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# make.sh COMMIT FORMAT: makes COMMIT.tar.gz with the code of that commit: a node's folder of
-# VMs with volumes, checkpoints and a disk set aside, and a backup. FORMAT is what backups of
-# that commit have. The fixtures were made with "39f1e26 files" and "60d1d64 disk".
+# make.sh COMMIT: makes COMMIT.tar.gz with the code of that commit: a node's folder of VMs with volumes,
+# checkpoints and a disk set aside, and a backup.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 dir=$(mktemp -d /tmp/released.XXXXXX)
@@ -10,7 +9,7 @@ mkdir "$dir/src" "$dir/out"
 git -C "$here/../../../.." archive "$1" | tar -C "$dir/src" -xf -
 cd "$dir/src"
 mkdir cmd/form/fixture
-cp "$here/write.go" "$here/backup_$2.go" cmd/form/fixture
+cp "$here/write.go" "$here/backup_disk.go" cmd/form/fixture
 pack=$(go run cmd/formd/testdata/released/pack.go "$dir/pack.car")
 go run ./cmd/form/fixture "$dir/out" "$pack" "$dir/pack.car"
 tar -C "$dir/out" --owner=0 --group=0 --sparse -cf - vms backup | gzip -9n >"$here/$1.tar.gz"

@@ -20,8 +20,8 @@ type Member struct {
 	State *crdt.Replica
 }
 
-// Join publishes the record of a node; that of n itself for NodeKey. An old node keeps no copies.
-func (n *Node) Join(name string, key ed25519.PrivateKey, old bool) Member {
+// Join publishes the record of a node; that of n itself for NodeKey.
+func (n *Node) Join(name string, key ed25519.PrivateKey) Member {
 	n.T.Helper()
 	m, addrs := Member{n, stmt.KeyOf(key), n.State}, n.Addrs
 	if !key.Equal(NodeKey) {
@@ -31,10 +31,7 @@ func (n *Node) Join(name string, key ed25519.PrivateKey, old bool) Member {
 		must(n.T, err)
 		n.T.Cleanup(func() { must(n.T, m.State.Close()) })
 	}
-	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept, place.ProtocolLabel: strconv.Itoa(plan.Protocol)}
-	if !old {
-		labels[plan.CopiesLabel] = plan.CopiesKept
-	}
+	labels := map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.CopiesLabel: plan.CopiesKept, place.ProtocolLabel: strconv.Itoa(plan.Protocol)}
 	must(n.T, m.State.SetNode(n.T.Context(), crdt.Node{Name: name, Addrs: addrs, Labels: labels, Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
 	m.gossip()
 	return m

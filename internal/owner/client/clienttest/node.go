@@ -49,19 +49,19 @@ type Node struct {
 	api.Placement
 	api.Host
 	api.Guests
-	T           *testing.T
-	State       *crdt.Replica
-	Key         stmt.Key
-	Dir         string
-	Addrs       []string
-	StatusWord  atomic.Value // of every instance, as if probes had changed it
-	Code        atomic.Value // codes.Code of that status; may be unset
-	Wanted      atomic.Int32 // holders of every pack
-	Old         atomic.Bool  // it lists no features
-	Featureless atomic.Bool  // it describes itself as the first version does
-	IsPrivate   atomic.Bool  // its network is not open
-	Dead        sync.Map     // of stmt.Key
-	PeerList    atomic.Value // []api.Peer
+	T            *testing.T
+	State        *crdt.Replica
+	Key          stmt.Key
+	Dir          string
+	Addrs        []string
+	StatusWord   atomic.Value // of every instance, as if probes had changed it
+	Code         atomic.Value // codes.Code of that status; may be unset
+	Wanted       atomic.Int32 // holders of every pack
+	IsBelowFloor atomic.Bool  // it lists no features
+	LosesRecords atomic.Bool  // it lists no records of releases, as if a full budget had dropped them
+	IsPrivate    atomic.Bool  // its network is not open
+	Dead         sync.Map     // of stmt.Key
+	PeerList     atomic.Value // []api.Peer
 
 	DiskList atomic.Value // []api.Disk, of every instance
 	Past     atomic.Value // []history.PastEvent
@@ -139,11 +139,11 @@ func (n *Node) serve(l net.Listener, caller api.Caller) {
 			n.streams = append(n.streams, drop)
 		}
 		n.mu.Unlock()
-		if r.URL.Path == "/v1/node" && n.Featureless.Load() {
-			fmt.Fprint(w, `{"node": {"labels": {}}}`)
+		if strings.HasSuffix(r.URL.Path, "/records") && n.LosesRecords.Load() {
+			fmt.Fprint(w, "{}")
 			return
 		}
-		if r.URL.Path == "/v1/node" && n.Old.Load() {
+		if r.URL.Path == "/v1/node" && n.IsBelowFloor.Load() {
 			_ = json.NewEncoder(w).Encode(n.Self(caller)) // the client reports a broken answer
 			return
 		}

@@ -26,3 +26,12 @@ func (m Member) Downgrade() {
 		delete(n.Labels, place.ProtocolLabel)
 	})
 }
+
+// FallBelowFloor publishes the member's record as version 0381f0be does, whose protocol number is 0.
+func (m Member) FallBelowFloor() {
+	m.via.T.Helper()
+	m.ChangeRecord(func(n *crdt.Node) {
+		n.Version = "0381f0be"
+		delete(n.Labels, place.ProtocolLabel)
+	})
+}

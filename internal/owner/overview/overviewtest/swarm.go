@@ -8,19 +8,15 @@ import (
 	"context"
 	"crypto/ed25519"
 	"crypto/sha256"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
 	"net"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
-	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -48,7 +44,6 @@ type Swarm struct {
 
 	t         testing.TB
 	node      *node
-	isOlder   atomic.Bool
 	registers []*crdt.Registers // by node
 	authors   []*crdt.Author    // each has crdt.MaxInstances apps, except the last
 }
@@ -149,7 +144,7 @@ func (s *Swarm) serve() {
 	listener, err := net.Listen("unix", s.Socket)
 	s.must(err)
 	server := &http.Server{
-		Handler: s.asItsVersion(s.node.handler()), ReadHeaderTimeout: time.Minute,
+		Handler: s.node.handler(), ReadHeaderTimeout: time.Minute,
 		BaseContext: func(net.Listener) context.Context {
 			return api.WithCaller(context.Background(), api.Caller{Local: true})
 		},
@@ -246,38 +241,10 @@ func (s *Swarm) KillNode(n int) { s.node.markDead(s.Nodes[n]) }
 // Statuses counts the statuses that the planner has computed so far, as a measure of the node's load.
 func (s *Swarm) Statuses() int64 { return s.node.statuses.Load() }
 
-// MakeOlder gives Nodes[n] the labels of the release acb620b3. The answering node also loses the features and the
-// routes of overviews that this release lacks.
+// MakeOlder gives Nodes[n] the labels of the release bac285a6.
 func (s *Swarm) MakeOlder(n int) {
 	s.t.Helper()
 	s.ChangeNode(n, func(record *crdt.Node) {
-		record.Version, record.Labels = "acb620b3", map[string]string{plan.VolumesLabel: plan.VolumesKept}
-	})
-	if n == 0 {
-		s.isOlder.Store(true)
-	}
-}
-
-func (s *Swarm) asItsVersion(present http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch path := r.URL.Path; {
-		case !s.isOlder.Load():
-			present.ServeHTTP(w, r)
-		case strings.HasSuffix(path, "/what-if"), strings.HasPrefix(path, "/v1/usage"), path == "/v1/events/status":
-			api.WriteProblem(w, api.Problemf(api.ExitNotFound, "%s %s: no such endpoint; see /v1/openapi.yaml", r.Method, path))
-		case path == "/v1/node":
-			answer := httptest.NewRecorder()
-			present.ServeHTTP(answer, r)
-			var self api.Self
-			err := json.Unmarshal(answer.Body.Bytes(), &self)
-			if self.Node.Features = nil; err == nil {
-				err = json.NewEncoder(w).Encode(self)
-			}
-			if err != nil {
-				http.Error(w, err.Error(), http.StatusInternalServerError)
-			}
-		default:
-			present.ServeHTTP(w, r)
-		}
+		record.Version, record.Labels = "bac285a6", map[string]string{plan.VolumesLabel: plan.VolumesKept, plan.FeaturesLabel: plan.OwnFeatures}
 	})
 }

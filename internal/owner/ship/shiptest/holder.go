@@ -43,6 +43,11 @@ func (h *Holder) Happened(hours time.Duration, what plan.Change) {
 // AddDisk adds a disk to those that the node reports.
 func (h *Holder) AddDisk(d api.Disk) { h.DiskList.Store(append(slices.Clone(h.Disks("")), d)) }
 
+// ConfirmRestore reports that the volumes have the data of the restore that the spec names.
+func (h *Holder) ConfirmRestore() {
+	h.AddDisk(api.Disk{State: api.DiskVolumes, Restored: h.Spec().Restores[0].ID})
+}
+
 // ReadyClaim returns the claim of a ready replica with the latest spec.
 func (h *Holder) ReadyClaim() crdt.Claim {
 	return crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Pack: h.Spec().Pack, SpecGeneration: h.Spec().Generation, StartedAt: 1}
@@ -88,7 +93,7 @@ type Holder struct {
 func NewHolder(t *testing.T) *Holder {
 	t.Parallel()
 	n := clienttest.NewNode(t)
-	h := &Holder{Pair: Pair{Node: n, A: n.Join("a", clienttest.NodeKey, false), B: n.Join("b", clienttest.Key(10), false), Client: n.Dial()}}
+	h := &Holder{Pair: Pair{Node: n, A: n.Join("a", clienttest.NodeKey), B: n.Join("b", clienttest.Key(10)), Client: n.Dial()}}
 	n.Guests = holderGuests{h: h}
 	h.Ctx, _ = clienttest.Listen(t)
 	h.FirstPack = clienttest.PutDatabase(t, h.Client, "one", "sync").String()

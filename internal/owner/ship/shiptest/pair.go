@@ -45,7 +45,7 @@ type Pair struct {
 func NewPair(t *testing.T, mode string, standby crdt.CopyState) Pair {
 	t.Helper()
 	n := clienttest.NewNode(t)
-	p := Pair{Node: n, A: n.Join("a", clienttest.NodeKey, false), B: n.Join("b", clienttest.Key(10), false), Client: n.Dial()}
+	p := Pair{Node: n, A: n.Join("a", clienttest.NodeKey), B: n.Join("b", clienttest.Key(10)), Client: n.Dial()}
 	p.ID = Apply(t, p.Client, ship.Request{Pack: clienttest.PutDatabase(t, p.Client, "db", mode)})
 	if mode == "off" {
 		p.B.Publish(p.ID, crdt.Claim{Phase: crdt.ClaimRunning, Ready: true})
