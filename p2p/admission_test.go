@@ -20,7 +20,7 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/protocol/ping"
 	msmux "github.com/multiformats/go-multistream"
 
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 

@@ -20,7 +20,7 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/protocol/ping"
 	msmux "github.com/multiformats/go-multistream"
 
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/internal/panics"
 )
 
 // openTimeout limits the opening of a stream for callers without a deadline.

@@ -15,8 +15,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/protocol"
 	msmux "github.com/multiformats/go-multistream"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -23,8 +23,8 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/protocol/circuitv2/relay"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/p2p/exchange"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 // Node is one member's endpoint in the network. Its methods are safe for concurrent use.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/internal/panics"
 )
 
 // A panic in a handler or validator drops one stream or message, and the node keeps running.

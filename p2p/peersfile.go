@@ -15,7 +15,7 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 const (

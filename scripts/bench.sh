@@ -5,6 +5,6 @@
 scripts/setup.sh bench
 make -s build
 scripts/base.sh >&2
-CGO_ENABLED=0 go build -o "$CACHE/bin/bench" ./scripts/bench
+CGO_ENABLED=0 go build -o "$CACHE/bin/bench" ./cmd/internal/rig/bench
 export FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR
 exec "$CACHE/bin/bench" -run "${BENCH:-.}"

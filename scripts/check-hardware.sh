@@ -25,7 +25,7 @@ check() {
 	dmesg 2>/dev/null | grep -E 'SEV|RMP' || echo "the kernel's log says nothing about SEV"
 	cat "$CACHE/confidential/base.json"
 	FORMATION_ALL=1 FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR FORMATION_CONFIDENTIAL_BASE=$CACHE/confidential-base.car \
-		go test -tags e2e,grpcnotrace -run "${FORMATION_TESTS:-^TestE2EConfidential}" -count 1 -parallel 1 -timeout 1h -v ./internal/testing/e2e
+		go test -tags e2e,grpcnotrace -run "${FORMATION_TESTS:-^TestE2EConfidential}" -count 1 -parallel 1 -timeout 1h -v ./cmd/internal/rig/e2e
 }
 check 2>&1 | tee "$report" || die "the check has failed" "please attach $report to an issue"
 say "the check has passed; please attach $report to an issue"

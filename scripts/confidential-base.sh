@@ -18,7 +18,7 @@ mkdir -p "$dir"
 exec 9>"$CACHE/confidential.lock"
 flock 9
 files=$dir/confidential
-inputs="$parent $(cat "$agent" fogvm/base/confidential*.go internal/confidential/ovmf/*.go | sha256sum)"
+inputs="$parent $(cat "$agent" fogvm/build/base/confidential*.go fogvm/confidential/ovmf/*.go | sha256sum)"
 if [ -s "$dir/confidential-base.car" ] && [ -s "$CACHE/confidential-parts/parts.json" ] && grep -qsxF "$inputs" "$files/inputs"; then
 	cat "$dir/confidential-base.cid"
 	exit 0

@@ -13,7 +13,7 @@ work=$root/tmp
 images() { buildah --root "$work/images" --runroot "$work/run" --storage-driver vfs "$@"; }
 
 # Tests use no registry, so a root from Debian's archive stands in for the image that FROM names.
-mmdebstrap --quiet --mode=root --variant=apt --keyring="$ROOT/fogvm/base/keys/debian-archive-keyring.gpg" bookworm "$work/debian.tar"
+mmdebstrap --quiet --mode=root --variant=apt --keyring="$ROOT/fogvm/build/base/keys/debian-archive-keyring.gpg" bookworm "$work/debian.tar"
 debian=$(images from scratch)
 images add --quiet "$debian" "$work/debian.tar" /
 images commit --quiet --rm "$debian" docker.io/library/debian:12-slim

@@ -51,7 +51,7 @@ log=$CACHE/fresh.log
 
 say "fresh: a bare Debian root in $root"
 mmdebstrap --quiet --variant=minbase --include="$packages" \
-	--keyring="$ROOT/fogvm/base/keys/debian-archive-keyring.gpg" "${SUITE:-bookworm}" "$root" >"$log" 2>&1 || {
+	--keyring="$ROOT/fogvm/build/base/keys/debian-archive-keyring.gpg" "${SUITE:-bookworm}" "$root" >"$log" 2>&1 || {
 	tail -n 20 "$log" >&2
 	die "mmdebstrap failed" "the whole log is $log"
 }

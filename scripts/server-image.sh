@@ -15,7 +15,7 @@ root=$dir/root
 rm -rf --one-file-system "$root"
 mkdir -p "$dir"
 # The second list is what Formation's package needs, because apt is slow under emulation.
-mmdebstrap --quiet --mode=root --variant=apt --architectures="$arch" --keyring="$ROOT/fogvm/base/keys/debian-archive-keyring.gpg" \
+mmdebstrap --quiet --mode=root --variant=apt --architectures="$arch" --keyring="$ROOT/fogvm/build/base/keys/debian-archive-keyring.gpg" \
 	--dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/locale/*' \
 	--include="linux-image-cloud-$arch",systemd-sysv,systemd-resolved,dbus,udev,kmod,openssh-server,procps,zstd$more \
 	--include=ca-certificates,e2fsprogs,iproute2,mmdebstrap,mount,nftables,"$qemu",squashfs-tools,uidmap \

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prepares what the tests in internal/testing/e2e/servers make their servers from. It installs nothing.
+# Prepares what the tests in cmd/internal/rig/e2e/servers make their servers from. It installs nothing.
 #
 #   scripts/servers.sh DIR         DIR/tools: the packages of sshd and sudo that this machine lacks;
 #                                  DIR/pebble: an ACME authority
@@ -39,7 +39,7 @@ fi
 say "servers: a bare Debian root in $dir/bare"
 rm -rf --one-file-system "$dir/bare"
 depends="ca-certificates e2fsprogs iproute2 mmdebstrap mount nftables openssh-client qemu-system-x86 squashfs-tools uidmap util-linux"
-mmdebstrap --quiet --variant=minbase --include=systemd,openssh-server,sudo --keyring="$ROOT/fogvm/base/keys/debian-archive-keyring.gpg" \
+mmdebstrap --quiet --variant=minbase --include=systemd,openssh-server,sudo --keyring="$ROOT/fogvm/build/base/keys/debian-archive-keyring.gpg" \
 	--customize-hook='mkdir -p "$1/srv/mirror/partial"' \
 	--customize-hook="APT_CONFIG=\$MMDEBSTRAP_APT_CONFIG apt-get -qq -y --download-only --no-install-recommends -o Dir::Cache::archives=\"\$1/srv/mirror\" install $depends" \
 	bookworm "$dir/bare"

@@ -10,7 +10,7 @@ failed=0
 
 # These packages run without -race. They use one goroutine, so -race would only slow them down;
 # sim/live takes ten times as long with it. None of their tests waits for the real clock.
-computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(internal/state|lease|live|place|place/plan|stmt)|internal/(confidential/(chain|custody)|protocol/keystore|replication/copyrules)|scripts/(archtest|modproxy|vet))$'
+computing='/(sim|sim/(chance|des|gossip|live|record|regions|scenario)|crdt/(copyrules|internal/state|lease|live|place|place/plan|stmt)|fogvm/confidential/custody|cmd/internal/protocol/(chain|keystore)|scripts/(archtest|modproxy|vet))$'
 
 # The race detector makes these libraries ten times slower, and they only compute on their arguments.
 race=(-race)
@@ -73,7 +73,7 @@ export -f unformatted
 # locks are unchanged.
 install_web_tools() {
 	local web
-	for web in internal/owner/console/web internal/testing/e2e/testdata/e2b; do
+	for web in cmd/internal/owner/front/console/web cmd/internal/rig/e2e/testdata/e2b; do
 		cmp -s $web/package-lock.json $web/node_modules/installed-lock.json && continue
 		npm ci --prefix $web --ignore-scripts --no-audit --no-fund && cp $web/package-lock.json $web/node_modules/installed-lock.json || return
 	done
@@ -93,15 +93,15 @@ check_source() {
 	go build -o "$CACHE/bin/vet" ./scripts/vet
 
 	step gofmt bash -euo pipefail -c unformatted
-	step console-script bash -c 'install_web_tools && npm run --silent --prefix internal/owner/console/web check'
-	step sandbox-script npm run --silent --prefix internal/testing/e2e/testdata/e2b check
+	step console-script bash -c 'install_web_tools && npm run --silent --prefix cmd/internal/owner/front/console/web check'
+	step sandbox-script npm run --silent --prefix cmd/internal/rig/e2e/testdata/e2b check
 	step tidy go mod tidy -diff
 	step vet go vet -tags e2e,grpcnotrace -vettool="$CACHE/bin/vet" ./...
 	step staticcheck "$staticcheck" -tags e2e,grpcnotrace ./...
 }
 
 # list_packages prints the longest packages first, so that none of them ends long after the others.
-list_packages() { go list ./cmd/form ./fogvm/reconcile ./fogvm/build ./fogvm ./cmd/formd ./...; }
+list_packages() { go list ./cmd/form ./cmd/internal/node/replicas/reconcile ./fogvm/build ./fogvm/vmhost ./cmd/formd ./...; }
 
 # run_raced_tests runs the packages that do not only compute. They are compiled first, so that no
 # compiler makes a test miss a deadline.

@@ -62,7 +62,7 @@ test_release() {
 	step go-install scripts/install.sh "$CACHE/installed"
 	step bare-servers scripts/servers.sh "$FORMATION_SERVERS" bare
 	FORMATION_RELEASE=$CACHE/release \
-		run_tests four-steps -tags e2e,grpcnotrace -run '^TestFourStepsToASite$' -count 1 -timeout 30m ./internal/testing/e2e/servers
+		run_tests four-steps -tags e2e,grpcnotrace -run '^TestFourStepsToASite$' -count 1 -timeout 30m ./cmd/internal/rig/e2e/servers
 }
 
 test_servers() {
@@ -71,7 +71,7 @@ test_servers() {
 	for suite in $FORMATION_SUITES bookworm-arm64; do step "image-$suite" scripts/server-image.sh "$FORMATION_SERVERS/$suite" "$suite"; done
 	step image-docker scripts/server-image.sh "$FORMATION_SERVERS/bookworm-docker" bookworm-docker "$CACHE"/release/formation_*_amd64.deb
 	FORMATION_RELEASE=$CACHE/release \
-		run_tests servers -tags e2e,grpcnotrace -run '^TestServers' -count 1 -timeout 4h ./internal/testing/e2e/servers
+		run_tests servers -tags e2e,grpcnotrace -run '^TestServers' -count 1 -timeout 4h ./cmd/internal/rig/e2e/servers
 }
 
 test_end_to_end() {
@@ -81,11 +81,11 @@ test_end_to_end() {
 	if [ -n "$all" ]; then
 		(($(nproc) >= at_once)) || at_once=$(nproc) # a release's tests build and boot for minutes, and time out without a core each
 		limit=5h timed='^TestE2EConsoleAtScale$' # it must meet its times, so no other package may run beside it
-		FORMATION_BASE=$BASE_CAR run_tests timed -tags e2e,grpcnotrace -run "$timed" -count 1 ./internal/testing/e2e
+		FORMATION_BASE=$BASE_CAR run_tests timed -tags e2e,grpcnotrace -run "$timed" -count 1 ./cmd/internal/rig/e2e
 	fi
 	# These tests run the programs in bin/, so -race would check little more than the tests themselves.
 	FORMATION_BASE=$BASE_CAR \
-		run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -skip "$timed" -count 1 ${all:+"${race[@]}"} -parallel "$at_once" -timeout $limit ./internal/testing/e2e/...
+		run_tests e2e -tags e2e,grpcnotrace -run '^TestE2E' -skip "$timed" -count 1 ${all:+"${race[@]}"} -parallel "$at_once" -timeout $limit ./cmd/internal/rig/e2e/...
 }
 
 scripts/setup.sh test

@@ -15,7 +15,7 @@ import (
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
 
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 // catalogueName is the file with a second copy of the catalogue: its SHA-256, then the catalogue as CBOR.

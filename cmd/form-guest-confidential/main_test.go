@@ -43,7 +43,7 @@ func TestProgramHasNoCodeThatObeysItsHost(t *testing.T) {
 	const agent = "fogvm/guest."
 	for _, name := range []string{
 		agent + "Init", agent + "linkByPort", agent + "openPort", agent + "rejoinHost", agent + "waitInTemplate",
-		agent + "runPreload", agent + "reseedKernel", "internal/protocol/guestwire.ServeHosts",
+		agent + "runPreload", agent + "reseedKernel", "fogvm/guestwire.ServeHosts",
 	} {
 		name = "github.com/formthefog/formation/" + name
 		if ordinary.LookupFunc(name) == nil {

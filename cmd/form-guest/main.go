@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/mesh"
-	"github.com/formthefog/formation/internal/guest/unitfiles"
+	"github.com/formthefog/formation/fogvm/guest/unitfiles"
 )
 
 func main() {

@@ -8,9 +8,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/kit"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // The kit's hosts and the ticket's peers are a fallback, even for the kit's own socket. A route

@@ -10,13 +10,13 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/backups/place"
-	"github.com/formthefog/formation/internal/owner/backups"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/restore"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // s3Flags complete the address of a bucket.

@@ -10,13 +10,13 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
+	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
+	"github.com/formthefog/formation/cmd/internal/protocol/backups/series"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/backups/place"
-	"github.com/formthefog/formation/internal/backups/series"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 )

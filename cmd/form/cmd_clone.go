@@ -3,9 +3,9 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/owner/checkpoints"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
 )
 
 func newCloneCommand(a *app) *cobra.Command {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 )
 
 // On a node without a kit, doctor checks only the node, so that a monitor can run it. A key that is

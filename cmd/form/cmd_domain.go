@@ -13,15 +13,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/owndomain"
-	"github.com/formthefog/formation/internal/owner/sites"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/domain"
-	"github.com/formthefog/formation/internal/protocol/domain/typed"
-	"github.com/formthefog/formation/internal/protocol/sitecert"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/owner/app/owndomain"
+	"github.com/formthefog/formation/cmd/internal/owner/app/sites"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/internal/domain/typed"
 )
 
 func newDomainCommand(a *app) *cobra.Command {

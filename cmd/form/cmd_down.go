@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/compose"
-	"github.com/formthefog/formation/internal/owner/deploy"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/project/compose"
+	"github.com/formthefog/formation/cmd/internal/owner/project/deploy"
 )
 
 func newDownCommand(a *app) *cobra.Command {

@@ -5,8 +5,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 )
 
 func newEnvCommand(a *app) *cobra.Command {

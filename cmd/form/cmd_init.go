@@ -3,7 +3,7 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 )
 
 func newInitCommand(a *app) *cobra.Command {

@@ -6,7 +6,7 @@ import (
 	"regexp"
 	"testing"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 )
 
 func TestInitWritesAValidFormfile(t *testing.T) {

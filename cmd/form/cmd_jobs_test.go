@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 )
 
 func TestJobsOfServicesThatShareAVM(t *testing.T) {

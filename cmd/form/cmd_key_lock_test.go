@@ -10,9 +10,9 @@ import (
 	"github.com/creack/pty"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/keystore"
 )
 
 // formAtTerminal runs form on a terminal at which the user has typed a line.

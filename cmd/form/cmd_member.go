@@ -10,14 +10,14 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/admin"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/admin"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/text/phrase"
-	"github.com/formthefog/formation/internal/text/progress"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 func newMemberCommand(a *app) *cobra.Command {

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // Every member may list the members. Changes go through the node that has the root key. form names

@@ -14,14 +14,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/entrynodes"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshjoin"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshservice"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/agent"
-	"github.com/formthefog/formation/internal/owner/entrynodes"
-	"github.com/formthefog/formation/internal/owner/meshjoin"
-	"github.com/formthefog/formation/internal/owner/meshservice"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/advice"
-	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // maxInterfaceName is in bytes.

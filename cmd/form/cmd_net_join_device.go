@@ -12,14 +12,14 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/kit"
-	"github.com/formthefog/formation/internal/owner/swarm"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // joinLaunch returns the configuration for the interface, and if wanted the addresses of more nodes.

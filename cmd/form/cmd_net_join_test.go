@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/formthefog/formation/internal/owner/meshservice"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshservice"
 )
 
 func TestACopyOfAKitDoesNotTakeItsService(t *testing.T) {

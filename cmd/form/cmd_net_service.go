@@ -16,13 +16,13 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/internal/owner/agent"
-	"github.com/formthefog/formation/internal/owner/entrynodes"
-	"github.com/formthefog/formation/internal/owner/meshjoin"
-	"github.com/formthefog/formation/internal/owner/meshservice"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/advice"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/entrynodes"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshjoin"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshservice"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 )
 
 // installService makes j permanent, in place of old. A service that works and is unchanged keeps

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // form requests only what the flags name. A node that can only pass on its own invite would refuse

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestNewServersHaveNames(t *testing.T) {

@@ -3,10 +3,10 @@ package main
 import (
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestAScriptForgetsTheOnlyNodeWithDataOnlyWithYes(t *testing.T) {

@@ -6,9 +6,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/rootshell"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/servers"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/owner/rootshell"
-	"github.com/formthefog/formation/internal/owner/servers"
 )
 
 func newNodeUpgradeCommand(a *app) *cobra.Command {

@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/internal/owner/admin"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/hosting"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/hosting"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/admin"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 )
 
 func newNodeVouchCommand(a *app) *cobra.Command {

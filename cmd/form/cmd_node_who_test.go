@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/node/flowlog"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
 )
 
 func TestWhoAnswersAReport(t *testing.T) {

@@ -3,8 +3,8 @@ package main
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
 	"github.com/formthefog/formation/store"
 )
 

@@ -12,12 +12,12 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/internal/whole"
 	"github.com/formthefog/formation/store"
-	"github.com/formthefog/formation/store/whole"
 )
 
 type exportOptions struct {

@@ -4,9 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // homeWithTwoPacks has two packs named web, and a daemon that can publish.

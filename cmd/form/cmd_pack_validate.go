@@ -8,10 +8,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/phrase"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 )
 
 func newPackValidateCommand(a *app) *cobra.Command {

@@ -7,11 +7,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/release"
-	"github.com/formthefog/formation/internal/text/phrase"
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/release"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 )
 
 func newReleasesCommand(a *app) *cobra.Command {

@@ -7,11 +7,11 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/owner/e2bserver"
-	"github.com/formthefog/formation/internal/owner/sandbox"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/owner/app/sandbox"
+	"github.com/formthefog/formation/cmd/internal/owner/front/e2bserver"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 const maxSpares = 32

@@ -3,8 +3,8 @@ package main
 import (
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )

@@ -8,15 +8,15 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/hosting"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/hosting"
-	"github.com/formthefog/formation/internal/owner/kit"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/appinfo"
-	"github.com/formthefog/formation/internal/text/usererr"
 )
 
 // readShipRequest validates every flag, before anything is built or dialled.

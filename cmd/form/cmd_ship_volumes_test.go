@@ -8,9 +8,9 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )

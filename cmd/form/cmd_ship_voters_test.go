@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // update --voters replaces the voters and starts a new term. The contract keep refuses it.

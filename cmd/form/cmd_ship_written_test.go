@@ -10,10 +10,10 @@ import (
 
 	"github.com/google/shlex"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 )
 

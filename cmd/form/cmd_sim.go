@@ -16,14 +16,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/internal/whole"
 	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/page"
 	"github.com/formthefog/formation/sim/record"
 	"github.com/formthefog/formation/sim/scenario"
-	"github.com/formthefog/formation/store/whole"
 )
 
 func newSimCommand(a *app) *cobra.Command {

@@ -18,9 +18,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/usererr"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/record"
 	"github.com/formthefog/formation/sim/scenario"

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/internal/tools"
 	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/live"

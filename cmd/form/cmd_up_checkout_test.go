@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/packing/squashfs"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )

@@ -9,12 +9,12 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/domain"
-	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )

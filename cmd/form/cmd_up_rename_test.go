@@ -6,12 +6,12 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/secrets"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/secrets"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestRenamedServiceKeepsItsInstance(t *testing.T) {

@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/compose"
-	"github.com/formthefog/formation/internal/owner/deploy"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/swarm"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
+	"github.com/formthefog/formation/cmd/internal/owner/project/compose"
+	"github.com/formthefog/formation/cmd/internal/owner/project/deploy"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	storerun "github.com/formthefog/formation/store/run"
 )
 

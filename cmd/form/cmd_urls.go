@@ -5,11 +5,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/sites"
+	"github.com/formthefog/formation/cmd/internal/owner/app/status"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/sites"
-	"github.com/formthefog/formation/internal/owner/status"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func newURLsCommand(a *app) *cobra.Command {

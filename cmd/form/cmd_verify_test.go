@@ -10,10 +10,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/confidential/chainfile"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/fogvm/confidential/chainfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

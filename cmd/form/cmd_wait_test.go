@@ -5,9 +5,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 

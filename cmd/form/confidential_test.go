@@ -14,12 +14,12 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/keystore"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	settings "github.com/formthefog/formation/store/run"
 )

@@ -4,11 +4,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 func TestStatusNamesTheCommandThatGivesCopies(t *testing.T) {

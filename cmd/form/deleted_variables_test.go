@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 )
 

@@ -6,11 +6,11 @@ import (
 	"os"
 	"strings"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/textfile"
-	"github.com/formthefog/formation/internal/text/usererr"
+	"github.com/formthefog/formation/internal/textfile"
 )
 
 // maxEnvFile is far more than fits into the secrets of an instance.

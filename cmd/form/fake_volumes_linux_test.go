@@ -21,14 +21,14 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/internal/node/replicas/guests"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/guests"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 	settings "github.com/formthefog/formation/store/run"
@@ -38,7 +38,7 @@ import (
 // instance web.
 type dataHome struct {
 	*home
-	vms  *fogvm.Manager
+	vms  *vmhost.Manager
 	pack string
 
 	reconciling sync.Mutex
@@ -66,7 +66,7 @@ func (h *dataHome) succeeds(args ...string) string {
 func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 	h := &dataHome{home: newHome(t)}
 	var err error
-	h.vms, err = fogvm.New(fogvm.Config{Dir: filepath.Join(h.dir, "vms"), Driver: fogvm.DriverFake, Logger: slog.New(slog.DiscardHandler)})
+	h.vms, err = vmhost.New(vmhost.Config{Dir: filepath.Join(h.dir, "vms"), Driver: vmhost.DriverFake, Logger: slog.New(slog.DiscardHandler)})
 	must(h.t, err)
 	ended := make(chan error, 1)
 	go func() { ended <- h.vms.Run(t.Context()) }()
@@ -143,15 +143,15 @@ func (h *dataHome) named(name string) (spec crdt.Spec) {
 func (h *dataHome) reconcile() error {
 	h.reconciling.Lock()
 	defer h.reconciling.Unlock()
-	var want []fogvm.VM
+	var want []vmhost.VM
 	var claims []crdt.Claim
 	for _, s := range h.instances() {
 		for slot := range s.Replicas {
-			vm := fogvm.VM{ID: plan.VMID(s.ID, slot), Incarnation: plan.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
+			vm := vmhost.VM{ID: plan.VMID(s.ID, slot), Incarnation: plan.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
 				OwnerKey: s.Owner.String(), Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
-				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk,
+				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: vmhost.MinDisk, VolumeBytes: vmhost.MinDisk,
 				Restore: s.Restores[slot].ID, RestoreIsRequired: s.Restores[slot].Required}
-			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
+			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: vmhost.MinDisk}}
 			want = append(want, vm)
 			claim := crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1, SpecGeneration: s.Generation}
 			if h.lacksData(vm) {
@@ -169,8 +169,8 @@ func (h *dataHome) reconcile() error {
 	if err := h.vms.Sync(ctx, want); err != nil {
 		return err
 	}
-	slices.SortFunc(want, func(a, b fogvm.VM) int { return strings.Compare(a.ID, b.ID) })
-	isSettled := func(s fogvm.Status, vm fogvm.VM) bool {
+	slices.SortFunc(want, func(a, b vmhost.VM) int { return strings.Compare(a.ID, b.ID) })
+	isSettled := func(s vmhost.Status, vm vmhost.VM) bool {
 		return h.lacksData(vm) || s.Ready && s.Restart == vm.Restart && (vm.Restore == "" || s.Restored == vm.Restore)
 	}
 	for !slices.EqualFunc(h.vms.List(), want, isSettled) {
@@ -183,7 +183,7 @@ func (h *dataHome) reconcile() error {
 	return h.daemon.SetClaims(ctx, claims)
 }
 
-func (h *dataHome) lacksData(vm fogvm.VM) bool {
+func (h *dataHome) lacksData(vm vmhost.VM) bool {
 	_, has := h.arrived.Load(vm.Restore)
 	return vm.Restore != "" && !has
 }
@@ -202,7 +202,7 @@ func (h *dataHome) checkpoint(vm string, r api.CheckpointRequest) error {
 	case api.CheckpointTake:
 		return h.vms.TakeCheckpoint(h.t.Context(), vm, r.Name, r.Why)
 	case api.CheckpointBind:
-		return h.noteArrival(r.Restore, h.vms.BindCheckpoint(h.t.Context(), vm, r.Restore, r.Name, fogvm.DiskTarget{}))
+		return h.noteArrival(r.Restore, h.vms.BindCheckpoint(h.t.Context(), vm, r.Restore, r.Name, vmhost.DiskTarget{}))
 	case api.CheckpointInherit:
 		return h.noteArrival(r.Name, h.vms.TransferVolumes(r.Name, vm, stmt.KeyOf(h.owner).String()))
 	}

@@ -4,9 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 func (h *composeHome) upgradeNodeForFences() {

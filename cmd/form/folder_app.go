@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 )
 
 // folderCommands take a missing INSTANCE from the Formfile in the current folder, as form ship does. The value tells

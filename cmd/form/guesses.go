@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/tree"
+	"github.com/formthefog/formation/cmd/internal/protocol/tree"
 )
 
 // A guess answers words that users of Docker, Fly or Incus may type after a command, and that form lacks.

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/overview"
-	"github.com/formthefog/formation/internal/text/advice"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 )
 
 // runAttention is form ls --attention.

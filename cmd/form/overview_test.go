@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/owner/overview"
-	"github.com/formthefog/formation/internal/owner/overview/overviewtest"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview/overviewtest"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 )
 
 func TestAttentionAndWhatIf(t *testing.T) {

@@ -18,9 +18,9 @@ import (
 
 	"github.com/rogpeppe/go-internal/testscript"
 
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/wellknown"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/wellknown"
 )
 
 // noRegistry keeps tests from real registries: nothing can listen on port 0.

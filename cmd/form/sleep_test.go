@@ -3,7 +3,7 @@ package main
 import (
 	"testing"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 )
 
 func TestTheLaterOfAFlagAndAnEditSetsTheSleep(t *testing.T) {

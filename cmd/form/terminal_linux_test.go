@@ -10,8 +10,8 @@ import (
 
 	"github.com/creack/pty"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestACommandLeavesPastedLinesToTheShell(t *testing.T) {

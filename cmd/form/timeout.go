@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 )
 
 // withTimeout applies --timeout. Only a terminal shows steps, so it keeps the title of the one that the timeout ends.

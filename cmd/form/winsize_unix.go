@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // windowSizes sends a terminal's size after each change, until the returned function is called.

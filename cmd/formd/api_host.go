@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // hostInfo implements api.Host.

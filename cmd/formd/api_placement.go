@@ -1,12 +1,12 @@
 package main
 
 import (
+	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // placement implements api.Placement with package plan and this node's probes.

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 

@@ -3,13 +3,13 @@ package main
 import (
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/identity"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/node/self/terms"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/identity"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/node/terms"
-	"github.com/formthefog/formation/internal/protocol/rootkey"
 )
 
 func TestOnlyOperatorsGuestsJoinTheBridge(t *testing.T) {

@@ -6,12 +6,12 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/owner/await"
-	"github.com/formthefog/formation/internal/owner/backups"
-	verbs "github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/restore"
-	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/app/await"
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
 )
 
 // shipBackUpAndRestore is a whole front end: it needs nothing but the client. use runs the app.

@@ -14,17 +14,17 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest/ownerstream"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
+	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -103,7 +103,7 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 		must(err)
 		var reply api.StreamReply
 		must(errors.Join(api.WriteHeader(s, api.OwnerRequest{Instance: id}), api.ReadHeader(s, &reply), reply.Err()))
-		stream, err := ownerstream.Open(ctx, s, c.owner, instancekey.Derive(c.owner, id).Public(), ownerstream.Request{Exec: &guestwire.ExecRequest{Argv: append([]string{fogvm.FakeDiskCommand}, args...)}})
+		stream, err := ownerstream.Open(ctx, s, c.owner, instancekey.Derive(c.owner, id).Public(), ownerstream.Request{Exec: &guestwire.ExecRequest{Argv: append([]string{vmhost.FakeDiskCommand}, args...)}})
 		must(err)
 		var out bytes.Buffer
 		exit, err := guestwire.RunExec(ctx, stream, guestwire.ExecIO{Stdout: &out, Stderr: io.Discard})

@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/replication/copies"
+	"github.com/formthefog/formation/fogvm/copies"
 )
 
 // openCopies creates the service that keeps copies of disks, and connects it to the VMs and the network.

@@ -13,18 +13,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/owner/app/await"
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/guests"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	route "github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
+	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
+	"github.com/formthefog/formation/cmd/internal/owner/data/move"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/owner/await"
-	"github.com/formthefog/formation/internal/owner/checkpoints"
-	verbs "github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/guests"
-	"github.com/formthefog/formation/internal/owner/move"
-	"github.com/formthefog/formation/internal/owner/ship"
-	route "github.com/formthefog/formation/internal/owner/swarm"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -67,7 +67,7 @@ func (r *copiesRig) otherThan(p *proc) *proc {
 
 func (r *copiesRig) runOnDisk(args ...string) string {
 	r.t.Helper()
-	return r.runInVM(append([]string{fogvm.FakeDiskCommand}, args...)...)
+	return r.runInVM(append([]string{vmhost.FakeDiskCommand}, args...)...)
 }
 
 func (r *copiesRig) runInVM(args ...string) string {
@@ -136,7 +136,7 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 	}
 	r.addRow("returned")
 
-	memory := r.runInVM(fogvm.FakeMemoryCommand)
+	memory := r.runInVM(vmhost.FakeMemoryCommand)
 	r.must(second.local.Drain(r.ctx, true))
 	r.awaitHolder(second, 2)
 	r.addRow("drained")
@@ -150,7 +150,7 @@ func TestDataSurvivesTheDeathAndTheDrainOfItsNode(t *testing.T) {
 		t.Fatalf("db has moved to %s, want %s", holder.key, second.key)
 	}
 	r.addRow("moved")
-	if r.runInVM(fogvm.FakeMemoryCommand) != memory {
+	if r.runInVM(vmhost.FakeMemoryCommand) != memory {
 		t.Error("the VM has lost its memory in the drain or in the move")
 	}
 }

@@ -4,11 +4,11 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	verbs "github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/restore"
-	"github.com/formthefog/formation/internal/owner/ship"
 )
 
 // pretendDeletions gives all nodes pages of one round, each with so many deleted instances.

@@ -9,9 +9,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/former"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/automerge"
-	"github.com/formthefog/formation/internal/node/former"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 // lockData creates the data directory and locks it for this process.

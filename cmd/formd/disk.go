@@ -1,11 +1,11 @@
 package main
 
 import (
+	"github.com/formthefog/formation/cmd/internal/node/self/diskwatch"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/attention"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/diskwatch"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/attention"
 )
 
 // openDiskWatch makes a node with a sick disk drop out of the copies. With a broken one it also stops answering probes.

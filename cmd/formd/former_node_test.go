@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/identity"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/identity"
-	"github.com/formthefog/formation/internal/node/nodetest"
 )
 
 func TestTicketReplacesOnlyAnUnusedNetwork(t *testing.T) {

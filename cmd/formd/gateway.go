@@ -7,9 +7,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/published"
-	"github.com/formthefog/formation/internal/node/serving"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/published"
+	"github.com/formthefog/formation/cmd/internal/node/self/serving"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/store"
 )
 

@@ -14,11 +14,11 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/cmd/internal/tree"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/nodelog"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodelog"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/tree"
+	"github.com/formthefog/formation/fogvm/vmhost"
 )
 
 func newGuestsCommand(stdout, stderr io.Writer) *cobra.Command {
@@ -71,7 +71,7 @@ func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Lo
 
 // stopUnmanagedGuests needs the lock of the data directory.
 func stopUnmanagedGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Logger) error {
-	stopped, err := fogvm.StopAll(ctx, filepath.Join(data, config.VMFolder), log)
+	stopped, err := vmhost.StopAll(ctx, filepath.Join(data, config.VMFolder), log)
 	for _, id := range stopped {
 		fmt.Fprintf(stdout, "stopped %s\n", id)
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 )
 
 // formd guests stop works only on a stopped node, and fails for a wrong folder.

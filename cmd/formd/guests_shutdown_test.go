@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/internal/wakeup"
 )

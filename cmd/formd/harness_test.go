@@ -21,9 +21,9 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/p2p"

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/keystore"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 )
 
 // startFails starts p, and expects it to exit with code and to print each of want.

@@ -5,9 +5,9 @@ import (
 	"net"
 	"os"
 
-	"github.com/formthefog/formation/internal/node/publicsites"
-	"github.com/formthefog/formation/internal/node/sitelog"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/node/net/publicsites"
+	"github.com/formthefog/formation/cmd/internal/node/net/sitelog"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

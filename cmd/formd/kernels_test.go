@@ -6,9 +6,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/owner/packs"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packs"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"

@@ -13,14 +13,14 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/formthefog/formation/cmd/internal/tree"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/identity"
-	"github.com/formthefog/formation/internal/node/nodekeys"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/keystore"
-	"github.com/formthefog/formation/internal/text/secretprompt"
+	"github.com/formthefog/formation/cmd/internal/node/self/identity"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodekeys"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/secretprompt"
+	"github.com/formthefog/formation/cmd/internal/protocol/tree"
+	"github.com/formthefog/formation/fogvm/vmhost"
 )
 
 // keyCommand is formd key encrypt and formd key decrypt.
@@ -52,7 +52,7 @@ running, and needs the new password at its next start. If the command is interru
 }
 
 func (k *keyCommand) run(encrypt bool) error {
-	if err := fogvm.NoCore(); err != nil {
+	if err := vmhost.NoCore(); err != nil {
 		return err
 	}
 	env := config.HostEnv()

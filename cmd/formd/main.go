@@ -17,12 +17,12 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/tree"
+	"github.com/formthefog/formation/cmd/internal/node/self/identity"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/tree"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/identity"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/tools"
 )
 
@@ -162,7 +162,7 @@ func newVMCommand() *cobra.Command {
 		Hidden: true,
 		Args:   func(c *cobra.Command, args []string) error { return usageProblem(cobra.ExactArgs(1)(c, args)) },
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return fogvm.RunShim(cmd.Context(), args[0])
+			return vmhost.RunShim(cmd.Context(), args[0])
 		},
 	}
 }

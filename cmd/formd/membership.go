@@ -8,10 +8,10 @@ import (
 
 	"github.com/coreos/go-systemd/v22/daemon"
 
+	"github.com/formthefog/formation/cmd/internal/node/report/events"
+	"github.com/formthefog/formation/cmd/internal/node/self/membership"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/events"
-	"github.com/formthefog/formation/internal/node/membership"
-	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

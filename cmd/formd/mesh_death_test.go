@@ -12,11 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/wg/wgtest"

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"

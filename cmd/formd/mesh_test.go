@@ -12,8 +12,8 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/internal/node/mesh"
+	"github.com/formthefog/formation/cmd/internal/node/net/mesh"
+	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/carrier"
 )

@@ -7,10 +7,10 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/formthefog/formation/internal/backups/place"
-	"github.com/formthefog/formation/internal/owner/backups"
-	"github.com/formthefog/formation/internal/owner/projectbackup"
-	"github.com/formthefog/formation/internal/owner/restore"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
+	"github.com/formthefog/formation/cmd/internal/owner/project/projectbackup"
+	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
 )
 
 const backupPlace = "nightly"

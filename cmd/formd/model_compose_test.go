@@ -10,9 +10,9 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"github.com/formthefog/formation/internal/owner/compose"
-	"github.com/formthefog/formation/internal/owner/deploy"
-	"github.com/formthefog/formation/internal/packing/image"
+	"github.com/formthefog/formation/cmd/internal/owner/project/compose"
+	"github.com/formthefog/formation/cmd/internal/owner/project/deploy"
+	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/store"
 )
 

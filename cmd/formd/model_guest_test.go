@@ -14,19 +14,19 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/seed"
+	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/packing/squashfs"
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/protocol/sitepass"
 	"github.com/formthefog/formation/store/run"
 )
 
 // fakeGuest plays the agent and the app of a ready VM.
 type fakeGuest struct {
-	fogvm.VM
+	vmhost.VM
 	node *node
 }
 

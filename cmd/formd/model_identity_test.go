@@ -6,11 +6,11 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/formthefog/formation/internal/owner/compose"
-	"github.com/formthefog/formation/internal/owner/deploy"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/packing/image"
-	"github.com/formthefog/formation/internal/packing/packer"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/owner/project/compose"
+	"github.com/formthefog/formation/cmd/internal/owner/project/deploy"
+	"github.com/formthefog/formation/fogvm/build/image"
 )
 
 // These verbs of the model give one name to two apps, or two names to one app.

@@ -13,14 +13,14 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	route "github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packer"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/owner/client"
-	route "github.com/formthefog/formation/internal/owner/swarm"
-	"github.com/formthefog/formation/internal/packing/image"
-	"github.com/formthefog/formation/internal/packing/packer"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/testing/imagetest"
-	"github.com/formthefog/formation/internal/text/progress"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

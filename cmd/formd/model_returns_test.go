@@ -7,9 +7,9 @@ import (
 	"fmt"
 	"testing/fstest"
 
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/owner/commit"
-	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/data/commit"
+	"github.com/formthefog/formation/fogvm/vmhost"
 )
 
 // These verbs of the model make a release without a ship, and leave it again.
@@ -17,11 +17,11 @@ import (
 // migration is a change of an instance's data after which only one pack starts.
 type migration struct{ instance, pack string }
 
-func (s *swarm) runApp(vm fogvm.VM) fogvm.FakeRun {
+func (s *swarm) runApp(vm vmhost.VM) vmhost.FakeRun {
 	if m := s.migrated.Load(); m != nil && vm.Guest.Instance == m.instance && vm.Pack != m.pack {
-		return fogvm.FakeRunOf([]string{"false"})
+		return vmhost.FakeRunOf([]string{"false"})
 	}
-	return fogvm.FakeRunOf(vm.Guest.Entrypoint)
+	return vmhost.FakeRunOf(vm.Guest.Entrypoint)
 }
 
 // rollBackPastMigration requires that the rollback fails, and that the release with the migration serves again.

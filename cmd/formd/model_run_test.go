@@ -18,7 +18,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/gologshim"
 
-	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 

@@ -19,14 +19,14 @@ import (
 	"time"
 
 	formd "github.com/formthefog/formation/cmd/formd"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/admin"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/owner/admin"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/fogvm/vmhost"
 )
 
 // swarm is three nodes, each of them an ingress, and the kits of one owner. A second owner is a member too.
@@ -54,7 +54,7 @@ type node struct {
 	address string
 	api     *api.Client // over its local socket
 	state   *crdt.Replica
-	vms     *fogvm.Fake
+	vms     *vmhost.Fake
 	kill    func() error
 	// diskFault is what the probes of its disk meet. Its files are still written.
 	diskFault atomic.Int64 // a syscall.Errno
@@ -156,7 +156,7 @@ func (s *swarm) newNode(number int) *node {
 	c.Listen, c.NoMDNS, c.NoPortmap = []string{"/ip4/" + ip + "/tcp/4001"}, true, true
 	c.Web, c.Gateway, c.Mesh, c.IngressHTTPS, c.PasswordFile = config.Off, config.Off, config.Off, config.Off, config.Off
 	c.Ingress, c.IngressHTTP, c.IngressDomain, c.IngressTrustedProxy = true, ip+":80", []string{"apps.test"}, []string{"10.0.0.0/8"}
-	c.VMDriver, c.CPUs, c.Memory, c.Disk = fogvm.DriverFake, 8, 16<<30, 100<<30
+	c.VMDriver, c.CPUs, c.Memory, c.Disk = vmhost.DriverFake, 8, 16<<30, 100<<30
 	c.TakeoverDelay, c.LogLevel = config.Duration(time.Second), cmp.Or(os.Getenv(logVariable), "error")
 	return &node{cfg: c, ip: ip}
 }
@@ -167,7 +167,7 @@ type readyLine chan struct{}
 func (r readyLine) Write(b []byte) (int, error) { close(r); return len(b), nil }
 
 func (s *swarm) start(n *node) error {
-	p, vms, log := s.net.newProcess(n.ip), &fogvm.Fake{DataFiles: []string{indexFile}, Script: s.runApp, Changes: s.archiveEdit}, io.Discard
+	p, vms, log := s.net.newProcess(n.ip), &vmhost.Fake{DataFiles: []string{indexFile}, Script: s.runApp, Changes: s.archiveEdit}, io.Discard
 	if os.Getenv(logVariable) != "" {
 		log = os.Stdout
 	}

@@ -4,13 +4,13 @@ import (
 	"net/http"
 	"net/http/pprof"
 
+	"github.com/formthefog/formation/cmd/internal/node/report/doctor"
+	"github.com/formthefog/formation/cmd/internal/node/report/metrics"
+	"github.com/formthefog/formation/cmd/internal/node/report/usage/ledger"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/siteurls"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/internal/node/doctor"
-	"github.com/formthefog/formation/internal/node/metrics"
-	"github.com/formthefog/formation/internal/node/usage/ledger"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/siteurls"
+	"github.com/formthefog/formation/internal/boottime"
 )
 
 func (d *formd) openDoctor(host *hostInfo) {

@@ -7,22 +7,22 @@ import (
 	"runtime"
 	"strings"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/offer"
+	"github.com/formthefog/formation/cmd/internal/protocol/accesslog"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
+	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/offer"
-	"github.com/formthefog/formation/internal/protocol/accesslog"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/nodelabel"
-	"github.com/formthefog/formation/internal/protocol/sitepass"
-	"github.com/formthefog/formation/internal/text/phrase"
 )
 
 // buildNodeRecord returns the record that this node publishes. Fill in a new field of crdt.Node here.
 // Values that change at run time, such as addresses and stored packs, are filled in by publishNode
-// in fogvm/reconcile/node_record.go.
+// in cmd/internal/node/replicas/reconcile/node_record.go.
 func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	n := crdt.Node{Key: d.id.NodeKey(), Name: resolveNodeName(d.cfg.Name), Region: d.cfg.Region, Version: versionText()}
 	n.Accel, _ = d.vms.Accel()

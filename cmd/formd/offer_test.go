@@ -10,9 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 

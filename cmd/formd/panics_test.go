@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 
@@ -40,7 +40,7 @@ func TestClosedPorts(t *testing.T) {
 		for range atOnce {
 			all.Go(func() {
 				for range each / atOnce {
-					_, err := c.get(p, id, 0, fogvm.FakeClosedPort)
+					_, err := c.get(p, id, 0, vmhost.FakeClosedPort)
 					var told *api.Problem
 					if !errors.As(err, &told) || told.Exit != api.ExitUnreachable ||
 						!strings.Contains(told.Detail, "port 9 of web/0 refused the connection") || !strings.Contains(told.Detail, "listens on 0.0.0.0:9") {

@@ -18,13 +18,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/identity"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
+	"github.com/formthefog/formation/cmd/internal/protocol/wellknown"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/identity"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/rootkey"
-	"github.com/formthefog/formation/internal/protocol/wellknown"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 

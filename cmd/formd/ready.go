@@ -14,10 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.org/x/term"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 // signalError names the signal that ends formd.

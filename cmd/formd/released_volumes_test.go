@@ -13,11 +13,11 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/backups/backup"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
+	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/backups/backup"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/history"
-	"github.com/formthefog/formation/internal/protocol/keystore"
 )
 
 // The data folder and the backup that acb620b3 wrote (see testdata/released/make-volumes.sh) open

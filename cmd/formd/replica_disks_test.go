@@ -6,15 +6,15 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/formthefog/formation/internal/owner/await"
-	"github.com/formthefog/formation/internal/owner/backups"
-	"github.com/formthefog/formation/internal/owner/checkpoints"
-	verbs "github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/lifecycle"
-	"github.com/formthefog/formation/internal/owner/restore"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/owner/app/await"
+	"github.com/formthefog/formation/cmd/internal/owner/app/lifecycle"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 )
 
 func TestCheckpointsAndBackupsOfSeveralReplicasHaveTheDataOnTheirDisks(t *testing.T) {

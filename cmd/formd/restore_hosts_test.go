@@ -6,18 +6,18 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/logs"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/internal/owner/backups"
-	verbs "github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/logs"
-	"github.com/formthefog/formation/internal/owner/restore"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testwait"
-	"github.com/formthefog/formation/internal/text/advice"
 )
 
 func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {

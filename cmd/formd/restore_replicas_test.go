@@ -9,19 +9,19 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/owner/await"
-	"github.com/formthefog/formation/internal/owner/backups"
-	verbs "github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/guests"
-	"github.com/formthefog/formation/internal/owner/lifecycle"
-	"github.com/formthefog/formation/internal/owner/restore"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/cmd/internal/owner/app/await"
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/guests"
+	"github.com/formthefog/formation/cmd/internal/owner/app/lifecycle"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testwait"
-	"github.com/formthefog/formation/internal/text/progress"
 )
 
 // runOnVolumes reads or writes the start of the volumes of one replica of db.
@@ -29,7 +29,7 @@ func (r *dataRig) runOnVolumes(slot int, verb, arg string) string {
 	r.t.Helper()
 	var out bytes.Buffer
 	exit, err := guests.RunCommand(r.ctx, r.c, r.instance("db"), verbs.Ref{Name: "db", Slot: slot}, guests.Command{
-		ExecRequest: guestwire.ExecRequest{Argv: []string{fogvm.FakeDiskCommand, verb, "volumes", "0", arg}},
+		ExecRequest: guestwire.ExecRequest{Argv: []string{vmhost.FakeDiskCommand, verb, "volumes", "0", arg}},
 		IO:          guestwire.ExecIO{Stdin: strings.NewReader(""), Stdout: &out, Stderr: &out},
 	})
 	if err != nil || exit != 0 {

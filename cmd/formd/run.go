@@ -16,47 +16,47 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/internal/node/net/mesh"
+	"github.com/formthefog/formation/cmd/internal/node/net/publicports"
+	"github.com/formthefog/formation/cmd/internal/node/net/publicsites"
+	"github.com/formthefog/formation/cmd/internal/node/net/sitelog"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/backuphost"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/details"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/jobs/runner"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packguard"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packs"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/published"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/variablekeys"
+	"github.com/formthefog/formation/cmd/internal/node/report/doctor"
+	"github.com/formthefog/formation/cmd/internal/node/report/eventlog"
+	"github.com/formthefog/formation/cmd/internal/node/report/events"
+	"github.com/formthefog/formation/cmd/internal/node/report/metrics"
+	"github.com/formthefog/formation/cmd/internal/node/report/notifier"
+	"github.com/formthefog/formation/cmd/internal/node/report/usage/ledger"
+	"github.com/formthefog/formation/cmd/internal/node/requests/admission"
+	"github.com/formthefog/formation/cmd/internal/node/requests/guestkeys"
+	"github.com/formthefog/formation/cmd/internal/node/self/diskwatch"
+	"github.com/formthefog/formation/cmd/internal/node/self/identity"
+	"github.com/formthefog/formation/cmd/internal/node/self/membership"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodekeys"
+	"github.com/formthefog/formation/cmd/internal/node/self/nodelog"
+	"github.com/formthefog/formation/cmd/internal/node/self/offer"
+	"github.com/formthefog/formation/cmd/internal/node/self/serving"
+	"github.com/formthefog/formation/cmd/internal/node/self/terms"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/node/admission"
-	"github.com/formthefog/formation/internal/node/backuphost"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/details"
-	"github.com/formthefog/formation/internal/node/diskwatch"
-	"github.com/formthefog/formation/internal/node/doctor"
-	"github.com/formthefog/formation/internal/node/eventlog"
-	"github.com/formthefog/formation/internal/node/events"
-	"github.com/formthefog/formation/internal/node/flowlog"
-	"github.com/formthefog/formation/internal/node/guestkeys"
-	"github.com/formthefog/formation/internal/node/identity"
-	"github.com/formthefog/formation/internal/node/jobs/runner"
-	"github.com/formthefog/formation/internal/node/membership"
-	"github.com/formthefog/formation/internal/node/mesh"
-	"github.com/formthefog/formation/internal/node/metrics"
-	"github.com/formthefog/formation/internal/node/nodekeys"
-	"github.com/formthefog/formation/internal/node/nodelog"
-	"github.com/formthefog/formation/internal/node/notifier"
-	"github.com/formthefog/formation/internal/node/offer"
-	"github.com/formthefog/formation/internal/node/packguard"
-	"github.com/formthefog/formation/internal/node/packs"
-	"github.com/formthefog/formation/internal/node/publicports"
-	"github.com/formthefog/formation/internal/node/publicsites"
-	"github.com/formthefog/formation/internal/node/published"
-	"github.com/formthefog/formation/internal/node/serving"
-	"github.com/formthefog/formation/internal/node/sitelog"
-	"github.com/formthefog/formation/internal/node/terms"
-	"github.com/formthefog/formation/internal/node/usage/ledger"
-	"github.com/formthefog/formation/internal/node/variablekeys"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/history"
-	"github.com/formthefog/formation/internal/replication/copies"
+	"github.com/formthefog/formation/fogvm/copies"
+	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
+	"github.com/formthefog/formation/internal/boottime"
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/p2p"
-	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store"
 )
 
@@ -122,7 +122,7 @@ type formd struct {
 	mesh       *mesh.Mesh
 	flows      *flowlog.Log
 	accessLog  *sitelog.Log // may be nil
-	vms        *fogvm.Manager
+	vms        *vmhost.Manager
 	keys       *guestkeys.Keys
 	streams    serving.Streams
 	prober     *reconcile.Prober
@@ -328,14 +328,14 @@ func (d *formd) warnAtStart(text string) {
 }
 
 func (d *formd) openVMs() error {
-	if err := fogvm.NoCore(); err != nil { // keys and secrets are in memory
+	if err := vmhost.NoCore(); err != nil { // keys and secrets are in memory
 		return err
 	}
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
-	c := fogvm.Config{
+	c := vmhost.Config{
 		Dir: d.dataPath(config.VMFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, Fake: d.sim.vms, ShimCommand: []string{self, "vm"},
 		PublicAddresses: d.cfg.PublicAddresses(), Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
 		OnEvent: d.recorder.RecordVMEvent, Logger: d.log.With("part", "fogvm"), MostVolumeBytes: d.mostVolumeBytes,
@@ -347,7 +347,7 @@ func (d *formd) openVMs() error {
 	if c.Strangers, err = d.openStrangerPolicy(); err != nil {
 		return err
 	}
-	if c.Driver == fogvm.DriverQEMU {
+	if c.Driver == vmhost.DriverQEMU {
 		if why := offer.WhyNoVMs(); why != "" && !d.cfg.Witness {
 			d.warnAtStart("this node offers no capacity: " + why)
 		}
@@ -359,7 +359,7 @@ func (d *formd) openVMs() error {
 	if c.Bridge = d.bridgeConfig(d.id.Full().Prefix4); c.Bridge != nil {
 		c.Bridge.Node = d.id.NodeKey().String()
 	}
-	if d.vms, err = fogvm.New(c); err != nil {
+	if d.vms, err = vmhost.New(c); err != nil {
 		return bridgeProblem(err)
 	}
 	for _, warning := range d.listEmulationWarnings() {

@@ -7,16 +7,16 @@ import (
 	"net"
 	"slices"
 
+	"github.com/formthefog/formation/cmd/internal/node/replicas/backuphost"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/guests"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/jobs/runner"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/backuphost"
-	"github.com/formthefog/formation/internal/node/guests"
-	"github.com/formthefog/formation/internal/node/jobs/runner"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/vmhost"
 )
 
 // openJobs connects the scheduled jobs to the node's state, network and VMs.
@@ -28,7 +28,7 @@ func (d *formd) openJobs() (err error) {
 		Dial: d.streams.Dialer(api.ProtoJobs),
 		Exec: func(ctx context.Context, instance string, slot int, req guestwire.ExecRequest) (net.Conn, error) {
 			c, err := d.vms.OpenExec(ctx, plan.VMID(instance, slot), req)
-			if errors.Is(err, fogvm.ErrNotRunning) || errors.Is(err, fogvm.ErrNotFound) {
+			if errors.Is(err, vmhost.ErrNotRunning) || errors.Is(err, vmhost.ErrNotFound) {
 				return nil, runner.ErrNoVM
 			}
 			return c, err

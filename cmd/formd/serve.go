@@ -8,8 +8,8 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/cmd/internal/node/report/events"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/node/events"
 )
 
 // serve runs every part until ctx ends. It then shuts down in order: requests and decisions, the

@@ -6,7 +6,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 )
 
 // errHostShutdown ends a formd whose host shuts down. formd then stops its VMs first.

@@ -8,8 +8,8 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/serving"
+	"github.com/formthefog/formation/cmd/internal/node/self/serving"
+	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/wg/carrier"
 )
@@ -20,7 +20,7 @@ type simulation struct {
 	tcp         p2p.TCP
 	udp         conn.Bind
 	socket      net.Listener // of the local API
-	vms         *fogvm.Fake
+	vms         *vmhost.Fake
 	probeDisk   func() error
 	callWebhook func(url string, body []byte) error
 }

@@ -11,26 +11,26 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/await"
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/lifecycle"
+	"github.com/formthefog/formation/cmd/internal/owner/app/secrets"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/app/status"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/checkpoints"
+	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/attention"
+	"github.com/formthefog/formation/cmd/internal/protocol/backups/place"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/backups/place"
+	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/internal/fence"
+	"github.com/formthefog/formation/internal/idle"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/owner/await"
-	"github.com/formthefog/formation/internal/owner/backups"
-	"github.com/formthefog/formation/internal/owner/checkpoints"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/edit"
-	"github.com/formthefog/formation/internal/owner/lifecycle"
-	"github.com/formthefog/formation/internal/owner/overview"
-	"github.com/formthefog/formation/internal/owner/rollback"
-	"github.com/formthefog/formation/internal/owner/secrets"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/owner/status"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/attention"
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/idle"
-	"github.com/formthefog/formation/internal/text/advice"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	"github.com/formthefog/formation/store/run"
@@ -86,11 +86,11 @@ func (s *situation) requireProgram(want string) {
 }
 
 func (s *situation) firstReleasesFail() {
-	s.nodes[0].vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+	s.nodes[0].vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
 		if vm.Guest.Entrypoint[0] == "silent" {
-			return fogvm.FakeRun{ReadyAfter: 24 * time.Hour}
+			return vmhost.FakeRun{ReadyAfter: 24 * time.Hour}
 		}
-		return fogvm.FakeRun{}
+		return vmhost.FakeRun{}
 	}
 	began := time.Now()
 	err := s.run(func(f *form) error { return f.shipAndFinish("app", 64<<30, ship.Request{}) })
@@ -178,7 +178,7 @@ func (s *situation) secretReachesProgram() {
 	var mu sync.Mutex
 	var starts []string // the variables of each VM that has started
 	for _, n := range s.nodes {
-		n.vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+		n.vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
 			variables := ""
 			for _, secret := range vm.Secrets {
 				if secret.Env {
@@ -188,9 +188,9 @@ func (s *situation) secretReachesProgram() {
 			mu.Lock()
 			defer mu.Unlock()
 			if starts = append(starts, variables); strings.Contains(variables, "wrong") {
-				return fogvm.FakeRun{Unhealthy: "the app exited with code 1", DieAfter: time.Second, DieReason: "the app exited with code 1"}
+				return vmhost.FakeRun{Unhealthy: "the app exited with code 1", DieAfter: time.Second, DieReason: "the app exited with code 1"}
 			}
-			return fogvm.FakeRun{ReadyAfter: 5 * time.Second}
+			return vmhost.FakeRun{ReadyAfter: 5 * time.Second}
 		}
 	}
 	countReady := func() int { return lists.Count(s.nodes, func(n *node) bool { return len(n.vms.Ready()) > 0 }) }
@@ -237,16 +237,16 @@ func (s *situation) secretReachesProgram() {
 func (s *situation) undoAfterMigration() {
 	n := s.nodes[0]
 	var isMigrated atomic.Bool
-	n.vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+	n.vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
 		if vm.Guest.Entrypoint[0] == "two" {
 			isMigrated.Store(true)
 			time.AfterFunc(time.Second, func() { s.must(n.vms.WriteDisk(vm.ID, "volumes", volumeBytes, []byte("2"))) })
-			return fogvm.FakeRun{ReadyAfter: time.Minute}
+			return vmhost.FakeRun{ReadyAfter: time.Minute}
 		}
 		if isMigrated.Load() {
-			return fogvm.FakeRun{Unhealthy: "schema 2 is unknown", Restarts: 5}
+			return vmhost.FakeRun{Unhealthy: "schema 2 is unknown", Restarts: 5}
 		}
-		return fogvm.FakeRun{}
+		return vmhost.FakeRun{}
 	}
 	s.must(s.shipAndFinish("one", ship.Request{}))
 	s.writeAndCheckRows(n)
@@ -304,11 +304,11 @@ func (s *situation) rollbackMeetsMigratedData() {
 	s.writeAndCheckRows(n)
 	s.must(s.shipAndFinish("two", ship.Request{}))
 	s.must(n.vms.WriteDisk(n.vms.Ready()[0].ID, "volumes", volumeBytes, []byte("2")))
-	n.vms.Script = func(vm fogvm.VM) fogvm.FakeRun {
+	n.vms.Script = func(vm vmhost.VM) vmhost.FakeRun {
 		if vm.Guest.Entrypoint[0] == "one" {
-			return fogvm.FakeRun{Unhealthy: "schema 2 is unknown", Restarts: 5}
+			return vmhost.FakeRun{Unhealthy: "schema 2 is unknown", Restarts: 5}
 		}
-		return fogvm.FakeRun{}
+		return vmhost.FakeRun{}
 	}
 	rollBack := func(release int, volumes bool) error {
 		return s.run(func(f *form) error { return f.returnTo(release, volumes) })

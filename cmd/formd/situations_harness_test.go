@@ -10,13 +10,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/move"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/move"
-	"github.com/formthefog/formation/internal/owner/overview"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/text/progress"
 )
 
 // situation is a swarm with one app. A failed check ends the process.

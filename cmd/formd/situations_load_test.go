@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/owner/logs"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/owner/app/logs"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 )
 
 // shipBorrower puts an app of 2 GiB on a first node that offers 1 GiB.

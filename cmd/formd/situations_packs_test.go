@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/owner/client"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // shipTooBig leaves the app's pack on the first node, which cannot run it.

@@ -10,16 +10,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/secrets"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/app/variables"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/backups"
+	"github.com/formthefog/formation/cmd/internal/owner/data/restore"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/owner/backups"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/restore"
-	"github.com/formthefog/formation/internal/owner/secrets"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/owner/variables"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // shipWithVariable ships an app without data and without secrets, which any node can start.

@@ -5,8 +5,8 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 )
 
 // In these situations, some nodes are too small for the app.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 

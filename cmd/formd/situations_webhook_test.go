@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/notify"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/overview"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/owner/notify"
-	"github.com/formthefog/formation/internal/owner/overview"
 )
 
 // These situations show what a webhook hears.

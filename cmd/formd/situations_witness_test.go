@@ -5,11 +5,11 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/owner/admin"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/secrets"
-	"github.com/formthefog/formation/internal/owner/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/app/secrets"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/admin"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 )
 
 // These situations have a node that only votes.

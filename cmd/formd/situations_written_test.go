@@ -8,15 +8,15 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/rollback"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
 )
@@ -209,9 +209,9 @@ const bootTime = 10 * time.Second
 // shipSlowBlog ships a release that needs bootTime, and calls atBoot a second after its first VM has started.
 func (s *situation) shipSlowBlog(holder *node, atBoot func()) {
 	var once sync.Once
-	holder.vms.Script = func(fogvm.VM) fogvm.FakeRun {
+	holder.vms.Script = func(vmhost.VM) vmhost.FakeRun {
 		once.Do(func() { time.AfterFunc(time.Second, atBoot) })
-		return fogvm.FakeRun{ReadyAfter: bootTime}
+		return vmhost.FakeRun{ReadyAfter: bootTime}
 	}
 	s.must(s.run((*form).shipFiles))
 	version, err := fakeGuest{holder.vms.Ready()[0], holder}.readVersion()

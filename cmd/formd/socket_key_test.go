@@ -4,13 +4,13 @@ import (
 	"crypto/ed25519"
 	"testing"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/owner/app/await"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/admin"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	"github.com/formthefog/formation/internal/owner/admin"
-	"github.com/formthefog/formation/internal/owner/await"
-	"github.com/formthefog/formation/internal/owner/ship"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {

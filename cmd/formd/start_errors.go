@@ -12,8 +12,8 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/p2p"
 )
 

@@ -14,14 +14,14 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/tree"
+	"github.com/formthefog/formation/cmd/internal/node/self/identity"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/tree"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/identity"
-	"github.com/formthefog/formation/internal/protocol/api"
 )
 
 func newStateCommand(stdout io.Writer) *cobra.Command {

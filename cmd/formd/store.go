@@ -9,14 +9,14 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/cmd/internal/node/replicas/packguard"
+	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/internal/node/packguard"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/release"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 )

@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/history"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )

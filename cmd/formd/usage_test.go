@@ -13,13 +13,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
+	"github.com/formthefog/formation/cmd/internal/owner/app/lifecycle"
+	verbs "github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/usage"
+	"github.com/formthefog/formation/cmd/internal/owner/fleet/usage/report"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/node/nodetest"
-	verbs "github.com/formthefog/formation/internal/owner/client"
-	"github.com/formthefog/formation/internal/owner/lifecycle"
-	"github.com/formthefog/formation/internal/owner/usage"
-	"github.com/formthefog/formation/internal/owner/usage/report"
-	"github.com/formthefog/formation/internal/protocol/api"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
 

@@ -7,14 +7,14 @@ import (
 	"net/netip"
 	"os"
 
+	"github.com/formthefog/formation/cmd/internal/node/replicas/guests"
+	"github.com/formthefog/formation/cmd/internal/node/report/abuse"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/abuse"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/flowlog"
-	"github.com/formthefog/formation/internal/node/guests"
-	"github.com/formthefog/formation/internal/protocol/api"
+	"github.com/formthefog/formation/fogvm/vmhost"
+	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
 	"github.com/formthefog/formation/internal/tools"
 )
 
@@ -31,7 +31,7 @@ func findGuestBinary() (string, error) {
 
 // mostVolumeBytes lets a restore enlarge volumes as far as a release could: within this node's free capacity, and
 // within the owner's quota.
-func (d *formd) mostVolumeBytes(id string, has fogvm.Size) uint64 {
+func (d *formd) mostVolumeBytes(id string, has vmhost.Size) uint64 {
 	v, w := d.state.View(), plan.World(d.rec.World())
 	self, isPublished := v.Node(d.id.NodeKey())
 	for _, c := range w.Own(d.id.NodeKey()) {
@@ -53,11 +53,11 @@ func (d *formd) sharedVMs() guests.SharedVMs {
 }
 
 // bridgeConfig returns the bridge on which the operators' guests get a second network card, or nil.
-func (d *formd) bridgeConfig(mesh netip.Prefix) *fogvm.Bridge {
-	if d.cfg.VMNet != "bridge" || d.cfg.VMDriver != fogvm.DriverQEMU {
+func (d *formd) bridgeConfig(mesh netip.Prefix) *vmhost.Bridge {
+	if d.cfg.VMNet != "bridge" || d.cfg.VMDriver != vmhost.DriverQEMU {
 		return nil
 	}
-	return &fogvm.Bridge{Name: d.cfg.Bridge, Mesh: mesh, Serves: d.isOperator}
+	return &vmhost.Bridge{Name: d.cfg.Bridge, Mesh: mesh, Serves: d.isOperator}
 }
 
 func (d *formd) isOperator(owner string) bool {
@@ -80,14 +80,14 @@ func (d *formd) checkBridge() error {
 
 // bridgeProblem converts a bridge error to a Problem with a hint.
 func bridgeProblem(err error) error {
-	if e, ok := errors.AsType[*fogvm.BridgeError](err); ok {
+	if e, ok := errors.AsType[*vmhost.BridgeError](err); ok {
 		return api.Problemf(api.ExitUsage, "vm-net: %s", e.Problem).WithHint(e.Hint)
 	}
 	return err
 }
 
 // openStrangerPolicy opens the log of flows, and returns the rules for the guests of strangers.
-func (d *formd) openStrangerPolicy() (*fogvm.StrangerPolicy, error) {
+func (d *formd) openStrangerPolicy() (*vmhost.StrangerPolicy, error) {
 	closed, err := config.ParseClosedPorts(d.cfg.StrangerClosedPorts)
 	if err != nil {
 		return nil, usageProblem(err)
@@ -96,14 +96,14 @@ func (d *formd) openStrangerPolicy() (*fogvm.StrangerPolicy, error) {
 		return nil, err
 	}
 	c := d.cfg
-	rates := fogvm.Rates{SendSpeed: uint64(c.StrangerSendSpeed), ReceiveSpeed: uint64(c.StrangerReceiveSpeed), Connections: uint64(c.StrangerConnections),
+	rates := vmhost.Rates{SendSpeed: uint64(c.StrangerSendSpeed), ReceiveSpeed: uint64(c.StrangerReceiveSpeed), Connections: uint64(c.StrangerConnections),
 		DiskSpeed: uint64(c.StrangerDiskSpeed), DiskOperations: uint64(c.StrangerDiskOps)}
 	d.strangerLimits = api.StrangerLimits{SendSpeed: rates.SendSpeed, ReceiveSpeed: rates.ReceiveSpeed, Connections: rates.Connections,
 		DiskSpeed: rates.DiskSpeed, DiskOperations: rates.DiskOperations}
 	for _, port := range closed {
 		d.strangerLimits.ClosedPorts = append(d.strangerLimits.ClosedPorts, int(port))
 	}
-	return &fogvm.StrangerPolicy{Limits: fogvm.Limits{Rates: rates, ClosedPorts: closed}, Flows: d.flows, IsStranger: func(owner string) bool {
+	return &vmhost.StrangerPolicy{Limits: vmhost.Limits{Rates: rates, ClosedPorts: closed}, Flows: d.flows, IsStranger: func(owner string) bool {
 		k, err := stmt.ParseKey(owner)
 		return err != nil || !d.terms.IsOperator(k)
 	}}, nil

@@ -7,15 +7,15 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/formthefog/formation/cmd/internal/node/report/notifier"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/attention"
+	"github.com/formthefog/formation/cmd/internal/protocol/config"
+	"github.com/formthefog/formation/cmd/internal/protocol/history"
+	"github.com/formthefog/formation/cmd/internal/protocol/webhook"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/internal/node/config"
-	"github.com/formthefog/formation/internal/node/notifier"
-	"github.com/formthefog/formation/internal/protocol/api"
-	"github.com/formthefog/formation/internal/protocol/attention"
-	"github.com/formthefog/formation/internal/protocol/history"
-	"github.com/formthefog/formation/internal/protocol/webhook"
+	"github.com/formthefog/formation/fogvm/vmhost"
 )
 
 // openWebhooks connects the owners' webhooks to what the API would answer.
@@ -57,7 +57,7 @@ func (d *formd) checkGuestsReach(owner stmt.Key, to netip.AddrPort) error {
 	if err != nil {
 		return err
 	}
-	guests := fogvm.Config{Egress: egress, PublicAddresses: d.cfg.PublicAddresses()}
+	guests := vmhost.Config{Egress: egress, PublicAddresses: d.cfg.PublicAddresses()}
 	switch reaches, err := guests.GuestsMayReach(to.Addr()); {
 	case err != nil:
 		return err

@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/domain"
 )
 
 // usualWebPorts choose among the ports of an instance that has no public one, in this order.

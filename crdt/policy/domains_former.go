@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/domain"
 )
 
 // A former domain is a rule that the latest release has removed or changed. It serves with the fallback. A

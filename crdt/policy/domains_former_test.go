@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/domain"
 )
 
 func FuzzFormerDomains(f *testing.F) {

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/domain"
 )
 
 func TestInstancesArePeersIfTheyShareANetwork(t *testing.T) {

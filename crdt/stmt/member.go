@@ -7,7 +7,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 // Role is a set of permissions of a member.

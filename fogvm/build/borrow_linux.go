@@ -11,7 +11,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/guest/tmpfiles"
+	"github.com/formthefog/formation/fogvm/guestwire/tmpfiles"
 )
 
 // noAccount matches the errors of tools about an unknown user or group. USER's accounts are created

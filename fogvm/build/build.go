@@ -44,9 +44,9 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/packing/buildplan"
-	"github.com/formthefog/formation/internal/packing/lockfile"
-	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/fogvm/build/buildplan"
+	"github.com/formthefog/formation/fogvm/build/lockfile"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

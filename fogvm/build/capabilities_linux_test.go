@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
 )
 
 // As root, the test starts itself again as nobody, who must unpack the image instead of mounting it.

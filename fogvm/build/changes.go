@@ -12,8 +12,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/packing/squashfs"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // maxAccountFile limits /etc/passwd and related files, which are read into memory.

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
 )
 
 type changed struct {

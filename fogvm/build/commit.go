@@ -12,8 +12,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/confidential/verity"
-	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
+	"github.com/formthefog/formation/fogvm/confidential/verity"
 	"github.com/formthefog/formation/store"
 )
 

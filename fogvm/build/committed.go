@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/packing/squashfs"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // A VM keeps the files that a commit has read, so its changes include those of earlier commits. This file omits them.

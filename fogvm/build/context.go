@@ -12,10 +12,10 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/backups/backupfile"
+	"github.com/formthefog/formation/fogvm/build/credential"
+	"github.com/formthefog/formation/fogvm/build/lockfile"
+	"github.com/formthefog/formation/internal/backupfile"
 	"github.com/formthefog/formation/internal/bounded"
-	"github.com/formthefog/formation/internal/packing/credential"
-	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store/formfile"
 )
 

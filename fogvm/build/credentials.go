@@ -15,9 +15,9 @@ import (
 
 	"github.com/moby/patternmatcher"
 
+	"github.com/formthefog/formation/fogvm/build/buildplan"
+	"github.com/formthefog/formation/fogvm/build/credential"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/packing/buildplan"
-	"github.com/formthefog/formation/internal/packing/credential"
 	"github.com/formthefog/formation/store/formfile"
 )
 

@@ -14,8 +14,8 @@ import (
 	contfs "github.com/containerd/continuity/fs"
 	"github.com/tonistiigi/fsutil"
 
-	"github.com/formthefog/formation/internal/packing/buildplan"
-	"github.com/formthefog/formation/internal/text/textfile"
+	"github.com/formthefog/formation/fogvm/build/buildplan"
+	"github.com/formthefog/formation/internal/textfile"
 )
 
 // openDockerContext opens the context of a Dockerfile. The Dockerfile's own ignore file, such as

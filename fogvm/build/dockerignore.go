@@ -14,7 +14,7 @@ import (
 	"github.com/moby/patternmatcher"
 	"github.com/moby/patternmatcher/ignorefile"
 
-	"github.com/formthefog/formation/internal/text/textfile"
+	"github.com/formthefog/formation/internal/textfile"
 	"github.com/formthefog/formation/store/formfile"
 )
 

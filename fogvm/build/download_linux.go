@@ -18,7 +18,7 @@ import (
 	contfs "github.com/containerd/continuity/fs"
 	"github.com/opencontainers/go-digest"
 
-	"github.com/formthefog/formation/internal/packing/buildplan"
+	"github.com/formthefog/formation/fogvm/build/buildplan"
 )
 
 // Bounds of ADD from a web server.

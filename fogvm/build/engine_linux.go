@@ -14,8 +14,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/internal/jsonfile"
-	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store"
 )
 

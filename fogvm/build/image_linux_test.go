@@ -24,8 +24,8 @@ import (
 
 	"github.com/ulikunitz/xz"
 
-	"github.com/formthefog/formation/internal/packing/dockerfile"
-	"github.com/formthefog/formation/internal/packing/image"
+	"github.com/formthefog/formation/fogvm/build/dockerfile"
+	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/testing/testtier"
 	"github.com/formthefog/formation/store"
 )

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/formthefog/formation/internal/guest/tmpfiles"
+	"github.com/formthefog/formation/fogvm/guestwire/tmpfiles"
 )
 
 var volatilePath = regexp.MustCompile(`/(?:run|tmp|dev/shm)/[A-Za-z0-9._+-][A-Za-z0-9._/+-]*`)

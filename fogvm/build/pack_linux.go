@@ -20,7 +20,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/store/formfile"
 )
 

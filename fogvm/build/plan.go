@@ -17,7 +17,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/internal/packing/lockfile"
+	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

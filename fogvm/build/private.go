@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/packing/credential"
+	"github.com/formthefog/formation/fogvm/build/credential"
 )
 
 // maxPrivateFile limits a file that looks like a credential, which is read into memory.

@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/formthefog/formation/internal/packing/buildplan"
+	"github.com/formthefog/formation/fogvm/build/buildplan"
 	"github.com/formthefog/formation/store/formfile"
 )
 

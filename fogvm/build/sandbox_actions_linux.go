@@ -24,7 +24,7 @@ import (
 	"github.com/ulikunitz/xz"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/packing/buildplan"
+	"github.com/formthefog/formation/fogvm/build/buildplan"
 )
 
 // The only paths that a helper sees while it applies actions.

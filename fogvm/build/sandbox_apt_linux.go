@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/packing/lockfile"
+	"github.com/formthefog/formation/fogvm/build/lockfile"
 )
 
 // This file runs in the sandbox. It lets apt do all resolving and verifying: a lock becomes pins,

@@ -11,7 +11,7 @@ import (
 
 	contfs "github.com/containerd/continuity/fs"
 
-	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
 )
 
 func serveInspect(req *request) (reply, error) {

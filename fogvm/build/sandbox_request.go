@@ -1,6 +1,6 @@
 package build
 
-import "github.com/formthefog/formation/internal/packing/buildplan"
+import "github.com/formthefog/formation/fogvm/build/buildplan"
 
 // Process names of the helpers, which are the builder's own binary started again. A helper reads a
 // JSON request from fd 3, and writes a JSON reply to fd 4.

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"syscall"
 
-	"github.com/formthefog/formation/internal/packing/buildplan"
+	"github.com/formthefog/formation/fogvm/build/buildplan"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

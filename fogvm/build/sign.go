@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/internal/packing/lockfile"
+	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

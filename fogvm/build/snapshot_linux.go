@@ -17,8 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/build/credential"
 	"github.com/formthefog/formation/internal/bounded"
-	"github.com/formthefog/formation/internal/packing/credential"
 	"github.com/formthefog/formation/store/formfile"
 )
 

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/formthefog/formation/internal/packing/buildplan"
+	"github.com/formthefog/formation/fogvm/build/buildplan"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )

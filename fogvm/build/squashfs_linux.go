@@ -7,7 +7,7 @@ import (
 	"io"
 	"os"
 
-	"github.com/formthefog/formation/internal/packing/squashfs"
+	"github.com/formthefog/formation/fogvm/build/squashfs"
 )
 
 // writeSquashfs makes a layer of write's tar stream. It caps file times at latest; 0: Epoch.

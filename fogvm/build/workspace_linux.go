@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/build/lockfile"
 	"github.com/formthefog/formation/internal/jsonfile"
-	"github.com/formthefog/formation/internal/packing/lockfile"
 	"github.com/formthefog/formation/store"
 )
 

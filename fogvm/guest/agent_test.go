@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/health"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/health"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 func TestComputeStatus(t *testing.T) {

@@ -3,7 +3,7 @@ package guest
 import (
 	"testing"
 
-	"github.com/formthefog/formation/internal/guest/process"
+	"github.com/formthefog/formation/fogvm/guest/process"
 )
 
 // A failed allocation is reported like an out-of-memory kill, unless the program exits with 0.

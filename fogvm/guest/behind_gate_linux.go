@@ -16,8 +16,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/unitfiles"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/unitfiles"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // behindGate is true in every process of a confidential guest. Only BehindGate.Main sets it. It describes

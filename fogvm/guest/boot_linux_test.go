@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // The root is mounted only when every disk on the bus is up, in any order.

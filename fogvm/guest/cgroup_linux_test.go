@@ -8,8 +8,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 func mountUntilCleanup(t *testing.T, kind, at, options string) {

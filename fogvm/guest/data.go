@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/fogvm/guestwire/seed"
 	"github.com/formthefog/formation/store/run"
 )
 

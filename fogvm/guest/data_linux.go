@@ -12,10 +12,10 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/seed"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/seed"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -13,11 +13,11 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/guest/diagnose"
-	"github.com/formthefog/formation/internal/guest/health"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/diagnose"
+	"github.com/formthefog/formation/fogvm/guest/health"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // diagnoser inspects the VM to find out why the application fails or cannot be reached.

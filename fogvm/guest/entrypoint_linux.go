@@ -16,15 +16,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/internal/logfile"
-	"github.com/formthefog/formation/internal/guest/applog"
-	"github.com/formthefog/formation/internal/guest/diagnose"
-	"github.com/formthefog/formation/internal/guest/health"
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/guest/secretstore"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/diagnose"
+	"github.com/formthefog/formation/fogvm/guest/health"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guest/secretstore"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/applog"
+	"github.com/formthefog/formation/fogvm/guestwire/logfile"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // endless is infinite input. It signals once more was read than a pipe and the relays can buffer.

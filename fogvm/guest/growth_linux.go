@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/diagnose"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/diagnose"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

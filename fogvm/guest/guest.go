@@ -1,7 +1,7 @@
 // Package guest is the agent that runs inside a VM: it boots the system, and supervises the app. The agent
-// builds on Linux only. Its self-contained parts are below internal/guest.
+// builds on Linux only. Its self-contained parts are below fogvm/guest.
 //
-// The package also exports the protocol between host and agent, which internal/protocol/guestwire defines.
+// The package also exports the protocol between host and agent, which fogvm/guestwire defines.
 //
 // Guarantees:
 //   - The agent applies a Config completely, or reports why it could not.

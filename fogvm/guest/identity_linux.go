@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // A clone or a restore gives a VM the disk of another. The guest then drops what identified the

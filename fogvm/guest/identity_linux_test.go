@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 func TestCopiedDiskLosesTheIdentityOfItsOriginal(t *testing.T) {

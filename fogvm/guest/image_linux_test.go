@@ -12,10 +12,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/health"
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/health"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 

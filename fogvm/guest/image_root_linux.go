@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/store/run"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/toolbox"
-	"github.com/formthefog/formation/internal/guest/hostsfile"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/hostsfile"
 )
 
 // Paths in the guest of a container image.

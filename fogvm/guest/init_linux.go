@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // meshHome is outside the root file system, for the same reasons as guestwire.HostKeyPath.

@@ -7,8 +7,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // jobKillDelay is the time from SIGTERM to SIGKILL for a run that is over its time limit.

@@ -4,10 +4,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/guest/secretstore"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guest/secretstore"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -5,7 +5,7 @@ import (
 	"io"
 	"net"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // Mesh makes the guest a peer on the mesh. Its methods are called concurrently, even before Start.

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 

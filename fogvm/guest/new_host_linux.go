@@ -1,7 +1,7 @@
 package guest
 
 import (
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // ChangeHost implements guestwire.MovingHandler.

@@ -3,7 +3,7 @@ package guest
 import (
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 const (

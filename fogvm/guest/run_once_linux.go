@@ -8,8 +8,8 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // endedRunsFolder has a file for each run.Settings.RunOnce that has ended. The files stay, because a rollback may bring a run back.

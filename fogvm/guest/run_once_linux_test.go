@@ -5,8 +5,8 @@ import (
 	"os"
 	"testing"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store/run"
 )
 

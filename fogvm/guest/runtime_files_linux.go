@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/tmpfiles"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/tmpfiles"
 )
 
 // makeRuntimeFiles creates what packages expect in folders such as /run, which are empty at each

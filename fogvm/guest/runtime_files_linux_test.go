@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/tmpfiles"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guestwire/tmpfiles"
 )
 
 // The boot creates what packages expect in /run, and follows no links.

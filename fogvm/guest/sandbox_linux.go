@@ -12,13 +12,13 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/guest/sandboxfiles"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guest/sandboxfiles"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
 	"github.com/formthefog/formation/internal/jsonfile"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/protocol/sandboxwire"
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/internal/panics"
 )
 
 // sandboxEnvFile is on the disk, so that the variables outlive a reboot and a takeover. A disk without it is a new one.

@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/protocol/sandboxwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/sandboxwire"
 )
 
 // newSandboxCaller returns a function that makes each call on a new stream to one agent.

@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store/run"
 )
 

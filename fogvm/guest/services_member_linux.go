@@ -12,7 +12,7 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

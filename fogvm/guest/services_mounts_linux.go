@@ -12,8 +12,8 @@ import (
 	copyfs "github.com/containerd/continuity/fs"
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/written"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/written"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/vishvananda/netns"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/nft"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // serviceRules are the packet filter's rules in a VM with services.

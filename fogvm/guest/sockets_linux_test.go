@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/guest/health"
+	"github.com/formthefog/formation/fogvm/guest/health"
 )
 
 func TestFindsOwnListener(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/sshd"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // serveInheritedSSH is the unprivileged process of one SSH connection. Descriptor 3 is the

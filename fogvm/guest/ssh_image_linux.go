@@ -17,12 +17,12 @@ import (
 	"github.com/hashicorp/yamux"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/guest/diagnose"
 	"github.com/formthefog/formation/fogvm/guest/internal/sshd"
-	"github.com/formthefog/formation/internal/guest/diagnose"
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/panics"
 )
 
 // In the guest of an image, the agent accepts SSH connections but never reads from them. An

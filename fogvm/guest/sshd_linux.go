@@ -6,9 +6,9 @@ import (
 	"os"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/login"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/login"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 var errNoSSHD = errors.New("the root filesystem has no /usr/sbin/sshd")

@@ -5,10 +5,10 @@ import (
 	"errors"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/guest/health"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/fogvm/guest/health"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // settleTime is how long an application without checks has to run to be ready.

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -10,12 +10,12 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/guest/applog"
-	"github.com/formthefog/formation/internal/guest/diagnose"
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/fogvm/guest/diagnose"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/applog"
+	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/formthefog/formation/internal/guest/process"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/process"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 func TestTaskWaitsForItsSecretsAndRunsOnce(t *testing.T) {

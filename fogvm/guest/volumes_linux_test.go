@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/guest/login"
+	"github.com/formthefog/formation/fogvm/guest/login"
 	"github.com/formthefog/formation/store/run"
 )
 

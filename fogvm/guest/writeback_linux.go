@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/internal/guest/dirsync"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/dirsync"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
 )

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/internal/guest/written"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guest/written"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 func TestALayerKeepsItsIDAtAnyPosition(t *testing.T) {

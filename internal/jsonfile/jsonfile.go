@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"os"
 
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 // Read decodes a file into v.

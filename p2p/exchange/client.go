@@ -10,8 +10,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 // Stream is an open bulk stream; Exchange.Bulk documents its methods. It is an alias of an

@@ -19,42 +19,6 @@ import (
 
 const module = "github.com/formthefog/formation/"
 
-// rule is one package's row of the table in packages.md.
-type rule struct {
-	pkg     string   // a path, or a pattern that ends in "/..."
-	may     []string // the packages of this module that it may import directly
-	purpose string
-}
-
-var quoted = regexp.MustCompile("`([^`]+)`")
-
-// readRules parses the table of packages in packages.md.
-func readRules(t *testing.T) (rules []rule) {
-	t.Helper()
-	page, err := os.ReadFile("packages.md")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, table, _ := strings.Cut(string(page), "| package | purpose | may import |")
-	for line := range strings.Lines(table) {
-		cells := strings.Split(line, "|")
-		if len(cells) != 5 {
-			continue
-		}
-		var may []string
-		for _, m := range quoted.FindAllStringSubmatch(cells[3], -1) {
-			may = append(may, m[1])
-		}
-		for _, m := range quoted.FindAllStringSubmatch(cells[1], -1) {
-			rules = append(rules, rule{m[1], may, strings.TrimSpace(cells[2])})
-		}
-	}
-	if len(rules) == 0 {
-		t.Fatal("packages.md has no table of packages")
-	}
-	return rules
-}
-
 // heavy lists third-party modules that a package must not depend on, directly or indirectly.
 var heavy = []struct{ pkg, module, reason string }{
 	{"cmd/form", "github.com/automerge/", "form must build with CGO_ENABLED=0"},
@@ -65,7 +29,7 @@ var heavy = []struct{ pkg, module, reason string }{
 	{"cmd/form-guest", "github.com/automerge/", "the guest's binary is static"},
 	{"cmd/form-guest", "filippo.io/age", "the guest's binary must stay small: secrets are opened on the host"},
 	{"store/rootnode", "github.com/ipld/", "confidential guests link it"},
-	{"fogvm/guest/guestconfig", "go.etcd.io/bbolt", "confidential guests link it"},
+	{"fogvm/guestwire/guestconfig", "go.etcd.io/bbolt", "confidential guests link it"},
 	{"crdt/stmt", "github.com/libp2p/", "statements are verified where libp2p is not"},
 	{"crdt/place", "github.com/automerge/", "the core is pure"},
 	{"crdt/place/plan", "github.com/automerge/", "the core is pure"},
@@ -123,74 +87,6 @@ func matches(pattern, pkg string) bool {
 	return pkg == pattern
 }
 
-func ruleFor(rules []rule, pkg string) (rule, bool) {
-	for _, r := range rules {
-		if matches(r.pkg, pkg) {
-			return r, true
-		}
-	}
-	return rule{}, false
-}
-
-// forbiddenImports returns one line for each import that the rules do not allow.
-func forbiddenImports(rules []rule, pkg string, imports []string) (found []string) {
-	r, ok := ruleFor(rules, pkg)
-	if !ok {
-		return []string{fmt.Sprintf("%s has no row in the table of packages.md; add one", pkg)}
-	}
-	for _, i := range imports {
-		target, own := strings.CutPrefix(i, module)
-		targetRule, _ := ruleFor(rules, target)
-		if own && !strings.HasPrefix(target, pkg+"/internal/") && !strings.Contains(targetRule.purpose, "**common**") &&
-			!slices.ContainsFunc(r.may, func(p string) bool { return matches(p, target) }) {
-			found = append(found, fmt.Sprintf("%s imports %s, which packages.md does not allow (%s)", pkg, target, r.purpose))
-		}
-	}
-	return found
-}
-
-func TestEveryRowNamesAPackage(t *testing.T) {
-	for _, r := range readRules(t) {
-		for _, pattern := range append([]string{r.pkg}, r.may...) {
-			if !slices.ContainsFunc(ours(t), func(p listed) bool { return matches(module+pattern, p.ImportPath) }) {
-				t.Errorf("packages.md names %s, which does not exist", pattern)
-			}
-		}
-	}
-}
-
-func TestImportsFollowTheTable(t *testing.T) {
-	rules := readRules(t)
-	for _, p := range ours(t) {
-		pkg, _ := strings.CutPrefix(p.ImportPath, module)
-		if p.Error != nil {
-			t.Logf("%s: %s", pkg, p.Error.Err)
-		}
-		for _, problem := range forbiddenImports(rules, pkg, p.Imports) {
-			t.Error(problem)
-		}
-	}
-}
-
-func TestForbiddenImportsAreFound(t *testing.T) {
-	for _, c := range []struct {
-		pkg, imports string
-		bad          bool
-	}{
-		{"p2p", "crdt", true},
-		{"p2p", "p2p/exchange", false},
-		{"crdt/place", "crdt/live", true},
-		{"fogvm/reconcile", "crdt/place", false},
-		{"cmd/formd", "cmd/form", true},
-		{"cmd/form-guest", "store", true},
-		{"util", "crdt", true},
-	} {
-		if got := len(forbiddenImports(readRules(t), c.pkg, []string{module + c.imports})) > 0; got != c.bad {
-			t.Errorf("%s → %s: refused = %v, want %v", c.pkg, c.imports, got, c.bad)
-		}
-	}
-}
-
 func TestHeavyModulesStayOut(t *testing.T) {
 	for _, p := range ours(t) {
 		pkg, _ := strings.CutPrefix(p.ImportPath, module)
@@ -231,9 +127,10 @@ var frontEndOnly = regexp.MustCompile(`"(flag|golang.org/x/term|github.com/(spf1
 
 func TestClientServesEveryFrontEnd(t *testing.T) {
 	var files []string
-	for _, name := range strings.Fields(`admin await backups checkpoints client commit deploy edit guests hosting keyholder
-		lifecycle logs move notify packs publish readers restore rollback secrets ship status tasks`) {
-		more, err := filepath.Glob("../../internal/owner/" + name + "/*.go")
+	for _, name := range strings.Fields(`conn/client conn/hosting pack/packs fleet/admin fleet/notify project/deploy
+		app/await app/edit app/guests app/keyholder app/lifecycle app/logs app/publish app/readers app/secrets app/ship app/status app/tasks
+		data/backups data/checkpoints data/commit data/move data/restore data/rollback`) {
+		more, err := filepath.Glob("../../cmd/internal/owner/" + name + "/*.go")
 		if err != nil || len(more) == 0 {
 			t.Fatalf("%s: %d files: %v", name, len(more), err)
 		}

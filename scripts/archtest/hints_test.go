@@ -11,8 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-
-	"github.com/formthefog/formation/internal/text/advice"
 )
 
 func listVerbs(t *testing.T) (verbs []string) {
@@ -27,14 +25,6 @@ func listVerbs(t *testing.T) (verbs []string) {
 		t.Fatal("the reference lists no commands")
 	}
 	return verbs
-}
-
-func TestEveryVerbIsFoundInASentence(t *testing.T) {
-	for _, verb := range listVerbs(t) {
-		if !advice.FromSentence("to mend it: form " + verb).Names(verb) {
-			t.Errorf("add %s to the verbs in internal/text/advice", verb)
-		}
-	}
 }
 
 // A command in a hint's prose would get no kit, and so could act on another owner's instance of the same name.

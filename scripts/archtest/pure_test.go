@@ -14,9 +14,25 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/lists"
 )
 
-// drivers matches the files that may touch the world, in packages that packages.md calls pure.
+// pure lists the packages that use no clock, random source, goroutine, disk or socket, and do not depend on the order
+// of maps. This lets the simulator run them.
+var pure = []string{
+	"cmd/internal/node/replicas/jobs/ledger", "cmd/internal/owner/fleet/usage/report", "cmd/internal/protocol/mesh",
+	"cmd/internal/protocol/receipt", "cmd/internal/protocol/release",
+	"crdt/copyrules", "crdt/diskquota", "crdt/instancekey", "crdt/internal/noderecord", "crdt/internal/state",
+	"crdt/lease", "crdt/live", "crdt/names", "crdt/place", "crdt/place/plan", "crdt/policy",
+	"fogvm/confidential/verity/veritysize", "fogvm/guestwire/meshaddr", "fogvm/vmhost/internal/pressure",
+	"internal/clip", "internal/codes", "internal/domain", "internal/duration", "internal/fairshare",
+	"internal/fence", "internal/idle", "internal/lists",
+	"sim/chance", "sim/des", "sim/gossip", "sim/record", "sim/regions", "sim/scenario",
+	"wg", "wg/forward",
+}
+
+// drivers matches the files of pure packages that may touch the world.
 var drivers = map[string]*regexp.Regexp{"wg": regexp.MustCompile(`^(mesh|fake)\.go$`)}
 
 // impure lists the functions and packages that read the world. Methods of a *rand.Rand that was
@@ -40,15 +56,7 @@ var impure = map[string][]string{
 const anyOrder = "any order:"
 
 func TestCoreIsPure(t *testing.T) {
-	var patterns []string
-	for _, r := range readRules(t) {
-		if strings.HasPrefix(r.purpose, "**pure**") {
-			patterns = append(patterns, module+r.pkg)
-		}
-	}
-	if len(patterns) == 0 {
-		t.Fatal("packages.md marks no package as pure")
-	}
+	patterns := lists.Map(pure, func(p string) string { return module + p })
 	deps, err := goList(append([]string{"-export", "-deps"}, patterns...)...)
 	if err != nil {
 		t.Fatal(err)

@@ -16,21 +16,21 @@ import (
 // textSearches lists the functions besides codes.FromText that may search a reason or the text of an
 // error, and why. An entry is a package's folder, or the folder and a function.
 var textSearches = map[string]string{
-	"cmd/formd listenProblem":                  "libp2p keeps only the text of the system's error",
-	"internal/owner/client explainUnreachable": "api.Client keeps only the text of the system's error",
-	"internal/owner/ship/shiptest WantError":   "tests check the texts that users read",
-	"internal/owner/agent isRefused":           "gVisor keeps only the text of its error",
-	"fogvm/internal/guestnet DialTCP":          "gVisor keeps only the text of its error",
-	"internal/owner/compose":                   "the compose library reports positions only in texts",
-	"sim/scenario explainYAMLError":            "the YAML library reports positions only in texts",
-	"internal/testing/doctest Resolve":         "pflag has no type for the error",
-	"internal/node/doctor hasText":             "libp2p keeps only the texts of some transports' errors",
-	"p2p IsClockError":                         "libp2p's TLS has no type for the error",
-	"internal/protocol/wellknown unreachable":  "a Reason of crypto/x509 is a number, not a text",
-	"p2p warnIfClockSkew":                      "it quotes the dates from an error of TLS",
-	"internal/protocol/api Err":                "it separates the hint from a stream's error",
-	"internal/owner/swarm firstLine":           "it only shortens a message",
-	"crdt/place/plan shortageReason":           "it only mends the grammar of a message",
+	"cmd/formd listenProblem":                           "libp2p keeps only the text of the system's error",
+	"cmd/internal/owner/conn/client explainUnreachable": "api.Client keeps only the text of the system's error",
+	"cmd/internal/owner/app/ship/shiptest WantError":    "tests check the texts that users read",
+	"cmd/internal/owner/conn/agent isRefused":           "gVisor keeps only the text of its error",
+	"fogvm/vmhost/internal/guestnet DialTCP":            "gVisor keeps only the text of its error",
+	"cmd/internal/owner/project/compose":                "the compose library reports positions only in texts",
+	"sim/scenario explainYAMLError":                     "the YAML library reports positions only in texts",
+	"internal/testing/doctest Resolve":                  "pflag has no type for the error",
+	"cmd/internal/node/report/doctor hasText":           "libp2p keeps only the texts of some transports' errors",
+	"p2p IsClockError":                                  "libp2p's TLS has no type for the error",
+	"cmd/internal/protocol/wellknown unreachable":       "a Reason of crypto/x509 is a number, not a text",
+	"p2p warnIfClockSkew":                               "it quotes the dates from an error of TLS",
+	"cmd/internal/protocol/api Err":                     "it separates the hint from a stream's error",
+	"cmd/internal/owner/conn/swarm firstLine":           "it only shortens a message",
+	"crdt/place/plan shortageReason":                    "it only mends the grammar of a message",
 }
 
 // Programs decide by codes, so that a message can be reworded without changing a decision.
@@ -51,7 +51,7 @@ func TestNothingSearchesAReasonOrAnError(t *testing.T) {
 				}
 				for _, at := range findTextSearches(decl) {
 					if delete(unused, key); textSearches[key] == "" {
-						t.Errorf("%s (%s) searches a text; give the cause a code in crdt/codes and compare that", files.Position(at), key)
+						t.Errorf("%s (%s) searches a text; give the cause a code in internal/codes and compare that", files.Position(at), key)
 					}
 				}
 			}

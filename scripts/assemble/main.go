@@ -11,7 +11,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/formthefog/formation/fogvm/base"
+	"github.com/formthefog/formation/fogvm/build/base"
 )
 
 func main() {

@@ -45,7 +45,7 @@ func TestServiceRunsANode(t *testing.T) {
 }
 
 func TestUnitsAllowEveryDeviceThatTheHostsCodeNames(t *testing.T) {
-	found, err := exec.Command("grep", "-rhoE", "--include=*.go", "--exclude=*_test.go", `"/dev/[a-z/-]+"`, "../../fogvm/internal", "../../wg", "../../cmd/formd", "../../internal/node").Output()
+	found, err := exec.Command("grep", "-rhoE", "--include=*.go", "--exclude=*_test.go", `"/dev/[a-z/-]+"`, "../../fogvm/vmhost/internal", "../../fogvm/vmhost/flowlog", "../../wg", "../../cmd/formd", "../../cmd/internal/node").Output()
 	if err != nil {
 		t.Fatal(err)
 	}

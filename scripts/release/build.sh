@@ -46,7 +46,7 @@ mkdir "$bin" "$files"
 
 # build_form PLATFORM FILE SUMS builds a form that needs no C library. Only formd needs cgo.
 build_form() {
-	local download=github.com/formthefog/formation/internal/owner/download
+	local download=github.com/formthefog/formation/cmd/internal/owner/conn/download
 	CGO_ENABLED=0 GOOS=${1%-*} GOARCH=${1#*-} go build -o "$2" \
 		-ldflags "-s -w -X main.version=$VERSION -X $download.linkedSums=$3 -X $download.linkedURL=$url" ./cmd/form
 }

@@ -1,3 +1,3 @@
 // Package servers is empty, and keeps a released import path. The tests of whole servers are in
-// internal/testing/e2e/servers.
+// cmd/internal/rig/e2e/servers.
 package servers

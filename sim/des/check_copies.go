@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	rules "github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
-	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // write is the content of a copy: a guest's last write, and all before it.

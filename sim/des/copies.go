@@ -7,13 +7,13 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	rules "github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
-	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
-// The files copies*.go model the service that keeps copies (internal/replication/copies). Package copyrules makes
+// The files copies*.go model the service that keeps copies (fogvm/copies). Package copyrules makes
 // its decisions, and plan.Plan its wishes. It works in rounds: it sends requests at one tick, and acts on
 // their answers at the next. A copy of any size arrives in one message.
 

@@ -6,10 +6,10 @@ import (
 	"slices"
 	"time"
 
+	rules "github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
-	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // copyLead is the epoch that a node leads.

@@ -3,9 +3,9 @@ package des
 import (
 	"slices"
 
+	rules "github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	rules "github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 type copyOp int64

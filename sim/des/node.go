@@ -144,7 +144,7 @@ func (n *node) startDaemon(ready bool) {
 }
 
 // noticeSleep detects that the daemon slept. It then stops planning until it has synchronised again
-// (fogvm/reconcile).
+// (cmd/internal/node/replicas/reconcile).
 func (n *node) noticeSleep() {
 	now := n.bootTime()
 	slept := now-n.actedAt > sleepGap

@@ -22,16 +22,16 @@ const (
 	uplink     = 125_000_000 // bytes a second
 	downlink   = 125_000_000
 	maxSources = 8
-	// maxFetches is how many packs a node fetches at once (fogvm/reconcile).
+	// maxFetches is how many packs a node fetches at once (cmd/internal/node/replicas/reconcile).
 	maxFetches = 2
 	// fetchStep is the longest that a fetch takes to notice a new or lost source.
 	fetchStep = time.Second
 	// stallTimeout ends an attempt that receives nothing (p2p/exchange). The pause between attempts
-	// is from retryMin to retryMax (fogvm/reconcile).
+	// is from retryMin to retryMax (cmd/internal/node/replicas/reconcile).
 	stallTimeout = 10 * time.Second
 	retryMin     = time.Second
 	retryMax     = time.Minute
-	// packLease is how long a node at least keeps a pack that was shipped to it (fogvm/reconcile).
+	// packLease is how long a node at least keeps a pack that was shipped to it (cmd/internal/node/replicas/reconcile).
 	packLease = 30 * time.Minute
 )
 

@@ -23,7 +23,7 @@ type savedVotes struct {
 	next   uint64        // of the last started write
 }
 
-// Times and sizes of leases (fogvm/reconcile, fogvm).
+// Times and sizes of leases (packages reconcile and vmhost).
 const (
 	leaseTimeout = 5 * time.Second
 	pauseLimit   = 2 * time.Second // by then a shim has paused or killed its VM

@@ -8,7 +8,7 @@ import (
 )
 
 // peersEvery is the number of ticks between updates of the peer list, and viaTimeout the timeout of
-// an indirect probe (fogvm/reconcile).
+// an indirect probe (cmd/internal/node/replicas/reconcile).
 const (
 	peersEvery = 4
 	viaTimeout = probeTimeout + time.Second

@@ -5,9 +5,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/sim/chance"
 )
 

@@ -60,7 +60,7 @@ func (c *Config) setDefaults() {
 
 // Timing that matches production.
 const (
-	probeTick    = 250 * time.Millisecond // fogvm/reconcile
+	probeTick    = 250 * time.Millisecond // cmd/internal/node/replicas/reconcile
 	probeTimeout = 2 * time.Second
 	planDelay    = 5 * time.Millisecond // to wake the loop and plan
 	refresh      = 15 * time.Second
@@ -68,7 +68,7 @@ const (
 	aloneAfter   = 5 * time.Second
 	giveUpAfter  = 30 * time.Second
 	redial       = 10 * time.Second // about how long p2p takes to find peers again
-	sleepGap     = 5 * time.Second  // fogvm/boottime
+	sleepGap     = 5 * time.Second  // internal/boottime
 )
 
 // Sim is one simulated swarm.

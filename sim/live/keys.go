@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/live/internal/confidential"

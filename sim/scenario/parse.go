@@ -12,7 +12,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/text/textfile"
+	"github.com/formthefog/formation/internal/textfile"
 )
 
 // Limits of a scenario file.

@@ -19,7 +19,7 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/internal/testing/golden"
 	"github.com/formthefog/formation/internal/testing/testtier"
-	"github.com/formthefog/formation/internal/text/textfile"
+	"github.com/formthefog/formation/internal/textfile"
 )
 
 // TestGood compares the parsed valid files with testdata/good/*.json.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/domain"
-	"github.com/formthefog/formation/internal/protocol/domain/typed"
+	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/internal/domain/typed"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/formthefog/formation/internal/text/textfile"
+	"github.com/formthefog/formation/internal/textfile"
 )
 
 // Parse reads a Formfile. name is used only in messages and as File.Source, and src is not

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/schedule"
+	"github.com/formthefog/formation/internal/schedule"
 	"github.com/formthefog/formation/store/run"
 )
 

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/idle"
+	"github.com/formthefog/formation/internal/fence"
+	"github.com/formthefog/formation/internal/idle"
 )
 
 // Settings describe how an instance runs. formfile.File, store.RunConfig and guest.Config embed

@@ -10,8 +10,8 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/wg/forward"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/wg/forward"
 )
 

@@ -28,7 +28,7 @@ import (
 
 	"github.com/miekg/dns"
 
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/internal/panics"
 )
 
 // Config configures a [Server].

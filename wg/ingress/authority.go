@@ -20,7 +20,7 @@ import (
 
 	"github.com/caddyserver/certmagic"
 
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 // Lifetimes of the certificates of the internal authority.

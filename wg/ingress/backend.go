@@ -11,8 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 type backendKey struct {

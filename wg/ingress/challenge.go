@@ -16,7 +16,7 @@ import (
 	"github.com/caddyserver/certmagic"
 	"golang.org/x/sync/singleflight"
 
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

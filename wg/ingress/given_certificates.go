@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/domain"
+	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

@@ -17,8 +17,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/sitelink"
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 // guestFolder has the certificates of guests, as NAME/HASH-OF-KEY. It has none of their private keys.

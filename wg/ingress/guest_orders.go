@@ -12,9 +12,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/panics"
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 // A guest orders its certificate itself, but only when an ingress tells it to. The ingress asks one replica at

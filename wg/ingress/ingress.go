@@ -20,10 +20,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/panics/httppanics"
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/slots"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics/httppanics"
 )
 
 // Dialer connects to a port of a replica. network is "tcp" or "udp". A UDP connection carries

@@ -13,9 +13,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/sitelink"
-	"github.com/formthefog/formation/internal/protocol/tlshello"
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/internal/panics"
+	"github.com/formthefog/formation/internal/sitelink"
+	"github.com/formthefog/formation/internal/tlshello"
 )
 
 // The replicas of a [Service.PassThrough] site, called guests here, end TLS themselves.

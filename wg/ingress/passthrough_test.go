@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
 	"github.com/formthefog/formation/fogvm/guest/site"
-	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	storerun "github.com/formthefog/formation/store/run"
 )

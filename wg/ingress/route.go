@@ -11,8 +11,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/formthefog/formation/internal/protocol/domain"
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/internal/sitelink"
 )
 
 // siteHost is what the sites of one host have in common.

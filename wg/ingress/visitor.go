@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/sitelink"
 )
 
 // Visitor is the client that made a request. Behind one of [Config.TrustedProxies], it is the client

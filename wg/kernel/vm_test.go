@@ -82,7 +82,7 @@ func prepare() error {
 }
 
 // Runs the tests on Debian's kernel, which has WireGuard. FORMATION_VM_BASE is the same as for the
-// tests of fogvm, plus modules.sqfs.
+// tests of package vmhost, plus modules.sqfs.
 func TestInAVirtualMachine(t *testing.T) {
 	base := testtier.NeedPrepared(t, "FORMATION_VM_BASE")
 	dir := t.TempDir()

@@ -13,7 +13,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 var (

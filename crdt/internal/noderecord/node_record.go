@@ -1,6 +1,6 @@
 // Package noderecord defines what a node publishes about itself, and how that is encoded. Package
-// state merges the records, node_record.go in cmd/formd and in fogvm/reconcile fills this node's
-// record, and internal/protocol/api/node.go shows records to users. Other packages know Node as
+// state merges the records, node_record.go in cmd/formd and in cmd/internal/node/replicas/reconcile fills this node's
+// record, and cmd/internal/protocol/api/node.go shows records to users. Other packages know Node as
 // crdt.Node. CONTRIBUTING.md has the steps to add a field.
 package noderecord
 

@@ -7,9 +7,9 @@ import (
 	"unicode/utf8"
 	"unsafe"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/text/clip"
+	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // Claim is a node's statement that it runs one slot of an instance. It is a register that only Node

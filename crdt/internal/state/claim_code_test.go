@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 func claimWith(why codes.Why, text string) Claim {

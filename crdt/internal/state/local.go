@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 // Local is a State with the extra methods that package statesync needs. They are not on State,

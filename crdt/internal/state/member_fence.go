@@ -2,7 +2,7 @@ package state
 
 import (
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 // fenceOf returns the fence that the root has set for an owner. No other admission widens it.

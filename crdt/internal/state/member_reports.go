@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Membership describes one key's standing in the network.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 // memberState stores the member statements and the view derived from them.

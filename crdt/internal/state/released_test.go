@@ -9,10 +9,10 @@ import (
 	"strconv"
 	"testing"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // releasedBytes has what version bac285a6 signs for the values below, in hex, and the ReleaseIDs that it computes. Users

@@ -9,9 +9,9 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/fence"
+	"github.com/formthefog/formation/internal/idle"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/idle"
 )
 
 // Spec is the desired state of one instance, merged from its owner's statements. The maps and
@@ -62,11 +62,11 @@ type Spec struct {
 	Vouches []Vouches
 	// OwnerIsPublic means that the owner is a public member: it has a budget. The View fills it.
 	OwnerIsPublic bool
-	// PackProofs show that the owner knows the content of its latest packs; see internal/node/packguard.
+	// PackProofs show that the owner knows the content of its latest packs; see cmd/internal/node/replicas/packguard.
 	PackProofs []string
 	// PublicChain lets ingress nodes give the instance's signed statements to anybody.
 	PublicChain bool
-	// Domains are the rules of the owner's own DNS names; see internal/protocol/domain. They are no part of a release.
+	// Domains are the rules of the owner's own DNS names; see internal/domain. They are no part of a release.
 	Domains []string
 	// Private keeps the public ports of Expose from the ingress, as for a copy. Only the owner changes it.
 	Private bool `json:",omitzero"`

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 // specBody is the body of a spec statement; the field comments give the CBOR keys. In the envelope,

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 const keyFence = "fence"

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 func TestOnlyTheOwnerChangesAFence(t *testing.T) {

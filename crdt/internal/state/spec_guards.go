@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 // outbidEpochs is what a root adds to its epoch to beat all concurrent ones. The remainder still counts the roots.

@@ -9,8 +9,8 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/idle"
+	"github.com/formthefog/formation/internal/fence"
+	"github.com/formthefog/formation/internal/idle"
 )
 
 // The keys of a spec document. A document is flat so that two devices can set

@@ -8,8 +8,8 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/fence"
 )
 
 // Of two concurrent roots, only one counts. A protection that the other one has set must not end that way. So a root

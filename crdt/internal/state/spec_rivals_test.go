@@ -9,9 +9,8 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/fence"
-	"github.com/formthefog/formation/internal/protocol/sitepass"
 )
 
 // addDomain is a change that needs a root, and is no guard.
@@ -143,10 +142,10 @@ func TestASplitKeepsAPasswordAndTheEndOfAnSSHKey(t *testing.T) {
 		id := w.createSpec(w.author("olga", nil), Spec{Name: "box", SSHKeys: []string{"olga", "former colleague"}})
 		for _, node := range splitAndHeal(t, w, id, [][]func(*Spec){
 			{func(s *Spec) { s.SSHKeys = s.SSHKeys[:1] }},
-			{func(s *Spec) { s.Labels = map[string]string{sitepass.Label: sitepass.Checked} }},
+			{func(s *Spec) { s.Labels = map[string]string{passwordLabel: "checked"} }},
 			{addDomain, addDomain},
 		}) {
-			if s, _ := node.View().Instance(id); len(s.SSHKeys) != 1 || s.Labels[sitepass.Label] == "" || len(s.Domains) != 2 || s.Turns != (Turns{Password: 1}) {
+			if s, _ := node.View().Instance(id); len(s.SSHKeys) != 1 || s.Labels[passwordLabel] == "" || len(s.Domains) != 2 || s.Turns != (Turns{Password: 1}) {
 				t.Fatalf("a side has lost its change: %+v", s)
 			}
 		}

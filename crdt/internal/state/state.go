@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 // State is the pure core of a replica: it merges verified statements into Views. It uses no clock,

@@ -17,7 +17,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 

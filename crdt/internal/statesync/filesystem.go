@@ -12,7 +12,7 @@ import (
 	"syscall"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store/whole"
+	"github.com/formthefog/formation/internal/whole"
 )
 
 // fileSystem is the disk as the log uses it. Tests inject one that fails, tears writes and loses

@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/fence"
+	"github.com/formthefog/formation/internal/fence"
 )
 
 var errNoRoot = errors.New("crdt: this node does not have the network's root key")

@@ -16,7 +16,7 @@ import (
 
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/internal/panics"
 )
 
 // aeProto is the name of the anti-entropy stream protocol.

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 // twinReportTime is how long a node reports a twin after the last sign of it.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // The only replica that serves gets no outage from a release that needs nothing of its disk: the node starts

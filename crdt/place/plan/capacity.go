@@ -2,10 +2,10 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/idle"
+	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/internal/idle"
 )
 
 func addResources(a, b crdt.Resources) crdt.Resources {

@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // A claim's code decides. Its text may be reworded, or look like another reason.

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 const handedToSecond = "n1: stopped hold standbys=23 voters=123 to=2; n2: hold"

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/replication/copyrules"
+	"github.com/formthefog/formation/crdt/copyrules"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // Of two nodes, neither can tell the other's death from a partition. So a replica with data waits for its owner's order.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // newPair runs db on n1, with n2 as its standby.

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/crdt/copyrules"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/replication/copyrules"
 )
 
 // ReplicaCopies tells how well the data of one replica is protected, as one node sees it.

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // Change is the kind of a Decision.

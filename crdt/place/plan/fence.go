@@ -2,8 +2,8 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
 

@@ -2,7 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // A replica without copies may leave its node while its claim shows no data. But its guest reports data only some time

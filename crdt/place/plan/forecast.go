@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // Forecast tells what the other nodes would do if one node died, and nothing else changed. Its lists are sorted by

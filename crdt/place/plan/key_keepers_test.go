@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // confidentialWorld has five nodes with SEV-SNP. Node 1 runs the only replica of a confidential instance.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // This file moves a replica because the ranking prefers another node. A replica also changes its

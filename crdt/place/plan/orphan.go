@@ -4,8 +4,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // planOrphans releases the VMs and claims of instances that no longer exist.

@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // planOwnClaim decides about a claim of this node on s, and reports whether the node keeps the

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -109,7 +109,7 @@ type Boot struct {
 	StartedAt int64  // as in VMStatus; only tells launches apart
 }
 
-// VMPhase mirrors fogvm.Phase; the reconciler translates.
+// VMPhase mirrors vmhost.Phase; the reconciler translates.
 type VMPhase string
 
 // The phases of a VM.
@@ -185,12 +185,12 @@ type VM struct {
 	Fenced bool
 	// Copied is true if the VM may run only with a log of its writes. It is false with Keep.
 	Copied bool
-	// Incarnation and Restart are as in fogvm.VM.
+	// Incarnation and Restart are as in vmhost.VM.
 	Incarnation string
 	Restart     uint64
 	// Keep leaves the VM exactly as it was last defined, for example until its turn in a rollout.
 	Keep bool
-	// NeedsRestore is as in fogvm.VM.
+	// NeedsRestore is as in vmhost.VM.
 	NeedsRestore bool
 	// Previous defines the VM by the spec's fallback.
 	Previous bool

@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/diskquota"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/diskquota"
 )
 
 const reasonOverQuota = "over its owner's quota: "

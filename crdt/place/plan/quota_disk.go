@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/diskquota"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/diskquota"
 )
 
 // diskLimit returns an owner's quota of disk, or 0 if there is none.

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // A release with a fallback is on trial in each replica until it has been ready there once. If it

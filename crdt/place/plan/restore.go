@@ -4,9 +4,9 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // Nodes that act on Spec.Restores and Spec.HeldFor set RestoresLabel to RestoresRun. A new instance

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // A node that cannot write to its disk can sign no handover that lasts, and can keep no vote. So it only sets a label,

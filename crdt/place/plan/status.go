@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // The statuses of an instance, as form status prints them.

@@ -2,7 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // endAbandonedTask plans no VM for a task whose guest has reported that no form uses it. Only the

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // reportOnly runs an instance on one of three nodes, and lets its VM report a code from then on.

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // VMID is the host-unique name of a replica's VM.

@@ -4,8 +4,8 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // VolumesLabel is the node label that tells what happens to volumes. With VolumesKept they survive

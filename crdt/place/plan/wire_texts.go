@@ -2,7 +2,7 @@ package plan
 
 import (
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // This file has the texts that Plan writes to Claim.Reason. A claim is a signed statement, so these

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/codes"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // withWritten runs db without volumes or copies. Its present VMs have written this much.

@@ -8,9 +8,9 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/internal/logfile"
-	"github.com/formthefog/formation/fogvm/internal/vmlog"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/logfile"
+	"github.com/formthefog/formation/fogvm/guestwire/vmlog"
 )
 
 // serveAgent is the host of one agent, until the connection or ctx ends. Calls must not overlap.

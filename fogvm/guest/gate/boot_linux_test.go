@@ -9,11 +9,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/fogvm/guest/ownerstream"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/store/rootnode"
 	"github.com/formthefog/formation/store/run"
 )

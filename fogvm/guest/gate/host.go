@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/panics"
 )
 
 // SetTime believes the host, but never a time before the owner signed the grant.

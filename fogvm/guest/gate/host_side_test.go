@@ -11,10 +11,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/guest/ownerstream"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
 )
 
 // patience limits every wait. It is long, because an emulated VM on a busy machine is slow.

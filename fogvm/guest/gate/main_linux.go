@@ -15,10 +15,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/fogvm/confidential/attest/guestreport"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/confidential/attest/guestreport"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/rootnode"
 )
 

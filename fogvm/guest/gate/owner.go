@@ -10,10 +10,10 @@ import (
 	"net"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/fogvm/guest/ownerstream"
-	"github.com/formthefog/formation/fogvm/internal/vmlog"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/ownerstream"
+	"github.com/formthefog/formation/fogvm/guestwire/vmlog"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

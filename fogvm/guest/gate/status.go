@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/crdt/codes"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

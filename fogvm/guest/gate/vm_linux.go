@@ -16,13 +16,13 @@ import (
 
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/disks"
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/firewall"
-	"github.com/formthefog/formation/fogvm/guest/guestconfig"
 	guestsite "github.com/formthefog/formation/fogvm/guest/site"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/guestconfig"
 )
 
 // Mount points that only the gate sees.

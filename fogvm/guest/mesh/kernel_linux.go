@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
 	"github.com/formthefog/formation/wg/kernel"

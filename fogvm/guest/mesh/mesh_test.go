@@ -19,7 +19,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
 )

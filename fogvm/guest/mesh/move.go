@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/jsonfile"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // In a live move the guest keeps its key, and gets another node. That node claims the slot a moment

@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
-	"github.com/formthefog/formation/internal/protocol/meshaddr"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire/meshaddr"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
 )

@@ -8,8 +8,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/jsonfile"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // ErrPinned means that the host sent an identity that differs from the pinned one.

@@ -11,7 +11,7 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/run"
 	"github.com/formthefog/formation/wg"
 )

@@ -13,7 +13,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // history returns the successive sets of statements that a host has for its guest.

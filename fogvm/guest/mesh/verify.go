@@ -10,8 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
 )
 
 // Limits of a Verifier.

@@ -12,8 +12,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/internal/sitelink"
 )
 
 // maxNames limits the names whose certificates the guest remembers. Any node can invent a domain.

@@ -9,8 +9,8 @@ import (
 	"net/http/httputil"
 	"time"
 
-	"github.com/formthefog/formation/internal/confidential/chainfile"
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/fogvm/confidential/chainfile"
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
 )
 

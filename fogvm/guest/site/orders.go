@@ -18,7 +18,7 @@ import (
 	"golang.org/x/crypto/acme"
 
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/internal/sitelink"
 )
 
 const (

@@ -29,11 +29,11 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/protocol/domain"
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/internal/domain"
+	"github.com/formthefog/formation/internal/panics"
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 // Limits that bound the memory of a small guest. The ingress limits each client, and stalled connections.

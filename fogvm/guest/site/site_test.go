@@ -19,10 +19,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/internal/confidential/chainfile"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
-	"github.com/formthefog/formation/internal/protocol/sitelink"
+	"github.com/formthefog/formation/fogvm/confidential/chainfile"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
+	"github.com/formthefog/formation/internal/sitelink"
 	"github.com/formthefog/formation/store/run"
 )
 

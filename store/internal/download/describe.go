@@ -11,7 +11,7 @@ import (
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/store/internal/chunks"
 )
 

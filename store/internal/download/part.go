@@ -14,8 +14,8 @@ import (
 	"github.com/ipfs/go-cid"
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/whole"
 	"github.com/formthefog/formation/store/internal/chunks"
-	"github.com/formthefog/formation/store/whole"
 )
 
 // Journal is the durable list of a part's leaves. The store implements it with its chunk index.

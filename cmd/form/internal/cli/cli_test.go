@@ -10,7 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/formthefog/formation/internal/text/advice"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 )
 
 func TestAnswer(t *testing.T) {

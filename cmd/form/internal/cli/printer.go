@@ -19,8 +19,8 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/internal/lists"
-	"github.com/formthefog/formation/internal/text/advice"
 )
 
 // Printer writes results and messages. It is safe for concurrent use.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/schollz/progressbar/v3"
 
-	"github.com/formthefog/formation/internal/text/progress"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 )
 
 // drawDelay is how long a task runs before its spinner or bar appears.

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # make-volumes.sh COMMIT CHECKOUT: records what formd and form of a released version write for an
 # instance with volumes. CHECKOUT has that commit, after make build. The script makes two files named
-# COMMIT.tar.gz: here a node's data folder, a backup and the owner's key; in fogvm the folder of VMs.
+# COMMIT.tar.gz: here a node's data folder, a backup and the owner's key; in fogvm/vmhost the folder of VMs.
 # The VM is fake. Its rows are bytes on its volumes, 64 KiB apart. Fixtures exist for acb620b3.
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -37,4 +37,4 @@ kill "$node"; wait "$node" || true; node=
 find . -type s -delete
 save() { mkdir -p "$1" && tar --owner=0 --group=0 --sparse -cf - "${@:3}" | gzip -9n >"$1/$2.tar.gz" && ls -l "$1/$2.tar.gz"; }
 save "$here" "$1" node backup owner.key
-save "$top/fogvm/testdata/released" "$1" -C node vms
+save "$top/fogvm/vmhost/testdata/released" "$1" -C node vms

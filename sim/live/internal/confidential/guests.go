@@ -6,10 +6,10 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/formthefog/formation/internal/confidential/attest"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
-	"github.com/formthefog/formation/internal/confidential/keyrelay"
+	"github.com/formthefog/formation/fogvm/confidential/attest"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
+	"github.com/formthefog/formation/fogvm/confidential/keyrelay"
 	"github.com/formthefog/formation/internal/lists"
 )
 

@@ -16,10 +16,10 @@ import (
 
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/confidential/attest/simulated"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
-	"github.com/formthefog/formation/internal/confidential/keyrelay"
+	"github.com/formthefog/formation/fogvm/confidential/attest/simulated"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
+	"github.com/formthefog/formation/fogvm/confidential/keyrelay"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/run"
 )

@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
 
 // From linux/btrfs.h and linux/fs.h.

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/store/run"
 )
 

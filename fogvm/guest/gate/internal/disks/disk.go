@@ -22,7 +22,7 @@ import (
 
 	"golang.org/x/crypto/xts"
 
-	"github.com/formthefog/formation/internal/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
 
 const (

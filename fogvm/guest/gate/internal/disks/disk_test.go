@@ -13,8 +13,8 @@ import (
 	"golang.org/x/crypto/xts"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/confidential/custody"
-	"github.com/formthefog/formation/internal/confidential/custody/custodytest"
+	"github.com/formthefog/formation/fogvm/confidential/custody"
+	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
 	"github.com/formthefog/formation/store/run"
 )
 

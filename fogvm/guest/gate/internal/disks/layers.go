@@ -4,8 +4,8 @@ import (
 	"encoding/hex"
 	"slices"
 
-	"github.com/formthefog/formation/internal/confidential/verity/veritysize"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/confidential/verity/veritysize"
+	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/store/rootnode"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/formthefog/formation/internal/confidential/verity/veritysize"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/confidential/verity/veritysize"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 // AwaitDevice returns the virtio disk whose serial begins with prefix. The serial is only the host's hint

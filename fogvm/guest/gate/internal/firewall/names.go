@@ -16,8 +16,8 @@ import (
 	"github.com/miekg/dns"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/panics"
 	"github.com/formthefog/formation/internal/wakeup"
-	"github.com/formthefog/formation/p2p/panics"
 )
 
 // Names describes the names that belong to the mesh.

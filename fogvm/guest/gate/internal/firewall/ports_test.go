@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/protocol/guestwire"
+	"github.com/formthefog/formation/fogvm/guestwire"
 )
 
 func TestTheHostReachesTheTLSPortInPlaceOfTheSite(t *testing.T) {

@@ -1,0 +1,79 @@
+package edit_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/owndomain"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship"
+	"github.com/formthefog/formation/cmd/internal/owner/app/ship/shiptest"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client/clienttest"
+	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/domain"
+)
+
+func TestOnlyAnAcceptedEditOfDomainsWarns(t *testing.T) {
+	t.Parallel()
+	c := clienttest.NewNode(t).Dial()
+	spec := crdt.Spec{
+		Name: "web", Expose: []string{"80/tcp public", "7001/tcp public"}, Labels: map[string]string{sitepass.Label: "on"},
+		Domains: []string{"a.test redirect=b.test"},
+	}
+	for _, tt := range []struct {
+		rule, warning string
+		isRefused     bool
+	}{
+		{"b.test redirect=a.test", "", true},
+		{"b.test port=80", "", false},
+		{"b.test port=9000", "", false},
+		{"b.test port=7001", "public port 7001 of web", false},
+	} {
+		ctx, h := clienttest.Listen(t)
+		_, err := edit.PlanDomains(ctx, c, owndomain.Edit{Set: domain.Rules([]string{tt.rule})}, spec, nil)
+		said := strings.Join(h.Texts(progress.TypeWarning), "\n")
+		if (err != nil) != tt.isRefused || (said == "") != (tt.warning == "") || !strings.Contains(said, tt.warning) {
+			t.Errorf("%s: got %v, and the warnings %q", tt.rule, err, said)
+		}
+	}
+}
+
+func TestTheFallbackKeepsTheDomainsOfItsFile(t *testing.T) {
+	r := shiptest.NewReleases(t)
+	ship := func(files string, rules ...string) {
+		r.Ship(files, ship.Request{Domains: owndomain.Edit{HasFile: true, File: domain.Rules(rules)}})
+	}
+	expect := func(want string) {
+		t.Helper()
+		if got := strings.Join(r.Instance().Spec.Domains, ", "); got != want {
+			t.Fatalf("got %q, want %q; the spec has %q", got, want, r.Spec().Domains)
+		}
+	}
+	ship("one", "a.test port=80", "b.test port=80")
+	for _, files := range []string{"broken", "still broken"} {
+		ship(files, "b.test port=81")
+		r.Claim(r.First, crdt.ReleaseState{Trial: r.Spec().Fallback.From, Undone: "it exits"})
+		expect("a.test port=80 file, b.test port=80 file")
+	}
+	must(t, edit.SignNext(t.Context(), r.Client, r.Instance(), edit.Edit{GivesUp: true}))
+	expect("b.test port=80 file, a.test port=80 file")
+	ship("two", "b.test port=81")
+	ready := r.Spec()
+	r.Claim(ready, crdt.ReleaseState{})
+	expect("b.test port=81 file")
+	if ship("two", "b.test port=81"); r.Spec().Generation != ready.Generation {
+		t.Error("a ship without changes has signed one")
+	}
+	if ship("three", "b.test port=81"); len(r.Spec().Domains) != 1 {
+		t.Errorf("former domains outlast their release: %q", r.Spec().Domains)
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

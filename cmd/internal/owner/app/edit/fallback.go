@@ -1,0 +1,197 @@
+package edit
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/protocol/release"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/codes"
+)
+
+// A release names the one that serves as its fallback, so that the nodes can undo it by themselves
+// (decision 0042). The spec keeps the failed release until the owner changes it.
+
+// ServingRelease is the release that an instance's users get.
+type ServingRelease struct {
+	Spec    crdt.Spec
+	Secrets []crdt.FormerSecret // those that differ from the instance's current secrets
+	works   bool                // it is worth returning to
+	// IsFallback is true if the instance's own release is on trial or undone.
+	IsFallback         bool
+	Undone             bool
+	isUndoneEverywhere bool
+	latest             crdt.Spec // with isFallback: the instance's own
+}
+
+// FindServingRelease works out from an instance's replicas whether spec or its fallback serves.
+func FindServingRelease(i api.Instance, spec crdt.Spec) ServingRelease {
+	anyReplica := func(has func(api.Replica) bool) bool {
+		return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Live != "dead" && has(r) })
+	}
+	undone := appinfo.WhyUndone(i) != ""
+	passed := anyReplica(func(r api.Replica) bool { // a VM that started beside the old one serves before its trial ends
+		return r.Ready && (!r.OnTrial || r.Pack == spec.Pack && r.Pack != spec.Fallback.Pack)
+	})
+	if previous, ok := policy.Previous(&spec); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
+		spec.Env = maps.Clone(spec.Env)
+		return ServingRelease{latest: spec, Spec: previous, Secrets: spec.Fallback.Secrets, works: true, IsFallback: true, Undone: undone, isUndoneEverywhere: appinfo.IsUndoneEverywhere(i)}
+	}
+	isRebooting := func(r api.Replica) bool { // on the owner's order, and not after a failure
+		return spec.Restart > 0 && spec.Phase != crdt.PhaseStopped && len(spec.Restores) == 0 && i.Status == api.StatusPending &&
+			(r.Code == codes.Stopping || r.Phase == string(crdt.ClaimLaunching) && r.Code != codes.VMRestarting)
+	}
+	// A job that has completed must not run again.
+	return ServingRelease{Spec: spec, works: anyReplica(isRebooting) || anyReplica(func(r api.Replica) bool { return r.Ready && r.Code != codes.Completed })}
+}
+
+// OrLatest returns the spec of r if the latest release is undone, and otherwise latest.
+func (r ServingRelease) OrLatest(latest crdt.Spec) crdt.Spec {
+	if r.Undone {
+		return r.Spec
+	}
+	return latest
+}
+
+// HasDiskInUse reports whether a return to r leaves the replicas their present disks.
+func (r ServingRelease) HasDiskInUse(latest crdt.Spec) bool {
+	return r.isUndoneEverywhere || r.Undone && r.Spec.Pack == latest.Pack || release.DiskOf(r.Spec) == release.DiskOf(latest)
+}
+
+// ReplacedBy returns the release whose disk a ship of pack keeps or sets aside.
+func (r ServingRelease) ReplacedBy(latest crdt.Spec, pack string) crdt.Spec {
+	if r.IsFallback && pack != latest.Pack {
+		return r.Spec
+	}
+	return r.OrLatest(latest)
+}
+
+// findSecrets turns an instance's current secrets into those of r. It takes their values from kept, or else from
+// unnamed. A secret whose value is in neither has no Box.
+func (r ServingRelease) findSecrets(current, kept, unnamed []crdt.Secret) []crdt.Secret {
+	all := slices.Clone(current)
+	for _, f := range r.Secrets {
+		if release.PartOfSecret(f.Name) != release.Release { // a delegate can write a fallback
+			continue
+		}
+		isNamed := func(s crdt.Secret) bool { return s.Name == f.Name }
+		if all = slices.DeleteFunc(all, isNamed); len(f.Sum) == 0 { // the latest release has added it
+			continue
+		}
+		former := crdt.Secret{Name: f.Name, Env: f.Env, Sum: [32]byte(f.Sum)}
+		for n, s := range slices.Concat(unnamed, kept, current) {
+			if s.Sum == former.Sum && (n < len(unnamed) || isNamed(s)) {
+				former.Box = s.Box
+			}
+		}
+		all = append(all, former)
+	}
+	slices.SortFunc(all, func(a, b crdt.Secret) int { return strings.Compare(a.Name, b.Name) })
+	return all
+}
+
+// errFallbackEnds means that a confidential release gets no fallback. A fallback gets the instance's key, and only
+// nodes say that it still serves, so it lasts for one release.
+var errFallbackEnds = errors.New("the last release has not passed its trial, and a confidential instance gives its key to no earlier one")
+
+// Guard makes r the fallback of s, a changed spec. changed are the secrets that change with s.
+func (r ServingRelease) Guard(s *crdt.Spec, changed []crdt.FormerSecret, within time.Duration) error {
+	if !r.works || s.ReleaseID() == r.Spec.ReleaseID() || s.Partition != r.Spec.Partition || len(s.HeldFor)+len(r.Spec.HeldFor) > 0 {
+		s.Fallback = crdt.Fallback{}
+		return nil
+	}
+	if r.IsFallback && s.IsConfidential() && (s.Pack != r.latest.Pack || !maps.Equal(s.Env, r.latest.Env)) {
+		s.Fallback = crdt.Fallback{}
+		return errFallbackEnds
+	}
+	secrets := slices.Clone(r.Secrets)
+	for _, c := range changed {
+		if !slices.ContainsFunc(secrets, func(o crdt.FormerSecret) bool { return o.Name == c.Name }) {
+			secrets = append(secrets, c)
+		}
+	}
+	return s.SetFallback(&r.Spec, secrets, within)
+}
+
+// GuardShipped is Guard for a ship, which may leave the latest release as it is. An undone one is then tried again.
+func (r ServingRelease) GuardShipped(latest crdt.Spec, s *crdt.Spec, changed []crdt.FormerSecret, within time.Duration, noRollback bool) error {
+	switch unchanged := s.ReleaseID() == latest.ReleaseID(); {
+	case unchanged && !r.IsFallback && !(noRollback && s.IsConfidential()):
+		return nil
+	case noRollback:
+		s.Fallback = crdt.Fallback{}
+		return nil
+	case unchanged && !r.Undone:
+		return nil
+	case unchanged:
+		s.Restart++
+	}
+	return r.Guard(s, changed, within)
+}
+
+// WarnUnguarded warns of an error from [ServingRelease.Guard], unless it is nil.
+func WarnUnguarded(ctx context.Context, name string, err error) {
+	if errors.Is(err, errFallbackEnds) {
+		progress.Warn(ctx, client.KindConfidential, "the nodes cannot undo this release if it fails: %v\nhint: to keep the earlier one as the fallback next time, first run: {form rollback %s}", err, name)
+	} else if err != nil {
+		progress.Warn(ctx, client.KindShip, "the nodes cannot undo this release if it fails, because it changes too many variables or keys: %v\nhint: to undo it yourself: {form rollback %s}", err, name)
+	}
+}
+
+// ConfirmFallback returns the edit that makes the fallback of a spec the instance's own release.
+func ConfirmFallback(spec crdt.Spec) Edit {
+	return Edit{Verb: VerbRollback, GivesUp: true, isConfirmed: true, Check: func(st *State) error {
+		if !st.Serving.IsFallback || st.Spec.Fallback.From != spec.Fallback.From {
+			return usererr.Errorf(api.ExitFailed, "%s was not rolled back: %w", spec.Name, ErrStalePlan).Hint("{form status %s}", spec.Name)
+		}
+		return nil
+	}}
+}
+
+// Rotate submits what sign changes about one secret. That counts for the previous release too, while that release
+// serves. A host can start a confidential one at any time.
+func (p *SecretWriter) Rotate(ctx context.Context, name string, sign func() ([][]byte, error)) error {
+	return p.retryRaces(ctx, func() error { return p.tryRotate(ctx, name, sign) })
+}
+
+func (p *SecretWriter) tryRotate(ctx context.Context, name string, sign func() ([][]byte, error)) error {
+	st, err := ReadState(ctx, p.Client, p.Author, p.Instance)
+	if err != nil {
+		return err
+	}
+	raws, err := sign()
+	if err != nil {
+		return err
+	}
+	isNamed := func(f crdt.FormerSecret) bool { return f.Name == name }
+	isPassed := (st.Serving.IsFallback || st.Spec.IsConfidential()) && slices.ContainsFunc(st.Spec.Fallback.Secrets, isNamed)
+	if isPassed {
+		_, more, err := signEditedSpec(ctx, p.Client, st, Edit{Change: func(s *crdt.Spec) {
+			s.Fallback.Secrets = slices.DeleteFunc(slices.Clone(s.Fallback.Secrets), isNamed)
+		}})
+		if err != nil {
+			return err
+		}
+		raws = append(raws, more...)
+	}
+	if len(raws) == 0 {
+		return nil
+	}
+	if err := SubmitOn(ctx, p.Client, st.Spec, st.Secrets, raws); err != nil || !isPassed {
+		return err
+	}
+	if err := p.Client.LearnSigned(ctx, p.Author, p.Instance.ID); err != nil || !st.Spec.IsConfidential() {
+		return err
+	}
+	return sweepFormerSecrets(ctx, p.Client, p.Instance)
+}

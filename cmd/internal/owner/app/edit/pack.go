@@ -1,0 +1,75 @@
+package edit
+
+import (
+	"fmt"
+	"maps"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/names"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/store"
+)
+
+// setSpecServices marks a spec whose pack has services, and unmarks any other. It changes s.Labels in place.
+func setSpecServices(s *crdt.Spec, root *store.Root) {
+	if list := lists.Map(root.Run.Services, func(s store.Service) string { return s.Name }); len(list) > 0 {
+		value := names.FormatServices(strings.TrimPrefix(root.Name, root.Run.Project+"-"), list)
+		s.Env = client.Edits{Set: map[string]string{names.ServicesVariable: value}}.ApplyTo(s.Env)
+	} else if s.Env[names.ServicesVariable] != "" {
+		s.Env = client.Edits{Drop: []string{names.ServicesVariable, guestwire.StoppedVariable}}.ApplyTo(s.Env)
+	}
+	setLabelIf(root.Run.NeedsServices(), s, plan.ServicesLabel, plan.ServicesRun)
+}
+
+// setLabelIf gives a spec a label that its pack needs, and otherwise removes the label. It changes s.Labels in place.
+func setLabelIf(isNeeded bool, s *crdt.Spec, label, value string) {
+	if delete(s.Labels, label); isNeeded {
+		s.Labels = client.Edits{Set: map[string]string{label: value}}.ApplyTo(s.Labels)
+	}
+}
+
+// SetSpecPack writes a pack and its settings into a spec, except the number of replicas.
+func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
+	jobs := s.Jobs
+	switch previous, _ := s.Previous(); id.String() {
+	case s.Pack:
+	case previous.Pack: // a ship may have changed its jobs after it was built
+		jobs = previous.Jobs
+	default:
+		jobs = jobspec.WithPack(jobs, &root.Run)
+	}
+	jobspec.Replace(s, jobs)
+	s.Pack = id.String()
+	s.VCPU, s.DiskBytes = root.Run.VCPU, root.Run.HostDisk()
+	s.SetMemory(root.Run.MemoryBytes, root.Run.BorrowedBytes)
+	s.Labels = maps.Clone(s.Labels)
+	setLabelIf(len(root.Run.Volumes) > 0, s, plan.VolumesLabel, plan.VolumesKept)
+	setLabelIf(root.Run.Image != "", s, plan.ImagesLabel, plan.ImagesRun)
+	setLabelIf(root.Run.NeedsMerging(), s, plan.MountsLabel, plan.MountsMerged)
+	setLabelIf(root.Arch != "", s, place.ArchLabel, root.Arch)
+	setSpecServices(s, root)
+	s.Partition = root.Run.Partition
+	var options []string
+	s.Expose = nil
+	for _, p := range root.Run.Expose {
+		port := policy.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}
+		s.Expose = append(s.Expose, port.String())
+		if p.Sticky {
+			options = append(options, policy.StickyEntry(port))
+		}
+		if p.ServedAs != 0 {
+			options = append(options, policy.ServedAsEntry(port, p.ServedAs))
+		}
+	}
+	s.Expose = append(s.Expose, options...)
+	s.GPU = lists.Join(root.Run.GPU, ",", func(g store.GPU) string { return fmt.Sprintf("%s:%d", g.Model, g.Count) })
+}

@@ -1,0 +1,101 @@
+package ship
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/protocol/release"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/rootnode"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// DefaultReadyWithin is the least time that a release gets to become ready, unless the caller sets
+// one.
+const DefaultReadyWithin = plan.DefaultBesideLimit
+
+// guardRelease sets the fallback of a spec that a ship has changed.
+func (p *Plan) guardRelease(s *crdt.Spec, serving edit.ServingRelease, within time.Duration) error {
+	var changed []crdt.FormerSecret
+	for _, name := range p.Secrets {
+		if release.PartOfSecret(name) != release.Release {
+			continue
+		}
+		former := crdt.FormerSecret{Name: name}
+		if at := slices.IndexFunc(p.had, func(h crdt.Secret) bool { return h.Name == name }); at >= 0 {
+			former.Env, former.Sum = p.had[at].Env, p.had[at].Sum[:]
+		}
+		changed = append(changed, former)
+	}
+	return serving.GuardShipped(p.Before, s, changed, within, p.request.NoRollback)
+}
+
+// warnKeptSettings names the variables and secrets that a ship takes over from an undone release, which they may have
+// broken. A compose file sets them all again.
+func warnKeptSettings(ctx context.Context, r edit.ServingRelease, p *Plan) {
+	if !r.Undone || p.Root.Run.Project != "" {
+		return
+	}
+	var kept []string
+	for _, name := range slices.Sorted(maps.Keys(p.After.Env)) {
+		_, isSet := p.request.Env.Set[name]
+		if serves, has := r.Spec.Env[name]; !isSet && (!has || serves != p.After.Env[name]) {
+			kept = append(kept, name)
+		}
+	}
+	var secrets []string
+	for _, former := range r.Secrets {
+		if !slices.ContainsFunc(p.request.Secrets, func(s edit.Secret) bool { return s.Name == former.Name }) {
+			secrets = append(secrets, former.Name)
+		}
+	}
+	if kept = append(kept, storerun.DescribeSecrets(secrets)...); len(kept) > 0 {
+		progress.Warn(ctx, client.KindSettings, "%s keeps the values that its undone release gave to %s\nhint: to ship without them, first run: {form rollback %[1]s}", p.After.Name, strings.Join(kept, ", "))
+	}
+}
+
+// longestPortWait is how long fogvm/guest may wait for the ports of an image, which a healthy program need not open.
+const longestPortWait = 3 * time.Minute
+
+// ReadyLimitOf returns how long a release of root may take to become ready in an instance.
+func ReadyLimitOf(i api.Instance, root *store.Root) time.Duration {
+	limit := max(DefaultReadyWithin, appinfo.ReadyLimit(i)) + time.Duration(root.Run.StartPeriod)*time.Second
+	if h := root.Run.Health; h != nil {
+		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
+	}
+	if slices.ContainsFunc(root.Run.Labels, func(l store.EnvVar) bool { return strings.HasPrefix(l.Key, rootnode.ImagePortsLabel) }) {
+		limit += longestPortWait
+	}
+	return limit
+}
+
+// changeVariables signs a change of the variables as a release, which the nodes undo like a ship's.
+func changeVariables(ctx context.Context, c *client.Client, i api.Instance, r Request, change func(*crdt.Spec)) error {
+	within := r.ReadyWithin
+	if within == 0 && !r.NoRollback {
+		within = crdt.MaxReadyWithin // without the pack, its start period is unknown
+		err := c.WithStore(ctx, func(s *store.Store) error {
+			if root := c.FindRoot(ctx, s, i.Pack); root != nil {
+				within = ReadyLimitOf(i, root)
+			}
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if r.NoRollback {
+		within = 0
+	}
+	return edit.SignNext(ctx, c, i, edit.Edit{Change: change, Trial: &within})
+}

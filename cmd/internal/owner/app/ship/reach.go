@@ -1,0 +1,160 @@
+package ship
+
+import (
+	"context"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/lists"
+)
+
+// Reach says who reaches an instance, besides its owner's devices. Its zero value changes nothing.
+type Reach struct {
+	// Private closes the public ports of every release, or opens them again.
+	Private *bool
+	// Networks replace the instance's, unless the list is nil. ownProject stands for that of its compose project.
+	Networks []string
+	// FileNetworks are those in the service's compose file. They replace that file's earlier ones, unless the list is nil.
+	FileNetworks []string
+}
+
+const (
+	ownProject  = "project"
+	maxNetworks = 32
+)
+
+// NetworkName matches the names that Docker allows.
+var NetworkName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]{0,127}$`)
+
+func (r Reach) check() error {
+	if len(r.Networks)+len(r.FileNetworks) > maxNetworks {
+		return usererr.Errorf(api.ExitUsage, "an instance has at most %d networks", maxNetworks)
+	}
+	for _, name := range slices.Concat(r.Networks, r.FileNetworks) {
+		if project, isProject := strings.CutPrefix(name, policy.ProjectNetwork("")); !NetworkName.MatchString(name) && !(isProject && NetworkName.MatchString(project)) {
+			return usererr.Errorf(api.ExitUsage, "%.80q is no name of a network", name).Hint("use letters, digits, _ . and -; or project, project:NAME, default or none")
+		}
+	}
+	if len(r.Networks) > 1 && slices.Contains(r.Networks, policy.NoNetwork) {
+		return usererr.Errorf(api.ExitUsage, "--network none cannot be combined with other networks")
+	}
+	return nil
+}
+
+// chooseNetworks returns the networks of s, the spec after a change. mine are the owner's instances before it.
+func (r Reach) chooseNetworks(c *client.Client, s *crdt.Spec, isNew bool, mine []crdt.Spec) ([]string, error) {
+	project, all := s.Env[appinfo.ProjectVariable], s.Networks
+	limited, err := c.HasLimitedKey()
+	switch {
+	case err != nil:
+		return nil, err
+	case r.Networks != nil && project == "" && slices.Contains(r.Networks, ownProject):
+		return nil, usererr.Errorf(api.ExitUsage, "--network project: %s belongs to no compose project", s.Name).Hint("to let it join one: --network project:NAME")
+	case r.Networks != nil:
+		all = lists.Map(r.Networks, func(name string) string {
+			if name == ownProject {
+				return policy.ProjectNetwork(project)
+			} else if slices.Contains(s.Networks, policy.FileNetwork(name)) { // it still ends with its line in the file
+				return policy.FileNetwork(name)
+			}
+			return name
+		})
+	case len(all) > 0:
+	case project == "", !isNew && (r.FileNetworks == nil || limited):
+		return nil, nil
+	default:
+		all = firstNetworks(project, !isNew || r.FileNetworks == nil && len(listSiblings(mine, project)) == 0, mine)
+	}
+	if r.FileNetworks != nil {
+		all = append(slices.DeleteFunc(slices.Clone(all), policy.IsFileNetwork), lists.Map(r.FileNetworks, policy.FileNetwork)...)
+	}
+	if all = slices.Compact(slices.Sorted(slices.Values(all))); len(all) == 0 {
+		return []string{policy.NoNetwork}, nil
+	}
+	return all, nil
+}
+
+// firstNetworks returns those of a service that has none yet. A project that an older version has deployed keeps its
+// peers, until its owner separates it.
+func firstNetworks(project string, isOlder bool, mine []crdt.Spec) []string {
+	if isOlder || slices.ContainsFunc(listSiblings(mine, project), func(s crdt.Spec) bool { return policy.HasFormerDefault(s.Networks) }) {
+		return []string{policy.FormerDefault, policy.ProjectNetwork(project)}
+	}
+	return []string{policy.ProjectNetwork(project)}
+}
+
+// listSiblings returns the services of a project, without its tasks and copies.
+func listSiblings(mine []crdt.Spec, project string) []crdt.Spec {
+	return lists.Filter(mine, func(s crdt.Spec) bool {
+		return s.Env[appinfo.ProjectVariable] == project && s.Labels[plan.TasksLabel] == "" && !s.Private
+	})
+}
+
+// apply writes the choices into a spec. An older guest obeys no networks, and a confidential one reads its public
+// ports when it boots, so those restart.
+func (r Reach) apply(s *crdt.Spec, networks []string) {
+	was := *s
+	if s.Networks = networks; r.Private != nil {
+		s.Private = *r.Private
+	}
+	isOlder := place.ProtocolIn(s.Labels) < plan.Protocol
+	if was.ID != "" && (isOlder && edit.NarrowsReach(was, *s) || s.IsConfidential() && s.Private != was.Private) {
+		s.Restart++
+	}
+}
+
+// joinSiblings gives the project's own network to those services of an older project that lack it, so that they stay
+// the peers of one that leaves the default network.
+func (r Reach) joinSiblings(ctx context.Context, c *client.Client, s crdt.Spec, mine []crdt.Spec) error {
+	project := s.Env[appinfo.ProjectVariable]
+	if r.Networks == nil || project == "" {
+		return nil
+	}
+	for _, other := range listSiblings(mine, project) {
+		if other.ID == s.ID || len(other.Networks) > 0 {
+			continue
+		}
+		err := edit.Spec(ctx, c, api.Instance{ID: other.ID, Name: other.Name, Owner: other.Owner}, func(s *crdt.Spec) {
+			if len(s.Networks) == 0 {
+				s.Networks = firstNetworks(project, true, nil)
+			}
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// planReach chooses the networks. A port that --public names ends the privacy, unless that would open further ports.
+func (pl *planner) planReach(context.Context) (err error) {
+	p, r := pl.plan, &pl.request
+	next := pl.base
+	r.Settings.Change(&next)
+	next.Name = pl.name
+	if pl.networks, err = r.chooseNetworks(pl.c, &next, p.IsNew(), pl.author.Instances()); err != nil {
+		return err
+	}
+	named := r.Overrides.ListPublicPorts()
+	if !next.Private || r.Private != nil || len(named) == 0 {
+		return nil
+	}
+	for _, port := range p.Root.Run.Expose {
+		if port.Public && !slices.Contains(named, port.Port) {
+			return usererr.Errorf(api.ExitUsage, "%s is private, and opening it would also make its port %d public; nothing was changed", pl.name, port.Port).
+				Hint("to open all its public ports, add --private=false")
+		}
+	}
+	r.Private = new(false)
+	return nil
+}

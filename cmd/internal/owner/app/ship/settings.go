@@ -1,0 +1,332 @@
+package ship
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/owner/app/edit"
+	"github.com/formthefog/formation/cmd/internal/owner/app/keyholder"
+	"github.com/formthefog/formation/cmd/internal/owner/app/lifecycle"
+	"github.com/formthefog/formation/cmd/internal/owner/app/secrets"
+	"github.com/formthefog/formation/cmd/internal/owner/app/variables"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/grant"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/hosting"
+	"github.com/formthefog/formation/cmd/internal/owner/pack/packs"
+	"github.com/formthefog/formation/cmd/internal/protocol/api"
+	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
+	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
+	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
+	"github.com/formthefog/formation/cmd/internal/protocol/release"
+	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/crdt/variable"
+	"github.com/formthefog/formation/internal/fence"
+	"github.com/formthefog/formation/internal/idle"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// Settings are what an owner sets outside the pack. Zero values change nothing, except for SSHKeys.
+type Settings struct {
+	Replicas int
+	// SeparateData accepts further replicas although the only one has data.
+	SeparateData bool
+	Env, Labels  client.Edits
+	// SealVariables also seals the variables that an older form has left plain. Each new release does that too.
+	SealVariables bool
+	Region        *string
+	Voters        hosting.Voters
+	// On names the hosts. Former hosts first hand over, unless LeaveNow gives up the data on them.
+	On       client.Hosts
+	LeaveNow bool
+	// Replicate keeps the instance's number of copies, unless it names one.
+	Replicate storerun.Replication
+	Fence     fence.Change
+	Reach
+	Sleep *idle.Seconds
+	// Grant changes the conditions of a confidential instance.
+	Grant grant.Options
+	// SSHKeys may log in besides the caller's own key and Config.SSHKeys. They replace those of
+	// earlier ships. If the list is nil, the keys of the owner's other kits stay.
+	SSHKeys     []string
+	KeepSSHKeys bool     // the instance keeps its keys instead
+	kitKeys     []string // see ChooseSSHKeys
+	// Needs replaces crdt.Spec.Needs, unless it is nil.
+	Needs []string
+}
+
+// Check also signs a trial spec with a throwaway key. This finds settings that do not fit into a
+// statement before anything is built.
+func (w Settings) Check(name string) error {
+	if w.Replicas < 0 || w.Replicas > crdt.MaxReplicas {
+		return usererr.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", w.Replicas, crdt.MaxReplicas)
+	}
+	if err := cmp.Or(w.Reach.check(), w.Env.Check("--env", checkEnv), w.Labels.Check("--label", checkLabel), edit.RefuseReservedLabels(w.Labels.Drop, name)); err != nil {
+		return err
+	}
+	if w.Region != nil && len(*w.Region) > maxRegion {
+		return usererr.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(*w.Region), maxRegion)
+	}
+	if err := (storerun.Settings{Replicate: w.Replicate}).Check(); err != nil {
+		return usererr.Errorf(api.ExitUsage, "%w", err)
+	}
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	au, err := crdt.NewAuthor(key, stmt.NetworkID{}, nil)
+	if err != nil {
+		return fmt.Errorf("validate the flags: %w", err)
+	}
+	spec := crdt.Spec{Name: cmp.Or(name, "x")}
+	w.Change(&spec)
+	for _, name := range appinfo.ListPlainVariables(spec.Env) {
+		sealed, _, err := variable.Seal(key, stmt.KeyOf(key), "", name, spec.Env[name])
+		if err != nil {
+			return fmt.Errorf("validate the flags: %w", err)
+		}
+		spec.Env[name] = sealed.Text
+	}
+	if _, _, err = au.Create(spec); err != nil && len(w.Env.Set) > 0 {
+		return usererr.Errorf(api.ExitUsage, "--name, --env, --label, --ssh-key: %w", err).Hint("put many or long variables into a file for --env-file")
+	} else if err != nil {
+		return fmt.Errorf("--name, --env, --label, --ssh-key: %w", err)
+	}
+	return nil
+}
+
+// sealVariables seals those of an existing instance's variables that the settings name, and its new jobs. If s is a new
+// release, it seals all.
+func (w Settings) sealVariables(sealer *variables.Sealer, s, before *crdt.Spec) {
+	s.Env = sealer.Seal(s.Env, before.Env, func(name string) bool { _, isSet := w.Env.Set[name]; return isSet })
+	sealsAll := w.SealVariables || s.Pack != before.Pack || !maps.Equal(release.Variables(*s), release.Variables(*before))
+	if s.Jobs = sealer.SealJobs(s.Jobs, before.Jobs, sealsAll); sealsAll {
+		s.Env = sealer.Seal(s.Env, before.Env, variables.All)
+	}
+}
+
+// maxRegion is the longest region a node may have, in bytes.
+const maxRegion = 63
+
+func checkEnv(k, v string) error {
+	switch {
+	case !edit.VariableName.MatchString(k):
+		return fmt.Errorf("%q is not a valid variable name; use letters, digits and _, and do not start with a digit", k)
+	case strings.ContainsRune(v, 0):
+		return fmt.Errorf("the value of %s contains a zero byte", k)
+	}
+	return nil
+}
+
+// checkLabel refuses a label that no node could have.
+func checkLabel(k, v string) error {
+	_, err := nodelabel.Parse([]string{k + "=" + v})
+	return err
+}
+
+// ParseEdits parses K=V, and K- to remove K. It refuses the reserved variables. Errors name the flag.
+func ParseEdits(flag string, list []string) (client.Edits, error) {
+	e := client.Edits{Set: map[string]string{}}
+	for _, w := range list {
+		k, v, set := strings.Cut(w, "=")
+		if err := edit.RefuseReservedVariable(flag, strings.TrimSuffix(k, "-")); err != nil {
+			return e, err
+		}
+		if !set {
+			var ok bool
+			if k, ok = strings.CutSuffix(w, "-"); !ok || k == "" {
+				return e, usererr.Errorf(api.ExitUsage, "%s %q is neither K=V nor K- (to remove K)", flag, w)
+			}
+			e.Drop = append(e.Drop, k)
+			continue
+		}
+		e.Set[k] = v
+	}
+	return e, nil
+}
+
+// release writes the pack and the settings into a spec. An update keeps the settings that it does
+// not mention.
+func (r Request) release(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
+	jobspec.Replace(s, r.chooseJobs(s, root))
+	s.Pack = id.String() // so the jobs stay
+	edit.SetSpecPack(s, id, root)
+	if !update || r.Starts {
+		s.Phase = crdt.PhaseRunning
+	}
+	if !update || !r.InPlace {
+		s.Replicas = cmp.Or(root.Run.Replicas, s.Replicas, defaultReplicas(root))
+	}
+	r.Settings.Change(s)
+}
+
+// Change writes the settings into a spec, except the voters, the copies, the fence and the reach.
+func (w Settings) Change(s *crdt.Spec) {
+	if w.Replicas > 0 {
+		s.Replicas = w.Replicas
+	}
+	s.Env, s.Labels = w.Env.ApplyTo(s.Env), w.Labels.ApplyTo(s.Labels)
+	if w.Region != nil {
+		s.Region = *w.Region
+	}
+	if w.Sleep != nil {
+		s.Sleep = *w.Sleep
+	}
+	if w.Needs != nil {
+		s.Needs = w.Needs
+	}
+	if !w.KeepSSHKeys {
+		s.SSHKeys, s.KitKeys = w.SSHKeys, w.kitKeys
+	}
+}
+
+// Update changes an instance's settings, and keeps its pack and its disks.
+func Update(ctx context.Context, c *client.Client, i api.Instance, w Settings) error {
+	return UpdateAs(ctx, c, i, Request{Settings: w})
+}
+
+// UpdateAs is Update with a request's Settings, NoRollback and ReadyWithin.
+func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) (err error) {
+	w := r.Settings
+	r.Name = i.Name
+	if err := cmp.Or(r.Check(), c.RequireOwner(i)); err != nil {
+		return err
+	}
+	au, before, err := c.LoadSpec(ctx, i)
+	if err == nil {
+		err = w.ChooseSSHKeys(ctx, c, before)
+	}
+	if err != nil {
+		return err
+	}
+	hosts, err := hosting.Resolve(ctx, c, w.On, before.Operators, before.Grant)
+	if err != nil {
+		return err
+	}
+	sealer, err := variables.NewSealer(c, i.ID, &before)
+	if err != nil {
+		return err
+	}
+	after := before
+	w.Change(&after)
+	w.sealVariables(sealer, &after, &before)
+	hosts.Apply(&after)
+	networks, err := w.chooseNetworks(c, &after, false, au.Instances())
+	if err != nil {
+		return err
+	}
+	if err := checkSleep(after); err != nil {
+		return err
+	}
+	if !w.SeparateData {
+		if err := lifecycle.RefuseSplit(ctx, c, i, after.Replicas, after.Partition); err != nil {
+			return err
+		}
+	}
+	now, hasFence := time.Now().Unix(), w.Fence != fence.Change{}
+	after.SetFence(w.Fence.Apply(before.Fence, now))
+	if err := checkFence(ctx, c, i.Name, before.Fence, after.Fence, before.IsConfidential()); err != nil {
+		return err
+	}
+	if hasFence && after.Fence == before.Fence { // the root's fence may leave the flags without effect
+		if err := noteFence(ctx, c, i.Name, after.Fence); err != nil {
+			return err
+		}
+	}
+	if after.Grant, err = ChangeGrant(i.Name, before.Grant, w.Grant); err != nil {
+		return err
+	}
+	if err := keyholder.CheckGrantChange(ctx, c, before, after, i); err != nil {
+		return err
+	}
+	if grant.SetLabels(&after); after.Grant.String() != before.Grant.String() || !maps.Equal(before.Env, after.Env) {
+		if after.Grant, err = refreshGrant(ctx, c, i, after.Grant); err != nil {
+			return err
+		}
+	}
+	var voters []stmt.Key
+	if w.Voters.IsGiven() || hosts.IsMade() || hasFence && after.Partition == crdt.PartitionFence {
+		if voters, err = hosting.ChooseVoters(ctx, c, w.Voters, after.Partition, after); err != nil {
+			return err
+		}
+	}
+	if w.Replicate.Mode != "" {
+		w.Replicate = withCountOf(w.Replicate, copiesOf(before))
+		if err := warnAboutCopies(ctx, c, after, i, w.Replicate); err != nil {
+			return err
+		}
+		setCopies(&after, w.Replicate)
+	}
+	if hosts.IsMade() {
+		if after.Leaving, err = PlanHostChange(ctx, c, before, after, i, w.LeaveNow); err != nil {
+			return err
+		}
+	}
+	var leftSlots []int
+	if w.LeaveNow {
+		if leftSlots, err = hosting.FindLeftSlots(ctx, c, before, after, i); err != nil {
+			return err
+		}
+	}
+	change := func(s *crdt.Spec) {
+		latest := *s
+		w.Change(s)
+		if w.sealVariables(sealer, s, &latest); voters != nil {
+			s.Voters = voters
+		}
+		if w.Networks == nil {
+			networks = s.Networks
+		}
+		w.Reach.apply(s, networks)
+		if hosts.Apply(s); hosts.IsMade() {
+			s.Leaving = after.Leaving
+		}
+		if setCopies(s, cmp.Or(w.Replicate, copiesOf(*s))); hasFence {
+			s.SetFence(w.Fence.Apply(s.Fence, now))
+		}
+		if after.Grant.String() != before.Grant.String() {
+			slots := s.Grant.Slots // a restore may have changed them meanwhile
+			s.Grant = new(*after.Grant)
+			s.Grant.Slots = slots
+		}
+		grant.AllowEmpty(s, leftSlots...)
+	}
+	if err := w.joinSiblings(ctx, c, after, au.Instances()); err != nil {
+		return err
+	}
+	if maps.Equal(before.Env, after.Env) {
+		err = edit.Spec(ctx, c, i, change)
+	} else {
+		err = changeVariables(ctx, c, i, r, change)
+	}
+	if err == nil && i.Expired && w.Fence.Lifetime != nil { // its nodes may have restarted since
+		err = secrets.Supply(ctx, c, i)
+	}
+	if err != nil {
+		return err
+	}
+	noteGrant(ctx, before, after)
+	if WarnOfStandbys(ctx, c, i.ID, before, after); hosts.IsMade() {
+		packs.Supply(ctx, c, i)
+		err = FinishLeaving(ctx, c, i)
+	}
+	if err != nil || !hasFence {
+		return err
+	}
+	return AwaitFence(ctx, c, i.ID)
+}
+
+// planShipDomains joins the domains of a request with those of its Formfile.
+func planShipDomains(ctx context.Context, c *client.Client, r Request, next crdt.Spec, au *crdt.Author) ([]string, error) {
+	e := r.Domains
+	if r.Draft.HasFormfile && !r.Pack.Defined() {
+		e.File, e.HasFile = r.Draft.Domains, true
+	}
+	return edit.PlanDomains(ctx, c, e, next, au.Instances())
+}

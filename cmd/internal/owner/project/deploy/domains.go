@@ -1,0 +1,26 @@
+package deploy
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/cmd/internal/protocol/release"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/lists"
+	"github.com/formthefog/formation/store"
+)
+
+// listFileDomains returns compose.Deployed.Domains. deleted is compose.Deployed.Deleted.
+func (d *Plan) listFileDomains(deleted map[string]*store.Root) (addresses []string) {
+	specs := lists.Map(d.present, func(i projectInstance) crdt.Spec { return i.Spec })
+	for _, r := range d.deleted { // only the newest of a name counts
+		if deleted[r.Spec.Name] != nil && !slices.ContainsFunc(specs, func(s crdt.Spec) bool { return s.Name == r.Spec.Name }) {
+			specs = append(specs, r.Spec)
+		}
+	}
+	for _, s := range specs {
+		for _, r := range release.Domains(s, release.Release) {
+			addresses = append(addresses, r.Address())
+		}
+	}
+	return addresses
+}

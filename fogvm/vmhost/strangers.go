@@ -1,0 +1,125 @@
+package vmhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/limits"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/internal/panics"
+	"github.com/formthefog/formation/internal/wakeup"
+)
+
+type (
+	// StrangerPolicy limits the guests of strangers, and logs their outgoing flows.
+	StrangerPolicy = limits.Policy
+	// Limits are the speeds and the closed ports of guests.
+	Limits = limits.Limits
+	// Rates are the amounts per second in Limits.
+	Rates = limits.Rates
+)
+
+// newSharer returns nil without a policy.
+func newSharer(cfg Config) *limits.Sharer {
+	if cfg.Strangers == nil {
+		return nil
+	}
+	return limits.NewSharer(*cfg.Strangers, func(vm string, to netip.AddrPort) {
+		if cfg.OnEvent != nil {
+			cfg.OnEvent(Event{ID: vm, Kind: PortBlocked, Reason: to.String()})
+		}
+	})
+}
+
+// limitsRetry is the pause before a shim gets a new stream for its limits.
+const limitsRetry = 5 * time.Second
+
+// followLimits connects the shim of every running VM to the Sharer, until ctx ends. A stream outlives its
+// VM's place in a worker, because a shim sends its last flows when it ends.
+func (m *Manager) followLimits(ctx context.Context) {
+	q, ok := m.hyp.(*qemuHypervisor)
+	if !ok || q.sharer == nil {
+		return
+	}
+	var streams sync.WaitGroup
+	defer streams.Wait()
+	streams.Go(func() { q.sharer.Run(ctx) })
+	followed := map[runningVM]context.CancelFunc{}
+	for {
+		m.mu.Lock()
+		workers := m.allWorkers()
+		m.mu.Unlock()
+		current := map[runningVM]bool{}
+		for _, w := range workers {
+			shim, ok := w.currentVM().(*shimHandle)
+			if current[shim] = ok; ok && followed[shim] == nil {
+				whileCurrent, cancel := context.WithCancel(ctx)
+				followed[shim] = cancel
+				streams.Go(func() { shim.followLimits(ctx, whileCurrent, w) })
+			}
+		}
+		for shim, cancel := range followed { // any order: independent
+			if !current[shim] {
+				cancel()
+				delete(followed, shim)
+			}
+		}
+		if !wakeup.Wait(ctx, m.vmsChanged) {
+			return
+		}
+	}
+}
+
+// followLimits opens streams until whileCurrent ends. Each lasts until the shim or ctx ends.
+func (i *shimHandle) followLimits(ctx, whileCurrent context.Context, w *worker) {
+	defer panics.Contain(panics.Stream, nil)
+	guest := flowlog.Guest{VM: i.vm.ID, Name: i.vm.Guest.Hostname, Owner: i.vm.OwnerKey}
+	for {
+		c, err := i.open(ctx, shimwire.Request{Op: shimwire.OpLimits})
+		switch {
+		case err == nil:
+			if err = i.q.sharer.Follow(ctx, c, guest); err == nil {
+				return
+			}
+		case !errors.Is(err, ErrNotRunning) && !errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil: // it does not know the request
+			st := w.currentStatus()
+			i.q.sharer.FollowOlder(whileCurrent, guest, fmt.Sprint(guest.VM, " process ", st.ShimPID), st.StartedAt, func() {
+				w.m.emitEvent(Event{ID: w.id, Kind: NotLimited})
+			})
+		}
+		if !wakeup.Sleep(whileCurrent, limitsRetry) {
+			return
+		}
+		i.q.log.Debug("the stream for a VM's limits has ended", "instance", guest.VM, "err", err)
+	}
+}
+
+// enforceLimits works for one boot, until ctx ends.
+func (s *shim) enforceLimits(ctx context.Context, network limits.Network, m *qemuProcess) {
+	if wakeup.Wait(ctx, m.monitorReady) {
+		s.guard.Enforce(ctx, network, m.qmp.Query, s.log)
+	}
+}
+
+// shape counts a stream of the agent's channel for the guest's speeds. An owner could otherwise fill the
+// host's link with a command's output.
+func (s *shim) shape(stream net.Conn, err error) (net.Conn, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err != nil || s.net == nil {
+		return stream, err
+	}
+	return s.net.Shape(stream), nil
+}
+
+func (s *shim) serveLimits(ctx context.Context, c *shimwire.Conn) {
+	if s.sendReply(c, nil) {
+		s.guard.Serve(ctx, c)
+	}
+}

@@ -1,0 +1,147 @@
+package vmhost
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/formthefog/formation/fogvm/vmhost/internal/disks"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/meter"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/fogvm/vmhost/internal/vmspec"
+	"github.com/formthefog/formation/internal/durable"
+)
+
+type (
+	// VMUsage is what a VM has used on this host since its shim started, as measured by the host.
+	VMUsage = meter.Reading
+	// Storage is the space that the files of one replica take on this host.
+	Storage = disks.Storage
+)
+
+const (
+	// usageDir, in a Manager's Dir, has the readings that keepers have saved.
+	usageDir = ".usage"
+	// usageTimeout limits the wait for all shims. A slower shim's last saved reading is used.
+	usageTimeout = 2 * time.Second
+)
+
+// usageDirOf returns the usageDir that belongs to a run directory.
+func usageDirOf(runDir string) string { return filepath.Join(filepath.Dir(runDir), usageDir) }
+
+func newMeter(vm VM, source string) *meter.Meter {
+	return meter.New(meter.Reading{Source: source, VM: vm.ID, Owner: vm.OwnerKey, Name: vm.Guest.Hostname, Pack: vm.Pack, VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes})
+}
+
+// ReadUsage returns one reading for each run of a VM: for those that go on, and for those that have
+// ended since the first call, until ForgetUsage. A run may be missing from one call and return in the
+// next. After an error, the result still has the readings that could be read.
+func (m *Manager) ReadUsage(ctx context.Context) ([]VMUsage, error) {
+	ctx, cancel := context.WithTimeout(ctx, usageTimeout)
+	defer cancel()
+	m.mu.Lock()
+	workers := m.allWorkers()
+	m.mu.Unlock()
+	live, errs := make([]VMUsage, len(workers)), make([]error, len(workers))
+	var asking errgroup.Group
+	asking.SetLimit(scanAtOnce)
+	for i, w := range workers {
+		asking.Go(func() error { live[i], errs[i] = w.readUsage(ctx); return nil })
+	}
+	waitErr := asking.Wait()
+	saved, err := meter.Load(filepath.Join(m.cfg.Dir, usageDir))
+	byRun := map[string]VMUsage{}
+	for _, r := range saved {
+		byRun[r.Run] = r
+	}
+	for i, r := range live {
+		known, isSaved := byRun[r.Run]
+		switch {
+		case isSaved && !known.Ended && known.VM == workers[i].id:
+			// A guest may have taken the shim over, so only the keeper's file says whose run this is.
+			known.Counters, known.Running, known.Ready = r.Counters, r.Running, r.Ready
+			known.MemoryByteSeconds, known.ResidentBytes = r.MemoryByteSeconds, r.ResidentBytes
+			byRun[r.Run] = known
+		case r.Run != "" && !isSaved && (m.cfg.Driver == DriverFake || workers[i].olderShim.hasRun(r.Run)):
+			byRun[r.Run] = r
+		}
+	}
+	return slices.SortedFunc(maps.Values(byRun), func(a, b VMUsage) int {
+		return cmp.Or(cmp.Compare(a.VM, b.VM), cmp.Compare(a.Run, b.Run))
+	}), errors.Join(append(errs, waitErr, err)...)
+}
+
+// ForgetUsage deletes the reading of a run that has ended.
+func (m *Manager) ForgetUsage(run string) error {
+	return meter.Forget(filepath.Join(m.cfg.Dir, usageDir), run)
+}
+
+// MeasureStorage returns the space that each replica takes, also if it does not run here. It reads the
+// file system. After an error, the result still has what could be read.
+func (m *Manager) MeasureStorage() ([]Storage, error) { return disks.MeasureStorage(m.cfg.Dir) }
+
+// readUsage returns the zero reading if no VM runs, or if its shim does not answer.
+func (w *worker) readUsage(ctx context.Context) (r VMUsage, err error) {
+	inst := w.currentVM()
+	if inst == nil {
+		return r, nil
+	}
+	c, err := inst.open(ctx, shimwire.Request{Op: shimwire.OpUsage})
+	if errors.Is(err, ErrNotRunning) || ctx.Err() != nil && err != nil {
+		return r, nil
+	}
+	if err != nil { // only a shim that does not know the request refuses it
+		return w.olderShim.readUsage(w.dir, w.currentStatus())
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	if shimwire.NewConn(c).ReadLine(&r) != nil {
+		return VMUsage{}, nil
+	}
+	return r, nil
+}
+
+// outsideMeter measures the VM of a shim that has no meter, from QEMU's process. It counts from its first
+// reading, and begins a new run with each QEMU.
+type outsideMeter struct {
+	mu       sync.Mutex
+	meter    *meter.Meter
+	pid      int
+	firstCPU time.Duration
+}
+
+func (o *outsideMeter) hasRun(run string) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.meter != nil && o.meter.Reading().Run == run
+}
+
+func (o *outsideMeter) readUsage(dir string, st Status) (VMUsage, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	cpu, resident, err := meter.MeasureProcess(st.PID)
+	if errors.Is(err, fs.ErrNotExist) {
+		return VMUsage{}, nil
+	}
+	if err == nil && o.pid != st.PID {
+		var spec vmspec.Spec
+		if err = durable.ReadJSON(filepath.Join(dir, specFile), &spec); err == nil {
+			o.meter, o.pid, o.firstCPU = newMeter(spec.VM, meter.Partial), st.PID, cpu
+		}
+	}
+	if err != nil {
+		return VMUsage{}, fmt.Errorf("measure %s: %w", st.ID, err)
+	}
+	o.meter.SetState(true, st.Ready)
+	o.meter.Record(meter.Counters{CPU: cpu - o.firstCPU}, resident)
+	return o.meter.Reading(), nil
+}

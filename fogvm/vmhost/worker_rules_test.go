@@ -1,0 +1,46 @@
+package vmhost
+
+import (
+	"errors"
+	"log/slog"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/vmhost/internal/shimwire"
+	"github.com/formthefog/formation/internal/fence"
+	"github.com/formthefog/formation/internal/testing/testwait"
+)
+
+func TestAFenceRestartsOnlyAVMWhoseShimRefusesIt(t *testing.T) {
+	for launches, answer := range map[int]error{1: nil, 2: errors.New("unknown operation")} {
+		r := small(t)
+		r.cfg.Fake.fault = func(op, _ string) error { return map[string]error{shimwire.OpFence: answer}[op] }
+		m := r.manage(t)
+		m.sync(t, r.vm)
+		if m.await(t, r, "web-0", "ready", ready); m.Enforces("web", fence.Closed) {
+			t.Error("the VM has a fence that nobody has set")
+		}
+		r.vm.Fence = fence.Closed
+		m.sync(t, r.vm)
+		testwait.Until(t, time.Minute, "a VM with the fence", func() bool {
+			running := r.cfg.Fake.Ready()
+			return len(running) == 1 && running[0].Fence == fence.Closed && m.Enforces("web", fence.Closed)
+		})
+		if got := m.List()[0].Launches; got != launches {
+			t.Errorf("if the shim answers %v: %d launches", answer, got)
+		}
+	}
+}
+
+func TestAShimEndsALifetimeWithoutFormd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, began := &shim{log: slog.New(slog.DiscardHandler), stop: make(chan bool, 1)}, time.Now()
+		for _, lifetime := range []time.Duration{time.Minute, time.Hour} {
+			must(t, s.setFence(fence.Fence{Expires: began.Add(lifetime).Unix()}))
+		}
+		if isForced := <-s.stop; isForced || time.Since(began) != time.Hour+expiryGrace || !s.mesh.Isolated.Load() {
+			t.Errorf("the stop comes after %s; forced: %t", time.Since(began), isForced)
+		}
+	})
+}
