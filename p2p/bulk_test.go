@@ -40,7 +40,8 @@ func TestBulkDataArrivesWithAndWithoutEchoes(t *testing.T) {
 		check(t, err)
 		_, err = c.Write(data)
 		check(t, err)
-		if c.Close(); !bytes.Equal(<-got, data) {
+		c.Close()
+		if !bytes.Equal(<-got, data) {
 			t.Errorf("older peer: %v; other data has arrived", isOlder)
 		}
 		testwait.Until(t, 20*time.Second, "the echoes to end with the last stream", func() bool { return isOlder || wakeup.IsClosed(echoesEnded) })

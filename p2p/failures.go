@@ -26,7 +26,8 @@ func (f *lastFailures[E]) record(p peer.ID, err E) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var none E
-	if delete(f.by, p); err == none {
+	delete(f.by, p)
+	if err == none {
 		return
 	}
 	if f.by == nil || len(f.by) >= maxFailures {

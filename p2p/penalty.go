@@ -78,7 +78,8 @@ func (p *penalties) banStats() (n int, by map[string]uint64) {
 	defer p.mu.Unlock()
 	now := p.now()
 	for _, e := range p.peers {
-		if e.decayTo(now); e.banned {
+		e.decayTo(now)
+		if e.banned {
 			n++
 		}
 	}
@@ -92,7 +93,8 @@ func (p *penalties) evictIfFull() {
 	var least peer.ID
 	now := p.now()
 	for id, e := range p.peers {
-		if e.decayTo(now); least == "" || e.score < p.peers[least].score {
+		e.decayTo(now)
+		if least == "" || e.score < p.peers[least].score {
 			least = id
 		}
 	}

@@ -45,7 +45,8 @@ func TestPenalties(t *testing.T) {
 	if !offend(banScore - unbanScore + 1) {
 		t.Error("earlier offences did not count towards a second ban")
 	}
-	if offend(1000); p.remainingBan("a") > 3*penaltyHalfLife {
+	offend(1000)
+	if p.remainingBan("a") > 3*penaltyHalfLife {
 		t.Errorf("after 1000 offences the ban lasts %v, want at most 3 half-lives", p.remainingBan("a"))
 	}
 	now = now.Add(24 * time.Hour)

@@ -77,7 +77,8 @@ func TestLateReportOfALossKeepsAConnectedPeer(t *testing.T) {
 		return b.redial.book.countConnected() == 1
 	}
 	eventually(t, "a connection", isConnected)
-	if b.peerDown(a.ID()); !isConnected() {
+	b.peerDown(a.ID())
+	if !isConnected() {
 		t.Error("the node redials a peer to which it is connected")
 	}
 }

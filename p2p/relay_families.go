@@ -61,7 +61,8 @@ func (n *Node) reserveForOtherFamily(ctx context.Context) error {
 	for range wakeup.Every(ctx, familyRelayInterval) {
 		next := map[network.Conn]time.Time{}
 		for _, a := range n.chooseFamilyRelays() {
-			if next[a.best] = due[a.best]; time.Now().After(due[a.best]) {
+			next[a.best] = due[a.best]
+			if time.Now().After(due[a.best]) {
 				next[a.best] = time.Now().Add(n.reserveSlot(ctx, a.id))
 			}
 		}

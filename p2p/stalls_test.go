@@ -39,7 +39,8 @@ func TestStallsAreBoundedAndExpire(t *testing.T) {
 	if s.containsAny(first, now) {
 		t.Error("a stall did not expire after stallMemory")
 	}
-	if s.add(addr(1), now); len(s.at) != 1 {
+	s.add(addr(1), now)
+	if len(s.at) != 1 {
 		t.Errorf("%d addresses are kept, want the new one only", len(s.at))
 	}
 }

@@ -152,7 +152,8 @@ func (r *run) playSchedule() {
 		r.Do(w.After, func() { r.Changes(w.Changes.Max) })
 	}
 	for _, s := range r.plan.Steps {
-		if r.advanceTime(s.At - r.Now()); r.isOver() {
+		r.advanceTime(s.At - r.Now())
+		if r.isOver() {
 			return
 		}
 		if isFault(s.Do) && r.before == nil {
@@ -165,7 +166,8 @@ func (r *run) playSchedule() {
 		r.observer.recordStep(s, r.picked)
 		r.lastStepAt = r.Now()
 	}
-	if r.advanceTime(r.plan.End - r.Now()); !r.isOver() {
+	r.advanceTime(r.plan.End - r.Now())
+	if !r.isOver() {
 		r.endRun()
 	}
 }
@@ -202,7 +204,8 @@ func (r *run) endRun() {
 		r.smaller = nil
 	}
 	r.lastStepAt = r.Now()
-	if r.awaitSettled(); !r.isOver() {
+	r.awaitSettled()
+	if !r.isOver() {
 		r.checkAtEnd()
 	}
 }

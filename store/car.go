@@ -112,7 +112,8 @@ func (s *Store) exportedParts(c cid.Cid, o exportOptions) (roots []signedNode, e
 		return []signedNode{r}, n.entries(), nil
 	}
 	base, _, err := s.loadVerifiedRoot(n.pack.Base)
-	if entries = n.entries(); err == nil && !o.noBase {
+	entries = n.entries()
+	if err == nil && !o.noBase {
 		entries, err = s.allEntries(n)
 	}
 	return []signedNode{r, base}, entries, err

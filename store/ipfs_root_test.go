@@ -50,7 +50,8 @@ func (d dag) get(_ context.Context, c cid.Cid) ([]byte, error) {
 func (d dag) walk(t *testing.T, c cid.Cid, seen map[cid.Cid]bool) {
 	t.Helper()
 	data, ok := d.blocks[c]
-	if seen[c] = true; !ok {
+	seen[c] = true
+	if !ok {
 		t.Fatalf("a link leads to %s, which is not in the file", c)
 	}
 	switch c.Type() {
@@ -95,7 +96,8 @@ func TestIPFSRootLinksToExactlyTheExportedBlocks(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			car := exportBytes(t, origin, tc.c, append(tc.opts, ForIPFS())...)
 			d, seen := readDAG(t, car), map[cid.Cid]bool{}
-			if d.walk(t, d.root, seen); len(seen) != len(d.blocks) {
+			d.walk(t, d.root, seen)
+			if len(seen) != len(d.blocks) {
 				t.Errorf("the root links to %d of %d blocks", len(seen), len(d.blocks))
 			}
 			if root, err := origin.IPFSRoot(tc.c, tc.opts...); err != nil || root != d.root {

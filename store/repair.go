@@ -32,7 +32,8 @@ func (s *Store) openIndex() error {
 	prepare := func(tx *bolt.Tx) (err error) {
 		isNew = tx.Bucket(bImages) == nil
 		saved, err := s.loadCatalogue()
-		if hasCopy = err == nil; errors.Is(err, ErrCorrupt) {
+		hasCopy = err == nil
+		if errors.Is(err, ErrCorrupt) {
 			s.log.Warn("the second copy of the list of packs was damaged, and is written again", "file", s.cataloguePath())
 		} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err

@@ -83,7 +83,8 @@ func TestIPFSRootLinksToThePackages(t *testing.T) {
 	c, kept := packWithPackages(t, origin, 10)
 	car := exportBytes(t, origin, c, ForIPFS(), WithPackages())
 	d, seen := readDAG(t, car), map[cid.Cid]bool{}
-	if d.walk(t, d.root, seen); len(seen) != len(d.blocks) || !seen[kept.Root] {
+	d.walk(t, d.root, seen)
+	if len(seen) != len(d.blocks) || !seen[kept.Root] {
 		t.Errorf("the root links to %d of %d blocks", len(seen), len(d.blocks))
 	}
 	if root, err := origin.IPFSRoot(c, WithPackages()); err != nil || root != d.root {

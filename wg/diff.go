@@ -94,14 +94,17 @@ func planUpdate(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, n
 		next.addresses = slices.Compact(next.addresses)
 		if !known {
 			next.addedAt = now
-		} else if at, reported := seen[p.Key]; p.Fixed {
-			if reported {
-				old.endpoint = at.Endpoint
+		} else {
+			at, reported := seen[p.Key]
+			if p.Fixed {
+				if reported {
+					old.endpoint = at.Endpoint
+				}
+			} else if p.Endpoint != old.endpoint && seen[p.Key].isAlive(now) && p.Endpoint != seen[p.Key].Endpoint {
+				// The source of a live peer's packets is more reliable than the wanted endpoint.
+				next.endpoint = old.endpoint
+				s.scheduleRecheck(livenessCheckInterval)
 			}
-		} else if p.Endpoint != old.endpoint && seen[p.Key].isAlive(now) && p.Endpoint != seen[p.Key].Endpoint {
-			// The source of a live peer's packets is more reliable than the wanted endpoint.
-			next.endpoint = old.endpoint
-			s.scheduleRecheck(livenessCheckInterval)
 		}
 		s.next[p.Key] = next
 		loss, gain := peerChanges(p.Key, old, next, known)
@@ -151,7 +154,8 @@ func peerChanges(key Key, old, next programmedPeer, known bool) (loss, gain []wg
 		loss = append(loss, wgtypes.PeerConfig{PublicKey: key, UpdateOnly: true, ReplaceAllowedIPs: true, AllowedIPs: toAllowedIPs(left)})
 	}
 	gains := slices.DeleteFunc(slices.Clone(next.addresses), func(a netip.Addr) bool { return slices.Contains(left, a) })
-	if c.AllowedIPs = toAllowedIPs(gains); len(gains) == 0 {
+	c.AllowedIPs = toAllowedIPs(gains)
+	if len(gains) == 0 {
 		c.AllowedIPs = nil
 	}
 	if next.endpoint != old.endpoint && next.endpoint.IsValid() {

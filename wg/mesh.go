@@ -156,7 +156,8 @@ func (m *Mesh) syncDevice() (time.Duration, error) {
 	}
 	expired, nextExpiry := dropExpired(want, m.have, seen, wokeAt, now)
 	s := planRenewals(want, m.renewals.choose(want, m.have, seen, now, moved), m.have, seen, now)
-	if s.changes = append(expired, s.changes...); nextExpiry > 0 {
+	s.changes = append(expired, s.changes...)
+	if nextExpiry > 0 {
 		s.scheduleRecheck(nextExpiry)
 	}
 	m.renewals.noteRemovals(m.have, s.next, now)

@@ -94,7 +94,8 @@ func (a *app) withBackups(ctx context.Context, arg string, o backupSourceFlags, 
 			return err
 		}
 		defer l.Close()
-		if l.KeepOnly(client.Ref{Slot: h.Slot}); h.Name == i.ID {
+		l.KeepOnly(client.Ref{Slot: h.Slot})
+		if h.Name == i.ID {
 			l.KeepOwn()
 		}
 		return use(l)

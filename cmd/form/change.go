@@ -44,7 +44,8 @@ func (a *app) changeInstances(ctx context.Context, names []string, doing string,
 	}
 	for n := range done {
 		isReady, failure := await.FinishChange(ctx, a.client, list[n], await.Finish{Wait: wait != "", All: wait == waitAll, Starts: starts})
-		if err = errors.Join(err, failure); isReady && !a.p.JSON {
+		err = errors.Join(err, failure)
+		if isReady && !a.p.JSON {
 			done[n].Done = pastTense.Replace(doing)
 		}
 	}

@@ -119,7 +119,8 @@ func TestCommitRefusesToHideItsFilesBehindTheDataOfAnotherReplica(t *testing.T) 
 			t.Fatalf("form %s: exit %d: %s", command, code, talk)
 		}
 	}
-	if h.succeeds("commit", "web/0", "--keep-disk"); !h.named("web").Fallback.AllowsConflicts {
+	h.succeeds("commit", "web/0", "--keep-disk")
+	if !h.named("web").Fallback.AllowsConflicts {
 		t.Error("the new guests would refuse the commit")
 	}
 }

@@ -17,7 +17,8 @@ func TestInitWritesAValidFormfile(t *testing.T) {
 	h.wantOutput("validate", "ok")
 
 	text, err := os.ReadFile("Formfile")
-	if must(t, err); !bytes.HasPrefix(text, []byte("NAME my-shop\n")) {
+	must(t, err)
+	if !bytes.HasPrefix(text, []byte("NAME my-shop\n")) {
 		t.Errorf("the app is not named after its folder:\n%s", text)
 	}
 	must(t, os.WriteFile("app.py", nil, 0o600))

@@ -98,9 +98,11 @@ type inspectedInstance struct {
 
 // inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
 func (a *app) inspectInstance(ctx context.Context, c *client.Client, i api.Instance) (out inspectedInstance, err error) {
-	if out.Instance = i; i.Confidential {
+	out.Instance = i
+	if i.Confidential {
 		spec, err := c.VerifiedSpec(ctx, i.ID)
-		if out.Grant = spec.Grant; err != nil {
+		out.Grant = spec.Grant
+		if err != nil {
 			return out, err
 		}
 	}

@@ -246,7 +246,8 @@ func (a *app) askJobStatuses(ctx context.Context, c *client.Client, list []api.I
 			continue
 		}
 		report, err := jobs.Report(ctx, c, i)
-		if all[i.ID] = report.Jobs; err != nil {
+		all[i.ID] = report.Jobs
+		if err != nil {
 			a.p.Warn("the state of the jobs of %s is unknown: %v", i.Name, err)
 		}
 	}

@@ -314,7 +314,8 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		v.SSHKey = a.kitDir().SSHKey() + ".pub"
 	}
 	if t, err := a.findTicket(c); err == nil && t != nil {
-		if v.Network = t.Name; t.Public() {
+		v.Network = t.Name
+		if t.Public() {
 			v.Network = networkText(api.Network{Public: true, Short: t.Network().Short()})
 		}
 		switch ends, err := inviteExpiry(t); {

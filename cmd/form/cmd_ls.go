@@ -113,7 +113,8 @@ func (a *app) runLs(ctx context.Context, c *client.Client, o lsOptions) (err err
 
 func sleepCells(i api.Instance) []string {
 	state, by := textIf(i.Spec.Sleep != 0 && i.Desired.Phase != string(crdt.PhaseStopped), "awake"), ""
-	if asleep := lists.Count(i.Replicas, func(r api.Replica) bool { return r.Asleep }); i.Spec.Paused {
+	asleep := lists.Count(i.Replicas, func(r api.Replica) bool { return r.Asleep })
+	if i.Spec.Paused {
 		state = "paused"
 	} else if asleep > 0 {
 		state = textIf(asleep < len(i.Replicas), strconv.Itoa(asleep)+" ") + "asleep"

@@ -291,7 +291,8 @@ func TestNetJoin(t *testing.T) {
 		}
 	}
 	cmd := l.form(t.Context(), "net", "leave")
-	if err := cmd.Run(); cmd.ProcessState.ExitCode() != api.ExitNotFound {
+	err := cmd.Run()
+	if cmd.ProcessState.ExitCode() != api.ExitNotFound {
 		t.Errorf("leaving again: %v", err)
 	}
 }

@@ -126,7 +126,8 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 	for n := 1; ; n++ {
 		free := name
 		if free == "" {
-			if free = "server"; n > 1 {
+			free = "server"
+			if n > 1 {
 				free = fmt.Sprintf("server-%d", n)
 			}
 		}

@@ -188,7 +188,8 @@ func (a *app) runNodeRm(ctx context.Context, o loginOptions, r servers.RemoveReq
 	if err != nil {
 		return err
 	}
-	if a.p.Note("node %s is removed", done.Name); done.Uninstalled {
+	a.p.Note("node %s is removed", done.Name)
+	if done.Uninstalled {
 		a.p.Note("its keys, disks and backups are still in %s on the server; delete that folder before you give the server away", done.Data)
 	}
 	return a.p.PrintLine(done, done.Node)

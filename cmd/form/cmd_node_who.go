@@ -53,7 +53,8 @@ func (a *app) parseFlowQuery(address, at string, within time.Duration) (q api.Fl
 	if q.At, hasZone, err = abusereport.ParseTime(at, time.Now()); err != nil {
 		return q, usererr.Errorf(api.ExitUsage, "--at: %w", err).Hint(`write it like this: --at "2026-01-31 12:00:05 +0100"`)
 	}
-	if q.Within = within; within < 0 || within > api.MaxFlowTolerance {
+	q.Within = within
+	if within < 0 || within > api.MaxFlowTolerance {
 		return q, usererr.Errorf(api.ExitUsage, "--within: %s is not between 0s and %.0fh", within, api.MaxFlowTolerance.Hours()).Hint("omit --within to allow five minutes")
 	}
 	if !hasZone {

@@ -22,7 +22,8 @@ to eight nodes that may run your instances can read it. With - it comes from sta
 			url := args[0]
 			if url == "-" {
 				text, err := readLimited(a.stdin, "standard input")
-				if url = string(text); err != nil {
+				url = string(text)
+				if err != nil {
 					return err
 				}
 			}

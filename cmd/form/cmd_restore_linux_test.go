@@ -54,7 +54,8 @@ func checkCreates(command, name string) func(*dataHome) {
 		if unfinished() {
 			h.succeeds(strings.Fields(command)...)
 		}
-		if h.hasRows(name, 5); unfinished() {
+		h.hasRows(name, 5)
+		if unfinished() {
 			h.t.Errorf("%s still waits for its volumes", name)
 		}
 	}

@@ -78,7 +78,8 @@ func (a *app) findOwnInstances(ctx context.Context, c *client.Client, hosts []cl
 		if err != nil {
 			return nil, err
 		}
-		if named = append(named, i); !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID }) {
+		named = append(named, i)
+		if !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID }) {
 			list = append(list, i)
 		}
 	}

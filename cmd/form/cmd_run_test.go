@@ -223,7 +223,8 @@ func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
 	for _, s := range h.daemon.View().Instances() {
 		left = append(left, s.Name)
 	}
-	if slices.Sort(left); !slices.Equal(left, []string{"long", "starting", "web"}) {
+	slices.Sort(left)
+	if !slices.Equal(left, []string{"long", "starting", "web"}) {
 		t.Errorf("left: %v", left)
 	}
 }

@@ -97,7 +97,8 @@ func addSleepFlag(f *pflag.FlagSet, s *ship.Settings) {
 func addReachFlags(f *pflag.FlagSet, r *ship.Reach) {
 	f.BoolFunc("private", "keep the public ports closed, until --private=false (default: as before; true for a copy)", func(value string) error {
 		isPrivate, err := strconv.ParseBool(value)
-		if r.Private = &isPrivate; err != nil {
+		r.Private = &isPrivate
+		if err != nil {
 			return errors.New("use true or false")
 		}
 		return nil

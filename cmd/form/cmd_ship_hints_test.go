@@ -92,7 +92,8 @@ func (h *writingHome) undoNextRelease(isConflict bool) {
 	h.daemon.code = codes.Undone
 	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
 		list := claims(s)
-		if previous, _ := s.Previous(); isUndone(s) {
+		previous, _ := s.Previous()
+		if isUndone(s) {
 			list[0].Pack, list[0].SpecGeneration = previous.Pack, previous.Generation
 			list[0].Release = crdt.ReleaseState{Trial: from, Undone: "any text", Conflict: isConflict}
 		}
@@ -177,7 +178,8 @@ func TestAFailedRollbackNamesItsReleases(t *testing.T) {
 			} else {
 				h.wantRefusal("rollback shop-web --volumes", withData, "--release 2 --volumes")
 			}
-			if h.wantMessage("rollback shop-web --release 2", api.ExitOK); h.service("web").Pack != second.Pack {
+			h.wantMessage("rollback shop-web --release 2", api.ExitOK)
+			if h.service("web").Pack != second.Pack {
 				t.Errorf("the way forward leads to %+v", h.service("web"))
 			}
 		})

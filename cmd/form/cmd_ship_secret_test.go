@@ -84,7 +84,8 @@ func TestShipWithSecrets(t *testing.T) {
 	if restarts() != before+1 || !strings.Contains(said, "keeps variables that this ship does not name: DB\nhint: to remove one: form secret rm web DB") {
 		t.Errorf("a new variable caused %d restarts, want 1 and a hint about DB; stderr %q", restarts()-before, said)
 	}
-	if ship("--env-file", env); restarts() != before+1 {
+	ship("--env-file", env)
+	if restarts() != before+1 {
 		t.Error("shipping unchanged variables restarted the instance")
 	}
 }

@@ -25,7 +25,8 @@ func TestImageWithoutAVolumeHasOneReplicaWithCopies(t *testing.T) {
 	disk := h.diskOf("web")
 	h.writeData("web", "/srv/shop.db")
 	talk += h.shipWeb("app:2", api.ExitOK)
-	if h.wantShape("web", 1, crdt.ReplicateSync); h.diskOf("web") != disk {
+	h.wantShape("web", 1, crdt.ReplicateSync)
+	if h.diskOf("web") != disk {
 		t.Error("the next tag has replaced the disk")
 	}
 	for _, word := range []string{"warning", "hint", "disk", "copies"} {
@@ -41,12 +42,14 @@ func TestEphemeralLastsUntilAReset(t *testing.T) {
 	h.wantShape("web", 2, "")
 	disk := h.diskOf("web")
 	h.shipWeb("app:2", api.ExitOK, "keeps the flags of earlier ships: --ephemeral\n", "replaced by an empty one")
-	if h.wantShape("web", 2, ""); h.diskOf("web") == disk {
+	h.wantShape("web", 2, "")
+	if h.diskOf("web") == disk {
 		t.Error("an ephemeral app has kept its disk under other files")
 	}
 	h.wantRefusal("ship app:1 --name shop-web --reset", "begins to store data", "add --replicas 1")
 	h.shipWeb("app:1 --reset --replicas 1", api.ExitOK)
-	if h.wantShape("web", 1, crdt.ReplicateSync); len(h.readRunConfig(h.service("web").Pack).Ephemeral) > 0 {
+	h.wantShape("web", 1, crdt.ReplicateSync)
+	if len(h.readRunConfig(h.service("web").Pack).Ephemeral) > 0 {
 		t.Error("--reset has kept --ephemeral")
 	}
 }
@@ -157,7 +160,8 @@ func TestRollbackRefusesAConflictAndItsHintWorks(t *testing.T) {
 			if talk := h.wantRefusal(command, `has written to "/srv/shop.db"`, "form "+hint); strings.Count(talk, "hint:") != 1 {
 				t.Errorf("without a checkpoint, only one way leads on:\n%s", talk)
 			}
-			if h.wantMessage(hint, api.ExitOK); h.service("web").Pack != first || h.diskOf("web") != disk {
+			h.wantMessage(hint, api.ExitOK)
+			if h.service("web").Pack != first || h.diskOf("web") != disk {
 				t.Errorf("the spec is %+v", h.service("web"))
 			}
 		})
@@ -169,7 +173,8 @@ func TestRollbackNeedsNoDiskThatNoNodeHas(t *testing.T) {
 	h.shipWeb("app:1", api.ExitOK)
 	first := h.service("web").Pack
 	h.shipWeb("app:2 --new-disk", api.ExitOK)
-	if h.wantMessage("rollback shop-web", api.ExitOK, "starts with only the pack's files"); h.service("web").Pack != first {
+	h.wantMessage("rollback shop-web", api.ExitOK, "starts with only the pack's files")
+	if h.service("web").Pack != first {
 		t.Errorf("the spec is %+v", h.service("web"))
 	}
 }

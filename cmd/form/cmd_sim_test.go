@@ -118,7 +118,8 @@ expect: {settle: 1m}
 	must(t, form.Process.Signal(os.Interrupt))
 	rest, err := io.ReadAll(said)
 	must(t, err)
-	if err := form.Wait(); form.ProcessState.ExitCode() != 1 || !bytes.HasSuffix(rest, []byte("error: interrupted\n")) {
+	err = form.Wait()
+	if form.ProcessState.ExitCode() != 1 || !bytes.HasSuffix(rest, []byte("error: interrupted\n")) {
 		t.Fatalf("%v: %s", err, rest)
 	}
 	var r live.Result

@@ -44,7 +44,8 @@ answer, form prints the others and exits with 4.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx, showsHistory := cmd.Context(), cmd.Flags().Changed("history")
-			if scope.Instance = argOr(args, 0, ""); step != 0 && !showsHistory {
+			scope.Instance = argOr(args, 0, "")
+			if step != 0 && !showsHistory {
 				return usererr.Errorf(api.ExitUsage, "--step needs --history").Hint("{form top --history 1h --step 5m}")
 			}
 			return a.withSwarm(ctx, func(c *client.Client) error {
@@ -97,7 +98,8 @@ func (a *app) refreshTop(ctx context.Context, c *client.Client, scope usage.Scop
 			return cmp.Or(err, ctx.Err())
 		}
 		next, err := usage.Top(ctx, c, scope)
-		if trouble = cmp.Or(err, usage.Incomplete(next.Problems)); err == nil {
+		trouble = cmp.Or(err, usage.Incomplete(next.Problems))
+		if err == nil {
 			top, at = next, time.Now()
 		} else if ctx.Err() != nil || client.ExitCode(err) == api.ExitNotFound {
 			return err

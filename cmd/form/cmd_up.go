@@ -138,7 +138,8 @@ func (a *app) runUp(ctx context.Context, o upOptions) (err error) {
 		if !planned {
 			return err
 		}
-		if done = result; o.detach {
+		done = result
+		if o.detach {
 			return errors.Join(err, answerLines(a, done.Changes))
 		}
 		for _, one := range done.Changes { // further events follow

@@ -41,7 +41,8 @@ func (h *composeHome) expectShipped(want string) {
 			return nil
 		})
 	}))
-	if slices.Sort(names); strings.Join(names, " ") != want {
+	slices.Sort(names)
+	if strings.Join(names, " ") != want {
 		h.t.Errorf("the pack has %s, want %s", names, want)
 	}
 }
@@ -72,7 +73,8 @@ func TestAFreshCloneChangesNothing(t *testing.T) {
 			}
 			h.expect("up -d --profile more --private web --unset OTHER", 0, "web updated, worker updated", "no longer public")
 			h.expect("up -d --profile more", 0, "web unchanged, worker unchanged")
-			if h.expect("secret get shop-worker KEY", 0, "x"); len(policy.PublicPorts(new(h.service("web")))) > 0 {
+			h.expect("secret get shop-worker KEY", 0, "x")
+			if len(policy.PublicPorts(new(h.service("web")))) > 0 {
 				t.Error("web is still public")
 			}
 			h.expect("up -d --unset TYPO", api.ExitUsage, "", "TYPO")

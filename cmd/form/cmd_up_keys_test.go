@@ -129,7 +129,8 @@ func TestALiteralDomainBelongsToTheProjectOfItsFile(t *testing.T) {
 				}
 			}
 		}
-		if slices.Sort(got); strings.Join(got, " ") != want {
+		slices.Sort(got)
+		if strings.Join(got, " ") != want {
 			t.Errorf("%s has the domains %q, want %q", instance, got, want)
 		}
 	}

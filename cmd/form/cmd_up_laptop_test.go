@@ -92,7 +92,8 @@ func TestAShipKeepsTheSSHKeysOfOtherKits(t *testing.T) {
 			key = fmt.Sprintf("ssh-keys = [%q]", key)
 		}
 		writeProjectFile(t, h.dir+"/"+kit+"/config.toml", key+"\n")
-		if h.expect("up -d", 0, "web "+done); !slices.Equal(h.service("web").SSHKeys[1:], want) {
+		h.expect("up -d", 0, "web "+done)
+		if !slices.Equal(h.service("web").SSHKeys[1:], want) {
 			t.Errorf("the further keys are %q, want %q", h.service("web").SSHKeys[1:], want)
 		}
 	}
@@ -182,7 +183,8 @@ ENTRYPOINT ["/a"]`)
 	for _, step := range [][2]string{{"1", "ship --no-cache"}, {"2", "ship"}} {
 		before := u.spec(id).Pack
 		u.write("a", step[0])
-		if u.expect(0, "updating", step[1]); u.spec(id).Pack == before {
+		u.expect(0, "updating", step[1])
+		if u.spec(id).Pack == before {
 			t.Errorf("%q has kept the pack", step)
 		}
 	}

@@ -134,7 +134,8 @@ func TestEverythingFollowsARenamedService(t *testing.T) {
 
 	h.setServices(appService, "edge: {image: app:1, ports: [8000], x-formation: {public: true}}")
 	h.expect("up -d --remove-orphans", 0, "app unchanged, edge created, front deleted")
-	if h.expectSite("edge", "[added.test] [dump]"); h.valueOf("edge", "TOKEN") != hunter {
+	h.expectSite("edge", "[added.test] [dump]")
+	if h.valueOf("edge", "TOKEN") != hunter {
 		t.Error("the secret has another value")
 	}
 
@@ -160,7 +161,8 @@ func TestTwoPasswordsDoNotShareAVM(t *testing.T) {
 	h.expect("up -d --site-password app=pw", 0, "app updated, proxy unchanged")
 	before := h.service("app").Generation
 	h.setServices(appService, joinedProxy)
-	if h.expect("up -d", api.ExitUsage, "", "--site-password app=FILE"); h.service("app").Generation != before {
+	h.expect("up -d", api.ExitUsage, "", "--site-password app=FILE")
+	if h.service("app").Generation != before {
 		t.Error("the refused project has changed")
 	}
 	h.expect("up -d --site-password app=pw", 0, "app updated, proxy updated")
@@ -196,7 +198,8 @@ func TestALimitedKeyCannotLeaveAPasswordBehind(t *testing.T) {
 	before := h.service("app").Generation
 	for _, name := range []string{"proxy", "front"} {
 		h.setServices(appService, name+": {image: app:2, volumes: [vv:/media], ports: [8000], x-formation: {public: true}}")
-		if h.expect("up -d", api.ExitNotAllowed, "", "password or secrets of shop-proxy"); h.service("app").Generation != before {
+		h.expect("up -d", api.ExitNotAllowed, "", "password or secrets of shop-proxy")
+		if h.service("app").Generation != before {
 			t.Errorf("%s: the refused project has changed", name)
 		}
 	}
@@ -226,7 +229,8 @@ func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
 	}
 	h.setServices(appService, "front: {"+rest)
 	h.expect("up -d --remove-orphans", 0, "app unchanged, front created, proxy deleted", "stays public", "--may deploy:shop-proxy,deploy:shop-front")
-	if expectSettings("front"); h.service("front").Replicate != "off" {
+	expectSettings("front")
+	if h.service("front").Replicate != "off" {
 		t.Error("the mode of copies is lost")
 	}
 	h.expect("down", 0, "app stopped, front deleted")

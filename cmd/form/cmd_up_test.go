@@ -354,7 +354,8 @@ func TestUpRecognisesEveryKindOfCrash(t *testing.T) {
 	if _, err := h.planUp(deploy.UpRequest{}).Apply(ctx); err != nil {
 		t.Fatal(err)
 	}
-	if slices.Sort(crashed); !slices.Equal(crashed, warnings) {
+	slices.Sort(crashed)
+	if !slices.Equal(crashed, warnings) {
 		t.Errorf("got the warnings %q, want %q", crashed, warnings)
 	}
 

@@ -81,7 +81,8 @@ can check that file with --verify, without a network or a key.`,
 // parse fills the request from the flags that are texts.
 func (o *usageOptions) parse(now time.Time) (err error) {
 	r := &o.request
-	if r.Since = report.StartOfMonth(now); o.month != "" {
+	r.Since = report.StartOfMonth(now)
+	if o.month != "" {
 		if r.Since, err = time.Parse("2006-01", o.month); err != nil || o.since+o.until != "" {
 			return usererr.Errorf(api.ExitUsage, "--month takes a month such as 2026-01, and excludes --since and --until")
 		}

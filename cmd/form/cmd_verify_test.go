@@ -71,7 +71,8 @@ func TestAStrangerVerifiesAnExportedChainWithoutAKit(t *testing.T) {
 		Instance, Pack, Conclusion string
 		Links                      []struct{ Link, Verdict string }
 	}
-	if must(t, json.Unmarshal([]byte(out), &answer)); !answer.Verified || answer.Instance != id || answer.Pack != pack || answer.Conclusion == "" || answer.Links[0].Link != "network" {
+	must(t, json.Unmarshal([]byte(out), &answer))
+	if !answer.Verified || answer.Instance != id || answer.Pack != pack || answer.Conclusion == "" || answer.Links[0].Link != "network" {
 		t.Errorf("--json prints %s", out)
 	}
 

@@ -30,7 +30,8 @@ func TestALockedReleaseNeverSharesItsDisk(t *testing.T) {
 	for _, pack := range []string{h.putPack(settings.ConfidentialLocked), h.pack} {
 		before := h.spec(id).Disk
 		h.expect(api.ExitUsage, "ship --keep-disk "+pack, "omit --keep-disk")
-		if h.expect(0, "ship "+pack, "set aside"); h.spec(id).Disk == before {
+		h.expect(0, "ship "+pack, "set aside")
+		if h.spec(id).Disk == before {
 			t.Errorf("pack %s runs on the disk %s too", pack, before)
 		}
 	}
@@ -74,7 +75,8 @@ func TestALyingNodeBecomesNoHost(t *testing.T) {
 	i := h.listed(id)
 	i.Protection = []api.Protection{{Holder: stranger}}
 	h.lie(map[string]any{"/instances": []api.Instance{i}})
-	if h.expect(0, "manage update db --on me"); slices.Contains(h.spec(id).Leaving, stranger) {
+	h.expect(0, "manage update db --on me")
+	if slices.Contains(h.spec(id).Leaving, stranger) {
 		t.Error("a stranger is signed in as leaving")
 	}
 

@@ -181,7 +181,8 @@ func TestAConfidentialRestoreChecksWhatItCan(t *testing.T) {
 	must(t, h.change(damage))
 	h.expect(0, "manage stop db")
 	before := h.spec(id).Generation
-	if h.expect(api.ExitUsage, "restore "+bad, "is unchanged", "their header is damaged"); h.spec(id).Generation != before {
+	h.expect(api.ExitUsage, "restore "+bad, "is unchanged", "their header is damaged")
+	if h.spec(id).Generation != before {
 		t.Error("the restore of a damaged disk was signed")
 	}
 	h.expect(0, "restore "+good, "no guest has opened the restored disks", "form start db")
@@ -331,7 +332,8 @@ func TestAConfidentialInstanceGetsANewerKernelOnItsOwnFiles(t *testing.T) {
 		defer w.close()
 		root := *imagetest.Must(w.s.Pack(t.Context(), cid.MustParse(h.pack)))
 		base := *imagetest.Must(w.s.Base(t.Context(), root.Base))
-		if base.Packages = []string{"linux-image-test 6.2 amd64"}; hasOtherFiles {
+		base.Packages = []string{"linux-image-test 6.2 amd64"}
+		if hasOtherFiles {
 			base.Rootfs = root.Layers[0]
 			base.Rootfs.Kind = "rootfs"
 		}

@@ -39,7 +39,8 @@ func TestAnUndoneConfidentialReleaseGetsItsFormerSecrets(t *testing.T) {
 
 	h.expect(0, "manage rollback db")
 	h.wantFormerSecrets(id, 0)
-	if h.omit(0, "manage exec db -- x", "orchid", "tulip"); h.spec(id).Restart > 0 {
+	h.omit(0, "manage exec db -- x", "orchid", "tulip")
+	if h.spec(id).Restart > 0 {
 		t.Error("the rollback has restarted the release that served")
 	}
 

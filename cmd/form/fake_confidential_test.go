@@ -123,7 +123,8 @@ func (h *teeHome) putPack(confidential string) string {
 	defer w.close()
 	image := func(kind, format string) store.Entry {
 		e := w.image(kind, fmt.Sprintf("%4096s", kind))
-		if e.Format = format; confidential != "" && format == "squashfs" {
+		e.Format = format
+		if confidential != "" && format == "squashfs" {
 			e.Verity = e.SHA256
 		}
 		return e
@@ -269,7 +270,8 @@ func (h *teeHome) boot(l custody.Launch, base *rootnode.Base, isPrevious bool) (
 
 func (h *teeHome) openDisk(r *teeReplica) (err error) {
 	found := custody.FoundDisk{Blank: r.disk.Header == nil}
-	if r.header = custody.NewDiskHeader(); !found.Blank {
+	r.header = custody.NewDiskHeader()
+	if !found.Blank {
 		if r.header, found.Inherited, err = r.guest.OpenHeader(r.disk.Header, custody.VolumesDisk); err != nil {
 			return err
 		}

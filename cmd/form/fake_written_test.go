@@ -117,7 +117,8 @@ func (h *writingHome) serveAgent(_ context.Context, _ peer.ID, c net.Conn) {
 		var compared []string
 		answer = ""
 		if err := guestwire.ReadPackFiles(readStdin(c), func(f guestwire.PackFile) error {
-			if compared = append(compared, f.Path); slices.Contains(g.data, f.Path) {
+			compared = append(compared, f.Path)
+			if slices.Contains(g.data, f.Path) {
 				answer += fmt.Sprintf("%q\n", f.Path)
 			}
 			return nil

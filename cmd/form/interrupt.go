@@ -26,7 +26,8 @@ func explainInterrupt(cmd *cobra.Command, signed []client.SignedChange, err erro
 	}
 	e := usererr.Errorf(api.ExitFailed, "interrupted, but the change of %s is signed, and the nodes carry it out without form",
 		lists.Join(signed, ", ", func(s client.SignedChange) string { return s.Name }))
-	if e.Err = err; cmd.Name() == "up" || cmd.Name() == "down" {
+	e.Err = err
+	if cmd.Name() == "up" || cmd.Name() == "down" {
 		e.Hint("other services may still be unchanged; to finish, run the command again")
 	}
 	for _, s := range signed {

@@ -377,7 +377,8 @@ func (a *app) dialMesh(ctx context.Context, c *client.Client, d ownDevice, t age
 			}
 			return r.path.Dial(ctx, uint16(port))
 		case err := <-host:
-			if noHost, host = err, nil; err == nil {
+			noHost, host = err, nil
+			if err == nil {
 				grace = time.After(meshGrace)
 			}
 		case <-grace:

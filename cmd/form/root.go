@@ -178,7 +178,8 @@ func (a *app) onEachInstance(f func(context.Context, *client.Client, api.Instanc
 					return usererr.Errorf(api.ExitFailed, "the node lists an instance with the invalid name %.80q", i.Name)
 				}
 				fmt.Fprintf(a.stdout, "%s%s:\n", textIf(n > 0, "\n"), i.Name)
-				if failure := f(cmd.Context(), c, i, args); cmd.Context().Err() != nil {
+				failure := f(cmd.Context(), c, i, args)
+				if cmd.Context().Err() != nil {
 					return cmd.Context().Err()
 				} else if failure != nil {
 					err = usererr.ExitStatus(a.reportError(failure))

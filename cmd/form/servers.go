@@ -166,7 +166,8 @@ func (k serversKit) SaveTicket(t *stmt.Ticket) error {
 	if from, _ := k.a.ticketText(c); c.Ticket != "" && from != k.a.kitDir().File() {
 		return nil
 	}
-	if c.Ticket = ""; t != nil {
+	c.Ticket = ""
+	if t != nil {
 		c.Ticket = t.String()
 	}
 	return kit.Save(k.a.kitDir(), c)

@@ -40,7 +40,8 @@ func (d *formd) openAPI() error {
 		VMs: d.vms.List, Addrs: d.membership.TicketAddrs, ShutDown: d.shutDown, Now: d.now, Logger: d.log,
 	})
 	var readAccessLog func(accesslog.Site, accesslog.Query) (accesslog.Page, error)
-	if d.openAccessLog(); d.accessLog != nil {
+	d.openAccessLog()
+	if d.accessLog != nil {
 		readAccessLog = d.accessLog.Read
 	}
 	state := submit.New(submit.Config{State: d.state, Identity: d.id, Terms: d.terms, Now: d.now, Logger: d.log})

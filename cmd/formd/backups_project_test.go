@@ -96,7 +96,8 @@ func TestBackupProtectsTheInstanceThatTookItsName(t *testing.T) {
 
 	r.must(secrets.RemoveSitePassword(r.ctx, r.c, r.instance("db")))
 	r.must(r.restoreScheduled(r.listBackups(), ""))
-	if r.hasRows("db", 7); r.instance("db").Spec.Labels[sitepass.Label] != "" {
+	r.hasRows("db", 7)
+	if r.instance("db").Spec.Labels[sitepass.Label] != "" {
 		t.Error("the instance's own backup has brought its password back")
 	}
 }
@@ -142,7 +143,8 @@ func TestProjectReturnsInANewNetwork(t *testing.T) {
 	r.hasRows("blog-db", 9)
 	r.write("blog-db", 11)
 	done, err = restore(r.ctx)
-	if r.must(err); len(done) != 3 {
+	r.must(err)
+	if len(done) != 3 {
 		t.Fatalf("want three services: %v", done)
 	}
 	r.hasRows("blog-db", 11)

@@ -167,7 +167,8 @@ func TestScheduledBackupsInAFolder(t *testing.T) {
 		t.Fatalf("want the last two backups, intact: %+v, %v", checked, err)
 	}
 	m, err := restore.CheckBackup(bytes.NewReader(r.backUp(false)), "the file", r.key)
-	if r.must(err); !slices.Equal(m.Settings.SecretNames, []string{"$PASSWORD"}) || len(m.Secrets) != 1 {
+	r.must(err)
+	if !slices.Equal(m.Settings.SecretNames, []string{"$PASSWORD"}) || len(m.Secrets) != 1 {
 		t.Errorf("a backup file has the secrets %v", m.Settings.SecretNames)
 	}
 

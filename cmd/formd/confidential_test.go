@@ -114,7 +114,8 @@ func TestAConfidentialReplicaIsTakenOverWhileItsOwnerIsAway(t *testing.T) {
 		t.Errorf("a plain stream to a port: %v", err)
 	}
 	evidence, err := procs[slices.IndexFunc(procs, func(p *proc) bool { return p.key == at })].local.Evidence(ctx, id)
-	if must(err); len(evidence) != 1 || evidence[0].Evidence.Node != at || len(evidence[0].Roots) != 2 {
+	must(err)
+	if len(evidence) != 1 || evidence[0].Evidence.Node != at || len(evidence[0].Roots) != 2 {
 		t.Errorf("the evidence: %+v", evidence)
 	}
 

@@ -31,7 +31,8 @@ func TestTheDataOfADeletedInstanceComesFromItsLastHolder(t *testing.T) {
 		r.must(err)
 		states := ""
 		for _, d := range survey.Disks {
-			if states += d.State + ","; d.Node != moved.To {
+			states += d.State + ","
+			if d.Node != moved.To {
 				return false
 			}
 		}

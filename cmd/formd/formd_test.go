@@ -128,7 +128,8 @@ func TestShipKillReturn(t *testing.T) {
 					continue
 				}
 				if err := c.to(p).History(ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
-					if told = append(told, e.Text); e.Kind == want.kind && strings.Contains(e.Text, want.text) {
+					told = append(told, e.Text)
+					if e.Kind == want.kind && strings.Contains(e.Text, want.text) {
 						return errFound
 					}
 					return nil

@@ -37,7 +37,8 @@ func (d *formd) openGateway() error {
 	if err != nil {
 		return errors.Join(err, l.Close())
 	}
-	if d.gateway = l.Addr().String(); moved {
+	d.gateway = l.Addr().String()
+	if moved {
 		d.log.Info("the gateway's default port is in use; use --gateway to choose an address", "gateway", d.gateway)
 	}
 	d.addServer(s, published.LimitConnections(l))

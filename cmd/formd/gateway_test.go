@@ -69,7 +69,8 @@ func TestAPrivatePackIsPublishedAndWithdrawn(t *testing.T) {
 	}
 
 	p, err := r.publish(r.pack)
-	if r.must(err); p.URL != "http://"+entry.describe().Gateway+"/ipfs/"+p.IPFSRoot || !p.Kept {
+	r.must(err)
+	if p.URL != "http://"+entry.describe().Gateway+"/ipfs/"+p.IPFSRoot || !p.Kept {
 		t.Errorf("got %+v", p)
 	}
 	r.must(r.pullFrom(entry, r.pack))
@@ -124,13 +125,15 @@ func TestPackagesArePublishedOnlyOnRequest(t *testing.T) {
 		})
 	}
 	plain, err := r.publish(r.pack)
-	if r.must(err); plain.Packages || !errors.Is(pullPackages(plain.URL), store.ErrNotFound) {
+	r.must(err)
+	if plain.Packages || !errors.Is(pullPackages(plain.URL), store.ErrNotFound) {
 		t.Errorf("a plain publication has the packages: %+v", plain)
 	}
 	plan, err := publish.NewPlan(r.ctx, r.c, publish.Request{Pack: r.pack, Packages: true})
 	r.must(err)
 	p, err := publish.Apply(r.ctx, r.c, plan)
-	if r.must(err); !p.Packages || p.IPFSRoot != plan.Packages.String() {
+	r.must(err)
+	if !p.Packages || p.IPFSRoot != plan.Packages.String() {
 		t.Fatalf("got %+v", p)
 	}
 	r.must(pullPackages(p.URL))

@@ -37,7 +37,8 @@ func newHonest(t *testing.T, procs []*proc, network stmt.NetworkID) *honest {
 	var first *api.Client
 	for i, p := range procs {
 		operators = append(operators, p.key)
-		if c := h.to(p); i == 0 {
+		c := h.to(p)
+		if i == 0 {
 			first = c
 		}
 	}

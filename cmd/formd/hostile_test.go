@@ -157,7 +157,8 @@ func TestHostilePeers(t *testing.T) {
 	for more := true; more; {
 		select {
 		case line, ok := <-reports:
-			if more = ok; !ok {
+			more = ok
+			if !ok {
 				break
 			}
 			var r attackReport
@@ -195,7 +196,8 @@ func TestHostilePeers(t *testing.T) {
 		grown := func(name string) float64 { return after[name] - before[i][name] }
 		// The node may still be working, and its allocations during a collection count as live.
 		testwait.UntilNil(t, time.Minute, "the attack leaves little memory behind", func() error {
-			if after = p.metricsAfterGC(); grown(liveHeap) > hostileHeap {
+			after = p.metricsAfterGC()
+			if grown(liveHeap) > hostileHeap {
 				return fmt.Errorf("%s: the heap grew by %.0f MiB", p.key, grown(liveHeap)/(1<<20))
 			}
 			return nil

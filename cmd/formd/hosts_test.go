@@ -227,7 +227,8 @@ func TestDataFollowsAChangeOfHostsAndRestoresKeepThem(t *testing.T) {
 	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{On: hostsOf(to), Secrets: []edit.Secret{password}})
 	r.must(err)
 	for _, name := range []string{"copy", "db"} {
-		if r.hasRows(name, 5); !slices.Equal(r.instance(name).Spec.Operators, []stmt.Key{to.key}) {
+		r.hasRows(name, 5)
+		if !slices.Equal(r.instance(name).Spec.Operators, []stmt.Key{to.key}) {
 			t.Errorf("%s has the hosts %v", name, r.instance(name).Spec.Operators)
 		}
 	}
@@ -363,7 +364,8 @@ func TestALimitedKeyShipsTheSameFilesAndCannotWidenTheHosts(t *testing.T) {
 
 	request := ship.Request{Pack: job.pack, Name: "db", Settings: ship.Settings{Env: verbs.Edits{Set: map[string]string{"A": "1"}}}}
 	shipped, err := ship.Run(r.ctx, job.c, request)
-	if r.must(err); job.pack == r.pack || shipped.Plan.Pack != r.pack || r.variablesOf("db")["A"] != "1" {
+	r.must(err)
+	if job.pack == r.pack || shipped.Plan.Pack != r.pack || r.variablesOf("db")["A"] != "1" {
 		t.Errorf("the job built %s, and shipped %s over %s: %+v", job.pack, shipped.Plan.Pack, r.pack, r.instance("db").Spec)
 	}
 	request.Labels.Drop = []string{crdt.HostsLabel}
@@ -400,7 +402,8 @@ func TestTheOwnerStillReachesWhatAFormerHostKeeps(t *testing.T) {
 	if !hasCheckpoint() {
 		t.Fatal("the former host has lost the checkpoint")
 	}
-	if r.must(checkpoints.Delete(r.ctx, r.c, i, i.Replicas, "monday")); hasCheckpoint() {
+	r.must(checkpoints.Delete(r.ctx, r.c, i, i.Replicas, "monday"))
+	if hasCheckpoint() {
 		t.Error("the deleted checkpoint is still there")
 	}
 }

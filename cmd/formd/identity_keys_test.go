@@ -51,7 +51,8 @@ func TestAPasswordEncryptsTheKeysOfAnExistingNode(t *testing.T) {
 		t.Helper()
 		p.env = env
 		after := p.start().describe()
-		if p.terminate(); after.Node.Key != before.Node.Key || after.Network != before.Network || !after.HasRoot {
+		p.terminate()
+		if after.Node.Key != before.Node.Key || after.Network != before.Network || !after.HasRoot {
 			t.Fatalf("the node was %+v, and is %+v", before, after)
 		}
 	}
@@ -87,7 +88,8 @@ func TestAPasswordEncryptsTheKeysOfAnExistingNode(t *testing.T) {
 
 	key(api.ExitOK, "decrypt", "--password-file", second)
 	p.args = append(p.args, "--password-file", "off")
-	if restart("PASSWORD=for-form"); encrypted() != 0 {
+	restart("PASSWORD=for-form")
+	if encrypted() != 0 {
 		t.Errorf("%d keys are still encrypted", encrypted())
 	}
 }

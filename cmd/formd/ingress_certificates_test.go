@@ -83,7 +83,8 @@ func TestAStrangersIngressGetsAKeyOnlyByName(t *testing.T) {
 	o := r.newOwner(nodetest.NewKey(t), false)
 	id, _ := shipSite(o, "web", false)
 	a := r.bring(wildcard, certtest.Issue(nil, time.Now().AddDate(0, 2, 0), wildcard))
-	if wantSaid(t, fmt.Sprint(addSite(o, a)), "none that is yours"); len(o.instance("web").Spec.Domains) > 0 {
+	wantSaid(t, fmt.Sprint(addSite(o, a)), "none that is yours")
+	if len(o.instance("web").Spec.Domains) > 0 {
 		t.Error("the refused command has added the domain")
 	}
 	a.Ingresses = []stmt.Key{o.instance("web").Replicas[0].Node}

@@ -138,7 +138,8 @@ func TestOwnDomainOnOnesOwnIngressNeedsOneRecord(t *testing.T) {
 	r := newDomainRig(t, time.Hour)
 	o := r.newOwner(nodetest.NewKey(t), true)
 	id, said := shipSite(o, "web", false, domain.Rule{Host: "shop.test"})
-	if wantSaid(t, said, "shop.test. A 127.0.0.1", "reads the site's traffic"); strings.Contains(said, "TXT") {
+	wantSaid(t, said, "shop.test. A 127.0.0.1", "reads the site's traffic")
+	if strings.Contains(said, "TXT") {
 		t.Errorf("an operator is asked for a proof:\n%s", said)
 	}
 	r.awaitAnswer("http://shop.test/", "200 hello from "+id) // no redirect without a certificate

@@ -43,7 +43,8 @@ func TestAfterALostHostARestoreSendsThePackOfItsBackup(t *testing.T) {
 	file := r.loseOnlyHost()
 	r.failToFetch()
 	done, err := r.restore(r.ctx, file, restore.Target{})
-	if r.must(err); done.Node != r.procs[0].key {
+	r.must(err)
+	if done.Node != r.procs[0].key {
 		t.Errorf("the data is on %s", done.Node)
 	}
 	r.hasRows("db", 5)

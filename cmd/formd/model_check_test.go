@@ -118,7 +118,8 @@ func inOrder(w world, first command, firstResult error, second command, secondRe
 // outcomes returns the worlds after a command that ran beside another. If it has failed, it may be done or not.
 func outcomes(before []world, c command, result error) (after []world) {
 	for _, w := range before {
-		if after = append(after, w.after(c)); result != nil {
+		after = append(after, w.after(c))
+		if result != nil {
 			after = append(after, w)
 		}
 	}
@@ -290,7 +291,8 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 	if err := cmp.Or(s.describePassword(at, i, f), s.checkSecondOwner(ctx, i)); err != nil {
 		return err
 	}
-	if s.describePolicy(ctx, i, f); appOf(i) != proxy {
+	s.describePolicy(ctx, i, f)
+	if appOf(i) != proxy {
 		secret, err := secrets.Read(ctx, s.owner, i, "TOKEN")
 		if err != nil {
 			return err
@@ -345,7 +347,8 @@ func (s *swarm) describePolicy(ctx context.Context, i api.Instance, f facts) {
 			hosts = append(hosts, n.cfg.Name)
 		}
 	}
-	if f.set("hosts", hosts); appOf(i) == proxy {
+	f.set("hosts", hosts)
+	if appOf(i) == proxy {
 		return
 	}
 	f.set("copies", "off")
@@ -370,7 +373,8 @@ func (s *swarm) visitBy(ctx context.Context, scheme string, at *node, host strin
 		return err.Error()
 	}
 	r.Header.Set("X-Forwarded-Proto", scheme)
-	if r.Host = host; password != 0 {
+	r.Host = host
+	if password != 0 {
 		login := loginOf(password)
 		r.SetBasicAuth(login.User, login.Password)
 	}
@@ -421,7 +425,8 @@ func (s *swarm) watchPrivateSites(worlds []world, all step) (end func() error) {
 	}
 	return func() error {
 		cancel()
-		if visitors.Wait(); opened.Load() != nil {
+		visitors.Wait()
+		if opened.Load() != nil {
 			return fmt.Errorf("%s has let a visitor in, although it is private or has a password", opened.Load())
 		}
 		return nil

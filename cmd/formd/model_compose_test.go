@@ -84,7 +84,8 @@ func (f *form) downAndUpFresh() error {
 func (f *form) upApp(program, host string, files map[string]string, public ...string) error {
 	files["code/version"], files["uploads/.gitkeep"], files[".gitignore"] = f.value(), "", ".env\nphoto*\n"
 	var mounts, volumes string
-	if name := cmp.Or(f.rowsVolume, "rows"); !declaresNothing(f.app) {
+	name := cmp.Or(f.rowsVolume, "rows")
+	if !declaresNothing(f.app) {
 		mounts, volumes = fmt.Sprintf(shopMounts, name), fmt.Sprintf(shopVolumes, name)
 	}
 	return f.upProject(fmt.Sprintf(appFile, program, f.n, host, f.project(), mounts, cmp.Or(f.service, "app"))+volumes, files, public)

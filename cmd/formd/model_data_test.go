@@ -135,7 +135,8 @@ func (f *form) scaleOutAndIn() error {
 func (f *form) shipWhileStopped() error {
 	return f.whileStopped(func() error {
 		err := f.shipFiles()
-		if f.swarm.awaitRest(); err == nil && len(f.swarm.listGuests()[f.instance.ID]) > 0 {
+		f.swarm.awaitRest()
+		if err == nil && len(f.swarm.listGuests()[f.instance.ID]) > 0 {
 			return errors.New("a ship has started a stopped app")
 		}
 		return err

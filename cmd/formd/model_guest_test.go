@@ -186,7 +186,8 @@ func (g fakeGuest) readVolume() (v volume, err error) {
 	if text, _, _ := bytes.Cut(raw, []byte{0}); err == nil && len(text) > 0 {
 		err = json.Unmarshal(text, &v)
 	}
-	if v.Rows = v.Folders[g.rowsFolder()]; err != nil || len(g.Guest.Data.Seeds) == 0 {
+	v.Rows = v.Folders[g.rowsFolder()]
+	if err != nil || len(g.Guest.Data.Seeds) == 0 {
 		return v, err
 	}
 	m := seed.Merger{Release: filepath.Base(g.Lowers[0]), UID: os.Getuid(), GID: os.Getgid(), Sync: func() error { return nil }, Log: slog.New(slog.DiscardHandler)}

@@ -39,7 +39,8 @@ func (f *form) rollBackPastMigration() error {
 	if pack := f.swarm.listGuests()[f.instance.ID][0].Pack; pack != served.pack {
 		return fmt.Errorf("after the failed rollback, the guest has the pack %s", pack)
 	}
-	if f.swarm.migrated.Store(nil); isProject(f.app) {
+	f.swarm.migrated.Store(nil)
+	if isProject(f.app) {
 		return f.up()
 	}
 	if err := f.shipFiles(); err != nil {

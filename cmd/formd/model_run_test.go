@@ -108,7 +108,8 @@ func TestModel(t *testing.T) {
 	r := &runner{downloads: prepareDownloads(t)}
 	if text := os.Getenv(stepsVariable); text != "" {
 		report, err := r.play(t, text)
-		if t.Log("\n" + report); err != nil {
+		t.Log("\n" + report)
+		if err != nil {
 			t.Error(err)
 		}
 		return

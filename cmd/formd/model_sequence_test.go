@@ -88,7 +88,8 @@ func parseSequence(text string) (all sequence, err error) {
 			}
 			s = append(s, command{m[1], m[2], m[3], number(m[4]), number(m[5]), m[6]})
 		}
-		if all = append(all, s); len(s) > 2 {
+		all = append(all, s)
+		if len(s) > 2 {
 			return nil, fmt.Errorf("%q has more than two commands", part)
 		}
 	}

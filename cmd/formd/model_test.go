@@ -126,7 +126,8 @@ func (w world) after(c command) world {
 		isNew := !a.exists()
 		effect(w, &a, c)
 		a.uploads |= a.serves.uploads
-		if former := w.deleted[c.app]; isNew && a.exists() { // a deletion does not end the protection of a name
+		former := w.deleted[c.app]
+		if isNew && a.exists() { // a deletion does not end the protection of a name
 			a.birth, a.password, a.hosts = c.n, cmp.Or(a.password, former.password), cmp.Or(a.hosts, former.hosts)
 			a.narrow(former.policy)
 			if c.app == wiki && c.verb == "up" { // a service without volumes gets its settings back
@@ -160,11 +161,13 @@ func (w world) with(name string, change func(*app)) world {
 // release lets the next release serve, unless it is broken.
 func (a *app) release(edit func(*release)) {
 	next := cmp.Or(a.failed, a.serves)
-	if edit(&next); next.isBroken {
+	edit(&next)
+	if next.isBroken {
 		a.failed = next
 		return
 	}
-	if before := *a; a.exists() && next != a.serves {
+	before := *a
+	if a.exists() && next != a.serves {
 		a.earlier, a.replaced = append(slices.Clip(a.earlier), a.serves), nil
 		if next.files != a.serves.files && !a.isUndone() {
 			a.replaced = &before
@@ -560,10 +563,12 @@ func (w world) facts(name string) facts {
 		return f
 	}
 	answer := "200 " + name
-	if f.set("password", a.password); a.password != 0 {
+	f.set("password", a.password)
+	if a.password != 0 {
 		answer = "401"
 	}
-	if f.set("is private", a.isPrivate); a.isPrivate {
+	f.set("is private", a.isPrivate)
+	if a.isPrivate {
 		answer = "404"
 	}
 	if a.network != 0 {

@@ -73,7 +73,8 @@ func TestAnIngressServesAChainOnlyWhileItsOwnerWantsThat(t *testing.T) {
 
 	// Another member gets the chain too, but not the private pack.
 	done, err := verifierOf(r.newMember(r.procs[0])).Verify(r.ctx, verify.Request{Target: r.instance("db").ID})
-	if r.must(err); done.Owner != stmt.KeyOf(r.key) || !slices.ContainsFunc(done.Links, func(l chain.Link) bool { return l.Kind == chain.KindFiles && l.Verdict == chain.Unchecked }) {
+	r.must(err)
+	if done.Owner != stmt.KeyOf(r.key) || !slices.ContainsFunc(done.Links, func(l chain.Link) bool { return l.Kind == chain.KindFiles && l.Verdict == chain.Unchecked }) {
 		t.Errorf("%+v", done.Links)
 	}
 

@@ -114,7 +114,8 @@ func TestANewcomerOffersAMachine(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := submit(raws, nil); err != nil {
-			if refused = raws; !strings.Contains(hintFor(err), "--max-state 512K") {
+			refused = raws
+			if !strings.Contains(hintFor(err), "--max-state 512K") {
 				t.Fatalf("%v; %s", err, hintFor(err))
 			}
 		}

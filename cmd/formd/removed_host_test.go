@@ -118,7 +118,8 @@ func TestARevocationThatFormSignsRecordsTheCopies(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := newDataRigOn(t, func(r *dataRig) []*proc {
 				root, err := rootkey.Derive(r.key)
-				if r.must(err); !isFounder {
+				r.must(err)
+				if !isFounder {
 					root = nodetest.NewKey(t)
 				}
 				network := stmt.Ticket{Name: rootkey.NetworkName, Root: stmt.KeyOf(root)}

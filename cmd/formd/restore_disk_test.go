@@ -241,7 +241,8 @@ func TestAReleaseWithoutTheVolumeIsNoSilentWayBack(t *testing.T) {
 
 	back := rollback.PackRequest{Instance: r.instance("db"), Wait: true}
 	step, err := rollback.PlanToPack(r.ctx, r.c, back)
-	if r.must(err); !slices.Equal(step.LeftVolumes, []string{"/data"}) {
+	r.must(err)
+	if !slices.Equal(step.LeftVolumes, []string{"/data"}) {
 		t.Errorf("the plan hides the volumes %v", step.LeftVolumes)
 	}
 	_, err = rollback.ToPack(r.ctx, r.c, back)

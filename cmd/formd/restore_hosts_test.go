@@ -43,7 +43,8 @@ func TestARestoreNeitherDropsNorIgnoresHosts(t *testing.T) {
 	r.dial()
 	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
 	r.must(err)
-	if r.hasRows("db", 5); !slices.Equal(r.instance("db").Spec.Operators, before.Spec.Operators) {
+	r.hasRows("db", 5)
+	if !slices.Equal(r.instance("db").Spec.Operators, before.Spec.Operators) {
 		t.Errorf("db has the hosts %v, and had %v", r.instance("db").Spec.Operators, before.Spec.Operators)
 	}
 
@@ -86,7 +87,8 @@ func TestDeletedAppReturnsWholeOnAnotherLaptop(t *testing.T) {
 		r.hasPolicy(app.name)
 		r.must(edit.Spec(r.ctx, r.c, r.instance(app.name), func(s *crdt.Spec) { s.Domains = nil })) // the next app uses the same
 	}
-	if r.hasRows("db", 5); r.variablesOf("db")["MODE"] != "live" || !slices.Contains(r.secretsOf("db"), "PASSWORD=tulip") {
+	r.hasRows("db", 5)
+	if r.variablesOf("db")["MODE"] != "live" || !slices.Contains(r.secretsOf("db"), "PASSWORD=tulip") {
 		t.Errorf("db has the variables %v and the secrets %q", r.variablesOf("db"), r.secretsOf("db"))
 	}
 }

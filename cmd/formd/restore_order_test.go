@@ -369,7 +369,8 @@ func TestTheRevocationOfATicketNamesTheVolumesThatAreLost(t *testing.T) {
 	r.must(err)
 	heard := ""
 	_, err = admin.PlanRevocation(progress.WithObserver(r.ctx, func(e progress.Event) { heard += e.Text }), r.c, node.Admissions[0].Invite.String(), true)
-	if r.must(err); !strings.Contains(heard, "the data of db/0 exists only on") {
+	r.must(err)
+	if !strings.Contains(heard, "the data of db/0 exists only on") {
 		t.Error(heard)
 	}
 }

@@ -99,7 +99,8 @@ func TestADeletedInstanceReturnsWithAllReplicas(t *testing.T) {
 					t.Fatalf("without the volumes of db/1: %v", err)
 				}
 				done, err := restore.Deleted(r.ctx, r.c, db, restore.Target{AcceptLoss: true})
-				if r.must(err); r.runOnVolumes(0, "read", "1") != "0" || len(done.Instance.Spec.Restoring) != 1 {
+				r.must(err)
+				if r.runOnVolumes(0, "read", "1") != "0" || len(done.Instance.Spec.Restoring) != 1 {
 					t.Errorf("want db/0 with its data, and db/1 waiting: %+v", done.Instance)
 				}
 				return
@@ -153,7 +154,8 @@ func TestVolumesThatTheLastReleaseDidNotUseReturnOnRequest(t *testing.T) {
 	_, err := restore.Deleted(progress.WithObserver(r.ctx, func(e progress.Event) {
 		offered.CompareAndSwap(false, strings.Contains(e.Text, "--deleted "+id+"/0 --name db-old"))
 	}), r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
-	if r.must(err); !offered.Load() {
+	r.must(err)
+	if !offered.Load() {
 		t.Error("no warning names the volumes")
 	}
 	_, err = restore.Deleted(r.ctx, r.c, verbs.Ref{Name: id}, restore.Target{Name: "db-old"})

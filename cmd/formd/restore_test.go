@@ -265,7 +265,8 @@ func TestVolumesThatHaveOutgrownTheirPackAreRestored(t *testing.T) {
 
 	r.remove("db")
 	done, err := r.restore(r.ctx, file, restore.Target{New: true, Replicate: storerun.Replication{Mode: storerun.ReplicateSync}})
-	if r.must(err); done.Instance.Spec.DiskBytes != size {
+	r.must(err)
+	if done.Instance.Spec.DiskBytes != size {
 		t.Errorf("it asks for %d bytes, and the original asked for %d", done.Instance.Spec.DiskBytes, size)
 	}
 	r.hasRows("db", 5)
@@ -285,7 +286,8 @@ func TestRestoreOfAnInstanceThatIsStoppedMeanwhile(t *testing.T) {
 		}
 	})
 	done, err := r.restore(ctx, file, restore.Target{Name: "copy"})
-	if r.must(err); done.Instance.Code != codes.Stopped {
+	r.must(err)
+	if done.Instance.Code != codes.Stopped {
 		t.Errorf("the copy is %s, want stopped", done.Instance.Code)
 	}
 	r.hasRows("copy", 5)
@@ -329,7 +331,8 @@ func TestResumedCloneKeepsTheFirstCommandsChoices(t *testing.T) {
 	}
 	done, err := restore.Clone(r.ctx, r.c, verbs.Ref{Name: "db"}, restore.Target{Name: "test"}, false)
 	r.must(err)
-	if r.hasRows("test", 5); len(r.secretsOf("test")) > 0 || !slices.Equal(done.HeldFor, []string{"PASSWORD"}) {
+	r.hasRows("test", 5)
+	if len(r.secretsOf("test")) > 0 || !slices.Equal(done.HeldFor, []string{"PASSWORD"}) {
 		t.Errorf("the clone has the secrets %v, and is held for %v; want it held without any", r.secretsOf("test"), done.HeldFor)
 	}
 }
@@ -356,14 +359,16 @@ func TestRestoreOfADeletedInstanceNamesEarlierOnes(t *testing.T) {
 		}
 	})
 	_, err := restore.Deleted(ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
-	if r.must(err); !warned.Load() {
+	r.must(err)
+	if !warned.Load() {
 		t.Error("no warning names the earlier instance")
 	}
 	r.hasRows("db", 5)
 
 	r.remove("db")
 	done, err := restore.Deleted(r.ctx, r.c, verbs.Ref{Name: ids[0], Slot: -1}, restore.Target{})
-	if r.must(err); done.Instance.Name != "db" {
+	r.must(err)
+	if done.Instance.Name != "db" {
 		t.Errorf("restored by its ID, the instance is named %s", done.Instance.Name)
 	}
 }
@@ -421,7 +426,8 @@ func TestRestoreOfADeletedInstanceWaitsForTheRightVolumes(t *testing.T) {
 				}
 			})
 			done, err := restore.Deleted(ctx, r.c, verbs.Ref{Name: "db", Slot: -1}, restore.Target{})
-			if r.must(err); !waited.Load() || done.Node != far.key {
+			r.must(err)
+			if !waited.Load() || done.Node != far.key {
 				t.Fatalf("waited: %v; restored on %s, want %s", waited.Load(), done.Node, far.key)
 			}
 			if got := r.runOnVolumes(0, "read", "6"); got != "rrrrr\x00" {
@@ -439,16 +445,19 @@ func TestOtherReplicasDoNotStartEmpty(t *testing.T) {
 		done, err := r.restore(r.ctx, file, restore.Target{Name: name})
 		r.must(err)
 		r.waitForCode(name, codes.AwaitsData)
-		if r.hasRows(name, 5); !slices.Equal(done.Instance.Spec.Restoring, []int{1}) {
+		r.hasRows(name, 5)
+		if !slices.Equal(done.Instance.Spec.Restoring, []int{1}) {
 			t.Fatalf("the slots %v wait for their data, want slot 1", done.Instance.Spec.Restoring)
 		}
 	}
 	_, err := r.restore(r.ctx, file, restore.Target{Name: "filled/1"})
-	if r.must(err); r.wantRows("filled", 5) != 2 {
+	r.must(err)
+	if r.wantRows("filled", 5) != 2 {
 		t.Error("both replicas should run with the rows")
 	}
 	r.must(lifecycle.Start(r.ctx, r.c, r.instance("emptied")))
-	if r.waitForCode("emptied", codes.Ready); r.wantRows("emptied", 5, 0) != 2 {
+	r.waitForCode("emptied", codes.Ready)
+	if r.wantRows("emptied", 5, 0) != 2 {
 		t.Error("both replicas should run")
 	}
 }
@@ -495,7 +504,8 @@ func TestRestoreSurvivesAFaultAtEachStep(t *testing.T) {
 				r.shipWithRows(ship.Settings{}, password)
 				file := r.backUp(false)
 				restore := func(ctx context.Context) (err error) {
-					if to := (restore.Target{Name: name}); name == "clone" {
+					to := (restore.Target{Name: name})
+					if name == "clone" {
 						_, err = restore.Clone(ctx, r.c, verbs.Ref{Name: "db"}, to, false)
 					} else {
 						_, err = r.restore(ctx, file, to)
@@ -520,7 +530,8 @@ func TestRestoreSurvivesAFaultAtEachStep(t *testing.T) {
 					if what == "formd is killed" {
 						r.waitUntilBack()
 					}
-					if r.wantRows(name, 5, before); err != nil {
+					r.wantRows(name, 5, before)
+					if err != nil {
 						err = restore(r.ctx)
 					}
 					if name == "clone" && verbs.ExitCode(err) == api.ExitUsage { // the node has finished it
@@ -528,7 +539,8 @@ func TestRestoreSurvivesAFaultAtEachStep(t *testing.T) {
 					}
 					r.must(err)
 					r.must(await.Ready(r.ctx, r.c, r.instance(name).ID, await.Release{Pack: r.instance(name).Pack}))
-					if r.hasRows(name, 5); name != "db" {
+					r.hasRows(name, 5)
+					if name != "db" {
 						r.remove(name)
 					}
 				}

@@ -187,7 +187,8 @@ func (s *situation) secretReachesProgram() {
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			if starts = append(starts, variables); strings.Contains(variables, "wrong") {
+			starts = append(starts, variables)
+			if strings.Contains(variables, "wrong") {
 				return vmhost.FakeRun{Unhealthy: "the app exited with code 1", DieAfter: time.Second, DieReason: "the app exited with code 1"}
 			}
 			return vmhost.FakeRun{ReadyAfter: 5 * time.Second}
@@ -381,7 +382,8 @@ func (s *situation) backupsShareTheDisk() {
 	// Nobody has accepted the place of an earlier form's schedule, or the one that a replica finds after a move.
 	s.must(s.run(func(f *form) error {
 		earlier, err := backups.LoadSchedule(f.ctx, f.client, f.instance)
-		if earlier.SameDisk = false; err == nil {
+		earlier.SameDisk = false
+		if err == nil {
 			_, err = backups.SignSchedule(f.ctx, f.client, f.instance, earlier)
 		}
 		return err

@@ -62,7 +62,8 @@ func TestALimitedKeyIsNoOperatorOnTheSocket(t *testing.T) {
 			t.Errorf("%s: drain: %v; invite: %v", tt.name, err, inviteErr)
 		}
 		self, err := r.c.API().Node(r.ctx)
-		if r.must(err); r.c.IsOperator(self) != (tt.exit == api.ExitOK) {
+		r.must(err)
+		if r.c.IsOperator(self) != (tt.exit == api.ExitOK) {
 			t.Errorf("%s: the console would offer the wrong buttons", tt.name)
 		}
 	}

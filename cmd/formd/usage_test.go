@@ -56,7 +56,8 @@ func TestOwnersAndOperatorsSeeTheirUsageAndNobodyElseDoes(t *testing.T) {
 		return nil
 	})
 	top, err := usage.Top(r.ctx, r.c, usage.Scope{Instance: "db"})
-	if r.must(err); len(top.Replicas) != 2 || top.Replicas[0].Node != holder.key || top.Replicas[0].State != api.LoadRunning || top.Replicas[1].State != api.LoadStandby || top.Replicas[1].Name != "db" {
+	r.must(err)
+	if len(top.Replicas) != 2 || top.Replicas[0].Node != holder.key || top.Replicas[0].State != api.LoadRunning || top.Replicas[1].State != api.LoadStandby || top.Replicas[1].Name != "db" {
 		t.Errorf("the owner's top is %+v", top)
 	}
 	if history, err := usage.History(r.ctx, r.c, usage.Scope{}, time.Hour, 0); err != nil || len(history.Replicas) != 2 {
@@ -85,7 +86,8 @@ func TestOwnersAndOperatorsSeeTheirUsageAndNobodyElseDoes(t *testing.T) {
 		res, err := http.Get("http://" + url)
 		r.must(err)
 		text, err := io.ReadAll(res.Body)
-		if res.Body.Close(); err != nil || strings.Contains(string(text), stmt.KeyOf(r.key).String()) != shows {
+		res.Body.Close()
+		if err != nil || strings.Contains(string(text), stmt.KeyOf(r.key).String()) != shows {
 			t.Errorf("%s shows the owner's usage: %v, want %v (%v)", url, !shows, shows, err)
 		}
 	}
@@ -124,7 +126,8 @@ func TestOwnersAndOperatorsSeeTheirUsageAndNobodyElseDoes(t *testing.T) {
 	r.must(os.Remove(filepath.Join(holder.dir, "data", "usage.db")))
 	r.use(holder.start())
 	sums, exit := sum(r.c, func(s *usage.SumRequest) { s.Nodes = []string{holder.key.String()} })
-	if t.Log(usage.Incomplete(sums.Problems)); exit != api.ExitFailed {
+	t.Log(usage.Incomplete(sums.Problems))
+	if exit != api.ExitFailed {
 		t.Errorf("after the node has dropped its receipts, the exit code is %d", exit)
 	}
 }

@@ -192,7 +192,8 @@ func (m *model) canTakeOver(s *state, nodes set) bool {
 		return false
 	}
 	for y := range m.nodes {
-		if d := s.stored[y].disk; nodes.has(y) {
+		d := s.stored[y].disk
+		if nodes.has(y) {
 			t.Seal(member(s.memberOf(y)), rules.Sealed{Whole: d.whole, Position: m.position(d.epoch, d.seq), Upper: m.position(d.epoch, d.upper)})
 		}
 	}

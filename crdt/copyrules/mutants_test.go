@@ -75,7 +75,8 @@ func proposingBy(change func(before rules.Rule, after *rules.Rule, wanted list))
 
 func proposingVotersBy(choose func(r rules.Rule, wanted list) (voters, former list)) func(*decisions) {
 	return proposingBy(func(before rules.Rule, after *rules.Rule, wanted list) {
-		if next := &after.Pending[len(after.Pending)-1]; len(wanted) > 0 {
+		next := &after.Pending[len(after.Pending)-1]
+		if len(wanted) > 0 {
 			next.Voters, next.Former = choose(before, wanted)
 		}
 	})

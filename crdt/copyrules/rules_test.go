@@ -68,7 +68,8 @@ func TestCheckRefusesRecordsThatNoHolderProposes(t *testing.T) {
 		"too many copies":         func(r *rules.Record) { r.Standbys = six[1:] },
 	} {
 		r := record(rules.Sync, b|c, a|b|c, a)
-		if spoil(&r); r.Check() == nil {
+		spoil(&r)
+		if r.Check() == nil {
 			t.Errorf("a record with %s passes", name)
 		}
 	}

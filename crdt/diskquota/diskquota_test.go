@@ -59,7 +59,8 @@ func TestNoSequenceOfShipsExceedsTheLimitOrCostsALastStandby(t *testing.T) {
 				r.Has, r.IsNew, r.Standbys = r.Size(), false, n
 				used += r.Has * uint64(1+n)
 			}
-			if all = next; used > limit {
+			all = next
+			if used > limit {
 				t.Fatalf("%+v use %d of %d", all, used, limit)
 			}
 		}

@@ -76,7 +76,8 @@ func (h *Holder) Tick(now time.Duration) []Ask {
 	}
 	if h.open {
 		asks := h.giveUp(now)
-		if h.waited = true; asks != nil {
+		h.waited = true
+		if asks != nil {
 			return asks
 		}
 	}

@@ -247,7 +247,8 @@ func live(w *world, t *rapid.T, _ int) {
 var acts = []act{
 	{"live", 12, live},
 	{"want", 4, func(w *world, t *rapid.T, i int) {
-		if w.hosts[i].wants = true; rapid.Bool().Draw(t, "later") {
+		w.hosts[i].wants = true
+		if rapid.Bool().Draw(t, "later") {
 			w.hosts[i].gen++
 		}
 	}},

@@ -87,7 +87,8 @@ func TestVoter(t *testing.T) {
 				if s.reboot != "" {
 					boot = s.reboot
 					m := v.Memory()
-					if kept = &m; s.lost {
+					kept = &m
+					if s.lost {
 						kept = nil
 					}
 					v = NewVoter(times, boot, at(s.at), kept)

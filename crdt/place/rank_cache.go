@@ -259,7 +259,8 @@ func (f *Field) iterateByScore(spec *crdt.Spec, able func(i int) bool) (next fun
 				return 0, false
 			}
 			id := l.ids[i]
-			if i++; f.at[id] >= 0 && able(int(f.at[id])) {
+			i++
+			if f.at[id] >= 0 && able(int(f.at[id])) {
 				return id, true
 			}
 		}
@@ -298,7 +299,8 @@ func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
 					later = append(later, id)
 					continue
 				}
-				if left--; !yield(int(f.at[id])) {
+				left--
+				if !yield(int(f.at[id])) {
 					return
 				}
 			}

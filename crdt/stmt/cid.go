@@ -21,7 +21,8 @@ func IsCID(s string) bool {
 	if err != nil || lowerBase32.EncodedLen(len(b)) != n {
 		return false
 	}
-	if lowerBase32.Encode(again[:], b); string(again[:n]) != s[1:] { // each CID has only one spelling
+	lowerBase32.Encode(again[:], b)
+	if string(again[:n]) != s[1:] { // each CID has only one spelling
 		return false
 	}
 	const sha256Code = 0x12

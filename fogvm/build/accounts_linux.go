@@ -107,7 +107,8 @@ func (b *builder) usersIn(img accounts) accounts {
 		if n := a.UID; !owns && out.isIDTaken(n, name, img) {
 			for n = firstUID; out.isIDTaken(n, name, img); n++ {
 			}
-			if a.UID = n; out.Groups[name] != 0 {
+			a.UID = n
+			if out.Groups[name] != 0 {
 				a.GID, out.Groups[name] = n, n
 			}
 		}

@@ -123,7 +123,8 @@ func (c Changes) convert(w io.Writer, r io.Reader, visit func(*layerEntry)) (out
 			return out, fmt.Errorf("the changes name %q, which is outside the VM", h.Name)
 		}
 		if h.Typeflag != tar.TypeDir && (c.IsGuestFile != nil && c.IsGuestFile("/"+name)) {
-			if left[name] = true; c.OnGuestFile != nil {
+			left[name] = true
+			if c.OnGuestFile != nil {
 				content, err := io.ReadAll(io.LimitReader(in, maxAccountFile))
 				if err != nil {
 					return out, fmt.Errorf("/%s: %w", name, err)

@@ -104,7 +104,8 @@ func (c *buildContext) resolveCopy(cp *formfile.Copy) (set *copySet, bad []wordE
 		names, err := c.expandSource(src)
 		for _, name := range names {
 			isFile, aerr := c.addSource(set, name)
-			if err = errors.Join(err, aerr); isFile {
+			err = errors.Join(err, aerr)
+			if isFile {
 				files++
 			}
 		}

@@ -156,7 +156,8 @@ func (b *imageBuilder) runStep(ctx context.Context, n *buildplan.Node, info Step
 		key = parent.id
 	}
 	b.trees[n] = &tree{id: resultKey(key, step.Digest), images: parent.images, steps: append([]*cachedStep{step}, parent.steps...)}
-	if out.Duration = time.Since(begin); step.Entry != nil {
+	out.Duration = time.Since(begin)
+	if step.Entry != nil {
 		out.LayerSize = step.Entry.Size
 	} else if step.Digest != "" {
 		out.LayerSize = max(step.Bytes, 1)

@@ -174,7 +174,8 @@ func (b *builder) hashSource(s *plannedStep) {
 			k.add(v.Key, v.Value)
 		}
 		for i, m := range s.step.Mounts {
-			if k.add(m.Type, m.Target); m.Type == formfile.MountBind {
+			k.add(m.Type, m.Target)
+			if m.Type == formfile.MountBind {
 				k.add(m.Source, string(b.mountInputs[i].content))
 			}
 		}

@@ -58,7 +58,8 @@ func (p *PrivateFiles) take(h *tar.Header, body io.Reader, out *ChangedFiles) (t
 		return false, body, nil
 	}
 	head, err := io.ReadAll(io.LimitReader(body, 1<<10))
-	if body = io.MultiReader(bytes.NewReader(head), body); err != nil || !credential.Is(own.Name, head) {
+	body = io.MultiReader(bytes.NewReader(head), body)
+	if err != nil || !credential.Is(own.Name, head) {
 		return false, body, err
 	}
 	if h.Size > maxPrivateFile {

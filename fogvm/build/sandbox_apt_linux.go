@@ -199,7 +199,8 @@ func parseDownloads(text string) (debs []debFile, err error) {
 		}
 		var d debFile
 		f := strings.Fields(line)
-		if d.file = f[min(1, len(f)-1)]; len(f) == 4 {
+		d.file = f[min(1, len(f)-1)]
+		if len(f) == 4 {
 			d.url = strings.Trim(f[0], "'")
 			plain, err := url.PathUnescape(strings.TrimSuffix(d.file, ".deb"))
 			if name := strings.Split(plain, "_"); err == nil && len(name) == 3 {

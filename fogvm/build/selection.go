@@ -159,7 +159,8 @@ func (s *selector) addPath(name string, follow bool) error {
 	at, rest := ".", strings.Split(name, "/")
 	for links := 0; len(rest) > 0; {
 		next := path.Join(at, rest[0])
-		if rest = rest[1:]; next == "." {
+		rest = rest[1:]
+		if next == "." {
 			at = next
 			continue
 		}

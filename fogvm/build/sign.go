@@ -71,7 +71,8 @@ func Sign(ctx context.Context, opts Options, built *Built) (*Result, error) {
 			return nil, err
 		}
 	}
-	if res.Layers = res.Root.Layers; opts.Rebuild != nil {
+	res.Layers = res.Root.Layers
+	if opts.Rebuild != nil {
 		res.Root.Author = opts.Rebuild.Author
 		res.CID, err = store.PackCID(res.Root)
 	} else {

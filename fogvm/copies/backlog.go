@@ -26,13 +26,16 @@ func (b *backlog) look(links []disklog.Link) (text string) {
 	var sent uint64
 	var following, behind int
 	for _, l := range links {
-		if sent += l.SentBytes; l.Streaming {
-			if following++; l.BehindBytes >= backlogBytes {
+		sent += l.SentBytes
+		if l.Streaming {
+			following++
+			if l.BehindBytes >= backlogBytes {
 				behind++
 			}
 		}
 	}
-	if b.looks++; behind > 0 && behind == following {
+	b.looks++
+	if behind > 0 && behind == following {
 		b.behind++
 	}
 	passed := time.Since(b.since)

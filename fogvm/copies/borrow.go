@@ -228,7 +228,8 @@ func (p *part) adopt(ctx context.Context) error {
 		}
 	}
 	p.update(func() {
-		if p.adopted = true; log != nil {
+		p.adopted = true
+		if log != nil {
 			p.lead, p.whole = leadState{rule: status.Rule, lent: true, log: log}, true
 		}
 	})

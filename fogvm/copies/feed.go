@@ -75,7 +75,8 @@ func (p *part) keepFeeds(h *holder, rule rules.Rule, want Want, status disklog.S
 		}
 		if f != nil {
 			link, _ := linkTo(status, node)
-			if f.streaming.Store(link.Streaming); !link.Streaming {
+			f.streaming.Store(link.Streaming)
+			if !link.Streaming {
 				wakeup.Send(f.broke)
 			}
 		}
@@ -134,7 +135,8 @@ func (p *part) feedOnce(ctx context.Context, h *holder, node stmt.Key, f *feed) 
 		return false, err
 	}
 	defer conn.Close()
-	if f.setProblem(&f.lastError, a.Refusal); a.Refusal != "" || a.Member.ID == 0 {
+	f.setProblem(&f.lastError, a.Refusal)
+	if a.Refusal != "" || a.Member.ID == 0 {
 		return false, errors.New(a.Refusal)
 	}
 	if p.leadState().rule.Epoch != h.epoch {
@@ -158,10 +160,12 @@ func (p *part) feedCheckpoints(ctx context.Context, h *holder, node stmt.Key, f 
 	var retryAt time.Time
 	tick := func() { wakeup.Sleep(ctx, checkpointsEvery) }
 	for pause, wait := checkpointsEvery, tick; ; {
-		if wait(); ctx.Err() != nil {
+		wait()
+		if ctx.Err() != nil {
 			return
 		}
-		if wait = tick; !f.streaming.Load() || !p.leadState().rule.Holds() {
+		wait = tick
+		if !f.streaming.Load() || !p.leadState().rule.Holds() {
 			f.sentStamp.Store(nil) // it may be a new copy when it returns
 			continue
 		}
@@ -269,7 +273,8 @@ func (p *part) showPeers(h *holder, status disklog.Status) {
 		isListed := func(r rules.Record) bool { return slices.Contains(nodesOf(r.Standbys), node) }
 		switch {
 		case rule.Holds() && isListed(rule.Chosen) && isListed(rule.Newest()) && !h.isOverdue(rule.Chosen, node):
-			if peer.State = InStep; link.Streaming || f.inStepAt.IsZero() {
+			peer.State = InStep
+			if link.Streaming || f.inStepAt.IsZero() {
 				f.inStepAt = time.Now().Add(-link.Silent)
 			}
 			f.mu.Lock()

@@ -359,7 +359,8 @@ func (n *node) expect(value byte) {
 	n.swarm.t.Helper()
 	_, vm := n.current()
 	got := make([]byte, pageSize)
-	if n.swarm.must(vm.ReadAt(1, got, 0)); !bytes.Equal(got, page(value)) {
+	n.swarm.must(vm.ReadAt(1, got, 0))
+	if !bytes.Equal(got, page(value)) {
 		n.swarm.t.Fatalf("%s has %d, want %d", n.name, got[0], value)
 	}
 }

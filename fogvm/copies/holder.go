@@ -254,7 +254,8 @@ func (p *part) setRule(ctx context.Context, from rules.Epoch, rule rules.Rule) (
 		if lead.rule.Epoch != from {
 			return errChanged
 		}
-		if p.update(func() { p.lead.rule, p.lead.runs = rule, p.lead.runs+1 }); lead.log == nil {
+		p.update(func() { p.lead.rule, p.lead.runs = rule, p.lead.runs+1 })
+		if lead.log == nil {
 			return errChanged
 		}
 		if status, err = lead.log.SetRule(ctx, rule); err == nil {
@@ -291,7 +292,8 @@ func (p *part) changeRecord(ctx context.Context, h *holder, rule rules.Rule, wan
 		return h.tick(), nil
 	}
 	settled, ok := rule.Settle(p.gatherAccepts(h, rule))
-	if h.sentAt = time.Now(); !ok {
+	h.sentAt = time.Now()
+	if !ok {
 		p.noteNoQuorum(h, rule)
 		return holderTick, nil
 	}
@@ -336,7 +338,8 @@ func (p *part) gatherAccepts(h *holder, rule rules.Rule) (accepted []rules.Membe
 	for _, node := range nodes {
 		h.tasks.Go(func() {
 			a, err := p.ask(h.ctx, node, request{Op: opAccept, Origin: record.Origin, Epoch: record.Epoch, Record: record, Proposed: true})
-			if p.noteAnswer(h, node, a, err); err != nil || a.Refusal != "" {
+			p.noteAnswer(h, node, a, err)
+			if err != nil || a.Refusal != "" {
 				a.Member = rules.Member{}
 			}
 			if node == p.s.cfg.Self && a.Member.ID == 0 {
@@ -403,7 +406,8 @@ func (p *part) report(h *holder, rule rules.Rule, want Want, status disklog.Stat
 		}
 		h.tasks.Go(func() {
 			a, err := p.ask(h.ctx, node, request{Op: opAccept, Origin: rule.Chosen.Origin, Epoch: h.epoch, Record: rule.Chosen, Floor: status.Floor})
-			if p.noteAnswer(h, node, a, err); err == nil && a.Refusal == "" {
+			p.noteAnswer(h, node, a, err)
+			if err == nil && a.Refusal == "" {
 				h.mu.Lock()
 				defer h.mu.Unlock()
 				h.reports[node] = acceptedReport{a.Member, rule.Chosen, status.Floor, time.Now()}

@@ -105,7 +105,8 @@ func (s *Service) checkMarker(renew bool) (isOriginal bool, err error) {
 	if _, err := f.ReadAt(stored, 0); err != nil && err != io.EOF {
 		return false, err
 	}
-	if isOriginal = bytes.Equal(stored, identity); !renew {
+	isOriginal = bytes.Equal(stored, identity)
+	if !renew {
 		return isOriginal, nil
 	}
 	if _, err := f.WriteAt(identity, 0); err != nil {

@@ -188,7 +188,8 @@ func sendMemory(vm livemove.Departure, target *livemove.Stream) error {
 		for isLoaded := false; !isLoaded && err == nil; {
 			err = target.Receive(&isLoaded)
 		}
-		if loaded <- err; err != nil {
+		loaded <- err
+		if err != nil {
 			target.Close()
 		}
 	}()

@@ -126,7 +126,8 @@ func (p *part) receiveMemory(ctx context.Context, a *arrival) error {
 				a.answers, err = answers, a.source.Send(false)
 			}
 		}
-		if watched <- err; err != nil {
+		watched <- err
+		if err != nil {
 			a.source.Fail(err)
 			a.source.Close()
 		}

@@ -206,7 +206,8 @@ func (p *part) endCopying() error {
 	}
 	defer p.s.cfg.Host.WakeVM(p.id)
 	err := p.closeAtRest()
-	if p.dropLead(); err != nil {
+	p.dropLead()
+	if err != nil {
 		return err
 	}
 	// In the other order, a crash would leave a holder that has lost its only copy.

@@ -195,7 +195,8 @@ var errRetired = errors.New("this node is ending its part in the replica's data"
 func (p *part) changeMembership(change func(*membership) error) (m membership, err error) {
 	p.update(func() {
 		next := p.member
-		if err = change(&next); p.retired {
+		err = change(&next)
+		if p.retired {
 			err = errRetired
 		}
 		next.addFellows(next.Voter.Accepted)
@@ -217,7 +218,8 @@ func (p *part) update(change func()) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before := p.summary()
-	if change(); !reflect.DeepEqual(before, p.summary()) {
+	change()
+	if !reflect.DeepEqual(before, p.summary()) {
 		wakeup.Send(p.s.changed)
 	}
 }

@@ -56,7 +56,8 @@ func (s *Service) beginServing() bool {
 func (s *Service) serveRequest(ctx context.Context, cancel func(), from stmt.Key, conn net.Conn, reply func(answer) error) error {
 	slow := time.AfterFunc(askTimeout, cancel)
 	q, err := readRequest(conn, from)
-	if slow.Stop(); err != nil {
+	slow.Stop()
+	if err != nil {
 		return err
 	}
 	p, owner, err := s.admit(from, q)
@@ -217,7 +218,8 @@ func (p *part) answer(ctx context.Context, from stmt.Key, q request, owner strin
 		err = errors.New("this node does not know the request")
 	}
 	a := p.describe(from, err)
-	if a.Sealed = sealed; q.Goodbye && q.For.IsZero() {
+	a.Sealed = sealed
+	if q.Goodbye && q.For.IsZero() {
 		p.noteGoodbye(from, &a)
 	}
 	return a

@@ -215,7 +215,8 @@ func TestACandidateDoesNotDisturbAHolderThatAnswers(t *testing.T) {
 		s.mu.Unlock()
 		b.set(b.wantToHold(a, c))
 		s.never(time.Minute, "the candidate has started", b.boots)
-		if a.commit(2); a.status().Record.Epoch != epoch {
+		a.commit(2)
+		if a.status().Record.Epoch != epoch {
 			t.Error("the holder needed a new epoch")
 		}
 	})
@@ -372,7 +373,8 @@ func TestANodeThatWasAwayLearnsOfTheNewHolderFromAFellow(t *testing.T) {
 		later.boot()
 		a.set()
 		away.start()
-		if later.awaitRecord(w); len(away.saved) > 0 {
+		later.awaitRecord(w)
+		if len(away.saved) > 0 {
 			t.Error("the returning node has begun anew")
 		}
 	})
@@ -395,7 +397,8 @@ func TestTwoNodesNeedTheOwnerAndKeepWhatTheOtherHad(t *testing.T) {
 		b.commit(3)
 		s.isolate(a, false)
 		b.awaitRecord(w)
-		if b.expect(3); !a.hasSaved(2) {
+		b.expect(3)
+		if !a.hasSaved(2) {
 			t.Error("the write that the former holder confirmed alone is gone")
 		}
 	})
@@ -416,7 +419,8 @@ func TestAsyncLosesSecondsAndKeepsThemOnTheFormerHolder(t *testing.T) {
 		b.boot()
 		b.expect(1)
 		s.isolate(a, false)
-		if b.awaitRecord(w); !a.hasSaved(2) {
+		b.awaitRecord(w)
+		if !a.hasSaved(2) {
 			t.Error("the former holder's last write is gone")
 		}
 	})
@@ -471,7 +475,8 @@ func TestARunningVMOutlivesItsService(t *testing.T) {
 		s.must(<-flushed)
 		w := a.wantToHold(b, c)
 		a.set(w)
-		if a.awaitRecord(w); a.status().Record.Epoch != epoch {
+		a.awaitRecord(w)
+		if a.status().Record.Epoch != epoch {
 			t.Error("the epoch has ended")
 		}
 	})

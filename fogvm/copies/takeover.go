@@ -123,8 +123,11 @@ func (p *part) gatherPromisesAfter(ctx context.Context, want Want, answers map[s
 	for node, a := range answers {
 		if a.Voter.Promised.Era() <= max(newest.Epoch.Era(), override.Era) {
 			seen = max(seen, a.Voter.Promised)
-		} else if answers[node] = (answer{}); node == self.Node {
-			return nil, nil, errUnfinishedOverride
+		} else {
+			answers[node] = (answer{})
+			if node == self.Node {
+				return nil, nil, errUnfinishedOverride
+			}
 		}
 	}
 	trial := rules.NewTakeover(self, seen, override)
@@ -134,7 +137,8 @@ func (p *part) gatherPromisesAfter(ctx context.Context, want Want, answers map[s
 		if a.Member.ID == 0 {
 			continue
 		}
-		if trial.Promised(a.Member, a.Voter); node != self.Node {
+		trial.Promised(a.Member, a.Voter)
+		if node != self.Node {
 			members = append(members, node)
 		}
 	}
@@ -157,7 +161,8 @@ func (p *part) gatherPromisesAfter(ctx context.Context, want Want, answers map[s
 	}
 	note(p.askAll(ctx, members, promise))
 	withSelf := t
-	if withSelf.Promised(self, p.membership().Voter); withSelf.HasQuorum() {
+	withSelf.Promised(self, p.membership().Voter)
+	if withSelf.HasQuorum() {
 		note(p.askAll(ctx, []stmt.Key{self.Node}, promise))
 	}
 	if !t.HasQuorum() || !slices.Contains(t.Promises, self) {
@@ -254,7 +259,8 @@ func (p *part) sealCopies(ctx context.Context, t *rules.Takeover, promised []stm
 			p.log.Warn("a copy cannot be sealed", "peer", node, "reason", a.Refusal)
 			continue
 		}
-		if t.Seal(a.Member, a.Sealed); a.Sealed.Whole && node != p.s.cfg.Self {
+		t.Seal(a.Member, a.Sealed)
+		if a.Sealed.Whole && node != p.s.cfg.Self {
 			whole = append(whole, node)
 		}
 	}

@@ -59,7 +59,8 @@ var faults = []struct {
 // injectFault picks a fault. Half of them happen to a holder.
 func (t *trial) injectFault() {
 	n, fault := t.nodes[t.rand.IntN(len(t.nodes))], faults[t.rand.IntN(len(faults))]
-	if all := t.statuses(); t.rand.IntN(2) == 0 {
+	all := t.statuses()
+	if t.rand.IntN(2) == 0 {
 		for _, other := range t.nodes {
 			if all[other].Holds {
 				n = other

@@ -142,7 +142,8 @@ func (t *trial) runUntil(limit time.Duration, done func() bool) bool {
 		for _, n := range t.nodes {
 			n.restartIfDue()
 		}
-		if t.plan(); done != nil && done() {
+		t.plan()
+		if done != nil && done() {
 			return true
 		}
 	}

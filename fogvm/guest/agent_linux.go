@@ -124,7 +124,8 @@ func linkByPort(a *agent) (func(context.Context) error, error) {
 	case a.systemd != nil:
 		a.systemd.mark = hex.EncodeToString(mark)
 	}
-	if info.HostMark = guestwire.HostMarkOf(mark); a.systemd != nil {
+	info.HostMark = guestwire.HostMarkOf(mark)
+	if a.systemd != nil {
 		info.Mark = hex.EncodeToString(mark)
 	}
 	return func(ctx context.Context) error { return guestwire.ServeHosts(ctx, port, info, a.statuses, a) }, nil

@@ -87,7 +87,8 @@ func readSecretFile(name string) ([]byte, error) {
 // returns the settings to mount.
 func (a *agent) mergeSeeds(cfg guestwire.Config, user login.Account) (run.Settings, error) {
 	s := cfg.Settings
-	if s.Volumes = listVolumes(cfg); cfg.Hold != nil { // the data or the secrets have not arrived
+	s.Volumes = listVolumes(cfg)
+	if cfg.Hold != nil { // the data or the secrets have not arrived
 		s.Data.Seeds, s.Data.Views = nil, nil
 	}
 	if len(s.Data.Seeds) == 0 || a.isSuccessor {

@@ -97,7 +97,8 @@ func (a *agent) startApp(cfg guestwire.Config, env login.Environment) error {
 		check.Probe = func(ctx context.Context) error { return diag.checkAnyPort(ctx, !public) }
 	}
 	a.mu.Lock()
-	if a.check, a.cond.hasCheck = check, check != nil; check == nil && len(cfg.ImagePorts) > 0 {
+	a.check, a.cond.hasCheck = check, check != nil
+	if check == nil && len(cfg.ImagePorts) > 0 {
 		a.check, a.cond.awaitsPort = health.AnyPortOf(cfg.ImagePorts), true
 	}
 	a.appCommand = func() process.Command {
@@ -273,7 +274,8 @@ func (a *agent) refreshStatus() {
 	}
 	disk := cmp.Or(diagnose.DescribeFullDisk(guestwire.DiskHome, "disk", "DISK"), diagnose.DescribeFullDisk(volumesHome, "volume disk", "VOLUME"))
 	a.updateCondition(func(c *condition) {
-		if c.diskProblem, c.noteCode, c.note = disk, code, note; diag != nil {
+		c.diskProblem, c.noteCode, c.note = disk, code, note
+		if diag != nil {
 			c.noteLoad(time.Now(), diag.measureLoad(time.Now()))
 		}
 	})

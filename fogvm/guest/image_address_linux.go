@@ -100,7 +100,8 @@ func (r portRelays) syncRelays(from, to netip.Addr, all []health.Listener) error
 			continue
 		}
 		l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
-		if errs = append(errs, err); err == nil {
+		errs = append(errs, err)
+		if err == nil {
 			r[target.At] = l
 			go relayPort(l, target.At)
 		}

@@ -68,7 +68,8 @@ func TestAfterABootASharedVMWaitsForItsBackends(t *testing.T) {
 		g := &serviceGroup{vm: &agent{statuses: make(chan guestwire.Status, 1)}, members: []*member{php, web}, changed: make(chan struct{}),
 			proven: true, bootEnds: time.Now().Add(c.timeLeft)}
 		for step, phase := range c.php {
-			if g.setStatus(php, guestwire.Status{Phase: phase}); g.vm.cond.services.Phase != c.want[step] {
+			g.setStatus(php, guestwire.Status{Phase: phase})
+			if g.vm.cond.services.Phase != c.want[step] {
 				t.Errorf("%s: in step %d the VM is %s, want %s", name, step, g.vm.cond.services.Phase, c.want[step])
 			}
 		}

@@ -93,7 +93,8 @@ const (
 )
 
 func (c *condition) noteLoad(now time.Time, load float64) {
-	if c.busy = load > busyLoad; load > idleLoad {
+	c.busy = load > busyLoad
+	if load > idleLoad {
 		c.workedAt = now
 	}
 }
@@ -159,13 +160,15 @@ func (c condition) computeStatus(now time.Time) (s guestwire.Status, recheck tim
 	case c.hasCheck && errors.As(c.checkErr, &health.NoOpenPortError{}):
 		set(guestwire.PhaseReady, codes.PortUnreachable, "the program runs, but "+c.checkErr.Error())
 	case errors.As(c.checkErr, &broken):
-		if starting(codes.Checking, "waiting: "+broken.Text); ran >= settleTime {
+		starting(codes.Checking, "waiting: "+broken.Text)
+		if ran >= settleTime {
 			set(guestwire.PhaseUnhealthy, codes.PortUnreachable, broken.Text)
 		} else {
 			recheck = settleTime - ran
 		}
 	case errors.As(c.checkErr, &other):
-		if starting(codes.Checking, "waiting: "+other.Text); ran >= steadyRun {
+		starting(codes.Checking, "waiting: "+other.Text)
+		if ran >= steadyRun {
 			set(guestwire.PhaseReady, codes.PortInUse, other.Text)
 		} else {
 			recheck = steadyRun - ran

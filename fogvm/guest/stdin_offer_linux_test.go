@@ -56,7 +56,8 @@ func TestInputThatBreaksOffIsAnError(t *testing.T) {
 			client, ended := execRequestOn(t, guestwire.ExecRequest{Argv: []string{"cat"}})
 			in := io.MultiReader(strings.NewReader(start), iotest.ErrReader(broken))
 			_, err := guestwire.RunExec(t.Context(), client, guestwire.ExecIO{Stdin: in, Stdout: io.Discard, Stderr: io.Discard})
-			if awaitClosed(t, "the session", ended); !errors.Is(err, want) {
+			awaitClosed(t, "the session", ended)
+			if !errors.Is(err, want) {
 				t.Errorf("got %v, want %v", err, want)
 			}
 		})

@@ -251,7 +251,8 @@ func (e *supervisor) superviseDaemons(ctx context.Context) (code int, daemon boo
 		case <-ctx.Done():
 			return 0, daemon
 		case code := <-ends:
-			if open--; code != 0 {
+			open--
+			if code != 0 {
 				return code, daemon
 			}
 		case <-time.After(pause):

@@ -53,7 +53,8 @@ func (a *agent) syncOften(ctx context.Context, isGroup bool) {
 func keepSyncing(ctx context.Context, ready <-chan struct{}, sync func() (succeeded bool), report func(seconds int)) {
 	wakeup.WaitAtMost(longestHeadStart, ready)
 	var covered time.Time // every earlier write is on the disks
-	if began := time.Now(); sync() {
+	began := time.Now()
+	if sync() {
 		covered = began
 	}
 	var promise unsyncedPromise

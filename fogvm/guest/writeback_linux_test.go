@@ -21,7 +21,8 @@ func TestASlowSyncWeakensThePromiseForAMinute(t *testing.T) {
 		{time.Second, time.Hour, 60},
 	} {
 		now = now.Add(step.after)
-		if p.note(now, step.age); p.seconds != step.want {
+		p.note(now, step.age)
+		if p.seconds != step.want {
 			t.Errorf("after %v and a write that waited %v, the promise is %d s, want %d", step.after, step.age, p.seconds, step.want)
 		}
 	}
@@ -56,7 +57,8 @@ func TestSyncsBeginWhenTheAppIsReadyOrItsHeadStartEnds(t *testing.T) {
 			began, ready, synced := time.Now(), make(chan struct{}), make(chan struct{})
 			time.AfterFunc(readyAfter, func() { close(ready) })
 			go keepSyncing(t.Context(), ready, func() bool { close(synced); return true }, func(int) { t.Error("a promise before any sync") })
-			if <-synced; time.Since(began) != min(readyAfter, longestHeadStart) {
+			<-synced
+			if time.Since(began) != min(readyAfter, longestHeadStart) {
 				t.Errorf("ready after %v, the first sync after %v", readyAfter, time.Since(began))
 			}
 		})

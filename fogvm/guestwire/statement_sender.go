@@ -74,7 +74,8 @@ func (t *StatementSender) Round(rw io.ReadWriter, all []HashedStatement) (MeshRe
 	now := make(map[Name]bool, len(all))
 	var news [][]byte
 	for _, s := range all {
-		if now[s.Name] = true; before == nil || !before[s.Name] || again[s.Name] {
+		now[s.Name] = true
+		if before == nil || !before[s.Name] || again[s.Name] {
 			news = append(news, s.Raw)
 		}
 	}

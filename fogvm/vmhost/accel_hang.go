@@ -96,7 +96,8 @@ func (s *shim) fallBackToEmulation() {
 func (k *keeper) recordBoot() {
 	k.vm.mu.Lock()
 	defer k.vm.mu.Unlock()
-	if dir := filepath.Dir(k.dir); k.vm.fellBack {
+	dir := filepath.Dir(k.dir)
+	if k.vm.fellBack {
 		writeMark(dir, hangFile, k.log)
 	} else if k.spec.Accel == "kvm" {
 		writeMark(dir, bootedFile, k.log) // keepers of older versions read only this one

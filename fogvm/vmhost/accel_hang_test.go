@@ -23,7 +23,8 @@ func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 		k := testKeeper(t, filepath.Join(vms, "web-0"))
 		k.spec.Accel, k.spec.MayEmulate = "kvm", q.mayEmulate()
 		s := &shim{keeper: k.answer, log: q.log}
-		if s.fallBackToEmulation(); s.status.Accel != tt.want {
+		s.fallBackToEmulation()
+		if s.status.Accel != tt.want {
 			t.Errorf("accelerator %q requested: the hung guest continues with %s", tt.asked, s.status.Accel)
 		}
 		if got, _ := q.accelerator(); got != "kvm" {

@@ -35,7 +35,8 @@ func (h diskHost) FindReplica(id string) (r disks.Replica, err error) {
 		HasVolumes: s.HasVolumes, Running: s.Phase == Running, StartedAt: s.StartedAt, Launches: s.Launches}
 	want, _, _ := h.m.desiredVM(id)
 	r.Written, r.DesiredDisk = s.Written, disks.DiskTarget{Incarnation: want.Incarnation, Pack: want.Pack}
-	if r.Owner = cmp.Or(want.OwnerKey, s.OwnerKey); want.Run {
+	r.Owner = cmp.Or(want.OwnerKey, s.OwnerKey)
+	if want.Run {
 		r.DesiredPack = want.Pack
 	}
 	if inst := w.currentVM(); inst != nil {

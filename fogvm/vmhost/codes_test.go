@@ -36,7 +36,8 @@ func TestCodeOfTheGuestReachesTheManagersStatus(t *testing.T) {
 	must(t, err)
 	for _, line := range []string{string(line), `{"phase": "unhealthy", "reason": "entrypoint was killed by signal 11"}`} {
 		w.status = Status{}
-		if must(t, json.Unmarshal([]byte(line), &w.status)); w.currentStatus().Why != crash {
+		must(t, json.Unmarshal([]byte(line), &w.status))
+		if w.currentStatus().Why != crash {
 			t.Errorf("%s has the code %v", line, w.currentStatus().Why)
 		}
 	}

@@ -87,11 +87,12 @@ func (n *copyNode) openCopy(toFollow bool) *disklog.Copy {
 	n.t.Helper()
 	var files disklog.Files
 	testwait.UntilNil(n.t, n.r.patience, "the disks are returned", func() (err error) {
-		if n.change(func() {
+		n.change(func() {
 			if n.lent {
 				err = errors.New("they are lent")
 			}
-		}); err == nil {
+		})
+		if err == nil {
 			files, err = n.CopyFiles("web-0", "olga", toFollow)
 		}
 		return err

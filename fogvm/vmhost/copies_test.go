@@ -148,17 +148,20 @@ func TestCopyAfterARepairIsWhole(t *testing.T) {
 	m := &qemuProcess{disks: d}
 	m.forgetMarksAfterRepairs()
 	m.setBitmapMark("volumes", "first")
-	if compare(); !m.tracksChangesSince("volumes", "first") {
+	compare()
+	if !m.tracksChangesSince("volumes", "first") {
 		t.Error("a comparison without a repair has made the next copy whole")
 	}
 	damaged, err := os.OpenFile(filepath.Join(disks.VolumeDir(filepath.Join(b.r.cfg.Dir, vm.ID)), diskFile), os.O_WRONLY, 0)
 	must(t, err)
 	_, err = damaged.WriteAt([]byte("rot"), 0)
 	must(t, errors.Join(err, damaged.Close()))
-	if compare(); m.tracksChangesSince("volumes", "first") {
+	compare()
+	if m.tracksChangesSince("volumes", "first") {
 		t.Error("the bitmap counts after a repair")
 	}
-	if m.forgetMarksAfterRepairs(); m.tracksChangesSince("volumes", "first") {
+	m.forgetMarksAfterRepairs()
+	if m.tracksChangesSince("volumes", "first") {
 		t.Error("the next copy relies on the bitmap")
 	}
 }

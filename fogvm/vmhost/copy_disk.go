@@ -364,7 +364,8 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimwire.Request
 	for _, f := range files {
 		err = errors.Join(err, f.Close())
 	}
-	if ask.Op = askRemoveCopies; err != nil {
+	ask.Op = askRemoveCopies
+	if err != nil {
 		err = errors.Join(err, s.keeper.tell(ask))
 	}
 	return shimwire.Reply{Whole: volumes.whole, DiskWhole: disk.whole}, err

@@ -67,7 +67,8 @@ func TestDiskUsageCountsCheckpointsAndDisksSetAside(t *testing.T) {
 	grows("a damaged checkpoint", false)
 	h.replace("new-0")
 	must(h.t, h.disks.Tidy())
-	if grows("a deleted instance", false); last != 0 {
+	grows("a deleted instance", false)
+	if last != 0 {
 		t.Errorf("a deleted instance still counts as using %d bytes", last)
 	}
 }

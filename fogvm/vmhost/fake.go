@@ -109,7 +109,8 @@ func (f *Fake) Ready() (list []VM) {
 	defer f.mu.Unlock()
 	for _, v := range f.vms {
 		v.mu.Lock()
-		if vm := v.vm; v.status.Ready && !v.isMoving {
+		vm := v.vm
+		if v.status.Ready && !v.isMoving {
 			vm.Secrets = slices.Concat(
 				lists.Filter(v.secrets, func(s guestwire.Secret) bool { return !s.Env }),
 				lists.Filter(vm.Secrets, func(s guestwire.Secret) bool { return s.Env }))
@@ -528,7 +529,8 @@ func (v *fakeVM) serveNews(c net.Conn) {
 		if err != nil {
 			return
 		}
-		if received = append(received, n.Statements...); !n.End {
+		received = append(received, n.Statements...)
+		if !n.End {
 			continue
 		}
 		if v.f.News != nil {

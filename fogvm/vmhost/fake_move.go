@@ -106,7 +106,8 @@ func (v *fakeVM) adoptRunDir(rule copyrules.Rule) error {
 
 func (v *fakeVM) resume(guest json.RawMessage) (err error) {
 	v.updateStatus(func(s *Status) {
-		if v.isMoving = false; guest != nil {
+		v.isMoving = false
+		if guest != nil {
 			s.Phase, s.Ready, s.ReadyAt = Running, true, time.Now()
 			err = json.Unmarshal(guest, &s.StartedAt)
 		}

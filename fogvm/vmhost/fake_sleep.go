@@ -8,7 +8,8 @@ import (
 )
 
 func (v *fakeVM) setSleep(r sleep.Rule) {
-	if v.sleep.SetRule(r); r.IsOn() {
+	v.sleep.SetRule(r)
+	if r.IsOn() {
 		v.sleeps.Do(func() { go v.followSleep() })
 	}
 }
@@ -18,7 +19,8 @@ func (v *fakeVM) followSleep() {
 	for v.sleep.AwaitRule(v.running) && wakeup.Sleep(v.running, 100*time.Millisecond) {
 		v.mu.Lock()
 		isUp := v.status.Ready
-		if v.mu.Unlock(); !isUp || !v.sleep.TryClose() {
+		v.mu.Unlock()
+		if !isUp || !v.sleep.TryClose() {
 			continue
 		}
 		v.updateStatus(func(s *Status) { s.Asleep = true })

@@ -93,11 +93,13 @@ func TestAGrownDiskNoLongerCountsAsFull(t *testing.T) {
 		s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: testLogger(t)}
 		s.applyGuestStatus(full)
 		time.AfterFunc(roomReportTime/2, func() { s.applyGuestStatus(guestwire.Status{Phase: guestwire.PhaseReady}) })
-		if s.finishGrowth(t.Context(), 1); s.currentStatus().Restart != 1 || s.currentStatus().Reason != "" {
+		s.finishGrowth(t.Context(), 1)
+		if s.currentStatus().Restart != 1 || s.currentStatus().Reason != "" {
 			t.Errorf("after the growth, the status is %+v", s.currentStatus())
 		}
 		s.applyGuestStatus(full)
-		if s.finishGrowth(t.Context(), 2); s.currentStatus().Restart != 2 {
+		s.finishGrowth(t.Context(), 2)
+		if s.currentStatus().Restart != 2 {
 			t.Error("a disk that stays full has kept the growth from ending")
 		}
 	})

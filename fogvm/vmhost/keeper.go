@@ -323,7 +323,8 @@ func (k *keeper) watchFolder(ctx context.Context, stop chan<- os.Signal) {
 	for range wakeup.Every(ctx, folderInterval) {
 		k.mu.Lock() // see adoptRunDir
 		_, err := os.Lstat(k.pathOf(lockFile))
-		if k.mu.Unlock(); errors.Is(err, os.ErrNotExist) {
+		k.mu.Unlock()
+		if errors.Is(err, os.ErrNotExist) {
 			stop <- syscall.SIGINT
 			return
 		}

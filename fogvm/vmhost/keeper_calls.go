@@ -134,17 +134,20 @@ func (k *keeper) answer(r keeperRequest) (reply keeperReply, files []*os.File, e
 	case askNoteUsage:
 		reply.Usage = k.noteShimUsage(r.Usage)
 	case askOpenLog:
-		if err = errRefused(r); slices.Contains(shimLogs, r.Name) {
+		err = errRefused(r)
+		if slices.Contains(shimLogs, r.Name) {
 			giveFile(logfile.LogAt(k.pathOf(r.Name))(r.Rotate))
 		}
 	case askOpenHostFile:
 		giveFile(guestnet.OpenHostFile(r.Name))
 	case askUseLogFiles:
-		if err = errRefused(r); k.spec.HasLog() && k.ownsDisks() && k.isInRunDir() {
+		err = errRefused(r)
+		if k.spec.HasLog() && k.ownsDisks() && k.isInRunDir() {
 			reply.Log, files, err = k.logFiles(r.Log)
 		}
 	case askOpenDisk:
-		if err = errRefused(r); k.spec.AwaitsLog() && !k.isInRunDir() {
+		err = errRefused(r)
+		if k.spec.AwaitsLog() && !k.isInRunDir() {
 			giveFile(os.OpenFile(k.pathOf(diskFile), os.O_RDWR, 0))
 		}
 	case askGrowDisk:

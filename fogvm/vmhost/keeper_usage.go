@@ -33,7 +33,8 @@ type keptUsage struct {
 
 // lockMeter returns the meter, with k.usage.mu held.
 func (k *keeper) lockMeter() *meter.Meter {
-	if k.usage.mu.Lock(); k.usage.meter == nil {
+	k.usage.mu.Lock()
+	if k.usage.meter == nil {
 		k.usage.meter, k.usage.shim.IsAway = newMeter(k.spec.VM, meter.Measured), k.spec.Arrival != nil
 	}
 	return k.usage.meter
@@ -90,9 +91,11 @@ func (k *keeper) measure() *meter.Meter {
 // keepMeasuring saves the first reading at once, because the Manager believes only a run that is saved.
 func (k *keeper) keepMeasuring(ctx context.Context) {
 	for savedAt := (time.Time{}); ; {
-		if m := k.measure(); time.Since(savedAt) >= saveUsageInterval {
+		m := k.measure()
+		if time.Since(savedAt) >= saveUsageInterval {
 			isSaved, err := m.Save(usageDirOf(k.dir))
-			if k.logUnsavedUsage(err); isSaved {
+			k.logUnsavedUsage(err)
+			if isSaved {
 				savedAt = time.Now()
 			}
 		}

@@ -81,7 +81,8 @@ func (k *keeper) launchVM(r keeperRequest) (reply keeperReply, files []*os.File,
 		reply.BridgeProblem = err.Error()
 	}
 	spec := k.spec
-	if spec.Accel = k.accelerator(); r.Wakes != nil {
+	spec.Accel = k.accelerator()
+	if r.Wakes != nil {
 		spec.Arrival = &vmspec.Arrival{Machine: *r.Wakes}
 	} else if v.launched {
 		spec.Arrival = nil

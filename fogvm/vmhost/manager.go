@@ -115,7 +115,8 @@ func (m *Manager) adoptRunDirs() error {
 			continue
 		}
 		id, isNext := strings.CutSuffix(e.Name(), disks.NextSuffix)
-		if m.workers[id] = newWorker(m, id); isNext {
+		m.workers[id] = newWorker(m, id)
+		if isNext {
 			m.nextWorkers[id] = newNextWorker(m, id)
 		}
 	}

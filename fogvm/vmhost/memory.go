@@ -125,7 +125,8 @@ func (m *Manager) setShortage(s Shortage) {
 	m.mu.Lock()
 	before := m.shortage
 	m.shortage = s
-	if m.mu.Unlock(); s != before {
+	m.mu.Unlock()
+	if s != before {
 		m.log.Warn("a shortage of memory has begun, changed or ended", "short", s.IsShort, "should_move", s.Sheds)
 		wakeup.Send(m.changed)
 	}

@@ -193,7 +193,8 @@ func (s *moveServer) thaw(c *livemove.Stream) error {
 	if err == nil {
 		err = s.disks.Attach(t.Rule)
 	}
-	if s.arrives = false; err == nil {
+	s.arrives = false
+	if err == nil {
 		err = s.vm.resume(t.Guest)
 	}
 	if err != nil {

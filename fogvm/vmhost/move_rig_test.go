@@ -97,7 +97,8 @@ func (n *moveNode) interrupt() {
 }
 
 func (n *moveNode) stopFormd() {
-	if n.interrupt(); n.ended != nil {
+	n.interrupt()
+	if n.ended != nil {
 		must(n.s.t, <-n.ended)
 		n.ended = nil
 	}
@@ -105,7 +106,8 @@ func (n *moveNode) stopFormd() {
 }
 
 func (n *moveNode) die() {
-	if n.stopFormd(); n.r.real {
+	n.stopFormd()
+	if n.r.real {
 		killVMs(n.s.t, n.r.cfg.Dir)
 	} else {
 		n.r.cfg.Fake.Kill(n.s.vm.ID, "its host has died")

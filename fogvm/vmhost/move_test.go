@@ -176,7 +176,8 @@ func TestFrozenVMWaitsForSilentVoters(t *testing.T) {
 	f.c.stopFormd()
 	f.c.start()
 	f.c.plan(copies.Want{})
-	if f.a.awaitHolding(); f.check(f.a) != before {
+	f.a.awaitHolding()
+	if f.check(f.a) != before {
 		t.Error("the VM has lost its memory")
 	}
 }

@@ -87,7 +87,8 @@ func (s *shim) run(ctx context.Context) error {
 	defer s.guard.Finish()
 	for {
 		s.updateStatus(func(st *Status) {
-			if st.PID = 0; s.saved.Load() != nil {
+			st.PID = 0
+			if s.saved.Load() != nil {
 				return
 			}
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,

@@ -45,7 +45,8 @@ func (s *shim) followChannel(ctx context.Context, port net.Conn, begin func(*gue
 	defer pace.Stop()
 	for {
 		err := s.runSession(ctx, channel, silence)
-		if wakeup.Send(s.sessionEnded); ctx.Err() != nil {
+		wakeup.Send(s.sessionEnded)
+		if ctx.Err() != nil {
 			break
 		}
 		if err != nil && s.saved.Load() == nil { // a sleep ends it too

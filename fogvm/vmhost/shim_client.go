@@ -112,7 +112,8 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM, rule *cop
 	if err := prepare.Wait(); err != nil {
 		return nil, err
 	}
-	if spec.Rule = rule; strings.HasSuffix(dir, disks.NextSuffix) {
+	spec.Rule = rule
+	if strings.HasSuffix(dir, disks.NextSuffix) {
 		spec.Beside = rand.Text()
 	}
 	from, err := q.openTemplate(vm, spec.Accel)
@@ -151,7 +152,8 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error)
 	if err := q.chooseAccel(); err != nil {
 		return spec, err
 	}
-	if spec.Accel, _ = q.accelerator(); vm.Confidential != nil {
+	spec.Accel, _ = q.accelerator()
+	if vm.Confidential != nil {
 		err = launch.DefineConfidential(dir, &spec)
 	} else {
 		spec.Initramfs, err = launch.EnsureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
@@ -174,7 +176,8 @@ func (q *qemuHypervisor) define(dir string, vm VM) (spec vmspec.Spec, err error)
 
 func (q *qemuHypervisor) receive(ctx context.Context, dir string, vm VM, from vmspec.Arrival) (runningVM, error) {
 	spec, err := q.define(from.RunDir, vm)
-	if spec.Arrival = &from; err == nil {
+	spec.Arrival = &from
+	if err == nil {
 		err = durable.SaveJSON(filepath.Join(dir, specFile), spec)
 	}
 	if err == nil {

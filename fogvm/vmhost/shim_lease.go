@@ -106,7 +106,8 @@ func (s *shim) enforceLease(run context.Context, m *qemuProcess) {
 	ctx, cancel := context.WithTimeout(run, pauseTimeout)
 	defer cancel()
 	hasLease := s.lease.checkLease() == nil
-	if m.disks.RefuseWaits(noLease, !hasLease); hasLease {
+	m.disks.RefuseWaits(noLease, !hasLease)
+	if hasLease {
 		if !m.waitsOnlyForLease() {
 			return
 		}

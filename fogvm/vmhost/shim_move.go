@@ -136,7 +136,8 @@ func (s *movingShim) resume(guest json.RawMessage) error {
 		return err
 	}
 	s.setAway(false)
-	if s.log.Info("the VM runs after a move", "arrived", arrives); arrives {
+	s.log.Info("the VM runs after a move", "arrived", arrives)
+	if arrives {
 		close(s.arrival.resumed)
 	}
 	return nil

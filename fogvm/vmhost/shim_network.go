@@ -67,7 +67,8 @@ func (s *shim) setFence(f fence.Fence) error {
 		})
 	}
 	s.egress.Set(f.Egress)
-	if s.mesh.Isolated.Store(f.Isolated); s.spec.Bridge != nil && !f.Network().IsZero() {
+	s.mesh.Isolated.Store(f.Isolated)
+	if s.spec.Bridge != nil && !f.Network().IsZero() {
 		return errors.New("its card on the bridge would bypass the fence")
 	}
 	return nil

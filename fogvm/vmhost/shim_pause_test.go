@@ -117,7 +117,8 @@ func TestPauseIsShown(t *testing.T) {
 		{"paused while stopping", Status{Phase: Stopping}, "full", Status{Phase: Stopping}},
 	} {
 		s := &shim{keeper: testKeeper(t, t.TempDir()).answer, log: slog.New(slog.DiscardHandler), status: c.before}
-		if s.showPause(c.reason); s.currentStatus() != c.want {
+		s.showPause(c.reason)
+		if s.currentStatus() != c.want {
 			t.Errorf("%s: got %+v", c.name, s.currentStatus())
 		}
 	}

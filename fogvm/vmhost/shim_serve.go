@@ -257,7 +257,8 @@ func (s *shim) serveStop(ctx context.Context, c *shimwire.Conn, req shimwire.Req
 	if req.Mark != "" {
 		copied = s.requestFinalCopy(req)
 	}
-	if s.requestStop(req.Force); req.Force {
+	s.requestStop(req.Force)
+	if req.Force {
 		s.killQEMU()
 	}
 	if !s.sendReply(c, nil) {

@@ -71,11 +71,13 @@ func (s *shim) sleepWhenIdle(ctx context.Context, m *qemuProcess) {
 		if phase := s.currentStatus().Phase; m.checkNotFrozen() != nil || phase != Running && (phase != Unhealthy || !rule.Paused) {
 			continue
 		}
-		if s.noteTraffic(); !s.gate.IsDueWithin(sleep.LeastIdle) {
+		s.noteTraffic()
+		if !s.gate.IsDueWithin(sleep.LeastIdle) {
 			load = loadWatch{}
 			continue
 		}
-		if s.readDiskStats(ctx); !rule.Paused && !load.isQuiet(s.reportUsage(nil).Counters) || !s.gate.IsDueWithin(0) {
+		s.readDiskStats(ctx)
+		if !rule.Paused && !load.isQuiet(s.reportUsage(nil).Counters) || !s.gate.IsDueWithin(0) {
 			continue
 		}
 		isAsleep, err := s.trySleep(ctx, m)

@@ -80,7 +80,8 @@ func runConfinedShim(ctx context.Context, releaseMemory func()) error {
 		st.setReason("", "")
 		if failure != nil {
 			st.Phase = Failed
-			if st.setReason(codes.Of(failure), failure.Error()); st.Why.Code == codes.SwitchedOff {
+			st.setReason(codes.Of(failure), failure.Error())
+			if st.Why.Code == codes.SwitchedOff {
 				st.Phase = Stopped
 			}
 		}

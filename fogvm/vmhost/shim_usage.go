@@ -47,7 +47,8 @@ func (s *shim) countTraffic(ctx context.Context, m *qemuProcess, vn *guestnet.Ne
 	for range wakeup.Every(ctx, measureInterval/2) {
 		t.mu.Lock()
 		isDue := time.Since(t.toldAt) > measureInterval // the Manager's requests have stopped
-		if t.mu.Unlock(); isDue {
+		t.mu.Unlock()
+		if isDue {
 			s.readDiskStats(ctx)
 			s.reportUsage(nil)
 		}

@@ -54,7 +54,8 @@ func (s *shim) loadGuest(ctx context.Context, m *qemuProcess, g *savedGuest) (ru
 	if err := m.restoreBitmaps(ctx, bitmaps); err != nil {
 		return false, err
 	}
-	if s.takeRoom(ctx, 0); !s.gate.ServeCopies(ctx) {
+	s.takeRoom(ctx, 0)
+	if !s.gate.ServeCopies(ctx) {
 		bitmaps, err := m.saveBitmaps(ctx)
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -186,7 +187,8 @@ func (s *shim) admitAfterBoot(ctx context.Context) {
 	defer cancel()
 	for s.currentStatus().Phase == Launching && wakeup.Sleep(waiting, idlePoll) {
 	}
-	if s.takeRoom(ctx, 0); ctx.Err() == nil {
+	s.takeRoom(ctx, 0)
+	if ctx.Err() == nil {
 		s.gate.NoteWork()
 		s.openGate(ctx)
 	}

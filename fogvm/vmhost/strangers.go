@@ -58,7 +58,8 @@ func (m *Manager) followLimits(ctx context.Context) {
 		current := map[runningVM]bool{}
 		for _, w := range workers {
 			shim, ok := w.currentVM().(*shimHandle)
-			if current[shim] = ok; ok && followed[shim] == nil {
+			current[shim] = ok
+			if ok && followed[shim] == nil {
 				whileCurrent, cancel := context.WithCancel(ctx)
 				followed[shim] = cancel
 				streams.Go(func() { shim.followLimits(ctx, whileCurrent, w) })

@@ -73,7 +73,8 @@ func (q *qemuHypervisor) superviseTemplateShim(ctx context.Context, name string,
 	if err == nil {
 		exited, err = launch.StartChild(cmd, task.Spec.UID != 0, nil)
 	}
-	if filecall.CloseFiles(cmd.ExtraFiles); err != nil {
+	filecall.CloseFiles(cmd.ExtraFiles)
+	if err != nil {
 		return fmt.Errorf("start the template's shim: %w", err)
 	}
 	if err := group.AddProcess(cmd.Process.Pid); err != nil {

@@ -72,7 +72,8 @@ cat /run/out; head -n $n /data/rows | awk '$1 != NR { print "row", NR, "is", $1;
 	began, before := time.Now(), running()
 	defer func() {
 		counted, took := running()-before, time.Since(began)
-		if t.Logf("both nodes have counted %v of %v", counted, took); counted > took || counted < took/2 {
+		t.Logf("both nodes have counted %v of %v", counted, took)
+		if counted > took || counted < took/2 {
 			t.Error("the time of the moves was counted twice, or lost")
 		}
 	}()
@@ -118,7 +119,8 @@ while True:
 				t.Errorf("%d pages differ: %v", n, err)
 			}
 		})
-		if s.tryMove(a, b); len(s.faults) > 0 {
+		s.tryMove(a, b)
+		if len(s.faults) > 0 {
 			t.Fatal("the move has ended before the pause")
 		}
 	}

@@ -95,7 +95,8 @@ func TestGuestGoesOnWithAnotherShim(t *testing.T) {
 	for _, init := range []string{guestwire.InitAgent, guestwire.InitSystemd, "image"} {
 		t.Run(init, func(t *testing.T) {
 			r, layer := qemuRig(t), makeLayer(t, "busybox f 755 0 0 cat /bin/busybox")
-			if r.vm.Lowers, r.vm.Guest.Init = append([]string{layer}, r.vm.Lowers...), init; init == "image" {
+			r.vm.Lowers, r.vm.Guest.Init = append([]string{layer}, r.vm.Lowers...), init
+			if init == "image" {
 				r = imageRig(t, layer)
 			}
 			g := &r.vm.Guest

@@ -136,7 +136,8 @@ func TestAGuestSleepsUntilItIsAsked(t *testing.T) {
 	}
 	s.setRule(sleep.Rule{After: time.Second})
 	s.until("resumed", func(st Status) bool { return st.WokenBy == "its owner" })
-	if s.awaitSleep(); os.Getuid() == 0 { // only root may look at a shim
+	s.awaitSleep()
+	if os.Getuid() == 0 { // only root may look at a shim
 		s.checkNoSecretIn(s.findImage())
 	}
 	impatient, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
@@ -203,7 +204,8 @@ func TestASleeperLosesNoFile(t *testing.T) {
 			t.Errorf("%s, and its unflushed note is %q", name, got)
 		}
 	}
-	if s.takeTicket(); s.shell(t, "cat /data/ended") != "cleanly" {
+	s.takeTicket()
+	if s.shell(t, "cat /data/ended") != "cleanly" {
 		t.Error("its program got no stop signal")
 	}
 	s.awaitSleep()
@@ -231,7 +233,8 @@ func TestTwoHundredSleepsFailNoRequest(t *testing.T) {
 		s.takeTicket()
 	}
 	st := s.List()[0]
-	if t.Logf("%d sleeps, and %d requests", st.Wakes, s.tickets); st.SleepProblems > 0 || s.shell(t, readBootID) != boot {
+	t.Logf("%d sleeps, and %d requests", st.Wakes, s.tickets)
+	if st.SleepProblems > 0 || s.shell(t, readBootID) != boot {
 		t.Errorf("it has booted again, or had trouble: %+v", st)
 	}
 }
@@ -249,7 +252,8 @@ func TestASleeperWithCopiesMovesWithItsMemory(t *testing.T) {
 		s := &sleeper{managed: n.managed, t: t, r: r}
 		s.awaitSleep()
 		must(t, s.TakeCheckpoint(t.Context(), "web-0", fmt.Sprint("asleep-", n == to), ""))
-		if s.awaitSleep(); n == to {
+		s.awaitSleep()
+		if n == to {
 			break
 		}
 		if _, result := swarm.tryMove(from, to); result.State != copies.MoveHandedOver || result.Reason != "" {

@@ -59,7 +59,8 @@ func checkCountersOfAKnownLoad(t *testing.T, m *managed, r rig) {
 		{"resident", after.ResidentBytes, 200, float64(cgroup.MemoryLimit(r.vm) >> 20)},
 	} {
 		got := float64(c.bytes) / (1 << 20)
-		if t.Logf("%s: %.2f MiB for a load of %.0f", c.what, got, c.load); got < c.load || got > c.highest {
+		t.Logf("%s: %.2f MiB for a load of %.0f", c.what, got, c.load)
+		if got < c.load || got > c.highest {
 			t.Errorf("want %.0f to %.0f MiB %s", c.load, c.highest, c.what)
 		}
 	}
@@ -68,7 +69,8 @@ func checkCountersOfAKnownLoad(t *testing.T, m *managed, r rig) {
 	must(t, err)
 	after = m.readUsage(t, 1)[0]
 	took, cpu, ready := time.Since(began), after.CPU-before.CPU, after.Ready-before.Ready
-	if t.Logf("in %v: %v of CPU, %v ready", took, cpu, ready); after.Source != meter.Measured || after.CPU < qemuCPU || cpu <= 0 ||
+	t.Logf("in %v: %v of CPU, %v ready", took, cpu, ready)
+	if after.Source != meter.Measured || after.CPU < qemuCPU || cpu <= 0 ||
 		cpu > took*time.Duration(runtime.NumCPU()) || (took-ready).Abs() > 2*usageTimeout {
 		t.Errorf("QEMU alone has used %v, and the readings are\n%+v\n%+v", qemuCPU, before, after)
 	}

@@ -164,7 +164,8 @@ func (w *worker) adoptVM(ctx context.Context) error {
 	if errors.Is(err, ErrNotRunning) && inst == nil {
 		err = nil
 	}
-	if w.setMayRun(err != nil); err != nil {
+	w.setMayRun(err != nil)
+	if err != nil {
 		return fmt.Errorf("look for a running VM: %w", err)
 	}
 	return nil
@@ -222,11 +223,14 @@ func (w *worker) setDefinition(spec *vmspec.Spec) {
 	differs := w.size != size || w.hasData != data || w.hasVolumes != kept || w.pack != pack || w.restored != restored
 	w.restored, w.incarnation, w.restart, w.hasLog = restored, incarnation, restart, spec == nil || spec.Rule != nil
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
-	if w.isEphemeral = spec != nil && (spec.VM.Guest.IsEphemeral() || spec.VM.Guest.IsLocked()); spec == nil {
+	w.isEphemeral = spec != nil && (spec.VM.Guest.IsEphemeral() || spec.VM.Guest.IsLocked())
+	if spec == nil {
 		w.written = ""
 	}
-	if w.confidential = nil; spec != nil {
-		if w.identity = (identity{w.owner, spec.VM.Guest.Hostname}); spec.VM.Confidential != nil {
+	w.confidential = nil
+	if spec != nil {
+		w.identity = (identity{w.owner, spec.VM.Guest.Hostname})
+		if spec.VM.Confidential != nil {
 			w.confidential = new(spec.VM)
 		}
 	}

@@ -117,7 +117,8 @@ func (w *worker) borrowDisks(ctx context.Context, want VM) (err error) {
 	if err != nil && !errors.Is(err, errDisksMoved) {
 		return diskRefusal{err}
 	}
-	if w.loan.ready = err == nil; moved {
+	w.loan.ready = err == nil
+	if moved {
 		return errDisksMoved
 	}
 	return err
@@ -202,7 +203,8 @@ func (w *worker) putDisksAway(ctx context.Context) error {
 	w.mu.Unlock()
 	err := store.EndCopy(w.id, false)
 	w.m.copyMu.Unlock()
-	if w.unsure = w.unsure || moved; err == nil && moved {
+	w.unsure = w.unsure || moved
+	if err == nil && moved {
 		err = w.inspectRunDir(ctx)
 	}
 	if err == nil {

@@ -118,7 +118,8 @@ func (m *Manager) findServing(ctx context.Context, w *worker) (*worker, error) {
 		w.moving.RUnlock()
 		waiting, cancel := context.WithTimeout(ctx, switchPatience)
 		isOver := isWorking && wakeup.Wait(waiting, heir.done)
-		if cancel(); !isOver {
+		cancel()
+		if !isOver {
 			return nil, fmt.Errorf("%s is switching to its next VM: %w", w.id, ErrNotRunning)
 		}
 	}
@@ -173,11 +174,13 @@ func (w *worker) inherit(ctx context.Context, heir *worker, want VM) error {
 	}
 	durable.CrashPoint("about to inherit")
 	err := os.Rename(heir.dir, w.dir)
-	if rule := w.loan.rule; err == nil {
+	rule := w.loan.rule
+	if err == nil {
 		w.unsure = true
 		durable.CrashPoint("inherited")
 		err = errors.Join(durable.SyncFolder(filepath.Dir(w.dir)), w.inspectRunDir(ctx))
-		if w.resetBackoff(); err == nil && rule != nil {
+		w.resetBackoff()
+		if err == nil && rule != nil {
 			err = w.beginLog(ctx, *rule)
 		}
 	} else if errors.Is(err, fs.ErrNotExist) { // it never got a directory

@@ -264,7 +264,8 @@ func TestCrashAtEachStepOfTheSwitch(t *testing.T) {
 			withAndWithoutCopies(t, func(t *testing.T, isCopied bool) {
 				n := newBlankNode(t, isCopied, nil)
 				next, _ := n.startRelease()
-				if n.writeRoot(NextID(next.ID), "heir"); oldHasData {
+				n.writeRoot(NextID(next.ID), "heir")
+				if oldHasData {
 					n.r.write(t, next.ID, "order")
 				}
 				crashes := n.crashAtEachStep(next)
@@ -309,7 +310,8 @@ func TestAnotherManagerFinishesTheSwitchOfABlankVM(t *testing.T) {
 				must(t, step(n))
 			}
 			n.managed = n.r.manage(t)
-			if n.sync(t, next); isCopied {
+			n.sync(t, next)
+			if isCopied {
 				testwait.Until(t, n.r.patience, "the release runs with a log", func() bool {
 					s, _ := n.status(next.ID)
 					log, _ := n.RunningLog(t.Context(), next.ID)

@@ -18,7 +18,8 @@ func TestAFenceRestartsOnlyAVMWhoseShimRefusesIt(t *testing.T) {
 		r.cfg.Fake.fault = func(op, _ string) error { return map[string]error{shimwire.OpFence: answer}[op] }
 		m := r.manage(t)
 		m.sync(t, r.vm)
-		if m.await(t, r, "web-0", "ready", ready); m.Enforces("web", fence.Closed) {
+		m.await(t, r, "web-0", "ready", ready)
+		if m.Enforces("web", fence.Closed) {
 			t.Error("the VM has a fence that nobody has set")
 		}
 		r.vm.Fence = fence.Closed

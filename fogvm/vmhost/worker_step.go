@@ -32,7 +32,8 @@ func (w *worker) stepWithDisks(ctx context.Context) (gone bool, retry time.Durat
 	if w.isNext() {
 		want, listed, known = w.m.desiredNext(w)
 	}
-	if w.drainTime = 0; !known {
+	w.drainTime = 0
+	if !known {
 		return false, 0, nil
 	}
 	if !listed && w.isNext() {

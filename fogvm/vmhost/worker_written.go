@@ -42,7 +42,8 @@ func (w *worker) recallWritten() {
 	if !last.HasWrittenAll && last.Written != codes.WrittenData {
 		last.Written = ""
 	}
-	if w.setWritten(last.Written); last.Written == codes.WrittenData && w.have != nil {
+	w.setWritten(last.Written)
+	if last.Written == codes.WrittenData && w.have != nil {
 		w.markHasData()
 	}
 }

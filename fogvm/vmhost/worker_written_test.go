@@ -130,7 +130,8 @@ func TestGuestThatRunsWithoutAWordCountsAsHavingData(t *testing.T) {
 		{Status{Phase: Running, Ready: true, Written: codes.WrittenNothing}, codes.WrittenNothing},
 		{Status{Phase: Unhealthy, AgentAt: time.Now().Add(-steadyRun)}, codes.WrittenData},
 	} {
-		if w.applyStatus(step.report); w.currentStatus().Written != step.want {
+		w.applyStatus(step.report)
+		if w.currentStatus().Written != step.want {
 			t.Errorf("after %s, Written is %q; want %q", step.report.Phase, w.currentStatus().Written, step.want)
 		}
 	}
@@ -269,7 +270,8 @@ func TestDiskOfADeletedInstanceComesBack(t *testing.T) {
 				if left, err := n.DeletedVolumes("olga"); err != nil || len(left) != 1 || !left[0].IsStopping {
 					t.Errorf("while its VM is here, the node lists %+v: %v", left, err)
 				}
-				if n.leave(); isCopied && !errors.Is(n.TransferVolumes("web-0", "new-0", "olga"), ErrNoVolumes) {
+				n.leave()
+				if isCopied && !errors.Is(n.TransferVolumes("web-0", "new-0", "olga"), ErrNoVolumes) {
 					t.Fatal("the volumes can pass to another VM before the disk has joined them")
 				}
 				n.expectKeptDisk(n.endDeleted(), "web-0")
@@ -322,7 +324,8 @@ func TestStandbyKeepsTheDiskOfADeletedInstanceIfItHasData(t *testing.T) {
 			}
 			continue
 		}
-		if b.expectKeptDisk(left, "web-0"); !left[0].Standby {
+		b.expectKeptDisk(left, "web-0")
+		if !left[0].Standby {
 			t.Error("the disk is not listed as a standby's")
 		}
 		b.restoreDeleted(a.r.vm, "new-0")

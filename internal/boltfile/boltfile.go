@@ -119,8 +119,11 @@ func (db *DB) transact(writable bool, f func(*bolt.Tx) error) error {
 		}
 		if err = f(tx); err == nil && writable {
 			err = tx.Commit()
-		} else if rollbackErr := tx.Rollback(); err == nil {
-			err = rollbackErr
+		} else {
+			rollbackErr := tx.Rollback()
+			if err == nil {
+				err = rollbackErr
+			}
 		}
 		return nil
 	})

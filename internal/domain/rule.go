@@ -140,7 +140,8 @@ const (
 
 // WildcardOf returns the wildcard that covers a name, or "" for what is no DNS name.
 func WildcardOf(name string) string {
-	if _, parent, _ := strings.Cut(name, "."); CheckHost(strings.ReplaceAll(name, "_", "a")) == nil { // browsers allow _
+	_, parent, _ := strings.Cut(name, ".")
+	if CheckHost(strings.ReplaceAll(name, "_", "a")) == nil { // browsers allow _
 		return Wildcard + parent
 	}
 	return ""

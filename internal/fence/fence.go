@@ -157,7 +157,8 @@ func (c *Change) Set(name, value string) (err error) {
 		c.Egress = new(None)
 		*c.Egress, err = ParseEgress(value)
 	case "isolated":
-		if c.Isolated = new(value != "false"); value != "true" && value != "false" {
+		c.Isolated = new(value != "false")
+		if value != "true" && value != "false" {
 			err = errors.New("use true or false")
 		}
 	default:
@@ -176,7 +177,8 @@ func (c Change) Apply(f Fence, now int64) Fence {
 		f.Isolated = *c.Isolated
 	}
 	if c.Lifetime != nil {
-		if f.Expires = 0; *c.Lifetime != 0 {
+		f.Expires = 0
+		if *c.Lifetime != 0 {
 			f.Expires = now + *c.Lifetime
 		}
 	}

@@ -132,7 +132,8 @@ func renumberSunday(one string, step int) string {
 	}
 	for day, name := range []string{"sun", "mon", "tue", "wed", "thu", "fri", "sat"} {
 		if isRange && (last == "7" || last == "sun" && day > 0) && (first == name || first == strconv.Itoa(day)) {
-			if one = fmt.Sprintf("%d-6/%d", day, step); (7-day)%step == 0 {
+			one = fmt.Sprintf("%d-6/%d", day, step)
+			if (7-day)%step == 0 {
 				one += ",0"
 			}
 		}

@@ -38,7 +38,8 @@ func TestWriteIsAtomic(t *testing.T) {
 		}
 		select {
 		case err := <-done:
-			if ended++; err != nil {
+			ended++
+			if err != nil {
 				t.Fatal(err)
 			}
 		default:

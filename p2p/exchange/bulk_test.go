@@ -289,7 +289,8 @@ func TestHostileWants(t *testing.T) {
 		{want(testCID(nil), cid.NewCidV1(cid.Raw, identity)), 1},
 	} {
 		named = 0
-		if w.MessageReceived("evil", tt.m); named != tt.want {
+		w.MessageReceived("evil", tt.m)
+		if named != tt.want {
 			t.Errorf("a message with %d wants was reported the wrong number of times: %d", len(tt.m.Wantlist()), named)
 		}
 	}
@@ -305,7 +306,8 @@ func TestRecentIsBounded(t *testing.T) {
 		t.Errorf("%d entries remembered", len(r.by))
 	}
 	c := testCID(nil)
-	if r.recordRequest([]cid.Cid{c}, "a", now, false); len(r.recordRequest([]cid.Cid{c}, "b", now, false)) != 0 {
+	r.recordRequest([]cid.Cid{c}, "a", now, false)
+	if len(r.recordRequest([]cid.Cid{c}, "b", now, false)) != 0 {
 		t.Error("an unknown entry was remembered")
 	}
 	later := now.Add(2 * recentTime)

@@ -85,7 +85,8 @@ func (s *Semaphore) removePlace(p *Place) {
 		return // another peer got the place
 	}
 	s.taken--
-	if s.peers[p.peer] = slices.Delete(list, i, i+1); len(list) == 1 {
+	s.peers[p.peer] = slices.Delete(list, i, i+1)
+	if len(list) == 1 {
 		delete(s.peers, p.peer)
 	}
 }

@@ -50,7 +50,8 @@ func TestNothingSearchesAReasonOrAnError(t *testing.T) {
 					key += " " + f.Name.Name
 				}
 				for _, at := range findTextSearches(decl) {
-					if delete(unused, key); textSearches[key] == "" {
+					delete(unused, key)
+					if textSearches[key] == "" {
 						t.Errorf("%s (%s) searches a text; give the cause a code in internal/codes and compare that", files.Position(at), key)
 					}
 				}

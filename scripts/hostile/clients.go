@@ -85,7 +85,8 @@ func slowRequests(first string) attackFunc {
 			go writeSlowly(l, s)
 		}
 		for _, s := range open {
-			if _, _ = io.Copy(io.Discard, s); ctx.Err() != nil {
+			_, _ = io.Copy(io.Discard, s)
+			if ctx.Err() != nil {
 				return 0
 			}
 			ended++

@@ -107,7 +107,8 @@ func TestSummaryListsTheSlowest(t *testing.T) {
 		c.addEvent(e)
 	}
 	var out strings.Builder
-	if c.times.print(&out); out.String() != want {
+	c.times.print(&out)
+	if out.String() != want {
 		t.Errorf("got\n%swant\n%s", &out, want)
 	}
 }

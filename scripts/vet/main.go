@@ -1,4 +1,4 @@
-// Command vet has the checks of go vet, and the check typednil. One tool for both lets go vet read
+// Command vet has the checks of go vet, and the checks squeezed and typednil. One tool for all lets go vet read
 // the dependencies only once:
 //
 //	go vet -vettool=.cache/bin/vet ./...
@@ -24,5 +24,5 @@ import (
 func main() {
 	// The suite is newer than Go's own vet, which does not have scannererr.
 	checks := slices.DeleteFunc(vet.Suite, func(a *analysis.Analyzer) bool { return a.Name == "scannererr" })
-	unitchecker.Main(append(checks, analyzer)...)
+	unitchecker.Main(append(checks, analyzer, squeezed)...)
 }

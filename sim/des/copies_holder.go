@@ -46,7 +46,8 @@ func (p *copyPart) sendAsHolder(nodes []stmt.Key, q copyRequest, onDone func(cop
 			p.voter.Accept(a.voter.Accepted)
 			p.stopLeading() // production keeps its VM if the other takeover was given up
 		default:
-			if l.members[a.node] = a.member; a.isDone {
+			l.members[a.node] = a.member
+			if a.isDone {
 				onDone(a)
 			}
 		}

@@ -73,7 +73,8 @@ func TestEventsComeInOrder(t *testing.T) {
 			}
 			if some && rapid.Bool().Draw(t, "pop") {
 				got := q.pop()
-				if now = got.at; got.at != want[0].at || got.seq != want[0].seq {
+				now = got.at
+				if got.at != want[0].at || got.seq != want[0].seq {
 					t.Fatalf("got %v/%d, want %v/%d", got.at, got.seq, want[0].at, want[0].seq)
 				}
 				want = want[1:]

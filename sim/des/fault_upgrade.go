@@ -122,7 +122,8 @@ func (n *node) trackNewerFields(vs []stmt.Verified) {
 			continue
 		}
 		of, further, gone := n.inspectStatement(st)
-		if delete(v.regs, of); further && !gone {
+		delete(v.regs, of)
+		if further && !gone {
 			v.regs[of] = st.ID
 			n.sim.Seen["a node said what the earlier version does not know"]++
 		}

@@ -172,7 +172,8 @@ func (n *node) stopFetching() {
 func (s *Sim) advanceFetches() {
 	f := &s.fetches
 	d := (s.now - f.at).Seconds()
-	if f.at = s.now; d == 0 {
+	f.at = s.now
+	if d == 0 {
 		return
 	}
 	for _, p := range slices.Clone(f.active) {
@@ -246,7 +247,8 @@ func (s *Sim) shareBandwidth() {
 		}
 	}
 	f.ver++
-	if ver := f.ver; len(f.active) > 0 {
+	ver := f.ver
+	if len(f.active) > 0 {
 		s.Do(wait, func() {
 			if ver == f.ver {
 				s.advanceFetches()

@@ -41,7 +41,8 @@ func (n *node) reconcileOnce() {
 		n.mustReplan = true
 		return
 	}
-	if n.forgetRemovedVMs(); n.isLiar || n.regs.YieldedToTwin() {
+	n.forgetRemovedVMs()
+	if n.isLiar || n.regs.YieldedToTwin() {
 		return
 	}
 	in := n.planInput()
@@ -128,7 +129,8 @@ func (n *node) updateInterest(w plan.World, now planInputs) {
 	}
 	watched := n.lastInputs
 	watched.host, watched.seen, watched.leases, watched.ready = now.host, now.seen, now.leases, now.ready
-	if n.lastInputs = now; now.isEquivalent(watched) {
+	n.lastInputs = now
+	if now.isEquivalent(watched) {
 		return
 	}
 	if interest := plan.Interest(w, n.key); !slices.Equal(interest, n.interest) {

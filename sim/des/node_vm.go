@@ -57,7 +57,8 @@ func (n *node) syncVMs(want []plan.VM) {
 			v.run, v.downAt = false, now+cfg.Stop.draw(n.rng)
 			n.schedule(v.downAt-now, evVM, 0, 0, nil)
 		case w.Run && (v.Restart != w.Restart || !v.run || v.goneAt != 0):
-			if v.run = true; !w.Keep {
+			v.run = true
+			if !w.Keep {
 				v.VM = w
 			}
 			boot(v)

@@ -99,7 +99,8 @@ func TestLossAndStallsKillNobody(t *testing.T) {
 		cases[1].d = time.Hour
 	}
 	for _, c := range cases {
-		if c.nodes = cheap(c.nodes); testtier.Raced {
+		c.nodes = cheap(c.nodes)
+		if testtier.Raced {
 			c.d = min(c.d, time.Minute)
 		}
 		s := runTimes(t, longRuns(), Config{Seed: 12, Nodes: c.nodes, Net: NetConfig{Loss: 0.02}}, func(s *Sim) {

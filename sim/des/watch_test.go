@@ -30,7 +30,8 @@ func (l *ledger) Replica(_ time.Duration, i int, r Replica) {
 		on = append(on, i)
 		slices.Sort(on)
 	}
-	if l.runs[r.Slot] = on; len(on) == 0 {
+	l.runs[r.Slot] = on
+	if len(on) == 0 {
 		delete(l.runs, r.Slot)
 	}
 }

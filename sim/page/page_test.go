@@ -123,7 +123,8 @@ func stateAt(r *record.Recording, us record.Micros) map[string]string {
 			is[l.Node.N] = l.Node.Is
 		case l.Replica != nil:
 			key := fmt.Sprint(l.Replica.Instance, l.Replica.Slot, l.Replica.Node)
-			if delete(on, key); l.Replica.Runs {
+			delete(on, key)
+			if l.Replica.Runs {
 				on[key] = true
 			}
 		case l.Broken != nil:

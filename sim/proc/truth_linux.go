@@ -28,7 +28,8 @@ func (r *run) watchStatus(ctx context.Context) error {
 		if !isKnown {
 			began = time.Now()
 		}
-		if since[what] = began; began.IsZero() { // it has been reported
+		since[what] = began
+		if began.IsZero() { // it has been reported
 			continue
 		}
 		age := time.Since(began)

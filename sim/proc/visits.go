@@ -26,8 +26,11 @@ func tallyVisits(visits []visit, rows []byte, from, to time.Time) (t tally) {
 			t.longestWait = max(t.longestWait, v.ended.Sub(waitsSince))
 			if v.err != nil {
 				t.failed++
-			} else if t.confirmed++; rows[row] != '1' {
-				t.lost = append(t.lost, row)
+			} else {
+				t.confirmed++
+				if rows[row] != '1' {
+					t.lost = append(t.lost, row)
+				}
 			}
 		}
 		if v.err == nil {

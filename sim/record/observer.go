@@ -68,7 +68,8 @@ func (l *Looker) Replica(at Micros, r Replica, fetched uint64) {
 	if l.running == nil {
 		l.running = map[running]bool{}
 	}
-	if l.running[key] = r.Runs; !r.Runs {
+	l.running[key] = r.Runs
+	if !r.Runs {
 		delete(l.running, key)
 	}
 	l.noteReplica(at, key.Slot, r, fetched)

@@ -18,20 +18,23 @@ func TestOnlyChangesAreRecorded(t *testing.T) {
 			switch rapid.IntRange(0, 2).Draw(t, "of") {
 			case 0:
 				is := rapid.SampledFrom([][]string{{Up}, {Down}, {Up, Clogged}, {Gone}}).Draw(t, "is")
-				if l.Node(at, n, is...); !slices.Equal(nodes[n], is) {
+				l.Node(at, n, is...)
+				if !slices.Equal(nodes[n], is) {
 					nodes[n] = is
 					lines = append(lines, Line{At: at, Node: &Node{n, is}})
 				}
 			case 1:
 				is := rapid.SampledFrom([]Net{{}, {Loss: 0.5}, {Sides: [][]int{{1}}}, {Sides: [][]int{{2}}}, {Cuts: [][2]int{{0, 1}}}}).Draw(t, "net")
-				if l.Reach(at, is); net == nil || !reflect.DeepEqual(*net, is) {
+				l.Reach(at, is)
+				if net == nil || !reflect.DeepEqual(*net, is) {
 					net = &is
 					lines = append(lines, Line{At: at, Net: &is})
 				}
 			case 2:
 				r := Replica{Instance: "a", Slot: rapid.IntRange(0, 1).Draw(t, "slot"), Node: n, Runs: rapid.Bool().Draw(t, "runs")}
 				key := running{Slot{"a", r.Slot}, n}
-				if l.Replica(at, r, 0); runs[key] != r.Runs {
+				l.Replica(at, r, 0)
+				if runs[key] != r.Runs {
 					runs[key] = r.Runs
 					lines = append(lines, Line{At: at, Replica: &r})
 				}

@@ -59,7 +59,8 @@ func (r *Recorder) Add(l Line) {
 	}
 	if r.have[kind] >= Most[kind] {
 		left, ok := r.left[kind]
-		if left.Lines++; !ok {
+		left.Lines++
+		if !ok {
 			left.Since = l.At
 		}
 		r.left[kind] = left

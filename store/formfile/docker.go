@@ -135,7 +135,8 @@ func suggestEnvPair(in *instr, ws []word) string {
 	}
 	raws := make([]string, len(values))
 	for i, w := range values {
-		if raws[i] = w.raw; i > 0 && nextPair.MatchString(w.raw) {
+		raws[i] = w.raw
+		if i > 0 && nextPair.MatchString(w.raw) {
 			return "" // KEY words OTHER=value
 		}
 	}

@@ -285,7 +285,8 @@ func (p *parser) parseSleep(in *instr) {
 }
 
 func (p *parser) parseIsolated(in *instr) {
-	if p.file.Fence.Isolated = true; in.argText() != "" {
+	p.file.Fence.Isolated = true
+	if in.argText() != "" {
 		p.errorf(in.posAt(in.args), "ISOLATED takes no argument").hint("to end the isolation, delete the line, and ship with --isolated=false")
 	}
 }

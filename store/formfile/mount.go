@@ -84,7 +84,8 @@ func (p *parser) parseMount(pos Pos, text string) Mount {
 		default:
 			p.setMountKey(&m, key, value)
 		}
-		if seen[key] = true; p.errorCount > errs {
+		seen[key] = true
+		if p.errorCount > errs {
 			return m
 		}
 	}
@@ -105,7 +106,8 @@ func (p *parser) setMountKey(m *Mount, key, value string) {
 			refuse("inside the context")
 		}
 	case "env":
-		if m.Env = value; !envKey.MatchString(value) {
+		m.Env = value
+		if !envKey.MatchString(value) {
 			refuse("the name of a variable")
 		}
 	case "sharing": // the steps of a build run one at a time
@@ -118,7 +120,8 @@ func (p *parser) setMountKey(m *Mount, key, value string) {
 		m.GID, _ = p.intInRange(m.Pos, "--mount: gid", value, 0, math.MaxInt32)
 	case "mode":
 		mode, err := strconv.ParseUint(value, 8, 12)
-		if m.Mode = uint32(mode); err != nil {
+		m.Mode = uint32(mode)
+		if err != nil {
 			refuse("an octal mode")
 		}
 	case "ro", "rw", "required":

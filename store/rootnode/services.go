@@ -55,7 +55,8 @@ func (r *Root) IsNamedAfter(service string) bool {
 func (r *Root) ServiceAlone(s *Service) *Root {
 	alone := *r
 	alone.Version, alone.Layers, alone.Run = ImageVersion, nil, s.Run
-	if alone.Run.Confidential = r.Run.Confidential; r.Run.Confidential != "" {
+	alone.Run.Confidential = r.Run.Confidential
+	if r.Run.Confidential != "" {
 		alone.Version = ConfidentialVersion
 	}
 	alone.Run.Project, alone.Run.Aliases = r.Run.Project, r.Run.Aliases

@@ -35,7 +35,8 @@ func ParseReplication(text string) (r Replication, err error) {
 	if len(words) == 0 {
 		return r, fmt.Errorf("the mode is missing; use %s", modeList)
 	}
-	if r.Mode = words[0]; len(words) == 1 {
+	r.Mode = words[0]
+	if len(words) == 1 {
 		return r, r.check()
 	}
 	number, named := strings.CutPrefix(words[1], "copies=")

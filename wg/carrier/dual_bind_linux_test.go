@@ -15,7 +15,8 @@ func TestDatagramsReachTheirHostsWhenTheFamiliesAlternate(t *testing.T) {
 	ns := wgtest.NewNamespace(t, "host")
 	ns.Run("sh", "-ec", "for n in 1 2; do ip address add 2001:db8::$n dev lo nodad; done")
 	must := func(err error) {
-		if t.Helper(); err != nil {
+		t.Helper()
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

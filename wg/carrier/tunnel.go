@@ -69,7 +69,8 @@ func parseGreeting(b []byte) (greeting, error) {
 		if !a.IsValid() {
 			continue
 		}
-		if g.addrs = append(g.addrs, a); i < int(b[42]) {
+		g.addrs = append(g.addrs, a)
+		if i < int(b[42]) {
 			g.own++
 		}
 	}

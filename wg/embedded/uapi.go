@@ -93,7 +93,8 @@ func decodeField(p *wg.Status, key, value string) (err error) {
 			p.Handshake = time.Unix(n, 0)
 		}
 	case "last_handshake_time_nsec":
-		if n, err = strconv.ParseInt(value, 10, 64); !p.Handshake.IsZero() {
+		n, err = strconv.ParseInt(value, 10, 64)
+		if !p.Handshake.IsZero() {
 			p.Handshake = p.Handshake.Add(time.Duration(n))
 		}
 	case "rx_bytes":

@@ -77,7 +77,8 @@ func (t *Table) Set(publicKeys map[string][32]byte) {
 	}
 	t.order = slices.Sorted(maps.Keys(publicKeys))
 	for _, name := range t.order {
-		if key := publicKeys[name]; t.stations[name] == nil {
+		key := publicKeys[name]
+		if t.stations[name] == nil {
 			t.stations[name] = &station{key: macKey(key), public: key}
 		}
 	}

@@ -111,7 +111,8 @@ func TestNextRunGetsNewConnectionsAndOldRequestsFinish(t *testing.T) {
 	f.get("site", "/") // leaves an idle connection
 	old := f.allBackends()[0]
 	f.sets(changing(Replica{ID: "a", Run: 2}))
-	if f.get("site", "/"); a.dialled() != 3 {
+	f.get("site", "/")
+	if a.dialled() != 3 {
 		t.Errorf("%d connections, want a third for the next run", a.dialled())
 	}
 	close(finish)

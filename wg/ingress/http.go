@@ -42,7 +42,8 @@ func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
 		g.refuseRoute(w, err)
 		return
 	}
-	if creditRequest(r, to.site); g.redirectRequest(w, r, to) {
+	creditRequest(r, to.site)
+	if g.redirectRequest(w, r, to) {
 		return
 	}
 	release, ok := g.requestSlots.Take(cmp.Or(to.site.instance, to.key), to.site.owner)
@@ -334,7 +335,8 @@ func (b *stallLimitedBody) Read(p []byte) (int, error) {
 	}
 	n, err := b.ReadCloser.Read(p)
 	// The timeout does not run between reads.
-	if over := b.setDeadline(time.Time{}); err == nil {
+	over := b.setDeadline(time.Time{})
+	if err == nil {
 		err = over
 	}
 	return n, err
@@ -352,7 +354,8 @@ func (w *stallLimitedWriter) withDeadline(write func() error) error {
 		return err
 	}
 	err := write()
-	if over := w.rc.SetWriteDeadline(time.Time{}); err == nil {
+	over := w.rc.SetWriteDeadline(time.Time{})
+	if err == nil {
 		err = over
 	}
 	return err

@@ -26,7 +26,8 @@ func (g *clientLimiter) noteState(c net.Conn, state http.ConnState) {
 		if c.idle != nil {
 			g.idle.Remove(c.idle)
 		}
-		if c.idle = nil; state == http.StateIdle {
+		c.idle = nil
+		if state == http.StateIdle {
 			c.idle, c.idleSince = g.idle.PushBack(c), time.Now()
 		}
 	}
@@ -36,7 +37,8 @@ func (g *clientLimiter) noteState(c net.Conn, state http.ConnState) {
 func (g *clientLimiter) relieveMemory() {
 	g.mu.Lock()
 	open := g.taken
-	if g.mu.Unlock(); g.isCrowded != nil && g.isCrowded(open) {
+	g.mu.Unlock()
+	if g.isCrowded != nil && g.isCrowded(open) {
 		g.closeOldestIdle()
 	}
 }

@@ -229,7 +229,8 @@ func (g *Ingress) Set(d Desired) {
 			continue
 		}
 		delete(g.backends, b.backendKey)
-		if b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) }); listed || slices.Contains(d.Barred, b.replica) {
+		b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) })
+		if listed || slices.Contains(d.Barred, b.replica) {
 			go b.closeAll() // forgetBackend needs g.mu
 		}
 	}
@@ -244,7 +245,8 @@ func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bo
 	out.redirect, out.preferHTTPS, out.sleeps = s.Redirect, s.PreferHTTPS, s.Sleeps
 	for _, r := range s.Replicas {
 		k := backendKey{r.ID, network, s.Port}
-		if kept[k] = !r.Gone; r.Gone {
+		kept[k] = !r.Gone
+		if r.Gone {
 			continue
 		}
 		if old := g.backends[k]; old != nil && (r.NotReady || r.Run != old.run) {

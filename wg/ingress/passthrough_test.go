@@ -117,7 +117,8 @@ func (s *acmeServer) guestOrders() int {
 func TestTLSOfAGuestIsPassedThrough(t *testing.T) {
 	var requests atomic.Int64
 	app := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if requests.Add(1); r.Header.Get("Upgrade") == "" {
+		requests.Add(1)
+		if r.Header.Get("Upgrade") == "" {
 			fmt.Fprintln(w, r.Host, r.Header["X-Forwarded-For"], r.Header.Get("X-Forwarded-Proto"))
 		} else if c, both, err := http.NewResponseController(w).Hijack(); err == nil {
 			defer c.Close()

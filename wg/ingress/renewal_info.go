@@ -50,7 +50,8 @@ func (c *Certificates) refreshAdvice(now time.Time) {
 	for _, a := range c.listDueAdvice(now) {
 		ctx, cancel := context.WithTimeout(c.ctx, adviceTimeout)
 		info, err := c.acme.GetRenewalInfo(ctx, certmagic.Certificate{Certificate: tls.Certificate{Leaf: a.leaf}})
-		if cancel(); err != nil { // not every authority gives advice
+		cancel()
+		if err != nil { // not every authority gives advice
 			c.cfg.Logger.Debug("no renewal information", "domains", a.leaf.DNSNames, "err", err)
 			continue
 		}

@@ -25,7 +25,8 @@ func TestRecalledCertificateIsReplaced(t *testing.T) {
 	c.SetSites(map[string]string{"x.example": ""})
 	first := s.shown("x.example")
 	c.isRecalled(first)
-	if c.refreshAdvice(time.Now().Add(12 * time.Hour)); c.isRecalled(first) {
+	c.refreshAdvice(time.Now().Add(12 * time.Hour))
+	if c.isRecalled(first) {
 		t.Fatal("a good certificate counts as recalled")
 	}
 	if err := pebble.Recall(first); err != nil {

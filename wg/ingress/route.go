@@ -140,7 +140,8 @@ func (g *Ingress) redirectRequest(w http.ResponseWriter, r *http.Request, to rou
 		_, plain := hostPort(g.cfg.HTTP)
 		_, secure := hostPort(g.cfg.HTTPS)
 		isForwarded := visitor.Proxied || port == "" && plain != 80
-		if scheme, port = "https", strconv.Itoa(secure); isForwarded || secure == 443 {
+		scheme, port = "https", strconv.Itoa(secure)
+		if isForwarded || secure == 443 {
 			port = ""
 		}
 	}

@@ -128,7 +128,8 @@ func (p proxyRanges) findVisitor(r *http.Request) Visitor {
 		if !a.IsValid() {
 			break
 		}
-		if v.Addr, hops = a, hops+1; !p.contains(a) {
+		v.Addr, hops = a, hops+1
+		if !p.contains(a) {
 			break
 		}
 	}

@@ -96,7 +96,8 @@ func TestBehindAProxyTheLimitsApplyToEachVisitor(t *testing.T) {
 
 func TestRequestsForSitesAreReported(t *testing.T) {
 	app := serveReplica(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if _, _ = io.WriteString(w, "hello"); r.URL.Path == "/breaks" {
+		_, _ = io.WriteString(w, "hello")
+		if r.URL.Path == "/breaks" {
 			w.(http.Flusher).Flush()
 			panic(http.ErrAbortHandler)
 		}

@@ -288,7 +288,8 @@ func (a *NamespacedDevice) Configure(changes []wgtypes.PeerConfig) error {
 	out := make([]wgtypes.PeerConfig, len(changes))
 	a.mu.Lock()
 	for i, c := range changes {
-		if out[i] = c; c.Endpoint == nil {
+		out[i] = c
+		if c.Endpoint == nil {
 			continue
 		}
 		real := c.Endpoint.AddrPort()

@@ -234,7 +234,8 @@ func converse(a, b *State) error {
 	}()
 	_, err := side(a, ca).Initiate()
 	ca.Close()
-	if rerr := <-done; err == nil {
+	rerr := <-done
+	if err == nil {
 		err = rerr
 	}
 	return err

@@ -402,7 +402,8 @@ func (a *Author) signPage(doc DocID, dead bool) ([]byte, error) {
 		} // other writers have left more than fits in one statement
 	}
 	for d := range page { // any order: independent
-		if page[d] = deleted[d]; pageOf(d) != pageOf(doc) {
+		page[d] = deleted[d]
+		if pageOf(d) != pageOf(doc) {
 			delete(page, d)
 		}
 	}

@@ -53,7 +53,8 @@ func (s *State) dropBase(k baseKey) {
 	s.ids.drop(s.bases[k].id)
 	delete(s.bases, k)
 	names := slices.DeleteFunc(slices.Clone(s.baseNames[k.publisher]), func(name string) bool { return name == k.name })
-	if s.baseNames[k.publisher] = names; len(names) == 0 {
+	s.baseNames[k.publisher] = names
+	if len(names) == 0 {
 		delete(s.baseNames, k.publisher)
 	}
 	s.dirtyBases = true

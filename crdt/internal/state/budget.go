@@ -101,7 +101,8 @@ func (s *State) checkBudget(st *stmt.Statement, read *Decoded, now time.Time) (c
 			needed += c.cost
 		}
 	}
-	if s.spent[key] = before; needed > budget {
+	s.spent[key] = before
+	if needed > budget {
 		return 0, &BudgetError{Member: key, Needed: needed, Budget: budget}
 	}
 	return add.cost, nil

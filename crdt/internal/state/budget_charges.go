@@ -165,7 +165,8 @@ func (s *State) chargeFor(st *stmt.Statement, read *Decoded) (add charge, replac
 			add.class, add.name = chargeRival, string(st.ID[:])
 			return add.priced(), replaces, d.isRival(readContender(add.rec, read.spec))
 		}
-		if add.class = s.rootClass(st.Author, add.doc); !read.spec.isRoot() {
+		add.class = s.rootClass(st.Author, add.doc)
+		if !read.spec.isRoot() {
 			if d == nil || d.findChange(st.Deps[0]) == nil {
 				return add, nil, false
 			}

@@ -90,7 +90,8 @@ func TestWhoHasWhichBudget(t *testing.T) {
 		{"the root has lifted it", [][]byte{large, byRoot(150), byRoot(0)}, 0},
 	} {
 		s := w.state()
-		if applyAll(s, tt.raws); s.View().Budget(pub("sam")) != tt.want {
+		applyAll(s, tt.raws)
+		if s.View().Budget(pub("sam")) != tt.want {
 			t.Errorf("%s: the budget is %d, want %d", tt.name, s.View().Budget(pub("sam")), tt.want)
 		}
 	}

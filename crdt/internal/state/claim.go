@@ -72,7 +72,8 @@ func (c Claim) Why() codes.Why { return c.Explicit.Or(c.Reason) }
 
 // SetReason sets the reason and its code. A zero code means the one that the text implies.
 func (c *Claim) SetReason(why codes.Why, text string) {
-	if c.Reason, c.Explicit = text, why; why.Code == "" || text == "" || why == codes.FromText(text) {
+	c.Reason, c.Explicit = text, why
+	if why.Code == "" || text == "" || why == codes.FromText(text) {
 		c.Explicit = codes.Why{}
 	}
 }

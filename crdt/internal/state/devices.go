@@ -176,7 +176,8 @@ func (s *State) refreshDevices(owner stmt.Key) {
 	if s.devices == nil {
 		s.devices = map[stmt.Key][]Device{}
 	}
-	if s.devices[owner] = list; len(list) == 0 {
+	s.devices[owner] = list
+	if len(list) == 0 {
 		delete(s.devices, owner)
 	}
 }

@@ -436,7 +436,8 @@ func (s *State) dropDoc(d *document) {
 	s.dropRecords(d.owner, func(p *recordPart) bool { return p.doc == d.id && !p.deleted })
 	s.docs.delete(d.id)
 	of := s.writableDocsOf(d.owner)
-	if delete(of, d.id); len(of) == 0 {
+	delete(of, d.id)
+	if len(of) == 0 {
 		delete(s.docsOf, d.owner)
 	}
 	s.dirtyInst[d.id] = struct{}{}

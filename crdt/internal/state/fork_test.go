@@ -25,7 +25,8 @@ func TestForksAreIndependent(t *testing.T) {
 			switch do := rapid.IntRange(0, 19).Draw(t, "do"); {
 			case do < 16:
 				at := one.next % len(w.raws) // most arrive in the order of their creation
-				if one.next++; do < 3 {
+				one.next++
+				if do < 3 {
 					at = rapid.IntRange(0, len(w.raws)-1).Draw(t, "what")
 				}
 				one.do(func(s *State) { _, _ = s.Apply(w.raws[at], time.Time{}) })

@@ -59,7 +59,8 @@ func settle(t *testing.T, rt *rapid.T, states []*State) {
 		}
 		a, b := states[round%len(states)], states[(round+1)%len(states)]
 		before := a.changes + b.changes
-		if countBytes(t, a, b); a.changes+b.changes != before {
+		countBytes(t, a, b)
+		if a.changes+b.changes != before {
 			quiet = 0
 		} else {
 			quiet++

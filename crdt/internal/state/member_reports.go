@@ -62,7 +62,8 @@ func (s Local) Memberships() []Membership {
 			continue // it needs no admission
 		}
 		for ak, a := range as { // any order: as above
-			if m := of(key); !a.ended {
+			m := of(key)
+			if !a.ended {
 				m.Admissions = append(m.Admissions, Admission{Role: ak.role, Invite: ak.invite, Expires: a.expires})
 			}
 		}

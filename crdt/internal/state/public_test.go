@@ -33,7 +33,8 @@ func TestOnlyTheRootMakesANetworkPublic(t *testing.T) {
 		{"the public ticket was revoked", [][]byte{mark, stranger, revoked}, true},
 	} {
 		s := w.state()
-		if applyAll(s, tt.raws); s.View().Public() != tt.want {
+		applyAll(s, tt.raws)
+		if s.View().Public() != tt.want {
 			t.Errorf("%s: Public is %v", tt.name, !tt.want)
 		}
 	}

@@ -223,7 +223,8 @@ func joinRecord(owner stmt.Key, parts []*recordPart) (r Record, ok bool) {
 		return r, false
 	}
 	spec, err := DecodeSpec(c.Spec)
-	if spec.ID, spec.Owner, spec.Turns = first.doc.String(), owner, c.Turns; !first.deleted {
+	spec.ID, spec.Owner, spec.Turns = first.doc.String(), owner, c.Turns
+	if !first.deleted {
 		spec.Generation = first.epoch
 	}
 	r = Record{

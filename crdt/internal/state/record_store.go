@@ -152,7 +152,8 @@ func selectRecords(parts []*recordPart, room uint64) []*recordPart {
 		default:
 			age++
 		}
-		if newer = p; age < MaxRecords {
+		newer = p
+		if age < MaxRecords {
 			byAge[age] = append(byAge[age], n)
 		}
 	}

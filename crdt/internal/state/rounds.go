@@ -105,7 +105,8 @@ func (o *ownerState) segments() (all [numSegments]segmentState) {
 		return all
 	}
 	for _, st := range o.stmts { // any order: maxima
-		if g := &all[st.segment]; st.body.Cutoff != nil {
+		g := &all[st.segment]
+		if st.body.Cutoff != nil {
 			g.first, g.count = max(g.first, st.round), max(g.count, st.body.Cutoff.Count)
 		} else {
 			g.latest = max(g.latest, st.round)
@@ -152,7 +153,8 @@ func (o *ownerState) listedLive(st *ownerStmt, first uint64) (live []DocID) {
 // witnessDeletion lets a node's Views report the deletion of d for a while, even if a cutoff follows at once. The
 // node needs that time to end the VM and to mark its volumes.
 func (s *State) witnessDeletion(d *document) {
-	if o := s.owners[d.owner]; s.isLocal && d.counter>>roundShift > 0 && s.members.budget[d.owner] == 0 {
+	o := s.owners[d.owner]
+	if s.isLocal && d.counter>>roundShift > 0 && s.members.budget[d.owner] == 0 {
 		o.witnessed = slices.Concat(o.witnessed[max(0, len(o.witnessed)+1-maxWitnessed):], []DocID{d.id})
 	}
 }

@@ -359,7 +359,8 @@ func TestStateStaysBoundedOverManyRounds(t *testing.T) {
 		c.compact(0)
 		sizes = append(sizes, c.nodes[0].StoredBytes(0))
 	}
-	if c.requireLive(c.nodes[0].State); len(c.deleted) != 200 || slices.Max(sizes)*10 > sizes[4]*12 {
+	c.requireLive(c.nodes[0].State)
+	if len(c.deleted) != 200 || slices.Max(sizes)*10 > sizes[4]*12 {
 		t.Errorf("%d deletions, sizes %v", len(c.deleted), sizes)
 	}
 }

@@ -101,7 +101,8 @@ func withScopedDelegates(s *Spec, devices ...Device) []stmt.Key {
 		if d.May == "" {
 			continue
 		}
-		if out = slices.DeleteFunc(out, func(k stmt.Key) bool { return k == d.Key }); d.MayDeploy(s.Name) {
+		out = slices.DeleteFunc(out, func(k stmt.Key) bool { return k == d.Key })
+		if d.MayDeploy(s.Name) {
 			out = append(out, d.Key)
 		}
 	}

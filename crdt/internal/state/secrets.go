@@ -189,7 +189,8 @@ func lastSecret(held map[string]*secretReg) string {
 func (s *State) dropSecret(id DocID, name string) {
 	s.ids.drop(s.secrets[id][name].id)
 	held := s.writableSecrets(id)
-	if delete(held, name); len(held) == 0 {
+	delete(held, name)
+	if len(held) == 0 {
 		delete(s.secrets, id)
 	}
 	s.dirtyInst[id] = struct{}{}

@@ -74,7 +74,8 @@ func (s *shards[K, V]) writablePart(hash uint64) *[]shardEntry[K, V] {
 
 func (s *shards[K, V]) set(k K, v V) {
 	hash, _, at := s.locate(k)
-	if part := s.writablePart(hash); at >= 0 {
+	part := s.writablePart(hash)
+	if at >= 0 {
 		(*part)[at].value = v
 	} else {
 		*part = append(*part, shardEntry[K, V]{hash, k, v})

@@ -107,7 +107,8 @@ func (s *Spec) SetFallback(previous *Spec, secrets []FormerSecret, within time.D
 	}
 	f.keepJobs(previous.Jobs, s.Jobs)
 	var d differ
-	if d.diffFallback(&Fallback{}, &f); d.err != nil {
+	d.diffFallback(&Fallback{}, &f)
+	if d.err != nil {
 		s.Fallback = Fallback{}
 		return d.err
 	}

@@ -61,7 +61,8 @@ func TestFallbackOverTheLimitsIsRefused(t *testing.T) {
 	for _, f := range []Fallback{{VCPU: MaxVCPU + 1}, {Disk: "../x"}, {Secrets: []FormerSecret{{Name: "A", Sum: []byte{1}}}}} {
 		f.From, f.For, f.Seconds, f.Pack = 1, s.ReleaseID(), 1, fallbackPack
 		raw, err := stmt.Marshal(f)
-		if s.setValue(keyFallback, raw); err != nil || s.HasFallback() {
+		s.setValue(keyFallback, raw)
+		if err != nil || s.HasFallback() {
 			t.Errorf("%+v was read: %v", f, err)
 		}
 	}

@@ -24,7 +24,8 @@ func (s *Spec) SetFence(f fence.Fence) {
 	}
 	labels := map[string]string{}
 	maps.Copy(labels, s.Labels)
-	if labels[fence.Label] = fence.Kept; f.IsZero() {
+	labels[fence.Label] = fence.Kept
+	if f.IsZero() {
 		delete(labels, fence.Label)
 	}
 	s.Labels = labels
@@ -60,7 +61,8 @@ func (d *differ) diffFence(old, now *Spec) {
 	case now.IsConfidential():
 		d.addStruct(keyFence, f, false, "a confidential instance with a fence")
 	default:
-		if d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f); old.Fence.IsZero() || old.Fence == fence.Closed { // see readFenceMarks
+		d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f)
+		if old.Fence.IsZero() || old.Fence == fence.Closed { // see readFenceMarks
 			d.addOp(keyCritical, criticalFence)
 		}
 	}

@@ -36,7 +36,8 @@ func TestFencesFailClosedBetweenVersions(t *testing.T) {
 		t.Fatal(err)
 	}
 	var spec Spec
-	if spec.setValues([]Op{{Key: keyFence, Value: newer}}); !slices.Equal(spec.Critical, []string{keyFence}) {
+	spec.setValues([]Op{{Key: keyFence, Value: newer}})
+	if !slices.Equal(spec.Critical, []string{keyFence}) {
 		t.Errorf("with a newer fence: %+v", spec)
 	}
 	for label, value := range map[string]string{fence.Label: fence.Kept, fence.OlderLabel: fence.OlderValue} {

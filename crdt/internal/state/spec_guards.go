@@ -165,7 +165,8 @@ func copyGrantRule(to, from *Spec) {
 }
 
 func copyLabel(to, from *Spec, name string) {
-	if delete(to.Labels, name); from.Labels[name] != "" {
+	delete(to.Labels, name)
+	if from.Labels[name] != "" {
 		if to.Labels == nil {
 			to.Labels = map[string]string{}
 		}

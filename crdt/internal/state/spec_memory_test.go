@@ -15,7 +15,8 @@ func TestBorrowedMemory(t *testing.T) {
 	} {
 		var s Spec
 		s.SetMemory(1<<30, 600<<20)
-		if c.change(&s); s.BorrowedMemory() != c.want {
+		c.change(&s)
+		if s.BorrowedMemory() != c.want {
 			t.Errorf("%s: %d MiB, want %d", name, s.BorrowedMemory()>>20, c.want>>20)
 		}
 	}

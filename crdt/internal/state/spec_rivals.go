@@ -59,7 +59,8 @@ func readContender(r rec, b *specBody) *contender {
 		return c
 	}
 	var s Spec
-	if s.setValues((&Change{Ops: b.Ops}).rootValues()); s.Unknown[keyFence] == nil {
+	s.setValues((&Change{Ops: b.Ops}).rootValues())
+	if s.Unknown[keyFence] == nil {
 		c.fence = s.Fence
 		for g, t := range readTurns(b.Ops) {
 			c.counts[g] = t.Count
@@ -151,7 +152,8 @@ func (d *document) chooseRivals(losers []*contender) (rivals []*contender) {
 		}
 	}
 	for _, m := range latestMarks(collectMarks(all)) {
-		if first, _ := lists.Find(all, func(r *contender) bool { return slices.Contains(r.marks, m) }); len(rivals) < maxMarkRivals {
+		first, _ := lists.Find(all, func(r *contender) bool { return slices.Contains(r.marks, m) })
+		if len(rivals) < maxMarkRivals {
 			keep(first)
 		}
 	}
@@ -214,7 +216,8 @@ func (d *document) rivalRecords() []rec {
 // applyRivals returns the values of a document with the guards and withdrawals of its rivals.
 func (d *document) applyRivals(vals []Op) ([]Op, error) {
 	var signed Spec
-	if signed.setValues(vals); signed.Unknown[keyFence] != nil {
+	signed.setValues(vals)
+	if signed.Unknown[keyFence] != nil {
 		return vals, nil
 	}
 	merged := signed.clone()
@@ -228,7 +231,8 @@ func (d *document) applyRivals(vals []Op) ([]Op, error) {
 		}
 	}
 	merged.SetFence(merged.Fence)
-	if d.applyWithdrawals(&merged); signed.HasFallback() && !signed.IsConfidential() { // only a signed fallback gets the key
+	d.applyWithdrawals(&merged)
+	if signed.HasFallback() && !signed.IsConfidential() { // only a signed fallback gets the key
 		merged.Fallback.For = merged.ReleaseID()
 	}
 	ops, err := merged.opsFrom(&signed)
@@ -248,7 +252,8 @@ func (d *document) countTurns(vals []Op, old, now *Spec) ([]Op, error) {
 			isNeeded = true
 		}
 		if g.isTurned(old, now) {
-			if t.Count++; g.text != nil {
+			t.Count++
+			if g.text != nil {
 				t.Former = append(t.Former[max(0, len(t.Former)+1-maxFormerSums):], g.sumOf(old))
 			}
 		}

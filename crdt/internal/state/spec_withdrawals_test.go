@@ -81,7 +81,8 @@ func TestASplitReopensNothing(t *testing.T) {
 				next(&want)
 				w.keep(w.author("olga", nodes[0].OwnerStatements(pub("olga"))).Set(id, next))
 				applyAll(nodes[0], shuffled(t, w.raws))
-				if expect(nodes[0]); len(nodes[0].docs.get(mustDocID(t, id)).rivals) > 0 {
+				expect(nodes[0])
+				if len(nodes[0].docs.get(mustDocID(t, id)).rivals) > 0 {
 					t.Fatal("a rival is left")
 				}
 			}
@@ -148,7 +149,8 @@ func TestOneSideMayWithdrawAsManyOpeningsAsThereAreMarks(t *testing.T) {
 		w.admit("olga", stmt.RoleOwner)
 		var closings []func(*Spec)
 		for n := range maxMarks {
-			if spec.Expose = append(spec.Expose, fmt.Sprint(n+1, "/udp public")); n%8 == 0 {
+			spec.Expose = append(spec.Expose, fmt.Sprint(n+1, "/udp public"))
+			if n%8 == 0 {
 				closings = append(closings, func(s *Spec) { s.Expose = s.Expose[8:] })
 			}
 		}

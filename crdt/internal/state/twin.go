@@ -85,7 +85,8 @@ func (o *RunStatus) resumeFrom(held *nodeReg) {
 	if o.Run == 0 || o.resumed {
 		return
 	}
-	if o.resumed = true; held != nil {
+	o.resumed = true
+	if held != nil {
 		o.takeOverFrom(held.node)
 	}
 }
@@ -120,7 +121,8 @@ func (o *RunStatus) observeForeign(n *Node) {
 		return
 	}
 	answers := runOf(n).Run != o.Run && runOf(n).Over == o.Run && o.firstEpoch != 0 && runOf(n).OverE >= o.firstEpoch
-	if o.takeOverFrom(n); answers {
+	o.takeOverFrom(n)
+	if answers {
 		o.recordTwin(n)
 		o.YieldedToTwin = runOf(n).winsOver(o.runInfo)
 		o.OwesAnswer = o.YieldedToTwin && runOf(n).Twin == ""
@@ -129,7 +131,8 @@ func (o *RunStatus) observeForeign(n *Node) {
 
 func (o *RunStatus) recordTwin(n *Node) {
 	o.TwinSigns++
-	if o.Twin = "?"; len(n.Addrs) > 0 && len(n.Addrs[0]) <= maxClaimText {
+	o.Twin = "?"
+	if len(n.Addrs) > 0 && len(n.Addrs[0]) <= maxClaimText {
 		o.Twin = n.Addrs[0]
 	}
 }

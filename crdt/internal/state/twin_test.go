@@ -31,7 +31,8 @@ func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 		t.Helper()
 		for range 20 {
 			now += time.Second
-			if r.sync(now); r.decides {
+			r.sync(now)
+			if r.decides {
 				return
 			}
 		}
@@ -169,7 +170,8 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 		first := make([]int, len(runs))
 		for i := from; i < from+seconds; i++ {
 			for k, r := range runs {
-				if r.sync(time.Duration(i) * second); r.decides && first[k] == 0 {
+				r.sync(time.Duration(i) * second)
+				if r.decides && first[k] == 0 {
 					first[k] = i - from + 1
 				}
 			}
@@ -214,7 +216,8 @@ func TestOnlyOneTwinContinues(t *testing.T) {
 				t.Errorf("the node record reports a twin at %q, want \"here\"", n.Twin)
 			}
 			was := epochOf(peer)
-			if together(40, 20, original, clone); epochOf(peer) != was {
+			together(40, 20, original, clone)
+			if epochOf(peer) != was {
 				t.Errorf("the epoch keeps rising: %d, was %d", epochOf(peer), was)
 			}
 			// The operator ends the original and starts the other again.

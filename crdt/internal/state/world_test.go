@@ -256,7 +256,8 @@ func history(t *rapid.T, withdraw bool) *world {
 			n := rapid.IntRange(0, 5).Draw(t, "n")
 			limits := rapid.SampledFrom([]fence.Fence{{}, fence.Closed, {Egress: "a.test"}, {Isolated: true, Expires: 1 << 36}}).Draw(t, "fence")
 			raws, err := a.Set(id, func(s *Spec) {
-				if s.Replicas = n; n < 3 && dev < 2 {
+				s.Replicas = n
+				if n < 3 && dev < 2 {
 					s.SetFence(limits)
 				}
 				if n > 2 {

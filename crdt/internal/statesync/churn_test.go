@@ -87,7 +87,8 @@ func TestStateStaysBoundedOverAHundredThousandSandboxes(t *testing.T) {
 		}
 	}
 	for i, what := range []string{"owner statements", "all statements", "log", "heap"} {
-		if t.Logf("%s: %d bytes up to 10,000 sandboxes, and %d up to 100,000", what, early[i], peak[i]); peak[i]*10 > early[i]*12 {
+		t.Logf("%s: %d bytes up to 10,000 sandboxes, and %d up to 100,000", what, early[i], peak[i])
+		if peak[i]*10 > early[i]*12 {
 			t.Errorf("%s: more than 1.2 times as large", what)
 		}
 	}

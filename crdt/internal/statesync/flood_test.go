@@ -196,7 +196,8 @@ func measureFlood(t *testing.T, n int, send func(member int, f *flooder)) (heap,
 		if _, err := r.mergeFromPeer("hostile", f.raws, time.Time{}); err != nil {
 			t.Fatal(err)
 		}
-		if sent += len(f.raws); r.Usage(f.self()) < state.DefaultBudget/2 {
+		sent += len(f.raws)
+		if r.Usage(f.self()) < state.DefaultBudget/2 {
 			t.Fatalf("member %d uses only %d bytes", i, r.Usage(f.self()))
 		}
 	}

@@ -109,7 +109,8 @@ func (r *Replica) AdmitOwner(ctx context.Context, key stmt.Key, role stmt.Role, 
 // AdmitFenced is AdmitOwner that also replaces the owner's fence, unless f is nil.
 func (r *Replica) AdmitFenced(ctx context.Context, key stmt.Key, role stmt.Role, q stmt.Quota, f *fence.Fence) error {
 	held := r.rootAdmissions(key)
-	if a := held[stmt.RoleOwner]; f != nil {
+	a := held[stmt.RoleOwner]
+	if f != nil {
 		a.Fence = *f
 		held[stmt.RoleOwner] = a // signAll passes it on
 	}

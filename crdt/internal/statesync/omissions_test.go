@@ -164,7 +164,8 @@ func FuzzOmitted(f *testing.F) {
 	r.mu.Lock()
 	r.saveOmissions()
 	r.mu.Unlock()
-	if f.Add([]byte{}); disk.dir[omittedName] != nil {
+	f.Add([]byte{})
+	if disk.dir[omittedName] != nil {
 		f.Add(disk.dir[omittedName].data)
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {

@@ -157,7 +157,8 @@ func TestFloodsAreCut(t *testing.T) {
 	if st.Applied > pairBurst+3 || st.RefusedBy[RefusedRate] == 0 {
 		t.Errorf("%d applied, refused %v", st.Applied, st.RefusedBy)
 	}
-	if send("n2", [][]byte{w.node("n2", 1, seq+1, state.Node{Version: "own"})}); w.versionOf(r, "n2") != "own" {
+	send("n2", [][]byte{w.node("n2", 1, seq+1, state.Node{Version: "own"})})
+	if w.versionOf(r, "n2") != "own" {
 		t.Error("the author's own statement was not applied after a neighbour's flood")
 	}
 	const burst = 10 * maxGossipStmts

@@ -349,7 +349,8 @@ func TestWatch(t *testing.T) {
 		if v.Version() < last {
 			t.Fatal("Watch sent an older view after a newer one")
 		}
-		if last = v.Version(); len(v.Members()) == 20 {
+		last = v.Version()
+		if len(v.Members()) == 20 {
 			break
 		}
 	}

@@ -39,7 +39,8 @@ func (r *Replica) Run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, r.Close()) }()
 	g, gctx := errgroup.WithContext(ctx)
 	if r.cfg.Gossip != nil {
-		if err := r.cfg.Gossip.Subscribe(gctx, stateTopic, r.receiveGossip); ctx.Err() != nil {
+		err := r.cfg.Gossip.Subscribe(gctx, stateTopic, r.receiveGossip)
+		if ctx.Err() != nil {
 			return nil
 		} else if err != nil {
 			return fmt.Errorf("subscribe to %s: %w", stateTopic, err)

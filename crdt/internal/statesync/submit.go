@@ -139,14 +139,16 @@ func (r *Replica) mergeFromPeer(from peer.ID, raws [][]byte, now time.Time) (new
 	for _, raw := range raws {
 		// Copy, or the state would keep the whole message alive.
 		st, perr := stmt.Peek(slices.Clone(raw), r.cfg.Network)
-		if note(perr); perr == nil {
+		note(perr)
+		if perr == nil {
 			sts = append(sts, st)
 		}
 	}
 	r.mu.Lock()
 	sts = slices.DeleteFunc(sts, func(st *stmt.Statement) bool {
 		news, serr := r.state.IsNew(st)
-		if note(serr); !news {
+		note(serr)
+		if !news {
 			r.observeOwn(st, serr)
 		}
 		return !news

@@ -54,14 +54,16 @@ func (p *planner) countReservations() {
 	p.reserved = make(map[string]crdt.Resources, len(p.VMs))
 	needs := make(map[string]crdt.Resources, len(p.VMs))
 	for id, vm := range p.VMs { // any order: entries are independent
-		if p.reserved[id] = vm.Size; vm.Next != nil {
+		p.reserved[id] = vm.Size
+		if vm.Next != nil {
 			p.reserved[nextID(id)] = vm.Next.Size
 		}
 	}
 	for i := range p.ownInstances() {
 		s := &p.World.Instances[i]
 		for _, slot := range p.memberOf[s.ID] {
-			if id := VMID(s.ID, slot); p.Copies[Slot{s.ID, slot}].HasCopy && slot < s.Replicas {
+			id := VMID(s.ID, slot)
+			if p.Copies[Slot{s.ID, slot}].HasCopy && slot < s.Replicas {
 				if _, hasVM := p.VMs[id]; !hasVM {
 					p.reserved[id] = crdt.Resources{Disk: place.Need(*s).Disk}
 				}

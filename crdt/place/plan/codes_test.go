@@ -51,10 +51,12 @@ func TestClaimHasTheCodeOfItsVMUntilTheNextReason(t *testing.T) {
 	var p planner
 	var c crdt.Claim
 	crash := codes.Why{Code: codes.Killed, ExitCode: 139}
-	if p.observeVM(&c, VMStatus{Phase: VMUnhealthy, Reason: "reworded", Why: crash}); c.Why() != crash {
+	p.observeVM(&c, VMStatus{Phase: VMUnhealthy, Reason: "reworded", Why: crash})
+	if c.Why() != crash {
 		t.Errorf("the claim has the code %v", c.Why())
 	}
-	if p.observeVM(&c, VMStatus{Phase: VMRunning, Ready: true}); c.Why() != (codes.Why{}) {
+	p.observeVM(&c, VMStatus{Phase: VMRunning, Ready: true})
+	if c.Why() != (codes.Why{}) {
 		t.Errorf("the claim of a ready VM has the code %v", c.Why())
 	}
 }

@@ -148,7 +148,8 @@ func (p *planner) roleIn(s *crdt.Spec, slot int) *slotRole {
 	r.want = newCopyWant(s, slot)
 	r.want.Known = lists.Map(parts, func(c crdt.Claim) stmt.Key { return c.Node })
 	slices.SortFunc(r.want.Known, stmt.Key.Compare)
-	if own.Copy = r.part; r.part != nil {
+	own.Copy = r.part
+	if r.part != nil {
 		parts = append(parts, own)
 	}
 	r.data = summarizeParts(parts, r.claims, slot)

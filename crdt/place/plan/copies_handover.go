@@ -92,7 +92,8 @@ func (p *planner) planHandover(r *slotRole, c *crdt.Claim) handover {
 	if !target.IsZero() {
 		key := CopyTimer{r.Slot, timerGaveUp, target}
 		p.copyTimer(key)
-		if p.out.Timers.Copies[key] = p.Now; r.before.Handover == crdt.HandoverLive {
+		p.out.Timers.Copies[key] = p.Now
+		if r.before.Handover == crdt.HandoverLive {
 			p.out.Timers.Copies[key] += liveRetry - handoverPause
 		}
 		p.wakeAt(p.Now + time.Second) // to try another node

@@ -203,17 +203,20 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 	clear(h.vms)
 	for _, want := range out.VMs {
 		vm := VMStatus{Incarnation: want.Incarnation, Restart: want.Restart, Phase: VMStopped, HasData: in.VMs[want.ID].HasData, Restored: in.VMs[want.ID].Restored}
-		if st, isMember := h.copies[want.Slot]; want.NeedsRestore && vm.Restored == "" {
+		st, isMember := h.copies[want.Slot]
+		if want.NeedsRestore && vm.Restored == "" {
 			vm.Phase, vm.Why.Code, vm.Reason = VMLaunching, codes.AwaitsData, "waits for its data"
 		} else if want.Run && (st.Holds || !isMember && !want.Copied) {
 			vm.Phase, vm.Ready, vm.HasData, vm.StartedAt = VMRunning, true, true, 1
-			if vm.ReadyAt = 1; want.Incarnation == c.notReady {
+			vm.ReadyAt = 1
+			if want.Incarnation == c.notReady {
 				vm.Phase, vm.Ready, vm.ReadyAt, vm.Booted = VMLaunching, false, 0, true
 			}
 		} else if want.Run {
 			vm.Phase = VMLaunching
 		}
-		if vm.Written = h.written; h.crashes {
+		vm.Written = h.written
+		if h.crashes {
 			vm.Phase, vm.Ready = VMFailed, false
 		}
 		if c.quota.Disk > 0 {
@@ -232,14 +235,16 @@ func (c *copySwarm) step(self stmt.Key, h *copyHost) (changed bool) {
 
 // sizeDisks lets the disks of a VM grow as the spec asks. They never shrink.
 func (c *copySwarm) sizeDisks(vm *VMStatus, before VMStatus, want VM, pack PackStatus) {
-	if vm.Size, vm.DiskBytes, vm.VolumeBytes = before.Size, before.DiskBytes, before.VolumeBytes; want.Keep {
+	vm.Size, vm.DiskBytes, vm.VolumeBytes = before.Size, before.DiskBytes, before.VolumeBytes
+	if want.Keep {
 		return
 	}
 	if vm.Incarnation != before.Incarnation {
 		vm.DiskBytes = 0
 	}
 	vm.DiskBytes, vm.VolumeBytes = max(vm.DiskBytes, c.spec.DiskBytes-pack.VolumeBytes), max(vm.VolumeBytes, pack.VolumeBytes)
-	if vm.Size = (crdt.Resources{CPUs: c.spec.VCPU, Memory: c.spec.MemoryBytes, Disk: vm.DiskBytes}); pack.VolumeBytes > 0 {
+	vm.Size = (crdt.Resources{CPUs: c.spec.VCPU, Memory: c.spec.MemoryBytes, Disk: vm.DiskBytes})
+	if pack.VolumeBytes > 0 {
 		vm.Size.Disk += vm.VolumeBytes
 	}
 }
@@ -291,7 +296,8 @@ func describeWant(w CopyWant) (words []string) {
 // expect lets time pass, and checks the result.
 func (c *copySwarm) expect(after time.Duration, want string) {
 	c.t.Helper()
-	if c.pass(after); c.String() != want {
+	c.pass(after)
+	if c.String() != want {
 		c.t.Fatalf("after %v:\n got %s\nwant %s", after, c, want)
 	}
 }

@@ -73,7 +73,8 @@ func (p *planner) planHolderVM(r *slotRole, c crdt.Claim, h handover, kept bool)
 	vm, exists := p.VMs[id]
 	first, firstVM, refusal := len(p.out.Claims), len(p.out.VMs), place.OutOfBounds(*s)
 	if over := p.excessOf(s, c.Slot); over.change {
-		if refusal = over.why; smallerFallback(s) != nil {
+		refusal = over.why
+		if smallerFallback(s) != nil {
 			p.markUndone(s, &c, refusal)
 		}
 	}
@@ -170,7 +171,8 @@ func (p *planner) reportPeers(r *slotRole, target stmt.Key) []crdt.CopyPeer {
 	add(crdt.ListedVoter, r.status.Voters...)
 	add(crdt.WantedVoter, r.want.Voters...)
 	isFresh := true
-	if key := (CopyTimer{Slot: r.Slot, Kind: timerReported}); slices.ContainsFunc(r.status.Peers, func(o crdt.CopyPeer) bool { return o.State != crdt.CopyInStep }) {
+	key := (CopyTimer{Slot: r.Slot, Kind: timerReported})
+	if slices.ContainsFunc(r.status.Peers, func(o crdt.CopyPeer) bool { return o.State != crdt.CopyInStep }) {
 		if isFresh = p.hasLasted(key, reportEvery); isFresh {
 			p.out.Timers.Copies[key] = p.Now
 			p.wakeAt(p.Now + reportEvery)

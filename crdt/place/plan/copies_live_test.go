@@ -49,7 +49,8 @@ func TestTargetKeepsAnArrivedVMWhenTheSourceDies(t *testing.T) {
 	c.pass(0)
 	c.edit(2, func(s *CopyStatus) { s.Holds = true })
 	c.kill(1)
-	if c.pass(0); len(c.hosts[2].out.VMs) != 1 {
+	c.pass(0)
+	if len(c.hosts[2].out.VMs) != 1 {
 		t.Fatal("the target has stopped the VM before the voters could accept its record")
 	}
 }
@@ -109,7 +110,8 @@ func TestDrainRepeatsALiveMoveAndThenStopsTheVM(t *testing.T) {
 		c.expect(liveRetry-time.Second, "n1: running hold standbys=2")
 		c.now += time.Second
 	}
-	if c.pass(0); c.hosts[1].out.Claims[0].Copy.Handover != crdt.HandoverReleased {
+	c.pass(0)
+	if c.hosts[1].out.Claims[0].Copy.Handover != crdt.HandoverReleased {
 		t.Errorf("the drain is at %s", c)
 	}
 }

@@ -178,7 +178,8 @@ func (p *planner) chooseVoters(r *slotRole, standbys []stmt.Key) []stmt.Key {
 	}
 	if len(voters) < n {
 		for i := range p.World.rankedNodes(r.spec, p.World.isAvailable) {
-			if add(&p.World.Nodes[i]); len(voters) == n {
+			add(&p.World.Nodes[i])
+			if len(voters) == n {
 				break
 			}
 		}

@@ -48,7 +48,8 @@ func TestSwitchedOffServerIsHandedOverAsItIs(t *testing.T) {
 	vm := h.vms[id]
 	vm.Why.Code = codes.SwitchedOff
 	h.vms[id] = vm
-	if c.step(c.key(1), h); h.out.Copies[0].HandTo != c.key(2) || !h.out.VMs[0].Run {
+	c.step(c.key(1), h)
+	if h.out.Copies[0].HandTo != c.key(2) || !h.out.VMs[0].Run {
 		t.Errorf("n1 wants %+v and %+v", h.out.Copies, h.out.VMs)
 	}
 }
@@ -73,17 +74,20 @@ func TestHandoverWaitsForTheCheckpoints(t *testing.T) {
 				c.hosts[1].copies[db0] = s
 			}
 			lack("", c.key(2))
-			if c.node(1).Draining = tt.drains; !tt.drains {
+			c.node(1).Draining = tt.drains
+			if !tt.drains {
 				c.orderMove("m1", c.key(2))
 			}
 			c.expect(0, steady)
 			c.expect(time.Hour, steady)
-			if lack(""); tt.problem != "" {
+			lack("")
+			if tt.problem != "" {
 				lack(tt.problem, c.key(2))
 				c.expect(0, steady)
 				c.now += checkpointsLimit
 			}
-			if c.expect(0, tt.want); tt.want == steady {
+			c.expect(0, tt.want)
+			if tt.want == steady {
 				c.expectMove("failed: n2 lacks a checkpoint; free space there, or delete a damaged one with form checkpoint rm: damaged")
 			}
 		})
@@ -126,11 +130,13 @@ func TestFailedMoveLeavesTheReplicaRunning(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := newCopySwarm(t, 3)
-			if c.start(2, 3); tt.before != nil {
+			c.start(2, 3)
+			if tt.before != nil {
 				tt.before(c)
 			}
 			c.orderMove("m1", c.key(2))
-			if c.pass(0); tt.then != nil {
+			c.pass(0)
+			if tt.then != nil {
 				c.expectMove("pending")
 				tt.then(c)
 			}
@@ -157,7 +163,8 @@ func TestHostThatShutsDownHandsRunningReplicasOver(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCopySwarm(t, 3)
-			if c.start(2, 3); tt.stopped {
+			c.start(2, 3)
+			if tt.stopped {
 				c.change(func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
 			}
 			for _, id := range tt.leaving {

@@ -30,7 +30,8 @@ func (c *copySwarm) orderedEra(id int) uint16 { return c.hosts[id].out.Copies[0]
 
 func (c *copySwarm) expectOrder(id int, after time.Duration, era uint16) {
 	c.t.Helper()
-	if c.pass(after); c.orderedEra(id) != era {
+	c.pass(after)
+	if c.orderedEra(id) != era {
 		c.t.Fatalf("after %v, n%d orders era %d, want %d: %s", after, id, c.orderedEra(id), era, c)
 	}
 }

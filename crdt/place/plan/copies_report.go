@@ -206,7 +206,8 @@ func (w World) reportLoss(r *ReplicaCopies, s *crdt.Spec, d copiedSlot) {
 	votes, listed, complete := 0, 0, true
 	for _, p := range d.peers() {
 		if p.Is(crdt.ListedVoter) && p.Node != d.holder {
-			if r.Voters++; !w.isOut(p.Node) {
+			r.Voters++
+			if !w.isOut(p.Node) {
 				votes++
 			}
 		}

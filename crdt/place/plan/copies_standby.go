@@ -29,7 +29,8 @@ func (p *planner) planStandby(r *slotRole, kept bool) bool {
 		p.fetchPack(s.Pack, true)
 		r.part.Restarts = holder.Copy.Restarts
 		if mayRun && p.Packs[s.Pack].State == Complete && p.Secrets[s.ID] == "" {
-			if r.part.Prepared = s.Generation; holder.Copy.Handover == crdt.HandoverLive && s.Phase != crdt.PhaseStopped {
+			r.part.Prepared = s.Generation
+			if holder.Copy.Handover == crdt.HandoverLive && s.Phase != crdt.PhaseStopped {
 				r.want.MoveFrom = holder.Node
 			}
 		}

@@ -41,7 +41,8 @@ func TestChoiceOfStandbysAndVoters(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			c := newCopySwarm(t, tt.nodes)
 			c.expect(0, "n1: launching hold found")
-			if c.record(db0, 1, 1); tt.setUp != nil {
+			c.record(db0, 1, 1)
+			if tt.setUp != nil {
 				tt.setUp(c)
 			}
 			c.expect(0, "n1: running hold"+tt.want)
@@ -165,7 +166,8 @@ func TestStandbysTakeOverInTurn(t *testing.T) {
 				t.Errorf("the new holder plans %v and %v, want generation 3 and a VM", out.Claims, out.VMs)
 			}
 			c.revive(1)
-			if c.step(c.key(1), c.hosts[1]); len(c.hosts[1].out.VMs) != 0 {
+			c.step(c.key(1), c.hosts[1])
+			if len(c.hosts[1].out.VMs) != 0 {
 				t.Errorf("the former holder starts %v", c.hosts[1].out.VMs)
 			}
 			c.expect(0, taken)
@@ -344,7 +346,8 @@ func TestCopiesTurnOnAndOff(t *testing.T) {
 	c.expect(0, "n1: running")
 	plain := RestartToken(&c.spec)
 	c.change(func(s *crdt.Spec) { s.Replicate = crdt.ReplicateSync })
-	if c.step(c.key(1), c.hosts[1]); len(c.hosts[1].out.Copies) != 0 {
+	c.step(c.key(1), c.hosts[1])
+	if len(c.hosts[1].out.Copies) != 0 {
 		t.Errorf("the copying begins while the VM writes without a log: %s", c)
 	}
 	c.expect(0, "n1: launching hold found")

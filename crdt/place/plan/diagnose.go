@@ -70,7 +70,8 @@ func (w World) Overruns() []Overrun {
 		o := Overrun{Owner: k, Over: len(over)}
 		for _, sh := range w.quotaShares(k) {
 			o.All++
-			if e := over[Slot{sh.spec.ID, sh.slot}]; o.Why == "" {
+			e := over[Slot{sh.spec.ID, sh.slot}]
+			if o.Why == "" {
 				o.Why = e.why
 			}
 		}

@@ -244,7 +244,8 @@ func (d displacement) conclude(after World, dead stmt.Key) ReplicaForecast {
 func (w World) forecastVoters(dead stmt.Key) []VoterForecast {
 	out := []VoterForecast{}
 	for _, e := range w.Electorates() {
-		if all := len(e.Spec.Voters); slices.Contains(e.Dead, dead) {
+		all := len(e.Spec.Voters)
+		if slices.Contains(e.Dead, dead) {
 			out = append(out, VoterForecast{Instance: e.Spec.ID, Slot: -1, Voters: all, Left: all - e.Away(), Majority: !e.Lost()})
 		}
 	}

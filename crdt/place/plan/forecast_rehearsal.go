@@ -42,7 +42,8 @@ func (w *World) rehearseTakeovers(all []displacement) {
 		for _, c := range won {
 			w.publish(c)
 		}
-		if w.recount(); len(won) == 0 {
+		w.recount()
+		if len(won) == 0 {
 			due++
 		}
 	}
@@ -83,7 +84,8 @@ func (w World) inputOf(node stmt.Key, now time.Duration) Input {
 	}
 	for id, parts := range w.Copies { // any order: entries are independent
 		for _, c := range parts {
-			if part := c.Copy; c.Node == node {
+			part := c.Copy
+			if c.Node == node {
 				in.Copies[Slot{id, c.Slot}] = CopyStatus{
 					Owner: c.Owner, Origin: part.Origin, Epoch: part.Epoch, Holder: part.Holder, Holds: part.Holds, HasCopy: part.HasCopy,
 					Whole: part.Whole, Listed: part.Listed, Peers: part.Peers,

@@ -166,7 +166,8 @@ func describeForecast(f Forecast) (text string) {
 		if r.WithData {
 			text += " on " + showKey(r.To) + ", with data"
 		}
-		if text += ", loses " + string(r.Loss); r.NeedsAcceptLoss {
+		text += ", loses " + string(r.Loss)
+		if r.NeedsAcceptLoss {
 			text += ", must accept loss"
 		}
 	}
@@ -174,7 +175,8 @@ func describeForecast(f Forecast) (text string) {
 		if text != "" {
 			text += "; "
 		}
-		if text += fmt.Sprintf("%d in step", c.InStep); c.Automatic {
+		text += fmt.Sprintf("%d in step", c.InStep)
+		if c.Automatic {
 			text += ", automatic"
 		}
 		if c.HolderAbsent {

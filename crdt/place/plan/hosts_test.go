@@ -217,12 +217,14 @@ func TestANamedHostReportsWhenNoLeavingNodeIsNeeded(t *testing.T) {
 	c := newCopySwarm(t, 2)
 	c.start(2)
 	c.change(func(s *crdt.Spec) { s.Operators, s.Leaving = c.keys(1), c.keys(2) })
-	if c.pass(0); c.hosts[1].out.Claims[0].Release.Left != 0 {
+	c.pass(0)
+	if c.hosts[1].out.Claims[0].Release.Left != 0 {
 		t.Fatal("n1 gives up a standby that is still in its record")
 	}
 	c.record(db0, 1, 1)
 	clear(c.hosts[2].copies)
-	if c.pass(0); c.hosts[1].out.Claims[0].Release.Left != c.spec.LeavingTag() {
+	c.pass(0)
+	if c.hosts[1].out.Claims[0].Release.Left != c.spec.LeavingTag() {
 		t.Errorf("n1 does not report the handover: %s", c)
 	}
 }

@@ -59,7 +59,8 @@ func (w World) JobRoles(s *crdt.Spec) (r JobRoles) {
 	}
 	if countsVoters(s) {
 		for _, k := range s.Voters {
-			if add(k); runsJobs(k) {
+			add(k)
+			if runsJobs(k) {
 				r.Voters = append(r.Voters, k)
 			}
 		}

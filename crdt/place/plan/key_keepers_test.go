@@ -94,7 +94,8 @@ func TestANodeFetchesThePackOfItsKeyKeeper(t *testing.T) {
 		c.change(&in)
 		out, got := Plan(in), none
 		for _, duty := range out.KeyDuties {
-			if got = fmt.Sprintf("%s, room: %t", duty.Pack, duty.HasRoom); duty.Instance != s.ID || !slices.Contains(out.Fetch, duty.Pack) {
+			got = fmt.Sprintf("%s, room: %t", duty.Pack, duty.HasRoom)
+			if duty.Instance != s.ID || !slices.Contains(out.Fetch, duty.Pack) {
 				t.Errorf("%s: the duty is %+v, and the node fetches %v", c.name, duty, out.Fetch)
 			}
 		}
@@ -120,7 +121,8 @@ func TestWaitingForTheOwnerDoesNotFailARelease(t *testing.T) {
 		h := newReleaseHost(t, false)
 		h.release(true)
 		h.newest(func(vm *VMStatus) { vm.Why, vm.Reason = codes.Why{Code: code}, "it waits" })
-		if h.pass(time.Hour); (h.claim().Release.Undone != "") != isUndone {
+		h.pass(time.Hour)
+		if (h.claim().Release.Undone != "") != isUndone {
 			t.Errorf("an hour of %s: %+v", code, h.claim().Release)
 		}
 	}

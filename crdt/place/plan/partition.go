@@ -88,7 +88,8 @@ func Isolated(w World, self stmt.Key, vms map[string]VMStatus) []VM {
 	for i := range w.relevantInstances(self) {
 		s := &w.Instances[i]
 		for _, c := range w.Claims[s.ID] {
-			if id := VMID(c.Instance, c.Slot); c.Node == self && s.Partition == crdt.PartitionStopMinority && w.lostMajorityReason(s) != "" {
+			id := VMID(c.Instance, c.Slot)
+			if c.Node == self && s.Partition == crdt.PartitionStopMinority && w.lostMajorityReason(s) != "" {
 				halt[id] = vms[id].Phase != "" && vms[id].Phase != VMStopped
 			}
 		}

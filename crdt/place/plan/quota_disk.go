@@ -66,7 +66,8 @@ func (w World) refuseDisks(limit uint64, shares []quotaShare, over map[Slot]quot
 			continue
 		}
 		r := w.diskOf(sh)
-		if account.Add(r); !r.IsNew && r.Size()-r.Asks > mostKept {
+		account.Add(r)
+		if !r.IsNew && r.Size()-r.Asks > mostKept {
 			mostKept, kept = r.Size()-r.Asks, fmt.Sprintf("; %s keeps %s, as disks never shrink", sh.spec.Name, formatGiB(r.Has))
 		}
 	}
@@ -160,7 +161,8 @@ func (w World) standbyQuota(owner stmt.Key) map[Slot]int {
 	slices.SortFunc(shares, func(a, b quotaShare) int { return a.key().Compare(b.key()) })
 	replicas := make([]diskquota.Replica, len(shares))
 	for i, sh := range shares {
-		if replicas[i] = w.diskOf(sh); over[sh.key()].change {
+		replicas[i] = w.diskOf(sh)
+		if over[sh.key()].change {
 			replicas[i] = replicas[i].Unchanged()
 		}
 	}

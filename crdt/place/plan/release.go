@@ -37,7 +37,8 @@ func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	if trial.Undone == "" {
 		c.Release.Restart = 0
 	}
-	if c.Release.Trial, c.Release.Undone, c.Release.Conflict = trial.Trial, trial.Undone, trial.Conflict; trial.Trial != 0 {
+	c.Release.Trial, c.Release.Undone, c.Release.Conflict = trial.Trial, trial.Undone, trial.Conflict
+	if trial.Trial != 0 {
 		p.keep[s.Fallback.Pack] = true
 	}
 	if c.Release.Undone == "" || s.Phase == crdt.PhaseStopped {

@@ -74,7 +74,8 @@ func TestReleaseIsNotUndoneOntoAnEmptyDiskAfterATakeover(t *testing.T) {
 	}
 	c.notReady = ""
 	c.pass(0)
-	if c.pass(0); c.hosts[3].out.Claims[0].Release != (crdt.ReleaseState{}) {
+	c.pass(0)
+	if c.hosts[3].out.Claims[0].Release != (crdt.ReleaseState{}) {
 		t.Errorf("the release is ready, but its state is %+v", c.hosts[3].out.Claims[0].Release)
 	}
 }
@@ -114,7 +115,8 @@ func TestAReleaseStaysUndoneIfTheFormerClaimIsGoneFirst(t *testing.T) {
 			c := newTrial(t)
 			c.pass(0)
 			c.pass(time.Minute)
-			if leave(c); !c.world().MayUndo(&c.spec) {
+			leave(c)
+			if !c.world().MayUndo(&c.spec) {
 				t.Error("the standbys would drop the pack and the secrets of the release that serves")
 			}
 			c.pass(0)

@@ -142,11 +142,13 @@ func (h *releaseHost) want(status string, code codes.Code, disks string) string 
 func TestOldVMServesUntilTheNextIsReady(t *testing.T) {
 	h := newReleaseHost(t, false)
 	h.release(true)
-	if h.want(Pending, codes.StartsBeside, "one two"); !h.claim().Ready || h.claim().Pack != firstPack {
+	h.want(Pending, codes.StartsBeside, "one two")
+	if !h.claim().Ready || h.claim().Pack != firstPack {
 		t.Fatalf("the old release does not serve: %+v", h.claim())
 	}
 	h.newest(becomesReady)
-	if h.want(Pending, codes.Switching, "one two"); !h.claim().Ready || h.claim().Pack != secondPack || h.claim().MeshKey != "one" || h.claim().Release.NextKey != "two" {
+	h.want(Pending, codes.Switching, "one two")
+	if !h.claim().Ready || h.claim().Pack != secondPack || h.claim().MeshKey != "one" || h.claim().Release.NextKey != "two" {
 		t.Fatalf("want the next VM to serve, and the old one to stay on the mesh: %+v", h.claim())
 	}
 	h.oldVMStops()
@@ -211,7 +213,8 @@ func TestRestartAfterAnUndoRebootsThePreviousReleaseInTurn(t *testing.T) {
 	h.want(Pending, codes.Undone, "one")
 	h.newest(becomesReady)
 	h.want(Failure, codes.Undone, "one")
-	if first = h.claim(); h.boots != boots+1 || !isSecondsTurn() {
+	first = h.claim()
+	if h.boots != boots+1 || !isSecondsTurn() {
 		t.Errorf("%d boots, want one, and then the next replica's turn: %+v", h.boots-boots, first)
 	}
 }
@@ -231,7 +234,8 @@ func TestReleaseThatWasReadyIsNeverUndone(t *testing.T) {
 	h.newest(becomesReady)
 	h.newest(func(vm *VMStatus) { vm.ReadyAt = 0; crashes(9)(vm) }) // after a reboot
 	h.pass(time.Hour)
-	if h.want(Failure, codes.Exited, "two"); !h.claim().Release.CrashLoop {
+	h.want(Failure, codes.Exited, "two")
+	if !h.claim().Release.CrashLoop {
 		t.Error("the claim does not report the crash loop")
 	}
 }

@@ -20,7 +20,8 @@ func Replaced(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, isDead func(stmt.
 			continue
 		}
 		isRestored := former.Generation/FloorStride != c.Generation/FloorStride
-		if node = former.Node; hasStarted(c) && !isRestored && hasOnlyCopy(s, former) {
+		node = former.Node
+		if hasStarted(c) && !isRestored && hasOnlyCopy(s, former) {
 			return node, true
 		}
 	}

@@ -18,7 +18,8 @@ func IsShortOfMemory(labels map[string]string) bool { return labels[MemoryLabel]
 
 // withBorrowed returns what a replica or a copy of s with the size r counts for an operator's limits.
 func withBorrowed(s *crdt.Spec, r crdt.Resources) crdt.Resources {
-	if need := place.Need(*s); r.Memory > 0 && s.Sleeps() {
+	need := place.Need(*s)
+	if r.Memory > 0 && s.Sleeps() {
 		r.CPUs, r.Memory = max(r.CPUs, need.CPUs), max(r.Memory, need.Memory)
 	} else if r.Memory > 0 && s.BorrowedMemory() > 0 {
 		r.Memory = max(r.Memory, s.MemoryBytes)

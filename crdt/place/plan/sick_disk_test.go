@@ -94,7 +94,8 @@ func TestAFormerHolderThatCannotPutItsDisksAwayGivesItsClaimUp(t *testing.T) {
 		c.record(db0, 2, 2, 3)
 		c.step(c.key(2), c.hosts[2])
 		c.hosts[1].vms[VMID("db", 0)] = VMStatus{Phase: phase}
-		if c.step(c.key(1), c.hosts[1]); len(c.hosts[1].out.Claims) != claims {
+		c.step(c.key(1), c.hosts[1])
+		if len(c.hosts[1].out.Claims) != claims {
 			t.Errorf("while its VM is %s, it has the claims %v", phase, c.hosts[1].out.Claims)
 		}
 	}

@@ -200,7 +200,8 @@ func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 		}
 		switch {
 		case undone != "" && best.Ready:
-			if t.ready++; best.Release.Restart != s.Fallback.Restart {
+			t.ready++
+			if best.Release.Restart != s.Fallback.Restart {
 				first(&t.returning, code, "replica %d is about to restart the previous release", slot)
 			}
 		case undone != "" && (best.Phase == crdt.ClaimUnhealthy || best.Phase == crdt.ClaimFailed):

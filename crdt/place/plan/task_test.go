@@ -39,7 +39,8 @@ func TestAbandonedTaskFreesItsVMUntilItIsReused(t *testing.T) {
 		t.Fatalf("%d VMs, %+v in use, claim %+v\n%s", c.countVMs(), used, claim, c.log.String())
 	}
 	c.change("a", "reuses", func(s *crdt.Spec) { s.NameDisk("next") })
-	if c.run(time.Minute); c.holder("a", 0) == 0 {
+	c.run(time.Minute)
+	if c.holder("a", 0) == 0 {
 		t.Errorf("the next task does not run\n%s", c.log.String())
 	}
 }
@@ -76,7 +77,8 @@ func TestAnIdleBuilderKeepsItsVolumesAndNoMemory(t *testing.T) {
 				t.Errorf("the reason is %q, want %q", claim.Reason, want)
 			}
 			c.change("a", "reuses", func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning; s.NameDisk("next") })
-			if c.run(time.Minute); !host.claims[Slot{"a", 0}].Ready {
+			c.run(time.Minute)
+			if !host.claims[Slot{"a", 0}].Ready {
 				t.Errorf("the next build does not run on the same node\n%s", c.log.String())
 			}
 		})

@@ -304,7 +304,8 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}
 		end := firstSeen(p.Timers.Boots, p.out.Timers.Boots, boot, p.Now) + bootLimit
 		if p.isDue(end) {
-			if c.Phase = failurePhase(vm); vm.Reason == "" {
+			c.Phase = failurePhase(vm)
+			if vm.Reason == "" {
 				setReason(c, codes.BootFailed, fmt.Sprintf(reasonBootTimeout, bootLimit))
 			}
 			return
@@ -318,7 +319,8 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	case VMFailed:
 		c.Phase = failurePhase(vm)
 	default:
-		if c.Phase = crdt.ClaimLaunching; vm.Why.Code == codes.SwitchedOff {
+		c.Phase = crdt.ClaimLaunching
+		if vm.Why.Code == codes.SwitchedOff {
 			c.Phase = crdt.ClaimStopped
 		}
 	}

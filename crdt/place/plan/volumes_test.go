@@ -110,7 +110,8 @@ func TestSandboxStaysWithItsFiles(t *testing.T) {
 	home := c.holder("box", 0)
 	expect := func(when string, node int) {
 		t.Helper()
-		if c.run(5 * time.Minute); !slices.Equal(c.serving("box"), []int{node}) {
+		c.run(5 * time.Minute)
+		if !slices.Equal(c.serving("box"), []int{node}) {
 			t.Fatalf("%s, the nodes %v serve it, want %d\n%s", when, c.serving("box"), node, c.log.String())
 		}
 	}

@@ -124,7 +124,8 @@ func TestFirstDataDuringAMoveKeepsTheReplica(t *testing.T) {
 							}
 						}
 					}
-					if spec := c.specs["db"]; !k.isAssumed {
+					spec := c.specs["db"]
+					if !k.isAssumed {
 						if state, _ := c.world(home).MoveOf(&spec, 0); state == MoveDone {
 							t.Fatalf("the move counts as done:\n%s", c.log.String())
 						}
@@ -187,7 +188,8 @@ func TestReleaseOnTheSameDiskRunsBesideOnlyAVMThatHasWrittenNothing(t *testing.T
 			h := newReleaseHost(t, false)
 			h.oldVMWrites(k.written)
 			h.release(true, func(s *crdt.Spec) {
-				if keepsDisk(s); k.change != nil {
+				keepsDisk(s)
+				if k.change != nil {
 					k.change(s)
 				}
 			})
@@ -214,11 +216,13 @@ func TestReplicaStaysReadyWhileItSwitchesOnTheSameDisk(t *testing.T) {
 	h.oldVMWrites(codes.WrittenNothing)
 	h.release(true, keepsDisk)
 	h.newest(becomesReady)
-	if h.want(Pending, codes.Switching, "one one"); !h.claim().Ready || h.claim().Pack != secondPack {
+	h.want(Pending, codes.Switching, "one one")
+	if !h.claim().Ready || h.claim().Pack != secondPack {
 		t.Fatalf("want the next VM to serve: %+v", h.claim())
 	}
 	h.oldVMStops()
-	if h.want(Success, codes.Ready, "one"); h.boots != 2 {
+	h.want(Success, codes.Ready, "one")
+	if h.boots != 2 {
 		t.Errorf("%d boots", h.boots)
 	}
 }
@@ -243,7 +247,8 @@ func TestAnUndoneReleaseRemembersItsConflict(t *testing.T) {
 		if r := h.claim().Release; r.Undone == "" || r.Conflict != (code == codes.Conflict) {
 			t.Errorf("after a failure with the code %s, the claim has %+v", code, r)
 		}
-		if h.release(true, func(s *crdt.Spec) { s.Disk, s.Restart = "one", 7 }); h.claim().Release.Conflict {
+		h.release(true, func(s *crdt.Spec) { s.Disk, s.Restart = "one", 7 })
+		if h.claim().Release.Conflict {
 			t.Error("the next release has inherited the conflict")
 		}
 	}

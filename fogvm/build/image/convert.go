@@ -213,7 +213,8 @@ func (c *conversion) convertDiff(ctx context.Context, source string, d diff, b *
 	}
 	spools := map[string]io.ReaderAt{}
 	for _, e := range d.entries {
-		if in := c.inputs[e.diffID]; e.Size > 0 {
+		in := c.inputs[e.diffID]
+		if e.Size > 0 {
 			if err := c.fetchInput(ctx, in); err != nil {
 				return err
 			}

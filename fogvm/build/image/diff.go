@@ -56,7 +56,8 @@ func (d *diff) addFolder(folder *node, dir string, since int, covered bool, file
 	for _, base := range slices.Compact(names) {
 		n, name := folder.children[base], path.Join(dir, base)
 		if n != nil && (n.Type == tar.TypeChar || n.Type == tar.TypeBlock) {
-			if d.devices, n = append(d.devices, name), nil; covered || !folder.removed[base] {
+			d.devices, n = append(d.devices, name), nil
+			if covered || !folder.removed[base] {
 				continue
 			}
 		}

@@ -127,7 +127,8 @@ func TestNamesOfEveryLengthSurvive(t *testing.T) {
 		layer = append(layer, folder(dir), file(plain, "x"), hardLink(fmt.Sprint("h", n), plain), symlink(dir+"/"+longName[:100], plain), symlink(dir+"/s", "/../"+plain))
 	}
 	for _, e := range layer {
-		if want[path.Clean(e.Name)] = ""; e.Typeflag == tar.TypeSymlink {
+		want[path.Clean(e.Name)] = ""
+		if e.Typeflag == tar.TypeSymlink {
 			want[e.Name] = e.Linkname
 		}
 	}

@@ -98,7 +98,8 @@ func TestLogins(t *testing.T) {
 			im.Mirrors = map[string]string{"*": reg.Host}
 			writeFile(t, os.ExpandEnv("$DOCKER_CONFIG/config.json"), c.docker, 0o600)
 			writeFile(t, os.ExpandEnv("$XDG_RUNTIME_DIR/containers/auth.json"), c.podman, 0o600)
-			if _, err := im.Pull(t.Context(), "origin.invalid/team/web:1", PullMissing); c.refusal == "" {
+			_, err := im.Pull(t.Context(), "origin.invalid/team/web:1", PullMissing)
+			if c.refusal == "" {
 				check(t, err)
 			} else {
 				expectRefusal(t, im, err, ErrDenied, c.refusal)

@@ -131,7 +131,8 @@ func TestCancellationEndsThePause(t *testing.T) {
 	im.Notify = func(string) { cancel() }
 	start := time.Now()
 	_, err := im.Pull(ctx, serveLayout(t, nil, "/v2/", answerWith(503, "110")), PullMissing)
-	if expectRefusal(t, im, err, context.Canceled, ""); time.Since(start) > 100*time.Second {
+	expectRefusal(t, im, err, context.Canceled, "")
+	if time.Since(start) > 100*time.Second {
 		t.Error("the pull sat out its pause")
 	}
 }

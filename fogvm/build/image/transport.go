@@ -152,7 +152,8 @@ func (t *guardedTransport) close() {
 func (t *guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	first := req
 	for hops := 0; first.Response != nil; hops++ {
-		if first = first.Response.Request; hops == maxRedirects {
+		first = first.Response.Request
+		if hops == maxRedirects {
 			return nil, &networkError{req.URL.Host, errRedirects}
 		}
 	}

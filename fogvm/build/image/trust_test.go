@@ -117,10 +117,12 @@ func TestRegistryCannotLeadALoginToPlainHTTP(t *testing.T) {
 		im, host := newImporter(t), "example.com"+port
 		im.limits.dial = dialLoopback
 		saveAuthority(t, host, server.Certificate().Raw)
-		if saveLogin(t, host, "secret"); c.login != "" {
+		saveLogin(t, host, "secret")
+		if c.login != "" {
 			writeFile(t, os.ExpandEnv("$DOCKER_CONFIG/config.json"), strings.ReplaceAll(c.login, "HOST", host), 0o600)
 		}
-		if _, err := im.Pull(t.Context(), host+"/web:index.json", PullMissing); c.refusal == "" {
+		_, err := im.Pull(t.Context(), host+"/web:index.json", PullMissing)
+		if c.refusal == "" {
 			check(t, err)
 		} else {
 			expectRefusal(t, im, err, ErrUnreachable, c.refusal)

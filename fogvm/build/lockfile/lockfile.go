@@ -149,7 +149,8 @@ func (p *parser) addLine(key string, words []string) (err error) {
 			return fmt.Errorf("format %.20q needs a newer version of form", value)
 		}
 	case "base":
-		if p.lock.Base = value; !baseDigest.MatchString(value) {
+		p.lock.Base = value
+		if !baseDigest.MatchString(value) {
 			return errors.New("the base is not a digest")
 		}
 	case "INSTALL":

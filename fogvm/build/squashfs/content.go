@@ -53,7 +53,8 @@ func (f *File) WriteTo(w io.Writer) (written int64, err error) {
 			break
 		}
 		n, err := w.Write(data)
-		if written += int64(n); err != nil {
+		written += int64(n)
+		if err != nil {
 			return written, err
 		}
 	}

@@ -72,7 +72,8 @@ func Walk(image string, visit func(*File) error) error {
 		return err
 	}
 	defer r.decoder.Close()
-	if r.walkInode("", r.super.Root, visit); r.err != nil {
+	r.walkInode("", r.super.Root, visit)
+	if r.err != nil {
 		return fmt.Errorf("list %s: %w", image, r.err)
 	}
 	return nil

@@ -86,7 +86,8 @@ func (g *Guest) handleFields(c Call) (*Answer, error) {
 	}
 	if c.News != nil {
 		err := g.known.learn(*c.News)
-		if g.forgetKeys(); err != nil {
+		g.forgetKeys()
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -213,7 +214,8 @@ func (g *Guest) openParcel(box []byte) (p parcel, err error) {
 
 // forgetKeys makes a key keeper drop the keys of deleted instances.
 func (g *Guest) forgetKeys() {
-	if view := g.known.state.View(); g.start.Launch.IsKeeper() {
+	view := g.known.state.View()
+	if g.start.Launch.IsKeeper() {
 		maps.DeleteFunc(g.keys, func(instance string, _ *heldKey) bool {
 			_, exists := view.Instance(instance)
 			return !exists

@@ -141,7 +141,8 @@ func TestAGuestTakesNoGrantButItsOwners(t *testing.T) {
 			t.Errorf("a grant with %s counts", name)
 		}
 	}
-	if tell(w, keeper, &custody.News{Statements: wanted}); stranger.Ask(keeper) != "" {
+	tell(w, keeper, &custody.News{Statements: wanted})
+	if stranger.Ask(keeper) != "" {
 		t.Error("the same grant does not count with the owner's signature")
 	}
 }
@@ -154,7 +155,8 @@ func TestAnOldGrantDoesNotComeBack(t *testing.T) {
 	tell(w, keepers[2], w.News())
 	g := w.Launch(w.ReplicaHost("n1", 0))
 	for _, k := range keepers[1:] {
-		if tell(w, k, outdated); !strings.Contains(g.Ask(k), "not among the allowed") {
+		tell(w, k, outdated)
+		if !strings.Contains(g.Ask(k), "not among the allowed") {
 			t.Error("a key keeper obeys the grant that its host has replayed")
 		}
 	}
@@ -189,7 +191,8 @@ func TestAGuestKnowsWhatItsHoldersKnow(t *testing.T) {
 	tell(w, g, outdated)
 	_, err := askAll(w, g, keepers[0], keepers[1])
 	w.Must(err)
-	if tell(w, g, outdated); secretsOf(w, g) != "PASSWORD=new " {
+	tell(w, g, outdated)
+	if secretsOf(w, g) != "PASSWORD=new " {
 		t.Errorf("the guest has %q", secretsOf(w, g))
 	}
 
@@ -210,7 +213,8 @@ func TestALockedGuestGetsOnlyTheVariablesOfItsLaunch(t *testing.T) {
 	w.SetSecret("file", "2", false)
 	w.SetSecret(run.VariablesSecret(0), "any names", true)
 	w.SetSecret(run.PrivateSecret("0123456789abcdef", 0), "any paths", false)
-	if tell(w, g, w.News()); secretsOf(w, g) != "TOKEN=1 file=2 " {
+	tell(w, g, w.News())
+	if secretsOf(w, g) != "TOKEN=1 file=2 " {
 		t.Errorf("the guest has %q", secretsOf(w, g))
 	}
 	w.AskOwner(late)
@@ -257,7 +261,8 @@ func TestOnlyTheFallbackGetsTheFormerSecrets(t *testing.T) {
 	undone = w.ReplicaHost("n1", 0)
 	undone.Start.Previous = true
 	late := w.Launch(undone)
-	if w.AskOwner(late); secretsOf(w, late) != "ADDED=1 PASSWORD=new file=same " {
+	w.AskOwner(late)
+	if secretsOf(w, late) != "ADDED=1 PASSWORD=new file=same " {
 		t.Errorf("after the owner has withdrawn them, the fallback has %q", secretsOf(w, late))
 	}
 }

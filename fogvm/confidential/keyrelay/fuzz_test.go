@@ -59,7 +59,8 @@ func FuzzStream(f *testing.F) {
 		holder.observe(keeper.Handle(custody.Call{}).State)
 		serve := func(from string) (got response) {
 			c := play()
-			if r.Serve(t.Context(), custodytest.Key(from), c); c.out.Len() > 0 {
+			r.Serve(t.Context(), custodytest.Key(from), c)
+			if c.out.Len() > 0 {
 				if err := custody.ReadMessage(&c.out, custody.MaxMessage, &got); err != nil {
 					t.Fatalf("the response to %s: %v", from, err)
 				}

@@ -153,7 +153,8 @@ func (r *Relay) acceptReports(from stmt.Key, reports []report) (shared []string)
 		r.mu.Lock()
 		l := r.linkTo(from)
 		if before, known := l.heard[theirs.Instance]; !known || before != theirs.Keeper {
-			if l.heard[theirs.Instance] = theirs.Keeper; theirs.Keeper.Holds || !known {
+			l.heard[theirs.Instance] = theirs.Keeper
+			if theirs.Keeper.Holds || !known {
 				r.askAgain(theirs.Instance)
 			}
 			r.cfg.OnChange()

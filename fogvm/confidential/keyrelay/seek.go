@@ -70,7 +70,8 @@ func (s *session) noteRefusal() {
 	r.mu.Lock()
 	mayDiffer := len(s.refusal)+len(text) > 0
 	s.refusal = text
-	if r.mu.Unlock(); mayDiffer {
+	r.mu.Unlock()
+	if mayDiffer {
 		r.cfg.OnChange()
 	}
 }

@@ -120,7 +120,8 @@ func (s *session) call(ctx context.Context, c custody.Call) (custody.Reply, erro
 		wakeup.Send(s.wake) // the guest may have handled the call
 		return reply, err
 	}
-	if s.observe(reply.State); reply.Error != "" {
+	s.observe(reply.State)
+	if reply.Error != "" {
 		err = refusal(reply.Error)
 	}
 	return reply, err
@@ -176,8 +177,10 @@ func (s *session) tend(ctx context.Context) {
 			due = time.Now()
 			continue
 		}
-		if failures = 0; isDue {
-			if due = time.Now().Add(poll); !isStopping { // its last marks come shortly before its end
+		failures = 0
+		if isDue {
+			due = time.Now().Add(poll)
+			if !isStopping { // its last marks come shortly before its end
 				poll = min(2*poll, pollInterval)
 			}
 		}
@@ -229,11 +232,13 @@ func (s *session) introduce(ctx context.Context) error {
 		endorsement, err = s.endorse(ctx, evidence)
 	}
 	s.r.mu.Lock()
-	if s.problem = ""; err != nil {
+	s.problem = ""
+	if err != nil {
 		s.problem = err.Error()
 	}
 	s.r.mu.Unlock()
-	if s.r.cfg.OnChange(); err == nil {
+	s.r.cfg.OnChange()
+	if err == nil {
 		_, err = s.call(ctx, custody.Call{Endorsement: &endorsement})
 	}
 	return err
@@ -276,7 +281,8 @@ func (s *session) sendNews(ctx context.Context) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s.isInformed = true; isNew { // a holder may now accept what it has refused
+	s.isInformed = true
+	if isNew { // a holder may now accept what it has refused
 		wakeup.Send(s.retry)
 	}
 	return nil

@@ -117,7 +117,8 @@ func TestFirmwareBootsOnlyWhatTheTableNames(t *testing.T) {
 	}
 	must(0, Check(image))
 	letters, honest := boot(t, image, nil, "K", 20*time.Second)
-	if t.Logf("CPU time until the kernel: %s", honest); letters != "K" {
+	t.Logf("CPU time until the kernel: %s", honest)
+	if letters != "K" {
 		t.Fatalf("an honest boot wrote %q", letters)
 	}
 	for _, c := range []struct {

@@ -74,7 +74,8 @@ func readVolume(b []byte) (files []file, first, size int, err error) {
 			return nil, 0, 0, layoutError("a file has a wrong size, or attributes")
 		}
 		if b[at+18] != typePadding {
-			if files = append(files, b[at:at+n]); first == 0 {
+			files = append(files, b[at:at+n])
+			if first == 0 {
 				first = at
 			}
 		}

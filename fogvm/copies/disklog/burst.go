@@ -23,7 +23,8 @@ type linkSpeed struct {
 
 // allowance returns the bytes that may be queued at this speed.
 func (s *linkSpeed) allowance(queued int64, now progress) int64 {
-	if passed := now.at.Sub(s.from.at); queued < queueLimit/4 {
+	passed := now.at.Sub(s.from.at)
+	if queued < queueLimit/4 {
 		s.from = now
 	} else if passed >= heartbeat/2 {
 		s.from, s.perSecond = now, float64(now.bytes-s.from.bytes)/passed.Seconds()

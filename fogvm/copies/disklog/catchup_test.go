@@ -65,7 +65,8 @@ func TestRejoinCostsWhatChangedWhateverTheSizeOfTheDisk(t *testing.T) {
 			g.expectEqual()
 		})
 	}
-	if t.Log("bytes allocated:", allocated); allocated[1] > allocated[0]*3/2 {
+	t.Log("bytes allocated:", allocated)
+	if allocated[1] > allocated[0]*3/2 {
 		t.Errorf("a rejoin allocates %d bytes at 10 GiB, and %d at 100 GiB", allocated[0], allocated[1])
 	}
 }
@@ -203,7 +204,8 @@ func TestCatchUpEndsUnderConstantLoad(t *testing.T) {
 				synctest.Wait()
 				began := time.Now()
 				for i := int64(0); !status(g.log).Links[0].Streaming; i++ {
-					if g.write(i*8*kib%(2*mib), 8*kib); time.Since(began) > time.Minute {
+					g.write(i*8*kib%(2*mib), 8*kib)
+					if time.Since(began) > time.Minute {
 						t.Fatal("the standby does not catch up with a guest that writes 800 KiB/s")
 					}
 					time.Sleep(10 * time.Millisecond)
@@ -228,7 +230,8 @@ func TestFullStandbyKeepsItsOldCopyAndCanBeSealed(t *testing.T) {
 			link := feed(t, g.log, n)
 			expectError(t, <-link.sender, syscall.ENOSPC)
 			expectError(t, <-link.follower, syscall.ENOSPC)
-			if n.expect(old); n.fs.Used() > used || !must(n.Seal(1)).Whole {
+			n.expect(old)
+			if n.fs.Used() > used || !must(n.Seal(1)).Whole {
 				t.Errorf("the standby uses %d bytes more", n.fs.Used()-used)
 			}
 			n.fs.SetCapacity(0)

@@ -114,7 +114,8 @@ func TestComparisonFindsNoDamageWhileTheGuestWrites(t *testing.T) {
 		for len(done) == 0 {
 			check(t, g.log.Compare(t.Context()))
 		}
-		if g.expectEqual(); status(g.log).Repaired != 0 {
+		g.expectEqual()
+		if status(g.log).Repaired != 0 {
 			t.Error("the comparison took a write for damage")
 		}
 	})

@@ -51,7 +51,8 @@ func TestDiskThatChangedAtRest(t *testing.T) {
 					t.Errorf("the log continues at %v, want one more write", at)
 				}
 				feed(t, g.log, g.standbys[0])
-				if g.expectEqual(); !bytes.Equal(must(disklog.StoredLabel(g.standbys[0].fs, "/v/log")), h.State().Label) {
+				g.expectEqual()
+				if !bytes.Equal(must(disklog.StoredLabel(g.standbys[0].fs, "/v/log")), h.State().Label) {
 					t.Error("the standby has stored another label")
 				}
 			})
@@ -65,7 +66,8 @@ func TestCopyIsWholeAgainWhenItsDiskComesBack(t *testing.T) {
 	n.reopen()
 	must(n.Seal(5))
 	check(t, n.fs.Rename("/v/elsewhere", "/v/disk"))
-	if n.reopen(); !n.State().Whole || n.State().SealedAt != 5 {
+	n.reopen()
+	if !n.State().Whole || n.State().SealedAt != 5 {
 		t.Errorf("the copy has %+v", n.State())
 	}
 }
@@ -104,8 +106,11 @@ func TestDamageToOneSlotOfTheMetaFileLosesNoSeal(t *testing.T) {
 		}
 		if len(slots) == 2 {
 			expectError(t, errorOf(disklog.Open(n.files)), disklog.ErrDamaged)
-		} else if n.reopen(); n.State().SealedAt != 5 {
-			t.Errorf("the copy has %+v", n.State())
+		} else {
+			n.reopen()
+			if n.State().SealedAt != 5 {
+				t.Errorf("the copy has %+v", n.State())
+			}
 		}
 	}
 }
@@ -203,7 +208,8 @@ func FuzzFollow(f *testing.F) {
 				t.Fatalf("the copy has %v after %d commits; the stream ended with %v", after, commits, err)
 			}
 			n.fs.PowerCut()
-			if n.reopen(); wasWhole || commits > 0 {
+			n.reopen()
+			if wasWhole || commits > 0 {
 				n.expect(after)
 			}
 		}

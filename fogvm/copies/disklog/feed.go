@@ -60,7 +60,8 @@ type feed struct {
 // Feed implements Control.
 func (l *Log) Feed(ctx context.Context, to rules.Member, conn io.ReadWriteCloser, speed int64) error {
 	f := &feed{sender: newSender(ctx, conn), l: l, to: to, wakeUp: make(chan struct{}, 1), needed: make(chan struct{}, 1), spilled: map[extent]*pageSet{}}
-	if f.changedAt = f.began; speed > 0 {
+	f.changedAt = f.began
+	if speed > 0 {
 		f.limiter = rate.NewLimiter(rate.Limit(speed), 2*blockSize)
 	}
 	l.mu.Lock()
@@ -267,7 +268,8 @@ func (f *feed) idle(tick <-chan time.Time) error {
 	case <-f.wakeUp:
 	case <-f.ctx.Done():
 	case <-tick:
-		if f.rest(); !f.markNow() {
+		f.rest()
+		if !f.markNow() {
 			f.pingedAt = time.Now()
 			return f.put(frame{kind: kindPing})
 		}
@@ -305,7 +307,8 @@ func (f *feed) sendSpilled() error {
 		var pages *pageSet
 		l.mu.Lock()
 		s := f.spilledShape
-		if f.spilledShape = nil; i < len(round) {
+		f.spilledShape = nil
+		if i < len(round) {
 			pages = f.takeSpilled(round[i])
 		}
 		l.mu.Unlock()

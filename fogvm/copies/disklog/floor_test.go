@@ -26,7 +26,8 @@ func TestCopyShowsItsFloorAfterAPowerCut(t *testing.T) {
 			commit()
 			floor := status(l).Floor
 			holder.fs.PowerCut()
-			if holder.reopen(); holder.State().Position.Before(floor) {
+			holder.reopen()
+			if holder.State().Position.Before(floor) {
 				t.Fatalf("the copy shows %v, below its floor %v", holder.State().Position, floor)
 			}
 		})

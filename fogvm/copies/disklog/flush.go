@@ -105,7 +105,8 @@ func (l *Log) syncUpTo(at rules.Position) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.synced = at; err == nil {
+	l.synced = at
+	if err == nil {
 		l.floor.noted = at
 	}
 	return nil

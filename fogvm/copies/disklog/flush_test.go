@@ -14,7 +14,8 @@ import (
 
 func expectWaiting(t *testing.T, done chan error) {
 	t.Helper()
-	if synctest.Wait(); len(done) > 0 {
+	synctest.Wait()
+	if len(done) > 0 {
 		t.Fatalf("the request did not wait, and returned %v", <-done)
 	}
 }
@@ -96,7 +97,8 @@ func TestGuestSlowsDownToItsOnlyStandby(t *testing.T) {
 		g.links[0].speed.Store(mib)
 		began := time.Now()
 		for i := range int64(64) {
-			if g.write(i*32*kib, 32*kib); !status(g.log).Links[0].Streaming {
+			g.write(i*32*kib, 32*kib)
+			if !status(g.log).Links[0].Streaming {
 				t.Fatal("the standby fell out of the log")
 			}
 		}
@@ -119,7 +121,8 @@ func TestAsyncFlushWaitsOnlyForOverdueFlushes(t *testing.T) {
 		g.commit(0, page)
 		time.Sleep(time.Millisecond)
 		done := run(g.log.Flush)
-		if expectWaiting(t, done); status(g.log).Kept.Seq != 0 {
+		expectWaiting(t, done)
+		if status(g.log).Kept.Seq != 0 {
 			t.Error("the floor covers writes that no standby has")
 		}
 		g.links[0].hangs.Store(false)
@@ -153,7 +156,8 @@ func TestCommitCostsOneSyncOnEachNodeAtTheSameTime(t *testing.T) {
 		g.holder.fs.SetHook(slowSync)
 		g.standbys[0].fs.SetHook(slowSync)
 		began := time.Now()
-		if g.commit(0, page); time.Since(began) != time.Second {
+		g.commit(0, page)
+		if time.Since(began) != time.Second {
 			t.Errorf("the commit took %v with syncs of one second", time.Since(began))
 		}
 	})
@@ -252,7 +256,8 @@ func TestLaterEpochBeginsInPlace(t *testing.T) {
 		must(g.log.SetRule(t.Context(), rule(2, g.holder, g.standbys...)))
 		check(t, <-done)
 		expectError(t, errorOf(g.log.SetRule(t.Context(), rule(1, g.holder))), disklog.ErrSealed)
-		if g.expectEqual(); link.sent.Load() > 2*page {
+		g.expectEqual()
+		if link.sent.Load() > 2*page {
 			t.Errorf("%d bytes were sent for one page", link.sent.Load())
 		}
 	})

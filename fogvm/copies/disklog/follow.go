@@ -274,7 +274,8 @@ func (f *follower) countNeed(fr frame) error {
 // space until somebody made room.
 func (f *follower) checkRoom() error {
 	need := min(f.needs[0], f.shape.Sizes[0]) + min(f.needs[1], f.shape.Sizes[1])
-	if f.needs = [Disks]int64{}; need == 0 {
+	f.needs = [Disks]int64{}
+	if need == 0 {
 		return nil
 	}
 	free, err := f.c.fs.Free(f.c.files.Dir)
@@ -372,7 +373,8 @@ func (f *follower) hashExtent(fr frame) error {
 		if err != nil {
 			h = unreadable // so the sender sends the block
 		}
-		if hashes = append(hashes, h[:]...); h != (blockHash{}) {
+		hashes = append(hashes, h[:]...)
+		if h != (blockHash{}) {
 			used = len(hashes)
 		}
 		f.showProgress()

@@ -231,7 +231,8 @@ func (m image) write(disk int, p []byte, off int64) {
 		key, content := [2]int64{int64(disk), off / page}, make([]byte, page)
 		copy(content, m.pages[key])
 		n := copy(content[off%page:], p)
-		if m.pages[key] = content; bytes.Equal(content, zeroPage) {
+		m.pages[key] = content
+		if bytes.Equal(content, zeroPage) {
 			delete(m.pages, key)
 		}
 		p, off = p[n:], off+int64(n)

@@ -76,7 +76,8 @@ func TestOverwrittenJournalSurvivesAPowerCut(t *testing.T) {
 			return nil
 		})
 		isArmed.Store(true)
-		if time.Sleep(time.Minute); isArmed.Load() {
+		time.Sleep(time.Minute)
+		if isArmed.Load() {
 			t.Fatal("the standby has not caught up")
 		}
 		g.links[1].cut()
@@ -98,7 +99,8 @@ func TestConcurrentWritesDoNotOverflowTheQueue(t *testing.T) {
 				}
 			})
 		}
-		if synctest.Wait(); !g.log.WriteWouldWait() {
+		synctest.Wait()
+		if !g.log.WriteWouldWait() {
 			t.Error("a further write would not wait")
 		}
 		g.links[0].hangs.Store(false)
@@ -137,7 +139,8 @@ func TestAsyncBurstRunsAheadByWhatTheStandbyTakesInTime(t *testing.T) {
 				defer time.Sleep(10 * time.Second)
 				began := time.Now()
 				for i := range pieces {
-					if g.write(i*8*kib, 8*kib); !status(g.log).Links[0].Streaming {
+					g.write(i*8*kib, 8*kib)
+					if !status(g.log).Links[0].Streaming {
 						t.Fatalf("%+v: the standby is out of step", c)
 					}
 				}

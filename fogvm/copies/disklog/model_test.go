@@ -244,7 +244,8 @@ func (w *world) takeOver() {
 		}
 		l := give(w.t, source, next, w.epoch)
 		gave, followed := <-l.sender, <-l.follower
-		if done = followed == nil; gave == nil {
+		done = followed == nil
+		if gave == nil {
 			w.acked[next] = rules.Position{Epoch: w.epoch}
 		}
 		w.restart(next)

@@ -61,7 +61,8 @@ func (o *overlay) loadBlock(disk int, buf []byte, off, size int64) ([]byte, erro
 	slices.SortFunc(patches, func(a, b patch) int { return int(a.end - b.end) })
 	for _, p := range patches {
 		from, to := max(p.off, off), min(p.off+p.n, off+blockSize)
-		if part := block[from-off : to-off]; p.zero {
+		part := block[from-off : to-off]
+		if p.zero {
 			clear(part)
 		} else if _, err := o.c.journal.file.ReadAt(part, p.end-p.n+from-p.off); err != nil {
 			return nil, err

@@ -49,7 +49,8 @@ func (p *pendingWrites) note(f frame, journalEnd int64) {
 	x := extentAt(f.disk, f.offset())
 	e := p.extents[x]
 	if e == nil {
-		if e = new(pendingExtent); p.extents == nil {
+		e = new(pendingExtent)
+		if p.extents == nil {
 			p.extents = map[extent]*pendingExtent{}
 		}
 		p.extents[x] = e

@@ -53,7 +53,8 @@ func (g *lag) patience(queued, queuedOfFastest int64, now progress) time.Duratio
 	if g.hasWaited {
 		g.behind = max(0, g.behind-timeFor(now.bytes-g.last.bytes))
 	}
-	if g.last, g.hasWaited, g.isWaiting = now, true, isFull; !isFull {
+	g.last, g.hasWaited, g.isWaiting = now, true, isFull
+	if !isFull {
 		return 0
 	}
 	return mostPause + timeFor(queueLimit/32) - g.behind // a feed takes its queue in batches

@@ -26,7 +26,8 @@ func TestCacheIsDroppedOnlyBeyondALimitThatTheHostRepeats(t *testing.T) {
 		if l.isExceeded(using(390, 190)) || !l.isExceeded(using(410, 210)) || l.isExceeded(using(900, 60)) {
 			t.Errorf("%+v: only unmapped cache beyond 400 MiB should be dropped", l)
 		}
-		if time.Sleep(limitLife); l.isExceeded(using(900, 700)) || l.nextCheck(using(900, 700)) != interval {
+		time.Sleep(limitLife)
+		if l.isExceeded(using(900, 700)) || l.nextCheck(using(900, 700)) != interval {
 			t.Error("the limit stays")
 		}
 	})

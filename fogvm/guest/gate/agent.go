@@ -117,7 +117,8 @@ func (s *session) buildConfig() guestwire.Config {
 	r := s.replica
 	cfg := r.config
 	cfg.SyncsOften = r.Spec.HasCopies()
-	if cfg.SSHKeys = s.keys; !r.IsLocked() {
+	cfg.SSHKeys = s.keys
+	if !r.IsLocked() {
 		cfg.SSHHostKeySeed = r.Key.HostKeySeed(r.Launch.Slot)
 	}
 	s.mu.Lock()
@@ -132,7 +133,8 @@ func (s *session) sendStatements() error {
 	var fresh [][]byte
 	held := map[guestwire.Name]bool{}
 	for _, h := range guestwire.HashStatements(s.custody.Statements()) {
-		if held[h.Name] = true; !s.taught[h.Name] {
+		held[h.Name] = true
+		if !s.taught[h.Name] {
 			fresh = append(fresh, h.Raw)
 		}
 	}

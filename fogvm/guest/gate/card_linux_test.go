@@ -65,7 +65,8 @@ func (c *card) receive(kind uint16, p []byte) {
 	case protocol == protocolUDP && binary.BigEndian.Uint16(body[2:]) == 53 && q.Unpack(body[8:]) == nil:
 		asked, r := q.Question[0], new(dns.Msg).SetReply(&q)
 		fmt.Fprintf(&c.seen, "query %s\n", asked.Name)
-		if r.RecursionAvailable = true; asked.Qtype == dns.TypeA {
+		r.RecursionAvailable = true
+		if asked.Qtype == dns.TypeA {
 			r.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: asked.Name, Rrtype: dns.TypeA, Class: dns.ClassINET}, A: net.ParseIP(forgedAddress)}}
 		}
 		if answer, err := r.Pack(); err == nil {

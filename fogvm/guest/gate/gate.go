@@ -188,7 +188,8 @@ func (g *gate) boot(ctx context.Context) error {
 	}
 	g.setOwn(&guestwire.Status{Phase: guestwire.PhaseStarting}, "")
 	isEnding := false
-	if g.update(func() { isEnding, g.hasInit = g.power != nil, g.power == nil }); isEnding {
+	g.update(func() { isEnding, g.hasInit = g.power != nil, g.power == nil })
+	if isEnding {
 		return nil
 	}
 	if err := g.machine.startAgent(r.config.Init); err != nil {

@@ -128,7 +128,8 @@ func TestEndingGuestWaitsAWhileForItsHostToTakeItsLastMarks(t *testing.T) {
 			}
 			return nil
 		})
-		if h.unlock(node); limit == time.Hour {
+		h.unlock(node)
+		if limit == time.Hour {
 			h.waitUntil("the last mark", func() bool { return len(g.custody.Handle(custody.Call{}).State.Marks) == 1 })
 			h.awaitStatus(guestwire.PhaseFailed, "the end")
 			if marks := h.call(custody.Call{}).Marks; len(marks) != 1 {
@@ -203,7 +204,8 @@ func TestOwnerOfALockedReleaseGetsOnlyTheExitCode(t *testing.T) {
 		if want.Why.ExitCode != 0 || strings.ContainsAny(want.Reason, "0123456789") {
 			t.Errorf("the host sees %+v", want)
 		}
-		if want.Reason = reason; why.Code == codes.Exited || why.Code == codes.Killed {
+		want.Reason = reason
+		if why.Code == codes.Exited || why.Code == codes.Killed {
 			want.Why = why
 		}
 		if got := h.fullStatus(); got != want || strings.Contains(fmt.Sprint(got), private) {
@@ -216,7 +218,8 @@ func TestAnotherRecordedLaunchEndsTheVM(t *testing.T) {
 	h, _, m, node := startGate(t, failNever)
 	node.Start.Launch.Owner = custodytest.Key("n1")
 	h.tryCall(custody.Call{Start: &node.Start})
-	if h.awaitStatus(guestwire.PhaseFailed, "another launch"); m.steps.contains("[layers]") {
+	h.awaitStatus(guestwire.PhaseFailed, "another launch")
+	if m.steps.contains("[layers]") {
 		t.Error("the guest has opened its layers")
 	}
 	<-h.gone

@@ -19,7 +19,8 @@ func (g *gate) SetTime(now time.Time) {
 			earliest = max(earliest, spec.Grant.Time)
 		}
 		if floor := time.Unix(int64(earliest), 0); now.Before(floor) {
-			if now = floor; !time.Now().Before(floor) {
+			now = floor
+			if !time.Now().Before(floor) {
 				return
 			}
 		}

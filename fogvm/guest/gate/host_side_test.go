@@ -204,7 +204,8 @@ func (h *hostSide) readLogs() (text string) {
 	defer c.Close()
 	for lines := json.NewDecoder(c); ; {
 		var line ownerstream.LogLine
-		if h.Must(lines.Decode(&line)); line.End {
+		h.Must(lines.Decode(&line))
+		if line.End {
 			return text
 		} else if line.Time.IsZero() {
 			h.Fatalf("the line %q has no time", line.Text)

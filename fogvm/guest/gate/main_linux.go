@@ -87,7 +87,8 @@ func serveRoot(name string, log *slog.Logger, serve func(net.Conn) error) error 
 			if err = guest.CheckRootPeer(c); err == nil {
 				err = serve(c)
 			}
-			if c.Close(); err != nil {
+			c.Close()
+			if err != nil {
 				log.Warn("connection ended", "socket", name, "err", err)
 			}
 		}

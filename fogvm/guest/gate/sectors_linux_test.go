@@ -34,7 +34,8 @@ func (s *site) findSectors(volumes []byte, text string) (offsets []int) {
 	plain, unused := make([]byte, sector), make([]byte, sector)
 	for at := headerArea; at < len(volumes); at += sector {
 		if stored := volumes[at : at+sector]; !bytes.Equal(stored, unused) {
-			if cipher.Decrypt(plain, stored, uint64((at-headerArea)/sector)); bytes.Contains(plain, []byte(text)) {
+			cipher.Decrypt(plain, stored, uint64((at-headerArea)/sector))
+			if bytes.Contains(plain, []byte(text)) {
 				offsets = append(offsets, at)
 			}
 		}
@@ -101,7 +102,8 @@ func TestChangedOrMixedSectorsNeverGiveWrongData(t *testing.T) {
 		if got := h.lastStatus(); got.Phase != c.phase || !strings.Contains(got.Reason, c.reason) {
 			t.Errorf("%s: the status is %+v", c.name, got)
 		}
-		if q.kill(); !bytes.Equal(s.readFile(volumes), c.disk) {
+		q.kill()
+		if !bytes.Equal(s.readFile(volumes), c.disk) {
 			t.Errorf("%s: the guest has written to the disk that it refuses", c.name)
 		}
 		t.Logf("%s: %s", c.name, h.lastStatus().Reason)

@@ -55,7 +55,8 @@ func TestHostGainsNothingBesideSystemd(t *testing.T) {
 	if _, err := h.askOwner(h.endorse(stock.node), nil); err == nil || !strings.Contains(err.Error(), "measurement") {
 		t.Errorf("the owner's answer to another command line: %v", err)
 	}
-	if q.kill(); len(s.readFile(s.path("debug"))) == 0 {
+	q.kill()
+	if len(s.readFile(s.path("debug"))) == 0 {
 		t.Error("the host's AML does not even run in a kernel that interprets it")
 	}
 
@@ -155,7 +156,8 @@ func TestOlderDiskWaitsForTheOwnerAndDamagedDataIsRefused(t *testing.T) {
 	// Set back one sector in the middle of the longest run that the second file has changed.
 	disk, length := s.readFile(old), 0
 	for at := 0; at < len(disk); at += 4096 {
-		if length++; slices.Equal(disk[at:at+4096], before[at:at+4096]) {
+		length++
+		if slices.Equal(disk[at:at+4096], before[at:at+4096]) {
 			length = 0
 		} else if length == 512 {
 			copy(disk[at:at+4096], before[at:])

@@ -59,7 +59,8 @@ func TestAnOpenPortIsNoticedSoon(t *testing.T) {
 			return errors.New("closed")
 		})
 		check(t, err)
-		if Watch(ctx, c, func(error) {}); time.Since(opens) > lightProbe {
+		Watch(ctx, c, func(error) {})
+		if time.Since(opens) > lightProbe {
 			t.Errorf("the open port was noticed only after %s", time.Since(opens))
 		}
 	})

@@ -46,11 +46,13 @@ func (m *Mesh) LogRefusals(log io.Writer) {
 			if _, isTask := guestwire.ParseTask(other.Env); isTask || admitsPeer(view.View, own.ID, other.ID) {
 				continue
 			}
-			if refused = append(refused, other.ID); !slices.Contains(logged, other.ID) {
+			refused = append(refused, other.ID)
+			if !slices.Contains(logged, other.ID) {
 				fresh = append(fresh, other.Name)
 			}
 		}
-		if logged = refused; len(fresh) == 0 {
+		logged = refused
+		if len(fresh) == 0 {
 			return
 		}
 		slices.Sort(fresh)

@@ -35,7 +35,8 @@ func TestConfidentialGuestAdmitsOnlyPeersThatNoHostCanPoseAs(t *testing.T) {
 	for _, raw := range old {
 		_ = v.Tell(raw) // it may be refused as outdated
 	}
-	if v.End(false); len(v.currentView().Claims(w.id)) > 0 {
+	v.End(false)
+	if len(v.currentView().Claims(w.id)) > 0 {
 		t.Error("the ordinary instance is still a peer")
 	}
 }

@@ -45,7 +45,8 @@ func TestNamesOfAProject(t *testing.T) {
 	}
 	is := func(name string, kind uint16, want ...string) {
 		t.Helper()
-		if slices.Sort(want); !slices.Equal(ask(name, kind), want) {
+		slices.Sort(want)
+		if !slices.Equal(ask(name, kind), want) {
 			t.Errorf("%s is %v, want %v", name, ask(name, kind), want)
 		}
 	}

@@ -113,7 +113,8 @@ func (s *Site) Run(ctx context.Context, l net.Listener) error {
 			}
 		}
 	})
-	if err := server.Serve(visits); ctx.Err() == nil {
+	err := server.Serve(visits)
+	if ctx.Err() == nil {
 		return err
 	}
 	return nil

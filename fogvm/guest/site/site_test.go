@@ -224,7 +224,8 @@ func TestAnOrderGoesThroughItsIngressAndEndsWithIt(t *testing.T) {
 		order := func() net.Conn {
 			c := r.greet(sitelink.Hello{Kind: sitelink.KindOrder, Name: siteName, Directory: directory})
 			var step sitelink.Step
-			if r.Must(sitelink.ReadMessage(c, &step)); step.Request == nil || step.Request.URL != directory || !r.status().Ordering {
+			r.Must(sitelink.ReadMessage(c, &step))
+			if step.Request == nil || step.Request.URL != directory || !r.status().Ordering {
 				r.Fatalf("the first step is %+v", step)
 			}
 			return c
@@ -235,7 +236,8 @@ func TestAnOrderGoesThroughItsIngressAndEndsWithIt(t *testing.T) {
 		}
 		var last sitelink.Step
 		r.Must(sitelink.WriteMessage(c, sitelink.Response{Status: http.StatusServiceUnavailable}))
-		if r.Must(sitelink.ReadMessage(c, &last)); last.Error == "" || last.Chain != nil || r.status().Ordering {
+		r.Must(sitelink.ReadMessage(c, &last))
+		if last.Error == "" || last.Chain != nil || r.status().Ordering {
 			r.Errorf("after the authority's failure: %+v", last)
 		}
 		start := time.Now()

@@ -67,7 +67,8 @@ func BenchmarkBoot(b *testing.B) {
 					if c.start != nil {
 						c.start(m)
 					}
-					if m.becomeReady(); c.serve != nil {
+					m.becomeReady()
+					if c.serve != nil {
 						c.serve(m)
 					}
 					measureBoots(b, m, packs)

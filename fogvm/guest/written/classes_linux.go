@@ -161,7 +161,8 @@ func (f files) updateCovered(visit func(*entry, class)) (isChanged bool, err err
 		if theirs == nil {
 			return err
 		}
-		if o = theirs.original(); needsDigest && !theirs.IsDir() {
+		o = theirs.original()
+		if needsDigest && !theirs.IsDir() {
 			if o.Digest, err = theirs.digest(); err != nil {
 				return err
 			}
@@ -193,7 +194,8 @@ func (f files) updateCovered(visit func(*entry, class)) (isChanged bool, err err
 		}
 		if !own.IsDir() {
 			c, err := f.classify(own)
-			if visit(own, c); c == copied || err != nil {
+			visit(own, c)
+			if c == copied || err != nil {
 				return err
 			}
 		}

@@ -39,7 +39,8 @@ func (p *planner) fitOwnLayers(pack Pack, own []string) {
 		if !slices.Contains(own, l.ID) {
 			continue
 		}
-		if layers = append(layers, tree(l.Folder)); !slices.Contains(p.Layers, l.ID) {
+		layers = append(layers, tree(l.Folder))
+		if !slices.Contains(p.Layers, l.ID) {
 			p.check(p.hideDeleted(tree(l.Folder), "/"))
 		}
 	}

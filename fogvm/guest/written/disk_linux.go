@@ -105,7 +105,8 @@ func (d *Disk) Move() *MoveError { return d.move }
 func (r *record) accept(next *fitting) {
 	r.Pack, r.Layers, r.Next, r.Compared = next.Pack, next.Layers, nil, 0
 	for name, o := range next.Covered { // any order: the entries are independent
-		if r.Covered[name] = o; o == (original{}) {
+		r.Covered[name] = o
+		if o == (original{}) {
 			delete(r.Covered, name)
 		}
 	}
@@ -143,7 +144,8 @@ func (d *Disk) takeStock() (err error) {
 	}
 	d.hiders, d.sources = map[string]uint64{}, map[string]int64{}
 	_, err = d.updateCovered(func(e *entry, c class) {
-		if d.hiders[e.name] = 0; c == copied {
+		d.hiders[e.name] = 0
+		if c == copied {
 			d.hiders[e.name] = e.stat().Ino
 		} else if c == data {
 			d.addSource(e)

@@ -25,7 +25,8 @@ func (e *entry) listJournals() (journals []*entry, err error) {
 	}
 	for _, suffix := range dbfiles.JournalSuffixes {
 		journal, findErr := e.tree.find(e.name + suffix)
-		if err = errors.Join(err, findErr); journal != nil && (journal.Mode().IsRegular() || journal.isWhiteout()) {
+		err = errors.Join(err, findErr)
+		if journal != nil && (journal.Mode().IsRegular() || journal.isWhiteout()) {
 			journals = append(journals, journal)
 		}
 	}

@@ -90,7 +90,8 @@ func (m *model) makeRoom(name string) {
 
 func (m *model) noteWrite(name, text string, isData bool) {
 	m.touched[name] = true
-	if delete(m.data, name); isData || !m.isStarting {
+	delete(m.data, name)
+	if isData || !m.isStarting {
 		m.data[name] = text
 	}
 	// On a disk with data, a start-up may write data under a new name.
@@ -212,7 +213,8 @@ func (m *model) ship(t *rapid.T) {
 		m.bootAgain(t, before)
 		return
 	}
-	if m.isStarting = true; !isOrderly { // the record may lack the copies of files that the pack has lost
+	m.isStarting = true
+	if !isOrderly { // the record may lack the copies of files that the pack has lost
 		for name := range changes {
 			if files[name] == "" {
 				m.touched[name], m.mayBeData[name] = true, true

@@ -129,7 +129,8 @@ func (f files) findMove(next places, s Setup) (*MoveError, error) {
 			continue
 		}
 		copied, err := f.findNewestData(m.To, append([]string{m.From}, s.Mounted...), true)
-		if m.IsOutdated = !copied.IsZero(); copied.Before(written) || err != nil {
+		m.IsOutdated = !copied.IsZero()
+		if copied.Before(written) || err != nil {
 			return &m, err
 		}
 	}

@@ -94,7 +94,8 @@ func (p *planner) dropEphemeral() {
 func (p *planner) dropCaches(folder string) {
 	for _, name := range cacheNames {
 		cache, err := p.upper.find(path.Join(folder, name))
-		if p.check(err); cache != nil && cache.IsDir() {
+		p.check(err)
+		if cache != nil && cache.IsDir() {
 			p.setAside(cache.name)
 		}
 	}
@@ -103,7 +104,8 @@ func (p *planner) dropCaches(folder string) {
 	}
 	for _, name := range frameworkCaches {
 		cache, err := p.upper.findDirectly(path.Join(folder, name))
-		if p.check(err); cache != nil && cache.IsDir() {
+		p.check(err)
+		if cache != nil && cache.IsDir() {
 			p.setAside(cache.name)
 		}
 	}

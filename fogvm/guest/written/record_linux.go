@@ -127,7 +127,8 @@ func (r *record) save(home string) error {
 	encoded := bytes.NewBuffer(make([]byte, crc32.Size))
 	name := filepath.Join(home, recordFile)
 	err := gob.NewEncoder(encoded).Encode(r)
-	if stored := encoded.Bytes(); err == nil {
+	stored := encoded.Bytes()
+	if err == nil {
 		binary.BigEndian.PutUint32(stored, crc32.ChecksumIEEE(stored[crc32.Size:]))
 		err = os.WriteFile(name+".new", stored, 0o600)
 	}

@@ -75,7 +75,8 @@ func TestReleaseLeavesNoDataBehind(t *testing.T) {
 			m.wantView(before)
 			m.stop()
 			m.setup.GuardsData = false
-			if boot(tt.next); m.disk.Move() == nil {
+			boot(tt.next)
+			if m.disk.Move() == nil {
 				t.Error("an accepted move is not reported")
 			}
 			m.stop()

@@ -41,7 +41,8 @@ func (l *LinePrefixer) Write(p []byte) (int, error) {
 	if l.timer != nil {
 		l.timer.Stop()
 	}
-	if l.partial = slices.Clone(rest); len(rest) > 0 {
+	l.partial = slices.Clone(rest)
+	if len(rest) > 0 {
 		l.timer = time.AfterFunc(partialLineTime, l.Flush)
 	}
 	_, err := l.Out.Write(whole)

@@ -23,7 +23,8 @@ func Format(hosts []run.Host) string {
 		if i == 0 || hosts[i-1].Address != h.Address {
 			b.WriteString(h.Address + "\t")
 		}
-		if b.WriteString(h.Name); i+1 < len(hosts) && hosts[i+1].Address == h.Address {
+		b.WriteString(h.Name)
+		if i+1 < len(hosts) && hosts[i+1].Address == h.Address {
 			b.WriteString(" ")
 		} else {
 			b.WriteString("\n")

@@ -136,7 +136,8 @@ func Assign(space wg.Space, m Members, parties []policy.Party, isAlive func(poli
 		}
 		a, holder := &out[i], holders[string(p.SlotIdentity())]
 		a.Node, a.Holds = pairOf(p.Identity(), p.Address4), holder == i
-		if a.Slot = a.Node; p.HasMoved() {
+		a.Slot = a.Node
+		if p.HasMoved() {
 			a.Slot = pairOf(p.SlotIdentity(), p.Home4)
 		}
 		if _, isSlotAddress := holders[string(p.Identity())]; !isSlotAddress {

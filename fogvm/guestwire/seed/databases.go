@@ -28,7 +28,8 @@ func (m *merge) findHeld(changed []string, items map[string]item) (map[string]bo
 			if err == nil {
 				isUsed, err = m.hasWrittenTo(files, items)
 			}
-			if isUsedStore[folder] = isUsed; err != nil {
+			isUsedStore[folder] = isUsed
+			if err != nil {
 				return nil, err
 			}
 		}

@@ -70,7 +70,8 @@ func read(t failer, dir string) tree {
 			return err
 		case file:
 			text, err := os.ReadFile(name)
-			if files[rel] = string(text); (info.Mode()&0o100 != 0) != bytes.HasPrefix(text, []byte("#!")) {
+			files[rel] = string(text)
+			if (info.Mode()&0o100 != 0) != bytes.HasPrefix(text, []byte("#!")) {
 				files[rel] += " with the wrong mode"
 			}
 			return err

@@ -142,7 +142,8 @@ func parseLine(line string, machine Specifiers) (*Item, error) {
 		item.Kind, item.Text, item.Replace = File, argument, item.Replace || kind == 'F'
 		return item, nil
 	}
-	if item.Kind, item.Target = Link, argument; argument == "" {
+	item.Kind, item.Target = Link, argument
+	if argument == "" {
 		item.Target = "/usr/share/factory" + item.Path
 	}
 	if strings.Contains(item.Target, "\x00") {

@@ -171,7 +171,8 @@ func (w *Writer) appendText(batch, p []byte) (longer, rest []byte) {
 		text, rest, ended = p[:room], p[room:], true
 	}
 	batch = append(batch, text...)
-	if w.open, w.length = !ended, w.length+len(text); ended {
+	w.open, w.length = !ended, w.length+len(text)
+	if ended {
 		batch = append(batch, '\n')
 	}
 	return batch, rest

@@ -134,7 +134,8 @@ func (s *search) searchDay(ctx context.Context, path string, day time.Time) erro
 	defer f.Close()
 	lines, before, damaged := bufio.NewReaderSize(f, maxLine), day.Unix(), false
 	reportDamage := func(after int64) { // a record is saved within a minute of its last flow
-		if margin := int64(saveInterval.Seconds()); damaged {
+		margin := int64(saveInterval.Seconds())
+		if damaged {
 			s.searchRecord(record{from: min(before, after) - margin, to: max(before, after) + margin, Gap: Damaged})
 		}
 		before, damaged = after, false
@@ -258,7 +259,8 @@ func (s *search) result() (out Result) {
 		out.Matches = slices.DeleteFunc(out.Matches, func(m Match) bool { return m.Role == FromPort })
 	}
 	rank := func(m Match) (strength int, distance time.Duration) {
-		if strength = 2 * slices.Index(roles, m.Role); m.Certain {
+		strength = 2 * slices.Index(roles, m.Role)
+		if m.Certain {
 			return strength, s.distance(m.Flows[0].Start, m.Flows[0].Seen)
 		}
 		return strength + 3, s.distance(m.First, m.Last)

@@ -154,8 +154,11 @@ func (l *Log) appendLines(now time.Time, lines []byte) error {
 	last := []byte{'\n'}
 	if info.Size() == 0 {
 		err = whole.SyncDir(l.dir)
-	} else if _, err = f.ReadAt(last, info.Size()-1); last[0] != '\n' { // a power cut has torn the last line
-		lines = append([]byte{'\n'}, lines...)
+	} else {
+		_, err = f.ReadAt(last, info.Size()-1)
+		if last[0] != '\n' { // a power cut has torn the last line
+			lines = append([]byte{'\n'}, lines...)
+		}
 	}
 	if err != nil {
 		return err

@@ -220,7 +220,8 @@ func TestGapsNameTheirGuest(t *testing.T) {
 			r.want(address, start.Add(10*time.Minute), "gap older-shim old")
 			r.pass(returnTime + time.Minute)
 		}
-		if r.reopen(); len(r.state.Runs) != 0 {
+		r.reopen()
+		if len(r.state.Runs) != 0 {
 			r.Errorf("runs remain: %v", r.state.Runs)
 		}
 	})
@@ -241,7 +242,8 @@ func TestFailedSaveConfirmsAndLosesNothing(t *testing.T) {
 			r.Fatal(err)
 		}
 		s.Detach(true)
-		if r.pass(time.Minute); s.SavedMark() != 7 {
+		r.pass(time.Minute)
+		if s.SavedMark() != 7 {
 			r.Errorf("the mark is %d", s.SavedMark())
 		}
 		r.reopen()

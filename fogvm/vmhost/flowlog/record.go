@@ -125,7 +125,8 @@ func parseRecord(line []byte, wanted func(from, to int64) bool) (r record, err e
 	}
 	from, errFrom := strconv.ParseUint(string(fields[0]), 10, 32)
 	to, errTo := strconv.ParseUint(string(fields[1]), 10, 32)
-	if r.from, r.to = int64(from), int64(to); errFrom != nil || errTo != nil {
+	r.from, r.to = int64(from), int64(to)
+	if errFrom != nil || errTo != nil {
 		return record{}, errDamaged
 	}
 	if wanted(r.from, r.to) && (json.Unmarshal(fields[2], &r) != nil || len(r.Flows)%flowSize != 0 || len(r.Flows6)%flowSize6 != 0 || r.Summary != nil && !r.Summary.isValid()) {

@@ -50,7 +50,8 @@ func ParseRule(text string) (domain.Rule, error) {
 		default:
 			err = fmt.Errorf("%.80q is not an option; write one name, as in %s", word, Usage)
 		}
-		if seen[key] = true; err != nil {
+		seen[key] = true
+		if err != nil {
 			return r, err
 		}
 	}
@@ -72,7 +73,8 @@ func ParseHost(text string) (string, error) {
 func ParseAddress(text string) (r domain.Rule, err error) {
 	rest := text
 	if scheme, after, ok := strings.Cut(text, "://"); ok {
-		if rest = after; !strings.EqualFold(scheme, "http") && !strings.EqualFold(scheme, "https") {
+		rest = after
+		if !strings.EqualFold(scheme, "http") && !strings.EqualFold(scheme, "https") {
 			return r, fmt.Errorf("%.80q is not served by HTTP or HTTPS", text)
 		}
 	}
@@ -94,7 +96,8 @@ func ParseAddress(text string) (r domain.Rule, err error) {
 	if r.Host, err = idna.Lookup.ToASCII(name); err != nil {
 		return r, fmt.Errorf("%.80q is not a DNS name, such as shop.example.org", host)
 	}
-	if r.Host = strings.TrimSuffix(r.Host, "."); isWildcard {
+	r.Host = strings.TrimSuffix(r.Host, ".")
+	if isWildcard {
 		r.Host = domain.Wildcard + r.Host
 	}
 	return r, r.Check()

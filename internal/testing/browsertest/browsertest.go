@@ -195,7 +195,8 @@ func (b *Tab) Press(name string) { b.t.Helper(); b.PressBeside(name, "") }
 func (b *Tab) PressBeside(name, beside string) {
 	b.t.Helper()
 	var isBox bool
-	if b.focus(name, beside, "matches('input')", &isBox); isBox {
+	b.focus(name, beside, "matches('input')", &isBox)
+	if isBox {
 		b.Type(" ")
 	} else {
 		b.Type(kb.Enter)

@@ -34,7 +34,8 @@ func (b *Tab) setColours(scheme string) {
 func (b *Tab) Review(name, axe string) {
 	b.t.Helper()
 	var loaded bool
-	if b.Eval("'axe' in globalThis", &loaded); !loaded {
+	b.Eval("'axe' in globalThis", &loaded)
+	if !loaded {
 		source, err := os.ReadFile(axe)
 		if err != nil {
 			b.t.Fatalf("%v; make test installs it with npm ci", err)
@@ -58,7 +59,8 @@ func (b *Tab) Review(name, axe string) {
 			b.t.Errorf("%s on a %s: %s", name, view.name, violation)
 		}
 		var excess int
-		if b.Eval("document.documentElement.scrollWidth - innerWidth", &excess); excess > 0 {
+		b.Eval("document.documentElement.scrollWidth - innerWidth", &excess)
+		if excess > 0 {
 			b.t.Errorf("%s is %d pixels wider than a %s", name, excess, view.name)
 		}
 	}

@@ -23,7 +23,8 @@ func Issue(key crypto.Signer, expires time.Time, names ...string) (f Files) {
 		var own crypto.Signer = must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
 		c := &x509.Certificate{Subject: pkix.Name{CommonName: rand.Text()}, NotBefore: expires.AddDate(0, 0, -90), NotAfter: expires, BasicConstraintsValid: true}
 		if c.IsCA = file != &f.Leaf; !c.IsCA {
-			if c.DNSNames = names; key != nil {
+			c.DNSNames = names
+			if key != nil {
 				own = key
 			}
 		} else if n == 0 {

@@ -66,7 +66,8 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, query *dns.Msg) {
 	s.mu.Lock()
 	for _, r := range s.records {
 		if q := query.Question[0]; strings.EqualFold(r.Header().Name, q.Name) { // the server admits only queries with one question
-			if answer.Rcode = dns.RcodeSuccess; r.Header().Rrtype == q.Qtype {
+			answer.Rcode = dns.RcodeSuccess
+			if r.Header().Rrtype == q.Qtype {
 				answer.Answer = append(answer.Answer, dns.Copy(r))
 			}
 		}

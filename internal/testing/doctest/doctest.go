@@ -108,7 +108,8 @@ func Parse(page, text string) (commands []Command) {
 			} else if next := lines[min(i+1, len(lines)-1)]; language == "console" && next != "```" && !strings.HasPrefix(next, "$ ") {
 				c.Prints, _ = cutComment(next)
 			}
-			if c.Text = text; text != "" {
+			c.Text = text
+			if text != "" {
 				commands = append(commands, c)
 			}
 		}
@@ -175,7 +176,8 @@ func ResolveAll(t testing.TB, root string, newTree func() *cobra.Command) {
 			count += min(len(args), 1) // the bare name is no command
 		}
 	}
-	if t.Logf("resolved %d commands of %s", count, program); count == 0 {
+	t.Logf("resolved %d commands of %s", count, program)
+	if count == 0 {
 		t.Error("the pages have no commands")
 	}
 }

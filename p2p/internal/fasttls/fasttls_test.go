@@ -66,7 +66,8 @@ func TestPeersLearnEachOtherAndEachFrameIsOneEncryptedWrite(t *testing.T) {
 		}
 	})
 	got, err := io.ReadAll(in)
-	if sending.Wait(); err != nil || !bytes.Equal(got, bytes.Repeat(frame, 50)) {
+	sending.Wait()
+	if err != nil || !bytes.Equal(got, bytes.Repeat(frame, 50)) {
 		t.Errorf("%d bytes have arrived (%v)", len(got), err)
 	}
 	if len(wire.writes) != 50 || bytes.Contains(wire.writes[0], frame[:8]) {

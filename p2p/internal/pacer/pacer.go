@@ -143,13 +143,16 @@ func (p *Pacer) run(ctx context.Context, open func(context.Context) (net.Conn, e
 	for {
 		opening, cancel := context.WithTimeout(ctx, longestWait)
 		c, err := open(opening)
-		if cancel(); err == nil {
+		cancel()
+		if err == nil {
 			p.exchangeMarks(ctx, c)
 		}
-		if p.reset(true); !wakeup.Sleep(ctx, retryPause) {
+		p.reset(true)
+		if !wakeup.Sleep(ctx, retryPause) {
 			return
 		}
-		if p.reset(false); !wakeup.Wait(ctx, p.due) {
+		p.reset(false)
+		if !wakeup.Wait(ctx, p.due) {
 			return
 		}
 	}
@@ -205,7 +208,8 @@ func (p *Pacer) noteEcho() bool {
 		return false
 	}
 	m := p.marks[0]
-	if p.marks, p.arrived, p.isOff = p.marks[1:], m.sent, false; m.ahead == 0 {
+	p.marks, p.arrived, p.isOff = p.marks[1:], m.sent, false
+	if m.ahead == 0 {
 		p.isDraining, p.emptyAt = false, time.Now()
 	}
 	p.window.noteEcho(time.Since(m.at), m.ahead, time.Now())

@@ -83,7 +83,8 @@ func TestBulkDataFillsAnUplinkButNotItsQueue(t *testing.T) {
 			}
 			for _, mbit := range []float64{20, 1000, 100} {
 				share, longest := u.measure(mbit * 1e6 / 8)
-				if t.Logf("round trip %v, %v Mbit/s: %.2f is used, and data waits up to %v", trip, mbit, share, longest); share < 0.85 || longest > limit+trip {
+				t.Logf("round trip %v, %v Mbit/s: %.2f is used, and data waits up to %v", trip, mbit, share, longest)
+				if share < 0.85 || longest > limit+trip {
 					t.Fail()
 				}
 			}

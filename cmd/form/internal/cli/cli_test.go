@@ -110,7 +110,8 @@ func TestASpinnerEndsWithItsTask(t *testing.T) {
 		task.Done()
 		p.Note("end")
 		time.Sleep(time.Minute)
-		if synctest.Wait(); !strings.Contains(talk.String(), "still waiting") || !strings.HasSuffix(talk.String(), "end\n") {
+		synctest.Wait()
+		if !strings.Contains(talk.String(), "still waiting") || !strings.HasSuffix(talk.String(), "end\n") {
 			t.Errorf("stderr has %.400q", talk.String())
 		}
 	})

@@ -162,7 +162,8 @@ func (p *Printer) Observe(e progress.Event) {
 	case progress.TypeTitle:
 		task.Title(e.Text)
 	case progress.TypeState:
-		if task.Title(e.Text); !p.tty {
+		task.Title(e.Text)
+		if !p.tty {
 			p.Note("%s", e.Text)
 		}
 	case progress.TypeBytes:

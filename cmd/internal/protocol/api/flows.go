@@ -81,7 +81,8 @@ func parseFlowQuery(values url.Values) (q FlowQuery, err error) {
 	}
 	if s := values.Get("port"); s != "" || !q.Address.IsValid() {
 		port, err := strconv.ParseUint(s, 10, 16)
-		if q.Port = uint16(port); err != nil || port == 0 {
+		q.Port = uint16(port)
+		if err != nil || port == 0 {
 			return q, Problemf(ExitUsage, "port: %q is not a port from 1 to 65535", s)
 		}
 	}

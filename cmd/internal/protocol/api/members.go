@@ -171,7 +171,8 @@ func (s *server) listMembers(v *crdt.View) []Member {
 		}
 		m.Usage.addUsage(spec, v.Claims(spec.ID))
 		for _, c := range v.Copies(spec.ID) {
-			if disk := countedDisk(spec, v.Claims(spec.ID), c.Slot); isStandbyCopy(c) && c.Slot < spec.Replicas {
+			disk := countedDisk(spec, v.Claims(spec.ID), c.Slot)
+			if isStandbyCopy(c) && c.Slot < spec.Replicas {
 				m.Usage.Disk, m.CopiesDisk = m.Usage.Disk+disk, m.CopiesDisk+disk
 			}
 		}

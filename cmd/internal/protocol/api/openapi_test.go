@@ -169,7 +169,8 @@ func shapes(typ reflect.Type, into map[string]map[string]string) {
 			continue
 		}
 		key, option, _ := strings.Cut(f.Tag.Get("json"), ",")
-		if keys[key] = shape(f.Type, into); strings.HasSuffix(option, "string") {
+		keys[key] = shape(f.Type, into)
+		if strings.HasSuffix(option, "string") {
 			keys[key] = "string"
 		}
 	}

@@ -94,7 +94,8 @@ func Find(nodes []api.Node, list []api.Instance) (found []Finding) {
 	hosts := lists.Count(nodes, func(n api.Node) bool { return !plan.IsWitness(n.Labels) })
 	queue := newTakeoverQueue(list)
 	for _, i := range list {
-		if found = append(found, ofStatus(i, queue, names)...); !seen[i.ID] { // services share their VM's data and settings
+		found = append(found, ofStatus(i, queue, names)...)
+		if !seen[i.ID] { // services share their VM's data and settings
 			seen[i.ID], i = true, WholeVM(i)
 			found = append(found, ofEmptyStarts(i, names)...)
 			found = append(append(found, ofCopies(i, hosts, names)...), ofSettings(i, names)...)

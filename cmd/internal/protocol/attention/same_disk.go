@@ -15,7 +15,8 @@ func ofBackupDisk(i api.Instance, s api.BackupStatus) []Finding {
 		return nil
 	}
 	f := OfApp(Warning, BackupOnSameDisk, i, "the backups of "+ReplicaName(i, s.Slot)+" are on its own disk, and would be lost with that disk")
-	if f.About = strconv.Itoa(s.Slot); s.SameDiskAccepted {
+	f.About = strconv.Itoa(s.Slot)
+	if s.SameDiskAccepted {
 		f.Severity = Notice
 	}
 	return []Finding{f}

@@ -51,7 +51,8 @@ func Check(c *Chain, want Expected) *Report {
 		return k.Report
 	}
 	spec, ok := view.Instance(c.Instance)
-	if k.fails("instance", !ok, KindOrder, "no member of the network orders an instance %.40q; it may be deleted", c.Instance); !ok {
+	k.fails("instance", !ok, KindOrder, "no member of the network orders an instance %.40q; it may be deleted", c.Instance)
+	if !ok {
 		return k.Report
 	}
 	k.Owner, k.Instance, k.Name, k.Pack = spec.Owner, spec.ID, spec.Name, spec.Pack
@@ -77,7 +78,8 @@ func Check(c *Chain, want Expected) *Report {
 // CheckPack verifies the roots of a pack and its base, or the root of a base.
 func CheckPack(roots []store.SignedRoot, want Expected) *Report {
 	k := &checker{&Report{}, want}
-	if k.checkRoots(roots); !k.Author.IsZero() {
+	k.checkRoots(roots)
+	if !k.Author.IsZero() {
 		k.checkOwner("it was signed by", k.Author)
 	}
 	return k.Report

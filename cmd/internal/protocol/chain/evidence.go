@@ -65,7 +65,8 @@ func (k *checker) checkEvidence(view *crdt.View, spec *crdt.Spec, e custody.Evid
 		return
 	}
 	got, err := custody.Verifier{View: view, Vendor: k.want.Vendor}.Verify(spec.ID, e, booted)
-	if k.fails("evidence", err != nil, KindEvidence, "%s: %v", replica, err); err != nil || got.Pack == nil {
+	k.fails("evidence", err != nil, KindEvidence, "%s: %v", replica, err)
+	if err != nil || got.Pack == nil {
 		return
 	}
 	// The verifier also accepts the previous release, but the other links describe the current one.

@@ -172,7 +172,8 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 				w.changeGrant(tc.grant)
 			}
 			h := w.ReplicaHost("n1", 0)
-			if h.Processor = tc.processor; tc.processor == marked {
+			h.Processor = tc.processor
+			if tc.processor == marked {
 				_, base, err := h.Start.Roots.Pack(w.Spec().Pack)
 				w.Must(err)
 				h.Boot.CommandLine = base.Runtime.CommandLineFor(true)
@@ -190,7 +191,8 @@ func TestTheConclusionFollowsTheProtection(t *testing.T) {
 				if trustsAMD := strings.HasPrefix(r.Conclusion(), "If you trust"); trustsAMD && strings.Contains(r.Conclusion(), "still runs") == isLive {
 					t.Errorf("live: %v, but %s", isLive, r.Conclusion())
 				}
-				if r.Require(ProtectionConfidential); r.Holds() != slices.Contains([]Protection{ProtectionConfidential, ProtectionLocked}, tc.want) {
+				r.Require(ProtectionConfidential)
+				if r.Holds() != slices.Contains([]Protection{ProtectionConfidential, ProtectionLocked}, tc.want) {
 					t.Errorf("as a requirement: %+v", r.Links)
 				}
 			}

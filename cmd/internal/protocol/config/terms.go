@@ -55,7 +55,8 @@ func ParseShare(text string) (q stmt.Quota, err error) {
 			}
 		} else if size := sizes[name]; size != nil {
 			parsed, err := ParseSize(value)
-			if *size = uint64(parsed); err != nil || parsed < 1<<20 || parsed > 1<<50 {
+			*size = uint64(parsed)
+			if err != nil || parsed < 1<<20 || parsed > 1<<50 {
 				return q, fmt.Errorf("%q: %s must be a size between 1M and 1024T", word, name)
 			}
 		} else {

@@ -25,7 +25,8 @@ func Convert(j run.Job, service string) crdt.Job {
 func Replace(s *crdt.Spec, jobs map[string]crdt.Job) {
 	before := s.Jobs
 	s.Jobs, s.Labels = nil, maps.Clone(s.Labels)
-	if delete(s.Labels, plan.JobsLabel); len(jobs) == 0 {
+	delete(s.Labels, plan.JobsLabel)
+	if len(jobs) == 0 {
 		s.JobsPaused = false
 		return
 	}
@@ -51,7 +52,8 @@ func WithPack(present map[string]crdt.Job, pack *rootnode.RunConfig) map[string]
 	add := func(jobs []run.Job, service string) {
 		for _, one := range jobs {
 			j := Convert(one, service)
-			if j.FromPack = true; service != "" {
+			j.FromPack = true
+			if service != "" {
 				one.Name = NameInService(service, one.Name)
 			}
 			all[one.Name] = j

@@ -28,7 +28,8 @@ func PacksToKeep(v *crdt.View, node stmt.Key, now time.Time) (packs []string) {
 				if h[at].Spec.Pack == s.Pack || h.HasFailed(at) {
 					continue
 				}
-				if packs = append(packs, h[at].Spec.Pack); isLimited {
+				packs = append(packs, h[at].Spec.Pack)
+				if isLimited {
 					break
 				}
 			}

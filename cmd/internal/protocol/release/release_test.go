@@ -40,7 +40,8 @@ func TestCopyOfAReleaseKeepsPolicyAndOrders(t *testing.T) {
 		}
 	}
 	got := spec("new", "new")
-	if Copy(&got, spec("old", "old"), Release); !reflect.DeepEqual(got, spec("old", "new")) {
+	Copy(&got, spec("old", "old"), Release)
+	if !reflect.DeepEqual(got, spec("old", "new")) {
 		t.Errorf("got  %+v\nwant %+v", got, spec("old", "new"))
 	}
 }

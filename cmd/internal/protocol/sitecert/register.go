@@ -92,7 +92,8 @@ func Seal(v *crdt.View, owner stmt.Key, host string, c *tls.Certificate, nodes [
 // Share returns the successor of a result of Find, which other nodes can read. key is the owner's.
 func Share(r crdt.Sealed, key ed25519.PrivateKey, nodes []stmt.Key) (crdt.Sealed, error) {
 	frame, err := seal.Open(key, r.Box, r.Sum)
-	if r.Seq++; err == nil {
+	r.Seq++
+	if err == nil {
 		r.Box, r.Nodes, err = seal.Box(frame, r.Owner, nodes)
 	}
 	return r, err

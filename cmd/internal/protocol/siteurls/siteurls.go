@@ -163,7 +163,8 @@ func countDemand(specs []crdt.Spec) demand {
 	for i := range specs {
 		for _, r := range domain.Rules(specs[i].Domains) {
 			owner, isClaimed := w.hosts[r.Host]
-			if w.hosts[r.Host] = specs[i].Owner; isClaimed && owner != specs[i].Owner {
+			w.hosts[r.Host] = specs[i].Owner
+			if isClaimed && owner != specs[i].Owner {
 				w.hosts[r.Host] = stmt.Key{}
 			}
 		}

@@ -63,7 +63,8 @@ func ParseAddress(text string) (Address, bool) {
 			}
 		}
 	}
-	if address := net.JoinHostPort(host, port); port != "443" || !strings.Contains(host, ".") {
+	address := net.JoinHostPort(host, port)
+	if port != "443" || !strings.Contains(host, ".") {
 		return Address(address), true
 	}
 	return Address(strings.TrimSuffix(net.JoinHostPort(host, port), ":443")), true

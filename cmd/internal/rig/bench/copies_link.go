@@ -79,7 +79,8 @@ func carryDelayed(from, to tun.Device, delay time.Duration) error {
 		}
 		if err != nil {
 			close(flight)
-			if undelivered := <-delivered; errors.Is(err, os.ErrClosed) {
+			undelivered := <-delivered
+			if errors.Is(err, os.ErrClosed) {
 				err = undelivered
 			}
 			if errors.Is(err, os.ErrClosed) {

@@ -153,7 +153,8 @@ func (s guestStack) measure(ctx context.Context, e *env) (r guestRates, err erro
 		return r, err
 	}
 	defer func() {
-		if cpu := stop(); err == nil {
+		cpu := stop()
+		if err == nil {
 			e.logf("guest-net %s: sends %.0f Mbit/s, receives %.0f Mbit/s, and needs %.2f s of processor time per GB", s.name, r.send*8/1e6, r.receive*8/1e6,
 				cpu.Seconds()/((r.send+r.receive)*(guestNetWarmUp+guestNetWindow).Seconds()/1e9))
 		}
@@ -221,7 +222,8 @@ func (s guestStack) start(ctx context.Context, e *env, host *wgtest.NetNS, tap *
 	nic, stackEnd := os.NewFile(uintptr(pair[0]), "nic"), os.NewFile(uintptr(pair[1]), "stack")
 	defer stackEnd.Close()
 	stack := host.Command(ctx, s.argv...)
-	if stack.ExtraFiles = []*os.File{stackEnd}; s.name != "passt" { // passt complains if there is no syslog
+	stack.ExtraFiles = []*os.File{stackEnd}
+	if s.name != "passt" { // passt complains if there is no syslog
 		stack.Stderr = e.Log
 	}
 	if err := stack.Start(); err != nil {
@@ -246,7 +248,8 @@ func endProcess(cmd *exec.Cmd, patience time.Duration) time.Duration {
 func carryFromGuest(nic io.Writer, tap io.Reader) {
 	for buf := make([]byte, 128<<10); ; {
 		n, err := tap.Read(buf[4:])
-		if binary.BigEndian.PutUint32(buf, uint32(n)); err != nil {
+		binary.BigEndian.PutUint32(buf, uint32(n))
+		if err != nil {
 			return
 		}
 		if _, err := nic.Write(buf[:4+n]); err != nil {

@@ -39,7 +39,8 @@ type lab struct {
 // them a folder of their own.
 func (e *env) usePrograms(ctx context.Context, commit string) error {
 	e.Dir = filepath.Join(e.Dir, "lab"+commit)
-	if e.atEnd(func() error { return os.RemoveAll(e.Dir) }); commit == "" {
+	e.atEnd(func() error { return os.RemoveAll(e.Dir) })
+	if commit == "" {
 		return nil
 	}
 	build := exec.CommandContext(ctx, "scripts/released.sh", commit)
@@ -67,7 +68,8 @@ func withLab(ctx context.Context, outer *env, commit string, f func(context.Cont
 		ingress := []string{"--ingress", "--ingress-http", labIngress, "--ingress-https", "off", "--ingress-domain", labDomain}
 		return nil, withSwarm(ctx, e, append(ingress, flags...), func(ctx context.Context, s *swarm) error {
 			err := s.startNode(ctx, &far, 1)
-			if l.swarm, s.flags = s, flags; err == nil {
+			l.swarm, s.flags = s, flags
+			if err == nil {
 				err = s.startNode(ctx, &far, 2)
 			}
 			if err != nil {
@@ -98,7 +100,8 @@ func (l *lab) startVM(ctx context.Context, name string, node int, withVolume boo
 		return nil, err
 	}
 	status, err := l.nodes[node].vmStatus(id)
-	if vm.id, vm.shimPID = id, status.ShimPID; err != nil || !withVolume {
+	vm.id, vm.shimPID = id, status.ShimPID
+	if err != nil || !withVolume {
 		return vm, err
 	}
 	if _, err := l.ship(ctx, pack, name, "--on", "any"); err != nil {

@@ -77,7 +77,8 @@ func (c *nbdClient) do(command uint32, data []byte, offset int64) error {
 	c.waiting.Store(c.cookie, call)
 	head := be.AppendUint64(be.AppendUint32([]byte{0x25, 0x60, 0x95, 0x13}, command), c.cookie)
 	_, err := (&net.Buffers{be.AppendUint32(be.AppendUint64(head, uint64(offset)), length), data}).WriteTo(c.conn)
-	if c.sending.Unlock(); err != nil {
+	c.sending.Unlock()
+	if err != nil {
 		return err
 	}
 	select {

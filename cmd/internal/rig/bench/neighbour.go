@@ -118,7 +118,8 @@ func measureLoad(ctx context.Context, m *vmhost.Manager, arrived *[2]atomic.Uint
 			return r, err
 		}
 		usage, err := m.ReadUsage(ctx) // sorted by VM
-		if times[step] = time.Now(); err != nil || len(usage) != 2 {
+		times[step] = time.Now()
+		if err != nil || len(usage) != 2 {
 			return r, errors.Join(fmt.Errorf("got the usage of %d VMs, want 2", len(usage)), err)
 		}
 		for i, u := range usage {

@@ -84,7 +84,8 @@ func timeSandbox(ctx context.Context, o *owner, spares int) (seconds float64, er
 	}
 	const start = `{"process":{"cmd":"/bin/bash","args":["-l","-c","true"]}}`
 	events, err := send("POST", "/process.Process/Start", "connect+json", fmt.Sprintf("\x00\x00\x00\x00%c%s", len(start), start))
-	if seconds = time.Since(begin).Seconds(); !bytes.Contains(events, []byte(`"exitCode":0`)) {
+	seconds = time.Since(begin).Seconds()
+	if !bytes.Contains(events, []byte(`"exitCode":0`)) {
 		return 0, cmp.Or(err, fmt.Errorf("the command has failed: %s %q", created, events))
 	}
 	_, err = send("DELETE", "/sandboxes/"+box.SandboxID, "json", "")

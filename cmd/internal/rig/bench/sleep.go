@@ -50,7 +50,8 @@ func benchSleep(ctx context.Context, e *env) (map[string]float64, error) {
 				return err
 			}
 			seconds, err := bare.timeRestore(ctx)
-			if restores = append(restores, seconds); err != nil {
+			restores = append(restores, seconds)
+			if err != nil {
 				return err
 			}
 			began := time.Now()
@@ -80,7 +81,8 @@ func memoryOfVM(s vmhost.Status) (sum float64, _ error) {
 	}
 	stat, err := shim.Stat()
 	for _, pid := range []int{stat.PPID, s.ShimPID, s.PID} {
-		if shim.PID = pid; pid != 0 {
+		shim.PID = pid
+		if pid != 0 {
 			use, unread := shim.ProcSMapsRollup()
 			sum, err = sum+float64(use.Pss), errors.Join(err, unread)
 		}

@@ -27,7 +27,8 @@ func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {
 		var batch []vmhost.VM
 		for i := 1; i <= starts; i++ {
 			next := vm
-			if next.ID = fmt.Sprint("bench-", i); i%10 == 0 {
+			next.ID = fmt.Sprint("bench-", i)
+			if i%10 == 0 {
 				next.Lowers = vm.Lowers[len(vm.Lowers)-1:] // another pack
 			}
 			if batch = append(batch, next); len(batch) < min(runtime.NumCPU(), 4) && i%100 != 0 {
@@ -36,7 +37,8 @@ func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {
 			if err := tally.startBatch(ctx, w.manager, batch); err != nil {
 				return err
 			}
-			if batch = nil; i%100 == 0 {
+			batch = nil
+			if i%100 == 0 {
 				e.logf("thousand-starts: %d so far, %d from the base's template; the slowest agent after %.1f s", i, tally.ofBase, tally.slowest.Seconds())
 			}
 		}

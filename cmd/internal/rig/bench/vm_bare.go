@@ -61,7 +61,8 @@ func newBareVM(ctx context.Context, e *env, vm vmhost.VM, managerDir, accel stri
 // start runs QEMU until the measurement ends, and returns the agent's channel. It boots unless it gets an image.
 func (b *bareVM) start(ctx context.Context, image *os.File) (_ net.Conn, err error) {
 	qemu := exec.CommandContext(ctx, qemuProgram, b.argv...)
-	if b.qemu, qemu.Stderr = qemu, b.e.Log; image != nil {
+	b.qemu, qemu.Stderr = qemu, b.e.Log
+	if image != nil {
 		qemu.Args, qemu.ExtraFiles = append(qemu.Args, "-incoming", "fd:3"), []*os.File{image}
 	}
 	b.monitor, err = qemu.StdinPipe()

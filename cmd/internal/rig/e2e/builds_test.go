@@ -50,7 +50,8 @@ func (r buildRig) onNode(args ...string) (result, builder, talk string) {
 	r.t.Helper()
 	begun := time.Now()
 	out, talk, code := r.mac.run(args...)
-	if r.t.Logf("form %s took %.0f s\n%s", args[0], time.Since(begun).Seconds(), talk); code != 0 {
+	r.t.Logf("form %s took %.0f s\n%s", args[0], time.Since(begun).Seconds(), talk)
+	if code != 0 {
 		r.t.Fatalf("form %q: exit %d", args, code)
 	}
 	if m := builderName.FindStringSubmatch(talk); m != nil {

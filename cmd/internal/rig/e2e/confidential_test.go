@@ -126,7 +126,8 @@ func TestE2EConfidentialLife(t *testing.T) {
 	expect("variable", sh("vault", "echo $MODE"), "sealed-mode")
 	expect("ssh", u.must("ssh", "root@vault", "--", "cat", "/data/diary"), "first-diary-entry")
 	verdict := u.must("verify", "vault")
-	if t.Log(verdict); strings.Contains(verdict, "UNPROTECTED") != (teeMode == "simulated") {
+	t.Log(verdict)
+	if strings.Contains(verdict, "UNPROTECTED") != (teeMode == "simulated") {
 		t.Errorf("form verify misjudges a processor of the kind %s", teeMode)
 	}
 	f.step("restart, growth, checkpoint and backup", func(t *testing.T) {
@@ -215,7 +216,8 @@ func readData(path string, use func([]byte)) error {
 			return fmt.Errorf("find data: %w", err)
 		}
 		n, err := file.ReadAt(buf, at)
-		if use(buf[:n]); errors.Is(err, io.EOF) {
+		use(buf[:n])
+		if errors.Is(err, io.EOF) {
 			return nil
 		} else if err != nil {
 			return err

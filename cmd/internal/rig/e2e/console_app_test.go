@@ -395,7 +395,8 @@ func consoleAppOnRealVM(t *testing.T, f *fleet, me user, b consoleTab, app strin
 	f.eventually(time.Minute, "the guest to learn the new size", func() error {
 		var columns []int
 		b.enterLine("echo size $(stty size) narrow")
-		if b.Eval(sizes, &columns); !slices.ContainsFunc(columns, func(n int) bool { return n < 100 }) {
+		b.Eval(sizes, &columns)
+		if !slices.ContainsFunc(columns, func(n int) bool { return n < 100 }) {
 			return fmt.Errorf("the guest has %v columns", columns)
 		}
 		return nil

@@ -100,7 +100,8 @@ func (b consoleTab) agreeTo(button, name string) {
 	b.Press(button)
 	b.Await("the dialog to close, or to fail", `!document.querySelector("dialog[open]") || !!document.querySelector("dialog[open] .progress [role=alert]")`)
 	var failure string
-	if b.Eval(`document.querySelector("dialog[open]")?.innerText ?? ""`, &failure); failure != "" {
+	b.Eval(`document.querySelector("dialog[open]")?.innerText ?? ""`, &failure)
+	if failure != "" {
 		b.t.Fatalf("%s has failed: %s", button, failure)
 	}
 }
@@ -303,7 +304,8 @@ func (r dataRig) secrets(t *testing.T, b consoleTab) {
 	b.See("protected", "needs a restart", "tls.key")
 	b.reviewTab("secrets")
 	var leaks bool
-	if b.Eval(`document.body.outerHTML.includes("tulip") || [...document.querySelectorAll("input, textarea")].some((f) => f.value.includes("tulip"))`, &leaks); leaks {
+	b.Eval(`document.body.outerHTML.includes("tulip") || [...document.querySelectorAll("input, textarea")].some((f) => f.value.includes("tulip"))`, &leaks)
+	if leaks {
 		t.Error("the page still has a value")
 	}
 	if list := r.me.must("secret", "ls", "shop"); !strings.Contains(list, "site-password") {
@@ -484,7 +486,8 @@ func (r dataRig) inBackground(t *testing.T, b consoleTab) {
 	b.Await("the newer result to be on top", `document.querySelectorAll(".task.failed").length === 1 &&
 		document.querySelector(".task.done:first-child")?.textContent.includes("third has the data")`)
 	var page string
-	if b.Eval("location.hash", &page); page != "#/apps" {
+	b.Eval("location.hash", &page)
+	if page != "#/apps" {
 		t.Errorf("a restore in the background has changed the page to %s", page)
 	}
 	b.visit("nodes")

@@ -163,7 +163,8 @@ func (d deployTest) shipImage(t *testing.T) {
 	})
 	b.See("web is ready", "1 of 1 ready")
 	for _, u := range d.me.instance("web").Public {
-		if b.See(u.URL); !strings.Contains(planned, u.URL) {
+		b.See(u.URL)
+		if !strings.Contains(planned, u.URL) {
 			t.Errorf("the plan lacked %s", u.URL)
 		}
 	}
@@ -346,7 +347,8 @@ func (d deployTest) runProject(t *testing.T) {
 	b.See("shop-db no change", "shop-front update", "no longer public")
 	d.me.must("manage", "update", "shop-db", "--env", "A=1", "--no-wait")
 	b.Press("Deploy shop")
-	if b.See("The plan is out of date"); len(d.me.instance("shop-front").Public) == 0 {
+	b.See("The plan is out of date")
+	if len(d.me.instance("shop-front").Public) == 0 {
 		t.Error("a part of the stale plan was signed")
 	}
 
@@ -369,7 +371,8 @@ func (d deployTest) runProject(t *testing.T) {
 	b.See("shop-db is deleted with its data")
 	b.Fill("Type shop to confirm", "shop")
 	b.Press("Take down shop")
-	if b.See("shop is down"); slices.Contains(d.names(t), "shop-db") {
+	b.See("shop is down")
+	if slices.Contains(d.names(t), "shop-db") {
 		t.Error("shop-db is still there")
 	}
 }

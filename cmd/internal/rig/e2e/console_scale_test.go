@@ -74,7 +74,8 @@ func TestE2EConsoleAtScale(t *testing.T) {
 	b.Eval(`["navigation", "resource"].flatMap((type) => performance.getEntriesByType(type))
 		.reduce((sum, e) => ({ files: sum.files + 1, bytes: sum.bytes + e.transferSize }), { files: 0, bytes: 0 })`, &loaded)
 	state := sizeOfFirstState(t, b)
-	if t.Logf("the first load: %d KB in %d requests, and %d KB for the swarm", loaded.Bytes/1000, loaded.Files, state/1000); loaded.Bytes+state > 300_000 {
+	t.Logf("the first load: %d KB in %d requests, and %d KB for the swarm", loaded.Bytes/1000, loaded.Files, state/1000)
+	if loaded.Bytes+state > 300_000 {
 		t.Error("the limit is 300 KB")
 	}
 

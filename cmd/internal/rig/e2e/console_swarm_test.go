@@ -128,7 +128,8 @@ func TestE2EConsoleOverview(t *testing.T) {
 func checkConsoleLinks(t *testing.T, b consoleTab, console *consoleProcess) {
 	address, _, _ := strings.Cut(console.link, "#")
 	var kept string
-	if b.Eval(`location.hash + document.cookie + localStorage.length`, &kept); kept != "#/apps0" {
+	b.Eval(`location.hash + document.cookie + localStorage.length`, &kept)
+	if kept != "#/apps0" {
 		t.Errorf("the address, the cookies and the lasting storage have %q", kept)
 	}
 	stranger := browsertest.Start(t)

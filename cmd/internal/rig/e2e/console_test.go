@@ -111,7 +111,8 @@ func (b consoleTab) review(name string) {
 	b.Await("the page to load", `!document.querySelector("p.loading[role=status]")`)
 	b.Review(name, axeScript)
 	var injected bool
-	if b.Eval(`!!document.querySelector("img[src=x]") || /[\x1b\u202e]/.test(document.body.textContent)`, &injected); injected {
+	b.Eval(`!!document.querySelector("img[src=x]") || /[\x1b\u202e]/.test(document.body.textContent)`, &injected)
+	if injected {
 		b.t.Errorf("%s has taken hostile text for markup, or shows its control characters", name)
 	}
 	var commands []string

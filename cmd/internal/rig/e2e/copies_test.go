@@ -57,7 +57,8 @@ func TestE2ECopies(t *testing.T) {
 		return u.must("manage", "exec", app.name, "--", "cat", "/proc/sys/kernel/random/boot_id")
 	}
 	before, checkJobs := bootID(), f.startJobs(t, u, app.name)
-	if out := u.must("manage", "move", app.name, "--to", f.nodes[0].peer, "--wait", "--json"); bootID() != before {
+	out := u.must("manage", "move", app.name, "--to", f.nodes[0].peer, "--wait", "--json")
+	if bootID() != before {
 		t.Errorf("the guest has booted again in its move: %s", out)
 	}
 	if holder := f.awaitCopies(app.name, nil, 2); holder != f.nodes[0] {
@@ -161,7 +162,8 @@ func (u user) writeUntil(app counter, first, count int, kill func()) (confirmed 
 			defer time.AfterFunc(3*time.Second, cancel).Stop() // a dead node sends no end of the stream
 		}
 	}
-	if err := cmd.Wait(); len(confirmed) < count {
+	err = cmd.Wait()
+	if len(confirmed) < count {
 		t.Fatalf("only %d writes were confirmed: %v\n%s", len(confirmed), err, talk.String())
 	}
 	return confirmed

@@ -231,7 +231,8 @@ func TestE2EDamageToAKit(t *testing.T) {
 	former := map[string]string{}
 	for _, command := range commands {
 		out, talk, code := answer(command)
-		if former[command] = out; code != 0 {
+		former[command] = out
+		if code != 0 {
 			t.Fatalf("form %s: exit %d\n%s", command, code, talk)
 		}
 	}
@@ -246,7 +247,8 @@ func TestE2EDamageToAKit(t *testing.T) {
 				var changed []string
 				for _, command := range commands {
 					out, talk, code := answer(command)
-					if said += talk; code != 0 || out != former[command] {
+					said += talk
+					if code != 0 || out != former[command] {
 						changed = append(changed, command)
 					}
 				}

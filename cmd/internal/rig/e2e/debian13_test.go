@@ -55,7 +55,8 @@ func TestE2EDebian13(t *testing.T) {
 		u.wantOutput("ls --attention", "old has an outdated base", "form upgrade old")
 		u.must("upgrade", "old", "--wait")
 		now := inGuest("old", "modprobe xfs; grep -q xfs /proc/filesystems; uname -r")
-		if t.Logf("from %s to %s", kernel, now); !strings.Contains(now, "deb13") || inGuest("old", describe) != files || u.instance("old").NewerKernel != "" {
+		t.Logf("from %s to %s", kernel, now)
+		if !strings.Contains(now, "deb13") || inGuest("old", describe) != files || u.instance("old").NewerKernel != "" {
 			t.Errorf("the server runs %s, and has %q instead of %q", now, inGuest("old", describe), files)
 		}
 	})

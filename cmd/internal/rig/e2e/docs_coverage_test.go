@@ -88,7 +88,8 @@ func TestEveryDocumentedCommandIsRunOrListed(t *testing.T) {
 			run++
 		}
 	}
-	if t.Logf("%d commands are run, %d are listed in docsNotRun", run, listed); len(unused) > 0 {
+	t.Logf("%d commands are run, %d are listed in docsNotRun", run, listed)
+	if len(unused) > 0 {
 		t.Errorf("docsNotRun lists commands that are on no page: %v", unused)
 	}
 }

@@ -170,7 +170,8 @@ func newDocsHost(t *testing.T, name, files string, gateway http.Handler) *docsHo
 	t.Cleanup(func() {
 		h.powerOff()
 		for _, file := range imagetest.Must(filepath.Glob(h.dir + "/app/*.log")) {
-			if log := imagetest.Must(os.ReadFile(file)); t.Failed() {
+			log := imagetest.Must(os.ReadFile(file))
+			if t.Failed() {
 				t.Logf("%s on %s:\n%s", filepath.Base(file), name, log[max(0, len(log)-4000):])
 			}
 		}

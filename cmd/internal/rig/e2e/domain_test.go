@@ -58,7 +58,8 @@ func TestE2EOwnDomains(t *testing.T) {
 	says := func(code int, text string, args ...string) {
 		t.Helper()
 		out, talk, got := me.run(args...)
-		if t.Logf("form %v\n%s%s", args, talk, out); got != code || !strings.Contains(out+talk, text) {
+		t.Logf("form %v\n%s%s", args, talk, out)
+		if got != code || !strings.Contains(out+talk, text) {
 			t.Fatalf("exit %d; want %d and %q", got, code, text)
 		}
 	}

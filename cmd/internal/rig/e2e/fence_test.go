@@ -179,7 +179,8 @@ func TestE2EFence(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte(form), 0o644))
 	w := f.watchTicks()
 	defer func() {
-		if w.stop(); !t.Failed() {
+		w.stop()
+		if !t.Failed() {
 			w.assertNoOverlap(t)
 		}
 	}()

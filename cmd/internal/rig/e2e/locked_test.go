@@ -24,7 +24,8 @@ func TestE2EConfidentialLockedCrash(t *testing.T) {
 	}
 	expect := func(got, want string) {
 		t.Helper()
-		if t.Log(got); !strings.Contains(got, want) || strings.Contains(got, "output-42") {
+		t.Log(got)
+		if !strings.Contains(got, want) || strings.Contains(got, "output-42") {
 			t.Fatalf("want %q, and not the app's output", want)
 		}
 	}

@@ -201,7 +201,8 @@ func TestE2EMarkedValues(t *testing.T) {
 		for _, c := range app.Replicas[0].Copies {
 			hosts = append(hosts, f.memberOf(c.Node.String()))
 		}
-		if m.addPack(t, u, app.Pack); app.Spec.Env["VARIABLE"] != string(m["variable"]) {
+		m.addPack(t, u, app.Pack)
+		if app.Spec.Env["VARIABLE"] != string(m["variable"]) {
 			t.Errorf("form inspect shows the owner %v", app.Spec.Env)
 		}
 	})

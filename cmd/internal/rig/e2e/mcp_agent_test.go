@@ -63,7 +63,8 @@ func startMCPAgent(t *testing.T, person user, config, protocol string) *mcpAgent
 			Args    []string
 		}
 	}
-	if must(t, json.Unmarshal([]byte(config), &printed)); len(printed.MCPServers) != 1 {
+	must(t, json.Unmarshal([]byte(config), &printed))
+	if len(printed.MCPServers) != 1 {
 		t.Fatalf("the configuration should have one server: %s", config)
 	}
 	a := &mcpAgent{t: t, person: person}

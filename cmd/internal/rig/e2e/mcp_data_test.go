@@ -100,7 +100,8 @@ func (a *mcpAgent) cancelCommand(f *fleet, shell func(string, ...string) mcpAnsw
 		})
 	}
 	await("running")
-	if cancel(); !errors.Is(<-ended, context.Canceled) {
+	cancel()
+	if !errors.Is(<-ended, context.Canceled) {
 		a.t.Error("the call was not cancelled")
 	}
 	await("gone")
@@ -125,7 +126,8 @@ func (a *mcpAgent) failCheckpoints(v1 string, awaitData func()) {
 	restore := mcpArgs{"instance": "full", "action": "restore", "name": "c1"}
 	a.expectAsked(a.callAndAnswer(false, "checkpoint", restore, codes.NotAllowed), "Its disk and volumes lose")
 	restore["with_pack"] = true
-	if a.expectAsked(a.callAndAnswer(true, "checkpoint", restore, ""), "returns to the release"); me.instance("full").Pack != before {
+	a.expectAsked(a.callAndAnswer(true, "checkpoint", restore, ""), "returns to the release")
+	if me.instance("full").Pack != before {
 		a.t.Error("with_pack has not brought the release back")
 	}
 }

@@ -155,7 +155,8 @@ func TestE2EMCP(t *testing.T) {
 		shipped := me.instance("web").Pack
 		rolled := a.callAndAnswer(true, "rollback", mcpArgs{"instance": "web", "wait": true}, "", before.Pack)
 		a.expectAsked(rolled, "variables and secrets stay")
-		if a.goBack(rolled); me.instance("web").Pack != shipped {
+		a.goBack(rolled)
+		if me.instance("web").Pack != shipped {
 			t.Error("the way back has not undone the rollback")
 		}
 
@@ -350,7 +351,8 @@ func TestE2EMCP(t *testing.T) {
 		first.run()
 		second.kill()
 		before := me.instance("db").Spec.Restart
-		if a.call("restart", mcpArgs{"instance": "db", "wait": false}, ""); me.instance("db").Spec.Restart != before+1 {
+		a.call("restart", mcpArgs{"instance": "db", "wait": false}, "")
+		if me.instance("db").Spec.Restart != before+1 {
 			t.Error("db was not restarted once")
 		}
 	})

@@ -78,7 +78,8 @@ type program struct {
 
 func (p *program) ship(release string) {
 	for _, f := range p.files {
-		if name := filepath.Join(p.dir, f.Name); !strings.HasPrefix(f.Name, "test/") {
+		name := filepath.Join(p.dir, f.Name)
+		if !strings.HasPrefix(f.Name, "test/") {
 			text := strings.ReplaceAll(string(f.Data), "release-1", release)
 			must(p.f.t, errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), 0o755)))
 		}
@@ -102,7 +103,8 @@ func (p *program) expect(release string) {
 	var values []string
 	p.f.eventually(bootTime, p.name+" to answer", func() error { // a database opens its port before it has recovered
 		out, talk, code := p.run(p.script("read")...)
-		if values = strings.Fields(out); code != 0 {
+		values = strings.Fields(out)
+		if code != 0 {
 			return fmt.Errorf("exit %d: %s", code, talk)
 		}
 		return nil

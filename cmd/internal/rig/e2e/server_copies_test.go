@@ -49,7 +49,8 @@ func TestE2EServerCopies(t *testing.T) {
 		u.must("checkpoint", "create", "box", name)
 		u.must("backup", "box", "-o", file, "--no-base")
 		saved, sent := u.checkpointBytes("box", name), imagetest.Must(os.Stat(file)).Size()
-		if t.Logf("RESULT: %s: the checkpoint has %d KiB, the backup %d KiB", name, saved>>10, sent>>10); saved > limit || sent > limit {
+		t.Logf("RESULT: %s: the checkpoint has %d KiB, the backup %d KiB", name, saved>>10, sent>>10)
+		if saved > limit || sent > limit {
 			t.Errorf("%s: a copy has deleted data", name)
 		}
 	}

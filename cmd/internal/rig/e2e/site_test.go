@@ -48,7 +48,8 @@ func TestE2ESiteVisitors(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		if res.Body.Close(); res.StatusCode != want {
+		res.Body.Close()
+		if res.StatusCode != want {
 			return fmt.Errorf("%s at %s as %q: %s, want %d", name, address, user, res.Status, want)
 		}
 		return nil

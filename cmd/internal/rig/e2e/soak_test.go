@@ -120,7 +120,8 @@ func TestE2ESoak(t *testing.T) {
 	interrupted.awaitLine(t, "cleaned up after the killed run")
 	interrupted.awaitLine(t, "daemons run and know each other")
 	must(t, interrupted.Process.Signal(os.Interrupt))
-	if err := interrupted.end(); interrupted.ProcessState.ExitCode() != 1 {
+	err := interrupted.end()
+	if interrupted.ProcessState.ExitCode() != 1 {
 		t.Errorf("interrupted: %v\n%s", err, strings.Join(interrupted.talk, "\n"))
 	}
 	if after := hostState(t); after != before {
@@ -133,7 +134,7 @@ func TestE2ESoak(t *testing.T) {
 
 	lines, page := filepath.Join(dir, "run.jsonl"), filepath.Join(dir, "run.html")
 	whole := startProc(t, "soak", "--for", "60s", "--json", "--jsonl", lines, "--html", page)
-	err := whole.end()
+	err = whole.end()
 	var res proc.Result
 	if jerr := json.Unmarshal([]byte(whole.out.String()), &res); err != nil || jerr != nil {
 		t.Fatalf("%v, %v:\n%s\n%s", err, jerr, whole.out.String(), strings.Join(whole.talk, "\n"))

@@ -46,7 +46,8 @@ ENTRYPOINT ["sleep", "infinity"]
 		var counts string
 		f.eventually(bootTime, "the VM to run again", func() error {
 			out, talk, code := u.run(inBoth("select count(*) from rows")...)
-			if counts = strings.Join(strings.Fields(out), " and "); code != 0 {
+			counts = strings.Join(strings.Fields(out), " and ")
+			if code != 0 {
 				return fmt.Errorf("exit %d: %s", code, talk)
 			}
 			return nil

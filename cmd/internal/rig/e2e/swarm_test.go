@@ -100,7 +100,8 @@ func emptyFleet(t *testing.T) *fleet {
 func (f *fleet) step(name string, do func(t *testing.T)) {
 	t := f.t
 	ok := t.Run(name, func(sub *testing.T) { f.t = sub; do(sub) })
-	if f.t = t; !ok {
+	f.t = t
+	if !ok {
 		t.FailNow()
 	}
 }

@@ -88,7 +88,8 @@ func TestE2EUpgradeNamesWhatIsOpen(t *testing.T) {
 
 	commands := u.listRemedies(attention.PlainVariables, attention.OpenProject)
 	want := []string{"form update blog-db --network project", "form update report --seal-variables", "form update shop-db --network project,shop_default"}
-	if t.Log(u.run("ls", "--attention")); !slices.Equal(commands, want) {
+	t.Log(u.run("ls", "--attention"))
+	if !slices.Equal(commands, want) {
 		t.Fatalf("form ls --attention has the commands %q, want %q", commands, want)
 	}
 	for _, command := range commands {

@@ -60,7 +60,8 @@ func TestCacheAsksOnceAndSharesOnlyWhatVerifies(t *testing.T) {
 	old, list := must(chip.RevocationList(now.Add(-time.Hour), now, false)), must(chip.RevocationList(now, now.Add(time.Hour), true))
 	var asked []string
 	first := Cache{Dir: t.TempDir(), Chain: e.Certificates[1:], Get: func(_ context.Context, url string) ([]byte, error) {
-		if asked = append(asked, url); strings.HasSuffix(url, "/Genoa/crl") {
+		asked = append(asked, url)
+		if strings.HasSuffix(url, "/Genoa/crl") {
 			return list, nil
 		}
 		return e.Certificates[0], nil

@@ -246,7 +246,8 @@ func (w *World) Launch(h Host) *Guest {
 			Certificates: hardware.Certificates, Node: Key(h.Node), Signature: custody.SignGuestKey(PrivateKey(h.Node), h.Start.Launch, r.State.Evidence.GuestKey),
 		}})
 	}
-	if g.Error = r.Error; r.Error == "" {
+	g.Error = r.Error
+	if r.Error == "" {
 		g.Request = custody.Request{Instance: w.Instance, Evidence: *r.State.Evidence, Roots: h.Start.Roots}
 	}
 	return g

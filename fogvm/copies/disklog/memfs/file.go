@@ -85,7 +85,8 @@ func (c *content) write(p []byte, off int64) {
 			copy(page, old)
 			copy(page[off%pageSize:], p[:n])
 		}
-		if c.pages[number] = page; old == nil {
+		c.pages[number] = page
+		if old == nil {
 			i, _ := slices.BinarySearch(c.numbers, number)
 			c.numbers = slices.Insert(c.numbers, i, number)
 		}

@@ -166,7 +166,8 @@ func (m *machine) cut(n *node) {
 
 func setNames(names, changes map[string]*node) {
 	for name, n := range changes { // any order: the names differ
-		if names[name] = n; n == nil {
+		names[name] = n
+		if n == nil {
 			delete(names, name)
 		}
 	}

@@ -82,7 +82,8 @@ func TestFullDiskTakesWhatFits(t *testing.T) {
 	if n, err := f.WriteAt(make([]byte, 3*pageSize), 0); n != 2*pageSize || !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("the write returned %d, %v", n, err)
 	}
-	if check(t, f.Punch(0, pageSize)); m.Used() != pageSize {
+	check(t, f.Punch(0, pageSize))
+	if m.Used() != pageSize {
 		t.Errorf("%d bytes are used after a hole was punched", m.Used())
 	}
 }

@@ -47,7 +47,8 @@ func serveSession(ctx context.Context, c ssh.NewChannel, m Machine) {
 			reply(r, s.passEvent(r), nil)
 			continue
 		}
-		if reply(r, s.prepareProgram(r), nil); s.started {
+		reply(r, s.prepareProgram(r), nil)
+		if s.started {
 			running.Go(func() { s.runProgram(ctx, channel, m) })
 		}
 	}

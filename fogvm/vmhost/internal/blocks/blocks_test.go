@@ -158,7 +158,8 @@ func TestDisksOfEarlierSteps(t *testing.T) {
 			for range r.IntN(8) {
 				part := h.disk[r.IntN(len(h.disk)):]
 				part = part[:min(len(part), r.IntN(3*Size))]
-				if clear(part); r.IntN(3) > 0 {
+				clear(part)
+				if r.IntN(3) > 0 {
 					for i := range part {
 						part[i] = byte(r.Uint32())
 					}

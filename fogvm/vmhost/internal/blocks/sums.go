@@ -105,7 +105,8 @@ func (s Scan) Verify(stack Stack) error {
 				return err
 			}
 		}
-		if s[b.f.Name()] = damaged; slices.ContainsFunc(damaged, func(i int64) bool { return stack.fileWith(i) == b }) {
+		s[b.f.Name()] = damaged
+		if slices.ContainsFunc(damaged, func(i int64) bool { return stack.fileWith(i) == b }) {
 			return fmt.Errorf("%w in %s", ErrDamaged, b.f.Name())
 		}
 	}

@@ -30,7 +30,8 @@ func Children(changeUser bool) error {
 		return err
 	}
 	for i := range sets {
-		if sets[i].Inheritable = 0; !changeUser { // the ambient set is a subset of the inheritable one
+		sets[i].Inheritable = 0
+		if !changeUser { // the ambient set is a subset of the inheritable one
 			sets[i] = unix.CapUserData{}
 		}
 	}

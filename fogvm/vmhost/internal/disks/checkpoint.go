@@ -169,7 +169,8 @@ func (s *Store) takeCheckpoint(ctx context.Context, c Checkpoint, mode copyMode)
 		return false, err
 	} else if found { // it is current, and becomes the base of the next copy
 		note := newest.checkpointNote
-		if note.Mark = next.Mark; withDisk {
+		note.Mark = next.Mark
+		if withDisk {
 			note.DiskMark = next.Mark
 		}
 		return false, durable.SaveJSON(filepath.Join(newest.dir, checkpointFile), note)
@@ -227,7 +228,8 @@ func (s *Store) Checkpoints(id string) ([]Checkpoint, error) {
 	if slices.ContainsFunc(have, savedCheckpoint.isUnrecorded) {
 		if unlock, ok := s.TryLock(id); ok { // the record makes the mirror repair it
 			_, err := openToChange(s.VolumesOf(id))
-			if unlock(); err != nil {
+			unlock()
+			if err != nil {
 				s.log.Warn("checkpoints", "instance", id, "err", err)
 			}
 		}

@@ -56,7 +56,8 @@ func (m member) damage(kind string) {
 			damaged = append(damaged, c.Name)
 		}
 	}
-	if slices.Sort(damaged); len(list) != 3 || !slices.Equal(damaged, damages[kind].damaged) {
+	slices.Sort(damaged)
+	if len(list) != 3 || !slices.Equal(damaged, damages[kind].damaged) {
 		m.t.Fatalf("of %d checkpoints, %v are damaged", len(list), damaged)
 	}
 }
@@ -84,7 +85,8 @@ func TestADamagedCheckpointBlocksNoOther(t *testing.T) {
 			must(t, WriteCheckpoint(restored, m.VolumesOf(mirrorVM), "four"))
 			got, err := os.ReadFile(restored)
 			want, wantErr := os.ReadFile(m.pathOf(mirrorVM, volumesPart))
-			if must(t, errors.Join(err, wantErr)); !slices.Equal(got, want) {
+			must(t, errors.Join(err, wantErr))
+			if !slices.Equal(got, want) {
 				t.Error("the checkpoint after the damage has other content than the volumes")
 			}
 		})

@@ -48,7 +48,8 @@ func TestCheckpointHasTheMomentOfTheCopyAfterItsDraft(t *testing.T) {
 			made, err := c.s.takeCheckpoint(t.Context(), Checkpoint{VM: "web-0", Name: "drafted", Auto: AutoRelease}, copyVolumes)
 
 			must(t, err)
-			if c.has["drafted"] = want; !made {
+			c.has["drafted"] = want
+			if !made {
 				t.Fatal("the earlier checkpoint stands in for the new one")
 			}
 			if fault := wrong(t, c.s.dir, c.has); fault != "" {

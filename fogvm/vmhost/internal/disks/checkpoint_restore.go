@@ -73,7 +73,8 @@ func (s *Store) RequestRestoreWithDisk(id, name string, to DiskTarget) error {
 	if name == "" && note.restoreRequest == (restoreRequest{}) {
 		return nil
 	}
-	if note.restoreRequest = (restoreRequest{}); name != "" {
+	note.restoreRequest = (restoreRequest{})
+	if name != "" {
 		note.restoreRequest = restoreRequest{ReturnTo: name, ReturnDisk: to, Asked: s.Now(), Unlike: s.host.DesiredStart(id)}
 	}
 	return saveVolumesNote(dir, note)

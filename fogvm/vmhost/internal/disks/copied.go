@@ -103,7 +103,8 @@ func (s *Store) CopyFiles(ctx context.Context, id, owner string) (disklog.Files,
 	run := s.runDir(id)
 	files := logFiles(run)
 	note, err := s.settleCopy(ctx, id, owner)
-	if files.Label, files.MayChange[0] = note.Label, note.RootLent; err == nil && !note.Parked {
+	files.Label, files.MayChange[0] = note.Label, note.RootLent
+	if err == nil && !note.Parked {
 		files.Label, err = labelOf(run, true)
 		files.MayChange[0] = note.RootLent || hasAnotherRoot(run, files.Label)
 	}
@@ -435,7 +436,8 @@ func (s *Store) ListCopies() (isDeleted map[string]bool, err error) {
 	entries, err := durable.ReadDirIfExists(filepath.Join(s.dir, copiesDir))
 	for _, e := range entries {
 		note, loadErr := loadCopyNote(s.runDir(e.Name()))
-		if err = errors.Join(err, loadErr); loadErr == nil {
+		err = errors.Join(err, loadErr)
+		if loadErr == nil {
 			isDeleted[e.Name()] = s.host.IsDeleted(e.Name(), note.Owner)
 		}
 	}

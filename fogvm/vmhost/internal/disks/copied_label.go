@@ -79,7 +79,8 @@ func labelOf(run string, hasEnded bool) ([]byte, error) {
 			HasWrittenAll bool          `json:"has_written_all"`
 		}
 		err := durable.ReadJSON(filepath.Join(run, StateFile), &state)
-		if l.SwitchedOff = state.ending; err != nil || state.Why.Code != codes.SwitchedOff {
+		l.SwitchedOff = state.ending
+		if err != nil || state.Why.Code != codes.SwitchedOff {
 			l.SwitchedOff, l.VM.Restart = ending{}, 0
 		}
 		l.IsBlank = err == nil && state.Written == codes.WrittenNothing && (state.HasWrittenAll || !hasEnded)

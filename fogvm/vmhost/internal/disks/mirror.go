@@ -194,7 +194,8 @@ func (m mirror) takeInventory(deleted []string) (v inventory, err error) {
 			if c.Dropped || c.Damaged && c.Made.IsZero() {
 				continue
 			}
-			if present = append(present, c.key()); !c.Damaged { // the other node then sends its own
+			present = append(present, c.key())
+			if !c.Damaged { // the other node then sends its own
 				v.Have[c.Name] = c.key()
 			}
 		}

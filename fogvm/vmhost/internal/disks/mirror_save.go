@@ -26,7 +26,8 @@ func (s *Store) SaveCopy(ctx context.Context, id string, files disklog.Files, wh
 		if s.IsStandby(id) {
 			return nil
 		}
-		if err = nil; files.Dir == "" {
+		err = nil
+		if files.Dir == "" {
 			files.Disks = [disklog.Disks]string{s.pathOf(id, diskPart), s.pathOf(id, volumesPart)}
 			files.Label, err = LabelOf(s.runDir(id))
 		}

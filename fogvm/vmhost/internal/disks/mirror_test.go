@@ -248,7 +248,8 @@ func TestSavedCopyTravelsToTheHolderAndIsThenOrdinary(t *testing.T) {
 	must(t, WriteCheckpoint(out, holder.VolumesOf(mirrorVM), list[1]))
 	got, err := os.ReadFile(out)
 	want, wantErr := os.ReadFile(standby.pathOf(mirrorVM, volumesPart))
-	if must(t, errors.Join(err, wantErr)); !bytes.Equal(got, want) {
+	must(t, errors.Join(err, wantErr))
+	if !bytes.Equal(got, want) {
 		t.Error("the holder's checkpoint differs from the standby's volumes")
 	}
 	holder.drop(list[1])
@@ -324,7 +325,8 @@ func TestCrashAtAnyStepOfTheMirrorLeavesWholeCheckpoints(t *testing.T) {
 	}
 	_, err, standbyErr := exchange(holder, standby, 0)
 	durable.CrashPoint = func(string) {}
-	if must(t, errors.Join(err, standbyErr)); len(crashed) < 4 {
+	must(t, errors.Join(err, standbyErr))
+	if len(crashed) < 4 {
 		t.Fatalf("the mirror had only %d steps", len(crashed))
 	}
 	for i, m := range crashed {
@@ -363,7 +365,8 @@ func TestMirrorKeepsItsSpeed(t *testing.T) {
 		holder.take("a")
 		began := time.Now()
 		_, err, standbyErr := exchange(holder, standby, blocks.Size)
-		if must(t, errors.Join(err, standbyErr)); time.Since(began).Round(time.Second) != 10*time.Second {
+		must(t, errors.Join(err, standbyErr))
+		if time.Since(began).Round(time.Second) != 10*time.Second {
 			t.Errorf("11 blocks took %v at one block a second", time.Since(began))
 		}
 	})

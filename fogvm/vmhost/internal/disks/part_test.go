@@ -121,7 +121,8 @@ func TestCheckpointsOfDiskAndVolumesKeepTheirContent(t *testing.T) {
 			if want[diskPart] == "" {
 				want[diskPart], before[diskPart], to = before[diskPart], "", DiskTarget{}
 			}
-			if v.restore(name, to); v.read() != want {
+			v.restore(name, to)
+			if v.read() != want {
 				rt.Fatalf("checkpoint %s gives %q, want %q", name, v.read(), want)
 			}
 			for _, name := range names(t, v.s, "web-0") {
@@ -202,7 +203,8 @@ func TestRestoreOfDiskAndVolumesSurvivesACrashAtEachStep(t *testing.T) {
 			again.s, again.host = newTestStore(t, dir)
 			again.host.replicas = v.host.replicas
 			must(t, again.s.RemovePartialCopies())
-			if finish(again); again.read() != old {
+			finish(again)
+			if again.read() != old {
 				t.Errorf("%s, crash at %s: the VM has %q, want %q", from, what, again.read(), old)
 			}
 			for p, text := range later {
@@ -256,7 +258,8 @@ func TestCheckpointsOfAVMWithoutVolumes(t *testing.T) {
 		t.Errorf("the checkpoints need the packs %v: %v", packs, err)
 	}
 	v.host.deleted["web-0"] = true
-	if must(t, v.s.Tidy()); exists(v.s.VolumesOf("web-0")) {
+	must(t, v.s.Tidy())
+	if exists(v.s.VolumesOf("web-0")) {
 		t.Error("the checkpoints have outlived their instance")
 	}
 }

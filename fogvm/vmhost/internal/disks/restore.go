@@ -243,7 +243,8 @@ func (s *Store) ApplyRestore(ctx context.Context, id, restore string) error {
 			err = cmp.Or(readErr, ErrNoVolumes)
 		}
 	}
-	if last := s.Restored(id); err == nil { // only the note has kept that restore from a second run
+	last := s.Restored(id)
+	if err == nil { // only the note has kept that restore from a second run
 		err = s.dropBindings(id, func(b binding) bool { return b.Restore == last })
 	}
 	if err == nil {

@@ -358,7 +358,8 @@ func (s *Store) changeVolumesNote(id string, change func(*volumesNote)) error {
 	defer s.asideMu.Unlock()
 	note, err := readVolumesNote(s.VolumesOf(id))
 	before := note
-	if change(&note); err != nil || note == before {
+	change(&note)
+	if err != nil || note == before {
 		return err
 	}
 	return saveVolumesNote(s.VolumesOf(id), note)

@@ -56,12 +56,14 @@ func (g *bufferGuard) check() {
 			all, sum = append(all, b), sum+b.bytes
 		}
 	}
-	if g.isTight.Store(sum > g.limit/4); !g.isTight.Load() {
+	g.isTight.Store(sum > g.limit/4)
+	if !g.isTight.Load() {
 		return
 	}
 	slices.SortFunc(all, func(a, b buffered) int { return cmp.Compare(b.bytes, a.bytes) })
 	for _, b := range all {
-		if g.fit(b); sum > g.limit {
+		g.fit(b)
+		if sum > g.limit {
 			sum -= b.bytes
 			b.Abort()
 			g.onReset()

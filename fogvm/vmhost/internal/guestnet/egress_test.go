@@ -215,7 +215,8 @@ func TestGuestDoesNotReachItsHostBehindNAT(t *testing.T) {
 func TestIPv6HasTheSameRules(t *testing.T) {
 	x := newTenant(t, "fd42::1/128")
 	answer := []dns.RR{&dns.AAAA{AAAA: net.ParseIP("2001:db8:1::1")}}
-	if x.mustNotReach("2001:db8:1::1"); x.names.isUsable6(t.Context(), answer) {
+	x.mustNotReach("2001:db8:1::1")
+	if x.names.isUsable6(t.Context(), answer) {
 		t.Error("DNS gives an address to which the host has no route")
 	}
 	x.ns.Run("sh", "-ec", "ip address add 2001:db8::5/64 dev eth0 nodad; ip route add default via 2001:db8::9")

@@ -142,7 +142,8 @@ func TestASharedWebServerIsAskedOnlyForListedSites(t *testing.T) {
 	if err == nil {
 		_, err = quic.Write([]byte("hello"))
 	}
-	if testwait.Until(t, time.Minute, "the refusal of QUIC", func() bool { return len(g.refusals) > 0 }); err != nil || <-g.refusals != "192.0.2.1:443/udp" {
+	testwait.Until(t, time.Minute, "the refusal of QUIC", func() bool { return len(g.refusals) > 0 })
+	if err != nil || <-g.refusals != "192.0.2.1:443/udp" {
 		t.Errorf("QUIC: %v", err)
 	}
 	for name, arrives := range map[string]bool{"shop.test": true, "other.test": false, "": false} {

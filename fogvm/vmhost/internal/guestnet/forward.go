@@ -138,7 +138,8 @@ func (f *forwarder) dialWithinLimits(ctx context.Context, network string, to net
 		err = f.checkDestination(ctx, to)
 	}
 	if err != nil {
-		if now := time.Now(); f.onFlow != nil && errors.Is(err, errNotAllowed) {
+		now := time.Now()
+		if f.onFlow != nil && errors.Is(err, errNotAllowed) {
 			f.onFlow(Flow{Protocol: network, To: to, Start: now, Seen: now, Blocked: isClosed})
 		}
 		f.logRefusal(network, to, err)

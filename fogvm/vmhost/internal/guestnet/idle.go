@@ -87,7 +87,8 @@ func (m *Mesh) Release(ctx context.Context) {
 func (w *idleWatch) admit(datagrams [][]byte, from netip.AddrPort) bool {
 	for _, b := range datagrams {
 		kind := activityOfDatagram(b)
-		if w.seen.Or(uint32(kind)); kind != 0 && w.knock != nil {
+		w.seen.Or(uint32(kind))
+		if kind != 0 && w.knock != nil {
 			w.held = append(w.held[max(len(w.held)+1-maxHeld, 0):], heldDatagram{bytes.Clone(b), from})
 			w.knock()
 		}

@@ -38,7 +38,8 @@ func TestConnectionsShareTheSpeedOfEachDirection(t *testing.T) {
 			go func() {
 				for buf := make([]byte, []int{256 << 10, 5000, 100_000, 10_000}[i]); ; {
 					n, err := move(buf)
-					if moved[i].Add(int64(n)); err != nil {
+					moved[i].Add(int64(n))
+					if err != nil {
 						return
 					}
 				}
@@ -97,7 +98,8 @@ func TestNewConnectionsWaitForTheirTurn(t *testing.T) {
 				}
 			})
 		}
-		if all.Wait(); time.Since(start).Round(time.Second) != 10*time.Second {
+		all.Wait()
+		if time.Since(start).Round(time.Second) != 10*time.Second {
 			t.Errorf("a burst of 10 and 100 more took %v", time.Since(start))
 		}
 	})

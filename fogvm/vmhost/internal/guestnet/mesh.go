@@ -57,7 +57,8 @@ func (m *Mesh) interceptFrame(frame []byte) bool {
 	if !known || m.port == nil || m.Isolated.Load() {
 		return true
 	}
-	if m.idle.seen.Or(uint32(activityOfDatagram(b))); len(b) <= maxDatagram || to == m.port.largeAt {
+	m.idle.seen.Or(uint32(activityOfDatagram(b)))
+	if len(b) <= maxDatagram || to == m.port.largeAt {
 		m.port.queue.AddLarge(b, to)
 	}
 	return true

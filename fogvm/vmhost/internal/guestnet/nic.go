@@ -68,7 +68,8 @@ func (w *frameWriter) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *s
 	views, unused := pkt.AsViewList() // the unused bytes are room for more headers
 	for v := views.Front(); v != nil; v = v.Next() {
 		skip := min(unused, v.Size())
-		if unused -= skip; skip < v.Size() {
+		unused -= skip
+		if skip < v.Size() {
 			w.parts = append(w.parts, v.AsSlice()[skip:])
 		}
 	}
@@ -138,7 +139,8 @@ func (f *filteredNIC) nextFrame() (*buffer.View, error) {
 
 // readFrame returns nil for a frame that is not for the stack.
 func (f *filteredNIC) readFrame(n int) (*buffer.View, error) {
-	if f.ahead = nicReadAhead; n <= smallFrame {
+	f.ahead = nicReadAhead
+	if n <= smallFrame {
 		frame, err := takeBytes(f.r, n)
 		if err != nil || !f.isForStack(frame) {
 			return nil, err

@@ -32,7 +32,8 @@ func (n *Network) Connections() []Connection {
 		outside, unbound := ep.GetLocalAddress()
 		if at, ok := netip.AddrFromSlice(outside.Addr.AsSlice()); ok && unconnected == nil && unbound == nil {
 			all = append(all, Connection{inside.Port, netip.AddrPortFrom(at, outside.Port)})
-			if room--; at.Is6() {
+			room--
+			if at.Is6() {
 				room--
 			}
 		}

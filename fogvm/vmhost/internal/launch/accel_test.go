@@ -51,7 +51,8 @@ func TestProbeROM(t *testing.T) {
 			rom := filepath.Join(t.TempDir(), "rom")
 			must(t, os.WriteFile(rom, b.probeROM(), 0o600))
 			cmd := exec.Command(qemu, b.probeArgv("tcg", rom)...)
-			if out, err := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != b.probeDone {
+			out, err := cmd.CombinedOutput()
+			if cmd.ProcessState.ExitCode() != b.probeDone {
 				t.Errorf("%v: %s", err, out)
 			}
 		})

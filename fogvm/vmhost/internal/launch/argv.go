@@ -69,7 +69,8 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 	}
 	arrival := spec.Arrival
 	if arrival != nil {
-		if machine = arrival.Machine.Type + strings.TrimPrefix(machine, board.machine); arrival.Machine.NamedRAM {
+		machine = arrival.Machine.Type + strings.TrimPrefix(machine, board.machine)
+		if arrival.Machine.NamedRAM {
 			machine += ",memory-backend=ram"
 		}
 	}
@@ -85,7 +86,8 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 		kernelLine += " norandmaps"
 	}
 	if c := vm.Confidential; c != nil {
-		if kernelLine = c.Boot.CommandLine; !c.Simulated {
+		kernelLine = c.Boot.CommandLine
+		if !c.Simulated {
 			cpu, machine = attest.CPUModel, machine+",confidential-guest-support=cc,memory-backend=ram"
 		}
 	}
@@ -127,7 +129,8 @@ func qemuArgv(spec vmspec.Spec, fd descriptors) []string {
 		add("-object", "memory-backend-ram", "id="+board.ram, "size="+memory, "merge=off", "reserve=off")
 	}
 	if arrival != nil {
-		if add("-incoming", "defer"); arrival.Machine.NamedRAM {
+		add("-incoming", "defer")
+		if arrival.Machine.NamedRAM {
 			add("-object", "memory-backend-ram", "id=ram", "size="+memory, "merge=off")
 		}
 	}

@@ -46,7 +46,8 @@ func QEMU(dir string, spec vmspec.Spec, bridge *guestnet.OpenCard, from *templat
 	child.Sockets = []*os.File{ours}
 	var inherited []*os.File
 	defer func() {
-		if filecall.CloseFiles(inherited); err != nil {
+		filecall.CloseFiles(inherited)
+		if err != nil {
 			filecall.CloseFiles(child.Sockets)
 		}
 	}()
@@ -169,7 +170,8 @@ func StartChild(cmd *exec.Cmd, changesUser bool, prepareThread func() error) (<-
 		if err == nil {
 			err = cmd.Start()
 		}
-		if started <- err; err == nil {
+		started <- err
+		if err == nil {
 			exited <- cmd.Wait()
 		}
 	}()

@@ -90,7 +90,8 @@ func (d *diskThrottle) set(ctx context.Context, l *Limits) error {
 			return err
 		}
 	}
-	if d.speed, d.operations = speed, operations; !lifts {
+	d.speed, d.operations = speed, operations
+	if !lifts {
 		d.devices = devices
 	}
 	return nil

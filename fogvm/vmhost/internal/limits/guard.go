@@ -62,7 +62,8 @@ func (g *Guard) lastUpdate() update {
 func (g *Guard) apply(u update) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.current = u; u.Limits == nil {
+	g.current = u
+	if u.Limits == nil {
 		g.since = time.Time{}
 	} else if g.since.IsZero() {
 		g.since = time.Now()

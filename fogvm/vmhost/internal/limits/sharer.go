@@ -78,7 +78,8 @@ func (s *Sharer) Run(ctx context.Context) {
 	quiet := time.NewTicker(quietInterval)
 	defer quiet.Stop()
 	for {
-		if busy := s.divide(); !wakeup.Sleep(ctx, shareInterval) {
+		busy := s.divide()
+		if !wakeup.Sleep(ctx, shareInterval) {
 			return
 		} else if busy {
 			continue
@@ -101,12 +102,14 @@ func (s *Sharer) divide() (busy bool) {
 		total := *s.policy.Limits.fields()[i]
 		var wants []uint64
 		for _, f := range s.guests { // any order: Level sorts
-			if want := f.want.fields()[i]; f.limited {
+			want := f.want.fields()[i]
+			if f.limited {
 				*want = max(headroom*min(*f.use.fields()[i], total), *want*3/4) // a pause lends only slowly
 				wants, busy = append(wants, *want), busy || *want > total/100
 			}
 		}
-		if s.shared = len(wants) > 1; total == 0 {
+		s.shared = len(wants) > 1
+		if total == 0 {
 			continue
 		}
 		// QEMU forgives its debts at each change, so small changes are left out.
@@ -161,7 +164,8 @@ func (s *Sharer) Follow(ctx context.Context, c net.Conn, guest flowlog.Guest) er
 	writing.Go(func() { s.sendUpdates(ctx, c, f) })
 	err := s.readReports(ctx, lines, f)
 	cancel()
-	if writing.Wait(); f.source != nil {
+	writing.Wait()
+	if f.source != nil {
 		f.source.Detach(err == nil)
 	}
 	return err
@@ -188,7 +192,8 @@ func (s *Sharer) sendUpdates(ctx context.Context, c net.Conn, f *follower) {
 	out := json.NewEncoder(c)
 	for sent := (*update)(nil); ; {
 		if u := s.nextUpdate(f); sent == nil || !reflect.DeepEqual(u, *sent) {
-			if sent = &u; out.Encode(u) != nil {
+			sent = &u
+			if out.Encode(u) != nil {
 				return // the reading side reports the error, after the last flows
 			}
 		}
@@ -267,7 +272,8 @@ func (f *follower) logFlows(r report) (blocked netip.AddrPort) {
 	for _, d := range r.Dropped {
 		f.source.AddOverflow(d.From, d.To)
 	}
-	if f.source.Add(flows, r.Mark); !r.More {
+	f.source.Add(flows, r.Mark)
+	if !r.More {
 		f.source.CaughtUp()
 	}
 	return blocked

@@ -124,7 +124,8 @@ func (d *Disks) RefuseWaits(reason string, on bool) {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if delete(d.refusals, reason); on {
+	delete(d.refusals, reason)
+	if on {
 		d.refusals[reason] = true
 	}
 	if log := d.Log(); log != nil {

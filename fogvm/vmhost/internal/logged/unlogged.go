@@ -99,7 +99,8 @@ type switchingDisk struct {
 
 // choose returns the disk for one request, which ends with done.
 func (s switchingDisk) choose() (_ nbd.Disk, done func()) {
-	if s.first.mu.RLock(); s.first.file != nil {
+	s.first.mu.RLock()
+	if s.first.file != nil {
 		return s.first, s.first.mu.RUnlock
 	}
 	s.first.mu.RUnlock()

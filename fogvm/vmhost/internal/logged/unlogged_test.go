@@ -76,7 +76,8 @@ func TestLogBeginsUnderRunningWrites(t *testing.T) {
 	begun := make(chan struct{})
 	writing.Go(func() {
 		for n := 0; n < diskBytes/blockBytes-1 && writeErr == nil; n++ {
-			if writeErr = root.WriteAt(blockOf(n), int64(n)*blockBytes); n == 0 {
+			writeErr = root.WriteAt(blockOf(n), int64(n)*blockBytes)
+			if n == 0 {
 				close(begun)
 			}
 		}

@@ -88,7 +88,8 @@ func New(r Reading) *Meter {
 // advance counts the time since the last call. The caller holds m.mu.
 func (m *Meter) advance() {
 	now := time.Now()
-	if passed := now.Sub(m.at); m.isRunning && !m.reading.Ended {
+	passed := now.Sub(m.at)
+	if m.isRunning && !m.reading.Ended {
 		m.reading.Running += passed
 		m.reading.MemoryByteSeconds += float64(m.reading.ResidentBytes) * passed.Seconds()
 		if m.isReady {
@@ -110,7 +111,8 @@ func (m *Meter) SetState(isRunning, isReady bool) {
 func (m *Meter) Record(c Counters, residentBytes uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.advance(); !m.reading.Ended {
+	m.advance()
+	if !m.reading.Ended {
 		m.reading.Counters, m.reading.ResidentBytes = m.reading.Max(c), residentBytes
 	}
 }
@@ -183,7 +185,8 @@ func Load(dir string) (readings []Reading, err error) {
 		if _, isIO := errors.AsType[*fs.PathError](loadErr); loadErr != nil && !isIO {
 			loadErr = errors.Join(loadErr, os.Remove(path))
 		}
-		if err = errors.Join(err, loadErr); loadErr == nil {
+		err = errors.Join(err, loadErr)
+		if loadErr == nil {
 			readings = append(readings, r)
 		}
 	}

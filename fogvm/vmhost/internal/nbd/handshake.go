@@ -113,7 +113,8 @@ func (s *session) answerOption(option uint32, data []byte) uint32 {
 		s.sendOptionReply(option, repInfo, sizes)
 	case optListMetaContext, optSetMetaContext:
 		matches, ok := parseContextQueries(data, option == optListMetaContext)
-		if ok = ok && s.structured; option == optSetMetaContext {
+		ok = ok && s.structured
+		if option == optSetMetaContext {
 			s.blockStatus = ok && matches
 		}
 		if !ok {

@@ -171,7 +171,8 @@ func TestReadsGoOnWhileAWriteWaits(t *testing.T) {
 		expectContent("\x00\x00\x00\x00")
 		close(disk.room)
 		c.expect(write, 0)
-		if expectContent("\x00ww\x00"); disk.flushCount() != 1 {
+		expectContent("\x00ww\x00")
+		if disk.flushCount() != 1 {
 			t.Error("the write was not flushed")
 		}
 	})

@@ -104,7 +104,8 @@ func (j *Judge) Decide(now time.Duration, h Host, guests []Guest) Orders {
 	} else if slices.ContainsFunc(guests, func(g Guest) bool { return g.Borrowed > 0 }) {
 		o.Wait = min(max(time.Duration((left-critical)*1000/fastestGrowth)*time.Millisecond, shortestWait), TellEvery)
 	}
-	if o.Hurry = j.chooseSleepers(now, h, guests); slices.ContainsFunc(guests, func(g Guest) bool { return g.unreserved > 0 }) {
+	o.Hurry = j.chooseSleepers(now, h, guests)
+	if slices.ContainsFunc(guests, func(g Guest) bool { return g.unreserved > 0 }) {
 		o.Wait = min(o.Wait, time.Second)
 	}
 	return o
@@ -161,7 +162,8 @@ func (j *Judge) judgeShortage(now time.Duration, h Host, debtors []Guest) Shorta
 func shareHeadroom(h Host, guests []Guest) map[string]int64 {
 	spare, wanted, borrowers := h.Available-h.margin(), int64(0), int64(0)
 	for _, g := range guests {
-		if spare += min(g.excess(), 0); g.Borrowed > 0 {
+		spare += min(g.excess(), 0)
+		if g.Borrowed > 0 {
 			wanted, borrowers = wanted+g.Borrowed-max(g.excess(), 0), borrowers+1
 		}
 	}

@@ -27,7 +27,8 @@ func TestErrorsOfShimsHaveCodes(t *testing.T) {
 		`{"error": "guest port 80: ` + (&tcpip.ErrConnectionRefused{}).String() + `"}`: codes.PortClosed,
 	} {
 		var reply Reply
-		if must(t, json.Unmarshal([]byte(line), &reply)); codes.Of(reply.Err()) != want {
+		must(t, json.Unmarshal([]byte(line), &reply))
+		if codes.Of(reply.Err()) != want {
 			t.Errorf("%s has the code %q, want %q", line, codes.Of(reply.Err()), want)
 		}
 	}

@@ -62,7 +62,8 @@ type Gate struct {
 func (g *Gate) update(change func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if change(); g.changed != nil {
+	change()
+	if g.changed != nil {
 		close(g.changed)
 		g.changed = nil
 	}
@@ -80,7 +81,8 @@ func (g *Gate) await(ctx context.Context, isDone func() bool) bool {
 			g.changed = make(chan struct{})
 		}
 		changed := g.changed
-		if g.mu.Unlock(); !wakeup.Wait(ctx, changed) {
+		g.mu.Unlock()
+		if !wakeup.Wait(ctx, changed) {
 			return false
 		}
 	}
@@ -116,8 +118,11 @@ func (g *Gate) Enter(ctx context.Context, use Use, by string) (leave func(), err
 	g.update(func() {
 		if use == Visit && g.rule.Paused {
 			err = ErrPaused
-		} else if g.users[use]++; use != Copy {
-			g.call(by)
+		} else {
+			g.users[use]++
+			if use != Copy {
+				g.call(by)
+			}
 		}
 	})
 	if err != nil {
@@ -125,7 +130,8 @@ func (g *Gate) Enter(ctx context.Context, use Use, by string) (leave func(), err
 	}
 	leave = func() {
 		g.update(func() {
-			if g.users[use]--; use == Visit {
+			g.users[use]--
+			if use == Visit {
 				g.workedAt = time.Now()
 			}
 		})

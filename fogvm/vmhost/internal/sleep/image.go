@@ -62,7 +62,8 @@ func (i *Image) SendMemory(memory io.Reader) (err error) {
 			return err
 		}
 		_, err = i.File.Write(i.key.Seal(buf[:0], nonceAt(i.Bytes), buf[:n], nil))
-		if i.Bytes += int64(n); err != nil || n < chunkSize {
+		i.Bytes += int64(n)
+		if err != nil || n < chunkSize {
 			return err
 		}
 	}

@@ -54,7 +54,8 @@ func TestWhenAVMSleeps(t *testing.T) {
 func TestWhatWakesAVM(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g := new(Gate)
-		if g.SetRule(Rule{Paused: true}); !g.TryClose() {
+		g.SetRule(Rule{Paused: true})
+		if !g.TryClose() {
 			t.Fatal("a paused VM stays awake")
 		}
 		g.Knock("the mesh")
@@ -62,7 +63,8 @@ func TestWhatWakesAVM(t *testing.T) {
 			t.Errorf("a visit during a pause: %v", err)
 		}
 		go func() { enter(t, g, Copy)() }()
-		if g.AwaitRequest(t.Context()); g.ServeCopies(t.Context()) {
+		g.AwaitRequest(t.Context())
+		if g.ServeCopies(t.Context()) {
 			t.Errorf("its guest must run for %s", g.Open())
 		}
 		g.SetRule(Rule{After: time.Minute})

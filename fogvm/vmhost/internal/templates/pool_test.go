@@ -126,7 +126,8 @@ func TestTemplatePool(t *testing.T) {
 			r.after(time.Minute, "a", "a")
 			whileUsed := r.tries
 			r.used = nil
-			if r.after(time.Minute, "a", "a"); whileUsed != 1 || r.tries != 2 {
+			r.after(time.Minute, "a", "a")
+			if whileUsed != 1 || r.tries != 2 {
 				t.Errorf("%d were made while a VM used it, and %d in all", whileUsed, r.tries)
 			}
 		},

@@ -105,7 +105,8 @@ func (s *Server) open() (err error) {
 	if c.HTTPS, err = s.listen("--ingress-https", s.cfg.Settings.IngressHTTPS); err != nil {
 		return err
 	}
-	if s.openNames(c); c.HTTPS != nil {
+	s.openNames(c)
+	if c.HTTPS != nil {
 		s.cfg.Ticket.Domains = s.cfg.Settings.IngressDomain
 		directory := s.cfg.Settings.IngressACME
 		if directory == config.InternalACME {

@@ -173,7 +173,8 @@ func (p *Prover) Run(ctx context.Context) {
 		if h != nil {
 			running.Go(func() {
 				defer func() { <-slots }()
-				if found, err := p.findProof(ctx, host); ctx.Err() == nil {
+				found, err := p.findProof(ctx, host)
+				if ctx.Err() == nil {
 					p.recordCheck(h, found, err)
 				}
 			})
@@ -264,7 +265,8 @@ func (p *Prover) recordCheck(h *hostState, found proof, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	before, failedBefore, now := h.proof, h.err != nil, time.Now()
-	if h.err = err; err == nil {
+	h.err = err
+	if err == nil {
 		h.proof = found
 	} else if now.Sub(h.At) >= errorGrace {
 		h.proof = proof{}

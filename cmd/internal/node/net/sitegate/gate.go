@@ -78,7 +78,8 @@ func (g *Gate) Run(ctx context.Context) error {
 		ErrorLog:    slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 	}
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })() // Serve reports the end
-	if err := s.Serve(g.guarded); ctx.Err() == nil {
+	err := s.Serve(g.guarded)
+	if ctx.Err() == nil {
 		return err
 	}
 	return nil

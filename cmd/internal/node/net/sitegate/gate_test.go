@@ -219,7 +219,8 @@ func TestPlainHTTPNeedsTheOwnersWord(t *testing.T) {
 		check(t, q.Write(c))
 		res, err := http.ReadResponse(bufio.NewReader(c), q)
 		check(t, err)
-		if res.Body.Close(); res.StatusCode != want {
+		res.Body.Close()
+		if res.StatusCode != want {
 			t.Errorf("http://%s: %s, want %d", address, res.Status, want)
 		}
 	}
@@ -370,7 +371,8 @@ func TestOnlyThePasswordWakesASleeper(t *testing.T) {
 	rule := lockedBy("guest")
 	rule.Sleeps = true
 	r := newRig(t, rule)
-	if r.expect(http.StatusUnauthorized, "guest", "a guess"); r.dials.Load() > 0 {
+	r.expect(http.StatusUnauthorized, "guest", "a guess")
+	if r.dials.Load() > 0 {
 		t.Error("a wrong password has reached the guest")
 	}
 	r.expect(http.StatusOK, "guest", password)

@@ -77,7 +77,8 @@ func (l *lock) judge(r *http.Request) verdict {
 		return throttled
 	}
 	isRight := l.accepts(r.Context(), user, password)
-	if l.remember(who, c); isRight {
+	l.remember(who, c)
+	if isRight {
 		c.wasRight = true
 		return admitted
 	}

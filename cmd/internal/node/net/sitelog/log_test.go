@@ -31,7 +31,8 @@ func open(t testing.TB, c Config) *Log {
 
 func addMany(l *Log, s accesslog.Site, count int) {
 	for n := range count {
-		if l.Add(s, accesslog.Entry{Path: fmt.Sprint("/", n)}); n%500 == 499 {
+		l.Add(s, accesslog.Entry{Path: fmt.Sprint("/", n)})
+		if n%500 == 499 {
 			l.Flush()
 		}
 	}
@@ -45,7 +46,8 @@ func readAll(t *testing.T, l *Log, s accesslog.Site, q accesslog.Query) (all []a
 		if err != nil || len(page.Entries) > accesslog.PageSize {
 			t.Fatalf("%d entries, %v", len(page.Entries), err)
 		}
-		if all = append(all, page.Entries...); !page.More {
+		all = append(all, page.Entries...)
+		if !page.More {
 			return all
 		}
 		q = accesslog.Query{After: all[len(all)-1].Time}
@@ -167,7 +169,8 @@ func TestEntriesExpireWithinSevenDays(t *testing.T) {
 			t.Errorf("the oldest entry is %v old", age)
 		}
 		time.Sleep(Retention)
-		if open(t, c); sizeOf(t, filepath.Join(c.Dir, "*")) > 0 {
+		open(t, c)
+		if sizeOf(t, filepath.Join(c.Dir, "*")) > 0 {
 			t.Error("a start keeps expired entries")
 		}
 	})
@@ -179,7 +182,8 @@ func BenchmarkRecord(b *testing.B) {
 	r.Header.Set("User-Agent", "Mozilla/5.0 (X11; Linux x86_64; rv:128.0) Gecko/20100101 Firefox/128.0")
 	r.Header.Set("Referer", "https://web.example/")
 	for n := 0; b.Loop(); n++ {
-		if l.Add(web, accesslog.Describe(r, netip.AddrFrom4([4]byte{203, 0, 113, 7}), accesslog.Short)); n%1024 == 0 {
+		l.Add(web, accesslog.Describe(r, netip.AddrFrom4([4]byte{203, 0, 113, 7}), accesslog.Short))
+		if n%1024 == 0 {
 			l.Flush()
 		}
 	}

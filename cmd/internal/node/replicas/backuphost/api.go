@@ -51,7 +51,8 @@ func (b *Host) CheckPlace(ctx context.Context, spec crdt.Spec, p api.BackupPlace
 	ctx, cancel := context.WithTimeout(ctx, checkPlaceTimeout)
 	defer cancel()
 	err = series.Series{Place: to, Owner: spec.Owner, Instance: spec.ID, Slot: claims[at].Slot}.Probe(ctx)
-	if out.Versioned = place.IsVersioned(to); err == nil && !address.IsS3() {
+	out.Versioned = place.IsVersioned(to)
+	if err == nil && !address.IsS3() {
 		out.Folder, out.SameDisk, err = b.places.Describe(address.To, b.cfg.Settings.Data)
 		out.ByOperator = b.cfg.Settings.BackupDir != ""
 	}

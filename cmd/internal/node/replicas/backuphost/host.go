@@ -241,7 +241,8 @@ func (b *Host) describeReplica(r backupjobs.Replica, c vmhost.Checkpoint) (m bac
 	if m.Restored.IsZero() && r.Restored { // the owner has set the schedule after the restore
 		m.Restored = m.Made
 	}
-	if m.Pack = cmp.Or(c.Pack, m.Pack); c.DiskBytes > 0 && c.Pack != "" {
+	m.Pack = cmp.Or(c.Pack, m.Pack)
+	if c.DiskBytes > 0 && c.Pack != "" {
 		m.DiskBytes, m.NoVolumes = c.DiskBytes, c.Bytes == 0
 	} else if savesDisks(v, spec) {
 		gaps = append(gaps, "the changed files outside the volumes, until the VM starts again")

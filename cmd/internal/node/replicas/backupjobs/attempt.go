@@ -104,7 +104,8 @@ func (a attempt) run(ctx context.Context) (out outcome) {
 		if sweepErr := s.Sweep(ctx, self); sweepErr != nil {
 			a.Logger.Debug("cannot delete the objects of a failed backup", "instance", a.Spec.ID, "err", sweepErr)
 		}
-		if out.err = err; errors.Is(err, series.ErrBeganAnew) {
+		out.err = err
+		if errors.Is(err, series.ErrBeganAnew) {
 			out.err = a.errBeganAnew()
 		}
 		return out

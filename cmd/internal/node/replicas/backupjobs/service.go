@@ -187,7 +187,8 @@ func (s *Service) step(ctx context.Context, workers *sync.WaitGroup) (wait time.
 	for vm, j := range s.jobs {
 		switch {
 		case j.cancel != nil:
-			if busy[j.replica.Spec.Owner] = true; !listed[vm] && !j.isCleaning {
+			busy[j.replica.Spec.Owner] = true
+			if !listed[vm] && !j.isCleaning {
 				j.cancel()
 			}
 		case j.isCleaning:
@@ -231,9 +232,11 @@ func (s *Service) updateJob(r Replica, now time.Time) {
 		j.retryAt = time.Time{}
 	}
 	isNew := !j.wasListed || !slices.Equal(j.replica.Secret, r.Secret)
-	if j.replica, j.wasListed = r, true; isNew {
+	j.replica, j.wasListed = r, true
+	if isNew {
 		j.changedAt, j.failures, j.retryAt = now, 0, time.Time{}
-		if j.schedule, j.unusable = backup.ParseSchedule(r.Secret, r.Spec.ID); r.Secret == nil {
+		j.schedule, j.unusable = backup.ParseSchedule(r.Secret, r.Spec.ID)
+		if r.Secret == nil {
 			j.unusable = fmt.Errorf("the node lacks the place and its credentials; run form secret sync %s, or set the schedule again", r.Spec.Name)
 		}
 		if j.cancel != nil && r.Secret != nil { // its place or credentials may be the reason for the change
@@ -282,7 +285,8 @@ func (j *job) name() string { return fmt.Sprintf("%s/%d", j.replica.Spec.Name, j
 
 // setFailure needs mu. Only the first failure in a row is an event.
 func (s *Service) setFailure(j *job, why string) {
-	if why = fmt.Sprintf("%.600s", why); j.Failure == "" {
+	why = fmt.Sprintf("%.600s", why)
+	if j.Failure == "" {
 		s.cfg.OnEvent(j.replica, KindFailed, fmt.Sprintf("could not complete the backup of %s: %s", j.name(), why))
 	}
 	if j.Failure != why {
@@ -297,7 +301,8 @@ func (s *Service) runAttempt(ctx context.Context, j *job, a attempt) {
 		out = a.run(progress.WithObserver(ctx, func(e progress.Event) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			if j.trouble = ""; e.Kind == place.KindTrouble {
+			j.trouble = ""
+			if e.Kind == place.KindTrouble {
 				j.trouble = e.Text
 			}
 		}))
@@ -329,9 +334,12 @@ func (s *Service) runAttempt(ctx context.Context, j *job, a attempt) {
 	}
 	if out.err == nil {
 		j.Failure = ""
-	} else if s.setFailure(j, out.err.Error()); !out.isNew {
-		j.retryAt = now.Add(min(firstRetry<<min(j.failures, 10), maxRetry, j.every()))
-		j.failures++
+	} else {
+		s.setFailure(j, out.err.Error())
+		if !out.isNew {
+			j.retryAt = now.Add(min(firstRetry<<min(j.failures, 10), maxRetry, j.every()))
+			j.failures++
+		}
 	}
 	if out.err != nil {
 		s.cfg.Logger.Warn("cannot complete a backup", "instance", a.Spec.ID, "slot", a.Slot, "err", out.err)
@@ -389,7 +397,8 @@ func (s *Service) listStatuses(instance string) (list []api.BackupStatus, places
 		if j.Last != "" {
 			status.LastMade = new(j.LastMade)
 		}
-		if sum := sha256.Sum256(j.replica.Secret); j.unusable == nil {
+		sum := sha256.Sum256(j.replica.Secret)
+		if j.unusable == nil {
 			status.Schedule, status.Follows = hex.EncodeToString(sum[:]), api.BackupSchedule{EverySeconds: j.schedule.Seconds, Keep: j.schedule.Keep.String()}
 		} else {
 			status.Waits = j.unusable.Error()

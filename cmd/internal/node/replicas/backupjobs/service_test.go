@@ -146,7 +146,8 @@ func TestScheduleGoesOnAcrossRestartsAndNodes(t *testing.T) {
 			t.Errorf("%d backups have left the checkpoints %v", a.captures, a.checkpoints)
 		}
 		a.locked(func() { a.replicas = nil })
-		if a.after(0, 3, ""); !slices.Equal(a.checkpoints, []string{"scheduled-by-hand"}) {
+		a.after(0, 3, "")
+		if !slices.Equal(a.checkpoints, []string{"scheduled-by-hand"}) {
 			t.Errorf("the replica has left the checkpoints %v", a.checkpoints)
 		}
 

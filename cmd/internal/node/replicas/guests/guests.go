@@ -73,10 +73,12 @@ func (g Service) Disks(instance string) []api.Disk {
 			if v.Here {
 				d.Reason = "its pack has no VOLUME"
 			}
-			if since := v.Since.UTC(); !v.Since.IsZero() {
+			since := v.Since.UTC()
+			if !v.Since.IsZero() {
 				d.Since = &since
 			}
-			if until := v.Until.UTC(); !v.Until.IsZero() {
+			until := v.Until.UTC()
+			if !v.Until.IsZero() {
 				d.Until = &until
 			}
 			out = append(out, d)
@@ -210,7 +212,8 @@ func (g Service) Logs(ctx context.Context, instance string, o api.LogOptions) (i
 	ask := vmhost.LogOptions{Tail: o.Tail, Follow: o.Follow, Since: o.Since, Pack: o.Pack}
 	logs := map[string]iter.Seq2[vmhost.LogLine, error]{}
 	var err error
-	if id := plan.VMID(instance, o.Slot); o.Left {
+	id := plan.VMID(instance, o.Slot)
+	if o.Left {
 		logs, err = g.vms.LeftLogs(ctx, ask)
 	} else {
 		logs[id], err = g.vms.LogLines(ctx, id, ask)

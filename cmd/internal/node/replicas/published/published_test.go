@@ -218,13 +218,16 @@ func TestOnlyAnEntitledAndAcceptedOwnerPublishes(t *testing.T) {
 	if r.serves(pack) {
 		t.Error("a copied proof, or a refused owner, publishes the pack")
 	}
-	if r.publish(bob, 0, pack); !r.serves(pack) {
+	r.publish(bob, 0, pack)
+	if !r.serves(pack) {
 		t.Error("an owner who has the pack cannot publish it")
 	}
-	if r.sign(alice, crdt.Publication{}); !r.serves(pack) {
+	r.sign(alice, crdt.Publication{})
+	if !r.serves(pack) {
 		t.Error("one owner withdraws the publication of another")
 	}
-	if r.sign(bob, crdt.Publication{}); r.serves(pack) || r.serves(r.base) {
+	r.sign(bob, crdt.Publication{})
+	if r.serves(pack) || r.serves(r.base) {
 		t.Error("the withdrawn pack or its base is still served")
 	}
 }
@@ -272,7 +275,8 @@ func TestConnectionsAndStalledReadersAreLimited(t *testing.T) {
 		_, err := served.Write(make([]byte, 4<<20))
 		return errors.Is(err, os.ErrDeadlineExceeded)
 	})
-	if must(0, served.Close()); l.places.Taken() != 0 {
+	must(0, served.Close())
+	if l.places.Taken() != 0 {
 		t.Error("a closed connection keeps its place")
 	}
 }

@@ -202,7 +202,8 @@ func (k *hostKeyStore) endSearch(id string, s *hostKeySearch, seed guestwire.Hos
 	if err == nil && seed.Public() != s.public {
 		err = errors.New("the key differs from the published one")
 	}
-	if s.isRunning = false; err == nil {
+	s.isRunning = false
+	if err == nil {
 		s.failures = 0
 		k.storeSeed(id, seed)
 		return

@@ -75,7 +75,8 @@ func writeRun(path, boot string) (run uint64, err error) {
 		return 0, err
 	}
 	here, err := fileIdentity(f, boot)
-	if run = randomNonce() | 1; err == nil {
+	run = randomNonce() | 1
+	if err == nil {
 		_, err = fmt.Fprintf(f, "%d %s\n", run, here)
 	}
 	if err = errors.Join(err, f.Close()); err == nil {

@@ -42,7 +42,8 @@ func (r *Reconciler) addressClaims(view *crdt.View, w plan.World, claims []crdt.
 	r.cfg.GuestMesh.assignAddresses(view, w, r.cfg.Self, claims)
 	follows := map[string]bool{}
 	for _, s := range r.cfg.VMs.List() {
-		if follows[s.MeshKey] = s.MeshFollows; s.Next != nil {
+		follows[s.MeshKey] = s.MeshFollows
+		if s.Next != nil {
 			follows[s.Next.MeshKey] = s.Next.MeshFollows
 		}
 	}
@@ -137,7 +138,8 @@ func (m *GuestMesh) findRivals(v meshView, w plan.World, self stmt.Key, own []cr
 		p := policy.PartyOf(c)
 		add(p, c.Owner)
 		for i := range wg.Candidates {
-			if could[m.Space.Candidate4(p.Identity(), i).String()] = true; p.HasMoved() {
+			could[m.Space.Candidate4(p.Identity(), i).String()] = true
+			if p.HasMoved() {
 				could[m.Space.Candidate4(p.SlotIdentity(), i).String()] = true
 			}
 		}

@@ -103,7 +103,8 @@ func homeInClaims(w plan.World, instance string, slot int) (crdt.Home, bool) {
 	}
 	weight := func(c crdt.Claim) (n int) {
 		for _, has := range []bool{w.MayRun(s, c.Node), c.Ready, c.MeshKey != ""} {
-			if n *= 2; has {
+			n *= 2
+			if has {
 				n++
 			}
 		}

@@ -39,7 +39,8 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []st
 			vm.OwnerKey, vm.Guest.Mesh = s.Owner.String(), r.cfg.GuestMesh.guestMeshConfig(s, r.cfg.Self)
 		}
 		// No node takes over a replica with volumes that have no copies.
-		if expected[key] = vm; (vm.VolumeBytes == 0 || vm.Copied) && s.Phase != crdt.PhaseStopped {
+		expected[key] = vm
+		if (vm.VolumeBytes == 0 || vm.Copied) && s.Phase != crdt.PhaseStopped {
 			vms = append(vms, vm)
 		}
 	}

@@ -439,7 +439,8 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	for _, c := range out.Claims {
 		served = append(served, c.Instance)
 	}
-	if slices.Sort(served); !slices.Equal(r.served, served) || !slices.Equal(r.spare, out.Spare) {
+	slices.Sort(served)
+	if !slices.Equal(r.served, served) || !slices.Equal(r.spare, out.Spare) {
 		r.served, r.spare = served, out.Spare
 		r.wantSecrets(view, w)
 	}

@@ -67,7 +67,8 @@ func (v *SecretStore) keepFormer(id string, wanted []crdt.FormerSecret) {
 			f.bySum[frame.Sum()] = replacedValue{frame, now}
 		}
 	}
-	if v.former[id] = f; changed {
+	v.former[id] = f
+	if changed {
 		v.markDirty(id)
 	}
 }

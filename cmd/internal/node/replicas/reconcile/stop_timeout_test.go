@@ -22,7 +22,8 @@ func TestOnlyKeepAllowsALongStop(t *testing.T) {
 	} {
 		vm := vmhost.VM{Guest: guestwire.Config{Init: c.init, Entrypoint: []string{"app"}}}
 		vm.Guest.StopTimeout = c.asked
-		if setStopTimeout(&vm, c.partition); vm.Guest.StopTimeout != c.granted || vm.StopTimeout != c.vm {
+		setStopTimeout(&vm, c.partition)
+		if vm.Guest.StopTimeout != c.granted || vm.StopTimeout != c.vm {
 			t.Errorf("%+v: the program gets %d s, and the VM %s", c, vm.Guest.StopTimeout, vm.StopTimeout)
 		}
 	}

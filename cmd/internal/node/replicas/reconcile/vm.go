@@ -57,7 +57,8 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	for id, b := range r.broken {
 		vm, exists := out[id]
 		if b.isNext {
-			if vm.Next = new(plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason}); exists {
+			vm.Next = new(plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason})
+			if exists {
 				out[id] = vm
 			}
 			continue
@@ -310,7 +311,8 @@ func defineVM(ctx context.Context, content Content, cache *rootCache, s *crdt.Sp
 		VCPU: size.CPUs, MemoryBytes: size.Memory, BorrowedBytes: s.BorrowedMemory(), DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
 		Settings: plan.SettingsToken(s), Guest: config, Fence: s.EnforcedFence(), NeedsRestore: v.NeedsRestore, KernelVersion: base.KernelPackageVersion(),
 	}
-	if setStopTimeout(&vm, s.Partition); s.Sleeps() {
+	setStopTimeout(&vm, s.Partition)
+	if s.Sleeps() {
 		vm.Sleep.After, vm.Sleep.Paused = s.Sleep.Duration(), s.Paused
 	}
 	// Under the other contracts, another node would take a stopped replica over.

@@ -53,7 +53,8 @@ func (u *Upload) Reserve(bytes uint64) (room uint64, ok bool) {
 		if o == u {
 			continue
 		}
-		if all -= min(all, o.bytes); o.owner == u.owner {
+		all -= min(all, o.bytes)
+		if o.owner == u.owner {
 			own -= min(own, o.bytes)
 		}
 	}

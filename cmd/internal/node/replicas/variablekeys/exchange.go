@@ -133,7 +133,8 @@ func (s *Store) startDueRounds(ctx context.Context, work *sync.WaitGroup) (wait 
 				f.rounds, f.isDone = f.rounds+1, !lacks
 			}
 			s.mu.Unlock()
-			if wakeup.Send(s.wake); lacked {
+			wakeup.Send(s.wake)
+			if lacked {
 				s.cfg.Changed()
 			}
 		})
@@ -173,7 +174,8 @@ func (s *Store) runRound(ctx context.Context, instance string, sources []stmt.Ke
 			if err != nil && asking.Err() == nil {
 				s.cfg.Logger.Debug("a node gives no keys of variables", "instance", instance, "peer", node, "err", err)
 			}
-			if s.keepKeys(wanted, keys); len(missing()) == 0 {
+			s.keepKeys(wanted, keys)
+			if len(missing()) == 0 {
 				cancel()
 			}
 		})

@@ -194,7 +194,8 @@ func (s *Store) Want(w plan.World, served []string) map[string]string {
 		}
 		f := cmp.Or(s.fetches[spec.ID], &fetch{})
 		isUrgent := len(current)+len(previous)+len(s.listMissing(listCommands(spec))) > 0
-		if wanted[spec.ID] = f; f.update(spec, isUrgent, func() []stmt.Key { return listSources(w, spec, s.self) }) {
+		wanted[spec.ID] = f
+		if f.update(spec, isUrgent, func() []stmt.Key { return listSources(w, spec, s.self) }) {
 			wakeup.Send(s.wake)
 		}
 		switch {

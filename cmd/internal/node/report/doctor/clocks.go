@@ -63,7 +63,8 @@ func (c *clockWatch) pollPeers(ctx context.Context, now time.Time) {
 		if !due.connected.Equal(p.Since) {
 			due = peerClock{connected: p.Since}
 		}
-		if next[p.ID] = due; now.Before(due.dueAt) || asked == maxAskedPeers {
+		next[p.ID] = due
+		if now.Before(due.dueAt) || asked == maxAskedPeers {
 			continue
 		}
 		asked++

@@ -140,7 +140,8 @@ func TestDoctorChecksOwners(t *testing.T) {
 	w := plan.World{Nodes: []crdt.Node{{Key: self}}, Quota: func(stmt.Key) (stmt.Quota, bool) { return quota, true }}
 	names := func(closed ...stmt.Key) (out []string) {
 		for _, c := range swarmChecks(w, closed, stmt.Key.Short) {
-			if out = append(out, c.Name+" "+c.State); c.State == "fail" {
+			out = append(out, c.Name+" "+c.State)
+			if c.State == "fail" {
 				t.Errorf("%+v", c)
 			}
 		}

@@ -20,7 +20,8 @@ func (c *Recorder) loadOpenOutages() outages {
 		return e.Kind == history.KindNodeDead || e.Kind == history.KindNodeAlive || e.Kind == history.KindNodeLeft
 	})
 	for _, e := range found {
-		if _, silent := out[e.Node]; e.Kind != history.KindNodeDead {
+		_, silent := out[e.Node]
+		if e.Kind != history.KindNodeDead {
 			delete(out, e.Node)
 		} else if !silent {
 			out[e.Node] = e.Time

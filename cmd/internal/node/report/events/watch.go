@@ -127,7 +127,8 @@ func (c *Recorder) Watch(ctx context.Context, n Node) {
 			now.slept = 0
 		}
 		at = boottime.Now()
-		if c.recordChanges(last, now, at, ready); !ready {
+		c.recordChanges(last, now, at, ready)
+		if !ready {
 			c.FollowProtected(now.state)
 		}
 		if last, ready = now, ready || now.deciding; ready {

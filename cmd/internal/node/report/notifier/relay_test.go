@@ -19,7 +19,8 @@ func TestANodeRelaysOnlyForThoseThatKnowTheWebhook(t *testing.T) {
 	self, owner, speaker, stranger := keyOf(1), stmt.KeyOf(keyOf(2)), stmt.KeyOf(keyOf(3)), stmt.KeyOf(keyOf(4))
 	h, parseErr := webhook.Parse("https://hooks.test/secret")
 	w, err := webhook.Seal([]webhook.Hook{h}, owner, []stmt.Key{speaker, stmt.KeyOf(self)})
-	if w.Owner = owner; err != nil || parseErr != nil {
+	w.Owner = owner
+	if err != nil || parseErr != nil {
 		t.Fatal(errors.Join(parseErr, err))
 	}
 	for name, c := range map[string]struct {
@@ -42,7 +43,8 @@ func TestANodeRelaysOnlyForThoseThatKnowTheWebhook(t *testing.T) {
 		})
 		go func() { served <- errors.Join(n.Serve(t.Context(), c.from, far), far.Close()) }()
 		err := n.relay(t.Context(), stmt.KeyOf(self), c.message)
-		if refusal := <-served; arrived != c.arrives || (err == nil) != c.arrives {
+		refusal := <-served
+		if arrived != c.arrives || (err == nil) != c.arrives {
 			t.Errorf("%s: arrived: %v; the sender got %v, the receiver %v", name, arrived, err, refusal)
 		}
 	}

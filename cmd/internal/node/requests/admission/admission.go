@@ -221,7 +221,8 @@ func (a *Admission) CallerOf(p peer.ID) api.Caller {
 	key, err := stmt.KeyOfPeerID(string(p))
 	c.Node = err == nil && v.IsMember(key, stmt.RoleNode)
 	if client && !a.cfg.Now().After(s.expires) && v.SpeaksFor(s.signer, s.owner) {
-		if c.Owner = s.owner; s.signer != s.owner {
+		c.Owner = s.owner
+		if s.signer != s.owner {
 			c.Device = s.signer
 		}
 	}

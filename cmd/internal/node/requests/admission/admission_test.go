@@ -321,11 +321,13 @@ func TestAFurtherHelloExtendsASession(t *testing.T) {
 		if _, err := a.Admit(context.Background(), peerOf(client), nodetest.EncodeHello(t, hello)); err != nil {
 			t.Fatal(err)
 		}
-		if now = now.Add(50 * time.Minute); a.SessionOwner(peerOf(client)) != stmt.KeyOf(owner) {
+		now = now.Add(50 * time.Minute)
+		if a.SessionOwner(peerOf(client)) != stmt.KeyOf(owner) {
 			t.Fatalf("the client has lost its owner after %s", now.Sub(began))
 		}
 	}
-	if now = now.Add(time.Hour); !a.SessionOwner(peerOf(client)).IsZero() {
+	now = now.Add(time.Hour)
+	if !a.SessionOwner(peerOf(client)).IsZero() {
 		t.Error("a session outlasts its end")
 	}
 }

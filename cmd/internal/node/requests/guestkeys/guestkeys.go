@@ -92,7 +92,8 @@ func (k *Keys) openKeepers(c vmhost.Config) (err error) {
 	if k.tee, err = tee.Choose(k.cfg.Settings.TEE, k.detectHardware); err != nil {
 		return api.Problemf(api.ExitFailed, "%v", err).WithHint("use --tee auto to start without confidential guests on a host that cannot run them")
 	}
-	if k.cfg.Logger.Info(k.tee.Describe()); k.tee.Kind == plan.TEESimulated {
+	k.cfg.Logger.Info(k.tee.Describe())
+	if k.tee.Kind == plan.TEESimulated {
 		k.cfg.Warn(k.tee.Describe() + "; use --tee simulated only for tests")
 	}
 	c.Dir = filepath.Join(c.Dir, vmhost.KeyKeepersDir)
@@ -183,7 +184,8 @@ func (k *Keys) RunKeepers(ctx context.Context) error {
 
 // Hold is vmhost.Manager.Hold for the replicas and the key keepers.
 func (k *Keys) Hold() {
-	if k.cfg.VMs.Hold(); k.keepers != nil {
+	k.cfg.VMs.Hold()
+	if k.keepers != nil {
 		k.keepers.Hold()
 	}
 }
@@ -197,7 +199,8 @@ func (k *Keys) ShutDown(ctx context.Context) error {
 		}
 	}()
 	err := k.cfg.VMs.Shutdown(ctx)
-	if stopped(); k.keepers != nil {
+	stopped()
+	if k.keepers != nil {
 		err = errors.Join(err, k.keepers.Shutdown(ctx))
 	}
 	return err

@@ -51,7 +51,8 @@ func TestAVerdictFollowsTheProbe(t *testing.T) {
 			{0, 15 * time.Second, Verdict{}},
 		} {
 			fault.Store(int64(step.fault))
-			if time.Sleep(step.after); w.Verdict() != step.want {
+			time.Sleep(step.after)
+			if w.Verdict() != step.want {
 				t.Errorf("after %v of %q: got %v, want %v", step.after, step.fault, w.Verdict(), step.want)
 			}
 		}

@@ -190,7 +190,8 @@ func (i *Identity) fetchTicket(c config.Config, address wellknown.Address) (conf
 		i.Warnings = append(i.Warnings, fmt.Sprintf("%s now has the ticket of another network (%s), and this node stays in its own (%s); to join the other, use another --data",
 			address, t.Network().Short(), i.Network().Short()))
 	case isOwn && isMember:
-		if i.Bootstrap = t.Bootstrap; isKnown {
+		i.Bootstrap = t.Bootstrap
+		if isKnown {
 			i.InviteSeed, i.Invite = t.InviteSeed, t.Invite
 		}
 	default:

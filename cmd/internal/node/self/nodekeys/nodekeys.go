@@ -128,7 +128,8 @@ func removeLeftovers(path string) error {
 	entries, err := os.ReadDir(filepath.Dir(path))
 	for _, e := range entries {
 		number, ok := strings.CutPrefix(e.Name(), "."+filepath.Base(path)+"-")
-		if name := filepath.Join(filepath.Dir(path), e.Name()); ok && e.Type().IsRegular() && strings.Trim(number, "0123456789") == "" {
+		name := filepath.Join(filepath.Dir(path), e.Name())
+		if ok && e.Type().IsRegular() && strings.Trim(number, "0123456789") == "" {
 			err = errors.Join(err, replaceAndErase(name, func() error { return os.Remove(name) }))
 		}
 	}

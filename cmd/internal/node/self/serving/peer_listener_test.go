@@ -212,7 +212,8 @@ func TestRefusalLogIsRateLimited(t *testing.T) {
 		}
 		time.Sleep(refusalLogInterval)
 		r.log.Reset()
-		if r.Record("p", RefusedRate, errTooManyAPIStreams); strings.Count(r.log.String(), "\n") != 1 {
+		r.Record("p", RefusedRate, errTooManyAPIStreams)
+		if strings.Count(r.log.String(), "\n") != 1 {
 			t.Errorf("a minute later: %q", r.log)
 		}
 	})

@@ -160,7 +160,8 @@ func (a *Attester) RevocationLists(ctx context.Context, evidence []custody.Reque
 		}
 		seen[signer.Family] = true
 		list, failure := a.Cache.RevocationList(ctx, signer.Family, now)
-		if err = errors.Join(err, failure); failure == nil {
+		err = errors.Join(err, failure)
+		if failure == nil {
 			lists = append(lists, list)
 		}
 	}

@@ -77,7 +77,8 @@ func TestTheSimulatedChipAttestsTheLaunchAndOutlastsARestart(t *testing.T) {
 		w.Must(err)
 		facts, err := attest.VerifySNP(e, custody.PolicyOf(custody.NewGrant(1_800_000_000, true)),
 			attest.Expected{Measurement: measurement, HostData: host.HostData, ReportData: custody.ReportData(guest.GuestKey)})
-		if w.Must(err); !attest.IsSimulated(e) {
+		w.Must(err)
+		if !attest.IsSimulated(e) {
 			t.Error("the evidence passes for real")
 		}
 		chips = append(chips, facts.Chip[:])
@@ -101,7 +102,8 @@ func TestRealEvidenceGetsItsCertificateFromTheMirrorOnce(t *testing.T) {
 	guest := w.Launch(w.ReplicaHost("n1", 0)).Request.Evidence
 	var asked atomic.Int32
 	mirror := httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) {
-		if asked.Add(1); r.URL.Path != fmt.Sprintf("/amd/vcek/v1/Genoa/%x", w.Processor.Facts().Chip) || !r.URL.Query().Has("snpSPL") {
+		asked.Add(1)
+		if r.URL.Path != fmt.Sprintf("/amd/vcek/v1/Genoa/%x", w.Processor.Facts().Chip) || !r.URL.Query().Has("snpSPL") {
 			http.NotFound(rw, r)
 			return
 		}
@@ -112,7 +114,8 @@ func TestRealEvidenceGetsItsCertificateFromTheMirrorOnce(t *testing.T) {
 	a.Cache.Chain = guest.Certificates[1:]
 	for range 2 {
 		e, err := a.Attest(t.Context(), &vmhost.Confidential{}, custody.Evidence{Endorsement: custody.Endorsement{Report: guest.Report}})
-		if w.Must(err); !bytes.Equal(e.Report, guest.Report) || !bytes.Equal(e.Certificates[0], guest.Certificates[0]) || asked.Load() != 1 {
+		w.Must(err)
+		if !bytes.Equal(e.Report, guest.Report) || !bytes.Equal(e.Certificates[0], guest.Certificates[0]) || asked.Load() != 1 {
 			t.Errorf("other evidence than the guest's, or %d requests", asked.Load())
 		}
 	}

@@ -126,7 +126,8 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		// during the rollout, so count only those of this pack.
 		need := 1
 		if i.Spec.Partition != crdt.PartitionFence { // a fenced instance runs one replica
-			if need = max(1, min(want.AtLeast, i.Desired.Replicas)); want.All {
+			need = max(1, min(want.AtLeast, i.Desired.Replicas))
+			if want.All {
 				need = i.Desired.Replicas
 			}
 		}
@@ -159,7 +160,8 @@ func Ready(ctx context.Context, c *client.Client, inst string, want Release) err
 		if err != nil {
 			progress.Warn(ctx, client.KindHosts, "%v", err)
 		}
-		if e.Hints = slices.Concat(hints, packs.FetchHints(i), keyholder.Hints(ctx, c, i)); appinfo.HasLog(i) || i.Code == codes.Undone || i.Code == codes.OverQuota {
+		e.Hints = slices.Concat(hints, packs.FetchHints(i), keyholder.Hints(ctx, c, i))
+		if appinfo.HasLog(i) || i.Code == codes.Undone || i.Code == codes.OverQuota {
 			e.Hint("%s", status.NotReadyHint(c, i))
 		}
 		if i.Code == codes.Undone && (c.LacksLog(i) || appinfo.IsUndoneForConflict(i)) {
@@ -240,7 +242,8 @@ func (d *readyDeadline) check(i api.Instance, now time.Time) error {
 		if !known {
 			since = now
 		}
-		if starting[r.Slot] = since; now.Sub(since) > d.limit {
+		starting[r.Slot] = since
+		if now.Sub(since) > d.limit {
 			return ReleaseFailure(fmt.Sprintf("replica %d is not ready after %s (--ready-within sets this limit): %s", r.Slot, d.limit, i.Reason))
 		}
 	}

@@ -96,10 +96,12 @@ func awaitSecret(ctx context.Context, c *client.Client, id, name string, value [
 				problem = fmt.Errorf("%s/%d does not have the new value yet", i.Name, r.Slot)
 			}
 		}
-		if missing = problem; problem == nil {
+		missing = problem
+		if problem == nil {
 			return true, nil
 		}
-		if w.Passed(time.Now(), secretRetry); w.HasFailed(i) {
+		w.Passed(time.Now(), secretRetry)
+		if w.HasFailed(i) {
 			return false, usererr.Errorf(api.ExitFailed, "%v: %s", problem, c.StatusText(i)).Hint("to see why: {form explain %s}", i.Name)
 		}
 		step.Title(problem.Error())

@@ -63,10 +63,12 @@ func TestTheFallbackKeepsTheDomainsOfItsFile(t *testing.T) {
 	ready := r.Spec()
 	r.Claim(ready, crdt.ReleaseState{})
 	expect("b.test port=81 file")
-	if ship("two", "b.test port=81"); r.Spec().Generation != ready.Generation {
+	ship("two", "b.test port=81")
+	if r.Spec().Generation != ready.Generation {
 		t.Error("a ship without changes has signed one")
 	}
-	if ship("three", "b.test port=81"); len(r.Spec().Domains) != 1 {
+	ship("three", "b.test port=81")
+	if len(r.Spec().Domains) != 1 {
 		t.Errorf("former domains outlast their release: %q", r.Spec().Domains)
 	}
 }

@@ -360,7 +360,8 @@ func buildOnServing(ctx context.Context, c *client.Client, st *State, e Edit) (E
 		*s, _ = s.Previous()
 		s.Domains = domains
 		KeepServiceName(s, st.Spec)
-		if s.Generation = st.Spec.Generation; root != nil {
+		s.Generation = st.Spec.Generation
+		if root != nil {
 			SetSpecPack(s, cid.MustParse(previous.Pack), root) // for its labels
 		}
 		s.VCPU, s.MemoryBytes, s.DiskBytes, s.Expose = previous.VCPU, previous.MemoryBytes, previous.DiskBytes, previous.Expose
@@ -429,7 +430,8 @@ func (e Edit) WithSecrets(change func(*crdt.Spec, []crdt.Secret)) Edit {
 	var have []crdt.Secret
 	check := e.Check
 	e.Check = func(st *State) error {
-		if have = st.Secrets; check == nil {
+		have = st.Secrets
+		if check == nil {
 			return nil
 		}
 		return check(st)

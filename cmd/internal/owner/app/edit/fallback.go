@@ -85,7 +85,8 @@ func (r ServingRelease) findSecrets(current, kept, unnamed []crdt.Secret) []crdt
 			continue
 		}
 		isNamed := func(s crdt.Secret) bool { return s.Name == f.Name }
-		if all = slices.DeleteFunc(all, isNamed); len(f.Sum) == 0 { // the latest release has added it
+		all = slices.DeleteFunc(all, isNamed)
+		if len(f.Sum) == 0 { // the latest release has added it
 			continue
 		}
 		former := crdt.Secret{Name: f.Name, Env: f.Env, Sum: [32]byte(f.Sum)}

@@ -53,7 +53,8 @@ func loadRecords(ctx context.Context, c *client.Client, au *crdt.Author, id stri
 		return s, err
 	}
 	local, err := s.readFiles()
-	if au.LoadRecords(slices.Concat(stored, local)); err != nil || len(local) == 0 || id == "" {
+	au.LoadRecords(slices.Concat(stored, local))
+	if err != nil || len(local) == 0 || id == "" {
 		return s, err
 	}
 	isAmong := func(list [][]byte, raw []byte) bool {

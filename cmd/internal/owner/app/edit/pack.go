@@ -32,7 +32,8 @@ func setSpecServices(s *crdt.Spec, root *store.Root) {
 
 // setLabelIf gives a spec a label that its pack needs, and otherwise removes the label. It changes s.Labels in place.
 func setLabelIf(isNeeded bool, s *crdt.Spec, label, value string) {
-	if delete(s.Labels, label); isNeeded {
+	delete(s.Labels, label)
+	if isNeeded {
 		s.Labels = client.Edits{Set: map[string]string{label: value}}.ApplyTo(s.Labels)
 	}
 }

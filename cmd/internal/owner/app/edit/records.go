@@ -104,7 +104,8 @@ func signRecord(c *client.Client, au *crdt.Author, r crdt.Record) ([][]byte, err
 	if err != nil {
 		return nil, err
 	}
-	if r.Secrets, r.Kept = slices.Clone(r.Secrets), slices.Clone(r.Kept); stmt.KeyOf(key) != au.Owner() {
+	r.Secrets, r.Kept = slices.Clone(r.Secrets), slices.Clone(r.Kept)
+	if stmt.KeyOf(key) != au.Owner() {
 		r.Secrets, r.Kept = nil, nil
 	}
 	var values []*crdt.KeptSecret
@@ -116,7 +117,8 @@ func signRecord(c *client.Client, au *crdt.Author, r crdt.Record) ([][]byte, err
 	}
 	for _, v := range values {
 		frame, err := seal.Open(key, v.Box, v.Sum)
-		if v.Box = nil; err != nil {
+		v.Box = nil
+		if err != nil {
 			continue // an unreadable value counts as lacking, and must not keep the owner from replacing it
 		}
 		if v.Box, _, err = seal.Box(frame, au.Owner(), nil); err != nil {

@@ -54,7 +54,8 @@ func openDestination(local, remote string) (*destination, error) {
 		return nil, usererr.Errorf(api.ExitUsage, "%w", err)
 	default:
 		bare := strings.TrimRight(strings.TrimSuffix(local, "/."), "/")
-		if folder, d.target = filepath.Split(bare); bare != local {
+		folder, d.target = filepath.Split(bare)
+		if bare != local {
 			d.wantFolder = usererr.Errorf(api.ExitNotFound, "there is no folder %s on this machine", local).Hint("mkdir -p %s", local)
 		}
 		folder += "."
@@ -94,7 +95,8 @@ func (d *destination) receive(ctx context.Context, in io.Reader, m *meter) error
 			return errors.Join(errors.New("the guest did not send a valid archive"), ignoreEOF(err))
 		}
 		if prefix == "" {
-			if prefix = path.Clean(h.Name); h.Typeflag != tar.TypeDir && d.wantFolder != nil {
+			prefix = path.Clean(h.Name)
+			if h.Typeflag != tar.TypeDir && d.wantFolder != nil {
 				return d.wantFolder
 			}
 		}

@@ -139,7 +139,8 @@ func Download(ctx context.Context, g Guest, r Request) (_ Result, err error) {
 	}()
 	err = dst.receive(ctx, in, m)
 	in.CloseWithError(errOtherSideEnded)
-	if sendErr := <-sent; err == nil || errors.Is(err, errOtherSideEnded) {
+	sendErr := <-sent
+	if err == nil || errors.Is(err, errOtherSideEnded) {
 		err = sendErr
 	}
 	if err != nil {

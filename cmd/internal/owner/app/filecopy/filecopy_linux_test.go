@@ -156,7 +156,8 @@ func TestModesAndTimesArrive(t *testing.T) {
 		for _, file := range []string{".", "s", "s/run", "s/same"} {
 			info, err := os.Stat(dst + "/" + file)
 			must(t, err)
-			if got[file] = info.Mode().Perm(); file != "." && !info.ModTime().Equal(then) {
+			got[file] = info.Mode().Perm()
+			if file != "." && !info.ModTime().Equal(then) {
 				t.Errorf("%s: %s has the time %v", name, file, info.ModTime())
 			}
 		}

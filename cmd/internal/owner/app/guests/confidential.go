@@ -38,7 +38,8 @@ func WithReasons(ctx context.Context, c *client.Client, i api.Instance) api.Inst
 		if !r.Ready && r.Live != "dead" && r.Code != codes.AwaitsKey && r.Code != codes.Held && appinfo.ReplicaRank(r) < appinfo.NotRunning {
 			asking.Go(func() {
 				status, err := c.GuestStatus(ctx, spec, r)
-				if reasons[n] = guestwire.ClipReason(status.Reason); err != nil {
+				reasons[n] = guestwire.ClipReason(status.Reason)
+				if err != nil {
 					c.Logger().Debug("a guest gives no reason", "slot", r.Slot, "err", err)
 				}
 			})
@@ -117,7 +118,8 @@ func WithHostKeys(ctx context.Context, c *client.Client, i api.Instance) (api.In
 			i.Replicas[n].SSHHostKey = new(guestwire.HostKeySeed(instancekey.Derive(key, spec.ID).HostKeySeed(r.Slot)).Public())
 		} else if r.Live != "dead" && appinfo.ReplicaRank(r) < appinfo.NotRunning {
 			status, err := c.GuestStatus(ctx, spec, r)
-			if failure = cmp.Or(failure, err); err == nil {
+			failure = cmp.Or(failure, err)
+			if err == nil {
 				i.Replicas[n].SSHHostKey = &status.SSHHostKey
 			}
 		}

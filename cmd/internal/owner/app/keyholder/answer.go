@@ -129,7 +129,8 @@ func Answer(ctx context.Context, c *client.Client, i api.Instance) (round Round,
 	maps.Copy(reports, AskForRequests(ctx, c, i.ID, appinfo.WithoutKeys(keepers, asked), client.BriefSurveyTimeout))
 	round.Reports = reports
 	for node, r := range reports {
-		if round.Waiting += len(r.Requests); slices.Contains(keepers, node) {
+		round.Waiting += len(r.Requests)
+		if slices.Contains(keepers, node) {
 			round.Keepers = append(round.Keepers, node)
 			if slices.Contains(r.Holders, node) {
 				round.Holders = append(round.Holders, node)
@@ -311,7 +312,8 @@ func CheckReplicas(c *client.Client, i api.Instance) error {
 	}
 	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return refusesDisk(r) && r.Generation >= i.Generation })
 	if at < 0 || h.diskAt.IsZero() {
-		if h.diskAt = (time.Time{}); at >= 0 {
+		h.diskAt = (time.Time{})
+		if at >= 0 {
 			h.diskAt = time.Now()
 		}
 		return nil

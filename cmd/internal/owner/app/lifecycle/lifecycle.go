@@ -144,7 +144,8 @@ func setRunning(ctx context.Context, s *crdt.Spec, i api.Instance, running bool)
 	}
 	s.Paused = false
 	wasStopped := s.Phase == crdt.PhaseStopped
-	if s.Phase = crdt.PhaseRunning; !running && (wasStopped || i.Service == "" || len(stopped) == len(all)) {
+	s.Phase = crdt.PhaseRunning
+	if !running && (wasStopped || i.Service == "" || len(stopped) == len(all)) {
 		s.Phase, stopped = crdt.PhaseStopped, nil
 	}
 	switch {

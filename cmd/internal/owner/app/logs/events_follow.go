@@ -57,10 +57,12 @@ func (f *eventFollower) runWith(ctx context.Context, c *client.Client, self api.
 			}
 		}
 	}
-	if add(f.reader.named); f.asksHosts {
+	add(f.reader.named)
+	if f.asksHosts {
 		reading.Go(func() { f.watchHosts(ctx, c, add) })
 	}
-	if err := f.readNode(ctx, c.API(), stop, self.Key, true); ctx.Err() != nil {
+	err := f.readNode(ctx, c.API(), stop, self.Key, true)
+	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	} else if isRefusal(err) {
 		return err
@@ -77,7 +79,8 @@ func (f *eventFollower) watchHosts(ctx context.Context, c *client.Client, add fu
 			add(appinfo.PresentHosts(i))
 			return false, err
 		})
-		if c.Logger().Debug("watch the hosts", "err", err); !wakeup.Sleep(ctx, client.FollowPause) {
+		c.Logger().Debug("watch the hosts", "err", err)
+		if !wakeup.Sleep(ctx, client.FollowPause) {
 			return
 		}
 	}

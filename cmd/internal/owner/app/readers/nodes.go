@@ -47,7 +47,8 @@ func loadNodeFacts(ctx context.Context, c *client.Client, v *crdt.View, spec crd
 	if f.hosts, err = hosting.Load(ctx, c, spec); err != nil {
 		return nodeFacts{}, err
 	}
-	if f.reported, f.secrets = i, slices.Concat(v.Secrets(spec.ID), v.FormerSecrets(spec.ID)); i.ID != "" {
+	f.reported, f.secrets = i, slices.Concat(v.Secrets(spec.ID), v.FormerSecrets(spec.ID))
+	if i.ID != "" {
 		f.former, err = c.ListFormerHosts(ctx, i.ID)
 	}
 	return f, err
@@ -150,7 +151,8 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	if len(why) == 0 {
 		add(isNamed, spec.Names(n.Key, n.Operator), "is a host, and has nothing yet", nil, allParts)
 	} else if isNamed || (hasPack || hasSecrets) && mayBeHost {
-		if r = r.reading(nil, allParts); isNamed && !isPresent {
+		r = r.reading(nil, allParts)
+		if isNamed && !isPresent {
 			why = slices.Insert(why, 0, "is a host")
 		}
 	}

@@ -196,7 +196,8 @@ func publicReaders(ctx context.Context, c *client.Client, spec crdt.Spec) (out [
 	if self.Network.Public || self.Network.Open {
 		members.Why += "; anybody can join this network"
 	}
-	if out = append(out, members); spec.PublicChain {
+	out = append(out, members)
+	if spec.PublicChain {
 		out = append(out, Reader{Kind: ReaderAnybody, Why: "can read its settings, because its site serves its chain"}.reading([]string{PartSettings}, nil))
 	}
 	network, err := c.Network(ctx)

@@ -47,7 +47,8 @@ func TestANodesWordCanAddAReaderButCannotHideOne(t *testing.T) {
 			got = append(got, fmt.Sprint(r.Name, " ", r.Why, " ", r.Reported))
 		}
 	}
-	if slices.Sort(got); !slices.Equal(got, []string{"host runs a replica false", "other runs a replica true"}) {
+	slices.Sort(got)
+	if !slices.Equal(got, []string{"host runs a replica false", "other runs a replica true"}) {
 		t.Errorf("the nodes are %q", got)
 	}
 
@@ -130,7 +131,8 @@ func TestTheSummarySaysWhenFormerHostsMayBeMissing(t *testing.T) {
 	} {
 		n.Past.Store(test.past)
 		a, err := FindAudience(t.Context(), c, i)
-		if must(t, err); strings.Contains(a.Summary, "may be missing") != test.hasGap {
+		must(t, err)
+		if strings.Contains(a.Summary, "may be missing") != test.hasGap {
 			t.Errorf("%s: %s", name, a.Summary)
 		}
 	}

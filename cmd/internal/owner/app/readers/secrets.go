@@ -96,7 +96,8 @@ func (f nodeFacts) listStandbys() []stmt.Key {
 		before.Nodes = append(before.Nodes, record)
 		record.Draining = n.Draining
 		now.Nodes = append(now.Nodes, record)
-		if isHost[n.Key] = f.hosts.Allows(n) || slices.Contains(spec.Leaving, n.Key); n.Live == "dead" {
+		isHost[n.Key] = f.hosts.Allows(n) || slices.Contains(spec.Leaving, n.Key)
+		if n.Live == "dead" {
 			now.Dead[n.Key] = 0
 		}
 	}

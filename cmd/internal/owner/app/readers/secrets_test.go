@@ -106,7 +106,8 @@ func TestALimitedKeyIsNotAddressedAsTheOwner(t *testing.T) {
 	must(t, admin.SetDevice(t.Context(), c, crdt.Device{Key: stmt.KeyOf(clienttest.Key(7)), May: crdt.ScopeRead}))
 	for start, caller := range map[string]*client.Client{"You can": c, "Its owner can": n.DialAs(clienttest.Key(7))} {
 		a, err := readers.FindAudience(t.Context(), caller, i)
-		if must(t, err); !strings.HasPrefix(a.Summary, start) {
+		must(t, err)
+		if !strings.HasPrefix(a.Summary, start) {
 			t.Errorf("want %q at the start of %q", start, a.Summary)
 		}
 	}

@@ -53,7 +53,8 @@ func nameParties(readers []Reader) (parties []string) {
 	var nodes []string
 	count := map[string]int{}
 	for _, r := range readers {
-		if count[r.Kind]++; r.Kind == ReaderNode {
+		count[r.Kind]++
+		if r.Kind == ReaderNode {
 			nodes = append(nodes, r.Name)
 		}
 	}

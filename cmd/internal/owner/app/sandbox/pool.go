@@ -195,7 +195,8 @@ func (p *Pool) Create(ctx context.Context, c *client.Client, r Request) (Sandbox
 	select {
 	case s := <-spares:
 		defer context.AfterFunc(ctx, s.cancel)()
-		if <-s.started; s.err != nil {
+		<-s.started
+		if s.err != nil {
 			p.discard(ctx, s.Sandbox)
 			return Sandbox{}, s.err
 		}
@@ -297,7 +298,8 @@ func (p *Pool) start(ctx context.Context, c *client.Client, r Request, makeRoom 
 	if _, err = c.API().Submit(ctx, statements); err == nil {
 		err = c.LearnSigned(ctx, au, s.ID)
 	}
-	if release(); err == nil {
+	release()
+	if err == nil {
 		err = s.awaitReady(ctx, c, makeRoom)
 	}
 	return s, err

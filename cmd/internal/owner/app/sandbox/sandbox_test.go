@@ -43,7 +43,8 @@ func addSandbox(t *testing.T, c *client.Client, name string, r Record, timeout t
 	s.SetFence(fence.Closed)
 	s.setEgress(fence.None)
 	s.setTimeout(timeout)
-	if must(t, s.sealRecord(c)); spoil != nil {
+	must(t, s.sealRecord(c))
+	if spoil != nil {
 		spoil(&s.Spec)
 	}
 	au, err := c.LoadAuthor(t.Context())
@@ -77,7 +78,8 @@ func TestNoVerbTouchesAnotherInstance(t *testing.T) {
 				t.Errorf("%s: verb %d gives %v", name, verb, err)
 			}
 		}
-		if must(t, Sweep(ctx, c)); fmt.Sprint(n.Instances()) != before {
+		must(t, Sweep(ctx, c))
+		if fmt.Sprint(n.Instances()) != before {
 			t.Errorf("%s: an instance has changed", name)
 		}
 	}
@@ -105,7 +107,8 @@ func TestSweepDeletesOnlyWhatHasEnded(t *testing.T) {
 		"pauses visible=true paused=true ends=false", "running visible=true paused=false ends=true",
 		"spare visible=false paused=false ends=true", "stopped visible=true paused=true ends=false",
 	}
-	if slices.Sort(got); !slices.Equal(got, want) {
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
@@ -152,7 +155,8 @@ func TestAnEarlyResumeKeepsNoMemoryThatWasToBeDropped(t *testing.T) {
 			if got := n.Instances()[0].Restart; got != tc.restarts {
 				t.Errorf("the VM restarts %d times, want %d", got, tc.restarts)
 			}
-			if cancel(); <-ended == nil {
+			cancel()
+			if <-ended == nil {
 				t.Error("the sandbox has resumed without a VM")
 			}
 		})
@@ -196,7 +200,8 @@ func TestEgressStaysWithinTheOwnersLimit(t *testing.T) {
 		return nil
 	}))
 	for range 2 {
-		if must(t, s.SetEgress(t.Context(), c, fence.Any)); n.Instances()[0].Fence.Egress != fence.None {
+		must(t, s.SetEgress(t.Context(), c, fence.Any))
+		if n.Instances()[0].Fence.Egress != fence.None {
 			t.Error("a program has undone its owner's --egress none")
 		}
 	}
@@ -248,7 +253,8 @@ func TestSpareGivesWayToASandboxWithoutRoom(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- p.Connect(ctx, c, &s, time.Minute) }()
 	testwait.Until(t, time.Minute, "the spare's deletion", func() bool { return len(n.Instances()) == 1 })
-	if cancel(); <-ended == nil || n.Instances()[0].Name != "box" || p.cramped.Load() != 0 {
+	cancel()
+	if <-ended == nil || n.Instances()[0].Name != "box" || p.cramped.Load() != 0 {
 		t.Errorf("%s is left, and %d requests keep new spares away", n.Instances()[0].Name, p.cramped.Load())
 	}
 }

@@ -37,7 +37,8 @@ func TestANodeThatIsBehindEndsNoSandbox(t *testing.T) {
 				if isDead {
 					behind.Dead.Store(ahead.Key, true)
 				}
-				if must(t, Sweep(ctx, c)); len(behind.Instances()) != 1 {
+				must(t, Sweep(ctx, c))
+				if len(behind.Instances()) != 1 {
 					t.Fatalf("the sandbox was deleted; the other node is dead: %t", isDead)
 				}
 				if _, err := Find(ctx, c, s.ID); !client.IsSilence(err) {
@@ -55,10 +56,12 @@ func TestInAnOpenNetworkOnlyAConfiguredPeerDelaysADeletion(t *testing.T) {
 	n.Dead.Store(other.Key, true)
 	c := n.Dial(func(cfg *client.Config) { cfg.Route.Peers = other.Addrs })
 	addSandbox(t, c, "box", Record{Started: time.Now()}, -time.Minute, nil)
-	if must(t, Sweep(t.Context(), c)); len(n.Instances()) != 1 {
+	must(t, Sweep(t.Context(), c))
+	if len(n.Instances()) != 1 {
 		t.Error("the sandbox was deleted while a configured peer is dead")
 	}
-	if must(t, Sweep(t.Context(), n.Dial())); len(n.Instances()) != 0 {
+	must(t, Sweep(t.Context(), n.Dial()))
+	if len(n.Instances()) != 0 {
 		t.Error("a stranger's dead node delays the deletion")
 	}
 }
@@ -90,11 +93,13 @@ func TestADeadNodeDelaysOnlyTheSandboxesThatItMayKnow(t *testing.T) {
 	must(t, Sweep(ctx, c))
 	later := addSandbox(t, c, "later", Record{Started: time.Now()}, -time.Minute, nil)
 	client.State[nodeWatch](c).recordCreation(later.ID)
-	if must(t, Sweep(ctx, c)); len(n.Instances()) != 1 || n.Instances()[0].Name != "earlier" {
+	must(t, Sweep(ctx, c))
+	if len(n.Instances()) != 1 || n.Instances()[0].Name != "earlier" {
 		t.Errorf("while a node is dead, these stay: %+v", n.Instances())
 	}
 	n.Dead.Delete(other.Key)
-	if must(t, Sweep(ctx, c)); len(n.Instances()) != 0 {
+	must(t, Sweep(ctx, c))
+	if len(n.Instances()) != 0 {
 		t.Errorf("after the node's return, these stay: %+v", n.Instances())
 	}
 }
@@ -127,7 +132,8 @@ func TestWitnessesOfASandbox(t *testing.T) {
 		s.setTimeout(0)
 		for at, step := range tc.sweeps {
 			now = now.Add(step.after)
-			if w.record(now, []api.Node{{Key: stmt.Key{1}, Live: step.a}, {Key: stmt.Key{2}, Live: step.b}}, []Sandbox{s}); at == 0 {
+			w.record(now, []api.Node{{Key: stmt.Key{1}, Live: step.a}, {Key: stmt.Key{2}, Live: step.b}}, []Sandbox{s})
+			if at == 0 {
 				w.recordCreation(s.ID)
 			}
 		}

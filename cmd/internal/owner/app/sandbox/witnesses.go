@@ -44,7 +44,8 @@ func (w *nodeWatch) record(now time.Time, entries []api.Node, all []Sandbox) {
 	w.at, w.nodes = now, map[stmt.Key]watchedNode{}
 	var dead []stmt.Key
 	for _, n := range entries {
-		if w.nodes[n.Key] = before[n.Key]; hasGap || before[n.Key].live != n.Live {
+		w.nodes[n.Key] = before[n.Key]
+		if hasGap || before[n.Key].live != n.Live {
 			w.nodes[n.Key] = watchedNode{n.Live, now}
 		}
 		if n.Live == "dead" {

@@ -75,7 +75,8 @@ func describeLostCommits(ctx context.Context, c *client.Client, s *store.Store, 
 	var messages []string
 	n := 0
 	for at := present; at != nil && at.Parent != nil && !hasLayersOf(next, at); at = parentOf(ctx, c, s, at) {
-		if n++; at.Message != "" {
+		n++
+		if at.Message != "" {
 			messages = append(messages, fmt.Sprintf("%.80q", at.Message))
 		}
 	}

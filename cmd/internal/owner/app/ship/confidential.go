@@ -79,7 +79,8 @@ func refuseFormerlyConfidential(c *client.Client, owner stmt.Key, name, project 
 
 // setGrant writes a grant into the spec of a ship, with the disks that the ship gives up or brings back.
 func (p *Plan) setGrant(s *crdt.Spec, g *crdt.Grant) {
-	if s.Grant = g; p.request.Order != nil {
+	s.Grant = g
+	if p.request.Order != nil {
 		p.request.Order(s)
 	}
 	grant.AllowEmpty(s, p.leftSlots...)
@@ -165,7 +166,8 @@ func checkConfidentialHosts(ctx context.Context, c *client.Client, s crdt.Spec, 
 	var able []string
 	simulates := false
 	for _, n := range nodes {
-		if simulates = simulates || n.Labels[plan.TEELabel] == plan.TEESimulated; !grant.Fits(s.Labels, n.Labels) {
+		simulates = simulates || n.Labels[plan.TEELabel] == plan.TEESimulated
+		if !grant.Fits(s.Labels, n.Labels) {
 			continue
 		}
 		if hosting.IsProtected(s.Grant) {

@@ -149,7 +149,8 @@ func listNewFiles(s *store.Store, next, present *store.Root) ([]byte, error) {
 			case f.Typeflag == tar.TypeDir:
 				return nil
 			}
-			if seen[name] = true; !describes {
+			seen[name] = true
+			if !describes {
 				return nil
 			}
 			return writePackFile(&lines, name, f)

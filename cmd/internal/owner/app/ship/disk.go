@@ -99,7 +99,8 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 		}
 	}
 	keep := !o.NewDisk && (o.KeepDisk || files != packs.OtherFiles || !root.Run.IsEphemeral() && !client.IsLocked(root))
-	if choice.hasNewFiles = keep && files == packs.OtherFiles; !keep {
+	choice.hasNewFiles = keep && files == packs.OtherFiles
+	if !keep {
 		choice.newVolumes = nil
 	}
 	if files == packs.SamePack {
@@ -149,7 +150,8 @@ func chooseDisk(ctx context.Context, c *client.Client, s *store.Store, old crdt.
 		}
 		return choice, nil
 	}
-	if choice.Name = present; shrinks {
+	choice.Name = present
+	if shrinks {
 		return choice, shrinkError(old.Name, size, used, root.Run.DiskBytes)
 	}
 	return choice, nil

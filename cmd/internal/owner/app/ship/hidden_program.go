@@ -169,7 +169,8 @@ func listEntrypointPaths(cfg store.RunConfig) (paths []string) {
 		if !path.IsAbs(word) {
 			word = path.Join(folder, word)
 		}
-		if paths = append(paths, path.Clean(word)); n > 0 && words[n-1] == "cd" {
+		paths = append(paths, path.Clean(word))
+		if n > 0 && words[n-1] == "cd" {
 			folder = word
 		}
 	}

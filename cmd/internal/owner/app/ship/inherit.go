@@ -274,7 +274,8 @@ func (h *Inheritance) keepPassword(ctx context.Context) error {
 	}
 	refuse := func(s Source, why string) error {
 		e := usererr.Errorf(api.ExitUsage, "%s takes over the site of %s, which has a password, but %s; nothing was changed", h.name, s, why)
-		if service := p.request.Env.Set[appinfo.ServiceVariable]; !h.isConfidential() {
+		service := p.request.Env.Set[appinfo.ServiceVariable]
+		if !h.isConfidential() {
 			e.Hint("to choose one password for all of %s, add --site-password %s", h.name, strings.TrimPrefix(service+"=FILE", "="))
 		}
 		if s.Deletion == nil {

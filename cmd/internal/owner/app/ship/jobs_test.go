@@ -89,7 +89,8 @@ func TestARollbackDoesNotBringBackAJobThatAShipHasRemoved(t *testing.T) {
 	s := before
 	edit.SetSpecPack(&s, second, &store.Root{})
 	must(t, s.SetFallback(&before, nil, time.Minute))
-	if edit.SetSpecPack(&s, first, &built); len(s.Jobs) != 1 || s.Jobs["report"].Cron != "@weekly" {
+	edit.SetSpecPack(&s, first, &built)
+	if len(s.Jobs) != 1 || s.Jobs["report"].Cron != "@weekly" {
 		t.Errorf("the jobs are %+v", s.Jobs)
 	}
 }

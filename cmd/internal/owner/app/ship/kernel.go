@@ -101,7 +101,8 @@ func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store,
 	}
 	p, next := packs.NewPacker(c, s), *root
 	newest, err := p.FindNewerKernel(ctx, base, root.Run.Image != "")
-	if versions.To = versions.From; newest == nil {
+	versions.To = versions.From
+	if newest == nil {
 		if err == nil {
 			progress.Note(ctx, packer.KindBase, "form knows no newer kernel than %s\nhint: to get Debian's kernel of today: %s", versions.From, packer.AdviseOnKernel(base))
 		}
@@ -109,7 +110,8 @@ func signWithNewestKernel(ctx context.Context, c *client.Client, s *store.Store,
 	} else if err != nil {
 		progress.Warn(ctx, packer.KindBase, "an even newer kernel may exist: %v", err)
 	}
-	if versions.To = newest.KernelPackageVersion(); root.Run.Image == "" && base.Runtime == nil { // its layers and disk lie on the base's files
+	versions.To = newest.KernelPackageVersion()
+	if root.Run.Image == "" && base.Runtime == nil { // its layers and disk lie on the base's files
 		newest = new(base.WithKernelOf(newest))
 	}
 	key, err := c.Key()

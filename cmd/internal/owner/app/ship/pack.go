@@ -101,7 +101,8 @@ func choosePack(ctx context.Context, c *client.Client, s *store.Store, p *Plan) 
 	if err := refuseOtherArch(ctx, c, s, p.Before, d.Root); err != nil {
 		return nil, "", err
 	}
-	if p.Pack, p.Root = d.ID, d.Root; exists && len(r.Overrides) == 0 {
+	p.Pack, p.Root = d.ID, d.Root
+	if exists && len(r.Overrides) == 0 {
 		return au, name, nil
 	}
 	if !p.IsNew() && !exists {

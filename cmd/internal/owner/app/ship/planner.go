@@ -148,7 +148,8 @@ func (pl *planner) planPlacement(ctx context.Context) (err error) {
 	placed.Name, placed.Grant = pl.name, pl.grant
 	pl.hosts.Apply(&placed)
 	placed.SetFence(pl.fence)
-	if grant.SetLabels(&placed); p.IsNew() {
+	grant.SetLabels(&placed)
+	if p.IsNew() {
 		if err := checkConfidentialHosts(ctx, pl.c, placed, len(r.Nodes) > 0); err != nil {
 			return err
 		}
@@ -269,7 +270,8 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 	default:
 		r.release(s, pl.disk.pack, p.Root, !p.IsNew())
 	}
-	if pl.hosts.Apply(s); !p.IsNew() && !r.IsRollback {
+	pl.hosts.Apply(s)
+	if !p.IsNew() && !r.IsRollback {
 		r.sealVariables(pl.sealer, s, &p.Before)
 	}
 	if p.IsNew() || r.Renames {
@@ -280,16 +282,19 @@ func (pl *planner) setRelease(s *crdt.Spec) {
 	}
 	r.Reach.apply(s, pl.networks)
 	s.Sleep, s.Paused = pl.sleep, false
-	if s.SetFence(pl.fence); pl.restarts {
+	s.SetFence(pl.fence)
+	if pl.restarts {
 		s.Restart++
 	}
-	if p.setInherited(s); pl.hasPassword {
+	p.setInherited(s)
+	if pl.hasPassword {
 		secrets.RequirePasswordLabel(s)
 	}
 	if !p.IsNew() && len(r.Secrets) > 0 {
 		edit.UpdateHold(s, p.had, edit.WithAllVariables(r.Secrets, r.AllVariables))
 	}
-	if s.Voters = pl.voters; r.Spec == nil || r.Spec.Disk == "" {
+	s.Voters = pl.voters
+	if r.Spec == nil || r.Spec.Disk == "" {
 		pl.disk.Apply(s)
 	}
 }
@@ -302,7 +307,8 @@ func (pl *planner) changeSpec(s *crdt.Spec) {
 	jobspec.ForgetPause(&p.Before, s)
 	p.setGrant(s, pl.grant)
 	s.Leaving, s.Domains = pl.leaving, pl.domains
-	if setCopies(s, pl.copies); !p.IsNew() {
+	setCopies(s, pl.copies)
+	if !p.IsNew() {
 		pl.unguarded = p.guardRelease(s, pl.serving, cmp.Or(r.ReadyWithin, ReadyLimitOf(pl.now, p.Root)))
 		if s.HasFallback() && s.ReleaseID() != p.Before.ReleaseID() {
 			s.Fallback.AllowsConflicts = r.KeepDisk

@@ -104,7 +104,8 @@ func listSiblings(mine []crdt.Spec, project string) []crdt.Spec {
 // ports when it boots, so those restart.
 func (r Reach) apply(s *crdt.Spec, networks []string) {
 	was := *s
-	if s.Networks = networks; r.Private != nil {
+	s.Networks = networks
+	if r.Private != nil {
 		s.Private = *r.Private
 	}
 	isOlder := place.ProtocolIn(s.Labels) < plan.Protocol

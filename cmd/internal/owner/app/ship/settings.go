@@ -106,7 +106,8 @@ func (w Settings) Check(name string) error {
 func (w Settings) sealVariables(sealer *variables.Sealer, s, before *crdt.Spec) {
 	s.Env = sealer.Seal(s.Env, before.Env, func(name string) bool { _, isSet := w.Env.Set[name]; return isSet })
 	sealsAll := w.SealVariables || s.Pack != before.Pack || !maps.Equal(release.Variables(*s), release.Variables(*before))
-	if s.Jobs = sealer.SealJobs(s.Jobs, before.Jobs, sealsAll); sealsAll {
+	s.Jobs = sealer.SealJobs(s.Jobs, before.Jobs, sealsAll)
+	if sealsAll {
 		s.Env = sealer.Seal(s.Env, before.Env, variables.All)
 	}
 }
@@ -245,7 +246,8 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	if err := keyholder.CheckGrantChange(ctx, c, before, after, i); err != nil {
 		return err
 	}
-	if grant.SetLabels(&after); after.Grant.String() != before.Grant.String() || !maps.Equal(before.Env, after.Env) {
+	grant.SetLabels(&after)
+	if after.Grant.String() != before.Grant.String() || !maps.Equal(before.Env, after.Env) {
 		if after.Grant, err = refreshGrant(ctx, c, i, after.Grant); err != nil {
 			return err
 		}
@@ -277,17 +279,20 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 	change := func(s *crdt.Spec) {
 		latest := *s
 		w.Change(s)
-		if w.sealVariables(sealer, s, &latest); voters != nil {
+		w.sealVariables(sealer, s, &latest)
+		if voters != nil {
 			s.Voters = voters
 		}
 		if w.Networks == nil {
 			networks = s.Networks
 		}
 		w.Reach.apply(s, networks)
-		if hosts.Apply(s); hosts.IsMade() {
+		hosts.Apply(s)
+		if hosts.IsMade() {
 			s.Leaving = after.Leaving
 		}
-		if setCopies(s, cmp.Or(w.Replicate, copiesOf(*s))); hasFence {
+		setCopies(s, cmp.Or(w.Replicate, copiesOf(*s)))
+		if hasFence {
 			s.SetFence(w.Fence.Apply(s.Fence, now))
 		}
 		if after.Grant.String() != before.Grant.String() {
@@ -312,7 +317,8 @@ func UpdateAs(ctx context.Context, c *client.Client, i api.Instance, r Request) 
 		return err
 	}
 	noteGrant(ctx, before, after)
-	if WarnOfStandbys(ctx, c, i.ID, before, after); hosts.IsMade() {
+	WarnOfStandbys(ctx, c, i.ID, before, after)
+	if hosts.IsMade() {
 		packs.Supply(ctx, c, i)
 		err = FinishLeaving(ctx, c, i)
 	}

@@ -90,7 +90,8 @@ func TestPlansFromOneStateLeaveNoSurplusPages(t *testing.T) {
 	pages := 0
 	for _, raw := range state.Statements {
 		st, err := stmt.Peek(raw, clienttest.Network)
-		if must(t, err); st.Kind == stmt.KindOwner {
+		must(t, err)
+		if st.Kind == stmt.KindOwner {
 			pages++
 		}
 	}

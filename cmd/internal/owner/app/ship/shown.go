@@ -44,7 +44,8 @@ func PlannedReaders(ctx context.Context, c *client.Client, p *Plan) ([]readers.R
 		return nil, err
 	}
 	i, spec := api.Instance{Owner: owner, Pack: p.After.Pack}, p.After
-	if spec.Owner = owner; !p.IsNew() {
+	spec.Owner = owner
+	if !p.IsNew() {
 		if i, err = c.API().Instance(ctx, p.Before.ID); err != nil {
 			return nil, err
 		}

@@ -17,7 +17,8 @@ func (pl *planner) planSleep(ctx context.Context) error {
 		pl.sleep = *r.Sleep
 	case r.Spec != nil || r.Swap != nil || r.IsRollback || r.InPlace:
 	case p.IsNew():
-		if pl.sleep = written; written == 0 && len(p.predecessors) == 1 && p.predecessors[0].Deletion == nil { // a renamed service
+		pl.sleep = written
+		if written == 0 && len(p.predecessors) == 1 && p.predecessors[0].Deletion == nil { // a renamed service
 			pl.sleep = p.predecessors[0].Spec.Sleep
 		}
 	case r.Reset:

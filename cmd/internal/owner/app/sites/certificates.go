@@ -72,7 +72,8 @@ func (cs certificates) listIngresses(ctx context.Context) (all, own []stmt.Key, 
 		}
 		isConfirmed := slices.ContainsFunc(au.Devices(), func(d crdt.Device) bool { return d.Node && d.Key == n.Key })
 		saysSo := slices.Contains(n.Operators, cs.owner) || plan.IsOperatorIn(n.Labels, cs.owner)
-		if all = append(all, n.Key); isConfirmed || isProven(n.Key) || saysSo && trustsAll || n.Self && c.IsLocal() {
+		all = append(all, n.Key)
+		if isConfirmed || isProven(n.Key) || saysSo && trustsAll || n.Self && c.IsLocal() {
 			own = append(own, n.Key)
 		}
 	}

@@ -54,7 +54,8 @@ func Check(ctx context.Context, c *client.Client, instance string, only domain.R
 		s.visit(ctx, (&net.Dialer{Timeout: dialTimeout}).DialContext, found)
 		switch best, ok := Best(found); {
 		case !ok || best.Problem != "":
-			if failed = append(failed, d.Address()); !ok || len(best.Records) > 0 {
+			failed = append(failed, d.Address())
+			if !ok || len(best.Records) > 0 {
 				s.Advise(ctx, d.Rule)
 			}
 		case s.warnOfBadAddresses(ctx, found):

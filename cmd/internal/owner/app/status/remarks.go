@@ -67,7 +67,8 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 	if appinfo.LacksIngress(i) && len(i.Spec.Domains) > 0 {
 		all = append(all, Remark{i.Name + ": no ingress serves its domains", IngressRemedy})
 	}
-	if f := i.Spec.Fence; i.Expired {
+	f := i.Spec.Fence
+	if i.Expired {
 		all = append(all, Remark{i.Name + ": " + f.String(), client.StartRemedy(i)})
 	} else if !f.IsZero() {
 		all = append(all, Remark{Text: i.Name + ": " + f.String()})
@@ -76,7 +77,8 @@ func Remarks(i api.Instance, nodeName func(stmt.Key) string) []Remark {
 		all = append(all, Remark{i.Name + ": it is paused", advice.Textf("to resume it: {form start %s}", i.Name)})
 	}
 	for _, r := range i.Replicas {
-		if state := map[bool]string{true: "asleep", false: "awake"}[r.Asleep]; r.WokenBy != "" && i.Spec.Sleep != 0 {
+		state := map[bool]string{true: "asleep", false: "awake"}[r.Asleep]
+		if r.WokenBy != "" && i.Spec.Sleep != 0 {
 			all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is %s, and was last woken by %s", i.Name, r.Slot, state, r.WokenBy)})
 		} else if r.Asleep {
 			all = append(all, Remark{Text: fmt.Sprintf("%s: replica %d is asleep", i.Name, r.Slot)})

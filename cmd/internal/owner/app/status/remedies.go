@@ -134,7 +134,8 @@ func TakeoverRemedy(i api.Instance, slot int, acceptLoss bool) advice.Text {
 
 func secretRemedies(i api.Instance) (out []advice.Text) {
 	for _, name := range i.Spec.HeldFor {
-		if up := advice.Textf("to set its variables again, in the folder of its compose file: {form up -d}"); storerun.IsVariablesSecret(name) {
+		up := advice.Textf("to set its variables again, in the folder of its compose file: {form up -d}")
+		if storerun.IsVariablesSecret(name) {
 			if !slices.ContainsFunc(out, up.Equal) {
 				out = append(out, up)
 			}

@@ -96,7 +96,8 @@ func attemptBuilder(ctx context.Context, c *client.Client, s *store.Store, site 
 		if spec.Name != site.Instance {
 			continue
 		}
-		if target = spec; spec.IsConfidential() && !site.OnNode {
+		target = spec
+		if spec.IsConfidential() && !site.OnNode {
 			return nil, packer.RefuseConfidential(spec.Name)
 		}
 	}

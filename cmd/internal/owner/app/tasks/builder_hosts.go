@@ -80,7 +80,8 @@ func listBuildHosts(ctx context.Context, c *client.Client, site packer.Site, ins
 		return nil, err
 	}
 	isNamed := len(hosts.Keys) > 0
-	if hosts.Apply(&s); !isNamed {
+	hosts.Apply(&s)
+	if !isNamed {
 		s.Operators, s.Labels = []stmt.Key{s.Owner}, nil // the owner's vouches, and the root key's assignments
 	}
 	isProven, err := hosting.Verify(ctx, c, s)
@@ -130,7 +131,8 @@ type builderPlace struct {
 // sizeBuilder takes a part of what a node has free, within its limit for one owner. why is "" if it fits.
 func sizeBuilder(n api.Node, owner stmt.Key, idle *crdt.Spec) (size crdt.Resources, why string) {
 	free := crdt.Resources{CPUs: n.CPUs, Memory: *cmp.Or(n.FreeMemory, &n.Memory), Disk: *cmp.Or(n.FreeDisk, &n.Disk)}
-	if _, most := plan.LimitsIn(n.Labels); !plan.IsOperatorIn(n.Labels, owner) {
+	_, most := plan.LimitsIn(n.Labels)
+	if !plan.IsOperatorIn(n.Labels, owner) {
 		free.CPUs = min(free.CPUs, cmp.Or(most.CPUs, free.CPUs))
 		free.Memory = min(free.Memory, cmp.Or(most.Memory, free.Memory))
 		free.Disk = min(free.Disk, cmp.Or(most.Disk, free.Disk))
@@ -164,7 +166,8 @@ func placeBuilder(ctx context.Context, c *client.Client, au *crdt.Author, nodes 
 			if !isBuilder(s.Env, s.Labels) || !slices.Equal(s.Operators, []stmt.Key{n.Key}) {
 				continue
 			}
-			if count++; !isIdleBuilder(s, instances) {
+			count++
+			if !isIdleBuilder(s, instances) {
 				p.busy = append(p.busy, s.Name)
 			} else if p.idle == nil && s.DiskBytes > builderDisk {
 				p.idle = &s

@@ -31,7 +31,8 @@ func TestOnlyNodesThatTheOwnerTrustsBuild(t *testing.T) {
 		for _, node := range nodes {
 			names = append(names, node.Name)
 		}
-		if slices.Sort(names); strings.Join(names, " ") != want {
+		slices.Sort(names)
+		if strings.Join(names, " ") != want {
 			t.Errorf("%+v may build on %q, want %q", site, names, want)
 		}
 	}

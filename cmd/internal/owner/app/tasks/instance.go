@@ -76,10 +76,12 @@ func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 	}
 	s.Labels = client.Edits{Set: map[string]string{plan.TasksLabel: plan.TasksRun}, Drop: []string{plan.VolumesLabel, plan.CopiesLabel}}.ApplyTo(source.Labels)
 	s.SetFence(source.Fence.Network())
-	if r.hosts.Apply(&s); r.root != nil {
+	r.hosts.Apply(&s)
+	if r.root != nil {
 		s.SetFence(s.Fence.Narrow(r.root.Run.Fence.At(0).Network()))
 		r.prove(&s)
-		if delete(s.Labels, place.ArchLabel); r.root.Arch != "" {
+		delete(s.Labels, place.ArchLabel)
+		if r.root.Arch != "" {
 			s.Labels[place.ArchLabel] = r.root.Arch
 		}
 		s.Pack, s.VCPU, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.DiskBytes
@@ -87,7 +89,8 @@ func makeTaskSpec(source crdt.Spec, t guestwire.Task, r taskRequest) crdt.Spec {
 	} else if source.Labels[plan.VolumesLabel] != "" {
 		s.DiskBytes = min(s.DiskBytes, TaskDisk)
 	}
-	if s.DiskBytes = cmp.Or(r.Disk, s.DiskBytes); r.Memory > 0 {
+	s.DiskBytes = cmp.Or(r.Disk, s.DiskBytes)
+	if r.Memory > 0 {
 		s.SetMemory(r.Memory, 0)
 	}
 	s.NameDisk(t.ID)

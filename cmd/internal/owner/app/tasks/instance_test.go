@@ -16,7 +16,8 @@ func TestTaskOfAnUndoneInstanceRunsTheReleaseThatServes(t *testing.T) {
 	task, err := signTask(t.Context(), r.Client, taskRequest{Request: Request{Instance: r.Instance()}}, false)
 	must(t, err)
 	_, err = r.State.Submit(t.Context(), task.statements...)
-	if must(t, err); task.spec.Pack != r.First.Pack || r.PasswordOf(task.spec.ID) != "old" {
+	must(t, err)
+	if task.spec.Pack != r.First.Pack || r.PasswordOf(task.spec.ID) != "old" {
 		t.Errorf("the task has the pack %s and the password %q", task.spec.Pack, r.PasswordOf(task.spec.ID))
 	}
 }

@@ -19,7 +19,8 @@ func TestIdleAgentEnds(t *testing.T) {
 			t.Fatal("the first connection was refused")
 		}
 		time.Sleep(3 * time.Hour)
-		if synctest.Wait(); ctx.Err() != nil {
+		synctest.Wait()
+		if ctx.Err() != nil {
 			t.Fatalf("the agent stopped while a connection was open")
 		}
 		s.removeConn()

@@ -234,7 +234,8 @@ func (m *Mesh) updatePeers(ctx context.Context) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	defer wakeup.Send(m.peersChanged)
-	if m.err = err; err != nil && !errors.Is(err, ErrUnlisted) {
+	m.err = err
+	if err != nil && !errors.Is(err, ErrUnlisted) {
 		return err
 	}
 	m.known = known

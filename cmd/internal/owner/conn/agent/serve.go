@@ -113,7 +113,8 @@ func (s *server) stopWhenIdle(ctx context.Context, idle time.Duration) {
 		case <-ctx.Done():
 			return
 		case <-s.connsChanged:
-			if timer.Stop(); s.conns.Load() == 0 {
+			timer.Stop()
+			if s.conns.Load() == 0 {
 				timer.Reset(idle)
 			}
 		case <-timer.C:
@@ -232,7 +233,8 @@ func spliceWithTimeout(a, b net.Conn, quiet time.Duration) error {
 		a.Close()
 		b.Close()
 	}
-	if other := <-errs; err == nil {
+	other := <-errs
+	if err == nil {
 		err = other
 	}
 	if errors.Is(err, net.ErrClosed) {
@@ -327,7 +329,8 @@ func (s *server) buildStatus() (Status, error) {
 				continue
 			}
 			ps.MeshKey, ps.Received, ps.Sent = h.Key.String(), h.Received, h.Sent
-			if at := h.Handshake.UTC(); !h.Handshake.IsZero() {
+			at := h.Handshake.UTC()
+			if !h.Handshake.IsZero() {
 				ps.Handshake = &at
 			}
 		}

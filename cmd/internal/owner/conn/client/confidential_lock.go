@@ -22,7 +22,8 @@ const WhatALockForbids = "no exec, SSH, forwarding, tasks or logs, not even for 
 
 // LearnLock remembers whether a pack of an instance is locked.
 func (c *Client) LearnLock(ctx context.Context, s crdt.Spec, pack string, root *store.Root) {
-	if _, isTask := appinfo.TaskOf(s.Env, s.Labels); s.IsConfidential() && root != nil {
+	_, isTask := appinfo.TaskOf(s.Env, s.Labels)
+	if s.IsConfidential() && root != nil {
 		c.remember(ctx, s.Owner, s.ID, !isTask && c.IsOwn(s.Owner), func(r *grant.Record) { r.LearnLock(pack, IsLocked(root)) })
 	}
 }

@@ -46,7 +46,8 @@ func KeepFollowing(ctx context.Context, swarm Follower, follow func(context.Cont
 		if !isLost {
 			progress.Warn(ctx, KindConnect, "the connection to the node has ended; form keeps trying")
 		}
-		if isLost = true; !wakeup.Sleep(ctx, FollowPause) {
+		isLost = true
+		if !wakeup.Sleep(ctx, FollowPause) {
 			return ctx.Err()
 		}
 	}

@@ -25,7 +25,8 @@ func TestRefusalOfAnEarlierChangeIsNoFailureYet(t *testing.T) {
 			if hasFailed(generation) {
 				t.Errorf("change %d fails before its node has seen it", generation)
 			}
-			if <-time.After(refusalGrace); !hasFailed(generation) {
+			<-time.After(refusalGrace)
+			if !hasFailed(generation) {
 				t.Errorf("a lasting refusal of change %d does not count in the command's next wait", generation)
 			}
 		}

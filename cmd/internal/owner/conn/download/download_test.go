@@ -180,7 +180,8 @@ func TestConcurrentCallsDownloadOnceAndDropOlderFiles(t *testing.T) {
 func TestAnInterruptedDownloadContinues(t *testing.T) {
 	ranges := make(chan string, 10)
 	r := newRelease(t, serve(t, func(w http.ResponseWriter, r *http.Request) {
-		if ranges <- r.Header.Get("Range"); r.Header.Get("Range") != "" {
+		ranges <- r.Header.Get("Range")
+		if r.Header.Get("Range") != "" {
 			sendContent(w, r)
 			return
 		}

@@ -112,7 +112,8 @@ func (o *Options) AddPlainPeer(text string) error {
 func applyEdits(list []string, edits []edit) []string {
 	list = slices.Clone(list)
 	for _, e := range edits {
-		if list = slices.DeleteFunc(list, func(v string) bool { return v == e.value }); !e.remove {
+		list = slices.DeleteFunc(list, func(v string) bool { return v == e.value })
+		if !e.remove {
 			list = append(list, e.value)
 		}
 	}
@@ -132,7 +133,8 @@ func (o Options) Apply(g *crdt.Grant) (*crdt.Grant, error) {
 	next.Firmware = map[string]crdt.FirmwareLevels{}
 	maps.Copy(next.Firmware, g.Firmware)
 	for family, levels := range o.firmware {
-		if delete(next.Firmware, family); levels != nil {
+		delete(next.Firmware, family)
+		if levels != nil {
 			next.Firmware[family] = *levels
 		}
 	}

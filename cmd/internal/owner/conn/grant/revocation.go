@@ -42,7 +42,8 @@ func Refresh(g *crdt.Grant, now time.Time, offered [][]byte, vendor hardware.Cac
 	next, until := *g, now
 	next.RevocationLists = nil
 	for _, list := range lists {
-		if next.RevocationLists = append(next.RevocationLists, list.Raw); list.NextUpdate.Before(until) {
+		next.RevocationLists = append(next.RevocationLists, list.Raw)
+		if list.NextUpdate.Before(until) {
 			until = list.NextUpdate
 		}
 	}

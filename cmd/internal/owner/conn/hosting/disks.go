@@ -44,7 +44,8 @@ func HintMoveBack(ctx context.Context, c *client.Client, e *usererr.Error, i api
 	name := c.NodeName(ctx, node)
 	if len(i.Spec.Operators) > 0 {
 		l, err := Load(ctx, c, PlacementOf(i))
-		if n, _ := l.Find(node); err != nil {
+		n, _ := l.Find(node)
+		if err != nil {
 			progress.Warn(ctx, client.KindHosts, "cannot tell whether %s is still a host of %s: %v", name, i.Name, err)
 		} else if !l.Allows(n) {
 			e.Hint("%s is no longer a host of %s; first name it again: {form update %[2]s --on %[3]s,%[1]s}", name, i.Name, hostsFlagOf(ctx, c, l))

@@ -134,7 +134,8 @@ func Resolve(ctx context.Context, c *client.Client, h client.Hosts, has []stmt.K
 				progress.Warn(ctx, client.KindHosts, "two nodes have the name %s: it means the present host %s, which does not answer, and not %s\n"+
 					"hint: if the latter is that server, installed anew, repeat the command with %[3]s in place of %[1]s", word, n.Key, heir.Key)
 			}
-			if key = n.Key; err == nil && IsProtected(g) {
+			key = n.Key
+			if err == nil && IsProtected(g) {
 				err = requireUnforgeable(c, word, n)
 			}
 		}

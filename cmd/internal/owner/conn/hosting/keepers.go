@@ -133,7 +133,8 @@ func TryKeepers(ctx context.Context, c *client.Client, keepers []Keeper, give fu
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if errs = append(errs, err); n+1 < len(keepers) {
+		errs = append(errs, err)
+		if n+1 < len(keepers) {
 			progress.Note(ctx, client.KindSend, "node %s: %v", c.NodeName(ctx, k.Node), err)
 		}
 	}

@@ -63,7 +63,8 @@ func TestKeyIsGoneAtOnce(t *testing.T) {
 		if !key.Equal(c.Key()) {
 			t.Fatal("the key is not served")
 		}
-		if must(t, end(c)); c.Key() != nil {
+		must(t, end(c))
+		if c.Key() != nil {
 			t.Errorf("%s: the key is still served", name)
 		}
 		awaitEnd()
@@ -84,7 +85,8 @@ func TestSuccessorKeepsItsSocket(t *testing.T) {
 	c := newCache(t, "one")
 	awaitFirst := serve(t, c, time.Hour)
 	serve(t, c, time.Hour)
-	if awaitFirst(); !key.Equal(c.Key()) {
+	awaitFirst()
+	if !key.Equal(c.Key()) {
 		t.Error("the key is not served")
 	}
 }

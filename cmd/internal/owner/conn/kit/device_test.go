@@ -69,7 +69,8 @@ func TestConcurrentCallersGetOneDevice(t *testing.T) {
 			callers.Go(func() {
 				<-begin
 				key, made, err := LoadOrCreateDevice(path)
-				if keys[i] = key; err != nil {
+				keys[i] = key
+				if err != nil {
 					t.Error(err)
 				}
 				if made {

@@ -174,7 +174,8 @@ func (n *meshInterface) followPeers(ctx context.Context) {
 func (n *meshInterface) publish(ctx context.Context, asked bool) error {
 	s := Status{Join: n.Join, Addresses: n.addresses(), Program: n.Program}
 	peers, err := n.mesh.Peers()
-	if s.Synced = asked && err == nil; err != nil {
+	s.Synced = asked && err == nil
+	if err != nil {
 		s.Problem = fmt.Sprintf("%.300s", strings.ReplaceAll(err.Error(), "\n", "; "))
 		s.Revoked = errors.Is(err, agent.ErrUnlisted) || codes.Of(err) == codes.NotDevice
 	}

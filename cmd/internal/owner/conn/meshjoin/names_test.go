@@ -53,7 +53,8 @@ func TestNamesAndHostKeys(t *testing.T) {
 	} {
 		kept, withheld, contested := shareNames(both, []Status{k.other})
 		isNamed := func(n Name) bool { return n.Name == k.want }
-		if is(what, contested, k.want); slices.ContainsFunc(kept, isNamed) || slices.ContainsFunc(withheld, isNamed) != (k.want != "") || len(kept)+len(withheld) != len(both) {
+		is(what, contested, k.want)
+		if slices.ContainsFunc(kept, isNamed) || slices.ContainsFunc(withheld, isNamed) != (k.want != "") || len(kept)+len(withheld) != len(both) {
 			t.Errorf("%s: the interface keeps %v, and withholds %v", what, kept, withheld)
 		}
 	}

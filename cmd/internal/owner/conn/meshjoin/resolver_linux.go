@@ -50,7 +50,8 @@ func (r *resolver) sync(ctx context.Context, hosts []string, sharesZone bool) {
 		r.log.Info("mesh names are resolved", "by", by)
 		return
 	}
-	if r.by, r.problem = "", strings.ReplaceAll(err.Error(), "\n", "; "); ctx.Err() == nil {
+	r.by, r.problem = "", strings.ReplaceAll(err.Error(), "\n", "; ")
+	if ctx.Err() == nil {
 		r.log.Warn("mesh names do not resolve on this machine", "err", r.problem)
 	}
 }

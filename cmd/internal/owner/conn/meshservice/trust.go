@@ -35,7 +35,8 @@ func (m Machine) checkRootOnly(path string) error {
 			if links++; err != nil || links > maxLinks {
 				return errors.Join(fmt.Errorf("cannot follow the link %s", next), err)
 			}
-			if rest = append(strings.Split(target, "/"), rest...); filepath.IsAbs(target) {
+			rest = append(strings.Split(target, "/"), rest...)
+			if filepath.IsAbs(target) {
 				at = "/"
 			}
 			continue

@@ -124,7 +124,8 @@ func (c *Conn) connectNode(ctx context.Context, node stmt.Key) (peer.ID, error) 
 	ctx, cancel := context.WithTimeout(ctx, c.dialLimit(node))
 	defer cancel()
 	if _, err := c.dialAny(ctx, addrs); err != nil {
-		if c.forgetAddrs(node); relayErr != nil {
+		c.forgetAddrs(node)
+		if relayErr != nil {
 			err = fmt.Errorf("%w; it has only IPv6, and no node with both families answers: %v", err, relayErr)
 		}
 		return "", fmt.Errorf("node %s: %w", node, err)

@@ -33,7 +33,8 @@ func (r Route) Dial(ctx context.Context, cfg Config, note func(format string, ar
 			c.rememberNodes(ctx, r, known)
 		}
 	}()
-	if cfg.Ticket, cfg.TCP, cfg.Peers = r.Ticket, r.TCP, r.Peers; !r.IsExact {
+	cfg.Ticket, cfg.TCP, cfg.Peers = r.Ticket, r.TCP, r.Peers
+	if !r.IsExact {
 		cfg.Peers = slices.Concat(r.Peers, known)
 	}
 	if r.Socket == "" {

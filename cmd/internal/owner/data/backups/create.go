@@ -106,7 +106,8 @@ func TakeSnapshot(ctx context.Context, c *client.Client, s *store.Store, h clien
 	}
 	spec, sealed, lacking := serving.Spec, serving.Secrets, serving.Lacking
 	from.Instance, from.Manifest = i, backup.Describe(spec, max(h.Slot, 0))
-	if from.Manifest.Settings.SecretNames = append(from.Manifest.Settings.SecretNames, lacking...); len(lacking) > 0 && !noSecrets {
+	from.Manifest.Settings.SecretNames = append(from.Manifest.Settings.SecretNames, lacking...)
+	if len(lacking) > 0 && !noSecrets {
 		progress.Warn(ctx, client.KindBackup, "the undone release of %s replaced secrets, and only the machine that shipped it has the values in use; the copy's app waits until you set: %s",
 			i.Name, strings.Join(storerun.DescribeSecrets(lacking), ", "))
 	}

@@ -165,7 +165,8 @@ func (l *List) verifySeries(ctx context.Context, list []Listed, beside *client.S
 			err = d.checkPack(ctx, filepath.Dir(beside.Dir))
 			intactPacks[d.Manifest.Pack+d.content.PacksID()] = err == nil
 		}
-		if b.Problem = ""; err != nil {
+		b.Problem = ""
+		if err != nil {
 			if exists, listErr := b.in.Has(ctx, b.ID); listErr != nil || exists && !isDamage(err) {
 				return nil, err
 			} else if !exists {

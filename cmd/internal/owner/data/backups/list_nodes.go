@@ -80,7 +80,8 @@ func addFormerNodes(ctx context.Context, c *client.Client, l *List, i api.Instan
 	lists, errs := make([]*List, len(nodes)), make([]error, len(nodes))
 	var all sync.WaitGroup
 	for at, n := range nodes {
-		if errs[at] = errSilent; n.Live != "dead" {
+		errs[at] = errSilent
+		if n.Live != "dead" {
 			all.Go(func() {
 				lists[at], errs[at] = listFolder(ask, c, l.key, nodeFolder{c, n.Key, folder}, namesOfBackups(i))
 			})

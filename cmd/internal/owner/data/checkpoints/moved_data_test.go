@@ -57,7 +57,8 @@ func TestReturnToACheckpointSucceedsOnlyIfTheNodeHasRestoredIt(t *testing.T) {
 			c := h.ReadyClaim()
 			c.SetReason(codes.Why{Code: codes.Moving}, "it moves to b")
 			h.A.Publish(h.ID, c)
-			if h.WantError(run(h, h.Now()), "db/0 is moving"); h.CheckpointRequests.Load() != 0 {
+			h.WantError(run(h, h.Now()), "db/0 is moving")
+			if h.CheckpointRequests.Load() != 0 {
 				t.Error("the node got a request")
 			}
 		})

@@ -154,7 +154,8 @@ func (o *dataOrder) confirm(ctx context.Context) error {
 		}
 		return false, await.ResyncSecrets(ctx, o.c, i)
 	})
-	if report.Done(); err == nil {
+	report.Done()
+	if err == nil {
 		err = edit.Spec(ctx, o.c, i, func(s *crdt.Spec) {
 			for _, q := range o.returns {
 				if slot := q.replica.Slot; s.Restores[slot].ID == o.id && (q.isDone || q.isMissed) {
@@ -220,7 +221,8 @@ func (o *dataOrder) checkReturn(ctx context.Context, w *client.Waiting, i api.In
 // findRestored reports whether a replica's disks have the data of a restore, and names the checkpoint of what it replaced.
 func findRestored(disks []api.Disk, id string) (isDone bool, replaced string) {
 	for _, d := range disks {
-		if isDone = isDone || d.Restored == id; d.ReplacedBy == id {
+		isDone = isDone || d.Restored == id
+		if d.ReplacedBy == id {
 			replaced = d.Name
 		}
 	}

@@ -32,7 +32,8 @@ func TestACheckpointIsRestoredIntoAnAppThatDoesNotRun(t *testing.T) {
 			claim.SetReason(codes.Why{Code: tt.code}, name)
 			h.A.Publish(h.ID, claim)
 			replicas, err := RestorableReplicas(h.Client, h.Now(), client.Ref{Slot: -1})
-			if h.WantError(err, tt.refusal); err != nil {
+			h.WantError(err, tt.refusal)
+			if err != nil {
 				return
 			}
 			p, err := PlanRestore(h.Ctx, h.Client, h.Now(), replicas, "saved", ScopeVolumes)

@@ -97,7 +97,8 @@ func (f *commitFilter) keepNames(s *storerun.Settings) {
 			lost = append(lost, name)
 		}
 	}
-	if slices.Sort(lost); len(lost) > 0 {
+	slices.Sort(lost)
+	if len(lost) > 0 {
 		f.warnings = append(f.warnings, fmt.Sprintf("the edits of %s are left out, because the guest writes these files anew at each start", appinfo.ListPaths(lost)))
 	}
 }

@@ -47,7 +47,8 @@ func NewWriter(to io.Writer, keys [][32]byte, roles ...custody.DiskRole) *Writer
 func (w *Writer) Write(p []byte) (int, error) {
 	for rest := p; len(rest) > 0 && len(w.roles) > 0 && w.err == nil; {
 		n := min(uint64(len(rest)), w.skip)
-		if w.skip -= n; n == 0 {
+		w.skip -= n
+		if n == 0 {
 			n = uint64(min(len(rest), w.startSize()-len(w.start)))
 			if w.start = append(w.start, rest[:n]...); len(w.start) == w.startSize() {
 				w.err = w.finishDisk()

@@ -72,7 +72,8 @@ func Run(ctx context.Context, c *client.Client, r Request) (done Result, err err
 	if err := edit.Spec(ctx, c, i, func(s *crdt.Spec) { edit.SetOrder(&s.Moves, slot, order) }); err != nil {
 		return done, err
 	}
-	if done = (Result{Slot: slot, From: from}); !r.Wait {
+	done = (Result{Slot: slot, From: from})
+	if !r.Wait {
 		return done, nil
 	}
 	if done.To, done.Restarted, err = awaitMove(ctx, c, i, slot, order); err == nil {

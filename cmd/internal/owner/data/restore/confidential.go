@@ -180,7 +180,8 @@ func planConfidentialRestore(ctx context.Context, c *client.Client, p *Plan) (er
 	source := grant.Conditions(cmp.Or(record.Grant, p.from.grant))
 	wasSimulated := source.Simulated
 	source.Simulated = wasSimulated && isKnown
-	if p.grant = target.Grant; target.ID == "" {
+	p.grant = target.Grant
+	if target.ID == "" {
 		if p.grant, err = ship.ChangeGrant(p.Name, source, p.target.Grant); err != nil {
 			return err
 		}

@@ -257,7 +257,8 @@ func completeDeletedPlan(ctx context.Context, c *client.Client, p *Plan, h clien
 	if p.Source.Replicas > 1 && replicas == 1 {
 		progress.Warn(ctx, client.KindRestore, "%s had %d replicas, and returns with one\nhint: to add empty ones: {form scale %[1]s %d --separate-data}", p.Name, p.Source.Replicas)
 	}
-	if p.Source.Replicas = replicas; at < 0 {
+	p.Source.Replicas = replicas
+	if at < 0 {
 		return planWithoutRecord(ctx, c, p)
 	}
 	return nil
@@ -352,7 +353,8 @@ func chooseHostsOfDeleted(ctx context.Context, c *client.Client, p *Plan) (hosts
 		return hosts, usererr.Errorf(api.ExitUsage, "%s is confidential, and this machine does not know its hosts; nothing was restored", p.Name).
 			Hint("name the nodes that you trust, by their peer IDs: --on NODE,…")
 	}
-	if hosts.Apply(&s); p.Instance.ID != "" {
+	hosts.Apply(&s)
+	if p.Instance.ID != "" {
 		return hosts, nil
 	}
 	list, err := hosting.Load(ctx, c, s)

@@ -234,7 +234,8 @@ func lastEventOfDeleted(ctx context.Context, c *client.Client, name string) (las
 		// A node records the changes of one second in any order, so a deletion may follow the
 		// creation of the next instance of that name.
 		const deleted = history.KindInstanceDeleted
-		if recorded[e.Instance] = true; e.Kind != deleted || last.Kind == deleted || e.Instance == last.Instance || e.Time.Sub(last.Time) > time.Second {
+		recorded[e.Instance] = true
+		if e.Kind != deleted || last.Kind == deleted || e.Instance == last.Instance || e.Time.Sub(last.Time) > time.Second {
 			last = e
 		}
 		return nil

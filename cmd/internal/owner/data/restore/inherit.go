@@ -33,10 +33,12 @@ type relatives struct {
 // savedSpec returns the spec of the source, with the hosts, the fence and the reach that the owner has chosen since.
 func (p *Plan) savedSpec() crdt.Spec {
 	s := p.Source.Spec()
-	if s.Fence = s.Fence.Narrow(p.laterFence); p.Source.LacksItsFence() && !p.laterFence.Network().IsZero() {
+	s.Fence = s.Fence.Narrow(p.laterFence)
+	if p.Source.LacksItsFence() && !p.laterFence.Network().IsZero() {
 		s.Fence = p.laterFence
 	}
-	if s.Private = s.Private || p.isLaterPrivate; p.laterNetworks != nil {
+	s.Private = s.Private || p.isLaterPrivate
+	if p.laterNetworks != nil {
 		s.Networks = p.laterNetworks
 	}
 	if !slices.Equal(p.laterHosts.Keys, s.Operators) {
@@ -140,7 +142,8 @@ func (p *Plan) updateHosts(ctx context.Context, c *client.Client, r relatives) e
 		if len(has) > 0 {
 			both = appinfo.WithoutKeys(has, appinfo.WithoutKeys(has, both))
 		}
-		if p.laterHosts = (hosting.Choice{Keys: both}); len(both) == 0 {
+		p.laterHosts = (hosting.Choice{Keys: both})
+		if len(both) == 0 {
 			return usererr.Errorf(api.ExitUsage, "this data was only for the hosts %s, but the later hosts of %s are %s; nothing was changed", c.NodeNames(ctx, has), from, c.NodeNames(ctx, from.Spec.Operators)).
 				Hint("choose the hosts, for example: --on %s", joinHosts(from.Spec.Operators))
 		}

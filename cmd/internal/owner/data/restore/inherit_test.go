@@ -32,7 +32,8 @@ func TestARestoreGetsTheLaterProtection(t *testing.T) {
 			raws = append(raws, more...)
 		}
 		_, err = c.API().Submit(t.Context(), raws)
-		if must(t, err); isDeleted {
+		must(t, err)
+		if isDeleted {
 			must(t, edit.DeleteWith(t.Context(), c, au, id))
 		}
 		return id
@@ -63,7 +64,8 @@ func TestARestoreGetsTheLaterProtection(t *testing.T) {
 		"under another name":  {saved: crdt.Spec{Name: "vault"}, had: "own", as: "plain", password: "own"},
 	} {
 		p := &Plan{Source: backup.Describe(want.saved, 0), Name: want.as, target: Target{On: want.on}}
-		if p.Source.Made = p.Source.Made.AddDate(0, 0, -1); want.had != "" {
+		p.Source.Made = p.Source.Made.AddDate(0, 0, -1)
+		if want.had != "" {
 			p.Source.Secrets = backup.WithPassword(nil, []byte(want.had))
 		}
 		err := planNewInstance(t.Context(), c, p)

@@ -118,7 +118,8 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) 
 		if err != nil {
 			return err
 		}
-		if mark(r.Spec); len(r.Spec.Restores) > 0 {
+		mark(r.Spec)
+		if len(r.Spec.Restores) > 0 {
 			j.pinReplicas(r.Spec)
 			if p.deleted == nil || !p.Source.NoVolumes { // otherwise the others have written nothing
 				holdOtherReplicas(r.Spec)
@@ -131,7 +132,8 @@ func (j *restoreJob) createInstance(ctx context.Context, mark func(*crdt.Spec)) 
 		if err == nil {
 			p.noteClosed(ctx, shipped.Plan.After)
 		}
-		if j.inst = (api.Instance{ID: shipped.ID, Name: p.Name}); err == nil && p.Source.HasData() {
+		j.inst = (api.Instance{ID: shipped.ID, Name: p.Name})
+		if err == nil && p.Source.HasData() {
 			progress.Note(ctx, client.KindRestore, "%s starts its app once its data is restored; if this command is interrupted, run it again", p.Name)
 		}
 		return err

@@ -125,7 +125,8 @@ func (j *restoreJob) checkNextHosts(ctx context.Context, s crdt.Spec) (differ bo
 
 // passFloor lets the order to replace lost data apply to the upload, which takes the place of lostRestore.
 func (j *restoreJob) passFloor(s *crdt.Spec) {
-	if order := s.Takeovers[j.plan.Slot]; s.RestoreFloor(j.plan.Slot) > 0 && j.host.Code == codes.AwaitsData {
+	order := s.Takeovers[j.plan.Slot]
+	if s.RestoreFloor(j.plan.Slot) > 0 && j.host.Code == codes.AwaitsData {
 		order.Restore = j.entry.ID
 		s.Takeovers[j.plan.Slot] = order
 	}

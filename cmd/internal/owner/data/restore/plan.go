@@ -251,7 +251,8 @@ func findTarget(ctx context.Context, c *client.Client, p *Plan) error {
 	case !stmt.IsLabel(h.Name):
 		return errInvalidName(h.Name)
 	}
-	if p.Name, p.Slot = h.Name, h.Slot; h.Slot < 0 {
+	p.Name, p.Slot = h.Name, h.Slot
+	if h.Slot < 0 {
 		p.Slot = max(min(p.Source.Slot, replicas-1), 0)
 	}
 	if p.Slot >= replicas {

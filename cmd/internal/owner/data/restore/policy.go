@@ -219,7 +219,8 @@ func (j *restoreJob) addDomainsAndJobs(ctx context.Context) error {
 		addJobs = func(*crdt.Spec) {}
 	}
 	return edit.Spec(ctx, j.Client, j.inst, func(s *crdt.Spec) {
-		if addJobs(s); slices.Equal(s.Domains, before.Domains) { // otherwise warnNotReturned names them
+		addJobs(s)
+		if slices.Equal(s.Domains, before.Domains) { // otherwise warnNotReturned names them
 			s.Domains = domains
 		}
 	})

@@ -102,7 +102,8 @@ func (j *restoreJob) pinReplicas(s *crdt.Spec) {
 		return
 	}
 	for slot := range s.Replicas {
-		if s.Restores[slot] = appinfo.NotBegun; j.plan.Source.NoVolumes {
+		s.Restores[slot] = appinfo.NotBegun
+		if j.plan.Source.NoVolumes {
 			delete(s.Restores, slot)
 		}
 	}
@@ -118,7 +119,8 @@ func (j *restoreJob) selectNextReplica() bool {
 		return false
 	}
 	p.deleted, p.Slot, p.further = &p.further[0], p.further[0].Slot, p.further[1:]
-	if j.entry.ID, j.entry.On = p.deleted.ID, p.deleted.node; p.from != nil {
+	j.entry.ID, j.entry.On = p.deleted.ID, p.deleted.node
+	if p.from != nil {
 		p.from.slot = p.Slot
 	}
 	return true

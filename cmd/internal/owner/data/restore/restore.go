@@ -313,7 +313,8 @@ func (j *restoreJob) awaitData(ctx context.Context) error {
 			return false, nil
 		}
 		_, spec, err := j.LoadSpec(ctx, i)
-		if checked = i.Generation; err == nil && spec.Restores[j.plan.Slot].ID != j.entry.ID {
+		checked = i.Generation
+		if err == nil && spec.Restores[j.plan.Slot].ID != j.entry.ID {
 			err = j.overtakenError()
 		} else if err == nil && j.disk.Change != nil && spec.Pack == j.disk.To.Leaves {
 			// A release has undone the change of pack, for which the node waits.

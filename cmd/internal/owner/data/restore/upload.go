@@ -90,7 +90,8 @@ func (j *restoreJob) explainUnchanged(ctx context.Context, err error) error {
 		e.Code = api.ExitUsage
 		return e.Hint("the backup may be truncated; check its size, or use another one")
 	case errors.Is(err, diskcheck.ErrUnusable):
-		if e.Code = api.ExitUsage; j.plan.Replaces {
+		e.Code = api.ExitUsage
+		if j.plan.Replaces {
 			return e.Hint("use another backup")
 		}
 		return e.Hint("delete the instance, which has no data, and use another backup: {form rm %s}", name)

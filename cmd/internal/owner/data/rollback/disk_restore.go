@@ -187,7 +187,8 @@ func signDiskRestore(ctx context.Context, c *client.Client, s *store.Store, o Di
 	if err != nil {
 		return "", "", err
 	}
-	if disk = back[0].Name; o.KeepPack {
+	disk = back[0].Name
+	if o.KeepPack {
 		i.Pack = pack // that of the release that serves
 	}
 	change, handed, volumes := func(*crdt.Spec) {}, false, uint64(0)

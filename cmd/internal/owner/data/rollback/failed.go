@@ -38,7 +38,8 @@ func findFailedRollback(st *edit.State) (f failedRollback, ok bool) {
 			continue
 		}
 		if isSame := release.RunsSame(h[at].Spec, latest.Spec); isSame || !ok { // form disk rollback keeps the later variables
-			if f, ok = (failedRollback{st.Instance, h[at], h[from]}), true; isSame {
+			f, ok = (failedRollback{st.Instance, h[at], h[from]}), true
+			if isSame {
 				break
 			}
 		}

@@ -36,7 +36,8 @@ func TestReleaseFallsBackToTheLastOneThatWasReady(t *testing.T) {
 	wantFallback(r, r.First)
 	third := r.Spec()
 	r.Claim(third, crdt.ReleaseState{})
-	if r.Ship("three", ship.Request{}); r.Spec().Generation != third.Generation {
+	r.Ship("three", ship.Request{})
+	if r.Spec().Generation != third.Generation {
 		t.Error("a ship without changes has signed one")
 	}
 	r.Ship("four", ship.Request{})
@@ -82,7 +83,8 @@ func TestRestartOfAnUndoneInstanceRestartsTheReleaseThatServes(t *testing.T) {
 		t.Error("the nodes would try the failed release again")
 	}
 	r.Ship("broken", ship.Request{Secrets: shiptest.Password("wrong")})
-	if wantFallback(r, previous); appinfo.WhyUndone(r.Instance()) != "" {
+	wantFallback(r, previous)
+	if appinfo.WhyUndone(r.Instance()) != "" {
 		t.Error("a ship does not try the release again")
 	}
 }
@@ -91,7 +93,8 @@ func TestPlanOfARollbackRefusesBeforeAnybodyIsAsked(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	broken := r.ShipBroken()
 	step, err := PlanToPack(t.Context(), r.Client, PackRequest{Instance: r.Instance()})
-	if must(t, err); !step.IsFallback || step.Disks != DisksStay || step.Pack != r.First.Pack || step.Replicas != r.First.Replicas {
+	must(t, err)
+	if !step.IsFallback || step.Disks != DisksStay || step.Pack != r.First.Pack || step.Replicas != r.First.Replicas {
 		t.Errorf("%+v", step)
 	}
 	r.LosesRecords.Store(true)
@@ -131,7 +134,8 @@ func TestAChangeOfVariablesAloneHasAFallback(t *testing.T) {
 		return ship.Settings{Env: client.Edits{Set: map[string]string{"A": value}}, KeepSSHKeys: true}
 	}
 	must(t, ship.Update(t.Context(), r.Client, r.Instance(), set("1")))
-	if wantFallback(r, r.First); r.Spec().Fallback.Seconds != uint64(ship.DefaultReadyWithin.Seconds()) {
+	wantFallback(r, r.First)
+	if r.Spec().Fallback.Seconds != uint64(ship.DefaultReadyWithin.Seconds()) {
 		t.Errorf("%+v", r.Spec().Fallback)
 	}
 	must(t, ship.UpdateAs(t.Context(), r.Client, r.Instance(), ship.Request{Settings: set("2"), NoRollback: true}))
@@ -143,7 +147,8 @@ func TestAChangeOfVariablesAloneHasAFallback(t *testing.T) {
 func TestNoRollbackSignsNoFallback(t *testing.T) {
 	r := shiptest.NewReleases(t)
 	r.ShipBroken()
-	if r.Ship("broken", ship.Request{NoRollback: true}); r.Spec().Fallback.From != 0 {
+	r.Ship("broken", ship.Request{NoRollback: true})
+	if r.Spec().Fallback.From != 0 {
 		t.Errorf("%+v", r.Spec().Fallback)
 	}
 }
@@ -162,7 +167,8 @@ func TestRollbackOfAnUndoneReleaseBringsItsSecretsBack(t *testing.T) {
 	r.Ship("first try", ship.Request{Secrets: append(shiptest.Password("worse"), edit.Secret{Name: "ADDED", Value: []byte("x")})})
 	r.ShipBroken()
 	_, err := ToPack(t.Context(), r.Client, PackRequest{Instance: r.Instance()})
-	if must(t, err); r.PasswordOf(r.First.ID) != "old" {
+	must(t, err)
+	if r.PasswordOf(r.First.ID) != "old" {
 		t.Errorf("the password is %q", r.PasswordOf(r.First.ID))
 	}
 }
@@ -181,7 +187,8 @@ func TestRollbackOfAnUndoneReleaseKeepsTheSitesPresentPassword(t *testing.T) {
 		key, err := r.Client.Key()
 		must(t, err)
 		has, err := secrets.OpenVerifier(key, r.State.View().Secrets(serving.ID))
-		if must(t, err); r.Spec().Pack != serving.Pack || has.User == "" || !has.Accepts(has.User, want) || r.Spec().Labels[sitepass.Label] == "" {
+		must(t, err)
+		if r.Spec().Pack != serving.Pack || has.User == "" || !has.Accepts(has.User, want) || r.Spec().Labels[sitepass.Label] == "" {
 			t.Fatalf("after the rollback, the site does not ask for %s", want)
 		}
 	}
@@ -197,11 +204,13 @@ func TestRollbackWithoutTheFormerSecretsIsRefusedUntilTheyAreSet(t *testing.T) {
 	}
 	_, err = secrets.Set(t.Context(), r.Client, r.Instance(), "PASSWORD", []byte("by hand"), nil)
 	must(t, err)
-	if wantFallback(r, r.First); len(r.Spec().Fallback.Secrets) > 0 {
+	wantFallback(r, r.First)
+	if len(r.Spec().Fallback.Secrets) > 0 {
 		t.Errorf("the release that serves does not get the secret: %+v", r.Spec().Fallback)
 	}
 	_, err = ToPack(t.Context(), r.Client, PackRequest{Instance: r.Instance()})
-	if must(t, err); r.PasswordOf(broken.ID) != "by hand" {
+	must(t, err)
+	if r.PasswordOf(broken.ID) != "by hand" {
 		t.Errorf("the password is %q", r.PasswordOf(broken.ID))
 	}
 }
@@ -226,7 +235,8 @@ func TestAPlanAfterAnUndoneReleaseNamesWhatItKeepsOfThatRelease(t *testing.T) {
 	r.ShipBroken()
 	ctx, heard := clienttest.Listen(t)
 	p, err := ship.NewPlan(ctx, r.Client, ship.Request{Name: "web", Pack: clienttest.PutPack(t, r.Client, "mended"), Settings: ship.Settings{Env: client.Edits{Set: map[string]string{"B": "2"}}}})
-	if must(t, err); p.Serving.Pack != r.First.Pack || len(p.Serving.Env) != len(r.First.Env) {
+	must(t, err)
+	if p.Serving.Pack != r.First.Pack || len(p.Serving.Env) != len(r.First.Env) {
 		t.Errorf("the release that serves is %+v", p.Serving)
 	}
 	if said := strings.Join(heard.Texts(progress.TypeWarning), "\n"); !strings.Contains(said, "undone release gave to A, PASSWORD\n") {

@@ -32,7 +32,8 @@ func TestOlderDiskIsNotChosenWhileAFormerHolderIsSilent(t *testing.T) {
 				h.Dead.Store(h.B.Key, true)
 				h.Happened(tt.tookOver, plan.TookOver)
 				_, err := run(h)
-				if h.WantError(err, tt.want); err != nil {
+				h.WantError(err, tt.want)
+				if err != nil {
 					_, err = RestoreDisk(h.Ctx, h.Client, DiskRestoreRequest{Instance: h.Now(), Disk: "first"})
 					h.WantError(err, "")
 				}

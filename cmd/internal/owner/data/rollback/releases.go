@@ -201,7 +201,8 @@ func DiffPacks(ctx context.Context, c *client.Client, from, to string) (d packer
 			}
 			hasBoth = hasBoth && complete
 		}
-		if d = packer.DiffRoots(ids[0], ids[1], roots[0], roots[1]); hasBoth {
+		d = packer.DiffRoots(ids[0], ids[1], roots[0], roots[1])
+		if hasBoth {
 			d.Files, err = packer.DiffFiles(ctx, s, roots[0], roots[1])
 		}
 		return err

@@ -364,7 +364,8 @@ func chooseReturnDisk(ctx context.Context, c *client.Client, s *store.Store, p *
 	case p.undoesCommit:
 		p.Disks, name = DisksEmpty, ship.NewDiskName()
 	case isAtHand:
-		if p.Disks = DisksReturn; next.HasCopies() { // only then does a guest know its last disk
+		p.Disks = DisksReturn
+		if next.HasCopies() { // only then does a guest know its last disk
 			grant.AllowOlder(next, appinfo.SlotsOf(next)...)
 		}
 	case slices.ContainsFunc(appinfo.LiveHosts(i), func(k stmt.Key) bool { return slices.Contains(disks.Silent, k) }),

@@ -71,7 +71,8 @@ func TestReturnBringsBackFilesVariablesAndSecretsAndSkipsFailures(t *testing.T) 
 1 earlier ship: secret PASSWORD added`; got != want {
 		t.Errorf("got%s\nwant%s", got, want)
 	}
-	if returnTo(r, 0); variables.Reveal(r.Client, r.Spec()).Env["DB"] != "new" || r.PasswordOf(r.First.ID) != "new" {
+	returnTo(r, 0)
+	if variables.Reveal(r.Client, r.Spec()).Env["DB"] != "new" || r.PasswordOf(r.First.ID) != "new" {
 		t.Error("a second rollback does not undo the first")
 	}
 	_, err := secrets.Set(t.Context(), r.Client, r.Instance(), "PASSWORD", []byte("rotated"), nil)
@@ -87,7 +88,8 @@ func TestTheLastTenReleasesReturnWithTheSameDisk(t *testing.T) {
 		r.BecomeReady()
 	}
 	returnTo(r, 1)
-	if wantFirst(r, "old"); release.DiskOf(r.Spec()) != release.DiskOf(r.First) {
+	wantFirst(r, "old")
+	if release.DiskOf(r.Spec()) != release.DiskOf(r.First) {
 		t.Error("a change of variables has replaced the disk")
 	}
 	if _, err := ToRelease(t.Context(), r.Client, ReleaseRequest{Instance: r.Instance(), Release: 1}); client.ExitCode(err) != api.ExitNotFound {
@@ -134,7 +136,8 @@ func TestCommandsAtOnceAllCount(t *testing.T) {
 		g.Go(func() error { return ship.Update(t.Context(), r.Client, i, variable(fmt.Sprint("V", n), "set")) })
 	}
 	must(t, g.Wait())
-	if wantFallback(r, r.First); len(r.Spec().Env) != 6 || listReleases(r)[0].Number != 7 {
+	wantFallback(r, r.First)
+	if len(r.Spec().Env) != 6 || listReleases(r)[0].Number != 7 {
 		t.Errorf("got %v in release %d", r.Spec().Env, listReleases(r)[0].Number)
 	}
 }
@@ -159,7 +162,8 @@ func TestADeletionRecordsTheReleaseThatServedUntilItIsErased(t *testing.T) {
 	list, err := edit.DeletedRecords(t.Context(), r.Client)
 	must(t, err)
 	secrets, err := edit.OpenRecordSecrets(r.Client, list[0])
-	if must(t, err); list[0].Spec.Pack != r.First.Pack || string(secrets[0].Value) != "old" {
+	must(t, err)
+	if list[0].Spec.Pack != r.First.Pack || string(secrets[0].Value) != "old" {
 		t.Errorf("the record has the failed release: %+v", list[0].Spec)
 	}
 	must(t, edit.EraseRecords(t.Context(), r.Client, list))
@@ -195,7 +199,8 @@ func TestARotatedComposeVariableOutlastsRollbacksAndOldFiles(t *testing.T) {
 	_, err := secrets.Set(t.Context(), r.Client, r.Instance(), "APP_KEY", []byte("rotated"), nil)
 	must(t, err)
 	p, err := PlanToRelease(t.Context(), r.Client, ReleaseRequest{Instance: r.Instance()})
-	if must(t, err); len(p.Changes) > 0 || fmt.Sprint(p.KeptSecrets) != "[APP_KEY]" {
+	must(t, err)
+	if len(p.Changes) > 0 || fmt.Sprint(p.KeptSecrets) != "[APP_KEY]" {
 		t.Errorf("the plan changes %v, and keeps %v", p.Changes, p.KeptSecrets)
 	}
 	returnTo(r, 0)
@@ -232,7 +237,8 @@ func TestTheNodesCanUndoAReturnWithItsSecrets(t *testing.T) {
 		t.Fatalf("the rollback has the fallback %+v", back.Fallback)
 	}
 	r.Claim(second, crdt.ReleaseState{Trial: back.Fallback.From, Undone: "it exits"})
-	if returnTo(r, 0); !release.RunsSame(r.Spec(), second) || r.PasswordOf(second.ID) != "new" {
+	returnTo(r, 0)
+	if !release.RunsSame(r.Spec(), second) || r.PasswordOf(second.ID) != "new" {
 		t.Errorf("keeping the release that serves leads to %+v", r.Spec())
 	}
 }

@@ -161,7 +161,8 @@ func (r *register) try(ctx context.Context, h webhook.Hook, send bool) []error {
 		ctx, cancel := context.WithTimeout(ctx, trialTimeout)
 		defer cancel()
 		n, err := r.c.APIOf(ctx, r.Nodes[at])
-		if errs[at] = err; err == nil {
+		errs[at] = err
+		if err == nil {
 			errs[at] = n.TryWebhook(ctx, api.WebhookTrial{URL: h.URL(), Send: send})
 		}
 	}
@@ -202,7 +203,8 @@ func Test(ctx context.Context, c *client.Client, word string) (tested []Listed, 
 	}
 	for _, h := range hooks {
 		errs := r.try(ctx, h, true)
-		if r.warnOf(ctx, h, errs); cmp.Or(errs...) != nil {
+		r.warnOf(ctx, h, errs)
+		if cmp.Or(errs...) != nil {
 			err = usererr.Errorf(api.ExitFailed, "not every node can call %s", h).Hint("check its URL, and the nodes: {form node ls}")
 		}
 		tested = append(tested, r.describe(h))

@@ -81,7 +81,8 @@ func (a adviser) adviseOnApp(f attention.Finding, i api.Instance) []advice.Text 
 	case attention.NoCopies:
 		text = status.CopiesRemedy(i)
 	case attention.ManualTakeover:
-		if text = advice.Textf("any small third machine can vote: {form node add USER@HOST --witness}"); len(i.Spec.Operators) > 0 {
+		text = advice.Textf("any small third machine can vote: {form node add USER@HOST --witness}")
+		if len(i.Spec.Operators) > 0 {
 			return []advice.Text{text, advice.Textf("only its named hosts may vote, so name that one too: {form update %s --on NODE,…}", i.Name)}
 		}
 	case attention.NoTakeover:

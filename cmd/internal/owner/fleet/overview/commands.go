@@ -23,7 +23,8 @@ func (r Remedy) String() string { return r.Advice.String() }
 func remediesOf(list ...advice.Text) []Remedy {
 	out := make([]Remedy, len(list))
 	for n, t := range list {
-		if out[n] = (Remedy{t.Show(), t}); slices.ContainsFunc(t.FinalCommand(), isPlaceholder) {
+		out[n] = (Remedy{t.Show(), t})
+		if slices.ContainsFunc(t.FinalCommand(), isPlaceholder) {
 			out[n].Shown = advice.Shown{Text: t.String()}
 		}
 	}

@@ -143,7 +143,8 @@ func (r *record) findMissedNodeEvents(d downtime, seen []history.PastEvent) (mis
 		switch {
 		case !changes, !e.Time.After(d.from):
 		case e.Time.Before(d.returned):
-			if isMissed = true; effect == Died || effect == Returned {
+			isMissed = true
+			if effect == Died || effect == Returned {
 				isDead[e.Node] = effect == Died
 			}
 		case effect == Returned:

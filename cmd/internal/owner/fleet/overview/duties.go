@@ -53,7 +53,8 @@ func CheckDuties(ctx context.Context, c *client.Client) ([]Concern, error) {
 			own := attention.OfBackups(i, backups.Statuses(ctx, c, i))
 			if len(i.Spec.Jobs) > 0 && !appinfo.IsStopped(i) {
 				report, err := jobs.Report(ctx, c, i)
-				if own = append(own, attention.OfJobs(i, report.Jobs)...); err != nil {
+				own = append(own, attention.OfJobs(i, report.Jobs)...)
+				if err != nil {
 					own = append(own, attention.OfApp(Notice, jobsUnknown, i, fmt.Sprintf("the state of the jobs of %s is unknown: %v", i.Name, err)))
 				}
 			}

@@ -84,7 +84,8 @@ func TestThousandNodesAndApps(t *testing.T) {
 	}
 
 	nodes, err := c.API().Nodes(t.Context()) // as form node ls does
-	if must(t, err); len(nodes) != size || len(nodes[size-1].Addrs) == 0 {
+	must(t, err)
+	if len(nodes) != size || len(nodes[size-1].Addrs) == 0 {
 		t.Errorf("the whole list has %d nodes", len(nodes))
 	}
 

@@ -79,7 +79,8 @@ func (l layout) rewind(events []history.PastEvent) {
 		case Draining, Undrained:
 			n.Draining = kind == Undrained
 		}
-		if l.nodes[e.Node] = n; kind == Joined {
+		l.nodes[e.Node] = n
+		if kind == Joined {
 			delete(l.nodes, e.Node)
 		}
 	}
@@ -103,7 +104,8 @@ func (l layout) changeNode(k stmt.Key, kind EffectKind) []Effect {
 	case kind == Draining, kind == Undrained:
 		n.Draining = kind == Draining
 	}
-	if l.nodes[k] = n; n == was {
+	l.nodes[k] = n
+	if n == was {
 		return nil
 	}
 	return []Effect{{Kind: kind, Node: k}}
@@ -170,7 +172,8 @@ func replay(events []history.PastEvent, present Swarm, now time.Time) Timeline {
 	t := Timeline{Start: l.state(), Steps: []Step{}, Names: namesIn(events, present)}
 	for _, e := range events {
 		step := Step{Time: e.Time, Kind: e.Kind, Text: e.Text, Reason: e.Reason, App: e.Instance, Node: e.Node, Effects: []Effect{}}
-		if key := (plan.Slot{Instance: e.Instance, Slot: e.Slot}); isPlacement(e) {
+		key := (plan.Slot{Instance: e.Instance, Slot: e.Slot})
+		if isPlacement(e) {
 			if gap := l.changeSlot(key, e.Before); len(gap) > 0 {
 				text := fmt.Sprintf("%s/%d had changed its node, and the history does not tell when", t.Names[e.Instance], e.Slot)
 				t.Steps = append(t.Steps, Step{Time: e.Time, Kind: KindUnrecorded, Text: text, App: e.Instance, Effects: gap})

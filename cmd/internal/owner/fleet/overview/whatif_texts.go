@@ -101,7 +101,8 @@ func (n narrator) describeReplica(i api.Instance, r plan.ReplicaForecast) Replic
 	case r.Verdict == plan.StaysOff:
 		f.Text = fmt.Sprintf("%s is stopped, and would lose %s if %s never returned", name, loss, n.dying)
 		if appinfo.LacksCopies(i) {
-			if f.Severity, f.Remedies = Warning, protect; n.isDead {
+			f.Severity, f.Remedies = Warning, protect
+			if n.isDead {
 				f.Remedies = remediesOf(restart)
 			}
 		}
@@ -172,7 +173,8 @@ func (n narrator) describeCopy(i api.Instance, c plan.CopyForecast) CopyFate {
 		return f
 	}
 	when := "after " + plan.FormatDuration(plan.ReplaceAfter)
-	if f.ToName = n.names.Show(c.To); c.AtOnce {
+	f.ToName = n.names.Show(c.To)
+	if c.AtOnce {
 		when = "at once"
 	}
 	f.Text += fmt.Sprintf("; %s would get a new copy %s", f.ToName, when)
@@ -296,7 +298,8 @@ func (n narrator) describeOthers(t othersTally, word string) []NetworkFate {
 		if count == 0 {
 			return
 		}
-		if parts = append(parts, phrase.Count(count, noun)+" "+words); attention.Compare(severity, f.Severity) < 0 {
+		parts = append(parts, phrase.Count(count, noun)+" "+words)
+		if attention.Compare(severity, f.Severity) < 0 {
 			f.Severity = severity
 		}
 	}

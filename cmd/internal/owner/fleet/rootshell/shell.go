@@ -201,7 +201,8 @@ func (s *Shell) receive(onLine func(string)) (out, word string, err error) {
 		if b.Len() > maxOutput {
 			return "", "", fmt.Errorf("%s has sent more than %d bytes for one step", s.Target, maxOutput)
 		}
-		if b.WriteString(line + "\n"); onLine != nil {
+		b.WriteString(line + "\n")
+		if onLine != nil {
 			onLine(Printable(line))
 		}
 	}

@@ -47,7 +47,8 @@ func (s *Shell) becomeRoot(ctx context.Context, password func(attempt int) (stri
 	case "none":
 		return usererr.Errorf(api.ExitNotAllowed, "the user of %s is not root, and the server has no sudo", s.Target).Hint("log in as root@%s", s.Target.Host)
 	}
-	if err := s.runSudo(way == "terminal", password); ctx.Err() == nil {
+	err = s.runSudo(way == "terminal", password)
+	if ctx.Err() == nil {
 		return err
 	}
 	return ctx.Err()
@@ -82,7 +83,8 @@ func (s *Shell) runSudo(withTerminal bool, password func(attempt int) (string, e
 	if !errors.Is(err, ErrLost) {
 		return err
 	}
-	if s.Close(); strings.TrimSpace(said) == "" {
+	s.Close()
+	if strings.TrimSpace(said) == "" {
 		return usererr.Errorf(api.ExitUnreachable, "ssh to %s: %w%s", s.Target, err, Excerpt(s.errors.text)).Hint("repeat the command")
 	}
 	return usererr.Errorf(api.ExitNotAllowed, "sudo on %s does not give a root shell%s", s.Target, Excerpt(said)).

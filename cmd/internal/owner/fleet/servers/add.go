@@ -49,7 +49,8 @@ func (p *AddPlan) Apply(ctx context.Context) (done Added, err error) {
 	if err := p.loadKey(p.laptop.Kit); err != nil {
 		return done, err
 	}
-	if p.nameOperator(); p.owner.IsZero() {
+	p.nameOperator()
+	if p.owner.IsZero() {
 		return done, errors.New("the kit has no key")
 	}
 	if err := p.settings.check(); err != nil {

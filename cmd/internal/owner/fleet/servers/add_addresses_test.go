@@ -12,7 +12,8 @@ import (
 func TestServerAtGoogleGetsItsPublicAddressAndAnotherMeshPrefix(t *testing.T) {
 	for file, want := range map[string]string{"": "[34.1.2.3]", "public-address = []\n": "[]"} {
 		p := &AddPlan{server: &server{facts: facts{"addresses": "10.128.0.2", "settings": file}}, bySSH: []netip.Addr{netip.MustParseAddr("34.1.2.3")}}
-		if p.planPublicAddress(t.Context()); fmt.Sprint(p.settings.PublicAddress) != want {
+		p.planPublicAddress(t.Context())
+		if fmt.Sprint(p.settings.PublicAddress) != want {
 			t.Errorf("with the settings %q: %s, want %s", file, p.settings.PublicAddress, want)
 		}
 	}

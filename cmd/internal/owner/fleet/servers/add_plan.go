@@ -175,7 +175,8 @@ func (p *AddPlan) planSettings(ctx context.Context) error {
 	if !p.owner.IsZero() {
 		p.nameOperator()
 	}
-	if ports := []string{tcpPort(config.DefaultPort), strconv.Itoa(config.DefaultPort) + "/udp"}; p.isNew && f.has("firewall") && len(s.Listen) == 0 &&
+	ports := []string{tcpPort(config.DefaultPort), strconv.Itoa(config.DefaultPort) + "/udp"}
+	if p.isNew && f.has("firewall") && len(s.Listen) == 0 &&
 		!strings.Contains(f["rules"], strconv.Itoa(config.DefaultPort)) {
 		if s.Ingress {
 			ports = append(ports, lists.Map(ingressPorts(s.Config), tcpPort)...)

@@ -72,7 +72,8 @@ func weigh(ctx context.Context, c *client.Client, node api.Node, isDead bool) (w
 	}
 	w.nodes = slices.DeleteFunc(w.nodes, func(n api.Node) bool { return n.Key == node.Key || n.Live == "dead" })
 	for _, i := range w.instances {
-		if w.addTakeover(i); !w.involves(i) {
+		w.addTakeover(i)
+		if !w.involves(i) {
 			continue
 		}
 		explained, err := c.API().Explain(ctx, i.ID)

@@ -60,7 +60,8 @@ type Removed struct {
 
 // Close ends the plan's connections.
 func (p *RemovePlan) Close() {
-	if closeClient(p.swarm); p.server != nil {
+	closeClient(p.swarm)
+	if p.server != nil {
 		p.server.Close()
 	}
 }
@@ -134,7 +135,8 @@ func matchRemembered(entries []bookEntry, listed []api.Node, word string) (api.N
 		if at := slices.IndexFunc(listed, func(n api.Node) bool { return n.Key == e.Node }); at >= 0 {
 			n = listed[at]
 		}
-		if remembered = append(remembered, n); word == e.SSH.String() || word == e.SSH.Host {
+		remembered = append(remembered, n)
+		if word == e.SSH.String() || word == e.SSH.Host {
 			if name != word {
 				return n, usererr.Errorf(api.ExitUsage, "several nodes were added at %s", word).Hint("name one of them: {form node ls}")
 			}

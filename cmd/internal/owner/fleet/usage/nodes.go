@@ -81,7 +81,8 @@ func resolve(ctx context.Context, c *client.Client, scope Scope) (s survey, notF
 		if err != nil {
 			return s, nil, err
 		}
-		if s.isHost = own == nil; own != nil {
+		s.isHost = own == nil
+		if own != nil {
 			s.owner = *own
 		}
 		if err := c.RequireReader(ctx, ""); err != nil {

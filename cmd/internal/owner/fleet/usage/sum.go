@@ -44,7 +44,8 @@ func Sum(ctx context.Context, c *client.Client, r SumRequest) (report.Report, er
 	}
 	if r.Instance != "" {
 		ref, _ := client.ParseRef(r.Instance) // resolve has checked it
-		if q.Name = ref.Name; (receipt.Subject{Instance: ref.Name, Source: receipt.Measured}).Check() == nil {
+		q.Name = ref.Name
+		if (receipt.Subject{Instance: ref.Name, Source: receipt.Measured}).Check() == nil {
 			q.Instance = ref.Name
 		}
 	}

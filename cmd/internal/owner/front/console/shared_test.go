@@ -21,7 +21,8 @@ func TestAllPagesShareOneStreamThatStartsWithTheConsole(t *testing.T) {
 			case <-ctx.Done():
 				err = ctx.Err()
 			case text := <-results:
-				if err = errors.New("the node is gone"); text != "" {
+				err = errors.New("the node is gone")
+				if text != "" {
 					err = send(text)
 				}
 			}
@@ -47,7 +48,8 @@ func TestAllPagesShareOneStreamThatStartsWithTheConsole(t *testing.T) {
 	}
 	want("present")
 	results <- "next"
-	if want("next"); starts.Load() != 1 {
+	want("next")
+	if starts.Load() != 1 {
 		t.Errorf("the stream has started %d times", starts.Load())
 	}
 

@@ -60,7 +60,8 @@ func (r *request) call(call sandboxwire.Call, body io.Reader, handle func(sandbo
 	if err := r.requireRunning(); err != nil {
 		return err
 	}
-	if call.User, _, _ = r.BasicAuth(); r.URL.Path == "/files" {
+	call.User, _, _ = r.BasicAuth()
+	if r.URL.Path == "/files" {
 		call.User = r.URL.Query().Get("username") // a signature covers only this one
 	}
 	return r.box.Call(r.ctx, r.c, call, body, handle)
@@ -157,7 +158,8 @@ func (r *request) followCommand(call sandboxwire.Call) error {
 	err := r.call(call, nil, func(e sandboxwire.Event) error {
 		switch {
 		case output == "":
-			if output = "stdout"; e.Terminal {
+			output = "stdout"
+			if e.Terminal {
 				output = "pty"
 			}
 			pinging.Go(func() { // clients give up on a silent answer

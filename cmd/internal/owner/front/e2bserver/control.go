@@ -170,11 +170,13 @@ func stateOf(b sandbox.Sandbox) string {
 func (s *Server) describe(b sandbox.Sandbox) object {
 	network, onTimeout, metadata := object{"allowPublicTraffic": !b.PrivatePorts}, "kill", map[string]string{}
 	if list := b.Reach(); list != fence.Any {
-		if network["denyOut"] = []string{allTraffic}; list != fence.None {
+		network["denyOut"] = []string{allTraffic}
+		if list != fence.None {
 			network["allowOut"] = strings.Split(string(list), ",")
 		}
 	}
-	if maps.Copy(metadata, b.Metadata); b.AutoPause {
+	maps.Copy(metadata, b.Metadata)
+	if b.AutoPause {
 		onTimeout = "pause"
 	}
 	return object{

@@ -92,7 +92,8 @@ func (r *request) answer(status int, v any, failed error) error {
 		return failed
 	}
 	r.w.Header().Set("Content-Type", "application/json")
-	if r.w.WriteHeader(status); v == nil {
+	r.w.WriteHeader(status)
+	if v == nil {
 		return nil
 	}
 	return json.NewEncoder(r.w).Encode(v)

@@ -99,7 +99,8 @@ func TestRequestsAreRefusedByName(t *testing.T) {
 			r.Header.Set(name, value)
 		}
 		r.Host = cmp.Or(r.Header.Get("Host"), "127.0.0.1:8710")
-		if s.ServeHTTP(w, r); w.Code != c.status || !strings.Contains(w.Body.String(), c.text) {
+		s.ServeHTTP(w, r)
+		if w.Code != c.status || !strings.Contains(w.Body.String(), c.text) {
 			t.Errorf("%s with %s %.80s: got %d %s, want %d with %q", c.request, c.headers, c.body, w.Code, w.Body, c.status, c.text)
 		}
 	}
@@ -151,7 +152,8 @@ func TestASilentSwarmIsNotTheEndOfASandbox(t *testing.T) {
 			if method == "POST" {
 				r.Header.Set("Content-Type", streamType)
 			}
-			if s.ServeHTTP(w, r); !strings.Contains(w.Body.String(), want) || method == "POST" && w.Code != 200 {
+			s.ServeHTTP(w, r)
+			if !strings.Contains(w.Body.String(), want) || method == "POST" && w.Code != 200 {
 				t.Errorf("%s: got %d %s, want %s", request, w.Code, w.Body, want)
 			}
 		})

@@ -16,7 +16,8 @@ func TestArgumentsAreReadAsClientsSendThem(t *testing.T) {
 		`{"name": "7", "replicas": "2", "env": "{\"PORT\": 80, \"DEBUG\": true}", "public": "[\"80\"]", "wait": "true", "dry_run": "false"}`,
 	} {
 		var got shipInput
-		if must(t, readArguments(schemaOf[shipInput](), []byte(arguments), &got)); !reflect.DeepEqual(got, want) {
+		must(t, readArguments(schemaOf[shipInput](), []byte(arguments), &got))
+		if !reflect.DeepEqual(got, want) {
 			t.Errorf("%s gives %+v", arguments, got)
 		}
 	}

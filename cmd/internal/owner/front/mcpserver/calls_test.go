@@ -52,7 +52,8 @@ func (s *slowTools) expect(tool, lasts string, limit time.Duration, want string,
 
 func (s *slowTools) expectActive(want int32) {
 	s.Helper()
-	if synctest.Wait(); s.active.Load() != want {
+	synctest.Wait()
+	if s.active.Load() != want {
 		s.Errorf("%d calls run, want %d", s.active.Load(), want)
 	}
 }
@@ -158,7 +159,8 @@ func TestLongCalls(t *testing.T) {
 					s := &slowTools{T: t, folder: t.TempDir()}
 					var played time.Time
 					t.Cleanup(func() {
-						if s.expectActive(0); time.Since(played) > 0 {
+						s.expectActive(0)
+						if time.Since(played) > 0 {
 							t.Errorf("the server took %v to end", time.Since(played))
 						}
 					})

@@ -91,7 +91,8 @@ func TestAnAnswerWorksOnceAndForItsOwnCall(t *testing.T) {
 		call := riskyCall
 		call.InputResponses = mcp.InputResponseMap{consentField: ticked} // without a question, this is no consent
 		res, err := session.CallTool(t.Context(), &call)
-		if must(t, err); !res.NeedsInput() {
+		must(t, err)
+		if !res.NeedsInput() {
 			t.Fatalf("no question: %+v", res.StructuredContent)
 		}
 		call.RequestState = res.RequestState

@@ -94,7 +94,8 @@ func (s *Server) guard(ctx context.Context, c *client.Client, r risk, change fun
 				dropNeedless(ctx, c, i, p.checkpoint, checkpoint)
 				return out, err
 			}
-			if out.wayBack = slices.Concat(s.wayBackAfter(out, i, p), restores); checkpoint != "" {
+			out.wayBack = slices.Concat(s.wayBackAfter(out, i, p), restores)
+			if checkpoint != "" {
 				progress.Note(ctx, client.KindDisk, "checkpoint %s has the data from before this change; the last %d such checkpoints are kept", checkpoint, guardsKept)
 			}
 			if checkpoint != "" && out.result != nil {

@@ -101,7 +101,8 @@ func TestTheQuestionBeforeADeletionNamesTheCheckpoints(t *testing.T) {
 	i := api.Instance{Name: "db", Desired: api.Desired{Replicas: 1}, Replicas: []api.Replica{{Ready: true}}}
 	survey := client.DiskSurvey{Disks: []client.NodeDisk{{Disk: api.Disk{Name: "golden", State: api.DiskCheckpoint}}}}
 	p, err := (&Server{}).planProtection(risk{instance: i, deletes: true}, survey, client.OwnersRights)
-	if must(t, err); !strings.Contains(strings.Join(p.explains, " "), "No backup has its checkpoints, which are deleted for good") {
+	must(t, err)
+	if !strings.Contains(strings.Join(p.explains, " "), "No backup has its checkpoints, which are deleted for good") {
 		t.Errorf("the question is %q", p.explains)
 	}
 }

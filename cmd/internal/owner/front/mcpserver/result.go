@@ -64,7 +64,8 @@ func (agent Agent) encodeResult(out outcome, notes []string, err error) *mcp.Cal
 	if encodeErr != nil {
 		return agent.encodeResult(outcome{wayBack: out.wayBack}, notes, fmt.Errorf("encode the result: %w", encodeErr))
 	}
-	if a.Untrusted = line; shortened {
+	a.Untrusted = line
+	if shortened {
 		a.Cut = strings.TrimSpace(a.Cut + " " + cutByServer)
 	}
 	var text strings.Builder

@@ -92,7 +92,8 @@ func (in shipInput) request() (r ship.Request, flags []string, err error) {
 			if v == "" {
 				continue
 			}
-			if flags = append(flags, "--"+f.name, v); f.overrides {
+			flags = append(flags, "--"+f.name, v)
+			if f.overrides {
 				if err := r.Overrides.Add(f.name, v); err != nil {
 					return r, nil, usererr.Errorf(api.ExitUsage, "%s %q: %w", f.name, v, err)
 				}

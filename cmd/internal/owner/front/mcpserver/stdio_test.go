@@ -24,7 +24,8 @@ func TestALineThatIsNoMessageDoesNotEndTheSession(t *testing.T) {
 		{"\ufeff" + `{"jsonrpc": "2.0", "id": 7, "method": "ping"}` + "\r", `"id":7,"result"`},
 	} {
 		_, err := io.WriteString(requests, c[0]+"\n")
-		if must(t, err); !lines.Scan() || !strings.Contains(lines.Text(), c[1]) {
+		must(t, err)
+		if !lines.Scan() || !strings.Contains(lines.Text(), c[1]) {
 			t.Fatalf("%q is answered with %q", c[0], lines.Text())
 		}
 	}

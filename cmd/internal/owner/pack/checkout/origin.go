@@ -114,7 +114,8 @@ func (r *repository) describe(ctx context.Context) (g *Git, top string, err erro
 			g.Remotes = append(g.Remotes, shortenRemote(address))
 		}
 	}
-	if g.Remotes = joinKept(g.Remotes, nil); r.isShallow {
+	g.Remotes = joinKept(g.Remotes, nil)
+	if r.isShallow {
 		return g, top, nil
 	}
 	roots, err := r.runGit(ctx, "", "rev-list", "--max-parents=0", "--reverse", "HEAD", "--")

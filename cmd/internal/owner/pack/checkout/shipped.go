@@ -35,7 +35,8 @@ func (s Shipped) walk(ctx context.Context, visit func(rel string, f *squashfs.Fi
 			rel, inside := strings.CutPrefix(name, s.Path+"/")
 			switch {
 			case name == s.Path:
-				if found, rel = true, "."; f.Typeflag == tar.TypeDir {
+				found, rel = true, "."
+				if f.Typeflag == tar.TypeDir {
 					return nil
 				}
 			case name == "/" || strings.HasPrefix(s.Path, name+"/"):

@@ -34,7 +34,8 @@ func flatten(root *buildplan.Node) (plan flatPlan) {
 			return at
 		}
 		flat := flatNode{Node: *n}
-		if flat.Node.Actions = slices.Clone(n.Actions); n.Run != nil {
+		flat.Node.Actions = slices.Clone(n.Actions)
+		if n.Run != nil {
 			flat.Node.Run = new(*n.Run)
 			flat.Node.Run.Mounts = slices.Clone(n.Run.Mounts)
 		}

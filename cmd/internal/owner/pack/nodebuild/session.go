@@ -153,7 +153,8 @@ func (s *Session) Execute(ctx context.Context, o build.Options) (*build.Built, e
 	f := &formfileJob{File: withoutSettings(*o.File), Path: o.Formfile, BaseID: o.Base.String(), Rootfs: base.Rootfs, Image: o.Image, Lock: o.Lock}
 	j := &job{request: request{Formfile: f, NoCache: o.NoCache, Rebuild: o.Rebuild != nil}}
 	j.addFiles(o.Context, selected.Files)
-	if j.addImages(s.cfg.Store, o.Image...); o.File.Image == "" {
+	j.addImages(s.cfg.Store, o.Image...)
+	if o.File.Image == "" {
 		j.addImages(s.cfg.Store, base.Rootfs)
 	}
 	for i, step := range f.File.Steps {

@@ -45,7 +45,8 @@ func (p *Packer) BuildBase(ctx context.Context, r BaseRequest) (cid.Cid, error) 
 	if err != nil {
 		return cid.Undef, err
 	}
-	if arch = cmp.Or(arch, runtime.GOARCH); !r.Confidential {
+	arch = cmp.Or(arch, runtime.GOARCH)
+	if !r.Confidential {
 		r.Name = formfile.BaseFor(r.Name, arch)
 	}
 	id, err := p.buildBase(ctx, r, arch)

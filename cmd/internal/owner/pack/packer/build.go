@@ -50,7 +50,8 @@ func (p *Packer) buildFormfile(ctx context.Context, in buildInput, baseID cid.Ci
 		return cid.Undef, err
 	}
 	options := p.buildOptions(ctx, in, baseID)
-	if options.Key = key; !in.noCache {
+	options.Key = key
+	if !in.noCache {
 		options.Lock = old
 	}
 	task := progress.Start(ctx, KindBuild, "building "+in.file.Name)

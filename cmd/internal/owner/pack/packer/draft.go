@@ -277,7 +277,8 @@ func (d *Draft) recordInputs(r Request, in buildInput) {
 			d.unsetArgs = append(d.unsetArgs, arg)
 		}
 	}
-	if slices.Sort(set); len(set) > 0 {
+	slices.Sort(set)
+	if len(set) > 0 {
 		root := *d.Root
 		setPackLabel(&root.Run, argsLabel, strings.Join(set, " "))
 		d.ID, d.Root = cid.Undef, &root

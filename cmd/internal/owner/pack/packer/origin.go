@@ -56,7 +56,8 @@ func FindFolder(r Request) (f Folder, found bool) {
 		if in.loadFormfile() != nil {
 			return f, false
 		}
-		if f.Name = in.file.Name; in.from.kind == sourceDockerfile {
+		f.Name = in.file.Name
+		if in.from.kind == sourceDockerfile {
 			f.Dockerfile = in.from.name
 		}
 	}

@@ -135,7 +135,8 @@ func Rebuild(ctx context.Context, s *store.Store, id cid.Cid, r RebuildRequest) 
 	if err != nil {
 		return res, err
 	}
-	if res.Flags = flags.String(); in.file != nil && in.file.Name != pack.Name {
+	res.Flags = flags.String()
+	if in.file != nil && in.file.Name != pack.Name {
 		res.Flags = strings.TrimSpace(res.Flags + " --name " + pack.Name)
 	}
 	// The cache is new and empty, so every step runs, and images are verified again.

@@ -161,7 +161,8 @@ func TestStrangerRebuildsAfterTheArchiveHasChanged(t *testing.T) {
 	// Kept indexes work after they have expired, as Debian's do after a week.
 	buildPack(t, colleague, Request{Source: writeFiles(t, dir, map[string]string{"apt/apt.conf.d/expire": "Acquire::Max-ValidTime \"1\";\n"})})
 	writeFiles(t, dir, map[string]string{"Formfile": strings.Replace(source["Formfile"], "INSTALL greeter", "INSTALL words", 1), "apt/apt.conf.d/expire": ""})
-	if buildPack(t, colleague, Request{Source: dir}); strings.Contains(readLock(dir), "greeter") || !strings.Contains(readLock(dir), "words 1:2+b1") {
+	buildPack(t, colleague, Request{Source: dir})
+	if strings.Contains(readLock(dir), "greeter") || !strings.Contains(readLock(dir), "words 1:2+b1") {
 		t.Errorf("another INSTALL must take the newest packages:\n%s", readLock(dir))
 	}
 }

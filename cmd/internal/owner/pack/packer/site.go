@@ -99,7 +99,8 @@ func (p *Packer) chooseArch(ctx context.Context, s Site) (string, error) {
 	record := filepath.Join(p.CacheDir, "arch")
 	text, _ := os.ReadFile(record) // the default needs no record
 	known, _ := ParsePlatform(string(text))
-	if known = cmp.Or(known, DefaultArch); p.Nodes == nil || !s.Ships && !s.OnNode {
+	known = cmp.Or(known, DefaultArch)
+	if p.Nodes == nil || !s.Ships && !s.OnNode {
 		return known, nil
 	}
 	arch, err := p.Nodes.Arch(ctx, s)

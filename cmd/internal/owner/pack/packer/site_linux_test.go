@@ -77,7 +77,8 @@ func (n *processNodes) run(_ context.Context, argv []string, stdin io.Reader, st
 	if err != nil {
 		return err
 	}
-	if link := filepath.Join(n.dir, "programs", argv[5]); firstExisting(n.dir, "programs") == "" { // saves the transfer
+	link := filepath.Join(n.dir, "programs", argv[5])
+	if firstExisting(n.dir, "programs") == "" { // saves the transfer
 		if err := errors.Join(os.Mkdir(filepath.Dir(link), 0o700), os.WriteFile(link, []byte("#!/bin/sh\nexec '"+self+"' \"$@\"\n"), 0o700)); err != nil {
 			return err
 		}
@@ -142,7 +143,8 @@ func TestANodeBuildsTheSamePackFromOnlyTheFilesThatStepsRead(t *testing.T) {
 				t.Helper()
 				want, _ := buildPack(t, here, r)
 				got, err := mac.Build(t.Context(), r)
-				if must(t, err); got != want || n.started.Load() != builders {
+				must(t, err)
+				if got != want || n.started.Load() != builders {
 					t.Fatalf("%d builders give %s, want %d and %s", n.started.Load(), got, builders, want)
 				}
 				return n.received()
@@ -177,7 +179,8 @@ func TestAChangeOfSettingsStartsNoBuilder(t *testing.T) {
 				writeFiles(t, r.Source, map[string]string{name: c.first + next.text, "a": "a"})
 				want, _ := buildPack(t, here, r)
 				got, err := mac.Build(t.Context(), r)
-				if must(t, err); got != want || n.started.Load() != next.builders {
+				must(t, err)
+				if got != want || n.started.Load() != next.builders {
 					t.Fatalf("%q: %d builders give %s, want %d and %s", next.text, n.started.Load(), got, next.builders, want)
 				}
 			}
@@ -232,7 +235,8 @@ func TestANodeLocksPackagesRunsStepsAndRebuilds(t *testing.T) {
 	archive.publish("2")
 	withNodes(t, mac)
 	res, err := Rebuild(t.Context(), mac.Store, id, RebuildRequest{Source: dir, On: []string{"paris"}, Packer: func(*store.Store) *Packer { return mac }})
-	if must(t, err); res.Verdict != RebuildSameCID || !strings.Contains(strings.Join(res.Unchecked, ""), "ran on paris") {
+	must(t, err)
+	if res.Verdict != RebuildSameCID || !strings.Contains(strings.Join(res.Unchecked, ""), "ran on paris") {
 		t.Errorf("the rebuild gives %+v with %+v", res, res.Failure)
 	}
 
@@ -362,7 +366,8 @@ func TestTheStepsOfAFencedOwnerRunOnANode(t *testing.T) {
 	_, p, n := newTwins(t, "app:1")
 	p.NoLocalBuilder = false
 	dir := writeFiles(t, t.TempDir(), map[string]string{"Dockerfile": "FROM app:1\nCOPY a /\n", "a": "a"})
-	if buildPack(t, p, Request{Source: dir, Name: "web", Site: Site{Fenced: true}}); n.started.Load() != 1 {
+	buildPack(t, p, Request{Source: dir, Name: "web", Site: Site{Fenced: true}})
+	if n.started.Load() != 1 {
 		t.Errorf("%d builders have started", n.started.Load())
 	}
 }

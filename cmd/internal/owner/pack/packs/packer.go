@@ -75,7 +75,8 @@ func (b baseSource) OwnBases(ctx context.Context, name string) (ids []cid.Cid, e
 func Bases(ctx context.Context, c *client.Client, more ...string) ([]api.Base, error) {
 	var trusted []stmt.Key
 	if t := c.Ticket(); t != nil {
-		if trusted = slices.Clone(t.BasePublishers); !t.Root.IsZero() {
+		trusted = slices.Clone(t.BasePublishers)
+		if !t.Root.IsZero() {
 			trusted = append(trusted, t.Root)
 		}
 	}

@@ -14,7 +14,8 @@ func TestConfidentialRuntimeIsListed(t *testing.T) {
 	}
 	got := ""
 	for _, c := range listRuntime(base) {
-		if got += fmt.Sprintf("%s@%s ", c.Name, c.Version); c.Hashes != nil {
+		got += fmt.Sprintf("%s@%s ", c.Name, c.Version)
+		if c.Hashes != nil {
 			got += (*c.Hashes)[0].Value + " "
 		}
 	}

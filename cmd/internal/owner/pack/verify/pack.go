@@ -63,7 +63,8 @@ func callWithPack(ctx context.Context, s *store.Store, id cid.Cid, err error, f 
 	if err == nil {
 		p.roots, err = s.SignedRoots(ctx, id)
 	}
-	if p.damage = err; err != nil && !isDamage(err) {
+	p.damage = err
+	if err != nil && !isDamage(err) {
 		return err
 	}
 	return f(p)

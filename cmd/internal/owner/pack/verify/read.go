@@ -96,7 +96,8 @@ func (v Verifier) fetchChain(ctx context.Context, address string) (data []byte, 
 	via := cmp.Or(v.Transport, http.DefaultTransport.(*http.Transport))
 	last := u
 	data, from.SiteKey, err = downloadChain(ctx, &http.Client{Transport: via, CheckRedirect: func(next *http.Request, earlier []*http.Request) error {
-		if last = next.URL; len(earlier) >= maxRedirects {
+		last = next.URL
+		if len(earlier) >= maxRedirects {
 			return fmt.Errorf("stopped after %d redirects", maxRedirects)
 		}
 		return nil

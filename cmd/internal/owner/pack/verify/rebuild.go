@@ -18,7 +18,8 @@ func (p foundPack) addRebuild(ctx context.Context, r *chain.Report, request pack
 	}
 	add := func(v chain.Verdict, format string, args ...any) { r.Add(chain.KindSource, v, format, args...) }
 	flags := ""
-	if r.Flags = done.Flags; done.Flags != "" {
+	r.Flags = done.Flags
+	if done.Flags != "" {
 		flags = ", with the pack's flags " + done.Flags + ","
 	}
 	isEqual := done.Verdict == packer.RebuildSameCID || done.Verdict == packer.RebuildSameFiles

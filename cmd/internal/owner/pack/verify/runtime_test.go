@@ -38,7 +38,8 @@ func smallFirmware(isHardened bool) []byte {
 	image := make([]byte, 4096)
 	copy(image, append([]byte("ASEV"), words(28, 1, 1, 0x810000, 4096, 0x10)...))
 	copy(image[len(image)-32-len(footer):], footer)
-	if image = append(ovmftest.Stock(), image...); isHardened {
+	image = append(ovmftest.Stock(), image...)
+	if isHardened {
 		return imagetest.Must(ovmf.Harden(image))
 	}
 	return image
@@ -139,7 +140,8 @@ func TestARuntimeCountsOnlyIfItsFilesAreKnown(t *testing.T) {
 					t.Errorf("%+v, %v", done.Report, err)
 				}
 			}
-			if check(Verifier{Store: own}, tc.verdict, tc.text); tc.verdict == chain.OK {
+			check(Verifier{Store: own}, tc.verdict, tc.text)
+			if tc.verdict == chain.OK {
 				check(Verifier{}, chain.Unchecked, "form base build --confidential")
 				check(Verifier{Base: root.Base.String()}, chain.OK, "a base that you trust")
 				check(Verifier{Store: own, Base: b.Name}, chain.OK, "a base that you trust")

@@ -54,7 +54,8 @@ func serveGuest(w *custodytest.World) string {
 		if err == nil {
 			g.Set(ingress.Desired{Sites: map[string]ingress.Service{"db.example.com": {PassThrough: true, Replicas: []ingress.Replica{{ID: "a"}}}}})
 		}
-		if close(ready); err != nil {
+		close(ready)
+		if err != nil {
 			return err
 		}
 		return g.Run(w.Context())

@@ -317,7 +317,8 @@ func (b *budget) listExtended(s scope, file *yaml.Node) (scopes []scope, err err
 	docs, err := b.load(paths[0])
 	for _, d := range docs {
 		other := scope{document{d.file, filepath.Dir(d.file), d.root}, s.env}
-		if scopes = append(scopes, other); err == nil && !b.extended[d.file] {
+		scopes = append(scopes, other)
+		if err == nil && !b.extended[d.file] {
 			err = b.addDocument(other)
 		}
 	}

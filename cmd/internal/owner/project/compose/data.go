@@ -85,7 +85,8 @@ func (t *translator) mountHome(s *Service, h *home, mounts []sourceMount) {
 		switch {
 		case !t.checkTarget(s, m.at, run.Mount{Path: m.target}):
 		case place == run.Place{Volume: m.target} && (!m.readOnly || !m.local):
-			if hidden = false; m.readOnly {
+			hidden = false
+			if m.readOnly {
 				t.addFinding(Note, m.at, "the volume at %s is writable", m.target)
 			}
 		default:

@@ -91,7 +91,8 @@ func (h *history) up(t *rapid.T) {
 		must(t, err)
 	}
 	r := inheritRelease(t, p.Services[0], &image.Image{Name: fmt.Sprint("web:", h.image)}, present)
-	if r.CompareVolumes(present); p.IsRefused() || len(r.Findings) > 0 && r.Findings[0].Level == Refusal {
+	r.CompareVolumes(present)
+	if p.IsRefused() || len(r.Findings) > 0 && r.Findings[0].Level == Refusal {
 		t.Fatal(p.Findings, r.Findings)
 	}
 	h.serial++

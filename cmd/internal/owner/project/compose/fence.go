@@ -37,7 +37,8 @@ func (s *Service) CountInternal() (internal, all int) {
 
 // addFence applies a member's fence to the VM. The host cannot tell the services apart, so all must state the same.
 func (r *Release) addFence(p, first Part) error {
-	if r.Run.Fence = p.Run.Fence; p.Run.Fence != first.Run.Fence {
+	r.Run.Fence = p.Run.Fence
+	if p.Run.Fence != first.Run.Fence {
 		return fmt.Errorf("%s and %s share a VM, and so a fence; give both the same egress, isolated and lifetime", first.service.Name, p.service.Name)
 	}
 	return nil

@@ -31,7 +31,8 @@ func (t *translator) translateJobs(s *Service, value any) {
 			t.addFinding(Refusal, at, "takes schedule and command, and optionally zone and timeout, all as text; %s", example)
 			continue
 		}
-		if job.Cron, job.Zone = strings.Join(strings.Fields(written.Schedule), " "), written.Zone; line != "" {
+		job.Cron, job.Zone = strings.Join(strings.Fields(written.Schedule), " "), written.Zone
+		if line != "" {
 			job.Command = []string{"/bin/sh", "-c", line}
 		}
 		limit, err := time.ParseDuration(written.Timeout)

@@ -54,7 +54,8 @@ type comparison struct {
 // compareMount compares a mount with the path source of a stored service, and with its secret files.
 // It reports the outcome as findings.
 func (t *translator) compareMount(at key, m checkout.Mount, old storedService, source string, secrets []string) (c comparison, err error) {
-	if c.hadSecrets = secrets; source != "" {
+	c.hadSecrets = secrets
+	if source != "" {
 		c.files.from, err = t.openShipped(old, source)
 		if err != nil && !isWithin(m.Local, t.deployed.Checkout.Pruned...) {
 			return c, err
@@ -132,7 +133,8 @@ func (t *translator) completeCopy(s *Service, c fileCopy, local string, found li
 		return false
 	}
 	m := checkout.Mount{Local: local, Target: c.Target, Files: found.included, Secrets: found.credentials, IsCopy: true}
-	if t.deployed.Checkout.Add(m); m.Ships(".") {
+	t.deployed.Checkout.Add(m)
+	if m.Ships(".") {
 		return false
 	}
 	var source string
@@ -195,7 +197,8 @@ func (t *translator) keepSecretFile(s *Service, at key, file, target string) ([]
 		return nil, false
 	}
 	value, ok := s.stored.readSecretAt(target)
-	if t.out.IsIncomplete = true; ok {
+	t.out.IsIncomplete = true
+	if ok {
 		t.addFinding(Note, at, "%s does not exist here, so the secret keeps its stored value", showPath(file))
 	}
 	return value, ok
@@ -225,7 +228,8 @@ func (t *translator) completeSeed(s *Service, at key, f *seedFiles) error {
 	t.deployed.Checkout.Add(m)
 	source, secrets := old.Source, map[string]run.SecretFile{}
 	for _, file := range old.Secrets {
-		if secrets[file.Path] = file; f.File {
+		secrets[file.Path] = file
+		if f.File {
 			secrets = map[string]run.SecretFile{".": file}
 		}
 	}
@@ -319,7 +323,8 @@ func (t *translator) writeNotes(f *seedFiles, m checkout.Mount, c comparison, pr
 		}
 	}
 	for _, rel := range paths {
-		if delete(removed, rel); uploads[rel] && !slices.Contains(placeholders, rel) {
+		delete(removed, rel)
+		if uploads[rel] && !slices.Contains(placeholders, rel) {
 			next.Uploads = append(next.Uploads, []byte(rel))
 		}
 	}

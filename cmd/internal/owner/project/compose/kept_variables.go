@@ -134,7 +134,8 @@ func (t *translator) recoverVariables() {
 			if t.differs[name] = len(values) > 1; t.differs[name] && !slices.ContainsFunc(uses[name], func(u use) bool { return !u.keepsOwnValue() }) {
 				values = values[:1] // recordVariables gives each service its own
 			}
-			if t.lost[name] = len(values) > 1 || len(values) == 0 && hadValue; len(values) == 1 {
+			t.lost[name] = len(values) > 1 || len(values) == 0 && hadValue
+			if len(values) == 1 {
 				t.kept[name], t.known[name] = values[0], values[0]
 			}
 		}
@@ -165,7 +166,8 @@ func (t *translator) findValues(name string, uses map[string][]use) (values []st
 			value, ok = s.variables[same]
 		}
 		r := t.findRaw(instance)
-		if hadValue = hadValue || wasSet && r != nil; ok && r != nil {
+		hadValue = hadValue || wasSet && r != nil
+		if ok && r != nil {
 			values = append(values, value)
 		} else if ok {
 			ofOrphans = append(ofOrphans, value)

@@ -106,7 +106,8 @@ func (t *translator) parseAndTranslate(ctx context.Context, translate func(*tran
 	t.ctx, t.details.Environment = ctx, t.details.Environment.Clone() // the loader adds the project's name
 	warnings, err := captureWarnings(func() (err error) {
 		t.project, err = t.parseProject(ctx, t.details)
-		if t.out.IsIncomplete = t.lacksVariables(); err != nil {
+		t.out.IsIncomplete = t.lacksVariables()
+		if err != nil {
 			t.out.Findings, t.out.DockerName = t.sources.explainError(err), t.details.Environment[consts.ComposeProjectName]
 			t.out.Name, err = ProjectLabel(t.out.DockerName)
 			t.out.IsIncomplete = t.out.IsIncomplete && err == nil

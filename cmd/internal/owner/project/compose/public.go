@@ -79,7 +79,8 @@ func (s *Service) keepPorts(from storedService) {
 	}
 	for _, old := range from.run.Expose {
 		listed := s.Ports
-		if s.staysPublic = s.staysPublic || old.Public; old.Proto == "udp" {
+		s.staysPublic = s.staysPublic || old.Public
+		if old.Proto == "udp" {
 			listed = s.udpPorts
 		}
 		if old.Public && slices.ContainsFunc(listed, func(p Port) bool { return p.Target == old.Port }) {

@@ -44,7 +44,8 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 	}
 	if s.config.Command != nil || s.config.Entrypoint != nil {
 		// RunConfig drops a bare shell. That is right only with a terminal ("stay up").
-		if argv := slices.Concat(edited.Config.Entrypoint, edited.Config.Cmd); !s.config.Tty && !s.config.StdinOpen {
+		argv := slices.Concat(edited.Config.Entrypoint, edited.Config.Cmd)
+		if !s.config.Tty && !s.config.StdinOpen {
 			cfg.Entrypoint = argv
 		}
 	}
@@ -114,7 +115,8 @@ func (s *Service) overrideConfig(to *dockerspec.DockerOCIImageConfig) {
 	if h.Retries != nil {
 		check.Retries = int(*h.Retries)
 	}
-	if to.Healthcheck = &check; h.Disable || s.Job || len(check.Test) == 0 {
+	to.Healthcheck = &check
+	if h.Disable || s.Job || len(check.Test) == 0 {
 		to.Healthcheck = nil
 	}
 }

@@ -213,7 +213,8 @@ func (t *translator) translateEnvironment(s *Service) {
 	known := t.project.Environment.Clone().Merge(own.ToMapping())
 	t.readEnvFiles(s, known)
 	for name, value := range own {
-		if delete(s.variables, name); value != nil {
+		delete(s.variables, name)
+		if value != nil {
 			s.variables[name] = *value
 		}
 	}
@@ -340,7 +341,8 @@ func (t *translator) translateExtension(s *Service) {
 	}
 	s.DiskBytes = formfile.DefaultDiskBytes
 	for _, name := range sortedKeys(s.config.StorageOpt) {
-		if at := s.key("storage_opt", name); name == "size" {
+		at := s.key("storage_opt", name)
+		if name == "size" {
 			s.DiskBytes = max(s.DiskBytes, t.readDiskSize(at, s.config.StorageOpt[name], 0)) // a disk cannot shrink
 		} else {
 			t.addFinding(Note, at, "ignored: the disk of a VM has only a size")

@@ -80,7 +80,8 @@ func listItems(n *yaml.Node) (items []*yaml.Node) {
 func listAssignments(n *yaml.Node) map[string]string {
 	all := map[string]string{}
 	for name, value := range listChildren(n) {
-		if all[name] = value.Value; value.ShortTag() == "!!null" {
+		all[name] = value.Value
+		if value.ShortTag() == "!!null" {
 			all[name] = "${" + name + "}"
 		}
 	}
@@ -135,7 +136,8 @@ func (s *sources) readRawService(r *rawService, d document, n *yaml.Node, follow
 			continue
 		case "healthcheck":
 			test := findPath(value, "test")
-			if _, words, _ := strings.Cut(joinWords(test), wordBreak); test != nil {
+			_, words, _ := strings.Cut(joinWords(test), wordBreak)
+			if test != nil {
 				r.override(setting{key: k, text: cmp.Or(test.Value, words)})
 			}
 			continue
@@ -225,7 +227,8 @@ func (s storedService) findResult(of setting) (string, bool) {
 		value, ok := s.readSecretAt(of.name)
 		return string(value), ok
 	case "healthcheck":
-		if argv = nil; s.run.Health != nil {
+		argv = nil
+		if s.run.Health != nil {
 			argv = s.run.Health.Command
 		}
 	case "command", "entrypoint":

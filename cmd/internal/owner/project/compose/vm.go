@@ -267,7 +267,8 @@ func (t *translator) chooseInstance(services []string, tied map[string][]string)
 		settings, _ := c.Extensions[extension].(map[string]any)
 		rank := 0
 		for _, matters := range []bool{len(old.Services) > 0, slices.Contains(t.options.Public, name) || settings["public"] != nil, old.Image != "", len(c.Ports) > 0, len(c.Profiles) == 0} {
-			if rank *= 2; matters {
+			rank *= 2
+			if matters {
 				rank++
 			}
 		}
@@ -335,7 +336,8 @@ func (t *translator) translateSharing(s *Service) {
 	}
 	for _, entry := range s.config.VolumesFrom {
 		other, readOnly := t.parseVolumesFrom(entry)
-		if s.volumesFrom = append(s.volumesFrom, volumesSource{other, readOnly}); !isMate(other) {
+		s.volumesFrom = append(s.volumesFrom, volumesSource{other, readOnly})
+		if !isMate(other) {
 			t.addFinding(Refusal, s.key("volumes_from"), "%q names no other active service of this project; write the name of one", entry)
 		}
 	}

@@ -25,7 +25,8 @@ func (s *Service) SharedVM() *SharedVM { return s.vm }
 func (p *Project) ListInstances() (all []*Service) {
 	instanceOf := map[string]string{}
 	for _, s := range p.Services {
-		if instanceOf[s.Name] = s.Name; s.vm != nil {
+		instanceOf[s.Name] = s.Name
+		if s.vm != nil {
 			instanceOf[s.Name] = s.vm.own
 		} else {
 			own := *s
@@ -77,7 +78,8 @@ func (vm *SharedVM) asService() *Service {
 // ListCopies returns a name for each replica of a service in a SharedVM.
 func (s *Service) ListCopies() (names []string) {
 	for n := range min(s.Replicas, formfile.MaxReplicas) {
-		if names = append(names, s.Name); n > 0 {
+		names = append(names, s.Name)
+		if n > 0 {
 			names[n] += "-" + strconv.Itoa(n+1)
 		}
 	}
@@ -108,7 +110,8 @@ func (s *Service) Combine(parts []Part) (*Release, *image.Image, error) {
 				service.Layers = append(service.Layers, at)
 			}
 		}
-		if r.Run.Sleep = p.Run.Sleep; p.Run.Sleep != parts[0].Run.Sleep {
+		r.Run.Sleep = p.Run.Sleep
+		if p.Run.Sleep != parts[0].Run.Sleep {
 			return nil, nil, fmt.Errorf("%s and %s share a VM, which sleeps as a whole; give both the same sleep", parts[0].service.Name, p.service.Name)
 		}
 		if err := cmp.Or(r.addPorts(p), r.addReplication(p), r.addFence(p, parts[0]), r.addMemberDomains(p, parts)); err != nil {

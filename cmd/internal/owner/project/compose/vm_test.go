@@ -65,7 +65,8 @@ func releaseAll(t *testing.T, text string, present map[string]*store.Root, withV
 	check(t, err)
 	release := func(s *Service) *Release {
 		img := &image.Image{Name: "app"}
-		if img.Config.Cmd = []string{"/app"}; strings.Contains(withVolume, s.Name) {
+		img.Config.Cmd = []string{"/app"}
+		if strings.Contains(withVolume, s.Name) {
 			img.Config.Volumes = map[string]struct{}{"/image": {}}
 		}
 		return inheritRelease(t, s, img, present)
@@ -171,7 +172,8 @@ func TestDataStaysWhenServicesJoinAndLeave(t *testing.T) {
 						r.Fatalf("%s is at %s, and %s at %s", source, place, other, at)
 					}
 				}
-				if now[source] = place; place == "" || data[source] != "" && data[source] != place {
+				now[source] = place
+				if place == "" || data[source] != "" && data[source] != place {
 					r.Fatalf("%s of %s was at %q, and is at %q after %q", source, service, data[source], place, lines)
 				}
 			}

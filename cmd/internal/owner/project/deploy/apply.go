@@ -70,7 +70,8 @@ func (d *Plan) Apply(ctx context.Context) (r Result, err error) {
 		d.WarnOrphans(ctx)
 	}
 	if ctx.Err() == nil { // also for the services that run beside a failed one
-		if backupsErr := projectbackup.Extend(ctx, d.client, d.request.Project.DockerName); err == nil {
+		backupsErr := projectbackup.Extend(ctx, d.client, d.request.Project.DockerName)
+		if err == nil {
 			err = backupsErr
 		} else if backupsErr != nil {
 			progress.Warn(ctx, client.KindBackup, "%v", backupsErr)
@@ -111,7 +112,8 @@ func (d *Plan) startServices(ctx context.Context) error {
 			progress.Warn(ctx, KindService, "%s, which is not required: %v", s.Name, s.err)
 		default:
 			failure.Text = strings.TrimSpace(fmt.Sprintf("%s\n%s: %v", failure.Text, s.Name, s.err))
-			if failure.Code = max(failure.Code, api.ExitCode(s.err)); isOvertaken(s.err) {
+			failure.Code = max(failure.Code, api.ExitCode(s.err))
+			if isOvertaken(s.err) {
 				failure.Err = s.err
 			}
 			if e, ok := errors.AsType[*usererr.Error](s.err); ok {

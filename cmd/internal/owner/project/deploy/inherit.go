@@ -134,7 +134,8 @@ func (d *Plan) readDeleted(ctx context.Context, au *crdt.Author, secrets map[str
 		}
 		secrets[r.Spec.Name] = edit.MapSecrets(opened)
 		root, err := readPackOf(ctx, d.client, d.packer.Store, r.Spec)
-		if packs[r.Spec.Name] = root; err == nil && hasCopiedFiles(root.Run) {
+		packs[r.Spec.Name] = root
+		if err == nil && hasCopiedFiles(root.Run) {
 			_, layers[r.Spec.Name], err = ship.FetchLayers(ctx, d.client, d.packer.Store, r.Spec.Pack)
 		}
 		if err != nil {
@@ -154,7 +155,8 @@ func hasCopiedFiles(cfg store.RunConfig) bool {
 func (d *Plan) readPacks(ctx context.Context, i projectInstance, serving edit.Serving) error {
 	root, err := readPackOf(ctx, d.client, d.packer.Store, i.Spec)
 	if err == nil {
-		if d.packs[i.Name] = root; serving.Spec.Pack != i.Pack {
+		d.packs[i.Name] = root
+		if serving.Spec.Pack != i.Pack {
 			root, err = readPackOf(ctx, d.client, d.packer.Store, serving.Spec)
 		}
 	}

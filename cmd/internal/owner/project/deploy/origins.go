@@ -108,8 +108,10 @@ func (s *service) addOrigin(o origin) {
 func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, cfg *store.RunConfig) (err error) {
 	isNew := !ship.RunsService(s.old.Spec, m.Instance)
 	for _, i := range d.present {
-		if o := d.newOrigin(i, m.Name, i.Spec, m); i.ID != s.id && ship.RunsService(i.Spec, m.Instance) {
-			if s.addOrigin(o); isNew || s.replaces(i.ID) {
+		o := d.newOrigin(i, m.Name, i.Spec, m)
+		if i.ID != s.id && ship.RunsService(i.Spec, m.Instance) {
+			s.addOrigin(o)
+			if isNew || s.replaces(i.ID) {
 				return d.inherit(ctx, s, o)
 			}
 			return nil
@@ -149,7 +151,8 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	if hasLeft || isRename {
 		return err
 	}
-	if d.guessPredecessors(s, m, cfg, deleted >= 0); deleted < 0 {
+	d.guessPredecessors(s, m, cfg, deleted >= 0)
+	if deleted < 0 {
 		return nil
 	}
 	last := d.deleted[deleted].Spec
@@ -369,7 +372,8 @@ func (d *Plan) resumeRename(s *service, m *compose.Service) {
 				ran.Env, ran.Expose = r.Spec.Env, r.Spec.Expose
 			}
 		}
-		if s.addOrigin(d.newOrigin(i, was, ran, m)); !d.isRewritten(id) && len(i.Domains) > 0 {
+		s.addOrigin(d.newOrigin(i, was, ran, m))
+		if !d.isRewritten(id) && len(i.Domains) > 0 {
 			s.want.Predecessors = append(s.want.Predecessors, ship.Predecessor{ID: id, SkipHosts: true, SkipFence: true})
 		}
 	}

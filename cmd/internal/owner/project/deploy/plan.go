@@ -140,7 +140,8 @@ func (d *Plan) fillPlan(ctx context.Context) error {
 	}
 	d.images = map[imageSource]*image.Image{}
 	err := c.WithStore(ctx, func(s *store.Store) error {
-		if d.packer = tasks.NewPacker(c, s).WithSecretFiles(slices.Concat(r.SecretFiles, r.Project.SecretFiles)...); r.Builders != nil {
+		d.packer = tasks.NewPacker(c, s).WithSecretFiles(slices.Concat(r.SecretFiles, r.Project.SecretFiles)...)
+		if r.Builders != nil {
 			d.packer.Nodes = r.Builders
 		}
 		return d.prepareServices(ctx)
@@ -405,7 +406,8 @@ func (d *Plan) prepareService(ctx context.Context, s *service) ([]compose.Findin
 		return nil, err
 	}
 	s.want.Needs = d.listNeeds(s, pack.String())
-	if s.want.Pack, s.want.KeepDisk = pack, keepDisk || d.request.KeepDisk; keepDisk {
+	s.want.Pack, s.want.KeepDisk = pack, keepDisk || d.request.KeepDisk
+	if keepDisk {
 		s.want.Env.Set[keepDiskVariable] = carriesOver
 	}
 	renamed := d.renamed

@@ -193,7 +193,8 @@ func (d *Plan) compareOtherProjects(ctx context.Context, mine []crdt.Spec, p *co
 	}
 	for _, project := range slices.Sorted(maps.Keys(others)) {
 		found, err := d.compareProject(ctx, p, project, others[project])
-		if all = append(all, found...); err != nil {
+		all = append(all, found...)
+		if err != nil {
 			progress.Warn(ctx, KindService, "the project %s is new, and cannot be compared with your project %s: %v\nhint: to update that one, add -p %[2]s", p.DockerName, project, err)
 		}
 	}

@@ -137,7 +137,8 @@ func (t *transfer) moveJobs() error {
 		if j.Service != "" {
 			newName = strings.TrimPrefix(name, jobspec.NameInService(t.was, ""))
 		}
-		if j.Service = ""; len(t.pack.Services) > 0 {
+		j.Service = ""
+		if len(t.pack.Services) > 0 {
 			j.Service, newName = t.member.Name, jobspec.NameInService(t.member.Name, newName)
 		}
 		left := maps.Clone(t.source.Jobs)
@@ -151,7 +152,8 @@ func (t *transfer) moveJobs() error {
 		}
 		jobs := map[string]crdt.Job{newName: j}
 		for otherName, other := range t.target.Jobs {
-			if jobs[otherName] = other; other.Service != j.Service && t.target.JobsPaused != isPaused {
+			jobs[otherName] = other
+			if other.Service != j.Service && t.target.JobsPaused != isPaused {
 				return t.refuse("the job "+name, "the jobs of only one of them are paused").Hint("pause or resume both, with {form jobs pause} or {form jobs resume}")
 			}
 		}
@@ -271,7 +273,8 @@ func (d *Plan) runTransfers(ctx context.Context, s *service, fromFormer bool) er
 			return err
 		}
 		raws, moved, err := s.signTransfer(ctx, d.client, au, o)
-		if target, _ := client.FindSpec(au, s.id); err == nil && len(raws) > 0 {
+		target, _ := client.FindSpec(au, s.id)
+		if err == nil && len(raws) > 0 {
 			err = variables.Deliver(ctx, d.client, crdt.Spec{ID: s.id, Env: target.Env, Pack: target.Pack}, target)
 		}
 		if err == nil && len(raws) > 0 {

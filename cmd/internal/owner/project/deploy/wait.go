@@ -240,13 +240,15 @@ func Watch(ctx context.Context, c *client.Client, services []Running) error {
 					continue
 				}
 			}
-			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {
+			running = running || i.Desired.Phase != string(crdt.PhaseStopped)
+			if err == nil {
 				err = await.ResyncSecrets(ctx, c, i)
 			}
 			failure = cmp.Or(err, failure)
 		}
 		if failure != nil && running && ctx.Err() == nil {
-			if w.Passed(time.Now(), retryPause); !warned {
+			w.Passed(time.Now(), retryPause)
+			if !warned {
 				progress.Warn(ctx, KindService, "%v; form keeps trying", failure)
 			}
 		}

@@ -81,7 +81,8 @@ func TestChoiceOfAProjectsBackups(t *testing.T) {
 			for _, ch := range all {
 				got += ch.backups[0].Instance[:1]
 			}
-			if got += fmt.Sprint(lacking); client.ExitCode(err) == api.ExitUsage {
+			got += fmt.Sprint(lacking)
+			if client.ExitCode(err) == api.ExitUsage {
 				got = "refused"
 			}
 			if got != tt.want {

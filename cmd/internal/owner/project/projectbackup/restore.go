@@ -196,7 +196,8 @@ func (p *RestorePlan) prepareService(ctx context.Context, s *service) (err error
 
 func (p *RestorePlan) planReplica(ctx context.Context, d *backups.Downloaded) (*restore.Plan, error) {
 	to := p.request.Target
-	if to.Name, to.DiskIsOptional = "", true; d.Manifest.NoVolumes {
+	to.Name, to.DiskIsOptional = "", true
+	if d.Manifest.NoVolumes {
 		to.Replicate = storerun.Replication{}
 	}
 	return restore.PlanScheduled(ctx, p.c, d, to)
@@ -251,7 +252,8 @@ func (p *RestorePlan) Apply(ctx context.Context) ([]Outcome, error) {
 
 func (p *RestorePlan) restoreService(ctx context.Context, s *service) (err error) {
 	for _, n := range s.needs {
-		if <-n.finished; n.err != nil {
+		<-n.finished
+		if n.err != nil {
 			return fmt.Errorf("not restored, because it depends on %s", n.name())
 		}
 		if err := p.awaitService(ctx, n); err != nil {

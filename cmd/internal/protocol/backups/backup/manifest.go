@@ -78,7 +78,8 @@ func (m Manifest) Spec() (s crdt.Spec) {
 	if m.LacksItsFence() {
 		s.Fence = fence.Closed
 	}
-	if s.Labels, s.Env = withoutMarks(s); saved.Hosts == HostsNamed {
+	s.Labels, s.Env = withoutMarks(s)
+	if saved.Hosts == HostsNamed {
 		labels := map[string]string{crdt.HostsLabel: HostsNamed}
 		maps.Copy(labels, s.Labels)
 		s.Labels = labels

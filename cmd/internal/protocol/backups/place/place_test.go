@@ -128,7 +128,8 @@ func TestS3ConnectsOnlyToAllowedAddresses(t *testing.T) {
 		p, err := place.OpenS3(a, func(netip.Addr) error { return answer })
 		must(t, err)
 		err = p.Put(t.Context(), "x", []byte("x"))
-		if p.Close(); !errors.Is(err, answer) || (requests.Load() == 0) != (answer != nil) {
+		p.Close()
+		if !errors.Is(err, answer) || (requests.Load() == 0) != (answer != nil) {
 			t.Errorf("the check gives %v, Put %v, and the server has %d requests", answer, err, requests.Load())
 		}
 	}

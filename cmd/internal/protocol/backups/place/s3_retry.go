@@ -76,7 +76,8 @@ func (s *S3) repeat(ctx context.Context, try func(ctx context.Context, failures 
 			progress.Note(ctx, KindTrouble, "%v; trying again for up to %.0f minutes", err, patience.Minutes())
 		}
 		pause := min(firstPause<<min(failures, 10), maxPause)
-		if wakeup.Sleep(ctx, max(seen.retryAfter, pause/2+rand.N(pause/2))); ctx.Err() != nil {
+		wakeup.Sleep(ctx, max(seen.retryAfter, pause/2+rand.N(pause/2)))
+		if ctx.Err() != nil {
 			return fmt.Errorf("%v (%w)", err, ctx.Err())
 		}
 	}

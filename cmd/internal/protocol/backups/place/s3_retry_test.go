@@ -117,7 +117,8 @@ func TestABrokenDownloadContinues(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			tries, lastRange := 0, ""
 			s := openFakeStore(t, func(w http.ResponseWriter, r *http.Request) {
-				if lastRange = r.Header.Get("Range"); !knowsRanges {
+				lastRange = r.Header.Get("Range")
+				if !knowsRanges {
 					r.Header.Del("Range")
 				}
 				if tries++; tries > 1 {

@@ -110,7 +110,8 @@ func blockCount(size int64) int64 { return (size + BlockSize - 1) / BlockSize }
 func (x *index) describe(id string) Backup {
 	b := Backup{ID: id, Made: time.Unix(x.Made, 0).UTC(), Name: x.Name, Node: x.node, Birth: x.Birth, Approved: x.Approved, seq: x.Seq, sealedManifest: string(x.Manifest)}
 	for name, o := range x.Objects { // any order: sums
-		if b.Bytes += o.Size; strings.HasPrefix(name, id) {
+		b.Bytes += o.Size
+		if strings.HasPrefix(name, id) {
 			b.Stored += o.Size
 		}
 	}

@@ -127,7 +127,8 @@ func restores(s Series, id string, want image) error {
 	var got []int64
 	content := make([]byte, BlockSize)
 	if err := c.EachBlock(ctx, VolumesDisk, func(i int64, p []byte) error {
-		if fill(content, want.blocks[i]); !bytes.Equal(p, content) {
+		fill(content, want.blocks[i])
+		if !bytes.Equal(p, content) {
 			return fmt.Errorf("%w: block %d", errWrongData, i)
 		}
 		got = append(got, i)

@@ -296,7 +296,8 @@ func TestKeep(t *testing.T) {
 		for n, id := range strings.Fields(c.have) {
 			b := Backup{ID: id, seq: uint64(n + 1)}
 			b.Made, err = time.Parse("2006-01-02T15", "2026-"+strings.TrimSuffix(id, "!"))
-			if must(t, err); strings.HasSuffix(id, "!") {
+			must(t, err)
+			if strings.HasSuffix(id, "!") {
 				b.Problem = ErrDamaged
 			}
 			list = append(list, b)

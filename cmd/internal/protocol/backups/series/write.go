@@ -84,7 +84,8 @@ func (s Series) Write(ctx context.Context, node ed25519.PrivateKey, full bool, o
 		if err == nil && s.DraftFile != "" {
 			_ = RemoveDraft(s.DraftFile) // Prune deletes its mark, and then it does not count
 		} else if MayContinue(ctx, err) {
-			if err = errors.Join(err, w.saveDraft(true)); w.draftBytes > 0 {
+			err = errors.Join(err, w.saveDraft(true))
+			if w.draftBytes > 0 {
 				return
 			}
 		}
@@ -170,7 +171,8 @@ func (w *writer) findParent(ctx context.Context, full bool) error {
 			newest, w.next.Seq = b.ID, b.seq
 		}
 	}
-	if w.next.Seq++; newest == "" || full {
+	w.next.Seq++
+	if newest == "" || full {
 		return nil
 	}
 	parent, err := w.loadIndex(ctx, newest)

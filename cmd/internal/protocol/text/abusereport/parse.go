@@ -96,7 +96,8 @@ func ParseTime(text string, now time.Time) (t time.Time, hasZone bool, err error
 		inYear := func(year int) time.Time {
 			return time.Date(year, day.Month(), day.Day(), hour, minute, second, 0, time.FixedZone("", 60*offset)).UTC()
 		}
-		if t = inYear(day.Year()); !strings.Contains(layout, "2006") {
+		t = inYear(day.Year())
+		if !strings.Contains(layout, "2006") {
 			for year := now.Year() + 1; t.Year() < 2 || t.After(now.Add(ZoneSpan)); year-- {
 				t = inYear(year)
 			}

@@ -17,7 +17,8 @@ var verbs = strings.Fields(`backup backups base checkpoint clone commit completi
 func FromSentence(text string) (t Text) {
 	for {
 		before, after, found := strings.Cut(text, "form ")
-		if t = t.add(Part{Prose: before}); !found {
+		t = t.add(Part{Prose: before})
+		if !found {
 			return t
 		}
 		var c Command
@@ -42,7 +43,8 @@ func leadingWords(text string) (c Command) {
 		if bare == "" || bare == "form" {
 			break
 		}
-		if c = append(c, bare); bare != word {
+		c = append(c, bare)
+		if bare != word {
 			break
 		}
 	}

@@ -16,7 +16,8 @@ func TestANodesCommandsGetTheKit(t *testing.T) {
 	for text, want := range textsOfNodes {
 		got := ""
 		for _, p := range FromSentence(text) {
-			if got += p.Prose; p.Command != nil {
+			got += p.Prose
+			if p.Command != nil {
 				got += "KIT" + p.Command.Line("")[len("form"):]
 			}
 		}

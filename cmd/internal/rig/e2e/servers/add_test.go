@@ -189,7 +189,8 @@ func TestE2ENetworkFromALaptop(t *testing.T) {
 		"add rule inet f in tcp dport 2222 accept; add rule inet f in iif eth0 tcp flags syn reject with tcp reset; add rule inet f in iif eth0 meta l4proto udp reject'")
 	r := first.expect(4, add("root@one"), "the firewall of one (nftables) has no rule", "does not answer on 51820/tcp or 51820/udp", "tcp dport 51820 accept", "recovery-words")
 	words, err := os.ReadFile(first.home + "/.config/form/recovery-words")
-	if must(t, err); len(strings.Fields(string(words))) != 24 || strings.Contains(r.talk, string(words[:20])) {
+	must(t, err)
+	if len(strings.Fields(string(words))) != 24 || strings.Contains(r.talk, string(words[:20])) {
 		t.Error("want 24 recovery words in the file, and none in the output")
 	}
 	one.sh("nft flush ruleset")

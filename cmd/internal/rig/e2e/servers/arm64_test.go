@@ -38,7 +38,8 @@ func TestServersOfTwoArchitectures(t *testing.T) {
 				return strings.Contains(decode[api.Instance](f.user, "inspect", "shop").Reason, "has its data on pi")
 			})
 			f.addPlain("two")
-			if f.awaitShop(); f.inShop("cat /data/file") != "precious" {
+			f.awaitShop()
+			if f.inShop("cat /data/file") != "precious" {
 				t.Error("the file is lost")
 			}
 			f.must("rm", "--yes", "shop")

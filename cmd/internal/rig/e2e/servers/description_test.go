@@ -62,7 +62,8 @@ func (r *reader) shipTo(image string) {
 	r.one.sh("systemd-run --quiet --collect --unit formd docker logs --follow " + r.container) // a failed test prints that unit's log
 	testwait.UntilNil(r.t, patience(r.t), "the first ticket", func() error {
 		ticket := r.one.sh("pgrep -x tini >/dev/null; cat /var/lib/docker/volumes/*/_data/ticket 2>/dev/null || sleep 5") // each login slows the start
-		if r.env = []string{"FORM_TICKET=" + ticket}; ticket == "" {
+		r.env = []string{"FORM_TICKET=" + ticket}
+		if ticket == "" {
 			return os.ErrNotExist
 		}
 		return nil

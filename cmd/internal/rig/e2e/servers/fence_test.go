@@ -85,7 +85,8 @@ func TestE2EOwnersFence(t *testing.T) {
 			testwait.Until(t, patience(t), "the other app", func() bool { return f.inShop(askOther) == "answers" })
 			f.must("update", "shop", "--isolated", "--egress", "none", "--wait")
 			f.awaitSleep("shop")
-			if f.expectOutside(""); f.inShop(askOther) != "" {
+			f.expectOutside("")
+			if f.inShop(askOther) != "" {
 				t.Error("the other app answers")
 			}
 			f.must("update", "shop", "--sleep", "off")
@@ -100,7 +101,8 @@ func TestE2EOwnersFence(t *testing.T) {
 				return strings.Contains(decode[api.Instance](f.user, "inspect", "shop").Reason, "lifetime has ended")
 			})
 			f.expect(1, []string{"start", "shop"}, "form update shop --lifetime 1h")
-			if f.must("update", "shop", "--lifetime", "1h", "--wait"); f.inShop("cat /data/file") != "precious" {
+			f.must("update", "shop", "--lifetime", "1h", "--wait")
+			if f.inShop("cat /data/file") != "precious" {
 				t.Error("the file is lost")
 			}
 			f.expectOutside("")

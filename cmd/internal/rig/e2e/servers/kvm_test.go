@@ -136,7 +136,8 @@ func (f *fleet) upgradeOldNode() {
 	released.must("ship", f.path("shop.tar"), "--name", "old", "--memory", "256M", "--on", "two", "--replicas", "1", "--wait")
 	before := f.two.requireKVM()
 	f.expect(0, []string{"node", "upgrade"}, "two: upgrade formation from 0")
-	if f.must("exec", "old", "--", "true"); f.two.requireKVM() != before {
+	f.must("exec", "old", "--", "true")
+	if f.two.requireKVM() != before {
 		f.t.Error("the upgrade has restarted the VM")
 	}
 	f.must("rm", "--yes", "old")
@@ -148,7 +149,8 @@ func (f *fleet) moveLive() {
 	const readBoot = "cat /proc/sys/kernel/random/boot_id"
 	boot := f.inShop(readBoot)
 	moved := f.expect(0, []string{"move", "shop", "--to", "two", "--wait"})
-	if f.two.requireKVM(); f.inShop(readBoot) != boot {
+	f.two.requireKVM()
+	if f.inShop(readBoot) != boot {
 		f.t.Errorf("the guest has restarted:\n%s\n%s", moved.talk, f.two.sh("tail -n 200 /var/lib/formd/vms/*/console.log"))
 	}
 }

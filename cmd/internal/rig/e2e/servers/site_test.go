@@ -125,7 +125,8 @@ func TestFourStepsToASite(t *testing.T) {
 	if three.has(qemu) {
 		t.Error("the witness has QEMU")
 	}
-	if me.expect(0, []string{"node", "add", "root@three", "--witness=false"}, "install QEMU"); !three.has(qemu) {
+	me.expect(0, []string{"node", "add", "root@three", "--witness=false"}, "install QEMU")
+	if !three.has(qemu) {
 		t.Error("the former witness lacks QEMU")
 	}
 	me.must("node", "rm", "three")

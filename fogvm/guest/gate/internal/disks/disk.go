@@ -170,7 +170,8 @@ func (d *Disk) readGeneration(f io.ReaderAt) error {
 		if sha256.Sum256(super[sha256.Size:]) != [sha256.Size]byte(super) || !bytes.HasPrefix(super[superMagicAt:], []byte(superMagic)) {
 			continue
 		}
-		if d.found.Generation = binary.LittleEndian.Uint64(super[superGeneration:]); at != superOffset {
+		d.found.Generation = binary.LittleEndian.Uint64(super[superGeneration:])
+		if at != superOffset {
 			binary.LittleEndian.PutUint64(super[superAddressAt:], superOffset)
 			*(*[sha256.Size]byte)(super) = sha256.Sum256(super[sha256.Size:])
 			cipher.Encrypt(super, super, superOffset/sectorSize)

@@ -100,7 +100,8 @@ func TestInheritedDiskIsSealedAgain(t *testing.T) {
 	b.Change(func(s *crdt.Spec) { s.Grant = custody.Inherit(s.Grant, b.InstanceKey(), 1, b.InstanceKey(), 0) })
 	for _, inherited := range []bool{true, false} {
 		d, err := b.inspect(1, custody.VolumesDisk)
-		if b.Must(err); d.found.Inherited != inherited || d.needsSeal != inherited || d.found.Generation != 5 {
+		b.Must(err)
+		if d.found.Inherited != inherited || d.needsSeal != inherited || d.found.Generation != 5 {
 			t.Fatalf("found %+v", d.found)
 		}
 		b.Must(d.seal())
@@ -136,7 +137,8 @@ func TestTheMirrorReplacesADamagedSuperblock(t *testing.T) {
 	b.write([]byte("damage"), headerArea+superOffset+500)
 	for _, isDamaged := range []bool{true, false} {
 		d, err := b.inspect(0, custody.VolumesDisk)
-		if b.Must(err); d.found.Generation != 5 || (d.repairedSuper != nil) != isDamaged {
+		b.Must(err)
+		if d.found.Generation != 5 || (d.repairedSuper != nil) != isDamaged {
 			t.Fatalf("damaged: %t, found %+v", isDamaged, d.found)
 		}
 		b.Must(d.repair(slog.New(slog.DiscardHandler)))

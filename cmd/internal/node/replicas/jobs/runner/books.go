@@ -83,7 +83,8 @@ func (r *Runner) updateLedger(i Instance, job string, change func(ledger.Ledger)
 		return l, nil
 	}
 	err := r.writeFile(i.Spec.ID, bookFile, b.ledgers)
-	if b.isDirty = err != nil; err != nil {
+	b.isDirty = err != nil
+	if err != nil {
 		return l, fmt.Errorf("its node cannot record runs: %w", err)
 	}
 	return l, nil

@@ -71,7 +71,8 @@ func (w *worker) exchange(ctx context.Context, i Instance) error {
 	votes, isAwaited := 0, false
 	for at, node := range nodes {
 		if answers[at] != nil {
-			if delete(w.silentSince, node); slices.Contains(i.Roles.Voters, node) {
+			delete(w.silentSince, node)
+			if slices.Contains(i.Roles.Voters, node) {
 				votes++
 			}
 			continue

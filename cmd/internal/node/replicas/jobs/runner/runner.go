@@ -116,7 +116,8 @@ func (r *Runner) visitJobs(ctx context.Context, list []Instance) {
 			w := r.findWorker(i.Spec.ID, name)
 			if _, serves := i.Jobs[name]; serves && i.Roles.Leader.Node == r.cfg.Self {
 				status := r.describeJob(i, name)
-				if led.Jobs++; status.LateSince != nil {
+				led.Jobs++
+				if status.LateSince != nil {
 					led.Late++
 					if !w.reportedLate.Equal(*status.LateSince) {
 						w.reportedLate = *status.LateSince
@@ -192,7 +193,8 @@ func Describe(w plan.World, s crdt.Spec, slots []int) Instance {
 	}
 	if before, has := s.Previous(); has {
 		leader := i.Roles.Leader
-		if i.previous = limitJobs(before.Jobs); s.WhyUndone(&leader) != "" || leader.Pack == before.Pack && leader.Pack != s.Pack {
+		i.previous = limitJobs(before.Jobs)
+		if s.WhyUndone(&leader) != "" || leader.Pack == before.Pack && leader.Pack != s.Pack {
 			i.Jobs = i.previous
 		}
 	}

@@ -260,7 +260,8 @@ func TestAFormerHostKeepsTheOutputOfItsLastRuns(t *testing.T) {
 		var last string
 		for range ledger.MaxRuns + 3 {
 			r, err := s.nodes[0].runner.Start(s.t.Context(), s.spec.ID, "j")
-			if last = r.ID; err != nil {
+			last = r.ID
+			if err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(10 * time.Second)
@@ -327,7 +328,8 @@ func FuzzReadMessage(f *testing.F) {
 func TestARestoreThatNeverGetsItsDataHoldsNoJobBack(t *testing.T) {
 	inSwarm(t, beforeDue, nightly, func(s *swarm) {
 		s.change(func() { s.spec.Restores = map[int]crdt.Restore{0: {ID: "upload"}} })
-		if s.runUntil("02:31:00"); s.listStarted() == "" {
+		s.runUntil("02:31:00")
+		if s.listStarted() == "" {
 			t.Error("the job has not run")
 		}
 	})

@@ -95,7 +95,8 @@ func (w *worker) step(ctx context.Context, i Instance) {
 	if err != nil {
 		waits = err.Error()
 	}
-	if w.waits.Store(&waits); started.ID != "" {
+	w.waits.Store(&waits)
+	if started.ID != "" {
 		w.followRun(ctx, i, started)
 	}
 }
@@ -144,7 +145,8 @@ func (w *worker) startRun(ctx context.Context, i Instance, r ledger.Run) (ledger
 	if err == nil {
 		err = w.exchange(ctx, i)
 	}
-	if l := w.ledger(); err == nil {
+	l := w.ledger()
+	if err == nil {
 		if now, _ := l.Find(r.ID); now != r || l.HasRival(r) {
 			err = errRival
 		}
@@ -274,7 +276,8 @@ func (w *worker) record(ctx context.Context, i Instance, r ledger.Run) {
 		i = now
 	}
 	err := w.update(i, func(l ledger.Ledger) ledger.Ledger {
-		if l = l.With(r); r.State != ledger.Running && r.State != ledger.Withdrawn {
+		l = l.With(r)
+		if r.State != ledger.Running && r.State != ledger.Withdrawn {
 			return l.Settle(scheduleID(i.Jobs[w.job]), r.Due)
 		}
 		return l

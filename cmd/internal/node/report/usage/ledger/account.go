@@ -103,7 +103,8 @@ func (a *account) add(s sample, before []replicaNow) []replicaNow {
 	passed, end, isOutage := time.Duration(0), s.wall, true
 	if s.boot == a.Boot && s.uptime >= a.Uptime {
 		passed = s.uptime - a.Uptime
-		if isOutage = passed > maxSampleGap; s.wall.Sub(last.Add(passed)).Abs() > maxClockDrift {
+		isOutage = passed > maxSampleGap
+		if s.wall.Sub(last.Add(passed)).Abs() > maxClockDrift {
 			end = last.Add(passed)
 		}
 	} else if end.Before(last) {
@@ -233,7 +234,8 @@ func (s *sampleStep) count(key lineKey, added receipt.Amounts) *replicaNow {
 func (s *sampleStep) addRuns() {
 	for id, r := range s.Runs {
 		r.Missed += max(1, min(s.passed, maxSampleGap))
-		if s.Runs[id] = r; r.Missed > lostRunMemory || r.Ended && r.Missed > endedRunMemory {
+		s.Runs[id] = r
+		if r.Missed > lostRunMemory || r.Ended && r.Missed > endedRunMemory {
 			delete(s.Runs, id)
 		}
 	}
@@ -256,7 +258,8 @@ func (s *sampleStep) addRuns() {
 			added = receipt.Amounts{}
 		}
 		r := s.count(key, added)
-		if s.packs[r.key()] = key.Subject; !u.Ended {
+		s.packs[r.key()] = key.Subject
+		if !u.Ended {
 			r.State = api.LoadRunning
 			r.ReservedCPUs += u.VCPU
 			r.ReservedMemory += u.MemoryBytes

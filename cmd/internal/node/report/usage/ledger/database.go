@@ -58,7 +58,8 @@ func (l *Ledger) loadAccount(tx *bolt.Tx) error {
 
 func (l *Ledger) closeDB() error {
 	db := l.db
-	if l.db, l.account = nil, nil; db == nil {
+	l.db, l.account = nil, nil
+	if db == nil {
 		return nil
 	}
 	return db.Close()

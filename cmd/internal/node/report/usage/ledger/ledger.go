@@ -172,7 +172,8 @@ func (l *Ledger) view(ctx context.Context, read func(*bolt.Tx) error) error {
 	err := l.refresh(ctx)
 	if err == nil {
 		// On a full disk the answer is still complete, unless a receipt is due.
-		if err = l.save(); l.db != nil && len(l.account.due) == 0 {
+		err = l.save()
+		if l.db != nil && len(l.account.due) == 0 {
 			err = l.transact(l.db.View, read)
 		}
 	}

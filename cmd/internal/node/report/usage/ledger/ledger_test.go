@@ -327,7 +327,8 @@ func TestTheHistoryIsOneDayAndSurvivesARestart(t *testing.T) {
 	h.pass(time.Hour, time.Minute)
 	all, err := h.ledger.LoadHistory(t.Context(), api.UsageOptions{Owner: alice})
 	must(t, err)
-	if t.Logf("a day of one replica takes %d bytes", afterADay/2); len(all) != 1 || len(all[0].Points) != 22*60 || size() > afterADay {
+	t.Logf("a day of one replica takes %d bytes", afterADay/2)
+	if len(all) != 1 || len(all[0].Points) != 22*60 || size() > afterADay {
 		t.Fatalf("%d series with %d points in %d bytes; want 22 hours", len(all), len(all[0].Points), size())
 	}
 	hours, err := h.ledger.LoadHistory(t.Context(), api.UsageOptions{Instance: db, Since: h.wall.Add(-time.Hour), Step: time.Hour})

@@ -96,7 +96,8 @@ func (h *host) tick() {
 	if h.ledger == nil {
 		return
 	}
-	if must(h.t, h.ledger.sample(context.Background())); h.ledger.account.isSaveDue {
+	must(h.t, h.ledger.sample(context.Background()))
+	if h.ledger.account.isSaveDue {
 		must(h.t, h.ledger.save())
 	}
 }
@@ -144,7 +145,8 @@ func (h *host) chain(owner stmt.Key, since time.Time) receipt.Checked {
 	for o := (api.UsageOptions{Owner: owner, Since: since}); ; {
 		page, err := h.ledger.Receipts(context.Background(), o)
 		must(h.t, err)
-		if raws, o.Since, o.From = append(raws, page.Receipts...), (time.Time{}), page.Next; page.Next == 0 {
+		raws, o.Since, o.From = append(raws, page.Receipts...), (time.Time{}), page.Next
+		if page.Next == 0 {
 			return receipt.Check(network, stmt.KeyOf(nodeKey), owner, raws, since)
 		}
 	}

@@ -67,7 +67,8 @@ func (r *Releases) ShipBroken() crdt.Spec {
 // PasswordOf decrypts an instance's PASSWORD.
 func (r *Releases) PasswordOf(instance string) string {
 	opened, err := edit.OpenSecrets(r.Client, r.State.View().Secrets(instance))
-	if must(r.T, err); len(opened) != 1 {
+	must(r.T, err)
+	if len(opened) != 1 {
 		r.T.Fatalf("%d secrets, want one", len(opened))
 	}
 	return string(opened[0].Value)

@@ -210,7 +210,8 @@ func (s *Swarm) ChangeReplica(app int, change func(*crdt.Claim)) {
 func (s *Swarm) TakeOver(app, n int, isReady bool) {
 	s.t.Helper()
 	c := s.node.View().Claims(s.Apps[app])[0]
-	if c.Node, c.Generation = s.Nodes[n], 2; !isReady {
+	c.Node, c.Generation = s.Nodes[n], 2
+	if !isReady {
 		c.Phase, c.Ready, c.StartedAt, c.ReadyAt = crdt.ClaimClaimed, false, 0, 0
 	}
 	claims := append(s.node.View().ClaimsBy(s.Nodes[n]), c)

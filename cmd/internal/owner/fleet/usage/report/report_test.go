@@ -157,7 +157,8 @@ func TestNamesStayTextInARealSpreadsheet(t *testing.T) {
 		t.Errorf("only %d of %d amounts are numbers", numbers, len(r.Rows))
 	}
 	texts, _ := count(bytes.ReplaceAll(text.Bytes(), []byte("'"), nil), "3")
-	if t.Logf("without apostrophes, %d of %d names stay text", texts, len(r.Rows)); texts == len(r.Rows) {
+	t.Logf("without apostrophes, %d of %d names stay text", texts, len(r.Rows))
+	if texts == len(r.Rows) {
 		t.Error("this spreadsheet converts no name, so the test shows nothing")
 	}
 }
@@ -220,7 +221,8 @@ func FuzzRecheck(f *testing.F) {
 		var text bytes.Buffer
 		must(t, r.WriteCSV(&text))
 		_, rows := r.Table()
-		if fmt.Fprint(&text, r.Title(), rows, r.Problems); strings.ContainsAny(text.String(), "\x1b\r\x07") {
+		fmt.Fprint(&text, r.Title(), rows, r.Problems)
+		if strings.ContainsAny(text.String(), "\x1b\r\x07") {
 			t.Fatalf("the output has control characters: %q", &text)
 		}
 	})

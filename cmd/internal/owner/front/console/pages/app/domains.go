@@ -33,7 +33,8 @@ type DomainRequest struct {
 
 func (r DomainRequest) parse() (domain.Rule, error) {
 	rule, err := typed.ParseAddress(r.Address)
-	if rule.Port = r.Port; err == nil && r.Redirect != "" {
+	rule.Port = r.Port
+	if err == nil && r.Redirect != "" {
 		rule.Redirect, err = typed.ParseHost(r.Redirect)
 	}
 	if err == nil {

@@ -118,7 +118,8 @@ func followLogs(ctx context.Context, c *client.Client, r LogsRequest, send func(
 	if err = logs.Read(progress.WithObserver(ctx, q.observe), c, i, replicaOf(i, r.Slot), o, q.add); err != nil || o.Follow {
 		stop()
 	}
-	if sending.Wait(); err != nil {
+	sending.Wait()
+	if err != nil {
 		return err
 	}
 	return sendErr

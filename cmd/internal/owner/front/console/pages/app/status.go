@@ -64,7 +64,8 @@ func (s *serviceStates) readStatus(ctx context.Context, c *client.Client, i api.
 		out.Remarks = append(out.Remarks, Remark{r.Text, r.Hint.Show()})
 	}
 	hints, err := status.Hints(ctx, c, i)
-	if out.Hints = advice.ShowAll(hints); err != nil { // as in form status, the rest is still worth showing
+	out.Hints = advice.ShowAll(hints)
+	if err != nil { // as in form status, the rest is still worth showing
 		out.Remarks = append(out.Remarks, Remark{Text: err.Error()})
 	}
 	if hint := status.FailureHint(c, i); hint != nil {
@@ -113,7 +114,8 @@ func (s *serviceStates) describe(ctx context.Context, c *client.Client, i api.In
 	state, isKnown := s.known[key]
 	s.mu.Unlock()
 	if !isKnown {
-		if state = (serviceState{time.Now(), guests.DescribeService(ctx, c, i)}); ctx.Err() == nil {
+		state = (serviceState{time.Now(), guests.DescribeService(ctx, c, i)})
+		if ctx.Err() == nil {
 			s.mu.Lock()
 			s.known[key] = state
 			s.mu.Unlock()

@@ -103,7 +103,8 @@ func (h *heldDownload) planRestore(ctx context.Context, c *client.Client, i api.
 	defer h.hold(r.downloadName(i), d)
 	shown.Plan, err = planned.Collect(ctx, func(ctx context.Context) error {
 		p, terms, err := r.plan(ctx, c, i, d)
-		if shown.Terms = terms; err == nil {
+		shown.Terms = terms
+		if err == nil {
 			p.DescribeReplacement(ctx)
 		}
 		return err

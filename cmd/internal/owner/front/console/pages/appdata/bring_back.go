@@ -73,7 +73,8 @@ func (f folder) restoreFile(ctx context.Context, c *client.Client, r FileRestore
 				Hint("open the restore again, and read its new plan")
 		}
 		done, err := restore.Apply(ctx, c, p)
-		if filled.Name = done.Instance.Name; done.Instance.ID != "" {
+		filled.Name = done.Instance.Name
+		if done.Instance.ID != "" {
 			progress.Note(ctx, client.KindRestore, "%s has the data that %s had at %s", p.Name, p.Source.Name, phrase.Time(&done.Made))
 		}
 		return err

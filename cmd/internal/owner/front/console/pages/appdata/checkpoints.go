@@ -149,7 +149,8 @@ func (r CheckpointRestore) plan(ctx context.Context, c *client.Client, i api.Ins
 func planCheckpoint(ctx context.Context, c *client.Client, i api.Instance, r CheckpointRestore) (shown RestorePlan, err error) {
 	shown.Plan, err = planned.Collect(ctx, func(ctx context.Context) error {
 		p, terms, err := r.plan(ctx, c, i)
-		if shown.Terms = terms; err == nil {
+		shown.Terms = terms
+		if err == nil {
 			p.Describe(ctx)
 		}
 		return err

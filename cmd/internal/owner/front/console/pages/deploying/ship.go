@@ -95,7 +95,8 @@ func (s *server) setSource(ctx context.Context, build *packer.Request, in ShipRe
 			return err
 		}
 		source, err := chooseSource(found.Builds, in.Source)
-		if build.Source = filepath.Join(found.Folder, source.Folder); len(source.Files) > 0 {
+		build.Source = filepath.Join(found.Folder, source.Folder)
+		if len(source.Files) > 0 {
 			build.File = filepath.Join(found.Folder, source.Files[0])
 		}
 		return err
