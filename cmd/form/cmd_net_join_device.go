@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
+	"github.com/formthefog/formation/internal/shellword"
 )
 
 // joinLaunch returns the configuration for the interface, and if wanted the addresses of more nodes.
@@ -177,7 +178,7 @@ func (a *app) runAsRoot(ctx context.Context, l *agentLaunch, mayAsk bool, args [
 	}
 	words := slices.Clone(argv)
 	for i, w := range words {
-		words[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
+		words[i] = shellword.Quote(w)
 	}
 	if _, err := exec.LookPath("sudo"); err != nil || !mayAsk || !a.isInteractive() {
 		return usererr.Errorf(api.ExitNotAllowed, "managing a network interface needs root").Hint("sudo %s", strings.Join(append(words, args...), " "))

@@ -89,11 +89,7 @@ func (a *app) readSitePassword(file string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	text, err := textfile.Decode(b)
-	if err != nil {
-		return "", usererr.Errorf(api.ExitUsage, "the password is not text").Hint("save it as one line of UTF-8")
-	}
-	return strings.TrimRight(text, "\r\n"), nil
+	return strings.TrimRight(textfile.Decode(b), "\r\n"), nil
 }
 
 func (a *app) readSitePasswordSecret(file string) (edit.Secret, error) {

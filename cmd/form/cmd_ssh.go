@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/shellword"
 )
 
 const sshPort = "22"
@@ -309,7 +310,7 @@ func quoteProxyCommand(words []string) string {
 	out := make([]string, len(words))
 	for i, w := range words {
 		if w != "%p" {
-			w = "'" + strings.ReplaceAll(strings.ReplaceAll(w, "%", "%%"), "'", `'\''`) + "'"
+			w = shellword.Quote(strings.ReplaceAll(w, "%", "%%"))
 		}
 		out[i] = w
 	}

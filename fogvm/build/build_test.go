@@ -71,9 +71,9 @@ func TestLargeCopiesNameWhatIsLarge(t *testing.T) {
 	}
 	for want, entries := range map[string][]copyEntry{
 		"": many("a", 100, 1000),
-		"COPY . adds 47.7 MiB in 6001 files, most of it in node_modules (47.7 MiB, 6000 files); list in .formignore what the app does not need": slices.Concat(
+		"COPY . adds 47.68MiB in 6001 files, most of it in node_modules (47.68MiB, 6000 files); list in .formignore what the app does not need": slices.Concat(
 			many("node_modules/a/lib", 3000, 0), many("node_modules/b", 2999, 0), many("node_modules/c/build", 1, 50_000_000), many("src", 1, 10)),
-		"COPY . adds 40.0 MiB in 3 files, most of it in b/data (30.0 MiB, 1 files), a (10.0 MiB, 1 files); list in .formignore what the app does not need": slices.Concat(
+		"COPY . adds 40MiB in 3 files, most of it in b/data (30MiB, 1 files), a (10MiB, 1 files); list in .formignore what the app does not need": slices.Concat(
 			many("b/data", 1, 30<<20), many("a", 1, 10<<20), many("b", 1, 5)),
 	} {
 		c := &buildContext{warned: map[string]bool{}, ignoreName: ignoreFile}
@@ -236,7 +236,7 @@ func TestTextReporter(t *testing.T) {
 	r.StepDone(StepInfo{1, 2, ""}, StepOutcome{LayerSize: 12 << 20, Duration: 1234 * time.Millisecond})
 	r.StepStarted(StepInfo{2, 2, "WORKDIR /app"})
 	r.StepDone(StepInfo{2, 2, ""}, StepOutcome{Cached: true})
-	want := "[1/2] INSTALL python3\nReading package lists...\nno newline\n[1/2] done: 12.0 MiB, 1.2s\n[2/2] WORKDIR /app\n[2/2] done: no changes, cached\n"
+	want := "[1/2] INSTALL python3\nReading package lists...\nno newline\n[1/2] done: 12MiB, 1.2s\n[2/2] WORKDIR /app\n[2/2] done: no changes, cached\n"
 	if b.String() != want {
 		t.Errorf("got:\n%s\nwant:\n%s", b.String(), want)
 	}

@@ -34,7 +34,7 @@ func openDockerContext(o ImageOptions) (*buildContext, error) {
 		} else if err != nil {
 			return nil, err
 		}
-		if err := c.useIgnoreFile(name, raw, textfile.Decode); err != nil {
+		if err := c.useIgnoreFile(name, raw, decodeLeniently); err != nil {
 			return nil, err
 		}
 		break
@@ -143,4 +143,14 @@ func (c *buildContext) walkSelection(ctx context.Context, pattern string, use co
 		visited++
 		return visit(name)
 	})
+}
+
+// decodeLeniently accepts any bytes, as Docker does, except those of UTF-16 without a byte-order mark. No pattern of
+// such a file would match, and the pack would get all that it lists.
+func decodeLeniently(raw []byte) (string, error) {
+	text := textfile.Decode(raw)
+	if strings.ContainsRune(text, 0) {
+		return "", textfile.Check(text)
+	}
+	return text, nil
 }

@@ -18,6 +18,7 @@ import (
 	contfs "github.com/containerd/continuity/fs"
 	"github.com/opencontainers/go-digest"
 
+	"github.com/docker/go-units"
 	"github.com/formthefog/formation/fogvm/build/buildplan"
 )
 
@@ -89,7 +90,7 @@ func downloadFile(ctx context.Context, d *buildplan.Download, to string) (_ dige
 	case err != nil:
 		return "", err
 	case size > maxDownload:
-		return "", fmt.Errorf("it is larger than %s", humanSize(maxDownload))
+		return "", fmt.Errorf("it is larger than %s", units.BytesSize(float64(maxDownload)))
 	case d.Checksum != "" && sum.Digest().String() != d.Checksum:
 		return "", fmt.Errorf("its checksum is %s, and --checksum expects %s", sum.Digest(), d.Checksum)
 	}

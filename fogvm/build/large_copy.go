@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/docker/go-units"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -58,9 +59,9 @@ func (c *buildContext) warnIfLarge(cp *formfile.Copy, set *copySet) {
 			names = append(names, d)
 		}
 	}
-	text := fmt.Sprintf("COPY %s adds %s in %d files", strings.Join(cp.Sources, " "), humanSize(total), n)
+	text := fmt.Sprintf("COPY %s adds %s in %d files", strings.Join(cp.Sources, " "), units.BytesSize(float64(total)), n)
 	for i, d := range names {
-		names[i] = fmt.Sprintf("%s (%s, %d files)", d, humanSize(size[d]), files[d])
+		names[i] = fmt.Sprintf("%s (%s, %d files)", d, units.BytesSize(float64(size[d])), files[d])
 	}
 	if len(names) > 0 {
 		text += ", most of it in " + strings.Join(names, ", ")

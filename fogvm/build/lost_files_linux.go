@@ -10,6 +10,7 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/fogvm/guestwire/tmpfiles"
+	"github.com/formthefog/formation/internal/shellword"
 )
 
 var volatilePath = regexp.MustCompile(`/(?:run|tmp|dev/shm)/[A-Za-z0-9._+-][A-Za-z0-9._/+-]*`)
@@ -76,7 +77,7 @@ func shellForm(argv []string) string {
 	for i, a := range argv {
 		words[i] = a
 		if a == "" || strings.ContainsAny(a, " \t\n'\"\\$`*?[]{}()<>|&;~#!") {
-			words[i] = "'" + strings.ReplaceAll(a, "'", `'\''`) + "'"
+			words[i] = shellword.Quote(a)
 		}
 	}
 	return strings.Join(words, " ")

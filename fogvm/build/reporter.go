@@ -3,6 +3,7 @@ package build
 import (
 	"bytes"
 	"fmt"
+	"github.com/docker/go-units"
 	"io"
 	"strings"
 	"time"
@@ -29,7 +30,7 @@ func (r *textReporter) Output(p []byte) {
 func (r *textReporter) StepDone(s StepInfo, o StepOutcome) {
 	what := "no changes"
 	if o.LayerSize > 0 {
-		what = humanSize(o.LayerSize)
+		what = units.BytesSize(float64(o.LayerSize))
 	}
 	if o.Cached {
 		what += ", cached"
@@ -45,18 +46,6 @@ func (r *textReporter) printLine(format string, args ...any) {
 		r.midLine = false
 	}
 	_, _ = fmt.Fprintf(r.w, format+"\n", args...)
-}
-
-func humanSize(n int64) string {
-	switch {
-	case n < 1<<10:
-		return fmt.Sprintf("%d B", n)
-	case n < 1<<20:
-		return fmt.Sprintf("%.1f KiB", float64(n)/(1<<10))
-	case n < 1<<30:
-		return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20))
-	}
-	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
 }
 
 type silentReporter struct{}

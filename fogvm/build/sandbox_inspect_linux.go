@@ -11,6 +11,7 @@ import (
 
 	contfs "github.com/containerd/continuity/fs"
 
+	"github.com/docker/go-units"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 )
 
@@ -63,7 +64,7 @@ func readImageFile(root, name string) ([]byte, error) {
 	defer f.Close()
 	text, err := io.ReadAll(io.LimitReader(f, most+1))
 	if len(text) > most {
-		return nil, fmt.Errorf("%s is larger than %s", name, humanSize(most))
+		return nil, fmt.Errorf("%s is larger than %s", name, units.BytesSize(float64(most)))
 	}
 	return text, err
 }

@@ -122,7 +122,7 @@ func TestLargeCopyNamesItsBiggestFolders(t *testing.T) {
 		}
 		return nil
 	})
-	if want := "COPY . adds 40.0 MiB in 4 files, most of it in web/node_modules (40.0 MiB, 2 files); list in .formignore what the app does not need"; got != want {
+	if want := "COPY . adds 40MiB in 4 files, most of it in web/node_modules (40MiB, 2 files); list in .formignore what the app does not need"; got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }

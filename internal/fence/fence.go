@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/duration"
+	"github.com/xhit/go-str2duration/v2"
 )
 
 // Nodes that enforce fences set Label to Kept, and an instance with a fence requires that.
@@ -96,7 +96,7 @@ const MaxLifetime = 3650 * 24 * 60 * 60
 
 // ParseLifetime returns seconds, or 0 for "off".
 func ParseLifetime(text string) (int64, error) {
-	d, err := duration.Parse(text)
+	d, err := str2duration.ParseDuration(text)
 	if text != "off" && (err != nil || d < time.Second || d > MaxLifetime*time.Second) {
 		return 0, fmt.Errorf("%.40q is not a time from 1s to 3650d, such as 90m", text)
 	}

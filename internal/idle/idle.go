@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/internal/duration"
+	"github.com/xhit/go-str2duration/v2"
 )
 
 // Seconds is the time after which an idle guest sleeps; 0 means never.
@@ -28,7 +28,7 @@ func (s Seconds) String() string {
 
 // Set reads "off" or a time such as 10m.
 func (s *Seconds) Set(text string) error {
-	d, err := duration.Parse(text)
+	d, err := str2duration.ParseDuration(text)
 	if text != "off" && (err != nil || d < time.Second || !Seconds(d/time.Second).IsValid()) {
 		return fmt.Errorf("%.40q is neither off nor a time from 10s to 7d, such as 10m", text)
 	}

@@ -9,11 +9,10 @@
 package textfile
 
 import (
-	"bytes"
-	"encoding/binary"
 	"fmt"
+	"golang.org/x/text/encoding/unicode"
+	"golang.org/x/text/transform"
 	"strings"
-	"unicode/utf16"
 	"unicode/utf8"
 )
 
@@ -29,59 +28,15 @@ const saveHint = "save the file as UTF-8 text"
 
 // Read calls Decode and then Check.
 func Read(b []byte) (string, error) {
-	text, err := Decode(b)
-	if err == nil {
-		err = Check(text)
-	}
-	return text, err
+	text := Decode(b)
+	return text, Check(text)
 }
 
 // Decode returns the text as UTF-8 without a byte-order mark, with LF line endings. It keeps
-// invalid bytes of a UTF-8 file, for Check to find. The error is an *Error.
-func Decode(b []byte) (string, error) {
-	text := string(bytes.TrimPrefix(b, []byte("\xef\xbb\xbf")))
-	var order binary.ByteOrder
-	switch {
-	case bytes.HasPrefix(b, []byte{0xff, 0xfe}):
-		order = binary.LittleEndian
-	case bytes.HasPrefix(b, []byte{0xfe, 0xff}):
-		order = binary.BigEndian
-	case len(b) > 3 && b[0] == 0 != (b[1] == 0) && b[0] == 0 == (b[2] == 0) && b[1] == 0 == (b[3] == 0):
-		return "", &Error{1, 1, "this looks like UTF-16 without a byte-order mark: " + saveHint}
-	}
-	if order != nil {
-		var err error
-		if text, err = utf16Text(b[2:], order); err != nil {
-			return "", err
-		}
-	}
-	return unixLines(text), nil
-}
-
-func utf16Text(b []byte, order binary.ByteOrder) (string, error) {
-	var s strings.Builder
-	s.Grow(len(b) / 2)
-	broken := func(what string) error {
-		line, col := Position(unixLines(s.String()), -1)
-		return &Error{line, col, "UTF-16 text with " + what + ": " + saveHint}
-	}
-	for i := 0; i < len(b); i += 2 {
-		if i+1 == len(b) {
-			return "", broken("half a character at its end")
-		}
-		r := rune(order.Uint16(b[i:]))
-		if utf16.IsSurrogate(r) {
-			if i+3 >= len(b) {
-				return "", broken("half a character")
-			}
-			i += 2
-			if r = utf16.DecodeRune(r, rune(order.Uint16(b[i:]))); r == utf8.RuneError {
-				return "", broken("half a character")
-			}
-		}
-		s.WriteRune(r)
-	}
-	return s.String(), nil
+// invalid bytes of a UTF-8 file, for Check to find.
+func Decode(b []byte) string {
+	text, _, _ := transform.Bytes(unicode.BOMOverride(transform.Nop), b) // it replaces what it cannot decode
+	return unixLines(string(text))
 }
 
 // unixLines converts line endings to LF, including the CR CR LF of a file converted twice.
@@ -100,6 +55,8 @@ func Check(text string) error {
 			if _, n := utf8.DecodeRuneInString(text[i:]); n == 1 {
 				msg = fmt.Sprintf("not UTF-8: byte 0x%02x: %s", text[i], saveHint)
 			}
+		} else if r == 0 { // as in UTF-16 without a byte-order mark
+			msg = "control character U+0000: " + saveHint
 		} else if r < ' ' && r != '\t' && r != '\n' || r == 0x7f {
 			msg = fmt.Sprintf("control character U+%04X", r)
 		}

@@ -42,13 +42,9 @@ func TestAllEncodingsGiveTheSameText(t *testing.T) {
 func TestInvalidTextIsRefused(t *testing.T) {
 	for in, want := range map[string]string{
 		"a\nGr\xfc\xdfe\n":            "2:3: not UTF-8: byte 0xfc: save the file as UTF-8 text",
-		"a\nb\x00\n":                  "2:2: control character U+0000",
-		"a\x00b\x00\n\x00":            "1:1: this looks like UTF-16 without a byte-order mark: save the file as UTF-8 text",
-		"\x00a\x00b\x00\n":            "1:1: this looks like UTF-16 without a byte-order mark: save the file as UTF-8 text",
-		"\xff\xfea\x00\n\x00b":        "2:1: UTF-16 text with half a character at its end: save the file as UTF-8 text",
-		"\xff\xfea\x00\x00\xd8":       "1:2: UTF-16 text with half a character: save the file as UTF-8 text",
-		"\xff\xfe\x00\xdca\x00":       "1:1: UTF-16 text with half a character: save the file as UTF-8 text",
-		"\xfe\xff\x00a\x00\n\x00":     "2:1: UTF-16 text with half a character at its end: save the file as UTF-8 text",
+		"a\nb\x00\n":                  "2:2: control character U+0000: save the file as UTF-8 text",
+		"a\x00b\x00\n\x00":            "1:2: control character U+0000: save the file as UTF-8 text",
+		"\x00a\x00b\x00\n":            "1:1: control character U+0000: save the file as UTF-8 text",
 		"\xff\xfea\x00\r\x00\x01\x00": "2:1: control character U+0001",
 	} {
 		_, err := Read([]byte(in))

@@ -162,6 +162,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/durable", "ReadDirIfExists", "", "lists a folder"},
 	{"fogvm/build", "parseIgnore", "FuzzIgnore", ""},
 	{"fogvm/build", "parseDockerIgnore", "FuzzIgnore", ""},
+	{"fogvm/build", "decodeLeniently", "", "behind package textfile"},
 	{"fogvm/build", "readAccounts", "FuzzAccounts", ""},
 	{"fogvm/build", "readLower", "", "opens a file of a layer, and interprets nothing"},
 	{"fogvm/build", "readLowers", "", "as readLower"},

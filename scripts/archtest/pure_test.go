@@ -26,7 +26,7 @@ var pure = []string{
 	"crdt/copyrules", "crdt/diskquota", "crdt/instancekey", "crdt/internal/noderecord", "crdt/internal/state",
 	"crdt/lease", "crdt/live", "crdt/names", "crdt/place", "crdt/place/plan", "crdt/policy",
 	"fogvm/confidential/verity/veritysize", "fogvm/guestwire/meshaddr", "fogvm/vmhost/internal/pressure",
-	"internal/clip", "internal/codes", "internal/domain", "internal/duration", "internal/fairshare",
+	"internal/clip", "internal/codes", "internal/domain", "internal/fairshare",
 	"internal/fence", "internal/idle", "internal/lists",
 	"sim/chance", "sim/des", "sim/gossip", "sim/record", "sim/regions", "sim/scenario",
 	"wg", "wg/forward",

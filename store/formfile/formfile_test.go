@@ -71,11 +71,7 @@ func checkErrors(t *testing.T, src []byte, err error) {
 	if !errors.As(err, &list) || len(list) == 0 || len(list) > MaxErrors {
 		t.Fatalf("%T with %d errors, want an ErrorList of 1 to %d", err, len(list), MaxErrors)
 	}
-	text, bad := textfile.Decode(src)
-	if bad != nil {
-		return // the position comes from the decoder
-	}
-	lines := strings.Split(text, "\n")
+	lines := strings.Split(textfile.Decode(src), "\n")
 	prev := Pos{}
 	for _, e := range list {
 		if e.Line < 1 || e.Line > len(lines) || e.Col < 1 || e.Col > utf8.RuneCountInString(lines[e.Line-1])+1 {

@@ -2,7 +2,6 @@ package formfile
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -35,12 +34,7 @@ func (p *parser) parseBytes(src []byte) (*File, error) {
 		p.errorf(Pos{1, 1}, "the file is larger than %d bytes", MaxFileBytes)
 		return nil, p.errs
 	}
-	text, err := textfile.Decode(src)
-	if at := (*textfile.Error)(nil); errors.As(err, &at) {
-		p.errorf(Pos{at.Line, at.Col}, "%s", at.Msg)
-		return nil, p.errs
-	}
-	p.parseText(text)
+	p.parseText(textfile.Decode(src))
 	if len(p.errs) > 0 {
 		p.errs.sortByPosition()
 		if p.hasMaxErrors() {

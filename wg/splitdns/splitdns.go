@@ -33,6 +33,7 @@ import (
 
 	"github.com/formthefog/formation/internal/jsonfile"
 	"github.com/formthefog/formation/internal/lists"
+	"github.com/miekg/dns"
 )
 
 // Config contains the paths that a [Resolver] uses.
@@ -230,15 +231,11 @@ func usesNetworkManager(etc string) bool {
 
 // readNameservers returns the servers in resolv.conf, in order.
 func readNameservers(etc string) []string {
-	// Treat an unreadable file as empty.
-	b, _ := os.ReadFile(filepath.Join(etc, "resolv.conf"))
-	var out []string
-	for line := range strings.Lines(string(b)) {
-		if f := strings.Fields(line); len(f) >= 2 && f[0] == "nameserver" {
-			out = append(out, f[1])
-		}
+	config, err := dns.ClientConfigFromFile(filepath.Join(etc, "resolv.conf"))
+	if err != nil { // an unreadable file counts as empty
+		return nil
 	}
-	return out
+	return config.Servers
 }
 
 // SameNetworkAsInit reports whether this thread is in init's network namespace, which the machine's

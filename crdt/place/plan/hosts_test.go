@@ -110,7 +110,7 @@ func TestRefusedVolumesStayAndNoNodeStartsEmpty(t *testing.T) {
 	c.wantServing(t, "db", 0)
 	spec := c.specs["db"]
 	word, reason := Status(c.world(c.node(home.id%3+1)), &spec)
-	if vm := home.vms[VMID("db", 0)]; vm == nil || vm.run || word != Failure || !strings.HasSuffix(reason, "refuses it: unpaid[2J") || home.claims[Slot{"db", 0}].Why().Code != codes.Refused {
+	if vm := home.vms[VMID("db", 0)]; vm == nil || vm.run || word != Failure || !strings.HasSuffix(reason, "refuses it: unpaid [2J") || home.claims[Slot{"db", 0}].Why().Code != codes.Refused {
 		t.Fatalf("%s: %q; the VM is %+v", word, reason, vm)
 	}
 	home.setTerms(Terms{})

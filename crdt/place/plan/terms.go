@@ -5,11 +5,11 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"unicode"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // Terms are what an operator allows on its node. The node publishes them as labels, so that other nodes
@@ -95,14 +95,9 @@ func RefusalIn(labels map[string]string, s *crdt.Spec) (reason string, refused b
 // ContactIn returns the Contact of a node with these labels.
 func ContactIn(labels map[string]string) string { return printable(labels[contactLabel], MaxContact) }
 
-// printable shortens a stranger's text to limit bytes, and removes what could control a terminal.
+// printable shortens a stranger's text to limit bytes, and replaces what could control a terminal.
 func printable(text string, limit int) string {
-	return strings.Map(func(r rune) rune {
-		if !unicode.IsGraphic(r) || r == unicode.ReplacementChar {
-			return -1
-		}
-		return r
-	}, text[:min(len(text), limit)])
+	return clip.Printable(strings.ToValidUTF8(text[:min(len(text), limit)], ""))
 }
 
 // HasOperators reports whether a node with these labels publishes any Operators.

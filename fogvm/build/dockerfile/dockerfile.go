@@ -76,11 +76,7 @@ func readText(name string, src []byte, args map[string]string) ([]byte, *parser.
 	if len(src) > MaxBytes {
 		return nil, nil, &Error{name, 1, fmt.Errorf("the file is larger than %d bytes", MaxBytes)}
 	}
-	decoded, err := textfile.Decode(src)
-	if at := (*textfile.Error)(nil); errors.As(err, &at) {
-		return nil, nil, &Error{name, at.Line, errors.New(at.Msg)}
-	}
-	text := []byte(decoded)
+	text := []byte(textfile.Decode(src))
 	parsed, err := parser.Parse(bytes.NewReader(text))
 	if err != nil {
 		return nil, nil, &Error{name, errorLine(err), err}

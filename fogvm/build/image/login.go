@@ -77,12 +77,8 @@ func readLogin(file string, repo name.Repository) (none authn.AuthConfig, err er
 	if err != nil {
 		return none, ignoreMissing(err)
 	}
-	text, err := textfile.Decode(data)
-	if err != nil {
-		return none, err
-	}
 	logins := configfile.New(file)
-	if err := logins.LoadFromReader(strings.NewReader(text)); err != nil {
+	if err := logins.LoadFromReader(strings.NewReader(textfile.Decode(data))); err != nil {
 		return none, err
 	}
 	host := normalizeHost(repo.RegistryStr())

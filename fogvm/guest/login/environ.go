@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/shellword"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -130,7 +131,7 @@ func (e Environment) EnvironmentFile() string {
 
 // DefaultsFile is /etc/default/NAME of a service, read by shells and systemd.
 func (e Environment) DefaultsFile(service string) string {
-	return formatAssignments(e.Services[service], shellQuote)
+	return formatAssignments(e.Services[service], shellword.Quote)
 }
 
 func formatAssignments(m map[string]string, quote func(string) string) string {
@@ -151,7 +152,7 @@ func (e Environment) ProfileScript() string {
 	export := func(indent string, m map[string]string) {
 		for _, kv := range EnvList(m) {
 			k, v, _ := strings.Cut(kv, "=")
-			fmt.Fprintf(&b, "%sexport %s=%s\n", indent, k, shellQuote(v))
+			fmt.Fprintf(&b, "%sexport %s=%s\n", indent, k, shellword.Quote(v))
 		}
 	}
 	export("", e.system)
@@ -166,5 +167,3 @@ func (e Environment) ProfileScript() string {
 	}
 	return b.String()
 }
-
-func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }

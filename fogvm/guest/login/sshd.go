@@ -9,6 +9,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/fogvm/guestwire"
+	"github.com/formthefog/formation/internal/shellword"
 )
 
 // KeysDir has one authorized_keys file per user. It is on a tmpfs, because the owner's keys come
@@ -67,7 +68,7 @@ func (e Environment) ForSession(user string, cfg guestwire.Config, secrets []str
 	for _, kv := range append(e.programVariables(cfg), secrets...) {
 		if k, v, _ := strings.Cut(kv, "="); ValidEnvKey.MatchString(k) {
 			all[k] = v
-			script += "export " + k + "=" + shellQuote(v) + "\n"
+			script += "export " + k + "=" + shellword.Quote(v) + "\n"
 		}
 	}
 	return "Match User " + user + "\n" + setEnv(all), len(all), script

@@ -91,11 +91,10 @@ func addressesByName(text string) map[string][]netip.Addr {
 
 // nameServersIn reads resolv.conf(5), and returns addresses with ports.
 func nameServersIn(text string) (servers []string) {
-	for line := range strings.Lines(text) {
-		if fields := strings.Fields(line); len(fields) >= 2 && fields[0] == "nameserver" {
-			if address, err := netip.ParseAddr(fields[1]); err == nil {
-				servers = append(servers, netip.AddrPortFrom(address, 53).String())
-			}
+	config, _ := dns.ClientConfigFromReader(strings.NewReader(text)) // only a reader can fail
+	for _, server := range config.Servers {
+		if address, err := netip.ParseAddr(server); err == nil {
+			servers = append(servers, netip.AddrPortFrom(address, 53).String())
 		}
 	}
 	return servers

@@ -24,9 +24,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/internal/duration"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
+	"github.com/xhit/go-str2duration/v2"
 )
 
 // ScheduleRequest sets or changes an instance's schedule of backups. Zero values keep what the instance
@@ -351,7 +351,7 @@ func EndSchedule(ctx context.Context, c *client.Client, i api.Instance) (to stri
 
 // ParseEvery reads the time between two backups, which may also be a number of days.
 func ParseEvery(text string) (time.Duration, error) {
-	d, err := duration.Parse(text)
+	d, err := str2duration.ParseDuration(text)
 	if err != nil || d <= 0 {
 		return 0, usererr.Errorf(api.ExitUsage, "--every: %.40q is not a time such as 30m, 6h or 7d", text)
 	}

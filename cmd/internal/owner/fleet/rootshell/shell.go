@@ -22,11 +22,12 @@ import (
 	"slices"
 	"strings"
 	"time"
-	"unicode"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/shellword"
 )
 
 // KindSSH is the kind of the events with ssh's own messages.
@@ -151,7 +152,7 @@ func (s *Shell) Run(ctx context.Context, step Step) (string, error) {
 func (s *Shell) exchange(step Step) (out, status string, err error) {
 	body := "(set -eu\n"
 	for _, name := range slices.Sorted(maps.Keys(step.Vars)) {
-		body += name + "=" + quote(step.Vars[name]) + "\n"
+		body += name + "=" + shellword.Quote(step.Vars[name]) + "\n"
 	}
 	body += step.Script + "\n)"
 	if step.Input == nil {
@@ -203,7 +204,7 @@ func (s *Shell) receive(onLine func(string)) (out, word string, err error) {
 		}
 		b.WriteString(line + "\n")
 		if onLine != nil {
-			onLine(Printable(line))
+			onLine(clip.Printable(line))
 		}
 	}
 	if errors.Is(s.out.Err(), bufio.ErrTooLong) {
@@ -212,25 +213,11 @@ func (s *Shell) receive(onLine func(string)) (out, word string, err error) {
 	return b.String(), "", ErrLost
 }
 
-func quote(text string) string { return "'" + strings.ReplaceAll(text, "'", `'\''`) + "'" }
-
-// Printable removes control characters, so that a server's text cannot command a terminal.
-func Printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if r == '\t' {
-			return ' '
-		} else if !unicode.IsGraphic(r) {
-			return -1
-		}
-		return r
-	}, text)
-}
-
 // Excerpt returns the last lines of a server's output, to follow a sentence. It is empty if there are none.
 func Excerpt(output string) string {
 	var lines []string
 	for line := range strings.Lines(output) {
-		if line = strings.TrimSpace(Printable(line)); line != "" {
+		if line = strings.TrimSpace(clip.Printable(line)); line != "" {
 			lines = append(lines, fmt.Sprintf("\n  %.400s", line))
 		}
 	}

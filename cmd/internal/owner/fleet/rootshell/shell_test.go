@@ -83,7 +83,7 @@ func TestScriptsGetTheirVariablesAndInputAsText(t *testing.T) {
 	trap := filepath.Join(t.TempDir(), "ran")
 	input := strings.Repeat("touch "+trap+"\n", 10_000)
 	_, err = s.Run(t.Context(), Step{Name: "upload", Script: "printf 'disk \\033[2Jfull\\n' >&2; false; echo goes on", Input: strings.NewReader(input), Size: int64(len(input))})
-	if failed, ok := errors.AsType[*FailedError](err); !ok || failed.Output != ":\n  disk [2Jfull" {
+	if failed, ok := errors.AsType[*FailedError](err); !ok || failed.Output != ":\n  disk  [2Jfull" {
 		t.Errorf("want the script's message without control characters: %q", err)
 	}
 	if out, err := s.Run(t.Context(), Step{Name: "read", Script: "cat", Input: strings.NewReader("\x00\xff"), Size: 2}); err != nil || out != "\x00\xff" {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/internal/shellword"
 )
 
 // environment makes every server's shell alike.
@@ -57,11 +58,11 @@ func (s *Shell) becomeRoot(ctx context.Context, password func(attempt int) (stri
 // runSudo replaces the shell by one of root. It sends the password only when sudo asks for it.
 func (s *Shell) runSudo(withTerminal bool, password func(attempt int) (string, error)) error {
 	// sudo quotes a command that it forbids. The backslash keeps the mark out of that message.
-	sudo := fmt.Sprintf("exec sudo -S -p %s /bin/sh -c %s", quote(s.mark+" password\n"), quote("echo; echo "+s.mark+`\ root; exec /bin/sh`))
+	sudo := fmt.Sprintf("exec sudo -S -p %s /bin/sh -c %s", shellword.Quote(s.mark+" password\n"), shellword.Quote("echo; echo "+s.mark+`\ root; exec /bin/sh`))
 	command := sudo + " 2>&1"
 	if withTerminal {
 		// sudo's requiretty wants a controlling terminal. script provides one, and the data bypasses it.
-		command = fmt.Sprintf("SHELL=/bin/sh exec script -qec %s /dev/null 3<&0 4>&1 </dev/null >/dev/null", quote(sudo+" <&3 >&4 2>&4"))
+		command = fmt.Sprintf("SHELL=/bin/sh exec script -qec %s /dev/null 3<&0 4>&1 </dev/null >/dev/null", shellword.Quote(sudo+" <&3 >&4 2>&4"))
 	}
 	err := s.send("# step sudo\n" + command + "\n")
 	said := ""

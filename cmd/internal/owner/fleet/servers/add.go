@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/tools"
 )
@@ -87,7 +88,7 @@ func (p *AddPlan) Apply(ctx context.Context) (done Added, err error) {
 		return done, err
 	}
 	done = Added{
-		Node: node.Key, Name: p.swarm.NodeName(ctx, node.Key), Network: p.network.Network().String(), Version: p.version, Accel: rootshell.Printable(node.Accel),
+		Node: node.Key, Name: p.swarm.NodeName(ctx, node.Key), Network: p.network.Network().String(), Version: p.version, Accel: clip.Printable(node.Accel),
 		Ingress: p.settings.Ingress, New: p.isNew, Founded: p.founds, Steps: p.Steps,
 	}
 	ip, _ := splitAddr(addr)
@@ -197,7 +198,7 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 		return "", ctx.Err()
 	}
 	ports := portsOf(self.Node.Addrs)
-	blocked := fmt.Sprintf("the node on %s runs, but does not answer on %s; %s", p.host(), rootshell.Printable(strings.Join(ports, " or ")), blameFirewall(p.server.facts))
+	blocked := fmt.Sprintf("the node on %s runs, but does not answer on %s; %s", p.host(), clip.Printable(strings.Join(ports, " or ")), blameFirewall(p.server.facts))
 	if p.settings.Ingress {
 		ports = append(ports, lists.Map(ingressPorts(p.settings.Config), tcpPort)...)
 	}
@@ -216,7 +217,7 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 	case err != nil:
 		return "", err
 	case !joined:
-		e := usererr.Errorf(api.ExitUnreachable, "the node on %s runs, but has not joined the others: %s", p.host(), rootshell.Printable(self.Alone))
+		e := usererr.Errorf(api.ExitUnreachable, "the node on %s runs, but has not joined the others: %s", p.host(), clip.Printable(self.Alone))
 		e.Hints = append(hints, advice.Textf("check that the other nodes' ports are open to this server too"), again)
 		return "", e
 	case addr == "":
@@ -224,7 +225,7 @@ func (p *AddPlan) connect(ctx context.Context, self api.Self) (addr string, err 
 	}
 	err = p.enterNetwork(ctx, addr)
 	if addr != "" && self.Alone != "" && (err != nil || !p.isLastNode(ctx)) {
-		progress.Warn(ctx, KindServer, "the node is alone: %s", rootshell.Printable(self.Alone))
+		progress.Warn(ctx, KindServer, "the node is alone: %s", clip.Printable(self.Alone))
 	}
 	return addr, err
 }
@@ -287,7 +288,7 @@ func (p *AddPlan) confirmOperator(ctx context.Context, key stmt.Key) (node api.N
 func (p *AddPlan) warnOfNode(ctx context.Context, self api.Self, node api.Node, ip netip.Addr) {
 	for _, w := range self.Warnings {
 		if p.server.has("kvm") || !strings.Contains(w, "TCG") { // the plan has warned of a missing KVM
-			progress.Warn(ctx, KindServer, "formd on %s: %s", p.host(), rootshell.Printable(w))
+			progress.Warn(ctx, KindServer, "formd on %s: %s", p.host(), clip.Printable(w))
 		}
 	}
 	if !plan.Welcomes(node.Labels, &crdt.Spec{Owner: p.owner}) {

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // facts are what a step has reported, by name. A missing fact is empty.
@@ -33,7 +34,7 @@ func parseFacts(output string) facts {
 }
 
 // text returns a fact of one line, which a message may show.
-func (f facts) text(name string) string { return strings.TrimSpace(rootshell.Printable(f[name])) }
+func (f facts) text(name string) string { return strings.TrimSpace(clip.Printable(f[name])) }
 
 func (f facts) has(name string) bool { return f.text(name) != "" }
 
@@ -153,7 +154,7 @@ func (s *server) findNode(ctx context.Context, data string) error {
 		s.facts[name] = f[name]
 	}
 	if s.node, err = describeNode(f); err != nil {
-		return usererr.Errorf(api.ExitFailed, "%s/network.json on %s is damaged: %s", data, s.Target, rootshell.Printable(err.Error())).
+		return usererr.Errorf(api.ExitFailed, "%s/network.json on %s is damaged: %s", data, s.Target, clip.Printable(err.Error())).
 			Hint("restore it from a backup; or move the whole folder away, and the server becomes a new node")
 	}
 	return nil

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // verdictLimit is ample time for the nodes to find another one dead, or to stop counting on a removed one.
@@ -122,7 +123,7 @@ func (p *RemovePlan) findNode(ctx context.Context) error {
 			p.others++
 		}
 	}
-	p.Name = cmp.Or(rootshell.Printable(p.node.Name), p.node.Key.Short())
+	p.Name = cmp.Or(clip.Printable(p.node.Name), p.node.Key.Short())
 	return nil
 }
 

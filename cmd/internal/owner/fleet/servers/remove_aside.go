@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
-	"github.com/formthefog/formation/cmd/internal/owner/fleet/rootshell"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // weighSetAside finds the owner's data that a live node keeps for a restore or a rollback. No drain moves
@@ -77,7 +77,7 @@ func (w *weigher) addDeleted(here, elsewhere []api.LeftVolumes) {
 				hasHolder, hasStandby = hasHolder || !o.Standby, hasStandby || o.Standby
 			}
 		}
-		name := rootshell.Printable(v.Name)
+		name := clip.Printable(v.Name)
 		switch {
 		case hasHolder, hasStandby && v.Standby:
 		case hasStandby:

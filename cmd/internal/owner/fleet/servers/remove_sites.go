@@ -7,11 +7,11 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
-	"github.com/formthefog/formation/cmd/internal/owner/fleet/rootshell"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -40,7 +40,7 @@ func describeIngress(ctx context.Context, c *client.Client, node stmt.Key, insta
 	defer cancel()
 	if ingress, err := c.APIOf(ctx, node); err == nil {
 		if sites, err := ingress.Sites(ctx, instance); err == nil && len(sites.Addresses) > 0 {
-			return name + " (" + rootshell.Printable(strings.Join(sites.Addresses, ", ")) + ")"
+			return name + " (" + clip.Printable(strings.Join(sites.Addresses, ", ")) + ")"
 		}
 	}
 	return name
@@ -95,7 +95,7 @@ func hostOf(u api.PublicURL) string {
 	if parsed, err := url.Parse(u.URL); err == nil {
 		return parsed.Hostname()
 	}
-	return rootshell.Printable(u.URL)
+	return clip.Printable(u.URL)
 }
 
 func isIdle(r api.Replica) bool {

@@ -35,7 +35,7 @@ func TestUnfitServersAreRefused(t *testing.T) {
 		refusal, warning string
 	}{
 		{facts{}, "", ""},
-		{facts{"apt": "", "dpkg-arch": "", "system": "Fedora \x1b41"}, "web1 runs Fedora 41, which has no apt", ""},
+		{facts{"apt": "", "dpkg-arch": "", "system": "Fedora\x1b41"}, "web1 runs Fedora 41, which has no apt", ""},
 		{facts{"dpkg-arch": "armhf"}, "has the architecture armhf", ""},
 		{facts{"libc": "glibc 2.31", "system": "Debian 11"}, "runs Debian 11, which is too old", ""},
 		{facts{"systemd": ""}, "does not run systemd", ""},

@@ -10,12 +10,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/owner/fleet/usage/report"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/receipt"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 	"github.com/formthefog/formation/internal/jsonfile"
 )
 
@@ -134,7 +134,7 @@ func (m memory) add(file string, data []byte, now time.Time) error {
 	if err != nil {
 		return err
 	}
-	r.NodeName = report.Printable(r.NodeName)
+	r.NodeName = clip.Printable(r.NodeName)
 	r.Marks = slices.DeleteFunc(r.Marks, func(m mark) bool { return now.Sub(m.signed.End()) > receipt.Retention })
 	m.chains[key] = r
 	return nil

@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // KindUsage is the kind of this package's events.
@@ -197,7 +198,7 @@ func (s source) problem(err error) report.Problem {
 	case errors.Is(err, client.ErrOutdated):
 		p.Code, p.Text = report.Outdated, "its formd is too old for this form"
 	case exit != api.ExitUnreachable && exit != api.ExitTimeout:
-		p.Code, p.Text = report.Failed, report.Printable(fmt.Sprintf("%.300s", strings.Join(append([]string{text}, advice.RenderAll(hints, nil)...), "; ")))
+		p.Code, p.Text = report.Failed, clip.Printable(fmt.Sprintf("%.300s", strings.Join(append([]string{text}, advice.RenderAll(hints, nil)...), "; ")))
 	}
 	return p
 }

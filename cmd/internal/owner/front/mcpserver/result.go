@@ -14,8 +14,8 @@ import (
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
+	"github.com/charmbracelet/x/ansi"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
-	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -145,7 +145,7 @@ func plainText(text string) string {
 			return r
 		}
 		return unicode.ReplacementChar
-	}, phrase.WithoutEscapes(strings.ReplaceAll(text, "\r\n", "\n")))
+	}, ansi.Strip(strings.ReplaceAll(text, "\r\n", "\n")))
 }
 
 // shorten returns the first limit bytes of a longer text, and an ellipsis.

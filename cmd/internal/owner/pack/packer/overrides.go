@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
+	"github.com/formthefog/formation/internal/shellword"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 	storerun "github.com/formthefog/formation/store/run"
@@ -212,7 +213,7 @@ func (o Overrides) String() string {
 	for _, v := range o {
 		value := v.value
 		if !plainValue.MatchString(value) {
-			value = "'" + strings.ReplaceAll(value, "'", `'\''`) + "'"
+			value = shellword.Quote(value)
 		}
 		if v.flag == "confidential" { // its value is optional, and so is no word of its own
 			words = append(words, strings.TrimSuffix("--confidential="+value, "="+storerun.ConfidentialOn))

@@ -231,11 +231,7 @@ func decodeText(name string, r io.Reader) (string, error) {
 	if len(raw) > maxFileBytes {
 		return "", limitErrorf(name, 1+bytes.Count(raw, []byte("\n")), "the file is larger than %d KiB", maxFileBytes>>10)
 	}
-	text, err := textfile.Decode(raw)
-	if err != nil {
-		return "", fmt.Errorf("%s:%w", name, err)
-	}
-	return text, nil
+	return textfile.Decode(raw), nil
 }
 
 func readFile(name string, limit int) ([]byte, error) {

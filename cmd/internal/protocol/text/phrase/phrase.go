@@ -3,6 +3,7 @@ package phrase
 
 import (
 	"fmt"
+	"github.com/formthefog/formation/internal/shellword"
 	"regexp"
 	"slices"
 	"strings"
@@ -48,7 +49,7 @@ func ShellWord(path string) string {
 	if path != "" && !strings.ContainsFunc(path, func(r rune) bool { return !plain(r) }) {
 		return path
 	}
-	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
+	return shellword.Quote(path)
 }
 
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9_@%+=:,./-]+$`)
@@ -58,7 +59,7 @@ func CommandLine(words ...string) string {
 	words = slices.Clone(words)
 	for i, w := range words {
 		if !plainWord.MatchString(w) {
-			words[i] = "'" + strings.ReplaceAll(w, "'", `'\''`) + "'"
+			words[i] = shellword.Quote(w)
 		}
 	}
 	return strings.Join(words, " ")
@@ -84,8 +85,3 @@ func Time(t *time.Time) string {
 	}
 	return t.UTC().Format(time.RFC3339)
 }
-
-var terminalSequence = regexp.MustCompile(`\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b\n]*(\x07|\x1b\\)|\x1b[()][0-~]`)
-
-// WithoutEscapes removes the terminal sequences that colour text, move the cursor, or set a title, a link or a character set.
-func WithoutEscapes(text string) string { return terminalSequence.ReplaceAllString(text, "") }

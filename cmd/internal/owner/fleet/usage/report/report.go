@@ -15,12 +15,11 @@ import (
 	"maps"
 	"reflect"
 	"slices"
-	"strings"
 	"time"
-	"unicode"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/receipt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/clip"
 )
 
 // Format is the value of Report.Format.
@@ -199,24 +198,24 @@ type Export struct {
 func Recheck(data []byte) (Export, error) {
 	var file Report
 	if err := json.Unmarshal(data, &file); err != nil {
-		return Export{}, errors.New(Printable(err.Error()))
+		return Export{}, errors.New(clip.Printable(err.Error()))
 	}
 	network, err := hex.DecodeString(file.Network)
 	if file.Format != Format || err != nil || len(network) != len(stmt.NetworkID{}) {
 		return Export{}, fmt.Errorf("it lacks the format %s or the ID of a network", Format)
 	}
 	e := Export{Network: stmt.NetworkID(network), Query: file.Query}
-	e.Query.Instance, e.Query.Name = Printable(file.Instance), Printable(file.Name)
+	e.Query.Instance, e.Query.Name = clip.Printable(file.Instance), clip.Printable(file.Name)
 	if err := e.Query.Check(); err != nil {
 		return Export{}, err
 	}
 	for _, p := range file.Problems {
-		p.Code, p.NodeName, p.Text = receipt.Fault(Printable(string(p.Code))), Printable(p.NodeName), Printable(p.Text)
+		p.Code, p.NodeName, p.Text = receipt.Fault(clip.Printable(string(p.Code))), clip.Printable(p.NodeName), clip.Printable(p.Text)
 		e.Problems = append(e.Problems, p)
 	}
 	seen := map[[2]stmt.Key]bool{}
 	for _, c := range file.Chains {
-		if c.NodeName = Printable(c.NodeName); seen[[2]stmt.Key{c.Node, c.Owner}] {
+		if c.NodeName = clip.Printable(c.NodeName); seen[[2]stmt.Key{c.Node, c.Owner}] {
 			e.Problems = append(e.Problems, c.Problem(receipt.Finding{Fault: receipt.Changed, Text: "the file lists this chain twice"}))
 			continue
 		}
@@ -228,16 +227,6 @@ func Recheck(data []byte) (Export, error) {
 		e.Problems = append(e.Problems, Problem{Code: receipt.Changed, Text: "the sums in the file are not those of its receipts"})
 	}
 	return e, nil
-}
-
-// Printable replaces the characters that could control a terminal.
-func Printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsPrint(r) {
-			return r
-		}
-		return '?'
-	}, text)
 }
 
 // Totals are receipt.Amounts in seconds, bytes, and bytes times seconds.

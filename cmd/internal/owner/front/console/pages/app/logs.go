@@ -7,11 +7,11 @@ import (
 	"sync"
 	"time"
 
+	"github.com/charmbracelet/x/ansi"
 	"github.com/formthefog/formation/cmd/internal/owner/app/logs"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/data/rollback"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -50,7 +50,7 @@ type logQueue struct {
 }
 
 func (q *logQueue) add(l api.LogLine, _ bool) error {
-	if q.search != "" && !strings.Contains(strings.ToLower(phrase.WithoutEscapes(l.Text)), q.search) {
+	if q.search != "" && !strings.Contains(strings.ToLower(ansi.Strip(l.Text)), q.search) {
 		return nil
 	}
 	q.mu.Lock()
