@@ -11,7 +11,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/gate"
-	"github.com/formthefog/formation/fogvm/guest/mesh"
+	"github.com/formthefog/formation/fogvm/guest/guestmesh"
 )
 
 func main() {
@@ -21,5 +21,5 @@ func main() {
 }
 
 func newMesh(dir string, log *slog.Logger) guest.Mesh {
-	return mesh.New(mesh.Config{Dir: dir, Open: mesh.OpenKernel, Names: mesh.ServeNames, Log: log})
+	return guestmesh.New(guestmesh.Config{Dir: dir, Open: guestmesh.OpenKernel, Names: guestmesh.ServeNames, Log: log})
 }

@@ -10,7 +10,7 @@ import (
 	"os"
 
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/fogvm/guest/mesh"
+	"github.com/formthefog/formation/fogvm/guest/guestmesh"
 	"github.com/formthefog/formation/fogvm/guest/unitfiles"
 )
 
@@ -34,5 +34,5 @@ func main() {
 }
 
 func newMesh(dir string, log *slog.Logger) guest.Mesh {
-	return mesh.New(mesh.Config{Dir: dir, Open: mesh.OpenKernel, Names: mesh.ServeNames, Log: log})
+	return guestmesh.New(guestmesh.Config{Dir: dir, Open: guestmesh.OpenKernel, Names: guestmesh.ServeNames, Log: log})
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/internal/owner/app/guests"
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -178,9 +178,9 @@ func (f *forward) serve(ctx context.Context, c *client.Client, local net.Conn) e
 	}
 	ctx, done := f.guests.Track(ctx, remote)
 	defer done()
-	stop := context.AfterFunc(ctx, func() { agent.Abort(local) })
+	stop := context.AfterFunc(ctx, func() { meshagent.Abort(local) })
 	defer stop()
-	err = agent.Splice(local, remote)
+	err = meshagent.Splice(local, remote)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

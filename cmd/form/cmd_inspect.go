@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -67,7 +67,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance, g *crdt.Grant) {
 		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
 		{"vcpu", textIf(i.Spec.VCPU > 0, strconv.Itoa(i.Spec.VCPU))}, {"memory", textIf(i.Spec.MemoryBytes > 0, phrase.Memory(i.Spec.MemoryBytes, i.Spec.BorrowedBytes))}, {"disk", size(i.Spec.DiskBytes)},
 		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"hosts", a.hostsText(i)}, {"region", i.Spec.Region}, {"fence", i.Spec.Fence.String()},
-		{"networks", strings.Join(policy.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), ", ")}, {"private", textIf(i.Spec.Private, "yes")},
+		{"networks", strings.Join(reach.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), ", ")}, {"private", textIf(i.Spec.Private, "yes")},
 		{"sleep", textIf(i.Spec.Sleep > 0, i.Spec.Sleep.String())},
 		{"variables", pairs(i.Spec.Env)}, {"sealed variables", strings.Join(slices.Sorted(maps.Keys(i.Spec.SealedEnv)), ", ")},
 		{"labels", pairs(i.Spec.Labels)}, {"partition", i.Spec.Partition}, {"replicate", replicateText(i.Spec)},

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/keycache"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -28,7 +28,7 @@ Set FORM_KEY_CACHE to another time, such as 1h and at most 24h, or to off. Using
 not extend the time, and a change of the key file ends it. A password from a variable or a file
 unlocks nothing for later commands.`,
 		RunE: func(*cobra.Command, []string) error {
-			dir, err := agent.PrivateDir(a.getenv)
+			dir, err := meshagent.PrivateDir(a.getenv)
 			if err != nil {
 				return err
 			}
@@ -63,12 +63,12 @@ func newKeyCacheCommand(a *app) *cobra.Command {
 		Use: "run-cache", Short: "run the background process that keeps a key unlocked", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var entry keycache.Entry
-			err := agent.ReadLaunch(a.stdin, &entry)
+			err := meshagent.ReadLaunch(a.stdin, &entry)
 			if err == nil {
-				err = entry.Serve(cmd.Context(), func() error { return agent.ReportReady(a.stdout, nil) })
+				err = entry.Serve(cmd.Context(), func() error { return meshagent.ReportReady(a.stdout, nil) })
 			}
 			if err != nil {
-				return errors.Join(err, agent.ReportReady(a.stdout, err))
+				return errors.Join(err, meshagent.ReportReady(a.stdout, err))
 			}
 			return nil
 		},
@@ -89,7 +89,7 @@ func (a *app) keyCacheLifetime() (time.Duration, error) {
 }
 
 func (a *app) keyCacheFor(path string) (*keycache.Cache, error) {
-	dir, err := agent.PrivateDir(a.getenv)
+	dir, err := meshagent.PrivateDir(a.getenv)
 	if err != nil {
 		return nil, err
 	}
@@ -116,5 +116,5 @@ func startKeyCache(entry keycache.Entry) error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
-	return agent.Start(ctx, []string{self, "key", "run-cache"}, entry, os.DevNull)
+	return meshagent.Start(ctx, []string{self, "key", "run-cache"}, entry, os.DevNull)
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
@@ -37,8 +37,8 @@ func newNetAgentStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "show the agent and its peers", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAgent(cmd.Context(), func(p agent.Location) error {
-				s, err := agent.StatusOf(cmd.Context(), p.Socket())
+			return a.withAgent(cmd.Context(), func(p meshagent.Location) error {
+				s, err := meshagent.StatusOf(cmd.Context(), p.Socket())
 				if err != nil {
 					return err
 				}
@@ -48,13 +48,13 @@ func newNetAgentStatusCommand(a *app) *cobra.Command {
 	}
 }
 
-func writeAgentStatus(w io.Writer, s agent.Status) {
+func writeAgentStatus(w io.Writer, s meshagent.Status) {
 	cli.Pairs(w, [2]string{"process", strconv.Itoa(s.PID)}, [2]string{"since", phrase.Time(&s.Since)}, [2]string{"device", s.Device.String()},
 		[2]string{"mesh key", s.MeshKey}, [2]string{"address", s.Address}, [2]string{"connections", strconv.Itoa(s.Connections)})
 	if s.Error != "" {
 		cli.Pairs(w, [2]string{"problem", s.Error})
 	}
-	cli.TableOf(w, s.Peers, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, func(p agent.PeerStatus) []string {
+	cli.TableOf(w, s.Peers, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, func(p meshagent.PeerStatus) []string {
 		name := fmt.Sprintf("%s/%d", p.Name, p.Slot)
 		if p.Instance == "" {
 			name = "node " + p.Node.String()
@@ -67,8 +67,8 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "stop", Short: "stop the agent and close its connections", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAgent(cmd.Context(), func(p agent.Location) error {
-				if err := agent.Stop(cmd.Context(), p.Socket()); err != nil {
+			return a.withAgent(cmd.Context(), func(p meshagent.Location) error {
+				if err := meshagent.Stop(cmd.Context(), p.Socket()); err != nil {
 					return err
 				}
 				return a.p.PrintLine(map[string]bool{"stopped": true}, "the agent has stopped")
@@ -78,7 +78,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 }
 
 // withAgent calls f with the running mesh agent of this machine's device. It never starts one.
-func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error {
+func (a *app) withAgent(ctx context.Context, f func(meshagent.Location) error) error {
 	none := usererr.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("{form ssh}, {form proxy} and {form forward} start one when they need it")
 	if a.keyNeedsPrompt() { // asking a node for the network could need the password
 		if p, found := a.findOnlyAgent(ctx); found {
@@ -90,11 +90,11 @@ func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error
 		if err != nil {
 			return err
 		}
-		p, err := agent.DefaultLocation(id, a.getenv)
+		p, err := meshagent.DefaultLocation(id, a.getenv)
 		if err != nil {
 			return err
 		}
-		if _, err := agent.StatusOf(ctx, p.Socket()); err != nil && !errors.Is(err, agent.ErrVersion) {
+		if _, err := meshagent.StatusOf(ctx, p.Socket()); err != nil && !errors.Is(err, meshagent.ErrVersion) {
 			return none
 		}
 		return f(p)
@@ -110,12 +110,12 @@ func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error
 
 // findOnlyAgent finds the agent of this machine's device without asking a node. It finds none if the
 // device has agents for several networks.
-func (a *app) findOnlyAgent(ctx context.Context) (p agent.Location, found bool) {
+func (a *app) findOnlyAgent(ctx context.Context) (p meshagent.Location, found bool) {
 	device, err := a.deviceKey()
 	if err != nil {
 		return p, false
 	}
-	running, err := agent.FindRunning(ctx, device, a.getenv)
+	running, err := meshagent.FindRunning(ctx, device, a.getenv)
 	if err != nil || len(running) != 1 {
 		return p, false
 	}
@@ -123,7 +123,7 @@ func (a *app) findOnlyAgent(ctx context.Context) (p agent.Location, found bool) 
 }
 
 // deviceIdentity returns the identity of this machine's device. It never creates one.
-func (a *app) deviceIdentity(ctx context.Context, c *client.Client) (id agent.Identity, err error) {
+func (a *app) deviceIdentity(ctx context.Context, c *client.Client) (id meshagent.Identity, err error) {
 	if id.Owner, err = a.ownerKey(); err != nil {
 		return id, err
 	}
@@ -152,9 +152,9 @@ func newNetAgentRunCommand(a *app) *cobra.Command {
 		Use: "run", Short: "run the mesh agent", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			reported := false
-			err := a.runAgent(cmd.Context(), func() error { reported = true; return agent.ReportReady(a.stdout, nil) })
+			err := a.runAgent(cmd.Context(), func() error { reported = true; return meshagent.ReportReady(a.stdout, nil) })
 			if !reported {
-				err = errors.Join(err, agent.ReportReady(a.stdout, err))
+				err = errors.Join(err, meshagent.ReportReady(a.stdout, err))
 			}
 			return err
 		},
@@ -164,7 +164,7 @@ func newNetAgentRunCommand(a *app) *cobra.Command {
 // runAgent reads an agentLaunch from standard input, and runs the agent until it is idle.
 func (a *app) runAgent(ctx context.Context, ready func() error) error {
 	var l agentLaunch
-	if err := agent.ReadLaunch(a.stdin, &l); err != nil {
+	if err := meshagent.ReadLaunch(a.stdin, &l); err != nil {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(a.stderr, nil))
@@ -172,7 +172,7 @@ func (a *app) runAgent(ctx context.Context, ready func() error) error {
 	if err != nil {
 		return err
 	}
-	place, err := agent.DefaultLocation(cfg.Identity, a.getenv)
+	place, err := meshagent.DefaultLocation(cfg.Identity, a.getenv)
 	if err != nil {
 		return err
 	}
@@ -180,14 +180,14 @@ func (a *app) runAgent(ctx context.Context, ready func() error) error {
 	if err != nil {
 		return err
 	}
-	m, err := agent.New(cfg)
+	m, err := meshagent.New(cfg)
 	if err != nil {
 		return errors.Join(err, socket.Close())
 	}
 	if err := ready(); err != nil {
 		log.Warn("cannot report readiness to the parent process", "err", err)
 	}
-	err = agent.Serve(ctx, m, socket, a.agentIdleTimeout())
+	err = meshagent.Serve(ctx, m, socket, a.agentIdleTimeout())
 	log.Info("agent stopped", "err", err)
 	return errors.Join(err, device.Close())
 }
@@ -196,11 +196,11 @@ func (a *app) agentIdleTimeout() time.Duration {
 	if d, err := time.ParseDuration(a.getenv("FORM_AGENT_IDLE")); err == nil && d > 0 {
 		return d
 	}
-	return agent.IdleTimeout
+	return meshagent.IdleTimeout
 }
 
 // deviceConfig returns the agent's configuration without its Swarm, and the settings for connections.
-func (l agentLaunch) deviceConfig(log *slog.Logger) (cfg agent.Config, conn swarm.Config, err error) {
+func (l agentLaunch) deviceConfig(log *slog.Logger) (cfg meshagent.Config, conn swarm.Config, err error) {
 	if len(l.Seed) != ed25519.SeedSize {
 		return cfg, conn, usererr.Errorf(api.ExitUsage, "only form itself can start an agent")
 	}
@@ -209,14 +209,14 @@ func (l agentLaunch) deviceConfig(log *slog.Logger) (cfg agent.Config, conn swar
 	if err != nil || len(network) != len(cfg.Network) {
 		return cfg, conn, usererr.Errorf(api.ExitUsage, "%q is not a network ID", l.Network)
 	}
-	cfg = agent.Config{
-		Identity: agent.Identity{Network: stmt.NetworkID(network), Settings: l.Settings, Owner: l.Owner, Device: stmt.KeyOf(key)}, Now: agent.Boottime, Log: log,
+	cfg = meshagent.Config{
+		Identity: meshagent.Identity{Network: stmt.NetworkID(network), Settings: l.Settings, Owner: l.Owner, Device: stmt.KeyOf(key)}, Now: meshagent.Boottime, Log: log,
 	}
 	cfg.Key, err = kit.MeshKey(key)
 	return cfg, swarm.Config{Key: func() (ed25519.PrivateKey, error) { return key, nil }, Owner: l.Owner, Logger: log}, err
 }
 
-func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {
+func (l agentLaunch) agentConfig(log *slog.Logger) (cfg meshagent.Config, way *swarm.Device, err error) {
 	cfg, c, err := l.deviceConfig(log)
 	if err != nil {
 		return cfg, nil, err

@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
@@ -205,8 +205,8 @@ func (a *app) buildWGConfig(ctx context.Context, c *client.Client, owner stmt.Ke
 	if err != nil {
 		return wgConfig{}, err
 	}
-	id := agent.Identity{Network: network, Settings: settings, Owner: owner, Device: d.Key}
-	known, err := agent.Verify(id, wg.Key(d.MeshKey), space, t)
+	id := meshagent.Identity{Network: network, Settings: settings, Owner: owner, Device: d.Key}
+	known, err := meshagent.Verify(id, wg.Key(d.MeshKey), space, t)
 	if err != nil {
 		return wgConfig{}, err
 	}
@@ -214,7 +214,7 @@ func (a *app) buildWGConfig(ctx context.Context, c *client.Client, owner stmt.Ke
 	if err != nil {
 		return wgConfig{}, err
 	}
-	v := wgConfig{Device: d.Key, Name: d.Name, Addresses: []string{id.Address(space).String() + "/128", id.Address4(space).String() + "/32"}, MTU: agent.MTU, Zone: settings.Full().Zone, Peers: []wgPeer{}}
+	v := wgConfig{Device: d.Key, Name: d.Name, Addresses: []string{id.Address(space).String() + "/128", id.Address4(space).String() + "/32"}, MTU: meshagent.MTU, Zone: settings.Full().Zone, Peers: []wgPeer{}}
 	for _, p := range known.Peers {
 		peer := wgPeer{Name: p.String(), PublicKey: wg.Key(p.Key).String()}
 		for _, at := range p.Routed {
@@ -239,7 +239,7 @@ func (a *app) buildWGConfig(ctx context.Context, c *client.Client, owner stmt.Ke
 
 // peerEndpoint returns the UDP address of a replica's host, from its claim or else its node record.
 // Both are untrusted and end up in a configuration file, so the result is always a parsed address.
-func peerEndpoint(p agent.Peer, nodes []api.Node) string {
+func peerEndpoint(p meshagent.Peer, nodes []api.Node) string {
 	if at, err := netip.ParseAddrPort(p.Endpoint); err == nil && isUsableEndpoint(at) {
 		return at.String()
 	}

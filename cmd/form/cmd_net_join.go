@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/entrynodes"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/meshjoin"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/meshservice"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
@@ -201,7 +201,7 @@ func (a *app) startDetached(ctx context.Context, j meshjoin.Join, old machineJoi
 			return err
 		}
 	}
-	return agent.Start(ctx, argv, l, filepath.Join(meshjoin.PrivateDir, j.Interface+".log"))
+	return meshagent.Start(ctx, argv, l, filepath.Join(meshjoin.PrivateDir, j.Interface+".log"))
 }
 
 func newNetJoinedCommand(a *app) *cobra.Command {
@@ -210,16 +210,16 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 		Use: "joined", Short: "run the background process of form net join --detach", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var l agentLaunch
-			if err := agent.ReadLaunch(a.stdin, &l); err != nil {
+			if err := meshagent.ReadLaunch(a.stdin, &l); err != nil {
 				return err
 			}
 			reported := false
 			err := a.runInterface(cmd.Context(), l, meshjoin.Config{Join: o.Join, Up: func(context.Context) error {
 				reported = true
-				return agent.ReportReady(a.stdout, nil)
+				return meshagent.ReportReady(a.stdout, nil)
 			}}, "")
 			if !reported {
-				err = errors.Join(err, agent.ReportReady(a.stdout, err))
+				err = errors.Join(err, meshagent.ReportReady(a.stdout, err))
 			}
 			return err
 		},

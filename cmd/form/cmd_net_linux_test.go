@@ -17,8 +17,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
@@ -177,7 +177,7 @@ func TestMeshWithoutRights(t *testing.T) {
 		}
 		t.Logf("connecting took %s (the first connection also starts the agent)", time.Since(begun))
 	}
-	var s agent.Status
+	var s meshagent.Status
 	if err := json.Unmarshal([]byte(form("net", "agent", "status", "--json")), &s); err != nil || len(s.Peers) != 1 || s.Peers[0].Handshake == nil {
 		t.Fatalf("status %+v, %v", s, err)
 	}

@@ -16,8 +16,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/entrynodes"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/meshjoin"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/meshservice"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
@@ -102,7 +102,7 @@ func newNetServiceCommand(a *app) *cobra.Command {
 				return err
 			}
 			var l agentLaunch
-			if err := agent.ReadLaunch(bytes.NewReader(secret), &l); err != nil || onlyCheck {
+			if err := meshagent.ReadLaunch(bytes.NewReader(secret), &l); err != nil || onlyCheck {
 				return err
 			}
 			if !stay && thisMachine.FollowsSource(cmd.Context(), s) {

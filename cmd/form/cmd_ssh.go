@@ -24,7 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/shellword"
@@ -242,7 +242,7 @@ func findSSHPort(ctx context.Context, c *client.Client, i api.Instance, r api.Re
 		}
 	}
 	if !slices.ContainsFunc(i.Spec.Expose, func(word string) bool {
-		p, ok := policy.ParsePort(word)
+		p, ok := reach.ParsePort(word)
 		return word == sshPort || ok && p.Number == 22 && p.Proto == "tcp"
 	}) {
 		return sshPort, nil

@@ -12,7 +12,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -74,7 +74,7 @@ func TestAFreshCloneChangesNothing(t *testing.T) {
 			h.expect("up -d --profile more --private web --unset OTHER", 0, "web updated, worker updated", "no longer public")
 			h.expect("up -d --profile more", 0, "web unchanged, worker unchanged")
 			h.expect("secret get shop-worker KEY", 0, "x")
-			if len(policy.PublicPorts(new(h.service("web")))) > 0 {
+			if len(reach.PublicPorts(new(h.service("web")))) > 0 {
 				t.Error("web is still public")
 			}
 			h.expect("up -d --unset TYPO", api.ExitUsage, "", "TYPO")

@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
@@ -48,7 +48,7 @@ func newPrivateSite(t *testing.T) *privateSite {
 	h := &privateSite{composeHome: newComposeHome(t)}
 	h.daemon.claims = func(inner func(crdt.Spec) []crdt.Claim) func(crdt.Spec) []crdt.Claim {
 		return func(s crdt.Spec) []crdt.Claim {
-			if len(policy.IngressPorts(&s)) > 0 && s.Labels[sitepass.Label] == "" {
+			if len(reach.IngressPorts(&s)) > 0 && s.Labels[sitepass.Label] == "" {
 				t.Errorf("generation %d of %s is open", s.Generation, s.Name)
 			}
 			return inner(s)
@@ -87,7 +87,7 @@ func (h *privateSite) valueOf(service, secret string) string {
 func (h *privateSite) expectSite(service, want string) {
 	h.t.Helper()
 	s := h.service(service)
-	if got := fmt.Sprint(policy.CurrentDomains(s.Domains), slices.Sorted(maps.Keys(s.Jobs))); got != want || h.valueOf(service, sitepass.SecretName) != h.password {
+	if got := fmt.Sprint(reach.CurrentDomains(s.Domains), slices.Sorted(maps.Keys(s.Jobs))); got != want || h.valueOf(service, sitepass.SecretName) != h.password {
 		h.t.Errorf("%s has %s, want %s and the first password", service, got, want)
 	}
 	if _, err := backup.ParseSchedule([]byte(h.valueOf(service, crdt.BackupsSecret)), s.ID); err != nil || s.Backups.Seconds == 0 {
@@ -215,7 +215,7 @@ func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
 	const rest = "image: app:2, restart: 'no', expose: [8000], x-formation: {jobs: {dump: {schedule: '@daily', command: [/app]}}}}"
 	expectSettings := func(service string) {
 		t.Helper()
-		if s := h.plainSpec(h.service(service).ID); !policy.IsPublic(&s, "tcp", 8000) || s.Env["AUTH"] != "on" || s.Region != "eu" || s.Labels["disk"] != "ssd" || !s.JobsPaused {
+		if s := h.plainSpec(h.service(service).ID); !reach.IsPublic(&s, "tcp", 8000) || s.Env["AUTH"] != "on" || s.Region != "eu" || s.Labels["disk"] != "ssd" || !s.JobsPaused {
 			t.Fatalf("%s is %+v", service, s)
 		}
 	}
@@ -257,7 +257,7 @@ func TestTheSettingsOfCommandsFollowAService(t *testing.T) {
 
 	h.setServices(appService, "edge: {"+rest)
 	h.expect("up -d --private edge", 0, "app unchanged, edge created")
-	if s := h.service("edge"); len(policy.PublicPorts(&s)) > 0 {
+	if s := h.service("edge"); len(reach.PublicPorts(&s)) > 0 {
 		t.Error("--private has no effect")
 	}
 }
@@ -278,7 +278,7 @@ func TestUpReopensAWithdrawnPortOnlyOnRequest(t *testing.T) {
 	withdraw := func(s *crdt.Spec) { s.Expose = []string{"80/tcp public", "81/tcp"} }
 	expectPublic := func(ports int) {
 		t.Helper()
-		if s := h.service("a"); len(policy.PublicPorts(&s)) != ports {
+		if s := h.service("a"); len(reach.PublicPorts(&s)) != ports {
 			t.Fatalf("want %d public ports, got %q", ports, s.Expose)
 		}
 	}

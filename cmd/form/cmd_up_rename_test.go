@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 )
 
 func TestRenamedServiceKeepsItsInstance(t *testing.T) {
@@ -36,7 +36,7 @@ func TestRenamedServiceKeepsItsInstance(t *testing.T) {
 	h.expectData("organizer", "/data", data)
 	after := h.service("organizer")
 	if h.service("planner").ID != "" || plan.Incarnation(&after, after.Pack) != plan.Incarnation(&before, before.Pack) ||
-		!policy.IsPublic(&after, "tcp", 3000) || h.valueOf("organizer", "TOKEN") != hunter {
+		!reach.IsPublic(&after, "tcp", 3000) || h.valueOf("organizer", "TOKEN") != hunter {
 		t.Errorf("before: %+v\nafter: %+v", before, after)
 	}
 	h.expect("up -d", 0, "organizer unchanged")

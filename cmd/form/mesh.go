@@ -17,9 +17,9 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
@@ -85,8 +85,8 @@ type ownDevice struct {
 	delegated bool // the caller has only a device key, so it cannot register itself
 }
 
-func (d ownDevice) identity() agent.Identity {
-	return agent.Identity{Network: d.network, Settings: d.Settings, Owner: d.owner, Device: stmt.KeyOf(d.key)}
+func (d ownDevice) identity() meshagent.Identity {
+	return meshagent.Identity{Network: d.network, Settings: d.Settings, Owner: d.owner, Device: stmt.KeyOf(d.key)}
 }
 
 // deviceKeys returns the keys of this machine's devices.
@@ -229,8 +229,8 @@ func (a *app) selfCommand(args ...string) ([]string, error) {
 }
 
 // ensureAgent starts the device's mesh agent if necessary, and returns its location.
-func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Location, error) {
-	place, err := agent.DefaultLocation(d.identity(), a.getenv)
+func (a *app) ensureAgent(ctx context.Context, d ownDevice) (meshagent.Location, error) {
+	place, err := meshagent.DefaultLocation(d.identity(), a.getenv)
 	if err != nil {
 		return place, err
 	}
@@ -243,22 +243,22 @@ func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Location, err
 		if err != nil {
 			return err
 		}
-		return agent.Start(ctx, argv, newAgentLaunch(w, d), filepath.Join(a.kitDir().Cache, "agent.log"))
+		return meshagent.Start(ctx, argv, newAgentLaunch(w, d), filepath.Join(a.kitDir().Cache, "agent.log"))
 	})
 }
 
 // meshPath finds a path to a replica over the mesh. If the nodes do not know the device, it
 // registers the device again.
-func (a *app) meshPath(ctx context.Context, c *client.Client, d ownDevice, t agent.Target, hasty bool) (*agent.Path, error) {
-	reach := func() (*agent.Path, error) {
+func (a *app) meshPath(ctx context.Context, c *client.Client, d ownDevice, t meshagent.Target, hasty bool) (*meshagent.Path, error) {
+	reach := func() (*meshagent.Path, error) {
 		place, err := a.ensureAgent(ctx, d)
 		if err != nil {
 			return nil, err
 		}
-		return agent.Reach(ctx, place.Socket(), t, hasty)
+		return meshagent.Reach(ctx, place.Socket(), t, hasty)
 	}
 	p, err := reach()
-	if !errors.Is(err, agent.ErrUnlisted) || ctx.Err() != nil {
+	if !errors.Is(err, meshagent.ErrUnlisted) || ctx.Err() != nil {
 		return p, err
 	}
 	if err := a.registerDevice(ctx, c, d, deviceName(os.Hostname)); err != nil {
@@ -269,8 +269,8 @@ func (a *app) meshPath(ctx context.Context, c *client.Client, d ownDevice, t age
 
 // meshTarget identifies a replica for the mesh agent. If the user typed an address, the replica
 // must have that address.
-func meshTarget(i api.Instance, r api.Replica, h client.Ref) agent.Target {
-	t := agent.Target{Instance: i.ID, Slot: r.Slot, Node: r.Node}
+func meshTarget(i api.Instance, r api.Replica, h client.Ref) meshagent.Target {
+	t := meshagent.Target{Instance: i.ID, Slot: r.Slot, Node: r.Node}
 	if at, err := netip.ParseAddr(h.Name); err == nil {
 		t.Address = at
 	}
@@ -310,7 +310,7 @@ func (a *app) dialReplica(ctx context.Context, c *client.Client, i api.Instance,
 		return conn, true, nil
 	case ctx.Err() != nil:
 		return nil, false, ctx.Err()
-	case errors.Is(err, agent.ErrRefused) && a.via == viaMesh:
+	case errors.Is(err, meshagent.ErrRefused) && a.via == viaMesh:
 		return nil, false, usererr.Errorf(api.ExitFailed, "nothing listens on port %d of %s/%d on the mesh", port, i.Name, r.Slot).
 			Hint("if the app listens on another address, use --via stream")
 	case a.via == viaMesh:
@@ -336,7 +336,7 @@ var errMeshSlow = errors.New("the mesh did not answer in time")
 
 // dialMesh connects over the mesh. With --via auto, it gives up meshGrace after libp2p has reached
 // the host, or at once if the replica has recently been silent on the mesh.
-func (a *app) dialMesh(ctx context.Context, c *client.Client, d ownDevice, t agent.Target, port int) (net.Conn, error) {
+func (a *app) dialMesh(ctx context.Context, c *client.Client, d ownDevice, t meshagent.Target, port int) (net.Conn, error) {
 	wait := forcedMeshWait
 	if a.via == viaAuto {
 		wait = meshWait
@@ -344,7 +344,7 @@ func (a *app) dialMesh(ctx context.Context, c *client.Client, d ownDevice, t age
 	ctx, cancel := context.WithTimeoutCause(ctx, wait, errMeshSlow)
 	defer cancel()
 	type reached struct {
-		path *agent.Path
+		path *meshagent.Path
 		err  error
 	}
 	paths := make(chan reached, 1)
@@ -363,7 +363,7 @@ func (a *app) dialMesh(ctx context.Context, c *client.Client, d ownDevice, t age
 	for {
 		select {
 		case r := <-paths:
-			if errors.Is(r.err, agent.ErrSilent) {
+			if errors.Is(r.err, meshagent.ErrSilent) {
 				if host != nil {
 					noHost, host = <-host, nil
 				}

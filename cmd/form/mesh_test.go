@@ -19,13 +19,13 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/kit"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
-	"github.com/formthefog/formation/cmd/internal/protocol/mesh"
+	"github.com/formthefog/formation/cmd/internal/protocol/meshpeers"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/wg"
@@ -50,7 +50,7 @@ func (h *home) hostOnMesh(id string) *meshGuest {
 	key, err := wgtypes.GeneratePrivateKey()
 	must(t, err)
 	node, owner := stmt.KeyOf(testKey(9)), stmt.KeyOf(h.owner)
-	identity := policy.Party{Instance: id, Node: node}.Identity()
+	identity := reach.Party{Instance: id, Node: node}.Identity()
 	public := key.PublicKey()
 	g := &meshGuest{address: space.Address6(identity), address4: space.Candidate4(identity, 0)}
 	at := netip.MustParseAddr(h.daemon.listenIP())
@@ -63,7 +63,7 @@ func (h *home) hostOnMesh(id string) *meshGuest {
 	}}); err != nil {
 		t.Fatal(err)
 	}
-	c, err := carrier.New(carrier.Config{Socket: socket, Streams: noStreams{}, Now: agent.Boottime,
+	c, err := carrier.New(carrier.Config{Socket: socket, Streams: noStreams{}, Now: meshagent.Boottime,
 		Addresses: func() []netip.AddrPort { return []netip.AddrPort{endpoint} }})
 	must(t, err)
 	g.Guest = wgtest.NewGuest(t, key, []netip.Addr{g.address, g.address4}, func(b []byte, to netip.AddrPort) { c.Send("guest", b, to) })
@@ -76,7 +76,7 @@ func (h *home) hostOnMesh(id string) *meshGuest {
 	go func() {
 		var err error
 		for v := range views {
-			err = errors.Join(err, g.follow(space, policy.OfReplica(v, owner, id, 0, node)))
+			err = errors.Join(err, g.follow(space, reach.OfReplica(v, owner, id, 0, node)))
 		}
 		ended <- err
 	}()
@@ -100,7 +100,7 @@ func (h *home) hostOnMesh(id string) *meshGuest {
 }
 
 // follow makes the parties the guest's peers.
-func (g *meshGuest) follow(space wg.Space, parties []policy.Party) error {
+func (g *meshGuest) follow(space wg.Space, parties []reach.Party) error {
 	var changes []wgtypes.PeerConfig
 	for _, p := range parties {
 		own := []netip.Addr{space.Address6(p.Identity()), space.Candidate4(p.Identity(), 0)}
@@ -172,7 +172,7 @@ func TestProxyOverTheMesh(t *testing.T) {
 		t.Errorf("a closed port: exit %d: %s", code, talk)
 	}
 	code, out, talk := h.form("net", "agent", "status", "--json")
-	var s agent.Status
+	var s meshagent.Status
 	if err := json.Unmarshal([]byte(out), &s); code != 0 || err != nil || len(s.Peers) != 1 || s.Peers[0].Handshake == nil || s.Peers[0].Address6 != g.address.String() {
 		t.Fatalf("status: exit %d, %v: %s%s", code, err, out, talk)
 	}
@@ -272,7 +272,7 @@ func TestSilentGuest(t *testing.T) {
 			t.Fatalf("exit %d, %q\n%s", code, out, talk)
 		}
 		code, out, talk := h.form("net", "agent", "status", "--json")
-		var s agent.Status
+		var s meshagent.Status
 		if err := json.Unmarshal([]byte(out), &s); code != 0 || err != nil || len(s.Peers) != 1 {
 			t.Fatalf("%v: %s%s", err, out, talk)
 		}
@@ -346,7 +346,7 @@ func TestPeerEndpoint(t *testing.T) {
 		{"203.0.113.7:5\nPostUp = id", nil, ""}, {"[fe80::1%x\nPostUp = id\n]:5", nil, ""}, {"0.0.0.0:5", nil, ""}, {"224.0.0.1:5", nil, ""},
 		{"", []string{"/ip4/203.0.113.9/udp/5/quic-v1/p2p-circuit", "/ip6zone/x\nPostUp = id/ip6/fe80::1/udp/5/quic-v1", "", "x"}, ""},
 	} {
-		p := agent.Peer{Peer: mesh.Peer{Party: policy.Party{Node: node}}, Endpoint: c.claim}
+		p := meshagent.Peer{Peer: meshpeers.Peer{Party: reach.Party{Node: node}}, Endpoint: c.claim}
 		if got := peerEndpoint(p, []api.Node{{Key: stmt.Key{2}, Addrs: []string{"/ip4/203.0.113.1/udp/1/quic-v1"}}, {Key: node, Addrs: c.addrs}}); got != c.want {
 			t.Errorf("%q and %q: %q, want %q", c.claim, c.addrs, got, c.want)
 		}

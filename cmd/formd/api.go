@@ -9,7 +9,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/node/net/mesh"
+	"github.com/formthefog/formation/cmd/internal/node/net/nodemesh"
 	"github.com/formthefog/formation/cmd/internal/node/net/publicports"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/guests"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/packs"
@@ -113,7 +113,7 @@ func (d *formd) openStreams() {
 		Secret: d.secrets.CurrentValue, Visitors: d.visitors, IsCrowded: d.vms.IsCrowded, OnLimit: d.recordLimit, Logger: d.log.With("part", "passwords"),
 	})
 	d.node.Handle(api.ProtoPublic, d.public.HandleStream)
-	d.streams.Handle(mesh.Proto, d.mesh.StreamHandler(func(p peer.ID) bool { return d.admission.MayStay(d.state.View(), p) }, d.streams.Refusals.Record))
+	d.streams.Handle(nodemesh.Proto, d.mesh.StreamHandler(func(p peer.ID) bool { return d.admission.MayStay(d.state.View(), p) }, d.streams.Refusals.Record))
 }
 
 // server is one HTTP server and its listener.

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/attention"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitecert"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/testing/certtest"
@@ -93,7 +93,7 @@ func TestAStrangersIngressGetsAKeyOnlyByName(t *testing.T) {
 		t.Error("the certificate is served without a proof")
 	}
 	wantSaid(t, announceSite(o, id), "_formation.shop.test. TXT")
-	r.dns.Set(fmt.Sprintf("_formation.shop.test. TXT %q", policy.ProofText(stmt.KeyOf(o.key))))
+	r.dns.Set(fmt.Sprintf("_formation.shop.test. TXT %q", reach.ProofText(stmt.KeyOf(o.key))))
 	r.awaitAnswer("https://a.shop.test/", "200 hello from "+id)
 	a.Ingresses = nil
 	wantSaid(t, fmt.Sprint(addSite(o, a)), "would lose it")

@@ -28,7 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/testing/acmetest"
@@ -238,7 +238,7 @@ func TestOnlyTheOwnerThatDNSNamesIsServed(t *testing.T) {
 	high, low := r.newOwner(highKey, false), r.newOwner(lowKey, false)
 	r.dns.Set("shop.test. A 127.0.0.1")
 	first, said := shipSite(high, "web", true, domain.Rule{Host: "shop.test"})
-	proof := fmt.Sprintf("_formation.shop.test. TXT %q", policy.ProofText(stmt.KeyOf(highKey)))
+	proof := fmt.Sprintf("_formation.shop.test. TXT %q", reach.ProofText(stmt.KeyOf(highKey)))
 	wantSaid(t, said, proof, fmt.Sprintf("public: https://web.apps.test:%d\n", r.https))
 	if strings.Contains(said, "shop.test. A") {
 		t.Errorf("the owner is asked for a record that exists:\n%s", said)
@@ -262,7 +262,7 @@ func TestOnlyTheOwnerThatDNSNamesIsServed(t *testing.T) {
 		t.Errorf("after a restart, the short name answers %q, %v", got, err)
 	}
 
-	r.dns.Set(fmt.Sprintf("_formation.shop.test. TXT %q", policy.ProofText(stmt.KeyOf(lowKey))))
+	r.dns.Set(fmt.Sprintf("_formation.shop.test. TXT %q", reach.ProofText(stmt.KeyOf(lowKey))))
 	r.awaitAnswer("https://shop.test/", "200 hello from "+second)
 }
 

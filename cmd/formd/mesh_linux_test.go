@@ -16,7 +16,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/embedded"
@@ -49,7 +49,7 @@ func (p *proc) meshSpace() wg.Space {
 // mesh6 is the node's own address on the mesh.
 func (p *proc) mesh6() netip.Addr {
 	p.t.Helper()
-	return p.meshSpace().Address6(policy.Party{Node: p.key}.Identity())
+	return p.meshSpace().Address6(reach.Party{Node: p.key}.Identity())
 }
 
 // ping pings another node once over the mesh.
@@ -126,7 +126,7 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 				if space.Prefix4().String() != "172.16.0.0/12" {
 					return fmt.Errorf("the mesh is in %s", space.Prefix4())
 				}
-				if err := p.ping(space.Candidate4(policy.Party{Node: o.key}.Identity(), 0)); err != nil {
+				if err := p.ping(space.Candidate4(reach.Party{Node: o.key}.Identity(), 0)); err != nil {
 					return err
 				}
 			}

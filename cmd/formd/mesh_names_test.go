@@ -8,7 +8,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -37,7 +37,7 @@ func TestNamesOnTheMesh(t *testing.T) {
 			return err
 		})
 	}
-	address4 := one.meshSpace().Candidate4(policy.Party{Node: one.key}.Identity(), 0).String()
+	address4 := one.meshSpace().Candidate4(reach.Party{Node: one.key}.Identity(), 0).String()
 	is("another node's address", a, two.mesh6().String(), "+short", "AAAA", of(two))
 	is("by IPv4", b, address4, "+short", "A", of(one))
 	is("back from IPv4", b, of(one)+".", "+short", "-x", address4)

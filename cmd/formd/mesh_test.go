@@ -12,7 +12,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/node/net/mesh"
+	"github.com/formthefog/formation/cmd/internal/node/net/nodemesh"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/testing/testwait"
 	"github.com/formthefog/formation/wg/carrier"
@@ -74,5 +74,5 @@ func TestClientReachesTheMeshPort(t *testing.T) {
 }
 
 func (m *meshed) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteCloser, error) {
-	return m.node.OpenWithoutUDP(ctx, host, mesh.Proto)
+	return m.node.OpenWithoutUDP(ctx, host, nodemesh.Proto)
 }

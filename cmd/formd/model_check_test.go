@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	meshpolicy "github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -280,7 +280,7 @@ func (s *swarm) describe(ctx context.Context, at *node, i api.Instance, guests [
 	f.set("GET its public name", get(publicName(i.Name)))
 	f.set("is private", i.Spec.Private)
 	f.set("network", strings.Join(lists.Filter(i.Spec.Networks, func(name string) bool { return strings.HasPrefix(name, addedNetwork) }), ","))
-	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && slices.Contains(meshpolicy.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), meshpolicy.DefaultNetwork) {
+	if project := i.Spec.Env[appinfo.ProjectVariable]; project != "" && slices.Contains(reach.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), reach.DefaultNetwork) {
 		return fmt.Errorf("every plain instance reaches the project %s", project)
 	}
 	for _, host := range s.domains[appOf(i)] {

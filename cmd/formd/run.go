@@ -16,7 +16,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/node/net/mesh"
+	"github.com/formthefog/formation/cmd/internal/node/net/nodemesh"
 	"github.com/formthefog/formation/cmd/internal/node/net/publicports"
 	"github.com/formthefog/formation/cmd/internal/node/net/publicsites"
 	"github.com/formthefog/formation/cmd/internal/node/net/sitelog"
@@ -119,7 +119,7 @@ type formd struct {
 	membership *membership.Own
 	admission  *admission.Admission
 	node       *p2p.Node
-	mesh       *mesh.Mesh
+	mesh       *nodemesh.Mesh
 	flows      *flowlog.Log
 	accessLog  *sitelog.Log // may be nil
 	vms        *vmhost.Manager
@@ -311,7 +311,7 @@ func (d *formd) openNetwork() (err error) {
 		Background: []string{reconcile.ProtoProbe}, Numerous: []string{copies.Proto}, Tunnels: []string{api.ProtoPublic, api.ProtoProxy, api.ProtoExec}, TunnelsPerPeer: d.visitors,
 		Bulk: []string{copies.Proto, api.ProtoVolumes},
 	}
-	d.mesh, err = mesh.New(mesh.Config{Settings: d.cfg, Identity: d.id, ListenUDP: d.sim.listenUDP, Warn: d.warnAtStart, Logger: d.log})
+	d.mesh, err = nodemesh.New(nodemesh.Config{Settings: d.cfg, Identity: d.id, ListenUDP: d.sim.listenUDP, Warn: d.warnAtStart, Logger: d.log})
 	if err != nil {
 		return err
 	}

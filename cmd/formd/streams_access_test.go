@@ -15,7 +15,7 @@ import (
 	"github.com/libp2p/go-libp2p"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/node/net/mesh"
+	"github.com/formthefog/formation/cmd/internal/node/net/nodemesh"
 	"github.com/formthefog/formation/cmd/internal/node/net/publicsites"
 	"github.com/formthefog/formation/cmd/internal/node/replicas/reconcile"
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
@@ -151,8 +151,8 @@ func TestHostChecksTheKeyThatSigned(t *testing.T) {
 		return api.ExecRequest{Instance: k.id, Exec: body}
 	}
 	const secret = "hunter2"
-	tried := map[string]bool{api.Proto: true, mesh.Proto: true} // every admitted peer may open these
-	tried[api.ProtoBackups] = true                              // in TestOnlyTheOwnersKeyReachesBackups
+	tried := map[string]bool{api.Proto: true, nodemesh.Proto: true} // every admitted peer may open these
+	tried[api.ProtoBackups] = true                                  // in TestOnlyTheOwnersKeyReachesBackups
 	for _, c := range []struct {
 		proto   string // empty for the checkpoints route
 		request any

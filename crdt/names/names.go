@@ -8,13 +8,13 @@
 //   - A compose service that shares the VM of an instance has such names too; see [Services].
 //   - <node>.node is a node.
 //
-// A name resolves only to ready replicas on live nodes whose claims count ([policy.Replicas]), at
+// A name resolves only to ready replicas on live nodes whose claims count ([reach.Replicas]), at
 // most one per slot. A replica that moves resolves to its old node until it is ready on the new
 // one. If all replicas are down, the name exists but has no addresses, so clients neither connect
 // in vain nor take the name for a typo. If two instances of one owner share a name, it resolves to
 // neither.
 //
-// Resolving a name does not imply permission to connect: see package policy.
+// Resolving a name does not imply permission to connect: see package reach.
 package names
 
 import (
@@ -26,17 +26,17 @@ import (
 	"strconv"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // State is the input from which the names are computed.
 type State interface {
 	Instances() []crdt.Spec
-	// Replicas returns the result of [policy.Replicas].
-	Replicas(spec *crdt.Spec) []policy.Party
+	// Replicas returns the result of [reach.Replicas].
+	Replicas(spec *crdt.Spec) []reach.Party
 	// Addresses returns the addresses that a party has claimed and won. A zero Addr means none.
-	Addresses(policy.Party) (a4, a6 netip.Addr)
+	Addresses(reach.Party) (a4, a6 netip.Addr)
 }
 
 // Config has the inputs that are not in a State.
@@ -87,8 +87,8 @@ func Of(s State, cfg Config) (out []Name, problems []error) {
 // Nodes is the parent label of the names of nodes. It is shorter than any owner's label.
 const Nodes = "node"
 
-// OfNodes returns the names of nodes, as [policy.Nodes] lists them.
-func OfNodes(s State, cfg Config, nodes []policy.Party) []Name {
+// OfNodes returns the names of nodes, as [reach.Nodes] lists them.
+func OfNodes(s State, cfg Config, nodes []reach.Party) []Name {
 	out := make([]Name, len(nodes))
 	for i, p := range nodes {
 		out[i].Name = Label(p.Node) + "." + Nodes
@@ -98,7 +98,7 @@ func OfNodes(s State, cfg Config, nodes []policy.Party) []Name {
 }
 
 // targetsOf returns p as a target, if it is ready, alive and has an address.
-func (cfg Config) targetsOf(s State, host string, p policy.Party) []Target {
+func (cfg Config) targetsOf(s State, host string, p reach.Party) []Target {
 	if !p.Ready || cfg.Alive != nil && !cfg.Alive(p.Node) {
 		return nil
 	}
@@ -183,7 +183,7 @@ func ofInstance(s State, cfg Config, spec *crdt.Spec, name string) []Name {
 func servicePorts(expose []string) []Port {
 	out := []Port{{"_ssh._tcp", 22}}
 	for _, e := range expose[:min(len(expose), maxPorts)] {
-		x, ok := policy.ParsePort(e)
+		x, ok := reach.ParsePort(e)
 		p := Port{"_" + strconv.Itoa(x.Number) + "._" + x.Proto, uint16(x.Number)}
 		if ok && !slices.Contains(out, p) {
 			out = append(out, p)

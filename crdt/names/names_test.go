@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -29,9 +29,9 @@ func (w *world) Claims(id string) []crdt.Claim {
 }
 func (w *world) MayRun(_ *crdt.Spec, node stmt.Key) bool { return !w.barred[node] }
 
-func (w *world) Replicas(spec *crdt.Spec) []policy.Party { return policy.Replicas(w, *spec) }
+func (w *world) Replicas(spec *crdt.Spec) []reach.Party { return reach.Replicas(w, *spec) }
 
-func (w *world) Addresses(p policy.Party) (a4, a6 netip.Addr) {
+func (w *world) Addresses(p reach.Party) (a4, a6 netip.Addr) {
 	if p.Instance == "" {
 		return p.Address4, netip.AddrFrom16([16]byte{0: 0xfd, 15: p.Node[1]})
 	}
@@ -137,8 +137,8 @@ func TestTwoInstancesOfOneName(t *testing.T) {
 }
 
 func TestNodes(t *testing.T) {
-	party := func(n byte) policy.Party { return policy.Party{Node: node(n), Ready: true} }
-	nodes := []policy.Party{party(1), party(3), party(4)}
+	party := func(n byte) reach.Party { return reach.Party{Node: node(n), Ready: true} }
+	nodes := []reach.Party{party(1), party(3), party(4)}
 	nodes[0].Address4 = netip.MustParseAddr("10.128.2.1")
 	w := &world{dead: map[stmt.Key]bool{node(4): true}}
 	got := text(OfNodes(w, w.config(), nodes))

@@ -11,7 +11,7 @@
 //
 // Not guaranteed:
 //   - Protection from the host, which controls the guest's memory and disk. The guest verifies only
-//     who its mesh peers are (package mesh).
+//     who its mesh peers are (package guestmesh).
 //   - While no host reads the log, only the last LogBufferBytes are kept.
 package guest
 

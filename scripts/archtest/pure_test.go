@@ -21,10 +21,10 @@ import (
 // pure lists the packages that use no clock, random source, goroutine, disk or socket, and do not depend on the order
 // of maps. This lets the simulator run them.
 var pure = []string{
-	"cmd/internal/node/replicas/jobs/ledger", "cmd/internal/owner/fleet/usage/report", "cmd/internal/protocol/mesh",
+	"cmd/internal/node/replicas/jobs/ledger", "cmd/internal/owner/fleet/usage/report", "cmd/internal/protocol/meshpeers",
 	"cmd/internal/protocol/receipt", "cmd/internal/protocol/release",
 	"crdt/copyrules", "crdt/diskquota", "crdt/instancekey", "crdt/internal/noderecord", "crdt/internal/state",
-	"crdt/lease", "crdt/live", "crdt/names", "crdt/place", "crdt/place/plan", "crdt/policy",
+	"crdt/lease", "crdt/live", "crdt/names", "crdt/place", "crdt/place/plan", "crdt/reach",
 	"fogvm/confidential/verity/veritysize", "fogvm/guestwire/meshaddr", "fogvm/vmhost/internal/pressure",
 	"internal/clip", "internal/codes", "internal/domain", "internal/fairshare",
 	"internal/fence", "internal/idle", "internal/lists",

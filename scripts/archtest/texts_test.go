@@ -19,7 +19,7 @@ var textSearches = map[string]string{
 	"cmd/formd listenProblem":                           "libp2p keeps only the text of the system's error",
 	"cmd/internal/owner/conn/client explainUnreachable": "api.Client keeps only the text of the system's error",
 	"cmd/internal/owner/app/ship/shiptest WantError":    "tests check the texts that users read",
-	"cmd/internal/owner/conn/agent isRefused":           "gVisor keeps only the text of its error",
+	"cmd/internal/owner/conn/meshagent isRefused":       "gVisor keeps only the text of its error",
 	"fogvm/vmhost/internal/guestnet DialTCP":            "gVisor keeps only the text of its error",
 	"cmd/internal/owner/project/compose":                "the compose library reports positions only in texts",
 	"sim/scenario explainYAMLError":                     "the YAML library reports positions only in texts",

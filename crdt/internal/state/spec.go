@@ -70,7 +70,7 @@ type Spec struct {
 	Domains []string
 	// Private keeps the public ports of Expose from the ingress, as for a copy. Only the owner changes it.
 	Private bool `json:",omitzero"`
-	// Networks decide which of the owner's instances are peers on the mesh; see crdt/policy. Only the owner changes them.
+	// Networks decide which of the owner's instances are peers on the mesh; see crdt/reach. Only the owner changes them.
 	Networks []string `json:",omitempty"`
 	// Grant is nil unless the instance is confidential; but see IsConfidential.
 	Grant *Grant

@@ -24,7 +24,7 @@ const (
 	maxMarkRivals = 8
 )
 
-// Parts of the entries of Expose and Domains; see package policy.
+// Parts of the entries of Expose and Domains; see package reach.
 const publicSuffix, formerOption = " public", " former="
 
 // opening is the sum of an opening's name.

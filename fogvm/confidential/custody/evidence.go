@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/store/rootnode"
@@ -184,11 +184,11 @@ func (c *candidate) checkPorts() error {
 		return nil
 	}
 	opened := slices.DeleteFunc(slices.Clone(c.Spec.Expose), func(word string) bool {
-		_, isPort := policy.ParsePort(word)
+		_, isPort := reach.ParsePort(word)
 		return !isPort && strings.Contains(word, "/")
 	})
 	isSame := slices.EqualFunc(opened, c.Pack.Run.Expose, func(word string, p rootnode.Port) bool {
-		return word == policy.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}.String()
+		return word == reach.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}.String()
 	})
 	return require(isSame, "the owner has given the locked release other ports than its pack has")
 }

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/guest/gate/internal/disks"
@@ -155,7 +155,7 @@ func (v *vm) startSite() error {
 	if err != nil {
 		return err
 	}
-	app, hasSite := policy.SitePort(&u.Spec)
+	app, hasSite := reach.SitePort(&u.Spec)
 	if !hasSite {
 		return nil
 	}
@@ -172,7 +172,7 @@ func (v *vm) startSite() error {
 	if err != nil {
 		return err
 	}
-	l, err := net.Listen("tcp4", ":"+strconv.Itoa(policy.SiteTLSPort))
+	l, err := net.Listen("tcp4", ":"+strconv.Itoa(reach.SiteTLSPort))
 	if err != nil {
 		return fmt.Errorf("its site: %w", err)
 	}

@@ -28,7 +28,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/panics"
@@ -140,7 +140,7 @@ func (s *Site) hasName(host string) bool {
 	}
 	spec, _ := s.cfg.Guest.View().Instance(s.replica.Spec.ID) // domains change without a restart
 	if s.replica.Spec.Generation < spec.Fallback.From {
-		spec.Domains = policy.PreviousDomains(&spec)
+		spec.Domains = reach.PreviousDomains(&spec)
 	}
 	return domain.Index(domain.Rules(spec.Domains), host) >= 0
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/codes"
@@ -129,7 +129,7 @@ func mergePorts(pack []rootnode.Port, owner []string) []guestwire.Port {
 		if !strings.Contains(word, "/") {
 			word += "/tcp"
 		}
-		x, ok := policy.ParsePort(word)
+		x, ok := reach.ParsePort(word)
 		if !ok || slices.ContainsFunc(out, func(p guestwire.Port) bool { return p.Port == x.Number && p.Proto == x.Proto }) {
 			continue
 		}

@@ -18,7 +18,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/wg"
@@ -71,7 +71,7 @@ func (a Addresses) Routed() []netip.Addr {
 
 // Claims returns a party's claims on IPv4 addresses. A device claims its first candidate, and
 // yields to all others.
-func Claims(space wg.Space, m Members, p policy.Party) []wg.Claim {
+func Claims(space wg.Space, m Members, p reach.Party) []wg.Claim {
 	if !p.Device.IsZero() {
 		return []wg.Claim{{Address: space.Candidate4(p.Identity(), 0), Identity: p.Identity(), Admitted: math.MaxUint64}}
 	}
@@ -99,7 +99,7 @@ func HomeRank(m Members, node, home stmt.Key) (rank uint64, ok bool) {
 
 // Assign returns the addresses of each party, in the same order. isAlive reports whether the
 // caller can reach a replica's node; it is nil if the caller cannot tell.
-func Assign(space wg.Space, m Members, parties []policy.Party, isAlive func(policy.Party) bool) []Addresses {
+func Assign(space wg.Space, m Members, parties []reach.Party, isAlive func(reach.Party) bool) []Addresses {
 	var claims []wg.Claim
 	holders := make(map[string]int, len(parties)) // by slot identity
 	for i, p := range parties {
@@ -166,11 +166,11 @@ func Assign(space wg.Space, m Members, parties []policy.Party, isAlive func(poli
 }
 
 // hasOwnAddresses is false for an older guest on its slot's home. It has only the slot's addresses.
-func hasOwnAddresses(p policy.Party) bool { return p.Follows || p.HasMoved() }
+func hasOwnAddresses(p reach.Party) bool { return p.Follows || p.HasMoved() }
 
 // compareClaims returns a positive number if a has the better right to the addresses of the slot
 // that both claim.
-func compareClaims(a, b policy.Party, isAlive func(policy.Party) bool) int {
+func compareClaims(a, b reach.Party, isAlive func(reach.Party) bool) int {
 	later := cmp.Or(cmp.Compare(a.Generation, b.Generation), a.Node.Compare(b.Node))
 	// An older guest that takes its slot back could not become ready without an address.
 	needs := lists.CompareBools(later > 0 && !hasOwnAddresses(a), later < 0 && !hasOwnAddresses(b))

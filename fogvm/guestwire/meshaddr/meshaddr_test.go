@@ -8,7 +8,7 @@ import (
 
 	"pgregory.net/rapid"
 
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
 )
@@ -26,8 +26,8 @@ var one, two, three = stmt.Key{'n', 1}, stmt.Key{'n', 2}, stmt.Key{'n', 3}
 var crowded, _ = wg.NewSpace([32]byte{1}, netip.MustParsePrefix("10.0.0.0/22"))
 
 // replica returns slot 0 of app as an honest node claims it.
-func replica(node, home stmt.Key, generation uint64, ready bool) policy.Party {
-	p := policy.Party{Instance: "app", Node: node, Generation: generation, Ready: ready, Follows: true}
+func replica(node, home stmt.Key, generation uint64, ready bool) reach.Party {
+	p := reach.Party{Instance: "app", Node: node, Generation: generation, Ready: ready, Follows: true}
 	p.Address4 = crowded.Candidate4(p.Identity(), 0)
 	if home != node {
 		p.Home = home
@@ -36,7 +36,7 @@ func replica(node, home stmt.Key, generation uint64, ready bool) policy.Party {
 	return p
 }
 
-func with(p policy.Party, change func(*policy.Party)) policy.Party {
+func with(p reach.Party, change func(*reach.Party)) reach.Party {
 	change(&p)
 	return p
 }
@@ -48,13 +48,13 @@ func addressesOn(node stmt.Key) Pair {
 }
 
 func TestHolderOfASlot(t *testing.T) {
-	older := func(p *policy.Party) { p.Follows = false }
-	all := func(policy.Party) bool { return true }
-	oneIsDead := func(p policy.Party) bool { return p.Node != one }
+	older := func(p *reach.Party) { p.Follows = false }
+	all := func(reach.Party) bool { return true }
+	oneIsDead := func(p reach.Party) bool { return p.Node != one }
 	for _, tt := range []struct {
 		name          string
-		holder, other policy.Party
-		isAlive       func(policy.Party) bool
+		holder, other reach.Party
+		isAlive       func(reach.Party) bool
 	}{
 		{"the new replica boots", replica(one, one, 1, true), replica(two, one, 2, false), all},
 		{"the same, seen by a device", replica(one, one, 1, true), replica(two, one, 2, false), nil},
@@ -62,14 +62,14 @@ func TestHolderOfASlot(t *testing.T) {
 		{"the old replica stops", replica(two, one, 2, true), replica(one, one, 1, false), all},
 		{"a second move", replica(three, one, 3, true), replica(two, one, 2, true), all},
 		{"a takeover boots", replica(two, one, 2, false), replica(one, one, 1, true), oneIsDead},
-		{"a device sees an unhealthy takeover", with(replica(two, one, 2, false), func(p *policy.Party) { p.WasReady = true }), replica(one, one, 1, true), nil},
+		{"a device sees an unhealthy takeover", with(replica(two, one, 2, false), func(p *reach.Party) { p.WasReady = true }), replica(one, one, 1, true), nil},
 		{"the later replica is across a partition", replica(two, one, 2, true), replica(one, one, 3, true), oneIsDead},
 		{"both sides of a partition took over", replica(three, one, 2, true), replica(two, one, 2, true), all},
 		{"the replica returns to its home", replica(two, one, 2, true), replica(one, one, 3, false), all},
 		{"an older guest hands over", replica(two, one, 2, true), with(replica(one, one, 1, true), older), all},
 		{"an older guest takes its slot back", with(replica(one, one, 3, false), older), replica(two, one, 2, true), all},
 	} {
-		for at, parties := range [][]policy.Party{{tt.holder, tt.other}, {tt.other, tt.holder}} {
+		for at, parties := range [][]reach.Party{{tt.holder, tt.other}, {tt.other, tt.holder}} {
 			got := Assign(crowded, members{}, parties, tt.isAlive)
 			holder, other, slot := got[at], got[1-at], addressesOn(one)
 			if holder.Main() != slot || holder.Named != slot || slices.Contains(other.Routed(), slot.V4) || slices.Contains(other.Routed(), slot.V6) {
@@ -90,18 +90,18 @@ func TestHolderOfASlot(t *testing.T) {
 
 // A node that returns to the slot's home opens connections before it is ready. They must last.
 func TestOwnAddressesOutlastTheMove(t *testing.T) {
-	during := Assign(crowded, members{}, []policy.Party{replica(one, one, 3, false), replica(two, one, 2, true)}, nil)[0]
-	after := Assign(crowded, members{}, []policy.Party{replica(one, one, 3, true)}, nil)[0]
+	during := Assign(crowded, members{}, []reach.Party{replica(one, one, 3, false), replica(two, one, 2, true)}, nil)[0]
+	after := Assign(crowded, members{}, []reach.Party{replica(one, one, 3, true)}, nil)[0]
 	if after.Own != during.Main() || after.Main() != addressesOn(one) {
 		t.Errorf("during the move %+v, afterwards %+v", during, after)
 	}
 }
 
 func TestAnAddressCannotBeStolen(t *testing.T) {
-	device := policy.Party{Device: stmt.Key{'d'}}
+	device := reach.Party{Device: stmt.Key{'d'}}
 	// thiefOf tries homes of one kind until one yields the address.
-	thiefOf := func(at netip.Addr, node stmt.Key, standing, rank byte) policy.Party {
-		p := policy.Party{Instance: "other", Node: node, Home4: at, Ready: true, Generation: 99}
+	thiefOf := func(at netip.Addr, node stmt.Key, standing, rank byte) reach.Party {
+		p := reach.Party{Instance: "other", Node: node, Home4: at, Ready: true, Generation: 99}
 		for i := 0; !crowded.MayClaim(at, p.SlotIdentity()) || !p.HasMoved(); i++ {
 			p.Home = stmt.Key{standing, rank, byte(i), byte(i >> 8), 1}
 		}
@@ -110,7 +110,7 @@ func TestAnAddressCannotBeStolen(t *testing.T) {
 	removed := stmt.Key{'r', 9}
 	for _, tt := range []struct {
 		name                 string
-		victim               policy.Party
+		victim               reach.Party
 		thief                stmt.Key
 		homeStanding, homeAt byte
 	}{
@@ -120,8 +120,8 @@ func TestAnAddressCannotBeStolen(t *testing.T) {
 		{"an invented home against a device", device, one, 'x', 0},
 		{"a later node borrows an early home", replica(two, one, 1, true), three, 'n', 0},
 	} {
-		want := Assign(crowded, members{}, []policy.Party{tt.victim}, nil)[0]
-		got := Assign(crowded, members{}, []policy.Party{tt.victim, thiefOf(want.Slot.V4, tt.thief, tt.homeStanding, tt.homeAt)}, nil)
+		want := Assign(crowded, members{}, []reach.Party{tt.victim}, nil)[0]
+		got := Assign(crowded, members{}, []reach.Party{tt.victim, thiefOf(want.Slot.V4, tt.thief, tt.homeStanding, tt.homeAt)}, nil)
 		if !want.Slot.V4.IsValid() || got[0] != want || slices.Contains(got[1].Routed(), want.Slot.V4) {
 			t.Errorf("%s: the victim had %+v and has %+v; the thief has %+v", tt.name, want, got[0], got[1])
 		}
@@ -132,10 +132,10 @@ func TestAnAddressCannotBeStolen(t *testing.T) {
 func TestEachAddressHasOneHolder(t *testing.T) {
 	keys := []stmt.Key{one, two, three, {'r', 1}, {'x'}}
 	rapid.Check(t, func(t *rapid.T) {
-		var parties []policy.Party
+		var parties []reach.Party
 		for instance := range rapid.IntRange(1, 20).Draw(t, "instances") {
 			for _, node := range keys[:rapid.IntRange(1, 3).Draw(t, "claims")] {
-				p := policy.Party{Instance: fmt.Sprint(instance), Node: node, Home: rapid.SampledFrom(keys).Draw(t, "home"),
+				p := reach.Party{Instance: fmt.Sprint(instance), Node: node, Home: rapid.SampledFrom(keys).Draw(t, "home"),
 					Ready: rapid.Bool().Draw(t, "ready"), Follows: rapid.Bool().Draw(t, "follows"), Generation: rapid.Uint64Max(2).Draw(t, "generation")}
 				p.Address4 = crowded.Candidate4(p.Identity(), rapid.IntRange(0, 1).Draw(t, "candidate"))
 				p.Home4 = crowded.Candidate4(p.SlotIdentity(), rapid.IntRange(0, 1).Draw(t, "home's candidate"))

@@ -126,7 +126,7 @@ type Spec struct {
 	SSHKeys       []string          `json:"ssh_keys,omitempty"`
 	Expose        []string          `json:"expose,omitempty"`
 	Private       bool              `json:"private,omitempty"`  // its pack's public ports are closed
-	Networks      []string          `json:"networks,omitempty"` // see crdt/policy
+	Networks      []string          `json:"networks,omitempty"` // see crdt/reach
 	Labels        map[string]string `json:"labels,omitempty"`
 	Region        string            `json:"region,omitempty"`
 	Operators     []stmt.Key        `json:"operators,omitempty"`

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -128,8 +128,8 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec, now time.Time) In
 		Public:   s.PublicURLs(v, spec.ID),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, BorrowedBytes: spec.BorrowedMemory(), DiskBytes: spec.DiskBytes,
-			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: policy.ServedDomains(v, spec),
-			SSHKeys: spec.SSHKeys, Expose: policy.ShownPorts(&spec), Private: spec.Private, Networks: spec.Networks, Labels: spec.Labels, Region: spec.Region,
+			Restoring: restoringSlots(v, &spec), HeldFor: spec.HeldFor, Domains: reach.ServedDomains(v, spec),
+			SSHKeys: spec.SSHKeys, Expose: reach.ShownPorts(&spec), Private: spec.Private, Networks: spec.Networks, Labels: spec.Labels, Region: spec.Region,
 			Operators: spec.Operators, Partition: spec.Partition, Voters: spec.Voters, GPU: spec.GPU, Delegates: spec.Delegates,
 			Jobs: JobsOf(spec.Jobs), JobsPaused: spec.JobsPaused, Fence: spec.Fence,
 			Sleep: spec.Sleep, Paused: spec.Paused,

@@ -5,7 +5,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 )
 
 // Unprotected describes a confidential instance that accepts simulated processors.
@@ -24,7 +24,7 @@ func LacksCopies(i api.Instance) bool { return HasData(i) && !i.HasCopies() }
 
 // WantsVisitors reports whether an instance has a public port or a domain.
 func WantsVisitors(i api.Instance) bool {
-	return len(i.Spec.Domains) > 0 || len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) > 0
+	return len(i.Spec.Domains) > 0 || len(reach.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) > 0
 }
 
 // LacksIngress reports whether an instance is ready for visitors, and has no URL.

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
@@ -135,7 +135,7 @@ func (k *checker) checkGrant(g *crdt.Grant) {
 func (k *checker) checkConnection(c *Chain, spec *crdt.Spec) {
 	isSigned := c.Site != nil && slices.ContainsFunc(c.Evidence, func(e custody.Evidence) bool { return c.Site.IsSignedBy(e.GuestKey) })
 	site := k.want.Site
-	isItsName := names.IsSiteOf(site, spec.Name, spec.Owner) || domain.Index(domain.Rules(policy.PreviousDomains(spec)), site) >= 0
+	isItsName := names.IsSiteOf(site, spec.Name, spec.Owner) || domain.Index(domain.Rules(reach.PreviousDomains(spec)), site) >= 0
 	switch {
 	case k.fails("site's signature", c.Site != nil && !isSigned, KindSite, "no guest with evidence has signed the site's TLS key"):
 	case site == "" && c.Site != nil:

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -34,7 +34,7 @@ func ReadHistory(records []crdt.Record, now crdt.Spec, replaced []crdt.SecretCha
 	if len(h) > 0 && RunsSame(h.Latest().Spec, now) {
 		return h
 	}
-	if previous, ok := policy.Previous(&now); ok && h.FindLast(previous) < 0 {
+	if previous, ok := reach.Previous(&now); ok && h.FindLast(previous) < 0 {
 		h = h.With(crdt.Record{Spec: previous})
 	}
 	return h.With(crdt.Record{Spec: now, Secrets: replaced, AfterFailure: isMerged})

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 )
@@ -101,7 +101,7 @@ func ofView(s *crdt.View, zone string) map[string][]api.PublicURL {
 	return OfSpecs(func() []crdt.Spec {
 		specs := slices.Clone(s.Instances())
 		for i := range specs {
-			specs[i].Domains = policy.ServedDomains(s, specs[i])
+			specs[i].Domains = reach.ServedDomains(s, specs[i])
 		}
 		return specs
 	}, s.Nodes(), zone)
@@ -149,7 +149,7 @@ func OfSpecs(instances func() []crdt.Spec, nodes []crdt.Node, zone string) map[s
 // demand counts how many instances ask for each name and each port.
 type demand struct {
 	names map[ownedName]int
-	ports map[policy.Port]int
+	ports map[reach.Port]int
 	hosts map[string]stmt.Key // the only owner who claims an own domain; zero if several do
 }
 
@@ -159,7 +159,7 @@ type ownedName struct {
 }
 
 func countDemand(specs []crdt.Spec) demand {
-	w := demand{map[ownedName]int{}, map[policy.Port]int{}, map[string]stmt.Key{}}
+	w := demand{map[ownedName]int{}, map[reach.Port]int{}, map[string]stmt.Key{}}
 	for i := range specs {
 		for _, r := range domain.Rules(specs[i].Domains) {
 			owner, isClaimed := w.hosts[r.Host]
@@ -169,8 +169,8 @@ func countDemand(specs []crdt.Spec) demand {
 			}
 		}
 		w.names[ownedName{specs[i].Owner, specs[i].Name}]++
-		for _, p := range policy.RawPorts(&specs[i]) {
-			w.ports[policy.ServedAs(&specs[i], p)]++
+		for _, p := range reach.RawPorts(&specs[i]) {
+			w.ports[reach.ServedAs(&specs[i], p)]++
 		}
 	}
 	return w
@@ -178,11 +178,11 @@ func countDemand(specs []crdt.Spec) demand {
 
 // uncontestedRoutes reports whether the instance has a site whose name no other instance asks for,
 // and returns the ports that no other instance asks for.
-func (w demand) uncontestedRoutes(spec *crdt.Spec) (site bool, ports []policy.Port) {
-	_, site = policy.SitePort(spec)
+func (w demand) uncontestedRoutes(spec *crdt.Spec) (site bool, ports []reach.Port) {
+	_, site = reach.SitePort(spec)
 	site = site && spec.Name != "" && w.names[ownedName{spec.Owner, spec.Name}] == 1
-	for _, p := range policy.RawPorts(spec) {
-		if p = policy.ServedAs(spec, p); w.ports[p] == 1 {
+	for _, p := range reach.RawPorts(spec) {
+		if p = reach.ServedAs(spec, p); w.ports[p] == 1 {
 			ports = append(ports, p)
 		}
 	}
@@ -196,7 +196,7 @@ func (f *ingressRecord) addTo(u *api.PublicURL) {
 	}
 }
 
-func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []policy.Port, zone string) (out []string) {
+func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []reach.Port, zone string) (out []string) {
 	name := spec.Name + "." + names.Label(spec.Owner) + "." + cmp.Or(f.domain, zone)
 	switch {
 	case !site, spec.IsConfidential() && f.https == 0:
@@ -221,7 +221,7 @@ func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []policy.
 func (f *ingressRecord) domainURLs(spec *crdt.Spec, wanted demand) (out []string) {
 	for _, r := range domain.Rules(spec.Domains) {
 		switch {
-		case r.IsWildcard() || policy.DomainPort(spec, r) == 0 || wanted.hosts[r.Host] != spec.Owner:
+		case r.IsWildcard() || reach.DomainPort(spec, r) == 0 || wanted.hosts[r.Host] != spec.Owner:
 		case f.https != 0:
 			out = append(out, "https://"+hostPort(r.Host, f.https, 443)+r.Path)
 		case f.http != 0 && !spec.IsConfidential():

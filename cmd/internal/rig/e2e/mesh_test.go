@@ -15,7 +15,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 )
 
 // checkMeshClients reaches the guests over the mesh with stock clients, as an unprivileged user on
@@ -57,7 +57,7 @@ func (f *fleet) checkMeshClients(t *testing.T, u user) {
 	f.checkUnprivileged(t, u, "bigdog@"+hosts[0])
 	f.checkCopies(t, u)
 	f.checkCurl(t, u)
-	var s agent.Status
+	var s meshagent.Status
 	if err := json.Unmarshal([]byte(u.must("net", "agent", "status", "--json")), &s); err != nil || len(s.Peers) != 2 {
 		t.Errorf("the agent: %+v, %v", s, err)
 	}

@@ -14,7 +14,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/instancekey"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
@@ -160,7 +160,7 @@ func (w *World) NewPack(layer, runtime, confidential string, ports ...string) st
 	pack := rootnode.Root{Name: "db", Author: author, Base: baseID, Layers: []rootnode.Entry{entry("layer", layer)}}
 	pack.Run.Settings = run.Settings{Confidential: confidential}
 	for _, word := range ports {
-		p, _ := policy.ParsePort(word) // Encode refuses the zero port
+		p, _ := reach.ParsePort(word) // Encode refuses the zero port
 		pack.Run.Expose = append(pack.Run.Expose, rootnode.Port{Port: p.Number, Proto: p.Proto, Public: p.Public})
 	}
 	pack.Version = pack.FormatVersion()

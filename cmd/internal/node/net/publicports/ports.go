@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/slots"
@@ -75,8 +75,8 @@ func (p *Ports) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, er
 	if _, refused := p.cfg.Refusals.Refuses(spec.Owner, spec.ID); refused {
 		return nil, api.Problemf(api.ExitNotAllowed, "this node's operator refuses %s", spec.Name)
 	}
-	served, port := policy.AsServed(view, spec), policy.Port{Number: r.Port, Proto: r.Proto, Public: true}
-	if !slices.Contains(policy.IngressPorts(&spec), port) && !slices.Contains(policy.IngressPorts(&served), port) {
+	served, port := reach.AsServed(view, spec), reach.Port{Number: r.Port, Proto: r.Proto, Public: true}
+	if !slices.Contains(reach.IngressPorts(&spec), port) && !slices.Contains(reach.IngressPorts(&served), port) {
 		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)
 	}
 	id := plan.VMID(r.Instance, r.Slot)
@@ -192,9 +192,9 @@ func (p *Ports) passwordRuleOf(instance string) sitegate.Rule {
 	if !exists || spec.Labels[sitepass.Label] == "" && !slices.ContainsFunc(view.Secrets(instance), isPassword) {
 		return sitegate.Rule{Deleted: !exists}
 	}
-	site, _ := policy.SitePort(&spec)
-	served := policy.AsServed(view, spec)
-	ports := slices.Concat(policy.DomainPorts(&spec), policy.DomainPorts(&served), []int{site.Number})
+	site, _ := reach.SitePort(&spec)
+	served := reach.AsServed(view, spec)
+	ports := slices.Concat(reach.DomainPorts(&spec), reach.DomainPorts(&served), []int{site.Number})
 	return sitegate.Rule{Required: true, Sleeps: spec.Sleeps(), Value: p.cfg.Secret(instance, sitepass.SecretName), SitePorts: ports, Domains: spec.Domains}
 }
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
@@ -43,7 +43,7 @@ func (b *builder) addDomains(a *app, current []domain.Rule) {
 // admitDomain decides whether a claim may compete for its host.
 func (b *builder) admitDomain(c *claim) (state, reason string) {
 	host, owner := c.rule.Host, c.spec.Owner
-	if err := policy.CheckConfidentialDomain(c.spec, c.rule); err != nil {
+	if err := reach.CheckConfidentialDomain(c.spec, c.rule); err != nil {
 		return api.SiteRefused, err.Error()
 	}
 	switch {
@@ -51,7 +51,7 @@ func (b *builder) admitDomain(c *claim) (state, reason string) {
 		return api.SiteRefused, "only the ingress gives out names that contain an owner's key"
 	case c.spec.Private:
 		return api.SiteRefused, "the instance is private"
-	case c.rule.Redirect == "" && policy.DomainPort(c.spec, c.rule) == 0:
+	case c.rule.Redirect == "" && reach.DomainPort(c.spec, c.rule) == 0:
 		return api.SiteRefused, "the instance has no web port, and the domain names no port"
 	}
 	if !c.isOperators && !slices.Contains(b.out.Proofs[owner], host) {
@@ -160,7 +160,7 @@ func (b *builder) findConflict(c claim, winner stmt.Key) string {
 }
 
 func (b *builder) serveName(c claim) {
-	s := c.siteService(policy.DomainPort(c.spec, c.rule))
+	s := c.siteService(reach.DomainPort(c.spec, c.rule))
 	if c.isOwn && !s.PassThrough {
 		s.PreferHTTPS, s.HSTS = !c.rule.AllowHTTP, c.rule.HSTS
 	}

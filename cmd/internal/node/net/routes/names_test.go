@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -89,7 +89,7 @@ func TestAConfidentialDomainIsPassedThroughOrRefused(t *testing.T) {
 	w.specs[0].Grant, w.specs[0].Domains = &crdt.Grant{}, []string{"shop.test", "a.test/path", "b.test port=81", "c.test allow-http", "d.test redirect=shop.test", "e.test hsts"}
 	w.addWithDomains("plain", 1, "shop.test/api")
 	sites := BuildTable(w, Config{CheckProof: provenFor(1)}).Sites
-	if s := sites["shop.test"]; len(sites) != 1 || !s.PassThrough || s.Port != policy.SiteTLSPort {
+	if s := sites["shop.test"]; len(sites) != 1 || !s.PassThrough || s.Port != reach.SiteTLSPort {
 		t.Errorf("the sites are %+v", sites)
 	}
 }
@@ -136,7 +136,7 @@ func TestADomainEndsOnlyWithAReleaseThatIsReady(t *testing.T) {
 	}
 	s.Domains, s.Expose = nil, nil
 	release(first)
-	s.Domains = policy.KeepFormerDomains(&first, s)
+	s.Domains = reach.KeepFormerDomains(&first, s)
 	expect("undone", "web")
 	undone := *s
 	s.RestartBoth()

@@ -4,7 +4,7 @@
 // The first public TCP port of an instance, in the order of its pack, is a site. The site is named
 // <app>.<owner>.<zone> for each of the node's zones, where <owner> is names.Label of the owner's
 // key. It is also named <app>.<domain> for each of the node's domains. A public port within the
-// node's port range is served under its own number, or that of policy.ServedAs. The site of a
+// node's port range is served under its own number, or that of reach.ServedAs. The site of a
 // confidential instance is only passed through to its guests, and has no such port.
 //
 // An own domain competes for its host if its owner is an operator or has a proof. One owner gets a host with all
@@ -34,7 +34,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/wg/ingress"
@@ -59,17 +59,17 @@ type Config struct {
 
 // Swarm is the part of the shared state that routes depend on. *crdt.View implements it.
 type Swarm interface {
-	policy.Claims
+	reach.Claims
 	Instances() []crdt.Spec
 }
 
 // ReplicaID returns the ID that a replica has as an [ingress.Replica].
-func ReplicaID(instance string, p policy.Place) string {
+func ReplicaID(instance string, p reach.Place) string {
 	return instance + "/" + strconv.Itoa(p.Slot) + "/" + p.Node.String()
 }
 
 // ParseReplicaID parses the result of ReplicaID.
-func ParseReplicaID(id string) (instance string, p policy.Place, err error) {
+func ParseReplicaID(id string) (instance string, p reach.Place, err error) {
 	parts := strings.Split(id, "/")
 	if len(parts) != 3 {
 		return "", p, fmt.Errorf("%q is not a replica ID", id)
@@ -133,7 +133,7 @@ type builder struct {
 
 // app is an instance that the ingress may serve.
 type app struct {
-	spec        *crdt.Spec // see policy.AsServed
+	spec        *crdt.Spec // see reach.AsServed
 	replicas    []ingress.Replica
 	isChanging  bool
 	isReady     bool
@@ -144,9 +144,9 @@ func (a *app) isStopped() bool { return a.spec.Phase == crdt.PhaseStopped || a.s
 
 func (a *app) siteService(port int) ingress.Service {
 	s := ingress.Service{Port: port, Replicas: a.replicas, Changing: a.isChanging, Sleeps: a.spec.Sleeps(), Owner: a.spec.Owner.String(), Instance: a.spec.ID,
-		Sticky: policy.IsSticky(a.spec, policy.Port{Number: port, Proto: "tcp"}), PreferHTTPS: a.spec.Labels[sitepass.Label] != ""}
+		Sticky: reach.IsSticky(a.spec, reach.Port{Number: port, Proto: "tcp"}), PreferHTTPS: a.spec.Labels[sitepass.Label] != ""}
 	if a.spec.IsConfidential() {
-		s.Port, s.PassThrough = policy.SiteTLSPort, true
+		s.Port, s.PassThrough = reach.SiteTLSPort, true
 		if a.isOperators {
 			s.Owner = "" // no limit on names
 		}
@@ -164,11 +164,11 @@ func (b *builder) ownerPriority(owner stmt.Key) int {
 // addInstance adds an instance's claims. isUnique reports whether its name is unique for its owner.
 func (b *builder) addInstance(spec *crdt.Spec, isUnique bool) {
 	signed := spec.Domains
-	spec = new(policy.AsServed(b.s, *spec))
-	if len(policy.PublicPorts(spec)) == 0 && len(spec.Domains) == 0 {
+	spec = new(reach.AsServed(b.s, *spec))
+	if len(reach.PublicPorts(spec)) == 0 && len(spec.Domains) == 0 {
 		return
 	}
-	a := &app{spec: spec, replicas: b.backendReplicas(spec), isChanging: policy.IsChanging(b.s, *spec), isOperators: slices.Contains(b.c.PriorityOwners, spec.Owner)}
+	a := &app{spec: spec, replicas: b.backendReplicas(spec), isChanging: reach.IsChanging(b.s, *spec), isOperators: slices.Contains(b.c.PriorityOwners, spec.Owner)}
 	if b.c.Serves != nil && !b.c.Serves(spec) {
 		for _, r := range a.replicas {
 			b.out.Barred = append(b.out.Barred, r.ID)
@@ -176,12 +176,12 @@ func (b *builder) addInstance(spec *crdt.Spec, isUnique bool) {
 		return
 	}
 	a.isReady = slices.ContainsFunc(a.replicas, func(r ingress.Replica) bool { return !r.NotReady && !r.Gone })
-	if site, hasSite := policy.SitePort(spec); hasSite && spec.Name != "" {
+	if site, hasSite := reach.SitePort(spec); hasSite && spec.Name != "" {
 		b.addSite(a, site.Number, isUnique)
 	}
 	b.addDomains(a, domain.Rules(signed))
-	for _, inner := range policy.RawPorts(spec) {
-		if p := policy.ServedAs(spec, inner); p.Number >= b.c.Low && p.Number <= b.c.High {
+	for _, inner := range reach.RawPorts(spec) {
+		if p := reach.ServedAs(spec, inner); p.Number >= b.c.Low && p.Number <= b.c.High {
 			at := ingress.Port{Network: p.Proto, Number: p.Number}
 			b.ports[at] = append(b.ports[at], claim{app: a, rule: domain.Rule{Port: inner.Number}})
 		}
@@ -213,7 +213,7 @@ func (b *builder) assignPorts() {
 	for _, at := range slices.SortedFunc(maps.Keys(b.ports), func(x, y ingress.Port) int {
 		return cmp.Or(cmp.Compare(x.Number, y.Number), cmp.Compare(x.Network, y.Network))
 	}) {
-		key := policy.Port{Number: at.Number, Proto: at.Network}.String()
+		key := reach.Port{Number: at.Number, Proto: at.Network}.String()
 		winner := b.chooseWinner(key, b.ports[at], func(c claim) bool { return c.spec.ID == b.c.Holders[key].Instance })
 		b.out.Ports[at] = ingress.Service{Port: winner.rule.Port, Replicas: winner.replicas, Changing: winner.isChanging, Sleeps: winner.spec.Sleeps()}
 		for _, c := range b.ports[at] {
@@ -228,14 +228,14 @@ func (b *builder) assignPorts() {
 // check while it works on a long request. Clients see only the slot, which does not reveal the
 // host.
 func (b *builder) backendReplicas(spec *crdt.Spec) (out []ingress.Replica) {
-	add := func(places []policy.Place, resting bool) {
+	add := func(places []reach.Place, resting bool) {
 		for _, p := range places {
 			out = append(out, ingress.Replica{ID: ReplicaID(spec.ID, p), Gone: b.c.IsDead != nil && b.c.IsDead(p.Node),
-				NotReady: resting, Tag: strconv.Itoa(p.Slot), Run: policy.StartedAt(b.s, *spec, p)})
+				NotReady: resting, Tag: strconv.Itoa(p.Slot), Run: reach.StartedAt(b.s, *spec, p)})
 		}
 	}
-	add(policy.Serving(b.s, *spec), false)
-	add(policy.NotServing(b.s, *spec), true)
+	add(reach.Serving(b.s, *spec), false)
+	add(reach.NotServing(b.s, *spec), true)
 	return out
 }
 

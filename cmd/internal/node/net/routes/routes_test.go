@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/siteurls"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/ingress"
 )
@@ -42,7 +42,7 @@ func TestAConfidentialSiteIsOnlyPassedThrough(t *testing.T) {
 	w.add("i", "web", 1, "80/tcp public, 81/tcp public", 1)
 	w.specs[0].Grant = &crdt.Grant{}
 	d := BuildTable(w, Config{Domains: []string{"example"}, Low: 1, High: 65535}).Desired
-	if site := d.Sites["web.example"]; !site.PassThrough || site.Port != policy.SiteTLSPort || len(d.Ports) != 1 || d.Ports[ingress.Port{Network: "tcp", Number: 81}].Port != 81 {
+	if site := d.Sites["web.example"]; !site.PassThrough || site.Port != reach.SiteTLSPort || len(d.Ports) != 1 || d.Ports[ingress.Port{Network: "tcp", Number: 81}].Port != 81 {
 		t.Errorf("%+v", d)
 	}
 	node := crdt.Node{Labels: map[string]string{nodelabel.Ingress: "example", nodelabel.IngressHTTP: "80", nodelabel.IngressHTTPS: "443", nodelabel.IngressPorts: "80-80"}}
@@ -143,7 +143,7 @@ func TestRoutes(t *testing.T) {
 }
 
 func TestReplicaID(t *testing.T) {
-	want := policy.Place{Slot: 3, Node: key('n', 1)}
+	want := reach.Place{Slot: 3, Node: key('n', 1)}
 	id := ReplicaID("inst", want)
 	if instance, got, err := ParseReplicaID(id); err != nil || instance != "inst" || got != want {
 		t.Errorf("%s: %s %v %v", id, instance, got, err)
@@ -159,8 +159,8 @@ func TestReplicaID(t *testing.T) {
 // ports read the same spec and serve the same ports.
 func TestStickySite(t *testing.T) {
 	w := &world{}
-	port := policy.Port{Number: 80, Proto: "tcp", Public: true}
-	w.add("a", "web", 1, port.String()+", "+policy.StickyEntry(port), 1, 2)
+	port := reach.Port{Number: 80, Proto: "tcp", Public: true}
+	w.add("a", "web", 1, port.String()+", "+reach.StickyEntry(port), 1, 2)
 	w.add("b", "plain", 1, port.String(), 1)
 	got := BuildTable(w, Config{Zones: []string{"zone"}}).Desired
 	of := func(name string) ingress.Service { return got.Sites[name+"."+names.Label(key('o', 1))+".zone"] }
@@ -171,17 +171,17 @@ func TestStickySite(t *testing.T) {
 	if len(web.Replicas) != 2 || web.Replicas[0].Tag != "0" || web.Replicas[1].Tag != "1" {
 		t.Errorf("replicas %+v", web.Replicas)
 	}
-	if _, ok := policy.ParsePort(policy.StickyEntry(port)); ok {
+	if _, ok := reach.ParsePort(reach.StickyEntry(port)); ok {
 		t.Error("ParsePort accepted the sticky entry as a port")
 	}
-	if ports := policy.PublicPorts(&w.specs[0]); len(ports) != 1 {
+	if ports := reach.PublicPorts(&w.specs[0]); len(ports) != 1 {
 		t.Errorf("public ports %v", ports)
 	}
 }
 
 func TestPortIsServedUnderAnotherNumber(t *testing.T) {
 	w := &world{}
-	w.add("a", "game", 1, "9000/udp public, "+policy.ServedAsEntry(policy.Port{Number: 9000, Proto: "udp"}, 7001), 1)
+	w.add("a", "game", 1, "9000/udp public, "+reach.ServedAsEntry(reach.Port{Number: 9000, Proto: "udp"}, 7001), 1)
 	w.add("b", "other", 2, "7001/udp public", 2)
 	table := BuildTable(w, Config{Low: 7000, High: 7009})
 	d, problems := table.Desired, table.Problems

@@ -28,7 +28,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/codes"
@@ -229,7 +229,7 @@ func (b *Host) describeReplica(r backupjobs.Replica, c vmhost.Checkpoint) (m bac
 	}
 	// The data belongs to the release that serves.
 	claim, _ := b.findClaim(v, spec.ID, r.Slot)
-	previous, isPrevious := policy.Previous(&spec)
+	previous, isPrevious := reach.Previous(&spec)
 	if isPrevious = isPrevious && (spec.WhyUndone(&claim) != "" || c.Pack == previous.Pack && c.Pack != spec.Pack); isPrevious {
 		spec = previous
 	}

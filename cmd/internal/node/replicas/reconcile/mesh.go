@@ -6,7 +6,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/guestwire/meshaddr"
@@ -68,7 +68,7 @@ func (r *Reconciler) addSlotIdentity(vm *vmhost.VM) {
 // meshView is the part of a view that decides about addresses.
 type meshView interface {
 	meshaddr.Members
-	policy.Fleet
+	reach.Fleet
 }
 
 // assignAddresses fills in the endpoint and mesh addresses of the claims. An IPv6 address follows
@@ -92,7 +92,7 @@ func (m *GuestMesh) assignAddresses(v meshView, w plan.World, self stmt.Key, cla
 	rivals := m.findRivals(v, w, self, claims)
 	for i := range claims {
 		c := &claims[i]
-		p, home := policy.PartyOf(*c), homeOf(*c)
+		p, home := reach.PartyOf(*c), homeOf(*c)
 		home.Address6 = m.Space.Address6(p.SlotIdentity()).String()
 		if rank, known := meshaddr.HomeRank(v, self, home.Node); known {
 			home.Address = rivals.chooseAddress(c.Owner, p.SlotIdentity(), home.Address, rank)
@@ -126,7 +126,7 @@ type rivalClaim struct {
 // findRivals searches the claims on all instances, and the addresses of nodes.
 func (m *GuestMesh) findRivals(v meshView, w plan.World, self stmt.Key, own []crdt.Claim) *addressRivals {
 	r := &addressRivals{space: m.Space, claims: map[netip.Addr][]rivalClaim{}}
-	add := func(p policy.Party, owners ...stmt.Key) {
+	add := func(p reach.Party, owners ...stmt.Key) {
 		for _, c := range meshaddr.Claims(m.Space, v, p) {
 			if m.Space.MayClaim(c.Address, c.Identity) {
 				r.claims[c.Address] = append(r.claims[c.Address], rivalClaim{c, owners})
@@ -135,7 +135,7 @@ func (m *GuestMesh) findRivals(v meshView, w plan.World, self stmt.Key, own []cr
 	}
 	could := map[string]bool{}
 	for _, c := range own {
-		p := policy.PartyOf(c)
+		p := reach.PartyOf(c)
 		add(p, c.Owner)
 		for i := range wg.Candidates {
 			could[m.Space.Candidate4(p.Identity(), i).String()] = true
@@ -150,13 +150,13 @@ func (m *GuestMesh) findRivals(v meshView, w plan.World, self stmt.Key, own []cr
 				continue
 			}
 			if s := findSpec(w, id); s != nil && c.Owner == s.Owner && c.Slot < s.Replicas && w.MayRun(s, c.Node) {
-				add(policy.PartyOf(c), c.Owner)
+				add(reach.PartyOf(c), c.Owner)
 			}
 		}
 	}
 	for _, n := range w.Nodes {
 		if n.Address4.IsValid() && could[n.Address4.String()] {
-			add(policy.Party{Node: n.Key, Address4: n.Address4}, policy.ConfirmedOperators(v, n)...)
+			add(reach.Party{Node: n.Key, Address4: n.Address4}, reach.ConfirmedOperators(v, n)...)
 		}
 	}
 	return r

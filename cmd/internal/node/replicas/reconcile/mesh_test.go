@@ -7,7 +7,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
 )
@@ -32,13 +32,13 @@ func (rankedNodes) Root() stmt.Key                    { return stmt.Key{} }
 func TestAddressesOfGuests(t *testing.T) {
 	m := crowded(t)
 	self, other := stmt.Key{1}, stmt.Key{2}
-	mine := policy.Party{Node: self, Instance: "app", Slot: 0}.Identity()
+	mine := reach.Party{Node: self, Instance: "app", Slot: 0}.Identity()
 	first, second := m.Space.Candidate4(mine, 0).String(), m.Space.Candidate4(mine, 1).String()
 	// thief is a claim by another node that may have our first candidate too.
 	thief := crdt.Claim{Node: other}
 	for i := 0; thief.Instance == ""; i++ {
 		name := "x" + strings.Repeat("y", i)
-		if m.Space.MayClaim(m.Space.Candidate4(mine, 0), (policy.Party{Node: other, Instance: name}).Identity()) {
+		if m.Space.MayClaim(m.Space.Candidate4(mine, 0), (reach.Party{Node: other, Instance: name}).Identity()) {
 			thief.Instance, thief.Address = name, first
 		}
 	}

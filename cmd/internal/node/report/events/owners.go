@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/fence"
 	"github.com/formthefog/formation/internal/lists"
@@ -206,7 +206,7 @@ func specChanges(was, is crdt.Spec) string {
 		changed(was.Takeovers[slot].Era != order.Era && order.Floor == 0, "takeover of replica %d ordered", slot)
 		changed(was.Takeovers[slot].After != 0 && order.After == 0, "the order to take replica %d over has ended", slot)
 	}
-	changed(!slices.Equal(policy.CurrentDomains(was.Domains), policy.CurrentDomains(is.Domains)), "its domains")
+	changed(!slices.Equal(reach.CurrentDomains(was.Domains), reach.CurrentDomains(is.Domains)), "its domains")
 	changed(was.Fence != is.Fence, "its fence (%.200s)", cmp.Or(is.Fence.String(), "none"))
 	changed(was.Sleep != is.Sleep, "its sleep (%s)", is.Sleep)
 	changed(!was.Paused && is.Paused, "it is paused")

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/domain/typed"
 )
@@ -45,7 +45,7 @@ func PlanDomains(ctx context.Context, c *client.Client, e owndomain.Edit, spec c
 func KeepFormerDomains(c *client.Client, before, next *crdt.Spec) {
 	// A change of domains re-roots the spec, so outdated entries stay until there is another fallback.
 	if c.RequireOwnersKey("change of domains") == nil && (next.HasFallback() || !slices.Equal(before.Domains, next.Domains)) {
-		next.Domains = policy.KeepFormerDomains(before, next)
+		next.Domains = reach.KeepFormerDomains(before, next)
 	}
 }
 
@@ -53,7 +53,7 @@ func KeepFormerDomains(c *client.Client, before, next *crdt.Spec) {
 // has meanwhile stay there.
 func ReviveFormerDomains(ctx context.Context, c *client.Client, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
 	previous, _ := spec.Previous()
-	return PlanDomains(ctx, c, owndomain.Edit{Restore: domain.Rules(appinfo.MissingFrom(policy.PreviousDomains(&spec), spec.Domains))}, previous, mine)
+	return PlanDomains(ctx, c, owndomain.Edit{Restore: domain.Rules(appinfo.MissingFrom(reach.PreviousDomains(&spec), spec.Domains))}, previous, mine)
 }
 
 // warnDomainPassword warns about each plain public port that new domains put behind the site's password.
@@ -61,10 +61,10 @@ func warnDomainPassword(ctx context.Context, spec crdt.Spec, domains []string) {
 	if spec.Labels[sitepass.Label] == "" {
 		return
 	}
-	site, _ := policy.SitePort(&spec)
-	guarded := append(policy.DomainPorts(&spec), site.Number)
+	site, _ := reach.SitePort(&spec)
+	guarded := append(reach.DomainPorts(&spec), site.Number)
 	for _, r := range domain.Rules(domains) {
-		if policy.IsPublic(&spec, "tcp", r.Port) && !slices.Contains(guarded, r.Port) {
+		if reach.IsPublic(&spec, "tcp", r.Port) && !slices.Contains(guarded, r.Port) {
 			progress.Warn(ctx, owndomain.Kind, "%s leads to the public port %d of %s, so that port answers only HTTP requests with the site's password, despite --except-port\n"+
 				"hint: if other clients use that port: {form domain rm %[1]s}", r.Address(), r.Port, spec.Name)
 		}

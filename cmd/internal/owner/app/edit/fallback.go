@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
 )
 
@@ -43,7 +43,7 @@ func FindServingRelease(i api.Instance, spec crdt.Spec) ServingRelease {
 	passed := anyReplica(func(r api.Replica) bool { // a VM that started beside the old one serves before its trial ends
 		return r.Ready && (!r.OnTrial || r.Pack == spec.Pack && r.Pack != spec.Fallback.Pack)
 	})
-	if previous, ok := policy.Previous(&spec); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
+	if previous, ok := reach.Previous(&spec); ok && (undone || !passed && anyReplica(func(r api.Replica) bool { return r.OnTrial })) {
 		spec.Env = maps.Clone(spec.Env)
 		return ServingRelease{latest: spec, Spec: previous, Secrets: spec.Fallback.Secrets, works: true, IsFallback: true, Undone: undone, isUndoneEverywhere: appinfo.IsUndoneEverywhere(i)}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -62,13 +62,13 @@ func SetSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	var options []string
 	s.Expose = nil
 	for _, p := range root.Run.Expose {
-		port := policy.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}
+		port := reach.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}
 		s.Expose = append(s.Expose, port.String())
 		if p.Sticky {
-			options = append(options, policy.StickyEntry(port))
+			options = append(options, reach.StickyEntry(port))
 		}
 		if p.ServedAs != 0 {
-			options = append(options, policy.ServedAsEntry(port, p.ServedAs))
+			options = append(options, reach.ServedAsEntry(port, p.ServedAs))
 		}
 	}
 	s.Expose = append(s.Expose, options...)

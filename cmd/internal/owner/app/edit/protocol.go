@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -46,7 +46,7 @@ func CheckProtocol(ctx context.Context, c *client.Client, i api.Instance, before
 
 // NarrowsReach reports whether after closes public ports or leaves the default network. An older node ignores both.
 func NarrowsReach(before, after crdt.Spec) bool {
-	isOnDefault := func(s crdt.Spec) bool { return slices.Contains(policy.NetworksOf(&s), policy.DefaultNetwork) }
+	isOnDefault := func(s crdt.Spec) bool { return slices.Contains(reach.NetworksOf(&s), reach.DefaultNetwork) }
 	return after.Private && !before.Private || isOnDefault(before) && !isOnDefault(after)
 }
 

@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
@@ -68,10 +68,10 @@ func (e Edit) listOthers(id string, mine []crdt.Spec) (others []crdt.Spec) {
 // of its owner.
 func (e Edit) Apply(ctx context.Context, spec crdt.Spec, mine []crdt.Spec) ([]string, error) {
 	for _, address := range e.Remove {
-		spec.Domains = policy.ForgetFormerDomain(spec.Domains, address)
+		spec.Domains = reach.ForgetFormerDomain(spec.Domains, address)
 	}
 	for _, r := range e.Set {
-		spec.Domains = policy.ForgetFormerDomain(spec.Domains, r.Address())
+		spec.Domains = reach.ForgetFormerDomain(spec.Domains, r.Address())
 	}
 	if named := slices.Concat(e.Ensure, e.Set); spec.Private && len(named) > 0 {
 		return nil, usererr.Errorf(api.ExitUsage, "%s cannot lead to %s, which is private", named[0].Address(), spec.Name).
@@ -155,8 +155,8 @@ func (d *draft) checkRule(r domain.Rule) error {
 	refuse := func(format string, args ...any) *usererr.Error {
 		return usererr.Errorf(api.ExitUsage, "%s cannot lead to %s: %s", r.Address(), d.spec.Name, fmt.Sprintf(format, args...))
 	}
-	if err := policy.CheckConfidentialDomain(d.spec, r); err != nil {
-		if _, hasSite := policy.SitePort(d.spec); !hasSite {
+	if err := reach.CheckConfidentialDomain(d.spec, r); err != nil {
+		if _, hasSite := reach.SitePort(d.spec); !hasSite {
 			return refuse("%v", err).Hint("ship it with its web port as a public one, as in --public 80")
 		}
 		return refuse("%v", err)
@@ -164,7 +164,7 @@ func (d *draft) checkRule(r domain.Rule) error {
 	switch {
 	case slices.ContainsFunc(strings.Split(r.Host, "."), func(l string) bool { _, isKey := names.ParseLabel(l); return isKey }):
 		return refuse("only an ingress gives out names that contain an owner's key")
-	case r.Redirect == "" && policy.DomainPort(d.spec, r) == 0:
+	case r.Redirect == "" && reach.DomainPort(d.spec, r) == 0:
 		return refuse("it exposes no TCP port, or several and no usual one").
 			Hint("name the app's port: --port 8080 for {form domain add}, and elsewhere '%s port=8080'", r.Address())
 	}
@@ -204,7 +204,7 @@ func (d *draft) encodeRules() (out []string, err error) {
 		}
 	}
 	encoded, err := stmt.Marshal(out)
-	if count := len(policy.CurrentDomains(out)); err == nil && (count > domain.MaxRules || len(encoded) > crdt.MaxValue) {
+	if count := len(reach.CurrentDomains(out)); err == nil && (count > domain.MaxRules || len(encoded) > crdt.MaxValue) {
 		return nil, usererr.Errorf(api.ExitUsage, "%s would have %d domains in %d bytes; the limits are %d and %d", d.spec.Name, count, len(encoded), domain.MaxRules, crdt.MaxValue).
 			Hint("see which it has: {form domain ls %s}", d.spec.Name)
 	}

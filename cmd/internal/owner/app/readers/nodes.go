@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -161,7 +161,7 @@ func (f nodeFacts) describe(n api.Node, keepers SecretKeepers) Reader {
 	add(false, canGet && hasPack && arePassedOn && !isRemembered && (spec.Replicas == 1 || spec.Partition == crdt.PartitionFence), mayHaveHad, []string{PartSecrets}, nil)
 	r.isFormer = !hasDataNow && hasData(r.Reads)
 	_, isIngress := n.Labels[nodelabel.Ingress]
-	add(false, isIngress && len(policy.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
+	add(false, isIngress && len(reach.IngressPorts(&spec)) > 0 && plan.ServesSite(n.Labels, &spec), "is an ingress, "+seesTraffic, []string{PartTraffic}, nil)
 
 	if named, err := stmt.OperatorsOf(n.OperatorsStatement, f.signed.Network(), n.Key); err == nil { // else it names none
 		r.Operators = named
@@ -204,7 +204,7 @@ func limitReaders(readers []Reader, spec crdt.Spec, isLocked bool) []Reader {
 		return readers
 	}
 	traffic, inPlain := "and passes its site's traffic on, encrypted", []string{PartFiles, PartSettings}
-	if len(policy.RawPorts(&spec)) > 0 {
+	if len(reach.RawPorts(&spec)) > 0 {
 		traffic, inPlain = "and sees the traffic of its public ports, except that of its site", append(inPlain, PartTraffic)
 	}
 	plain := func(parts []string) []string {

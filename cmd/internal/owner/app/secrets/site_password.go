@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -176,18 +176,18 @@ func ConfidentialPasswordError(name string) error {
 func checkExceptedPorts(spec *crdt.Spec, except []int, wasDecided bool) error {
 	spec = new(*spec)
 	spec.Private = false // the password also holds once the owner has opened it
-	site, _ := policy.SitePort(spec)
+	site, _ := reach.SitePort(spec)
 	for _, n := range except {
 		if n == site.Number {
 			return usererr.Errorf(api.ExitUsage, "--except-port: %d is the port of the site of %s", n, spec.Name).Hint("to open the site: {form site password rm %s}", spec.Name)
-		} else if slices.Contains(policy.DomainPorts(spec), n) {
+		} else if slices.Contains(reach.DomainPorts(spec), n) {
 			return usererr.Errorf(api.ExitUsage, "--except-port: a domain of %s leads to port %d, and every domain needs the password", spec.Name, n).Hint("to see its domains: {form domain ls %s}", spec.Name)
-		} else if !policy.IsPublic(spec, "tcp", n) {
+		} else if !reach.IsPublic(spec, "tcp", n) {
 			return usererr.Errorf(api.ExitUsage, "--except-port: %s has no public TCP port %d", spec.Name, n).Hint("to see its ports: {form inspect %s}", spec.Name)
 		}
 	}
-	for _, p := range policy.PublicPorts(spec) {
-		if p.Proto == "tcp" && p != site && !slices.Contains(policy.DomainPorts(spec), p.Number) && except == nil && !wasDecided {
+	for _, p := range reach.PublicPorts(spec) {
+		if p.Proto == "tcp" && p != site && !slices.Contains(reach.DomainPorts(spec), p.Number) && except == nil && !wasDecided {
 			return usererr.Errorf(api.ExitUsage, "%s has the further public TCP port %d, which would then answer only HTTP requests with the password", spec.Name, p.Number).
 				Hint("to leave that port as it is: {form site password set %s --except-port %d}", spec.Name, p.Number).
 				Hint("to protect all ports: {form site password set %s --except-port none}", spec.Name)

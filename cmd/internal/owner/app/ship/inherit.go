@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/internal/domain"
@@ -119,7 +119,7 @@ func FindLastHolder(all []Source, d domain.Rule) int {
 // findSources finds the request's predecessors, the last instance of the same name, and the last one of each new domain.
 func (h *Inheritance) findSources(ctx context.Context) error {
 	p, r := h.plan, h.plan.request
-	had := domain.Rules(policy.PreviousDomains(&p.Before))
+	had := domain.Rules(reach.PreviousDomains(&p.Before))
 	gained := slices.DeleteFunc(slices.Concat(r.Draft.Domains, r.Domains.File, r.Domains.Ensure), func(d domain.Rule) bool {
 		return d.Redirect != "" || domain.Index(had, d.Address()) >= 0
 	})
@@ -289,7 +289,7 @@ func (h *Inheritance) keepPassword(ctx context.Context) error {
 		first = own
 	case h.isConfidential():
 		return refuse(first, "a confidential instance cannot have one")
-	case len(policy.IngressPorts(&p.Before)) > 0 && !isOpenCopy(p.Before, first.Spec):
+	case len(reach.IngressPorts(&p.Before)) > 0 && !isOpenCopy(p.Before, first.Spec):
 		return refuse(first, "that password would also lock its open site")
 	}
 	rivals := slices.DeleteFunc(locked, func(s Source) bool { return s.Deletion != nil || s.address != "" || s.Spec.ID == first.Spec.ID })

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 )
 
 // SitePasswordSecret returns the secret with which a ship sets the password of a site. An instance that has
@@ -64,9 +64,9 @@ func warnProtectedPorts(ctx context.Context, p *Plan, next *crdt.Spec) {
 	if next.Labels[sitepass.Label] == "" || p.request.Spec != nil { // a restore keeps what the owner has chosen
 		return
 	}
-	site, _ := policy.SitePort(next)
-	for _, port := range policy.PublicPorts(next) {
-		if port.Proto == "tcp" && port != site && !slices.Contains(policy.DomainPorts(next), port.Number) && (p.Before.Labels[sitepass.Label] == "" || !policy.IsPublic(&p.Before, "tcp", port.Number)) {
+	site, _ := reach.SitePort(next)
+	for _, port := range reach.PublicPorts(next) {
+		if port.Proto == "tcp" && port != site && !slices.Contains(reach.DomainPorts(next), port.Number) && (p.Before.Labels[sitepass.Label] == "" || !reach.IsPublic(&p.Before, "tcp", port.Number)) {
 			progress.Warn(ctx, client.KindSecrets, "port %d of %s answers only HTTP requests with the site's password\n"+
 				"hint: to leave that port as it is: {form site password set %[2]s --except-port %[1]d}", port.Number, next.Name)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -41,11 +41,11 @@ func (r Reach) check() error {
 		return usererr.Errorf(api.ExitUsage, "an instance has at most %d networks", maxNetworks)
 	}
 	for _, name := range slices.Concat(r.Networks, r.FileNetworks) {
-		if project, isProject := strings.CutPrefix(name, policy.ProjectNetwork("")); !NetworkName.MatchString(name) && !(isProject && NetworkName.MatchString(project)) {
+		if project, isProject := strings.CutPrefix(name, reach.ProjectNetwork("")); !NetworkName.MatchString(name) && !(isProject && NetworkName.MatchString(project)) {
 			return usererr.Errorf(api.ExitUsage, "%.80q is no name of a network", name).Hint("use letters, digits, _ . and -; or project, project:NAME, default or none")
 		}
 	}
-	if len(r.Networks) > 1 && slices.Contains(r.Networks, policy.NoNetwork) {
+	if len(r.Networks) > 1 && slices.Contains(r.Networks, reach.NoNetwork) {
 		return usererr.Errorf(api.ExitUsage, "--network none cannot be combined with other networks")
 	}
 	return nil
@@ -63,9 +63,9 @@ func (r Reach) chooseNetworks(c *client.Client, s *crdt.Spec, isNew bool, mine [
 	case r.Networks != nil:
 		all = lists.Map(r.Networks, func(name string) string {
 			if name == ownProject {
-				return policy.ProjectNetwork(project)
-			} else if slices.Contains(s.Networks, policy.FileNetwork(name)) { // it still ends with its line in the file
-				return policy.FileNetwork(name)
+				return reach.ProjectNetwork(project)
+			} else if slices.Contains(s.Networks, reach.FileNetwork(name)) { // it still ends with its line in the file
+				return reach.FileNetwork(name)
 			}
 			return name
 		})
@@ -76,10 +76,10 @@ func (r Reach) chooseNetworks(c *client.Client, s *crdt.Spec, isNew bool, mine [
 		all = firstNetworks(project, !isNew || r.FileNetworks == nil && len(listSiblings(mine, project)) == 0, mine)
 	}
 	if r.FileNetworks != nil {
-		all = append(slices.DeleteFunc(slices.Clone(all), policy.IsFileNetwork), lists.Map(r.FileNetworks, policy.FileNetwork)...)
+		all = append(slices.DeleteFunc(slices.Clone(all), reach.IsFileNetwork), lists.Map(r.FileNetworks, reach.FileNetwork)...)
 	}
 	if all = slices.Compact(slices.Sorted(slices.Values(all))); len(all) == 0 {
-		return []string{policy.NoNetwork}, nil
+		return []string{reach.NoNetwork}, nil
 	}
 	return all, nil
 }
@@ -87,10 +87,10 @@ func (r Reach) chooseNetworks(c *client.Client, s *crdt.Spec, isNew bool, mine [
 // firstNetworks returns those of a service that has none yet. A project that an older version has deployed keeps its
 // peers, until its owner separates it.
 func firstNetworks(project string, isOlder bool, mine []crdt.Spec) []string {
-	if isOlder || slices.ContainsFunc(listSiblings(mine, project), func(s crdt.Spec) bool { return policy.HasFormerDefault(s.Networks) }) {
-		return []string{policy.FormerDefault, policy.ProjectNetwork(project)}
+	if isOlder || slices.ContainsFunc(listSiblings(mine, project), func(s crdt.Spec) bool { return reach.HasFormerDefault(s.Networks) }) {
+		return []string{reach.FormerDefault, reach.ProjectNetwork(project)}
 	}
-	return []string{policy.ProjectNetwork(project)}
+	return []string{reach.ProjectNetwork(project)}
 }
 
 // listSiblings returns the services of a project, without its tasks and copies.

@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/lists"
@@ -46,7 +46,7 @@ func List(ctx context.Context, c *client.Client) ([]Domain, error) {
 			}
 		}
 		for _, r := range domain.Rules(s.Domains) {
-			out = append(out, Domain{r, s.ID, s.Name, policy.DomainPort(&s, r)})
+			out = append(out, Domain{r, s.ID, s.Name, reach.DomainPort(&s, r)})
 		}
 	}
 	slices.SortStableFunc(out, func(a, b Domain) int { return slices.Compare([]string{a.Host, a.Path}, []string{b.Host, b.Path}) })
@@ -60,7 +60,7 @@ func readServed(ctx context.Context, c *client.Client, s crdt.Spec) (crdt.Spec, 
 		return s, err
 	}
 	claims, err := c.API().ClaimStatements(ctx, s.ID)
-	return policy.AsServed(client.ViewOf(self.Network.NetworkID(), self.Network.Root, claims), s), err
+	return reach.AsServed(client.ViewOf(self.Network.NetworkID(), self.Network.Root, claims), s), err
 }
 
 // Change edits the domains of an instance. With move, other instances of the owner give up the addresses that
@@ -97,7 +97,7 @@ func signChange(ctx context.Context, c *client.Client, i api.Instance, e owndoma
 	}
 	for _, r := range e.Set {
 		for _, other := range au.Instances() {
-			if move && other.ID != i.ID && domain.Index(domain.Rules(policy.PreviousDomains(&other)), r.Address()) >= 0 {
+			if move && other.ID != i.ID && domain.Index(domain.Rules(reach.PreviousDomains(&other)), r.Address()) >= 0 {
 				if other.Labels[sitepass.Label] != "" && before.Labels[sitepass.Label] == "" {
 					return usererr.Errorf(api.ExitFailed, "%s is behind the password of %s, and %s has none; nothing was changed", r.Address(), other.Name, before.Name).
 						Hint("to keep it protected, first run: {form site password set %s}", before.Name).

@@ -22,7 +22,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/domain"
@@ -169,7 +169,7 @@ func (s Survey) Findings(r domain.Rule) []Finding {
 			f.Records = g.addressRecords(r.Host)
 		}
 		if f.State == api.SiteUnproven {
-			f.Records = append(f.Records, Record{domain.ProofPrefix + strings.TrimPrefix(r.Host, domain.Wildcard), "TXT", policy.ProofText(s.Instance.Owner)})
+			f.Records = append(f.Records, Record{domain.ProofPrefix + strings.TrimPrefix(r.Host, domain.Wildcard), "TXT", reach.ProofText(s.Instance.Owner)})
 		}
 		f.Problem = s.findProblem(f, r)
 		out = append(out, f)

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 	storerun "github.com/formthefog/formation/store/run"
@@ -166,7 +166,7 @@ func CopiesRemedy(i api.Instance) advice.Text {
 
 // SeparateRemedy takes a service that an older version has deployed off the default network. It keeps its other networks.
 func SeparateRemedy(i api.Instance) advice.Text {
-	own := policy.ProjectNetwork(i.Spec.Env[appinfo.ProjectVariable])
-	others := lists.Filter(policy.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), func(name string) bool { return name != policy.DefaultNetwork && name != own })
+	own := reach.ProjectNetwork(i.Spec.Env[appinfo.ProjectVariable])
+	others := lists.Filter(reach.NetworksOf(&crdt.Spec{Networks: i.Spec.Networks}), func(name string) bool { return name != reach.DefaultNetwork && name != own })
 	return advice.Textf("to let only its project reach it: {form update %s --network %s}", i.Name, strings.Join(append([]string{"project"}, others...), ","))
 }

@@ -20,7 +20,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/swarm"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
@@ -39,7 +39,7 @@ type Config struct {
 	File    string       // keeps the addresses over a restart; may be ""
 }
 
-// Swarm is an [agent.Swarm] that follows the nodes.
+// Swarm is an [meshagent.Swarm] that follows the nodes.
 type Swarm struct {
 	*swarm.Device
 	cfg Config
@@ -67,8 +67,8 @@ func Encode(addrs []string) []byte {
 	return b
 }
 
-// FetchReport implements [agent.Swarm].
-func (s *Swarm) FetchReport(ctx context.Context) (agent.NodeReport, error) {
+// FetchReport implements [meshagent.Swarm].
+func (s *Swarm) FetchReport(ctx context.Context) (meshagent.NodeReport, error) {
 	r, err := s.Device.FetchReport(ctx)
 	if err == nil {
 		if err := s.learn(ctx); err != nil {

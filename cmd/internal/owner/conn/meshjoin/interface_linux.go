@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.zx2c4.com/wireguard/tun"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/whole"
@@ -31,7 +31,7 @@ import (
 // meshInterface is a network interface on the mesh, with its routes and DNS server.
 type meshInterface struct {
 	Config
-	mesh           *agent.Mesh
+	mesh           *meshagent.Mesh
 	names          *dns.Server
 	resolver       *resolver
 	log            *slog.Logger
@@ -71,7 +71,7 @@ func Run(ctx context.Context, cfg Config) error {
 		n.log.Warn("cannot remove the names of an earlier interface", "err", err)
 	}
 	cfg.Agent.TUN = cfg.openTUN
-	if n.mesh, err = agent.New(cfg.Agent); err != nil {
+	if n.mesh, err = meshagent.New(cfg.Agent); err != nil {
 		return errors.Join(err, socket.Close())
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -79,7 +79,7 @@ func Run(ctx context.Context, cfg Config) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
 		defer cancel() // Stop has ended the agent
-		return agent.Serve(ctx, n.mesh, socket, 0)
+		return meshagent.Serve(ctx, n.mesh, socket, 0)
 	})
 	g.Go(func() (err error) {
 		serve, err := n.mesh.Device().ListenControl() // before Up: the next command may be wg show
@@ -104,7 +104,7 @@ func Run(ctx context.Context, cfg Config) error {
 // openTUN creates the interface. It accepts only packets for its own addresses, and without
 // Incoming only replies, because the operator of a host can impersonate its replicas.
 func (j Join) openTUN(own []netip.Addr) (tun.Device, error) {
-	d, err := tun.CreateTUN(j.Interface, agent.MTU)
+	d, err := tun.CreateTUN(j.Interface, meshagent.MTU)
 	if err != nil {
 		return nil, fmt.Errorf("cannot create %s, which needs /dev/net/tun and, in a container, the capability NET_ADMIN: %w", j.Interface, err)
 	}
@@ -113,7 +113,7 @@ func (j Join) openTUN(own []netip.Addr) (tun.Device, error) {
 	if j.Incoming {
 		return only, nil
 	}
-	return embedded.NewReplyFilter(only, agent.Boottime), nil
+	return embedded.NewReplyFilter(only, meshagent.Boottime), nil
 }
 
 // addresses returns the interface's addresses, IPv6 first.
@@ -177,7 +177,7 @@ func (n *meshInterface) publish(ctx context.Context, asked bool) error {
 	s.Synced = asked && err == nil
 	if err != nil {
 		s.Problem = fmt.Sprintf("%.300s", strings.ReplaceAll(err.Error(), "\n", "; "))
-		s.Revoked = errors.Is(err, agent.ErrUnlisted) || codes.Of(err) == codes.NotDevice
+		s.Revoked = errors.Is(err, meshagent.ErrUnlisted) || codes.Of(err) == codes.NotDevice
 	}
 	zone, problems := n.mesh.Names()
 	own := n.mesh.Addresses()
@@ -217,7 +217,7 @@ func (n *meshInterface) withdraw(ctx context.Context) error {
 
 func (n *meshInterface) applyRoutes() error {
 	peers, _ := n.mesh.Peers() // the mesh logs its own problems
-	c := link.Config{Name: n.Interface, MTU: agent.MTU, Addresses: n.mesh.Addresses(), Prefixes: []netip.Prefix{n.mesh.Space().Prefix6(), n.mesh.Space().Prefix4()}, Host: true, NoIPv6: func() {
+	c := link.Config{Name: n.Interface, MTU: meshagent.MTU, Addresses: n.mesh.Addresses(), Prefixes: []netip.Prefix{n.mesh.Space().Prefix6(), n.mesh.Space().Prefix4()}, Host: true, NoIPv6: func() {
 		if !n.noIPv6 {
 			n.noIPv6 = true
 			n.log.Warn("IPv6 is disabled on this machine; the mesh uses only IPv4")

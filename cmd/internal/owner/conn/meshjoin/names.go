@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/wg/dns"
 )
@@ -80,7 +80,7 @@ func hostsLines(kept, withheld []Name) (lines []string) {
 
 // knownHostsLines lists each replica's host key under all names that can lead to the replica. So ssh
 // accepts whichever replica of an instance it reaches.
-func knownHostsLines(all []Name, peers []agent.Peer) (lines []string) {
+func knownHostsLines(all []Name, peers []meshagent.Peer) (lines []string) {
 	namesAt := map[netip.Addr][]string{}
 	for _, n := range all {
 		for _, a := range n.Addresses {

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
-	"github.com/formthefog/formation/cmd/internal/protocol/mesh"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
+	"github.com/formthefog/formation/cmd/internal/protocol/meshpeers"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg/dns"
@@ -33,10 +33,10 @@ func TestNamesAndHostKeys(t *testing.T) {
 	is("without IPv6", hostsLines(j.fullNames(zone, false), nil), "10.0.0.1 web.zone; 10.0.0.1 0.web.zone; 10.0.0.1 web.OWNER.zone; 10.0.0.1 0.web.OWNER.zone")
 
 	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
-	peer := func(address netip.Addr, hostKey string) agent.Peer {
-		return agent.Peer{Peer: mesh.Peer{Routed: []netip.Addr{address}}, SSHHostKey: hostKey}
+	peer := func(address netip.Addr, hostKey string) meshagent.Peer {
+		return meshagent.Peer{Peer: meshpeers.Peer{Routed: []netip.Addr{address}}, SSHHostKey: hostKey}
 	}
-	is("a host can give a key only to the names of its replica", knownHostsLines(all, []agent.Peer{peer(zero.Addr6, ""), peer(one.Addr6, key+" comment\n* "+key)}),
+	is("a host can give a key only to the names of its replica", knownHostsLines(all, []meshagent.Peer{peer(zero.Addr6, ""), peer(one.Addr6, key+" comment\n* "+key)}),
 		"web.OWNER.zone,web.zone "+key)
 
 	both := slices.Concat(all, idle)

@@ -23,7 +23,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
@@ -65,8 +65,8 @@ func (j Join) Flags() (flags []string) {
 }
 
 // Location returns the place of the interface's socket. It needs root.
-func (j Join) Location() (agent.Location, error) {
-	return agent.LocationIn(PrivateDir, agent.Identity{Network: j.Network, Owner: j.Owner, Device: j.Device})
+func (j Join) Location() (meshagent.Location, error) {
+	return meshagent.LocationIn(PrivateDir, meshagent.Identity{Network: j.Network, Owner: j.Owner, Device: j.Device})
 }
 
 // ownName is a name for this machine, relative to the zone. It exists even without instances, and
@@ -76,8 +76,8 @@ func (j Join) ownName() string { return names.Label(j.Device) + ".device" }
 // Config configures [Run].
 type Config struct {
 	Join
-	Agent   agent.Config // Log must be set; Run sets TUN
-	Program string       // see [Status]
+	Agent   meshagent.Config // Log must be set; Run sets TUN
+	Program string           // see [Status]
 	// Up is called once, in a goroutine of its own, when the interface and its Status exist. A node
 	// need not have answered yet. An error ends the interface.
 	Up func(ctx context.Context) error

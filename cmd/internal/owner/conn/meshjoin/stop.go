@@ -7,8 +7,8 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/markedlines"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/wg/splitdns"
 )
 
@@ -26,7 +26,7 @@ func Stop(ctx context.Context, j Join) (stopped bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	err = agent.Stop(ctx, place.Socket())
+	err = meshagent.Stop(ctx, place.Socket())
 	dead := errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
 	if err != nil && !dead {
 		return false, err

@@ -13,7 +13,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
 
-	"github.com/formthefog/formation/cmd/internal/owner/conn/agent"
+	"github.com/formthefog/formation/cmd/internal/owner/conn/meshagent"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
@@ -25,7 +25,7 @@ const protoMesh = "wg/1"
 // maxFailures is the number of consecutive failed requests after which a [Device] reconnects.
 const maxFailures = 3
 
-// Device is an [agent.Swarm] that connects to the nodes, and reconnects after failures.
+// Device is an [meshagent.Swarm] that connects to the nodes, and reconnects after failures.
 type Device struct {
 	owner stmt.Key
 	dial  func(context.Context) (*Conn, error)
@@ -89,18 +89,18 @@ func (d *Device) recordResult(c *Conn, err error) error {
 	return err
 }
 
-// FetchReport implements [agent.Swarm].
-func (d *Device) FetchReport(ctx context.Context) (agent.NodeReport, error) {
+// FetchReport implements [meshagent.Swarm].
+func (d *Device) FetchReport(ctx context.Context) (meshagent.NodeReport, error) {
 	c, err := d.ensureConn(ctx)
 	if err != nil {
-		return agent.NodeReport{}, err
+		return meshagent.NodeReport{}, err
 	}
 	t, err := FetchReport(ctx, c.API(), d.owner)
 	return t, d.recordResult(c, err)
 }
 
 // FetchReport fetches a node's report about an owner's mesh.
-func FetchReport(ctx context.Context, node *api.Client, owner stmt.Key) (t agent.NodeReport, err error) {
+func FetchReport(ctx context.Context, node *api.Client, owner stmt.Key) (t meshagent.NodeReport, err error) {
 	self, err := node.Node(ctx)
 	if err != nil {
 		return t, err
@@ -110,7 +110,7 @@ func FetchReport(ctx context.Context, node *api.Client, owner stmt.Key) (t agent
 	return t, err
 }
 
-// OpenStream implements [agent.Swarm].
+// OpenStream implements [meshagent.Swarm].
 func (d *Device) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteCloser, error) {
 	node, err := stmt.KeyOfPeerID(string(host))
 	if err != nil {
@@ -132,7 +132,7 @@ func (d *Device) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteClos
 	return s, nil
 }
 
-// ConnectedAddrs implements [agent.Swarm].
+// ConnectedAddrs implements [meshagent.Swarm].
 func (d *Device) ConnectedAddrs(host peer.ID) []netip.AddrPort {
 	n := d.currentNode()
 	if n == nil {
@@ -146,7 +146,7 @@ func (d *Device) ConnectedAddrs(host peer.ID) []netip.AddrPort {
 	return nil
 }
 
-// Witnesses implements [agent.Swarm].
+// Witnesses implements [meshagent.Swarm].
 func (d *Device) Witnesses() []peer.ID {
 	if n := d.currentNode(); n != nil {
 		return n.Outside()

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/store"
 )
 
@@ -44,9 +44,9 @@ func ReplicasWithEarlierPack(ctx context.Context, c *client.Client, s *store.Sto
 
 // OpensPort reports whether next makes a port public that present has, but keeps private.
 func OpensPort(present, next crdt.Spec) bool {
-	return slices.ContainsFunc(policy.PublicPorts(&next), func(p policy.Port) bool {
+	return slices.ContainsFunc(reach.PublicPorts(&next), func(p reach.Port) bool {
 		p.Public = false
-		return slices.Contains(present.Expose, p.String()) && !policy.IsPublic(&present, p.Proto, p.Number)
+		return slices.Contains(present.Expose, p.String()) && !reach.IsPublic(&present, p.Proto, p.Number)
 	})
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/fence"
 )
 
@@ -59,7 +59,7 @@ func (p *Plan) closeCopy(s *crdt.Spec) {
 	case p.grant == nil:
 		s.Fence = s.Fence.Narrow(fence.Closed)
 	default:
-		s.Networks = []string{policy.NoNetwork}
+		s.Networks = []string{reach.NoNetwork}
 	}
 }
 
@@ -69,7 +69,7 @@ func (p *Plan) noteClosed(ctx context.Context, s crdt.Spec) {
 		return
 	}
 	open := s
-	if open.Private = false; s.Private && len(policy.PublicPorts(&open)) > 0 {
+	if open.Private = false; s.Private && len(reach.PublicPorts(&open)) > 0 {
 		progress.Note(ctx, client.KindRestore, "%s is a copy, so it is private; {form forward} reaches its ports\nhint: to make them public: {form update %[1]s --private=false}", p.Name)
 	}
 	switch project := p.Source.Env[appinfo.ProjectVariable]; {
@@ -77,7 +77,7 @@ func (p *Plan) noteClosed(ctx context.Context, s crdt.Spec) {
 	case s.Fence.Isolated || s.Fence.Egress == fence.None:
 		progress.Note(ctx, client.KindRestore, "%s has the secrets of %s, so a fence keeps it from the project %s and from the internet\n"+
 			"hint: to let it reach the internet: {form update %[1]s --egress any}\nhint: to let it reach the project, and change its data: {form update %[1]s --isolated=false}", p.Name, p.Source.Name, project)
-	case len(policy.NetworksOf(&s)) == 0:
+	case len(reach.NetworksOf(&s)) == 0:
 		progress.Note(ctx, client.KindRestore, "%s does not reach the project %s\nhint: to let it, and so change the project's data: {form update %[1]s --network project}", p.Name, project)
 	}
 }

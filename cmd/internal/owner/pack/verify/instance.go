@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 )
 
@@ -144,7 +144,7 @@ func (v Verifier) Publish(ctx context.Context, target string, public bool) (isCo
 		return false, err
 	}
 	spec, _ := client.FindSpec(au, i.ID)
-	if _, hasSite := policy.SitePort(&spec); public && !hasSite && len(policy.DomainPorts(&spec)) == 0 {
+	if _, hasSite := reach.SitePort(&spec); public && !hasSite && len(reach.DomainPorts(&spec)) == 0 {
 		return false, usererr.Errorf(api.ExitUsage, "%s has no public site that could serve its chain", i.Name).Hint("write it to a file instead: {form verify %s --export %[1]s.chain}", i.Name)
 	}
 	raws, err := au.Set(i.ID, func(s *crdt.Spec) { s.PublicChain = public })

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
 	storerun "github.com/formthefog/formation/store/run"
@@ -123,12 +123,12 @@ func (d *Plan) traceMember(ctx context.Context, s *service, m *compose.Service, 
 	if hasLeft {
 		s.origins = append(s.origins, left)
 	}
-	if deleted < 0 && len(policy.IngressPorts(&s.old.Spec)) == 0 {
+	if deleted < 0 && len(reach.IngressPorts(&s.old.Spec)) == 0 {
 		defer d.addFormerHolders(s, m) // last, because the first password counts
 	}
 	if !isNew {
 		d.resumeRename(s, m)
-		if isSite(m) && len(policy.IngressPorts(&s.old.Spec)) == 0 && s.old.Labels[sitepass.Label] == "" { // it was no site when it came
+		if isSite(m) && len(reach.IngressPorts(&s.old.Spec)) == 0 && s.old.Labels[sitepass.Label] == "" { // it was no site when it came
 			d.guessPredecessors(s, m, cfg, deleted >= 0)
 		}
 		return nil
@@ -229,7 +229,7 @@ func (d *Plan) readPast(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if previous, ok := policy.Previous(&i.Spec); ok && len(past) == 0 { // older nodes keep no records
+		if previous, ok := reach.Previous(&i.Spec); ok && len(past) == 0 { // older nodes keep no records
 			past = append(past, crdt.Record{Spec: previous})
 		}
 		d.past[i.ID], d.present[n].hadVolumes = append(past, crdt.Record{Spec: i.Spec}), hadVolumes(past)
@@ -322,11 +322,11 @@ func (d *Plan) listDeletedRelatives(s *service, cfg *store.RunConfig) (ids []str
 		}
 		seen[i.Name] = true
 		hasVanished := slices.ContainsFunc(i.listServices(), func(was names.Service) bool { return !d.declares(was.Name) && !d.isRenamed(i.ID, was.Name) })
-		isFirstSite := len(policy.IngressPorts(&s.old.Spec)) == 0 && slices.ContainsFunc(s.listMembers(), isSite)
+		isFirstSite := len(reach.IngressPorts(&s.old.Spec)) == 0 && slices.ContainsFunc(s.listMembers(), isSite)
 		switch {
-		case hasVanished && policy.WebPort(&i.Spec) == policy.WebPort(portsOf(cfg)):
+		case hasVanished && reach.WebPort(&i.Spec) == reach.WebPort(portsOf(cfg)):
 			ids = append(ids, i.ID)
-		case hasVanished && isFirstSite && len(policy.IngressPorts(&i.Spec)) > 0, len(seen) == 1 && len(d.present) == 0 && i.IsConfidential():
+		case hasVanished && isFirstSite && len(reach.IngressPorts(&i.Spec)) > 0, len(seen) == 1 && len(d.present) == 0 && i.IsConfidential():
 			others = append(others, i.ID)
 		}
 	}

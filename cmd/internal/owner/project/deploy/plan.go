@@ -24,7 +24,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/lists"
@@ -445,7 +445,7 @@ func (d *Plan) compareRelease(s *service, r *compose.Release, img *image.Image) 
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "scale",
 			fmt.Sprintf("the service goes from %d replicas to the file's %d; to keep them, set scale: %[1]d", s.old.Replicas, s.Replicas)))
 	}
-	if len(policy.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Public }) {
+	if len(reach.PublicPorts(&s.old.Spec)) > 0 && !slices.ContainsFunc(r.Run.Expose, func(p store.Port) bool { return p.Public }) {
 		if d.serving[s.old.Name].root == nil && s.MayStayPublic() {
 			return unknownPortsError(s.old.Name, s.Name)
 		}

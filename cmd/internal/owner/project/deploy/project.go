@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/build/credential"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/domain"
@@ -230,7 +230,7 @@ func readPackOf(ctx context.Context, c *client.Client, s *store.Store, spec crdt
 func withPortsOf(spec *crdt.Spec, run store.RunConfig) store.RunConfig {
 	run.Expose, run.Services = slices.Clone(run.Expose), slices.Clone(run.Services)
 	for i, p := range run.Expose {
-		run.Expose[i].Public = p.Public && policy.IsPublic(spec, p.Proto, p.Port)
+		run.Expose[i].Public = p.Public && reach.IsPublic(spec, p.Proto, p.Port)
 	}
 	for i, s := range run.Services {
 		run.Services[i].Run = withPortsOf(spec, s.Run)

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/variable"
 	storerun "github.com/formthefog/formation/store/run"
 )
@@ -34,7 +34,7 @@ func (d *Plan) keepPublic(ctx context.Context, s *service, o origin) error {
 	if serving := d.serving[o.from.Name]; serving.ID == o.from.ID && ship.RunsService(serving.Spec, storerun.ServiceInstance(d.request.Project.Name, o.was)) {
 		ran = serving.Spec
 	}
-	if len(policy.PublicPorts(&ran)) == 0 || !o.member.MayStayPublic() {
+	if len(reach.PublicPorts(&ran)) == 0 || !o.member.MayStayPublic() {
 		return nil
 	}
 	pack, err := readPackOf(ctx, d.client, d.packer.Store, ran)

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/store"
@@ -132,7 +132,7 @@ func (d *Plan) combineMembers(ctx context.Context, s *service) (*compose.Release
 			return nil, nil, refusals, err
 		}
 		parts = append(parts, compose.Part{Release: r, Layers: img.Layers})
-		if at := slices.IndexFunc(s.former, func(i projectInstance) bool { return i.Name == m.Instance }); at >= 0 && len(policy.PublicPorts(&s.former[at].Spec)) > 0 {
+		if at := slices.IndexFunc(s.former, func(i projectInstance) bool { return i.Name == m.Instance }); at >= 0 && len(reach.PublicPorts(&s.former[at].Spec)) > 0 {
 			findings = append(findings, m.Finding(compose.Warning, "ports", "its public address changes, because it joins the instance "+s.Instance))
 		}
 	}

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/store"
@@ -56,21 +56,21 @@ func (t *transfer) refuse(what, why string) *usererr.Error {
 
 func exposes(s *crdt.Spec, port int) bool {
 	return slices.ContainsFunc(s.Expose, func(word string) bool {
-		p, ok := policy.ParsePort(word)
+		p, ok := reach.ParsePort(word)
 		return ok && p.Proto == "tcp" && p.Number == port
 	})
 }
 
 // leadsToService reports whether an added rule of the source belongs to the service, which has these ports now.
 func (t *transfer) leadsToService(r domain.Rule, ports *crdt.Spec) bool {
-	switch port := policy.DomainPort(&t.ran, r); {
+	switch port := reach.DomainPort(&t.ran, r); {
 	case t.was == "" || r.FromFile || !slices.Contains(t.ran.Domains, r.String()):
 		return false
 	case len(names.Services(t.ran.Name, t.ran.Env)) == 0 || !exposes(&t.ran, port):
 		return t.was == t.from.service
 	case t.config != nil: // a port of two services leads to the one that makes it public
 		had := portsOf(t.config)
-		return exposes(had, port) && policy.IsPublic(had, "tcp", port) == policy.IsPublic(&t.ran, "tcp", port)
+		return exposes(had, port) && reach.IsPublic(had, "tcp", port) == reach.IsPublic(&t.ran, "tcp", port)
 	default:
 		return exposes(ports, port) && !exposes(t.source, port)
 	}
@@ -87,15 +87,15 @@ func (t *transfer) moveDomains(ctx context.Context) (err error) {
 		} else if !t.leadsToService(r, ports) {
 			continue
 		}
-		port := policy.DomainPort(&t.ran, r)
+		port := reach.DomainPort(&t.ran, r)
 		if r.Port == 0 && r.Redirect == "" && !exposes(ports, port) {
-			port = cmp.Or(policy.WebPort(ports), port)
+			port = cmp.Or(reach.WebPort(ports), port)
 		}
-		if len(t.pack.Services) > 0 || policy.WebPort(t.target) != port {
+		if len(t.pack.Services) > 0 || reach.WebPort(t.target) != port {
 			r.Port = port
 		}
 		for _, other := range t.pack.Services {
-			if !slices.Contains(t.member.ListCopies(), other.Name) && exposes(portsOf(&other.Run), port) && !policy.IsPublic(ports, "tcp", port) {
+			if !slices.Contains(t.member.ListCopies(), other.Name) && exposes(portsOf(&other.Run), port) && !reach.IsPublic(ports, "tcp", port) {
 				return t.refuse("the domain "+r.Address(), fmt.Sprintf("%s uses port %d too", other.Name, port)).Hint("let one of them listen on another port")
 			}
 		}
@@ -114,9 +114,9 @@ func (t *transfer) moveDomains(ctx context.Context) (err error) {
 // pinDomains returns the added rules of an instance that must name their port, because a service that joins its VM
 // would get their visitors.
 func pinDomains(old crdt.Spec, pack *store.RunConfig) (pinned []domain.Rule) {
-	port, next := policy.WebPort(&old), portsOf(pack)
+	port, next := reach.WebPort(&old), portsOf(pack)
 	for _, r := range domain.Rules(old.Domains) {
-		if !r.FromFile && r.Port == 0 && r.Redirect == "" && exposes(next, port) && policy.WebPort(next) != port {
+		if !r.FromFile && r.Port == 0 && r.Redirect == "" && exposes(next, port) && reach.WebPort(next) != port {
 			r.Port = port
 			pinned = append(pinned, r)
 		}

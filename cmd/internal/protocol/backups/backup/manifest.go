@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/sitepass"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/domain"
 	"github.com/formthefog/formation/internal/fence"
@@ -116,8 +116,8 @@ func ListMissing(saved, now crdt.Spec) (list []string) {
 		addIf(name != crdt.HostsLabel && now.Labels[name] != saved.Labels[name], "the label %s", name)
 	}
 	now.Private = false // the owner's word, which a restore does not change
-	for _, port := range policy.PublicPorts(&saved) {
-		addIf(!policy.IsPublic(&now, port.Proto, port.Number), "the public port %d", port.Number)
+	for _, port := range reach.PublicPorts(&saved) {
+		addIf(!reach.IsPublic(&now, port.Proto, port.Number), "the public port %d", port.Number)
 	}
 	addIf(saved.Region != "" && saved.Region != now.Region, "the region %s", saved.Region)
 	addIf(saved.Replicate != "" && (saved.Replicate != now.Replicate || saved.Copies != now.Copies), "its copies (%s)", saved.Replicate)

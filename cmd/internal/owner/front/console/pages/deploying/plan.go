@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -101,7 +101,7 @@ func listLosses(p *ship.Plan) (losses []string) {
 }
 
 func predictURLs(ctx context.Context, c *client.Client, spec crdt.Spec) (urls []string, err error) {
-	if len(policy.IngressPorts(&spec)) == 0 {
+	if len(reach.IngressPorts(&spec)) == 0 {
 		return nil, nil
 	}
 	if spec.Owner, err = c.Owner(); err != nil {

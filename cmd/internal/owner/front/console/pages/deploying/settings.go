@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/jobspec"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/domain"
@@ -135,7 +135,7 @@ func (r release) listDetails() [][2]string {
 	cfg := r.root.Run
 	pairs := [][2]string{
 		{"State", string(r.Phase)}, {"SSH keys", strings.Join(r.SSHKeys, "\n")}, {"Partition", r.Partition}, {"GPU", r.GPU},
-		{"Domain rules", strings.Join(policy.CurrentDomains(r.Domains), "\n")}, {"Working folder", cfg.Workdir}, {"Restart", cfg.Restart}, {"Init", cfg.Init},
+		{"Domain rules", strings.Join(reach.CurrentDomains(r.Domains), "\n")}, {"Working folder", cfg.Workdir}, {"Restart", cfg.Restart}, {"Init", cfg.Init},
 		{"Users", lists.Join(cfg.Users, ", ", func(u store.User) string { return u.Name })},
 	}
 	if cfg.Health != nil {

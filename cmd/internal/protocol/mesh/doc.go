@@ -1,3 +1,0 @@
-// Package mesh derives the peers, addresses and DNS names of the mesh from a View. Its functions
-// are pure, and both nodes and devices use them.
-package mesh

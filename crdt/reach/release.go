@@ -1,0 +1,60 @@
+package reach
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// WithServedPorts returns spec with the ports that its ready replicas have. These are the previous
+// release's until the new one is ready, unless the new one has no public port.
+func WithServedPorts(s Claims, spec crdt.Spec) crdt.Spec {
+	if slices.Equal(spec.Expose, spec.Fallback.Expose) || !spec.HasFallback() || len(IngressPorts(&spec)) == 0 {
+		return spec
+	}
+	claims := countingClaims(s, spec)
+	serves := func(pack string) bool {
+		return slices.ContainsFunc(claims, func(c *crdt.Claim) bool { return c.Ready && c.Pack == pack })
+	}
+	previous := spec
+	previous.Expose = spec.Fallback.Expose
+	if serves(spec.Fallback.Pack) && !serves(spec.Pack) && len(IngressPorts(&previous)) > 0 {
+		return previous
+	}
+	return spec
+}
+
+// IsChanging reports whether a replica of a running instance is starting, or is about to restart
+// for a change. A client may then wait for it.
+func IsChanging(s Claims, spec crdt.Spec) bool {
+	return spec.Phase != crdt.PhaseStopped && slices.ContainsFunc(countingClaims(s, spec), func(c *crdt.Claim) bool {
+		return c.Phase == crdt.ClaimLaunching || c.SpecGeneration < spec.Generation || spec.IsOnTrial(c)
+	})
+}
+
+// StartedAt returns when the VM at a place started, in Unix seconds; 0: unknown.
+func StartedAt(s Claims, spec crdt.Spec, at Place) int64 {
+	for _, c := range s.Claims(spec.ID) {
+		if c.Slot == at.Slot && c.Node == at.Node && c.Owner == spec.Owner {
+			return c.StartedAt
+		}
+	}
+	return 0
+}
+
+// withNextVMs adds to an owner's parties the VMs that start beside a replica, unless their key is
+// in use.
+func withNextVMs(s State, owner stmt.Key, all []Party) []Party {
+	for _, spec := range s.InstancesOf(owner) {
+		if !slices.ContainsFunc(s.Claims(spec.ID), func(c crdt.Claim) bool { return c.Release.NextKey != "" }) {
+			continue
+		}
+		for _, c := range countingClaims(s, spec) {
+			if key, ok := parseKey(c.Release.NextKey); ok && !slices.ContainsFunc(all, func(p Party) bool { return p.Key == key }) {
+				all = append(all, Party{Key: key, Owner: owner, Name: spec.Name, Instance: spec.ID, Slot: c.Slot, Node: c.Node, Follows: true, IsNext: true})
+			}
+		}
+	}
+	return all
+}
