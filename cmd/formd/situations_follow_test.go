@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ipfs/go-cid"
+
 	"github.com/formthefog/formation/cmd/internal/owner/app/await"
 	"github.com/formthefog/formation/cmd/internal/owner/app/logs"
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
@@ -147,6 +149,21 @@ func (s *situation) waitLosesItsNode() {
 			return i.Status == api.StatusSuccess, nil
 		})
 		return err
+	}))
+	s.require(strings.Contains(s.said, "goes on through another"), "form says: %s", s.said)
+}
+
+// The node dies between the signature and the wait for holders of the pack.
+func (s *situation) shipLosesItsNode() {
+	s.shipAndAwaitStandbys(2)
+	s.must(s.run(func(f *form) error {
+		s.must(f.updateSettings(f.variable()))
+		s.must(retry(s.checkAgreement))
+		s.must(s.nodes[0].kill())
+		if err := await.ServeUntilStored(f.ctx, f.client, cid.MustParse(f.instance.Pack), f.instance.ID, nil, time.Minute); err != nil {
+			return err
+		}
+		return await.Ready(f.ctx, f.client, f.instance.ID, await.Release{Pack: f.instance.Pack})
 	}))
 	s.require(strings.Contains(s.said, "goes on through another"), "form says: %s", s.said)
 }

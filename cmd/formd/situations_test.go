@@ -52,6 +52,7 @@ var situations = map[string]struct {
 	"an app borrows more than its host has":       {1, (*situation).borrowerOutgrowsHost},
 	"a host runs out of memory":                   {1, (*situation).hostRunsOutOfMemory},
 	"an idle app gets a checkpoint":               {3, (*situation).idleAppGetsCheckpoint},
+	"a ship outlasts its node":                    {3, (*situation).shipLosesItsNode},
 	"a wait outlasts its node":                    {3, (*situation).waitLosesItsNode},
 	"private: a backup finds its renamed service": {1, (*situation).backupFindsRenamedService},
 	"followers outlast their node":                {3, (*situation).followersLoseTheirNode},

@@ -191,38 +191,19 @@ func Status(ctx context.Context, c *client.Client, arg string, list []api.Instan
 // Goal reports whether a wait is over. An error ends the wait too.
 type Goal func(w *client.Waiting, i api.Instance) (done bool, err error)
 
-// catchUpTime is how long a wait gives another node to learn what the silent one has told.
-const catchUpTime = 10 * time.Second
-
 // Until calls goal with an instance: at once, and again whenever the instance changes. It returns
 // the last state that it has read, also with an error. If the connected node falls silent, the wait goes on at another.
 func Until(ctx context.Context, c *client.Client, id string, goal Goal) (last api.Instance, err error) {
-	var silence error
-	var replacedAt time.Time
-	check := func(w *client.Waiting) (bool, error) {
+	err = c.WatchOnAnyNode(ctx, id, func(w *client.Waiting) (bool, error) {
 		i, err := c.API().Instance(ctx, id)
-		if isBehind := api.ExitCode(err) == api.ExitNotFound || err == nil && i.Generation < last.Generation; isBehind && silence != nil {
-			if w.Passed(replacedAt, catchUpTime) {
-				return false, silence
-			}
-			return false, nil
-		} else if err != nil {
+		if err != nil {
 			return false, err
 		}
-		last, silence = c.WithDetails(ctx, i), nil
+		last = c.WithDetails(ctx, i)
 		if err := keyholder.Serve(ctx, c, w, last); err != nil {
 			return false, err
 		}
 		return goal(w, last)
-	}
-	err = c.Watch(ctx, id, func(w *client.Waiting) (bool, error) {
-		done, err := check(w)
-		if client.IsSilence(err) && last.ID != "" && ctx.Err() == nil && c.ReplaceSilentEntry(ctx) {
-			progress.Note(ctx, client.KindConnect, "the connected node no longer answers, so form goes on through another")
-			silence, replacedAt = err, time.Now()
-			return check(w)
-		}
-		return done, err
 	})
 	return last, err
 }

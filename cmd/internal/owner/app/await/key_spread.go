@@ -56,7 +56,7 @@ func SpreadKey(ctx context.Context, c *client.Client, id string, limit time.Dura
 	defer cancel()
 	var mostlyAt time.Time // since when only a minority of the key keepers lacks the key
 	hasEnded := false
-	err = c.Watch(holding, id, func(w *client.Waiting) (bool, error) {
+	err = c.WatchOnAnyNode(holding, id, func(w *client.Waiting) (bool, error) {
 		w.CheckAgainAt(time.Now().Add(keyholder.RoundPause))
 		i, err := c.API().Instance(holding, id)
 		if err != nil {
@@ -179,7 +179,7 @@ func awaitTrial(ctx context.Context, c *client.Client, id string, until time.Tim
 	waiting, cancel := context.WithDeadline(ctx, until)
 	defer cancel()
 	isJudged := false
-	err := c.Watch(waiting, id, func(w *client.Waiting) (bool, error) {
+	err := c.WatchOnAnyNode(waiting, id, func(w *client.Waiting) (bool, error) {
 		i, err := c.API().Instance(waiting, id)
 		if err != nil {
 			return false, err

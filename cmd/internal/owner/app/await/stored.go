@@ -24,7 +24,7 @@ func ServeUntilStored(ctx context.Context, c *client.Client, id cid.Cid, inst st
 	defer cancel()
 	var h api.Holders // the last successful reply; the call that times out returns none
 	refused := false  // the nodes have refused the change, so they do not fetch its pack
-	err := c.Watch(hctx, inst, func(w *client.Waiting) (bool, error) {
+	err := c.WatchOnAnyNode(hctx, inst, func(w *client.Waiting) (bool, error) {
 		now, err := c.API().Holders(hctx, id.String())
 		if err != nil {
 			return false, err

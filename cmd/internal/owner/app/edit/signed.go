@@ -11,7 +11,7 @@ import (
 
 // describeSigned tells how to take back a change that Sign has submitted.
 func describeSigned(st *State, after crdt.Spec, e Edit) client.SignedChange {
-	before, out := st.Spec, client.SignedChange{Name: after.Name, Stops: after.Phase == crdt.PhaseStopped}
+	before, out := st.Spec, client.SignedChange{Name: after.Name, Generation: after.Generation, Stops: after.Phase == crdt.PhaseStopped}
 	switch {
 	case before.ID == "":
 		out.Undo = advice.Textf("{form rm %s}", after.Name)

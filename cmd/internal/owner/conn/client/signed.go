@@ -9,9 +9,10 @@ import (
 
 // SignedChange is a change of an instance that a node has accepted. It takes effect also if its caller ends.
 type SignedChange struct {
-	Name  string      // of the instance
-	Stops bool        // the instance is to be stopped afterwards
-	Undo  advice.Text // the command that takes it back; may be nil
+	Name       string      // of the instance
+	Generation uint64      // of its spec afterwards
+	Stops      bool        // the instance is to be stopped afterwards
+	Undo       advice.Text // the command that takes it back; may be nil
 }
 
 // NoteSigned records the latest change of an instance, for ListSigned.
