@@ -141,17 +141,23 @@ func (s *situation) backupFindsRenamedService() {
 		return err
 	}))
 	s.must(s.run(func(f *form) error { f.service = renamedService; return f.up() }))
-	for _, name := range []string{"", shop} {
-		s.must(s.run(func(f *form) error {
+	restoreAs := func(name string) error {
+		return s.run(func(f *form) error {
 			b, err := restore.OpenBackup(bytes.NewReader(file.Bytes()), "the backup", keyOf(laptop))
 			if err == nil {
 				_, err = restore.Run(f.ctx, f.client, b, restore.Target{Name: name})
 			}
 			return err
-		}))
-		for _, spec := range s.nodes[0].state.View().Instances() {
-			isCopy := spec.Name == shop
-			s.require(spec.Private == isCopy && spec.Fence.Isolated == isCopy && (name != "" || !isCopy), "after a restore as %q, %s has the fence %v", name, spec.Name, spec.Fence)
-		}
+		})
 	}
+	s.must(requireRefusal(restoreAs(shop), "is now named "+renameService(shop)))
+	const copyName = shop + "-copy"
+	s.must(errors.Join(restoreAs(""), restoreAs(copyName)))
+	s.must(s.run(func(f *form) error { f.service = "third"; return f.up() }))
+	var got []string
+	for _, spec := range s.nodes[0].state.View().Instances() {
+		got = append(got, fmt.Sprint(spec.Name, " ", spec.Phase, " ", spec.Private && spec.Fence.Isolated))
+	}
+	slices.Sort(got)
+	s.require(slices.Equal(got, []string{copyName + " running true", "shop-third running false"}), "after another rename, the instances are %q", got)
 }

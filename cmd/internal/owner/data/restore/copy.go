@@ -18,10 +18,13 @@ import (
 // A copy has its source's data and secrets, and would act as its source does. So it gets no visitors, and the copy of a
 // compose service reaches neither that project nor the internet, until the owner opens it.
 
-// isCopy reports whether the plan creates an instance under another name than its source has or had.
+// isCopy reports whether the plan creates an instance under another name than its source had.
 func (p *Plan) isCopy() bool {
-	hasOtherName := p.Source.Name != "" && !backups.ShareName([]string{p.Name}, backup.ListNames(p.Source.Name, p.Source.Env))
-	return p.Instance.ID == "" && (hasOtherName || p.renamedTo != "")
+	return p.Instance.ID == "" && p.Source.Name != "" && !p.hasNameOfSource()
+}
+
+func (p *Plan) hasNameOfSource() bool {
+	return backups.ShareName([]string{p.Name}, backup.ListNames(p.Source.Name, p.Source.Env))
 }
 
 // findRenamedSource notes if the source has got another name since the backup, as a compose service can.
@@ -36,6 +39,16 @@ func (p *Plan) findRenamedSource(ctx context.Context, c *client.Client) error {
 		return nil
 	}
 	return err
+}
+
+// checkNewName refuses a new instance under the name that a renamed source had. It would be a second one of that
+// service, and form up could take it for the real one.
+func (p *Plan) checkNewName() error {
+	if p.renamedTo == "" || !p.hasNameOfSource() {
+		return nil
+	}
+	return usererr.Errorf(api.ExitUsage, "%s is now named %s, and its former name cannot be that of a copy; nothing was changed", p.Source.Name, p.renamedTo).
+		Hint("to make a copy, choose another name, such as --name %s-copy", p.Source.Name).Hint("to replace the data of %s, omit --name", p.renamedTo)
 }
 
 func (p *Plan) isCopyOfService() bool {

@@ -259,7 +259,7 @@ func findTarget(ctx context.Context, c *client.Client, p *Plan) error {
 		return usererr.Errorf(api.ExitNotFound, "%s has no replica %d", p.Name, p.Slot).Hint("name one of its %s, counted from 0", phrase.Count(replicas, "replica"))
 	}
 	if p.Instance.ID == "" {
-		return nil
+		return p.checkNewName()
 	}
 	if err := c.RequireOwner(i); err != nil {
 		return err
