@@ -141,7 +141,9 @@ func (c *buildContext) isCredential(name string, known KnownFiles) (_ bool, err 
 	if err != nil {
 		return false, err
 	}
-	values := lists.Filter(known.Values, func(v []byte) bool { return st.Size() >= int64(len(v)) && st.Size() <= int64(len(v)+len("\r\n")) })
+	values := lists.Filter(known.Values, func(v []byte) bool {
+		return st.Size() >= int64(len(bytes.TrimSpace(v))) && st.Size() <= int64(len(v)+len("\r\n"))
+	})
 	if len(values) > 0 {
 		limit = st.Size()
 	}

@@ -16,8 +16,9 @@ var (
 		"id_rsa", "id_ecdsa", "id_ed25519", "id_dsa", "key.age", "secrets.yaml", "secrets.yml", "secrets.json", "secrets.toml",
 		".envrc", ".flaskenv", ".dev.vars", "env.production", "auth.json", "terraform.tfstate.backup",
 	}
+	prefixes = []string{".env.", ".env-", ".envrc."}
 	// paths have names that are ordinary elsewhere.
-	paths      = []string{"/.kamal/secrets", "/.docker/config.json", "/.kube/config"}
+	paths      = []string{"/.docker/config.json", "/.kube/config"}
 	extensions = []string{".env", ".pem", ".key", ".p12", ".pfx", ".jks", ".keystore", ".kdbx", ".ppk", ".password", ".tfstate"}
 	// exampleWords mark a file that shows which variables to set, as in .env.example.
 	exampleWords = []string{"example", "sample", "template"}
@@ -25,12 +26,16 @@ var (
 
 // IsName reports whether files with the last parts of this path usually contain a credential.
 func IsName(file string) bool {
-	name := strings.TrimSuffix(strings.ToLower(path.Base(file)), "~") // an editor's backup
-	if slices.ContainsFunc(exampleWords, func(w string) bool { return name == ".env."+w || name == ".env-"+w || name == w+".env" }) {
+	name := strings.Trim(strings.ToLower(path.Base(file)), "~#") // as in the backups of editors
+	if slices.ContainsFunc(exampleWords, func(w string) bool {
+		return slices.Contains([]string{".env." + w, ".env-" + w, ".envrc." + w, w + ".env"}, name)
+	}) {
 		return false
 	}
-	return slices.Contains(names, name) || strings.HasPrefix(name, ".env.") || strings.HasPrefix(name, ".env-") ||
-		slices.Contains(extensions, path.Ext(name)) || slices.ContainsFunc(paths, func(p string) bool { return strings.HasSuffix("/"+file, p) })
+	return slices.Contains(names, name) || slices.Contains(extensions, path.Ext(name)) ||
+		slices.ContainsFunc(prefixes, func(p string) bool { return strings.HasPrefix(name, p) }) ||
+		slices.ContainsFunc(paths, func(p string) bool { return strings.HasSuffix("/"+file, p) }) ||
+		path.Base(path.Dir(file)) == ".kamal" && strings.HasPrefix(name, "secrets")
 }
 
 // HasPrivateKey reports whether a text has the first line of a private key.

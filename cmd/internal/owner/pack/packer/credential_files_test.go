@@ -104,7 +104,7 @@ func TestAFileWithTheValueOfASecretIsACredential(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	_, err := (&Packer{secretValues: [][]byte{[]byte("tulip-field")}}).BuildDockerfile(t.Context(), DockerBuild{Dir: dir, Inline: []byte("FROM scratch\nCOPY . /app\n")})
+	_, err := (&Packer{secretValues: [][]byte{[]byte("tulip-field\r\n")}}).BuildDockerfile(t.Context(), DockerBuild{Dir: dir, Inline: []byte("FROM scratch\nCOPY . /app\n")})
 	if err == nil || !strings.Contains(err.Error(), `track: "token.txt"; nothing was changed`) {
 		t.Errorf("got %v", err)
 	}
