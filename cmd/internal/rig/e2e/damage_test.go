@@ -55,7 +55,7 @@ type damageRig struct {
 }
 
 func newDamageRig(t *testing.T, shipFlags ...string) *damageRig {
-	testtier.NeedSlow(t)
+	testtier.NeedAll(t)
 	t.Parallel()
 	r := &damageRig{releasedSwarm: emptyReleasedSwarm(t)}
 	r.node = r.startNode()
