@@ -31,7 +31,7 @@ are saved too, as by form backups create. The app keeps running: a database look
 as it would after a power cut, and recovers when the checkpoint is restored. A checkpoint
 needs only the space of the changes since the previous one.
 
-A checkpoint is lost if its node's disk is lost. To get a file, use form backups create.`,
+The replica's node keeps a checkpoint, and so do its standbys. To get a file, use form backups create.`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))

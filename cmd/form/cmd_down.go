@@ -18,8 +18,8 @@ func newDownCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "down", Short: "stop the services of a compose file, and keep their data",
 		Long: `Takes down the services that form up started, in all profiles. An instance that has volumes,
-or has written files, is stopped, and form up starts it again with its data. Other instances
-are deleted.
+or has written files, is stopped, and form up starts it again with its data. So is one with
+a password, a schedule of backups, or domains or jobs that a command has added. Other instances are deleted.
 
 With -p and without -f, form reads no file and takes down all instances of the project.`,
 		Example: "  form down\n  form down -p shop --volumes",

@@ -23,8 +23,8 @@ func newNodeDrainCommand(a *app, on bool) *cobra.Command {
 	c := &cobra.Command{
 		Use: "drain [NODE]", Short: "move a node's replicas elsewhere, and accept no new ones", Args: argsBetween(0, 1, "at most one NODE"),
 		Long: `Moves a node's replicas to other nodes, one at a time. Each replica serves there until
-its replacement is ready; one with copies stops first, and takes its data along. A replica
-that fits nowhere else keeps running there. The node accepts no new replicas until
+its replacement is ready; one with copies takes its data along, and moves live if it can. A
+replica that fits nowhere else keeps running there. The node accepts no new replicas until
 form node undrain, even after a restart.
 
 The default is the node on this machine. For another NODE, the command logs in to its server by ssh.
