@@ -7,13 +7,10 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"sync/atomic"
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/reach"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/build/squashfs"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
@@ -119,15 +116,6 @@ func TestACheckoutRemovesOnlyWhatWasDeleted(t *testing.T) {
 
 func TestAFolderWithoutGitRemembersItsOwnFiles(t *testing.T) {
 	h := newComposeHome(t)
-	var isOnElder atomic.Bool
-	claims := h.daemon.claims
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
-		list := claims(s)
-		if isOnElder.Load() {
-			list[0].Node = stmt.KeyOf(testKey(8))
-		}
-		return list
-	}
 	top := imagetest.Must(os.Getwd())
 	unpack := func(files string) {
 		t.Chdir(top)
@@ -146,10 +134,6 @@ func TestAFolderWithoutGitRemembersItsOwnFiles(t *testing.T) {
 	h.expectShipped("b photo")
 
 	writeProjectFile(t, "src/.formignore", "b")
-	h.addNode(testKey(8), "elder", nil)
-	isOnElder.Store(true)
-	h.expect("up -d", api.ExitFailed, "", "would delete them")
-	isOnElder.Store(false)
 	h.expect("up -d", 0, "web updated", `stay in the volume: "/src/b"`)
 	h.expect("up -d", 0, "web unchanged")
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/build/image"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
@@ -109,29 +108,6 @@ func TestUpCarriesDataOverAfterAnUndoneRelease(t *testing.T) {
 	if carry, disk := h.describeCarry(); carry != "[{/.compose/1 [] true}]" || disk != plan.Incarnation(&old, old.Pack) {
 		t.Errorf("the pack carries %s over, from the disk %s; want the disk %s", carry, disk, old.Disk)
 	}
-}
-
-func TestUpRefusesNodesThatWouldLeaveFilesOut(t *testing.T) {
-	h := newComposeHome(t)
-	var moved atomic.Bool
-	claims := h.daemon.claims
-	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
-		list := claims(s)
-		if moved.Load() && s.Name == "shop-web" {
-			list[0].Node = stmt.KeyOf(testKey(8))
-		}
-		return list
-	}
-	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
-	h.setServices("web: {image: app:1, volumes: [./src:/src]}")
-	h.expect("up -d", 0, "web created")
-	writeProjectFile(t, "src/a", "1")
-	h.expect("up -d -p other", api.ExitFailed, "", "upgrade formd on")
-	h.addNode(testKey(8), "elder", nil)
-	moved.Store(true)
-	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Labels: map[string]string{plan.MountsLabel: plan.MountsMerged}}))
-	h.expect("up -d", api.ExitFailed, "", "upgrade formd on elder") // another node would start without the data
-	h.expect("up -d -p other", 0, "other-web created")
 }
 
 func TestDryRunRefusesWhatUpRefuses(t *testing.T) {

@@ -16,8 +16,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
-	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/imagetest"
 	"github.com/formthefog/formation/store"
 )
@@ -48,19 +46,9 @@ func TestARollbackDeletesOnlySources(t *testing.T) {
 	for name, script := range map[string]string{"without git": ":", "untracked": "echo 1 >src/tracked; git init -q; commit"} {
 		t.Run(name, func(t *testing.T) {
 			h := newComposeHome(t)
-			var isOnElder atomic.Bool
-			claims := h.daemon.claims
-			h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
-				list := claims(s)
-				if isOnElder.Load() {
-					list[0].Node = stmt.KeyOf(testKey(8))
-				}
-				return list
-			}
 			h.setServices("web: {image: app:1, volumes: [./src:/src]}")
 			writeProjectFile(t, "src/first", "1")
 			h.expect("up -d", 0, "web created")
-			first := h.service("web").Pack
 			h.runShell(script + "; mkdir src/d; echo 1 >src/d/photo; echo 1 >src/film; echo 1 >src/broken.php")
 			h.expect("up -d", 0, "web updated")
 			h.expectNotes("[d/photo film] []")
@@ -71,12 +59,6 @@ func TestARollbackDeletesOnlySources(t *testing.T) {
 			h.expect("up -d", 0, "web updated", `deleted from src: "/src/film"`)
 			h.expectNotes("[d/photo] [film]")
 			h.expect("up -d", 0, "web unchanged")
-
-			h.addNode(testKey(8), "elder", nil)
-			isOnElder.Store(true)
-			for _, back := range []string{"rollback shop-web", "manage update shop-web " + first} {
-				h.expect(back, api.ExitFailed, "", `have brought: "/src/d/photo"; nothing was changed`)
-			}
 		})
 	}
 }

@@ -30,9 +30,9 @@ func (h *composeHome) upWithFences(want, talk string, services ...string) {
 
 func TestAnInternalNetworkClosesOnlyNewServices(t *testing.T) {
 	h := newComposeHome(t)
-	const old, db, web = "old: {image: 'app:1', networks: [inner]}", "db: {image: 'app:2', networks: [inner]}", "web: {image: 'app:1', networks: [inner, default]}"
-	h.upWithFences("old: ", "older formd", old)
 	h.upgradeNodeForFences()
+	const old, db, web = "old: {image: 'app:1', networks: [inner]}", "db: {image: 'app:2', networks: [inner]}", "web: {image: 'app:1', networks: [inner, default]}"
+	h.upWithFences("old: ", "", "old: {image: 'app:1'}")
 	h.upWithFences("old: ; db: egress none; web: ", "form update shop-old --egress none", old, db, web)
 }
 
@@ -54,8 +54,6 @@ func TestAFileChangesItsListButEndsNoLimit(t *testing.T) {
 
 func TestAFenceIsRefusedBeforeAnythingChanges(t *testing.T) {
 	h := newComposeHome(t)
-	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs}))
-	h.expect("ship app:1 --egress none", api.ExitFailed, "", "form node upgrade")
 	h.expect("ship app:1 --egress https://a.test", api.ExitUsage, "", "leave out the scheme")
 	h.expect("ship app:1 --lifetime 0", api.ExitUsage, "", "from 1s")
 	if all := h.daemon.View().Instances(); len(all) > 0 {

@@ -61,7 +61,7 @@ type Release struct {
 	Patience time.Duration
 	// AnyRelease says that the change was no release. The wait then succeeds with whichever release serves.
 	AnyRelease bool
-	// Shipped may be nil. After an undo, the wait then restores the domains that the ship removed.
+	// Shipped may be nil. It lets the wait explain an undo.
 	Shipped *Shipped
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // Founder signs with a root key that is derived from the caller's own. Nodes get only statements.
@@ -102,7 +103,7 @@ func IsRemoved(ctx context.Context, c *client.Client, node stmt.Key) (bool, erro
 		return false, err
 	}
 	has, err := c.API().MemberStatements(ctx, node)
-	if err != nil {
+	if err != nil && client.Code(err) != codes.NoEndpoint { // the connected node may be below the floor, and lack the route
 		return false, err
 	}
 	v := client.ViewOf(network, self.Network.Root, has.Statements)

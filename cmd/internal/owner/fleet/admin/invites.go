@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -114,7 +115,7 @@ func AddressTicket(ctx context.Context, c *client.Client) (t stmt.Ticket, err er
 		return t, err
 	}
 	members, err := c.API().Members(ctx)
-	if err != nil {
+	if err != nil && client.Code(err) != codes.NoEndpoint { // the connected node may be below the floor, and lack the route
 		return t, err
 	}
 	t = stmt.Ticket{Name: self.Network.Name, Root: self.Network.Root}

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
 )
 
@@ -122,7 +123,7 @@ func forgetAsOperator(ctx context.Context, c *client.Client, n api.Node, bases [
 			Hint("to see its operators: {form node status %s}", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/how-to/maintain-a-node.md")
 	}
 	has, err := c.API().MemberStatements(ctx, n.Key)
-	if err != nil {
+	if err != nil && client.Code(err) != codes.NoEndpoint { // the connected node may be below the floor, and lack the route
 		return api.Forgotten{}, err
 	}
 	if err := crdt.CheckCopiesFit(has.Copies); err != nil {

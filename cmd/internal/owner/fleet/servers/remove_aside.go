@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/advice"
 	"github.com/formthefog/formation/internal/clip"
+	"github.com/formthefog/formation/internal/codes"
 )
 
 // weighSetAside finds the owner's data that a live node keeps for a restore or a rollback. No drain moves
@@ -64,7 +65,11 @@ func listDeletedVolumes(ctx context.Context, c *client.Client, n api.Node) (list
 	if err != nil {
 		return nil, err
 	}
-	return node.DeletedVolumes(ctx)
+	list, err = node.DeletedVolumes(ctx)
+	if client.Code(err) == codes.NoEndpoint { // such a node keeps no volumes, and its owner must be able to remove it
+		return nil, nil
+	}
+	return list, err
 }
 
 // addDeleted judges the volumes of deleted instances on the node, given those on the other nodes.
