@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/testing/testtier"
 )
 
@@ -50,7 +51,10 @@ func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 // checkCreates checks a command that creates an instance. Its app must never run without its rows.
 func checkCreates(command, name string) func(*dataHome) {
 	return func(h *dataHome) {
-		unfinished := func() bool { return h.named(name).ID == "" || len(h.named(name).Restores) > 0 }
+		unfinished := func() bool {
+			order := h.named(name).Restores[0].ID
+			return h.named(name).ID == "" || h.lacksData(vmhost.VM{Restore: order})
+		}
 		if unfinished() {
 			h.succeeds(strings.Fields(command)...)
 		}

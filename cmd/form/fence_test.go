@@ -5,13 +5,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
-	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/internal/fence"
 )
-
-func (h *composeHome) upgradeNodeForFences() {
-	must(h.t, h.daemon.SetNode(h.t.Context(), crdt.Node{Addrs: h.daemon.addrs, Labels: map[string]string{fence.Label: fence.Kept}}))
-}
 
 // upWithFences expects the fences of all services, as in "a: egress none; b: ".
 func (h *composeHome) upWithFences(want, talk string, services ...string) {
@@ -30,7 +24,6 @@ func (h *composeHome) upWithFences(want, talk string, services ...string) {
 
 func TestAnInternalNetworkClosesOnlyNewServices(t *testing.T) {
 	h := newComposeHome(t)
-	h.upgradeNodeForFences()
 	const old, db, web = "old: {image: 'app:1', networks: [inner]}", "db: {image: 'app:2', networks: [inner]}", "web: {image: 'app:1', networks: [inner, default]}"
 	h.upWithFences("old: ", "", "old: {image: 'app:1'}")
 	h.upWithFences("old: ; db: egress none; web: ", "form update shop-old --egress none", old, db, web)
@@ -38,7 +31,6 @@ func TestAnInternalNetworkClosesOnlyNewServices(t *testing.T) {
 
 func TestAFileChangesItsListButEndsNoLimit(t *testing.T) {
 	h := newComposeHome(t)
-	h.upgradeNodeForFences()
 	web := func(limits string) string { return "web: {image: 'app:1', x-formation: {" + limits + "}}" }
 	h.upWithFences("web: egress a.test; isolated", "", web("egress: a.test, isolated: true"))
 	h.upWithFences("web: egress a.test,b.test; isolated", "--isolated=false", web("egress: [a.test, b.test]"))
