@@ -10,9 +10,6 @@
 //   - A spec counts only if its owner or a delegate signed it, and a node record or claim only if
 //     that node did. The owner or node must be a member; in an open network every key is.
 //   - A deleted instance stays deleted and a revoked key stays revoked, whatever is replayed.
-//   - Statements that Submit, SetNode or SetClaims has acknowledged survive a crash. A damaged log
-//     is cut at its first bad frame. While the disk fails, a Replica acknowledges nothing but keeps
-//     merging.
 //   - The state of each author is limited: see the Max constants.
 //
 // The package does not guarantee that nodes agree at one moment, that statements of different
@@ -21,14 +18,13 @@
 //
 // # Where the code is
 //
-// This package only names the public parts of three internal packages, which document them:
+// The package is pure: time and randomness are arguments, and it starts no goroutine and opens no file. Start at
+// state.go and view.go. Each kind of statement has its type, codec and merge rule in its own files: nodes.go, claim.go,
+// base.go, secrets.go, members.go, owner*.go, and spec*.go with document.go. author.go signs for an owner, and
+// publisher.go for a node.
 //
-//   - crdt/internal/state is pure: the records and their codecs, [State], [View], [Author] and the
-//     anti-entropy protocol. [Claim] is in claim.go, and [Spec] in spec.go.
-//   - crdt/internal/noderecord defines [Node], the record that a node publishes about itself.
-//   - crdt/internal/statesync is [Replica], which adds the log on disk, gossip and sessions.
-//
-// The other packages below crdt are stmt (signed statements), place (ranking and placement), live
-// (failure detection), lease (fenced instances), policy and names (the mesh), seal (encryption) and
-// automerge (formd's [SpecEngine]). docs/reference/wire.md specifies the formats.
+// Below it lie appspec (an instance's spec), stmt (signed statements) and internal/noderecord ([Node]). Above it lie
+// statesync (the log on disk, gossip and sessions), place (ranking and placement), live (failure detection), lease
+// (leased instances), reach and names (the mesh), seal (encryption) and automerge (formd's [SpecEngine]).
+// docs/reference/wire.md specifies the formats.
 package crdt

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -169,7 +170,7 @@ func TestShipKeepsTheDiskUnlessItsOwnerGivesItUp(t *testing.T) {
 // change signs a change to an instance, as the owner's other device would.
 func (h *home) change(id string, f func(*crdt.Spec)) {
 	h.t.Helper()
-	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	a, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(h.t, err)
 	raws, err := a.Set(id, f)
 	must(h.t, err)

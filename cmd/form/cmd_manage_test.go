@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/owner/conn/client"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -121,7 +122,7 @@ func TestInspectShowsOmittedChanges(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	pen := func() *crdt.Author {
-		a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+		a, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 		must(t, err)
 		return a
 	}

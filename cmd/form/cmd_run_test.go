@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
@@ -190,7 +191,7 @@ func TestManyTasksReuseAnInstance(t *testing.T) {
 	}
 
 	// Another form changes the idle instance at the same moment.
-	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	au, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(t, err)
 	raws, err := au.Set(id, func(s *crdt.Spec) { s.Env["RIVAL"] = "1" })
 	must(t, err)

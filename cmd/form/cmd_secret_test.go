@@ -15,13 +15,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // addClaim adds a node's own claim on a slot to the state.
 func (h *home) addClaim(node ed25519.PrivateKey, id string, slot int, phase crdt.ClaimPhase) {
 	h.t.Helper()
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: h.t.TempDir(), Key: node, Network: testNet, Engine: crdt.NewModel()})
+	r, err := statesync.Open(statesync.ReplicaConfig{Dir: h.t.TempDir(), Key: node, Network: testNet, Engine: crdt.NewModel()})
 	must(h.t, err)
 	defer r.Close()
 	claims := []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Slot: slot, Phase: phase, Ready: phase == crdt.ClaimRunning}}

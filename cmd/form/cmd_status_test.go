@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -47,7 +48,7 @@ func TestOvertakenReleaseEnds(t *testing.T) {
 	var asked atomic.Int32
 	h.daemon.status = func(*crdt.View, crdt.Spec) (string, string) {
 		if asked.Add(1) == 3 { // the update is waiting by now
-			a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+			a, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 			if err != nil {
 				t.Error(err)
 			}

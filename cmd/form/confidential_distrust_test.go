@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	settings "github.com/formthefog/formation/store/run"
@@ -176,7 +177,7 @@ func TestAHostCannotPresentEmptyVolumes(t *testing.T) {
 func TestTheOwnerAnswersOnlyAfterMostVoters(t *testing.T) {
 	h := newTEEHome(t)
 	id := h.ship()
-	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	au, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(t, err)
 	raws, err := au.Set(id, func(s *crdt.Spec) {
 		s.Replicate, s.Partition, s.Restart = crdt.ReplicateSync, crdt.PartitionStopMinority, s.Restart+1

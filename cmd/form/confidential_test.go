@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/imagetest"
@@ -231,7 +232,7 @@ func TestEveryCommandKnowsOfALock(t *testing.T) {
 	}
 	h.omit(api.ExitUsage, "ship "+h.putPack(""), "form cp", "--confidential=locked")
 
-	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	au, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(t, err)
 	raws, err := au.Set(id, func(s *crdt.Spec) { s.PublicChain = true })
 	must(t, err)

@@ -30,7 +30,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/keystore"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/progress"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost/flowlog"
 	"github.com/formthefog/formation/internal/codes"
@@ -47,7 +49,7 @@ type daemon struct {
 	left        []api.LeftVolumes
 	usage       fixedUsage
 	keys        struct{ api.Keys } // set by the tests that need it
-	*crdt.Replica
+	*statesync.Replica
 	word, reason string
 	code         codes.Code                                        // overrides that of the reason
 	status       func(*crdt.View, crdt.Spec) (word, reason string) // overrides word and reason
@@ -287,7 +289,7 @@ func newHome(t *testing.T) *home {
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	h := &home{t: t, dir: dir, owner: testKey(1), daemon: &daemon{word: api.StatusPending}}
-	h.daemon.Replica, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: testKey(9), Network: testNet, Engine: crdt.NewModel()})
+	h.daemon.Replica, err = statesync.Open(statesync.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: testKey(9), Network: testNet, Engine: crdt.NewModel()})
 	must(t, err)
 	d := h.daemon
 	h.past = eventlog.Open(filepath.Join(dir, "history"), history.DefaultLimits, slog.New(slog.DiscardHandler))
@@ -373,7 +375,7 @@ func (h *home) formAsTyped(stdin string, args ...string) (code int, stdout, stde
 
 func (h *home) addInstance(spec crdt.Spec) string {
 	h.t.Helper()
-	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	a, err := authors.New(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	must(h.t, err)
 	spec.Pack = somePack
 	id, raws, err := a.Create(spec)

@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -35,7 +36,7 @@ func TestTicketReplacesOnlyAnUnusedNetwork(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		state, err := crdt.Open(crdt.ReplicaConfig{Dir: d.dataPath("state"), Key: id.Key, Network: id.Network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
+		state, err := statesync.Open(statesync.ReplicaConfig{Dir: d.dataPath("state"), Key: id.Key, Network: id.Network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
 		if err != nil {
 			t.Fatal(err)
 		}

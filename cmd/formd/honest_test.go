@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/testwait"
 )
@@ -179,7 +180,7 @@ func (h *honest) signAt(p *proc, work func(a *crdt.Author) ([][]byte, error)) []
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	a, err := crdt.NewAuthor(h.owner, h.net, known)
+	a, err := authors.New(h.owner, h.net, known)
 	if err != nil {
 		h.t.Fatal(err)
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/appinfo"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 )
@@ -53,7 +54,7 @@ type node struct {
 	key     stmt.Key
 	address string
 	api     *api.Client // over its local socket
-	state   *crdt.Replica
+	state   *statesync.Replica
 	vms     *vmhost.Fake
 	kill    func() error
 	// diskFault is what the probes of its disk meet. Its files are still written.

@@ -50,6 +50,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/copies"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -113,7 +114,7 @@ type formd struct {
 	terms      *terms.Terms
 	published  *identity.PublishedTicket
 	store      *store.Store
-	state      *crdt.Replica
+	state      *statesync.Replica
 	guard      *packguard.Guard
 	catalogue  *published.Catalogue
 	membership *membership.Own
@@ -266,11 +267,11 @@ func (d *formd) openState() (err error) {
 	// The folder is missing if the first start failed before this point.
 	_, err = os.Stat(d.dataPath("state"))
 	returning := err == nil && !d.id.First
-	d.state, err = crdt.Open(crdt.ReplicaConfig{
+	d.state, err = statesync.Open(statesync.ReplicaConfig{
 		Dir: d.dataPath("state"), Key: d.id.Key, Network: d.id.Network(), Root: d.id.Root, RootKey: d.id.RootKey,
 		Engine: automerge.New(), Returning: returning, Run: d.run, Now: d.now, Boot: boottime.Now, Logger: d.log.With("part", "crdt"),
 		// No peer can offend before d.node is set.
-		Offence: func(p peer.ID, reason crdt.Reason) { d.node.Offence(p, reason.String()) },
+		Offence: func(p peer.ID, reason statesync.Reason) { d.node.Offence(p, reason.String()) },
 	})
 	if err != nil {
 		return err

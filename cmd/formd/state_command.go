@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/tree"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -100,14 +101,14 @@ const maxBad = 20
 
 func verifyState(data string, asJSON bool, stdout io.Writer) error {
 	r := stateReport{Log: filepath.Join(data, "state", "state.log"), Kinds: map[string]int{}, Fates: map[string]int{}, Bad: []badFrame{}}
-	a, err := identity.AuditState(data, automerge.New(), func(f crdt.Found) error {
+	a, err := identity.AuditState(data, automerge.New(), func(f statesync.Found) error {
 		kind := "unreadable"
 		if f.Statement != nil {
 			kind = string(f.Statement.Kind)
 		}
 		r.Kinds[kind]++
 		r.Fates[string(f.Fate)]++
-		if (f.Fate == crdt.FateBad || f.Fate == crdt.FateRefused) && len(r.Bad) < maxBad {
+		if (f.Fate == statesync.FateBad || f.Fate == statesync.FateRefused) && len(r.Bad) < maxBad {
 			r.Bad = append(r.Bad, badFrame{f.Offset, string(f.Fate), f.Err.Error()})
 		}
 		return nil
@@ -117,11 +118,11 @@ func verifyState(data string, asJSON bool, stdout io.Writer) error {
 	}
 	r.Bytes, r.Frames, r.Resync = a.Size, a.Frames, a.Resync
 	r.Members, r.Nodes, r.Instances = len(a.View.Members()), len(a.View.Nodes()), len(a.View.Instances())
-	r.Statements = r.Fates[string(crdt.FateHeld)]
+	r.Statements = r.Fates[string(statesync.FateHeld)]
 	if a.Damage != nil {
 		r.Damage = &damage{a.Good, a.Size - a.Good, a.Unreadable, a.Damage.Error()}
 	}
-	r.OK = r.Damage == nil && r.Fates[string(crdt.FateBad)] == 0
+	r.OK = r.Damage == nil && r.Fates[string(statesync.FateBad)] == 0
 	if asJSON {
 		err = json.NewEncoder(stdout).Encode(r)
 	} else {
@@ -140,7 +141,7 @@ func (r stateReport) writeText(w io.Writer) error {
 	for _, k := range slices.Sorted(maps.Keys(r.Kinds)) {
 		fmt.Fprintf(p, "  %-12s %d\n", k, r.Kinds[k])
 	}
-	for _, f := range []crdt.Fate{crdt.FateHeld, crdt.FateSuperseded, crdt.FateWaits, crdt.FateRefused, crdt.FateBad} {
+	for _, f := range []statesync.Fate{statesync.FateHeld, statesync.FateSuperseded, statesync.FateWaits, statesync.FateRefused, statesync.FateBad} {
 		if n := r.Fates[string(f)]; n > 0 {
 			fmt.Fprintf(p, "%s: %d\n", f, n)
 		}
@@ -166,19 +167,19 @@ type dumpFilter struct{ kind, author, instance string }
 
 // dumpLine is one line of formd state dump.
 type dumpLine struct {
-	Offset    int64      `json:"offset"`
-	Verdict   crdt.Fate  `json:"verdict"`
-	Error     string     `json:"error,omitempty"`
-	ID        string     `json:"id,omitempty"`
-	Kind      stmt.Kind  `json:"kind,omitempty"`
-	Author    *stmt.Key  `json:"author,omitempty"`
-	Epoch     uint64     `json:"epoch"`
-	Seq       uint64     `json:"seq"`
-	Time      *time.Time `json:"time,omitempty"`
-	Deps      []string   `json:"deps,omitempty"`
-	Instances []string   `json:"instances,omitempty"` // that it refers to
-	Size      int        `json:"size"`
-	Body      any        `json:"body,omitempty"`
+	Offset    int64          `json:"offset"`
+	Verdict   statesync.Fate `json:"verdict"`
+	Error     string         `json:"error,omitempty"`
+	ID        string         `json:"id,omitempty"`
+	Kind      stmt.Kind      `json:"kind,omitempty"`
+	Author    *stmt.Key      `json:"author,omitempty"`
+	Epoch     uint64         `json:"epoch"`
+	Seq       uint64         `json:"seq"`
+	Time      *time.Time     `json:"time,omitempty"`
+	Deps      []string       `json:"deps,omitempty"`
+	Instances []string       `json:"instances,omitempty"` // that it refers to
+	Size      int            `json:"size"`
+	Body      any            `json:"body,omitempty"`
 }
 
 func dumpState(data string, f dumpFilter, stdout io.Writer) error {
@@ -193,7 +194,7 @@ func dumpState(data string, f dumpFilter, stdout io.Writer) error {
 		}
 	}
 	out := json.NewEncoder(stdout)
-	_, err := identity.AuditState(data, automerge.New(), func(found crdt.Found) error {
+	_, err := identity.AuditState(data, automerge.New(), func(found statesync.Found) error {
 		d := newDumpLine(found)
 		if f.kind != "" && string(d.Kind) != f.kind || f.author != "" && (d.Author == nil || d.Author.String() != f.author) ||
 			f.instance != "" && !slices.Contains(d.Instances, f.instance) {
@@ -204,7 +205,7 @@ func dumpState(data string, f dumpFilter, stdout io.Writer) error {
 	return err
 }
 
-func newDumpLine(f crdt.Found) dumpLine {
+func newDumpLine(f statesync.Found) dumpLine {
 	d := dumpLine{Offset: f.Offset, Verdict: f.Fate, Size: len(f.Raw)}
 	if f.Err != nil {
 		d.Error = f.Err.Error()

@@ -23,6 +23,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/internal/testing/testwait"
@@ -278,7 +279,7 @@ func TestLimitedKeysReadAndDelegatesShip(t *testing.T) {
 	if err := errors.Join(err, c.FetchPack(ctx, pack, api.FetchRequest{}, nil)); err != nil {
 		t.Fatal(err)
 	}
-	author, err := crdt.NewDelegate(ci.owner, ci.actsFor, ci.net, raws)
+	author, err := authors.NewDelegate(ci.owner, ci.actsFor, ci.net, raws)
 	if err == nil {
 		raws, err = author.Set(k.id, func(s *crdt.Spec) { s.Pack, s.PackProofs = pack, []string{proof} })
 	}

@@ -16,6 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -206,7 +207,7 @@ func TestStatesAgree(t *testing.T) {
 		all = append(all, raws...)
 	}
 	author := func() *crdt.Author {
-		a, err := crdt.NewAuthor(key, network, all)
+		a, err := authors.New(key, network, all)
 		if err != nil {
 			t.Fatal(err)
 		}

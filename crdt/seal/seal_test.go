@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -77,7 +78,7 @@ func TestTheLargestFits(t *testing.T) {
 		t.Fatal(err)
 	}
 	network := stmt.NewNetworkID("test", stmt.Key{})
-	a, err := crdt.NewAuthor(keyOf(1), network, nil)
+	a, err := authors.New(keyOf(1), network, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

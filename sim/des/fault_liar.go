@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -174,7 +175,7 @@ func (n *node) receiveForged(f forged) {
 // sequence number, and submit them to the nodes i and j.
 func (s *Sim) EquivocateOwner(ownerNo, i, j int, id string) {
 	o := s.ownerAt(ownerNo)
-	twin, err := crdt.NewAuthorFrom(o.key, s.network, o.raws, authorDraws(s, ownerNo))
+	twin, err := authors.NewFrom(o.key, s.network, o.raws, authorDraws(s, ownerNo))
 	if err != nil {
 		s.engineError("owner: %v", err)
 		return

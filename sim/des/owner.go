@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/sim/chance"
@@ -23,7 +24,7 @@ type owner struct {
 func (s *Sim) ownerAt(i int) *owner {
 	for len(s.owners) <= i {
 		key := s.deriveKey("owner", len(s.owners))
-		a, err := crdt.NewAuthorFrom(key, s.network, nil, authorDraws(s, len(s.owners)))
+		a, err := authors.NewFrom(key, s.network, nil, authorDraws(s, len(s.owners)))
 		if err != nil {
 			s.engineError("owner: %v", err)
 			return nil
@@ -142,7 +143,7 @@ func (s *Sim) submitToNode(i int, raws [][]byte, pack string, acked func()) {
 	refused = n.commitStatements(vs, func() {
 		s.submissions = slices.DeleteFunc(s.submissions, func(o *submission) bool { return o == b })
 		if errors.Is(refused, crdt.ErrPending) || errors.Is(refused, crdt.ErrNotMember) {
-			// They are pending in memory, which is not an acknowledgement (crdt.Replica.Submit).
+			// They are pending in memory, which is not an acknowledgement (statesync.Replica.Submit).
 			s.Seen["an owner was told that something is missing"]++
 			s.Do(resubmitDelay, func() { s.resubmitElsewhere(b) })
 			return

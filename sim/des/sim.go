@@ -26,7 +26,7 @@ type Config struct {
 	Domains int
 	// Live configures the failure detector.
 	Live live.Config
-	// SyncInterval is as in crdt.ReplicaConfig.
+	// SyncInterval is as in statesync.ReplicaConfig.
 	SyncInterval      time.Duration
 	TakeoverDelay     time.Duration
 	Fsync, Boot, Stop Range // how long each takes
@@ -64,7 +64,7 @@ const (
 	probeTimeout = 2 * time.Second
 	planDelay    = 5 * time.Millisecond // to wake the loop and plan
 	refresh      = 15 * time.Second
-	groupCommit  = 100 * time.Millisecond // crdt.Replica
+	groupCommit  = 100 * time.Millisecond // statesync.Replica
 	aloneAfter   = 5 * time.Second
 	giveUpAfter  = 30 * time.Second
 	redial       = 10 * time.Second // about how long p2p takes to find peers again

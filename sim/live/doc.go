@@ -1,5 +1,5 @@
 // Package live is the simulator's tier of real hosts in virtual time. It runs production's
-// p2p.Node, with QUIC, DHT, gossip and redialling, and production's crdt.Replica with its log. They
+// p2p.Node, with QUIC, DHT, gossip and redialling, and production's statesync.Replica with its log. They
 // use a simulated network, inside one testing/synctest bubble. So a run shows what the libraries
 // and goroutines really do, and hours pass in minutes. With a confidential instance, the nodes also
 // run production's key relay; see package confidential.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 )
@@ -24,18 +25,18 @@ type node struct {
 	key    ed25519.PrivateKey
 	id     peer.ID
 	member []byte // its member statement, signed by the root key
-	disk   *crdt.Disk
+	disk   *statesync.Disk
 	lives  int // starts so far
 
 	up      bool
 	net     *p2p.Node
-	state   *crdt.Replica
+	state   *statesync.Replica
 	cancel  context.CancelFunc
 	running *errgroup.Group
 }
 
 func (s *Swarm) newNode(i int) (*node, error) {
-	n := &node{swarm: s, i: i, key: s.deriveKey("node", i), disk: crdt.NewDisk(), cancel: func() {}, running: new(errgroup.Group)}
+	n := &node{swarm: s, i: i, key: s.deriveKey("node", i), disk: statesync.NewDisk(), cancel: func() {}, running: new(errgroup.Group)}
 	key := stmt.KeyOf(n.key)
 	n.id = peer.ID(key.PeerID())
 	var err error
@@ -59,11 +60,11 @@ func (n *node) start() (err error) {
 	if n.swarm.cfg.Logger != nil {
 		log = n.swarm.cfg.Logger(n.i)
 	}
-	n.state, err = crdt.Open(crdt.ReplicaConfig{
+	n.state, err = statesync.Open(statesync.ReplicaConfig{
 		Disk: n.disk, Key: n.key, Network: n.swarm.id, Root: stmt.KeyOf(n.swarm.root),
 		Engine: crdt.NewModel(), Returning: n.lives > 0, Logger: log,
 		// No peer can offend before n.net is set.
-		Offence: func(p peer.ID, reason crdt.Reason) { n.net.Offence(p, reason.String()) },
+		Offence: func(p peer.ID, reason statesync.Reason) { n.net.Offence(p, reason.String()) },
 	})
 	if err != nil {
 		return err
@@ -159,7 +160,7 @@ func (n *node) crash(machine bool) {
 // admission admits peers that the view or their own statement shows to be members.
 type admission struct {
 	hello []byte
-	state *crdt.Replica
+	state *statesync.Replica
 }
 
 func (a admission) Hello(peer.ID) ([]byte, error) { return a.hello, nil }

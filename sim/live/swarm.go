@@ -16,6 +16,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/metrics"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/live/internal/confidential"
 )
@@ -184,7 +185,7 @@ func (s *Swarm) authorAt(at int) (*crdt.Author, error) {
 		return nil, fmt.Errorf("node %d is down", at)
 	}
 	key := s.deriveKey("owner", 0)
-	return crdt.NewAuthor(key, s.id, s.nodes[at].state.OwnerStatements(stmt.KeyOf(key)))
+	return authors.New(key, s.id, s.nodes[at].state.OwnerStatements(stmt.KeyOf(key)))
 }
 
 // Ship makes the owner submit a new instance to a node, which acknowledges it once it is on disk.

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim/des"
 	"github.com/formthefog/formation/sim/scenario"
@@ -64,7 +65,7 @@ func newFakeSwarm(t *testing.T, change func(node int, a answers)) fakeSwarm {
 	root := stmt.Key{1}
 	r.network = stmt.NewNetworkID("x", root)
 	o := newOwner(1, 0)
-	au, err := crdt.NewAuthor(o.key, r.network, nil)
+	au, err := authors.New(o.key, r.network, nil)
 	must(t, err)
 	id, made, err := au.Create(crdt.Spec{Name: "web", Pack: des.PackName(1), Replicas: 2, Phase: crdt.PhaseRunning})
 	must(t, err)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -39,7 +40,7 @@ func (o *owner) signAndSubmit(ctx context.Context, c *client, network stmt.Netwo
 	if err != nil {
 		return err
 	}
-	au, err := crdt.NewAuthor(o.key, network, have.Statements)
+	au, err := authors.New(o.key, network, have.Statements)
 	if err != nil {
 		return err
 	}

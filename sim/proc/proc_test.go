@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/scenario"
@@ -103,7 +104,7 @@ func TestRules(t *testing.T) {
 func TestLostStatementsAreNoticed(t *testing.T) {
 	network := stmt.NewNetworkID("x", stmt.Key{})
 	o := newOwner(1, 0)
-	au, err := crdt.NewAuthor(o.key, network, nil)
+	au, err := authors.New(o.key, network, nil)
 	must(t, err)
 	spec := crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2, Phase: crdt.PhaseRunning}
 	id, made, err := au.Create(spec)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/testing/testtier"
@@ -169,7 +170,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	author, err := crdt.NewAuthor(owner, network, nil)
+	author, err := authors.New(owner, network, nil)
 	apply(nil, err)
 	id, raws, err := author.Create(crdt.Spec{Name: "db", Pack: pack, Replicas: 2, Operators: []stmt.Key{stmt.KeyOf(host)}})
 	apply(raws, err)
@@ -196,7 +197,7 @@ func TestTenThousandMembersMoveNoReplicaThatNamesItsHosts(t *testing.T) {
 	before := decide()
 	for n := range members {
 		join(keyOf(n), 4<<40, 9, AcceptLabelOf(true, nil))
-		author, err := crdt.NewAuthor(keyOf(n), network, nil)
+		author, err := authors.New(keyOf(n), network, nil)
 		apply(nil, err)
 		_, raws, err := author.Create(crdt.Spec{Name: "flood", Pack: pack})
 		apply(raws, err)

@@ -34,7 +34,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// State is this node's copy of the shared state. *crdt.Replica implements it.
+// State is this node's copy of the shared state. *statesync.Replica implements it.
 type State interface {
 	View() *crdt.View
 	GrantStatements(instance string, nodes []stmt.Key) [][]byte

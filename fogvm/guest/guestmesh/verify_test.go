@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -110,7 +112,7 @@ func TestHostsThatLie(t *testing.T) {
 			return [][]byte{raw}
 		}, nil, ""},
 		{"a claim by a non-member", func(w *world) [][]byte {
-			w.node["stranger"] = open(w.t, crdt.ReplicaConfig{Key: keyOf("stranger")})
+			w.node["stranger"] = open(w.t, statesync.ReplicaConfig{Key: keyOf("stranger")})
 			return [][]byte{w.signClaim("stranger", crdt.Claim{Slot: 1, Generation: 9, MeshKey: encodeKey(meshKey("spy"))})}
 		}, crdt.ErrNotMember, ""},
 		{"an admission not signed by the root key", func(w *world) [][]byte {
@@ -123,7 +125,7 @@ func TestHostsThatLie(t *testing.T) {
 			return [][]byte{forged(w.t, last(raws, err), "one")}
 		}, ErrUnwanted, ""},
 		{"statements of another network", func(w *world) [][]byte {
-			a, err := crdt.NewAuthor(keyOf("olga"), stmt.NewNetworkID("other", pub("root")), nil)
+			a, err := authors.New(keyOf("olga"), stmt.NewNetworkID("other", pub("root")), nil)
 			check(w.t, err)
 			return [][]byte{last(a.SetDevice(other))}
 		}, stmt.ErrNetwork, ""},
@@ -239,7 +241,7 @@ func TestPendingStatementsAreBounded(t *testing.T) {
 	w := newWorld(t)
 	v := NewVerifier(w.pin())
 	w.round(v)
-	w.node["stranger"] = open(t, crdt.ReplicaConfig{Key: keyOf("stranger")})
+	w.node["stranger"] = open(t, statesync.ReplicaConfig{Key: keyOf("stranger")})
 	for i := range 3 * maxPending {
 		if err := v.Tell(w.signClaim("stranger", crdt.Claim{Slot: i % 64, Generation: uint64(i + 1)})); !errors.Is(err, crdt.ErrNotMember) {
 			t.Fatal(err)

@@ -10,7 +10,9 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/reach"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -30,8 +32,8 @@ func encodeKey(k stmt.Key) string  { return base64.StdEncoding.EncodeToString(k[
 type world struct {
 	t     *testing.T
 	seq   uint64
-	host  *crdt.Replica
-	node  map[string]*crdt.Replica // by name; each has its own statements
+	host  *statesync.Replica
+	node  map[string]*statesync.Replica // by name; each has its own statements
 	olga  *crdt.Author
 	id    string
 	admit map[string][]byte
@@ -41,9 +43,9 @@ const netName = "test"
 
 var netID = stmt.NewNetworkID(netName, pub("root"))
 
-func open(t *testing.T, c crdt.ReplicaConfig) *crdt.Replica {
+func open(t *testing.T, c statesync.ReplicaConfig) *statesync.Replica {
 	c.Dir, c.Network, c.Engine = t.TempDir(), netID, crdt.NewModel()
-	r, err := crdt.Open(c)
+	r, err := statesync.Open(c)
 	check(t, err)
 	t.Cleanup(func() { r.Close() })
 	return r
@@ -52,10 +54,10 @@ func open(t *testing.T, c crdt.ReplicaConfig) *crdt.Replica {
 // newWorld returns a swarm in which olga has a laptop, and an instance with replicas on nodes one
 // and two. Another owner, otto, has an instance too.
 func newWorld(t *testing.T) *world {
-	w := &world{t: t, node: map[string]*crdt.Replica{}, admit: map[string][]byte{}}
-	w.host = open(t, crdt.ReplicaConfig{Key: keyOf("one"), Root: pub("root")})
+	w := &world{t: t, node: map[string]*statesync.Replica{}, admit: map[string][]byte{}}
+	w.host = open(t, statesync.ReplicaConfig{Key: keyOf("one"), Root: pub("root")})
 	for _, name := range []string{"one", "two", "three"} {
-		w.node[name] = open(t, crdt.ReplicaConfig{Key: keyOf(name)})
+		w.node[name] = open(t, statesync.ReplicaConfig{Key: keyOf(name)})
 		w.member(stmt.MemberBody{Key: pub(name), Role: stmt.RoleNode})
 	}
 	for _, name := range []string{"olga", "otto"} {
@@ -72,7 +74,7 @@ func newWorld(t *testing.T) *world {
 }
 
 func (w *world) author(name string) *crdt.Author {
-	a, err := crdt.NewAuthor(keyOf(name), netID, w.host.OwnerStatements(pub(name)))
+	a, err := authors.New(keyOf(name), netID, w.host.OwnerStatements(pub(name)))
 	check(w.t, err)
 	return a
 }

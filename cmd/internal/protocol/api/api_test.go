@@ -24,6 +24,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -31,7 +33,7 @@ import (
 // fake implements every dependency of the handler.
 type fake struct {
 	t *testing.T
-	*crdt.Replica
+	*statesync.Replica
 	bus     *bus
 	logs    error // ends the log
 	here    bool
@@ -132,7 +134,7 @@ func serve(t *testing.T, c Caller) (*fake, *Client, string) {
 	t.Helper()
 	f := &fake{t: t, word: StatusPending, bus: &bus{subscribed: make(chan struct{})}}
 	var err error
-	f.Replica, err = crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: key(99), Network: network, Engine: crdt.NewModel(), Gossip: f.bus})
+	f.Replica, err = statesync.Open(statesync.ReplicaConfig{Dir: t.TempDir(), Key: key(99), Network: network, Engine: crdt.NewModel(), Gossip: f.bus})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -175,7 +177,7 @@ func serve(t *testing.T, c Caller) (*fake, *Client, string) {
 // create puts an instance of owner into the state.
 func (f *fake) create(owner ed25519.PrivateKey) (*crdt.Author, string) {
 	f.t.Helper()
-	a, err := crdt.NewAuthor(owner, network, nil)
+	a, err := authors.New(owner, network, nil)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -280,7 +282,7 @@ func (d deadly) Live(k stmt.Key) string {
 // claim gossips a claim as its node would, and waits until it has arrived.
 func (f *fake) claim(node ed25519.PrivateKey, c crdt.Claim) {
 	f.t.Helper()
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: f.t.TempDir(), Key: node, Network: network, Engine: crdt.NewModel(), Gossip: f.bus})
+	r, err := statesync.Open(statesync.ReplicaConfig{Dir: f.t.TempDir(), Key: node, Network: network, Engine: crdt.NewModel(), Gossip: f.bus})
 	if err != nil {
 		f.t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/fence"
 )
 
-// Memberships lists the members and invites in the state. *crdt.Replica implements it.
+// Memberships lists the members and invites in the state. *statesync.Replica implements it.
 type Memberships interface {
 	Memberships() []crdt.Membership
 	Invites() []crdt.InviteState

@@ -21,14 +21,14 @@ import (
 	"github.com/formthefog/formation/internal/fence"
 )
 
-// State is this node's copy of the shared state. *crdt.Replica implements it.
+// State is this node's copy of the shared state. *statesync.Replica implements it.
 type State interface {
 	View() *crdt.View
 	Watch(ctx context.Context) <-chan *crdt.View
 	Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error)
 }
 
-// StatementSource returns raw statements for clients that verify them. *crdt.Replica implements it.
+// StatementSource returns raw statements for clients that verify them. *statesync.Replica implements it.
 type StatementSource interface {
 	OwnerStatements(owner stmt.Key) [][]byte
 	ClaimStatements(instance string) [][]byte

@@ -34,7 +34,7 @@ func (s *server) handleOwnerStatements(_ *http.Request, owner stmt.Key) (any, er
 	return Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.OwnerStatements(owner)...), Budget: s.State.View().Budget(owner)}, nil
 }
 
-// OwnerStatements returns an owner's raw statements, for crdt.NewAuthor.
+// OwnerStatements returns an owner's raw statements, for authors.New.
 func (c *Client) OwnerStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
 	s, err := c.OwnerState(ctx, owner)
 	return s.Statements, err

@@ -15,6 +15,7 @@ import (
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
@@ -93,7 +94,7 @@ func newWorld(t testing.TB) *world {
 		w.member(stmt.MemberBody{Key: stmt.KeyOf(nodeKey), Role: stmt.RoleNode}),
 		w.member(stmt.MemberBody{Key: stmt.KeyOf(otherNodeKey), Role: stmt.RoleNode}),
 	}, nil)
-	w.author, err = crdt.NewAuthor(ownerKey, network, nil)
+	w.author, err = authors.New(ownerKey, network, nil)
 	w.must(err)
 	var raws [][]byte
 	w.id, raws, err = w.author.Create(crdt.Spec{Name: "web", Pack: w.pack, Replicas: 1, Env: map[string]string{"MODE": "shown only in the file"}})
@@ -160,7 +161,7 @@ func TestAChainNamesADelegateAndFollowsAVouch(t *testing.T) {
 	w := newWorld(t)
 	w.set(func(s *crdt.Spec) { s.Operators = []stmt.Key{owner} })
 	w.apply(w.author.SetDevice(crdt.Device{Key: stmt.KeyOf(jobKey), May: "deploy:web"}))
-	job, err := crdt.NewDelegate(jobKey, owner, network, w.state.OwnerStatements(owner))
+	job, err := authors.NewDelegate(jobKey, owner, network, w.state.OwnerStatements(owner))
 	w.must(err)
 	w.apply(job.Set(w.id, func(s *crdt.Spec) { s.Replicas = 2 }))
 	vouch, err := crdt.SignVouch(ownerKey, network, crdt.Vouch{Node: stmt.KeyOf(nodeKey)})

@@ -6,7 +6,9 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -36,10 +38,10 @@ func TestANodeKeepsThePackOfAnInstanceUntilAHostHasIt(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			node, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: key, Network: network, Engine: crdt.NewModel()})
+			node, err := statesync.Open(statesync.ReplicaConfig{Dir: t.TempDir(), Key: key, Network: network, Engine: crdt.NewModel()})
 			must(err)
 			defer func() { must(node.Close()) }()
-			author, err := crdt.NewAuthor(key, network, nil)
+			author, err := authors.New(key, network, nil)
 			must(err)
 			id, raws, err := author.Create(crdt.Spec{Name: "web", Pack: pack})
 			must(err)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -126,7 +128,7 @@ func TestNodesKeepEarlierPacksAndThoseOfRecentDeletions(t *testing.T) {
 		}
 	}
 	key, network, now := ed25519.NewKeyFromSeed(make([]byte, 32)), stmt.NewNetworkID("test", stmt.Key{}), time.Now()
-	node, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: key, Network: network, Engine: crdt.NewModel()})
+	node, err := statesync.Open(statesync.ReplicaConfig{Dir: t.TempDir(), Key: key, Network: network, Engine: crdt.NewModel()})
 	must(err)
 	defer func() { must(node.Close()) }()
 	submit := func(raws [][]byte, err error) {
@@ -140,7 +142,7 @@ func TestNodesKeepEarlierPacksAndThoseOfRecentDeletions(t *testing.T) {
 			t.Errorf("the node keeps %v, want %v", got, want)
 		}
 	}
-	au, err := crdt.NewAuthor(key, network, nil)
+	au, err := authors.New(key, network, nil)
 	must(err)
 	id, raws, err := au.Create(crdt.Spec{Name: "web", Pack: second})
 	submit(raws, err)

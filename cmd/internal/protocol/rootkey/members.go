@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -20,7 +21,7 @@ const elsewhereHint = "if that node is lost, copy your backup of its root.key in
 
 // Rules checks requests against a state, which then signs them.
 type Rules struct {
-	State   *crdt.Replica
+	State   *statesync.Replica
 	HasKey  bool                  // State has the private root key
 	Network string                // its name
 	Node    stmt.Key              // the node that has State; zero in form

@@ -17,6 +17,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -63,7 +65,7 @@ func runState(ctx context.Context, e *env, t stateTask) (map[string]float64, err
 
 // measureLoad compares opening the log in Dir/state with verifying its signatures on all cores.
 func (t stateTask) measureLoad(ctx context.Context, w *stateWorld) (map[string]float64, error) {
-	empty, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, fmt.Sprint("empty-", os.Getpid()))))
+	empty, err := statesync.Open(w.replicaConfig(0, filepath.Join(t.Dir, fmt.Sprint("empty-", os.Getpid()))))
 	if err != nil {
 		return nil, err
 	}
@@ -72,7 +74,7 @@ func (t stateTask) measureLoad(ctx context.Context, w *stateWorld) (map[string]f
 		return nil, err
 	}
 	start := time.Now()
-	r, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state")))
+	r, err := statesync.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state")))
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +101,7 @@ func (t stateTask) measureLoad(ctx context.Context, w *stateWorld) (map[string]f
 
 // mibAfterSync starts an anti-entropy session with r, and returns this process's memory afterwards.
 // The replica builds its anti-entropy index on the first request and then keeps it.
-func mibAfterSync(ctx context.Context, r *crdt.Replica) (float64, error) {
+func mibAfterSync(ctx context.Context, r *statesync.Replica) (float64, error) {
 	s := inboundOnly{handler: make(chan func(context.Context, peer.ID, net.Conn), 1)}
 	r.SetTransport(nil, s)
 	defer runInBackground(ctx, r.Run)()
@@ -167,7 +169,7 @@ func verifyAll(w *stateWorld, raws [][]byte) (time.Duration, error) {
 // state with stateInstances instances. It changes every instance of some owners.
 func (t stateTask) measureUpdate(ctx context.Context, w *stateWorld) (map[string]float64, error) {
 	const owners = 20
-	r, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state")))
+	r, err := statesync.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state")))
 	if err != nil {
 		return nil, err
 	}
@@ -176,7 +178,7 @@ func (t stateTask) measureUpdate(ctx context.Context, w *stateWorld) (map[string
 	var signs, updates []float64
 	for o := range owners {
 		key := stateKey("owner", o)
-		a, err := crdt.NewAuthor(key, w.net, r.OwnerStatements(stmt.KeyOf(key)))
+		a, err := authors.New(key, w.net, r.OwnerStatements(stmt.KeyOf(key)))
 		if err != nil {
 			return nil, err
 		}
@@ -193,7 +195,7 @@ func (t stateTask) measureUpdate(ctx context.Context, w *stateWorld) (map[string
 }
 
 // updateOne returns the seconds for one signature and for one change of spec.
-func updateOne(ctx context.Context, r *crdt.Replica, a *crdt.Author, key ed25519.PrivateKey, spec crdt.Spec) (sign, update float64, err error) {
+func updateOne(ctx context.Context, r *statesync.Replica, a *crdt.Author, key ed25519.PrivateKey, spec crdt.Spec) (sign, update float64, err error) {
 	msg := make([]byte, 400)
 	copy(msg, spec.ID)
 	start := time.Now()
@@ -220,7 +222,7 @@ func updateOne(ctx context.Context, r *crdt.Replica, a *crdt.Author, key ed25519
 func (t stateTask) measureClaim(ctx context.Context, w *stateWorld) (map[string]float64, error) {
 	const claimsOfOne = 30
 	c := w.replicaConfig(0, filepath.Join(t.Dir, "state"))
-	r, err := crdt.Open(c)
+	r, err := statesync.Open(c)
 	if err != nil {
 		return nil, err
 	}

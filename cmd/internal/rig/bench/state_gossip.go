@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -53,7 +54,7 @@ type benchNode struct {
 	*p2p.Node
 	swarm *benchSwarm
 	n     int
-	r     *crdt.Replica
+	r     *statesync.Replica
 }
 
 func (h *benchNode) Publish(ctx context.Context, topic string, msg []byte) error {
@@ -191,7 +192,7 @@ func startSwarm(ctx context.Context, e *env, n int, interval time.Duration) (*be
 		}
 		cfg := w.replicaConfig(i, filepath.Join(e.Dir, fmt.Sprint("replica-", i)))
 		cfg.Gossip, cfg.Streams, cfg.SyncInterval = h, node, interval
-		if h.r, err = crdt.Open(cfg); err != nil {
+		if h.r, err = statesync.Open(cfg); err != nil {
 			return nil, err
 		}
 		if _, err := h.r.Submit(ctx, members...); err != nil {

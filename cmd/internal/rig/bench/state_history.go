@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -58,8 +60,8 @@ func measureHistory(ctx context.Context, e *env, role, figure string) (_ map[str
 
 // startReplica runs the replica in Dir/state until stop is called. before is the memory of the
 // process with an empty replica.
-func (t stateTask) startReplica(ctx context.Context, w *stateWorld) (r *crdt.Replica, before float64, stop func() error, err error) {
-	empty, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "empty")))
+func (t stateTask) startReplica(ctx context.Context, w *stateWorld) (r *statesync.Replica, before float64, stop func() error, err error) {
+	empty, err := statesync.Open(w.replicaConfig(0, filepath.Join(t.Dir, "empty")))
 	if err != nil {
 		return nil, 0, nil, err
 	}
@@ -67,7 +69,7 @@ func (t stateTask) startReplica(ctx context.Context, w *stateWorld) (r *crdt.Rep
 	if err = errors.Join(err, empty.Close()); err != nil {
 		return nil, 0, nil, err
 	}
-	if r, err = crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state"))); err != nil {
+	if r, err = statesync.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state"))); err != nil {
 		return nil, 0, nil, err
 	}
 	r.View()
@@ -119,9 +121,9 @@ func (t stateTask) measureUpdates(ctx context.Context, w *stateWorld, pause time
 }
 
 // updateOwner changes each of the owner's instances n times.
-func updateOwner(ctx context.Context, w *stateWorld, r *crdt.Replica, o, n int, pause time.Duration) error {
+func updateOwner(ctx context.Context, w *stateWorld, r *statesync.Replica, o, n int, pause time.Duration) error {
 	key := stateKey("owner", o)
-	a, err := crdt.NewAuthor(key, w.net, r.OwnerStatements(stmt.KeyOf(key)))
+	a, err := authors.New(key, w.net, r.OwnerStatements(stmt.KeyOf(key)))
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -45,7 +46,7 @@ func measureStateSync(_ context.Context, e *env) (map[string]float64, error) {
 	changed := 0
 	for i := 0; i < stateInstances; i += 100 {
 		key := stateKey("owner", i/statePerOwner)
-		a, err := crdt.NewAuthor(key, w.net, full.OwnerStatements(stmt.KeyOf(key)))
+		a, err := authors.New(key, w.net, full.OwnerStatements(stmt.KeyOf(key)))
 		if err != nil {
 			return nil, err
 		}

@@ -13,7 +13,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/automerge"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -44,8 +46,8 @@ func stateKey(what string, n int) ed25519.PrivateKey {
 }
 
 // replicaConfig returns the configuration that formd would use for node n in dir.
-func (w *stateWorld) replicaConfig(n int, dir string) crdt.ReplicaConfig {
-	return crdt.ReplicaConfig{
+func (w *stateWorld) replicaConfig(n int, dir string) statesync.ReplicaConfig {
+	return statesync.ReplicaConfig{
 		Dir: dir, Key: stateKey("node", n), Network: w.net, Root: stmt.KeyOf(w.root), RootKey: w.root, Engine: automerge.New(),
 	}
 }
@@ -69,7 +71,7 @@ func (w *stateWorld) admitAll(owners, nodes int) (raws [][]byte, err error) {
 func (w *stateWorld) createInstances(n int) (raws [][]byte, ids []string, err error) {
 	for o := range n / statePerOwner {
 		key := stateKey("owner", o)
-		a, err := crdt.NewAuthor(key, w.net, nil)
+		a, err := authors.New(key, w.net, nil)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -101,7 +103,7 @@ const benchPackCID = "bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52z
 func (w *stateWorld) createClaims(ctx context.Context, scratch string, members [][]byte, ids []string, perNode int) (raws [][]byte, err error) {
 	for n := range stateNodes {
 		dir := filepath.Join(scratch, fmt.Sprint("claims-", n))
-		r, err := crdt.Open(w.replicaConfig(n, dir))
+		r, err := statesync.Open(w.replicaConfig(n, dir))
 		if err != nil {
 			return nil, err
 		}

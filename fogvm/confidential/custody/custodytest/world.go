@@ -13,6 +13,7 @@ import (
 	"github.com/multiformats/go-multihash"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/instancekey"
 	"github.com/formthefog/formation/crdt/reach"
 	"github.com/formthefog/formation/crdt/seal"
@@ -73,7 +74,7 @@ func newWorld(t testing.TB, confidential string, simulates bool) *World {
 	var err error
 	w.Processor, err = Hardware()
 	w.Must(err)
-	w.Author, err = crdt.NewAuthor(PrivateKey("owner"), w.Network.ID(), nil)
+	w.Author, err = authors.New(PrivateKey("owner"), w.Network.ID(), nil)
 	w.Must(err)
 	w.Instance = w.Create("db", w.NewPack("first", "runtime", confidential))
 	return w

@@ -25,7 +25,9 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/instancekey"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/custody"
 	"github.com/formthefog/formation/fogvm/confidential/custody/custodytest"
@@ -131,7 +133,7 @@ func (f *Fleet) voterKeys() (keys []stmt.Key) {
 }
 
 // StartDaemon adds a relay to a daemon that runs until ctx ends. start runs a goroutine of that daemon.
-func (f *Fleet) StartDaemon(ctx context.Context, i int, state *crdt.Replica, streams *p2p.Node, start func(func() error)) {
+func (f *Fleet) StartDaemon(ctx context.Context, i int, state *statesync.Replica, streams *p2p.Node, start func(func() error)) {
 	n := f.nodes[i]
 	relay, err := keyrelay.New(keyrelay.Config{
 		Key: n.private, State: state, Dir: f.dir, // guests without disks sign no marks, so it stays empty
@@ -159,8 +161,8 @@ func (f *Fleet) StartDaemon(ctx context.Context, i int, state *crdt.Replica, str
 
 // Ship submits the instance to a node, and then a second release. The owner thus withdraws the first one, whose
 // runtime has a hole that gives a host the guest's key.
-func (f *Fleet) Ship(ctx context.Context, to *crdt.Replica) error {
-	author, err := crdt.NewAuthor(f.owner, f.cfg.Network.ID(), nil)
+func (f *Fleet) Ship(ctx context.Context, to *statesync.Replica) error {
+	author, err := authors.New(f.owner, f.cfg.Network.ID(), nil)
 	if err != nil {
 		return err
 	}

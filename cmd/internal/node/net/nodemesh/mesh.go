@@ -114,7 +114,7 @@ func (m *Mesh) OpenPort(c p2p.Config) (*p2p.Node, error) {
 	return m.node, m.openCarrier()
 }
 
-// State is the part of *crdt.Replica that the mesh follows.
+// State is the part of *statesync.Replica that the mesh follows.
 type State interface {
 	Watch(context.Context) <-chan *crdt.View
 	MeshStatements(owner stmt.Key) [][]byte

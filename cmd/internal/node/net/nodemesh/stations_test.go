@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/nodetest"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guestwire"
 	"github.com/formthefog/formation/fogvm/vmhost"
@@ -33,7 +34,7 @@ import (
 type hosted struct {
 	t     *testing.T
 	vms   *vmhost.Manager
-	state *crdt.Replica
+	state *statesync.Replica
 	id    string // of olga's instance
 	wires map[string]*wgtest.Wire
 	guest map[string]*wgtest.Station // by VM
@@ -53,7 +54,7 @@ func newHosted(t *testing.T) *hosted {
 	h := &hosted{t: t, wires: map[string]*wgtest.Wire{}, guest: map[string]*wgtest.Station{}, news: make(chan int, 100)}
 	network := stmt.NewNetworkID("test", stmt.Key{})
 	var err error
-	h.state, err = crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: seedKey(1), Network: network, Engine: crdt.NewModel()})
+	h.state, err = statesync.Open(statesync.ReplicaConfig{Dir: t.TempDir(), Key: seedKey(1), Network: network, Engine: crdt.NewModel()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -139,7 +140,7 @@ func (h *hosted) claim(slots ...int) {
 // claimElsewhere makes another node claim a slot.
 func (h *hosted) claimElsewhere(n byte, slot int, key wgtypes.Key) stmt.Key {
 	h.t.Helper()
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: h.t.TempDir(), Key: seedKey(n), Network: stmt.NewNetworkID("test", stmt.Key{}), Engine: crdt.NewModel()})
+	r, err := statesync.Open(statesync.ReplicaConfig{Dir: h.t.TempDir(), Key: seedKey(n), Network: stmt.NewNetworkID("test", stmt.Key{}), Engine: crdt.NewModel()})
 	if err != nil {
 		h.t.Fatal(err)
 	}

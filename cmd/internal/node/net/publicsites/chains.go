@@ -7,6 +7,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/chain"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/chainfile"
 	"github.com/formthefog/formation/wg/ingress"
@@ -16,7 +17,7 @@ import (
 // the pack, which would entitle its reader to a private pack.
 type publicChains struct {
 	network chain.Chain // without an instance
-	state   *crdt.Replica
+	state   *statesync.Replica
 	// bySite is replaced with each view. So however many strangers ask, a chain is made once for each.
 	bySite atomic.Pointer[map[string]func() ([]byte, error)]
 }

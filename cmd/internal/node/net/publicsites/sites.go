@@ -31,6 +31,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/nodelabel"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/ingress"
@@ -55,7 +56,7 @@ type Server struct {
 type Config struct {
 	Settings  config.Config
 	Identity  *identity.Identity
-	State     *crdt.Replica
+	State     *statesync.Replica
 	Terms     *terms.Terms
 	Ticket    *identity.PublishedTicket
 	Peers     serving.Streams

@@ -29,6 +29,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/reach"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/codes"
@@ -54,7 +55,7 @@ type Planner interface {
 type Config struct {
 	Settings     config.Config
 	Key          ed25519.PrivateKey // of the node
-	State        *crdt.Replica
+	State        *statesync.Replica
 	Planner      Planner
 	VMs          guests.SharedVMs
 	Secrets      *reconcile.SecretStore

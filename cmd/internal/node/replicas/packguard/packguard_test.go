@@ -15,6 +15,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/packproof"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store"
@@ -83,7 +84,7 @@ func (r *rig) apply(raws [][]byte, err error) {
 
 func (r *rig) authorOf(owner ed25519.PrivateKey) *crdt.Author {
 	if r.authors[stmt.KeyOf(owner)] == nil {
-		r.authors[stmt.KeyOf(owner)] = must(crdt.NewAuthor(owner, stmt.NetworkID{}, nil))
+		r.authors[stmt.KeyOf(owner)] = must(authors.New(owner, stmt.NetworkID{}, nil))
 	}
 	return r.authors[stmt.KeyOf(owner)]
 }

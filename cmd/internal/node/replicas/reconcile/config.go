@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// State is the shared state of the swarm. *crdt.Replica implements it.
+// State is the shared state of the swarm. *statesync.Replica implements it.
 type State interface {
 	Watch(ctx context.Context) <-chan *crdt.View
 	SetNode(ctx context.Context, n crdt.Node) error

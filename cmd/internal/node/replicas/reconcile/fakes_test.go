@@ -30,7 +30,7 @@ type hub struct {
 	nodes map[peer.ID]*endpoint
 }
 
-// endpoint is one node's transport: crdt.Gossip, crdt.Streams and Streams.
+// endpoint is one node's transport: statesync.Gossip, statesync.Streams and Streams.
 type endpoint struct {
 	hub *hub
 	id  peer.ID

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/lease"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -39,7 +40,7 @@ func newContract(t *testing.T, contract string, replicas int) *contractRig {
 	h, l := newHub(), newLibrary()
 	pack := l.add("web", store.RunConfig{Entrypoint: []string{"/web"}})
 	f := &contractRig{ms: []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}}
-	a, err := crdt.NewAuthor(keyOf(200), network, nil)
+	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
 	s := crdt.Spec{
 		Name: "web", Pack: pack, Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,

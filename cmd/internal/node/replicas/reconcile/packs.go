@@ -15,8 +15,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/codes"
@@ -406,4 +406,4 @@ func PeerOf(k stmt.Key) peer.ID { return peer.ID(k.PeerID()) }
 // KeyOf returns the node key of a libp2p identity.
 func KeyOf(p peer.ID) (stmt.Key, error) { return stmt.KeyOfPeerID(string(p)) }
 
-var _ State = (*crdt.Replica)(nil)
+var _ State = (*statesync.Replica)(nil)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/live"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -27,7 +28,7 @@ const (
 )
 
 // Gossip is the publish-subscribe transport of hints. *p2p.Node implements it.
-type Gossip = crdt.Gossip
+type Gossip = statesync.Gossip
 
 // hints sends and receives the nodes' reports on whether their peers are alive.
 type hints struct {

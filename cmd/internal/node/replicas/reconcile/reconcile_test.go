@@ -18,8 +18,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/live"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/internal/boottime"
@@ -45,7 +47,7 @@ type machine struct {
 
 	clock   clock
 	end     *endpoint
-	state   *crdt.Replica
+	state   *statesync.Replica
 	gate    *gate // between the state and the reconciler
 	late    bool  // see gate
 	vms     *vmhost.Manager
@@ -86,7 +88,7 @@ func (m *machine) start() {
 	}
 	run, err := HostRunID(m.dir)
 	must(err)
-	m.state, err = crdt.Open(crdt.ReplicaConfig{
+	m.state, err = statesync.Open(statesync.ReplicaConfig{
 		Run: run,
 		Dir: filepath.Join(m.dir, "state"), Key: keyOf(m.n), Network: network, Engine: crdt.NewModel(), Gossip: m.end, Streams: m.end,
 		SyncInterval: 200 * time.Millisecond, Boot: m.clock.now,
@@ -204,7 +206,7 @@ type owner struct {
 
 func ship(t *testing.T, m *machine, pack string, replicas int) *owner {
 	t.Helper()
-	a, err := crdt.NewAuthor(keyOf(200), network, nil)
+	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
 	id, raws, err := a.Create(crdt.Spec{
 		Name: "web", Pack: pack, Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,

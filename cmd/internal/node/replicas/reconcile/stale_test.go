@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/store"
 )
 
@@ -66,9 +68,9 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 	old.kill()
 
 	const instances = 8 // of which the old one ranks first for some
-	a, err := crdt.NewAuthor(keyOf(200), network, nil)
+	a, err := authors.New(keyOf(200), network, nil)
 	must(t, err)
-	disk, err := crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(old.dir, "state"), Key: keyOf(1), Network: network, Engine: crdt.NewModel()})
+	disk, err := statesync.Open(statesync.ReplicaConfig{Dir: filepath.Join(old.dir, "state"), Key: keyOf(1), Network: network, Engine: crdt.NewModel()})
 	must(t, err)
 	for n := range instances {
 		name := fmt.Sprint("app-", n)

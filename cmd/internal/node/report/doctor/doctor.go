@@ -30,6 +30,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p"
@@ -47,7 +48,7 @@ type Config struct {
 	Settings       config.Config
 	Identity       *identity.Identity
 	Ticket         *identity.PublishedTicket
-	State          *crdt.Replica
+	State          *statesync.Replica
 	Membership     *membership.Own
 	Node           *p2p.Node
 	Prober         *reconcile.Prober
@@ -188,7 +189,7 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 const syncWarnAfter = 3 * time.Minute
 
 // syncCheck reports whether this node has the same statements as its peers.
-func syncCheck(l crdt.Lag, peers int, up time.Duration) api.Check {
+func syncCheck(l statesync.Lag, peers int, up time.Duration) api.Check {
 	c := api.Check{Name: "sync", State: "ok"}
 	switch {
 	case l.Behind:

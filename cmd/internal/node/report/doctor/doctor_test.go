@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testing/golden"
 )
@@ -73,27 +74,27 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		{"this clock is wrong", clockCheck(clocks(m, 61*time.Second, 0), noon, show)},
 		{"this clock is a day ahead", clockCheck(clocks(-24*time.Hour, -24*time.Hour, -24*time.Hour), noon, show)},
 		{"the only peer's clock is a day off", clockCheck(clocks(24*time.Hour), noon, show)},
-		{"synchronised", stateCheck(crdt.LogWhole, false, 0, 1)},
-		{"a start", stateCheck(crdt.LogAbsent, false, 3*time.Second, 1)},
-		{"no peer to synchronise with", stateCheck(crdt.LogWhole, false, 5*m, 1)},
-		{"the state was lost", stateCheck(crdt.LogCut, true, 5*m, 1)},
-		{"the log was cut", stateCheck(crdt.LogCut, false, 0, 1)},
+		{"synchronised", stateCheck(statesync.LogWhole, false, 0, 1)},
+		{"a start", stateCheck(statesync.LogAbsent, false, 3*time.Second, 1)},
+		{"no peer to synchronise with", stateCheck(statesync.LogWhole, false, 5*m, 1)},
+		{"the state was lost", stateCheck(statesync.LogCut, true, 5*m, 1)},
+		{"the log was cut", stateCheck(statesync.LogCut, false, 0, 1)},
 		{"a new network", peersCheck(connectivity{uptime: time.Second})},
 		{"connected", peersCheck(connectivity{peers: 1, others: 4, uptime: m})},
 		{"no answer yet", peersCheck(connectivity{others: 4, uptime: 3 * time.Second})},
 		{"cut off", peersCheck(connectivity{others: 4, uptime: m})},
 		{"no node of the ticket answers", peersCheck(connectivity{bootstrap: hosts, uptime: m})},
 		{"no node of the ticket ever answered", peersCheck(connectivity{bootstrap: hosts, joining: true, uptime: m})},
-		{"deciding without peers", stateCheck(crdt.LogWhole, false, 0, 0)},
+		{"deciding without peers", stateCheck(statesync.LogWhole, false, 0, 0)},
 		{"removed from the network", peersCheck(connectivity{problem: "this node was removed", fix: "join again", peers: 1})},
 		{"peers report the removal", peersCheck(connectivity{others: 4, bootstrap: hosts, refusedAsNonMember: true, uptime: time.Second})},
-		{"not compared yet", syncCheck(crdt.Lag{Last: -1}, 2, 3*time.Second)},
-		{"views agree", syncCheck(crdt.Lag{Peers: 3, Last: 12 * time.Second}, 2, time.Hour)},
-		{"alone", syncCheck(crdt.Lag{Last: -1}, 0, time.Hour)},
-		{"never compared", syncCheck(crdt.Lag{Last: -1}, 2, time.Hour)},
-		{"not compared for long", syncCheck(crdt.Lag{Peers: 2, Last: 20 * m}, 2, time.Hour)},
-		{"views differ", syncCheck(crdt.Lag{Peers: 5, Differ: 2, For: 7 * m, Last: time.Second}, 5, time.Hour)},
-		{"the disk fails", syncCheck(crdt.Lag{Peers: 5, Behind: true, Last: time.Second}, 5, time.Hour)},
+		{"not compared yet", syncCheck(statesync.Lag{Last: -1}, 2, 3*time.Second)},
+		{"views agree", syncCheck(statesync.Lag{Peers: 3, Last: 12 * time.Second}, 2, time.Hour)},
+		{"alone", syncCheck(statesync.Lag{Last: -1}, 0, time.Hour)},
+		{"never compared", syncCheck(statesync.Lag{Last: -1}, 2, time.Hour)},
+		{"not compared for long", syncCheck(statesync.Lag{Peers: 2, Last: 20 * m}, 2, time.Hour)},
+		{"views differ", syncCheck(statesync.Lag{Peers: 5, Differ: 2, For: 7 * m, Last: time.Second}, 5, time.Hour)},
+		{"the disk fails", syncCheck(statesync.Lag{Peers: 5, Behind: true, Last: time.Second}, 5, time.Hour)},
 		{"everybody answers", reachabilityCheck(nil, 9, nil, show)},
 		{"nodes are down", reachabilityCheck(down, 9, sees(), show)},
 		{"nodes are down for this node alone", reachabilityCheck(down, 9, sees(7, 9), show)},
@@ -209,7 +210,7 @@ func TestStateCheck(t *testing.T) {
 		if tc.log != "" {
 			nodetest.WriteFile(t, filepath.Join(dir, "state.log"), []byte(tc.log), 0o600)
 		}
-		r, err := crdt.Open(crdt.ReplicaConfig{Dir: dir, Key: ed25519.NewKeyFromSeed(make([]byte, 32)), Network: stmt.NewNetworkID("t", stmt.Key{}), Engine: crdt.NewModel()})
+		r, err := statesync.Open(statesync.ReplicaConfig{Dir: dir, Key: ed25519.NewKeyFromSeed(make([]byte, 32)), Network: stmt.NewNetworkID("t", stmt.Key{}), Engine: crdt.NewModel()})
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}

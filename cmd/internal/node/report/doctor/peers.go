@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/membership"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -64,7 +64,7 @@ func peersCheck(r connectivity) api.Check {
 
 // stateCheck reports whether the node makes decisions, and whether its log was damaged. waiting is
 // how long it has made none, or 0. lost means that only a peer can restore missing state.
-func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration, peers int) api.Check {
+func stateCheck(how statesync.Recovery, lost bool, waiting time.Duration, peers int) api.Check {
 	c := api.Check{Name: "state", State: "ok", Detail: "synchronised"}
 	switch {
 	case waiting == 0 && peers == 0:
@@ -80,11 +80,11 @@ func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration, peers int) 
 		c.State, c.Detail = "warn", fmt.Sprintf("not synchronised for %s: this node makes no decisions, and its VMs keep running", waiting.Round(time.Second))
 		c.Fix = "the node needs one peer that answers: see form peers; with --log-level debug, formd logs why comparisons fail"
 	}
-	if how == crdt.LogCut {
+	if how == statesync.LogCut {
 		c.State, c.Detail = "warn", c.Detail+"; the state log was damaged at startup, and its unreadable part was removed"
 		c.Fix = cmp.Or(c.Fix, "check the disk under --data; form ls --attention tells if anything is still missing")
 	}
-	if how == crdt.LogRepaired {
+	if how == statesync.LogRepaired {
 		c.State, c.Detail = "warn", c.Detail+"; the state log was damaged at startup, and was repaired without loss"
 		c.Fix = cmp.Or(c.Fix, "check the disk under --data")
 	}

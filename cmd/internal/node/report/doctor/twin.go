@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// twinState is the part of *crdt.Replica that reports twins.
+// twinState is the part of *statesync.Replica that reports twins.
 type twinState interface {
 	View() *crdt.View
 	Twin() string

@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/wakeup"
@@ -47,7 +48,7 @@ type observation struct {
 
 // Node has the parts that Watch observes.
 type Node struct {
-	State    *crdt.Replica
+	State    *statesync.Replica
 	Prober   *reconcile.Prober
 	Leases   *reconcile.Leases
 	Deciding func() bool

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/p2p"
@@ -26,7 +27,7 @@ type Config struct {
 	Version   string
 	Data      string // the data directory
 	Node      *p2p.Node
-	State     *crdt.Replica
+	State     *statesync.Replica
 	Placement api.Placement
 	Mesh      interface {
 		Status() api.Mesh

@@ -7,6 +7,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/report/doctor"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -88,7 +89,7 @@ func countUnreachableSites(cfg Config, v *crdt.View) int {
 	})
 }
 
-func twinMetric(s *crdt.Replica) prometheus.Collector {
+func twinMetric(s *statesync.Replica) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "formd_key_used_twice", Help: "1 if another host runs with this node's key. The host that keeps running reports 1 until 15 minutes after the last sign of the other. The host that stopped making decisions reports 1 until formd restarts.",
 	}, func() float64 { return oneIf(s.Twin() != "") })

@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// State is the part of *crdt.Replica that admission uses.
+// State is the part of *statesync.Replica that admission uses.
 type State interface {
 	View() *crdt.View
 	Admit(ctx context.Context, raw []byte, vouched stmt.Key) (stmt.Key, stmt.Role, error)

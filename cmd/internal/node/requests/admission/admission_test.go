@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/p2p"
 )
@@ -38,7 +39,7 @@ func testTicket(t *testing.T, root ed25519.PrivateKey, expires time.Time, boot .
 }
 
 // testNode returns the parts of a node that joined with a ticket and has an empty state.
-func testNode(t *testing.T, ticket stmt.Ticket, now time.Time) (*identity.Identity, *crdt.Replica, *Admission) {
+func testNode(t *testing.T, ticket stmt.Ticket, now time.Time) (*identity.Identity, *statesync.Replica, *Admission) {
 	t.Helper()
 	c := config.Config{Data: t.TempDir(), Join: ticket.String()}
 	id, err := identity.Load(c, now)
@@ -46,7 +47,7 @@ func testNode(t *testing.T, ticket stmt.Ticket, now time.Time) (*identity.Identi
 		t.Fatal(err)
 	}
 	clock := func() time.Time { return now }
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.Network(), Root: id.Root, Engine: crdt.NewModel(), Now: clock})
+	r, err := statesync.Open(statesync.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.Network(), Root: id.Root, Engine: crdt.NewModel(), Now: clock})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,8 +26,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/confidential/attest"
 	"github.com/formthefog/formation/fogvm/confidential/attest/hardware"
@@ -58,7 +58,7 @@ type Keys struct {
 type Config struct {
 	Settings    config.Config
 	Identity    *identity.Identity
-	State       *crdt.Replica
+	State       *statesync.Replica
 	Store       *store.Store
 	VMs         *vmhost.Manager // of the replicas
 	VMConfig    vmhost.Config   // of that Manager

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -71,7 +72,7 @@ func TestForgetNode(t *testing.T) {
 func TestOperatorForgetsItsNode(t *testing.T) {
 	root := &identity.Identity{Key: nodetest.NewKey(t), RootKey: nodetest.NewKey(t)}
 	root.Name, root.Root = rootkey.NetworkName, stmt.KeyOf(root.RootKey)
-	state := func(id *identity.Identity) *crdt.Replica {
+	state := func(id *identity.Identity) *statesync.Replica {
 		return nodetest.OpenState(t, id)
 	}
 	ctx, mine, others := context.Background(), nodetest.NewKey(t), nodetest.NewKey(t)

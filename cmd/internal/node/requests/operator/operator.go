@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/refusals"
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
-	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/fogvm/vmhost"
 	"github.com/formthefog/formation/store"
 )
@@ -31,7 +31,7 @@ type Reconciler interface {
 type Config struct {
 	Identity   *identity.Identity
 	Ticket     *identity.PublishedTicket
-	State      *crdt.Replica
+	State      *statesync.Replica
 	Store      *store.Store
 	Refusals   *refusals.List
 	Reconciler Reconciler

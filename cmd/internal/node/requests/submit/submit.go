@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -28,7 +29,7 @@ type Submitter struct {
 
 // Config has the dependencies of a Submitter.
 type Config struct {
-	State    *crdt.Replica
+	State    *statesync.Replica
 	Identity *identity.Identity
 	Terms    *terms.Terms
 	Now      func() time.Time

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/cmd/internal/protocol/wellknown"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -34,7 +35,7 @@ func ReplacesUnusedNetwork(c config.Config, engine crdt.SpecEngine, now time.Tim
 	if err != nil || t.Network() == own || hasDisks(filepath.Join(c.Data, config.VMFolder)) {
 		return false
 	}
-	a, err := identity.AuditState(c.Data, engine, func(crdt.Found) error { return nil })
+	a, err := identity.AuditState(c.Data, engine, func(statesync.Found) error { return nil })
 	return err == nil && a.Damage == nil && !a.Resync && len(a.View.Instances()) == 0 && membership.CountOtherNodes(a.View, node) == 0
 }
 

@@ -10,30 +10,31 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/jsonfile"
 )
 
 // AuditState replays the state log of a stopped node, and checks it against the network in its data directory.
-func AuditState(data string, engine crdt.SpecEngine, each func(crdt.Found) error) (crdt.Audit, error) {
+func AuditState(data string, engine crdt.SpecEngine, each func(statesync.Found) error) (statesync.Audit, error) {
 	path := filepath.Join(data, "network.json")
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return crdt.Audit{}, api.Problemf(api.ExitNotFound, "%s is not a node's data directory: it has no network.json", data).
+		return statesync.Audit{}, api.Problemf(api.ExitNotFound, "%s is not a node's data directory: it has no network.json", data).
 			WithHint("give the right directory with --data DIR")
 	}
 	if err != nil {
-		return crdt.Audit{}, err
+		return statesync.Audit{}, err
 	}
 	var m networkFile
 	if err := json.Unmarshal(b, &m); err != nil {
-		return crdt.Audit{}, fmt.Errorf("%s: %w", path, err)
+		return statesync.Audit{}, fmt.Errorf("%s: %w", path, err)
 	}
-	a, err := crdt.AuditLog(filepath.Join(data, "state"), m.Network(), m.Root, engine, each)
+	a, err := statesync.AuditLog(filepath.Join(data, "state"), m.Network(), m.Root, engine, each)
 	if errors.Is(err, fs.ErrNotExist) {
 		return a, api.Problemf(api.ExitNotFound, "%s has no state log", data).WithHint("start formd: it creates a log, and peers restore the state")
 	}
-	if errors.Is(err, crdt.ErrInUse) {
+	if errors.Is(err, statesync.ErrInUse) {
 		return a, api.Problemf(api.ExitFailed, "formd is running with %s", data).WithHint("stop it first, or use form doctor to check a running node")
 	}
 	return a, err

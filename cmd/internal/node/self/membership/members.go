@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/boottime"
 	"github.com/formthefog/formation/internal/lists"
@@ -27,7 +28,7 @@ func CountOtherNodes(v *crdt.View, self stmt.Key) int {
 }
 
 // RevokedInvites returns the keys of the invites that admit nobody any more.
-func RevokedInvites(s *crdt.Replica) map[stmt.Key]bool {
+func RevokedInvites(s *statesync.Replica) map[stmt.Key]bool {
 	out := map[stmt.Key]bool{}
 	for _, i := range s.Invites() {
 		if i.Ended || len(i.Stopped) > 0 {

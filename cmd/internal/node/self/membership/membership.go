@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/node/self/identity"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/phrase"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/wakeup"
 )
@@ -24,7 +25,7 @@ import (
 // Config has the dependencies of an Own.
 type Config struct {
 	Identity *identity.Identity
-	State    *crdt.Replica
+	State    *statesync.Replica
 	IsAlive  func(node stmt.Key) bool
 	Logger   *slog.Logger
 }

@@ -11,6 +11,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/node/self/identity"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -34,7 +36,7 @@ func NewSeed() []byte {
 // NewAuthor returns an author that has signed nothing yet.
 func NewAuthor(t *testing.T, owner ed25519.PrivateKey, network stmt.NetworkID) *crdt.Author {
 	t.Helper()
-	author, err := crdt.NewAuthor(owner, network, nil)
+	author, err := authors.New(owner, network, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -91,9 +93,9 @@ func OccupyPort(t *testing.T) net.Listener {
 }
 
 // OpenState returns an empty state of the node id, which closes with the test.
-func OpenState(t *testing.T, id *identity.Identity) *crdt.Replica {
+func OpenState(t *testing.T, id *identity.Identity) *statesync.Replica {
 	t.Helper()
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.Network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
+	r, err := statesync.Open(statesync.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.Network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
 	if err != nil {
 		t.Fatal(err)
 	}

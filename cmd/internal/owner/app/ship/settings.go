@@ -27,6 +27,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/release"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/crdt/variable"
 	"github.com/formthefog/formation/internal/fence"
@@ -80,7 +81,7 @@ func (w Settings) Check(name string) error {
 		return usererr.Errorf(api.ExitUsage, "%w", err)
 	}
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	au, err := crdt.NewAuthor(key, stmt.NetworkID{}, nil)
+	au, err := authors.New(key, stmt.NetworkID{}, nil)
 	if err != nil {
 		return fmt.Errorf("validate the flags: %w", err)
 	}

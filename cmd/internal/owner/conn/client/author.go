@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/text/usererr"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/lists"
 )
@@ -67,7 +68,7 @@ func (c *Client) loadAuthor(ctx context.Context, key ed25519.PrivateKey, mayChan
 	if err != nil {
 		return nil, err
 	}
-	au, err := crdt.NewDelegate(key, owner, network, state.Statements)
+	au, err := authors.NewDelegate(key, owner, network, state.Statements)
 	if err != nil {
 		return nil, fmt.Errorf("read your existing instances: %w", err)
 	}

@@ -5,13 +5,14 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
 func TestAVerifiedStatementVouchesForNoOtherBytesOrNetwork(t *testing.T) {
 	t.Parallel()
 	network := stmt.NetworkID{1}
-	au, err := crdt.NewAuthor(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), network, nil)
+	au, err := authors.New(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), network, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -18,6 +18,8 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/carrier"
@@ -41,23 +43,23 @@ var netID = stmt.NewNetworkID(netName, pub("root"))
 type world struct {
 	t      *testing.T
 	seq    uint64
-	host   *crdt.Replica
-	nodes  map[string]*crdt.Replica // by name; each has only its own statements
-	laptop wg.Key                   // private
-	guests map[string]wg.Key        // private, by the name of the host
+	host   *statesync.Replica
+	nodes  map[string]*statesync.Replica // by name; each has only its own statements
+	laptop wg.Key                        // private
+	guests map[string]wg.Key             // private, by the name of the host
 	space  wg.Space
 	id     string
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{t: t, nodes: map[string]*crdt.Replica{}, guests: map[string]wg.Key{}, laptop: privateKey(t)}
+	w := &world{t: t, nodes: map[string]*statesync.Replica{}, guests: map[string]wg.Key{}, laptop: privateKey(t)}
 	var err error
 	if w.space, err = wg.NewSpace(netID, netip.Prefix{}); err != nil {
 		t.Fatal(err)
 	}
-	w.host = w.open(crdt.ReplicaConfig{Key: keyOf("one"), Root: pub("root")})
+	w.host = w.open(statesync.ReplicaConfig{Key: keyOf("one"), Root: pub("root")})
 	for _, name := range []string{"one", "two", "three"} {
-		w.nodes[name], w.guests[name] = w.open(crdt.ReplicaConfig{Key: keyOf(name)}), privateKey(t)
+		w.nodes[name], w.guests[name] = w.open(statesync.ReplicaConfig{Key: keyOf(name)}), privateKey(t)
 	}
 	w.admit("one", stmt.RoleNode)
 	w.admit("two", stmt.RoleNode)
@@ -80,9 +82,9 @@ func privateKey(t *testing.T) wg.Key {
 	return k
 }
 
-func (w *world) open(c crdt.ReplicaConfig) *crdt.Replica {
+func (w *world) open(c statesync.ReplicaConfig) *statesync.Replica {
 	c.Dir, c.Network, c.Engine = w.t.TempDir(), netID, crdt.NewModel()
-	r, err := crdt.Open(c)
+	r, err := statesync.Open(c)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -95,7 +97,7 @@ func (w *world) open(c crdt.ReplicaConfig) *crdt.Replica {
 }
 
 func (w *world) author() *crdt.Author {
-	a, err := crdt.NewAuthor(keyOf("olga"), netID, w.host.OwnerStatements(pub("olga")))
+	a, err := authors.New(keyOf("olga"), netID, w.host.OwnerStatements(pub("olga")))
 	if err != nil {
 		w.t.Fatal(err)
 	}

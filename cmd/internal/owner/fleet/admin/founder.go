@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/rootkey"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 )
@@ -55,8 +56,8 @@ func AsFounder(ctx context.Context, c *client.Client) (*Founder, error) {
 // others are further keys that the request may change.
 func (f *Founder) change(ctx context.Context, key stmt.Key, apply func(rootkey.Rules) error, others ...stmt.Key) (err error) {
 	copies := map[stmt.Key][]stmt.NodeCopies{}
-	state, err := crdt.Open(crdt.ReplicaConfig{
-		Disk: crdt.NewDisk(), Key: f.root, RootKey: f.root, Network: f.network.NetworkID(), Root: f.network.Root, Engine: crdt.NewModel(),
+	state, err := statesync.Open(statesync.ReplicaConfig{
+		Disk: statesync.NewDisk(), Key: f.root, RootKey: f.root, Network: f.network.NetworkID(), Root: f.network.Root, Engine: crdt.NewModel(),
 		Now: func() time.Time { return time.Time{} }, // members stay when their invites expire
 
 		CopiesRemovedWith: func(k stmt.Key) []stmt.NodeCopies { return copies[k] },

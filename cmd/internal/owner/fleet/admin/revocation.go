@@ -97,7 +97,7 @@ func (p *RevocationPlan) describeRemovals(ctx context.Context, c *client.Client)
 	return warnOwnRemoval(ctx, c, going...)
 }
 
-// outlastsTicket follows crdt.Replica.RevokeInvite: another admission keeps a node, or any member of a public ticket.
+// outlastsTicket follows statesync.Replica.RevokeInvite: another admission keeps a node, or any member of a public ticket.
 func outlastsTicket(m api.Member, inv api.InviteInfo) bool {
 	return len(m.Roles) > 0 && slices.ContainsFunc(m.Admissions, func(a api.MemberAdmission) bool {
 		return (a.Invite == nil || *a.Invite != inv.Invite) && (inv.Public || a.Role == string(stmt.RoleNode))

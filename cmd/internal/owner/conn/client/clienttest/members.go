@@ -10,6 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -17,7 +18,7 @@ import (
 type Member struct {
 	via   *Node
 	Key   stmt.Key
-	State *crdt.Replica
+	State *statesync.Replica
 }
 
 // Join publishes the record of a node; that of n itself for NodeKey.
@@ -27,7 +28,7 @@ func (n *Node) Join(name string, key ed25519.PrivateKey) Member {
 	if !key.Equal(NodeKey) {
 		addrs = nil // it does not answer the client
 		var err error
-		m.State, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(n.Dir, name), Key: key, Network: Network, Engine: crdt.NewModel()})
+		m.State, err = statesync.Open(statesync.ReplicaConfig{Dir: filepath.Join(n.Dir, name), Key: key, Network: Network, Engine: crdt.NewModel()})
 		must(n.T, err)
 		n.T.Cleanup(func() { must(n.T, m.State.Close()) })
 	}

@@ -25,6 +25,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
+	"github.com/formthefog/formation/crdt/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/codes"
 	"github.com/formthefog/formation/internal/lists"
@@ -50,7 +52,7 @@ type Node struct {
 	api.Host
 	api.Guests
 	T            *testing.T
-	State        *crdt.Replica
+	State        *statesync.Replica
 	Key          stmt.Key
 	Dir          string
 	Addrs        []string
@@ -102,7 +104,7 @@ func newNode(t *testing.T, key ed25519.PrivateKey) *Node {
 	n.PeerList.Store([]api.Peer{})
 	n.DiskList.Store([]api.Disk{{State: api.DiskInUse, HasData: true}})
 	n.Past.Store([]history.PastEvent{})
-	n.State, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: key, Network: Network, Engine: crdt.NewModel()})
+	n.State, err = statesync.Open(statesync.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: key, Network: Network, Engine: crdt.NewModel()})
 	must(t, err)
 	t.Cleanup(func() { must(t, n.State.Close()) })
 
@@ -231,7 +233,7 @@ func (n *Node) Dial(options ...func(*client.Config)) *client.Client {
 // AddInstance signs an instance of SomePack, with one replica.
 func (n *Node) AddInstance(name string) api.Instance {
 	n.T.Helper()
-	au, err := crdt.NewAuthor(OwnerKey, Network, n.State.OwnerStatements(stmt.KeyOf(OwnerKey)))
+	au, err := authors.New(OwnerKey, Network, n.State.OwnerStatements(stmt.KeyOf(OwnerKey)))
 	must(n.T, err)
 	id, raws, err := au.Create(crdt.Spec{Name: name, Pack: SomePack, Replicas: 1})
 	must(n.T, err)

@@ -25,6 +25,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/protocol/api"
 	"github.com/formthefog/formation/cmd/internal/protocol/config"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/authors"
 	"github.com/formthefog/formation/crdt/place"
 	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -122,7 +123,7 @@ func ingressConfig() config.Config {
 
 func (s *Swarm) addApp(n int) crdt.Spec {
 	if n%crdt.MaxInstances == 0 {
-		author, err := crdt.NewAuthor(ownerKey(len(s.authors)), network, nil)
+		author, err := authors.New(ownerKey(len(s.authors)), network, nil)
 		s.must(err)
 		s.authors = append(s.authors, author)
 	}

@@ -1,0 +1,175 @@
+package crdt
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Fallback is the release that a replica returns to if the spec's release does not become ready.
+// The owner signs both together, so nodes can undo a release without the owner. Set it with
+// [Spec.SetFallback], and read it with [Spec.Previous]. The zero value means none.
+type Fallback struct {
+	// From is the first generation of the release that it guards, and names that release in claims.
+	From uint64 `cbor:"from"`
+	// For is the ReleaseID of that release. A version that does not know fallbacks leaves this one
+	// in place when it changes the spec, and the ID then no longer matches.
+	For uint64 `cbor:"for"`
+	// Seconds is how long a VM of the release may take to become ready.
+	Seconds uint64 `cbor:"seconds"`
+	// AllowsConflicts lets the release start although the app's data hides files that its pack has changed.
+	AllowsConflicts bool `cbor:"conflicts,omitempty"`
+
+	// The values of the previous release. Env and NewEnv are its difference from the spec.
+	Pack        string            `cbor:"pack"`
+	Disk        string            `cbor:"diskname,omitempty"`
+	Restart     uint64            `cbor:"restart,omitempty"`
+	Recreate    uint64            `cbor:"recreate,omitempty"`
+	VCPU        int               `cbor:"vcpu,omitempty"`
+	MemoryBytes uint64            `cbor:"mem,omitempty"`
+	Borrowed    uint64            `cbor:"borrowed,omitempty"` // its BorrowedMemory
+	DiskBytes   uint64            `cbor:"disk,omitempty"`
+	Expose      []string          `cbor:"expose,omitempty"`
+	Env         map[string]string `cbor:"env,omitempty"`
+	NewEnv      []string          `cbor:"newenv,omitempty"`
+	SSHKeys     []string          `cbor:"ssh,omitempty"` // only if OtherKeys
+	OtherKeys   bool              `cbor:"otherssh,omitempty"`
+	Jobs        map[string]Job    `cbor:"jobs,omitempty"` // those of its pack, and added ones that the release replaced; only if OtherJobs
+	OtherJobs   bool              `cbor:"otherjobs,omitempty"`
+	// Secrets are those that the release has changed, added or removed.
+	Secrets []FormerSecret `cbor:"secrets,omitempty"`
+}
+
+// FormerSecret identifies a secret's value before a release. Only the nodes still have that value,
+// or for a confidential instance View.FormerSecrets.
+type FormerSecret struct {
+	Name string `cbor:"name"`
+	Env  bool   `cbor:"env,omitempty"`
+	Sum  []byte `cbor:"sum,omitempty"` // as in Secret; empty: the secret did not exist
+}
+
+// MaxReadyWithin is the most time that a Fallback gives a release.
+const MaxReadyWithin = 24 * time.Hour
+
+// Within returns how long a VM of the release may take to become ready.
+func (f *Fallback) Within() time.Duration { return time.Duration(f.Seconds) * time.Second }
+
+func (f *Fallback) isValid() bool {
+	return f.From > 0 && isValidCounter(f.From) && f.Seconds > 0 && f.Seconds <= uint64(MaxReadyWithin/time.Second) &&
+		stmt.IsCID(f.Pack) && isValidDiskName(f.Disk) && isValidCounter(f.Restart) && isValidCounter(f.Recreate) &&
+		isValidVCPU(f.VCPU) && isValidMemory(f.MemoryBytes) && isValidDisk(f.DiskBytes) &&
+		!slices.ContainsFunc(f.Secrets, func(s FormerSecret) bool {
+			return !SecretName(s.Name) || len(s.Sum) != 0 && len(s.Sum) != sha256.Size
+		})
+}
+
+// ReleaseID changes whenever the spec asks for another VM. Placement and scaling do not change it.
+func (s *Spec) ReleaseID() uint64 {
+	h := sha256.New()
+	fmt.Fprintf(h, "%q %q %d %d %d %d %d %q %q %q %q %t", s.Pack, s.Disk, s.Restart, s.Recreate, s.VCPU, s.MemoryBytes, s.DiskBytes,
+		s.Expose, s.SSHKeys, s.Name, cmp.Or(s.Partition, PartitionKeep), len(s.HeldFor) > 0)
+	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
+		fmt.Fprintf(h, " %q=%q", k, s.Env[k])
+	}
+	if s.HasCopies() {
+		fmt.Fprint(h, " copies")
+	}
+	return binary.BigEndian.Uint64(h.Sum(nil)) & maxCounter
+}
+
+// HasFallback reports whether the spec's Fallback belongs to its current release.
+func (s *Spec) HasFallback() bool { return s.Fallback.From != 0 && s.Fallback.For == s.ReleaseID() }
+
+// SetFallback makes previous the fallback of a spec that is about to be signed. Call it after all
+// other changes. It fails, and removes any fallback, if the two differ too much for one value.
+func (s *Spec) SetFallback(previous *Spec, secrets []FormerSecret, within time.Duration) error {
+	f := Fallback{
+		From: s.Generation + 1, For: s.ReleaseID(), Seconds: uint64((min(max(within, 1), MaxReadyWithin) + time.Second - 1) / time.Second),
+		Pack: previous.Pack, Disk: previous.Disk, Restart: previous.Restart, Recreate: previous.Recreate,
+		VCPU: previous.VCPU, MemoryBytes: previous.MemoryBytes, DiskBytes: previous.DiskBytes, Expose: previous.Expose, Secrets: secrets,
+		Env: maps.Clone(previous.Env), Borrowed: previous.BorrowedMemory(),
+	}
+	for _, k := range slices.Sorted(maps.Keys(s.Env)) {
+		if was, had := previous.Env[k]; !had {
+			f.NewEnv = append(f.NewEnv, k)
+		} else if was == s.Env[k] {
+			delete(f.Env, k)
+		}
+	}
+	if f.OtherKeys = !slices.Equal(s.SSHKeys, previous.SSHKeys); f.OtherKeys {
+		f.SSHKeys = previous.SSHKeys
+	}
+	f.keepJobs(previous.Jobs, s.Jobs)
+	var d differ
+	d.diffFallback(&Fallback{}, &f)
+	if d.err != nil {
+		s.Fallback = Fallback{}
+		return d.err
+	}
+	s.Fallback = f
+	return nil
+}
+
+// RestartBoth restarts the replicas of a spec that has a fallback, whichever release they run. A replica that
+// has undone the spec's release does not try it again.
+func (s *Spec) RestartBoth() {
+	s.Fallback.Restart = max(s.Restart, s.Fallback.Restart) + 1
+	s.Restart = s.Fallback.Restart + 1 // the two may differ in nothing else, and later changes only raise this one
+	s.Fallback.For = s.ReleaseID()
+}
+
+// Previous returns the spec with the release of its Fallback, and that release's last generation.
+// ok is false if the spec has no fallback.
+func (s *Spec) Previous() (p Spec, ok bool) {
+	if !s.HasFallback() {
+		return p, false
+	}
+	p, f := *s, &s.Fallback
+	p.Fallback, p.Generation = Fallback{}, f.From-1
+	p.Pack, p.Disk, p.Restart, p.Recreate, p.Expose = f.Pack, f.Disk, f.Restart, f.Recreate, f.Expose
+	p.VCPU, p.DiskBytes = f.VCPU, f.DiskBytes
+	p.SetMemory(f.MemoryBytes, f.Borrowed)
+	p.Jobs = f.previousJobs(s.Jobs)
+	if f.OtherKeys {
+		p.SSHKeys = f.SSHKeys
+	}
+	if len(f.Env)+len(f.NewEnv) > 0 {
+		p.Env = map[string]string{}
+		maps.Copy(p.Env, s.Env)
+		maps.Copy(p.Env, f.Env)
+		for _, k := range f.NewEnv {
+			delete(p.Env, k)
+		}
+	}
+	return p, true
+}
+
+// IsOnTrial reports whether the replica of a claim has yet to become ready with the spec's release,
+// and so may return to the fallback or has done so.
+func (s *Spec) IsOnTrial(c *Claim) bool {
+	return s.Fallback.From != 0 && (c.Release.Trial == s.Fallback.From || c.SpecGeneration < s.Fallback.From) && s.HasFallback()
+}
+
+// WhyUndone returns why the replica of a claim has given up the spec's release, or "" if it has not.
+func (s *Spec) WhyUndone(c *Claim) string {
+	if c.Release.Undone == "" || c.Release.Trial != s.Fallback.From || !s.HasFallback() {
+		return ""
+	}
+	return c.Release.Undone
+}
+
+func (d *differ) diffFallback(old, now *Fallback) {
+	switch {
+	case now.From == 0 && old.From == 0:
+	case now.From == 0:
+		d.addOp(keyFallback, nil)
+	case fmt.Sprint(*old) != fmt.Sprint(*now): // in print, an empty map or list equals nil
+		d.addStruct(keyFallback, now, now.isValid(), "fallback to pack %.140q", now.Pack)
+	}
+}

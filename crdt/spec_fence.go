@@ -1,0 +1,147 @@
+package crdt
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/fence"
+)
+
+const keyFence = "fence"
+
+// criticalFence is like criticalGrant. No instance has both a fence and a grant.
+var criticalFence = stmt.AppendText(stmt.AppendArray(nil, 1), keyFence)
+
+// SetFence also requires the label by which all nodes know who can run the instance.
+func (s *Spec) SetFence(f fence.Fence) {
+	if s.Fence = f; f.IsZero() && s.Labels[fence.Label] == "" {
+		return
+	}
+	labels := map[string]string{}
+	maps.Copy(labels, s.Labels)
+	labels[fence.Label] = fence.Kept
+	if f.IsZero() {
+		delete(labels, fence.Label)
+	}
+	s.Labels = labels
+}
+
+// EnforcedFence returns what a host enforces. It is closed while an expired guest shuts down.
+func (s *Spec) EnforcedFence() fence.Fence {
+	if s.Expired {
+		return fence.Closed
+	}
+	return s.Fence
+}
+
+// readFence refuses unknown fields: they may be limits that this version would not enforce.
+func readFence(raw []byte) (fence.Fence, error) {
+	f, err := readStruct[fence.Fence](raw)
+	if err != nil {
+		return f, err
+	}
+	if again, err := stmt.Marshal(f); err != nil || !bytes.Equal(again, raw) || f.IsZero() {
+		return f, fmt.Errorf("%w: a fence with unknown fields", ErrInvalid)
+	}
+	return f, nil
+}
+
+func (d *differ) diffFence(old, now *Spec) {
+	diffValue(d, keyOlderLabel, olderLabelOf(old), olderLabelOf(now))
+	switch f := now.Fence; {
+	case f == old.Fence:
+	case f.IsZero():
+		d.addOp(keyFence, nil)
+		d.addOp(keyCritical, nil)
+	case now.IsConfidential():
+		d.addStruct(keyFence, f, false, "a confidential instance with a fence")
+	default:
+		d.addStruct(keyFence, f, f.IsValid(), "the fence %.80q", f)
+		if old.Fence.IsZero() || old.Fence == fence.Closed { // see readFenceMarks
+			d.addOp(keyCritical, criticalFence)
+		}
+	}
+}
+
+// SetTime tells the state the time, in Unix seconds, and reports whether that changes the View. There, an instance
+// whose lifetime has ended is stopped. Nothing is signed, so a corrected clock starts the instance again.
+func (s Local) SetTime(now int64) (changes bool) {
+	if now == s.now {
+		return false
+	}
+	for id, f := range s.expiring { // any order: a set
+		if f.HasExpired(now) != f.HasExpired(s.now) {
+			s.dirtyInst[id], s.dirty, changes = struct{}{}, true, true
+		}
+	}
+	s.now = now
+	return changes
+}
+
+// applyLifetime completes the spec of a View, which is nil for an instance that has ended.
+func (s *State) applyLifetime(id DocID, spec *Spec) {
+	if spec == nil || spec.Fence.Expires == 0 || s.expiring == nil {
+		delete(s.expiring, id)
+	} else if s.expiring[id] = spec.Fence; spec.Fence.HasExpired(s.now) {
+		spec.Phase, spec.Expired = PhaseStopped, true
+	}
+}
+
+// Older versions do not know fences. Two marks in the signed spec keep them from ending one (decision 91). A Spec shows
+// neither.
+const (
+	keyOlderLabel = prefixLabel + fence.OlderLabel
+	// fencedContract follows the partition contract. An older node would let a delegate remove the fence, its label and
+	// the critical key. But it lets none change the contract, and runs nothing whose contract it does not know.
+	fencedContract = "+fenced-in"
+)
+
+func olderLabelOf(s *Spec) string {
+	if s.Fence.Network().IsZero() {
+		return ""
+	}
+	return fence.OlderValue
+}
+
+// markContract returns the values of a root. Its contract has the mark only if delegates could end a fence.
+func markContract(vals []Op, hasDelegates bool) []Op {
+	needsMark := hasDelegates && slices.ContainsFunc(vals, func(op Op) bool {
+		return op.Key == keyFence || op.Key == prefixLabel+fence.Label || op.Key == keyOlderLabel
+	})
+	var contract string
+	at := slices.IndexFunc(vals, func(op Op) bool { return op.Key == keyPartition })
+	if at >= 0 && !setIfValid(&contract, vals[at].Value, stmt.Text, isValidWord) {
+		return vals // a newer version has written it
+	}
+	contract, hasMark := strings.CutSuffix(contract, fencedContract)
+	if hasMark == needsMark {
+		return vals
+	} else if at >= 0 {
+		vals = slices.Delete(vals, at, at+1)
+	}
+	if needsMark {
+		contract += fencedContract
+	}
+	if contract == "" {
+		return vals
+	}
+	return append(vals, Op{Key: keyPartition, Value: stmt.AppendText(nil, contract)})
+}
+
+// readFenceMarks hides the marks of a decoded spec. If only a label is left of the fence, an older form has derived the
+// instance from one with a fence, and everything is closed.
+func (s *Spec) readFenceMarks() {
+	s.Partition = strings.TrimSuffix(s.Partition, fencedContract)
+	if s.Labels[fence.OlderLabel] == fence.OlderValue {
+		delete(s.Labels, fence.OlderLabel)
+		s.Labels[fence.Label] = fence.Kept
+	}
+	if s.Labels[fence.Label] != "" {
+		s.Fence = cmp.Or(s.Fence, fence.Closed)
+	}
+}

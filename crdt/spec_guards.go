@@ -1,0 +1,195 @@
+package crdt
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/fence"
+)
+
+// outbidEpochs is what a root adds to its epoch to beat all concurrent ones. The remainder still counts the roots.
+const outbidEpochs = 1 << 32
+
+// passwordLabel is sitepass.Label. The password itself is a secret, which no root can undo.
+const passwordLabel = "formd.passwords"
+
+// copiesLabel is plan.CopiesLabel.
+const copiesLabel = "formd.copies"
+
+// Turns tells how often the owner has changed three protections of an instance.
+type Turns struct {
+	Fence    uint32 `cbor:"fence,omitempty"`
+	Hosts    uint32 `cbor:"hosts,omitempty"`
+	Password uint32 `cbor:"password,omitempty"` // was added or removed
+}
+
+// guard is a setting that protects an instance. It has either compare or text.
+type guard struct {
+	copyTo func(to, from *Spec)
+	// compare is a total order of the values of a fence's limit, in which the narrower one is less.
+	compare func(a, b fence.Fence) int
+	// text encodes a value that an older form or a delegate changes without counting it. A rival therefore replaces only
+	// a value that its own side has had.
+	text func(*Spec) []byte
+	// counts, if not nil, selects the changes that count.
+	counts func(old, now *Spec) bool
+}
+
+// The order of the guards in a root.
+const (
+	guardEgress = iota
+	guardIsolation
+	guardLifetime
+	guardHosts
+	guardChain
+	guardPassword
+	guardSSH
+	guardCopies
+	guardGrant
+	guardPrivate
+	guardNetworks
+)
+
+var guards = [...]guard{
+	guardEgress: {
+		copyTo: func(to, from *Spec) { to.Fence.Egress, to.Fence.FromFile = from.Fence.Egress, from.Fence.FromFile },
+		compare: func(a, b fence.Fence) int {
+			return cmp.Or(cmp.Compare(widthOf(a.Egress), widthOf(b.Egress)), cmp.Compare(a.Egress, b.Egress))
+		},
+	},
+	guardIsolation: {
+		copyTo:  func(to, from *Spec) { to.Fence.Isolated = from.Fence.Isolated },
+		compare: func(a, b fence.Fence) int { return cmp.Compare(byteOf(b.Isolated), byteOf(a.Isolated)) },
+	},
+	guardLifetime: {
+		copyTo: func(to, from *Spec) { to.Fence.Expires = from.Fence.Expires },
+		compare: func(a, b fence.Fence) int {
+			return cmp.Compare(cmp.Or(a.Expires, math.MaxInt64), cmp.Or(b.Expires, math.MaxInt64))
+		},
+	},
+	guardHosts: {copyTo: copyHosts, text: encodeHosts},
+	guardChain: {
+		copyTo: func(to, from *Spec) { to.PublicChain = from.PublicChain },
+		text:   func(s *Spec) []byte { return []byte{byteOf(s.PublicChain)} },
+	},
+	guardPassword: {
+		copyTo: func(to, from *Spec) { copyLabel(to, from, passwordLabel) },
+		text:   func(s *Spec) []byte { return []byte(s.Labels[passwordLabel]) },
+	},
+	guardSSH: {
+		copyTo: func(to, from *Spec) { to.SSHKeys, to.KitKeys = from.SSHKeys, from.KitKeys },
+		text:   func(s *Spec) []byte { return []byte(strings.Join(s.SSHKeys, "\n")) },
+		counts: func(old, now *Spec) bool { // a second laptop adds its key without a root
+			return slices.ContainsFunc(old.SSHKeys, func(k string) bool { return !slices.Contains(now.SSHKeys, k) })
+		},
+	},
+	guardCopies: {
+		copyTo: func(to, from *Spec) {
+			to.Replicate, to.Copies = from.Replicate, from.Copies
+			copyLabel(to, from, copiesLabel)
+		},
+		text: func(s *Spec) []byte { return fmt.Appendf(nil, "%s %d", s.Replicate, s.Copies) },
+	},
+	guardGrant: {copyTo: copyGrantRule, text: encodeGrantRule},
+	guardPrivate: {
+		copyTo: func(to, from *Spec) { to.Private = from.Private },
+		text:   func(s *Spec) []byte { return []byte{byteOf(s.Private)} },
+	},
+	guardNetworks: {
+		copyTo: func(to, from *Spec) { to.Networks = from.Networks },
+		text:   func(s *Spec) []byte { return []byte(strings.Join(s.Networks, "\n")) },
+	},
+}
+
+func byteOf(b bool) byte {
+	if b {
+		return 1
+	}
+	return 0
+}
+
+func widthOf(list fence.Egress) int {
+	switch list {
+	case fence.None:
+		return 0
+	case fence.Any:
+		return math.MaxInt
+	}
+	return len(list)
+}
+
+func encodeHosts(s *Spec) []byte {
+	text := []byte{byteOf(s.AnyHost), byteOf(s.Labels[HostsLabel] != "")}
+	for _, k := range s.Operators {
+		text = append(text, k[:]...)
+	}
+	return text
+}
+
+// copyHosts also takes the voters that were chosen among the new hosts.
+func copyHosts(to, from *Spec) {
+	to.Operators, to.AnyHost, to.Leaving = from.Operators, from.AnyHost, from.Leaving
+	copyLabel(to, from, HostsLabel)
+	if from.Term > to.Term && len(from.Voters) > 0 && len(to.Voters) > 0 {
+		to.Voters, to.Term = from.Voters, from.Term
+	}
+}
+
+// encodeGrantRule returns the parts of a grant that say which machines and peers the owner trusts.
+func encodeGrantRule(s *Spec) []byte {
+	if s.Grant == nil {
+		return nil
+	}
+	text, _ := stmt.Marshal(Grant{Firmware: s.Grant.Firmware, Chips: s.Grant.Chips, PlainPeers: s.Grant.PlainPeers}) // these types always encode
+	return text
+}
+
+// copyGrantRule also takes the revocation lists, if they are newer.
+func copyGrantRule(to, from *Spec) {
+	if to.Grant == nil || from.Grant == nil {
+		return
+	}
+	g := *to.Grant
+	g.Firmware, g.Chips, g.PlainPeers = from.Grant.Firmware, from.Grant.Chips, from.Grant.PlainPeers
+	if from.Grant.Time > g.Time {
+		g.Time, g.RevocationLists = from.Grant.Time, from.Grant.RevocationLists
+	}
+	to.Grant = &g
+}
+
+func copyLabel(to, from *Spec, name string) {
+	delete(to.Labels, name)
+	if from.Labels[name] != "" {
+		if to.Labels == nil {
+			to.Labels = map[string]string{}
+		}
+		to.Labels[name] = from.Labels[name]
+	}
+}
+
+func (g guard) sumOf(s *Spec) uint32 {
+	sum := sha256.Sum256(g.text(s))
+	return binary.BigEndian.Uint32(sum[:])
+}
+
+// isTurned reports whether a change counts for g.
+func (g guard) isTurned(old, now *Spec) bool {
+	switch {
+	case g.counts != nil:
+		return g.counts(old, now)
+	case g.text != nil:
+		return !bytes.Equal(g.text(old), g.text(now))
+	}
+	return g.compare(old.Fence, now.Fence) != 0
+}
+
+func turnsAnyGuard(old, now *Spec) bool {
+	return slices.ContainsFunc(guards[:], func(g guard) bool { return g.isTurned(old, now) })
+}
